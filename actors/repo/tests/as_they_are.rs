@@ -58,7 +58,7 @@ async fn extended_attributes_come_back_on_everything_that_has_them() {
     assert_comes_back(&world, "/out").await;
     assert_eq!(entry(&world, "/src/dir/same").await.xattrs.len(), 2, "all names of a file have them");
 
-    // One that is not opened keeps them; one that is labelled anew is looked at again.
+    // An unchanged file keeps its attributes without being opened. A changed attribute is picked up.
     world.files.label("/src/dir/file", "user.more", "new");
     let second = world.backup(SOURCE).await;
     assert_eq!((second.stats.files_unchanged, second.stats.bytes_new < 5000), (0, true));
@@ -145,7 +145,7 @@ async fn the_holes_of_a_huge_file_cost_nothing() {
     assert_eq!((world.files.opens() - opens, second.stats.files_unchanged), (0, 2));
     assert!(world.verify(false).await.is_sound());
 
-    // A change at the end: what is between is known as it was, or is still a hole.
+    // Change only the end. The rest is deduplicated or still a hole.
     let pieces = [(0, noise(1, 100_000)), (5 << 30, noise(2, 3 << 20)), (TIB - 4096, noise(4, 4096))];
     world.files.write_sparse("/src/disk", TIB, &pieces);
     let third = world.backup(SOURCE).await;
@@ -168,7 +168,7 @@ async fn file_with_many_holes_has_a_bounded_list() {
 
 #[tokio::test]
 async fn file_that_changes_during_a_read_is_read_again() {
-    // One that stands in a batch with others, and one that takes several.
+    // One file shares a batch with others, and one spans several batches.
     for (len, times, happening) in [
         (50_000, 2, Happening::Grows(5000)),
         (50_000, 2, Happening::Shrinks(3000)),
@@ -203,7 +203,7 @@ async fn file_that_keeps_changing_is_reported() {
     assert_eq!(restored.problems.count, 0);
     assert_eq!(world.files.read("/out/log"), noise(2, 50_000));
 
-    // It shrinks every time: what is there at last is kept, and its length is that.
+    // The file shrinks on every read. The backup keeps its final content and length.
     world.files.write_sparse("/src/sparse", 1 << 20, &[(0, noise(1, 100_000))]);
     world.files.when_read("/src/sparse", 9, Happening::Shrinks(200_000));
     world.files.when_read("/src/log", 9, Happening::Grows(100));
@@ -222,7 +222,7 @@ async fn vanished_files_are_counted_and_read_errors_are_reported() {
     }
     world.files.dir("/src/sub");
     world.files.haunt("/src/sub/ghost", 1);
-    // It is listed ever again.
+    // The name appears in every listing.
     world.files.haunt("/src/na\u{fffd}ve", u32::MAX);
     world.files.dir("/src/nas");
     world.files.remove_when_opened("/src/nas");
@@ -255,7 +255,7 @@ async fn forbidden_source_is_distinguished_from_a_missing_one() {
     let outcome = world.backup(&["/src/file/below", "/locked", "/other"]).await;
     let named: Vec<_> = outcome.problems.named.iter().map(|problem| (&*problem.path, &*problem.reason)).collect();
     assert_eq!(named[1], ("/src/file/below", "it does not exist"));
-    // It would be an empty directory, and the newest snapshot.
+    // Otherwise the newest snapshot would be an empty directory.
     let error = world.try_backup(world.job(&["/locked"])).await.unwrap_err();
     assert!(error.kind == repo::Kind::Invalid && error.message.contains("permission denied"), "{error:?}");
 }
@@ -270,7 +270,7 @@ async fn a_file_of_many_names_is_forgotten_when_all_were_seen() {
             world.files.hard_link(first.as_ref(), format!("/src/{number:03}-{more}").as_ref()).unwrap();
         }
     }
-    // One of its names lies elsewhere.
+    // One hard link is outside the source.
     world.files.hard_link("/src/007-0".as_ref(), "/elsewhere".as_ref()).unwrap();
     world.files.link("target", "/src/link");
     world.files.hard_link("/src/link".as_ref(), "/src/link-too".as_ref()).unwrap();
@@ -283,7 +283,7 @@ async fn a_file_of_many_names_is_forgotten_when_all_were_seen() {
 #[tokio::test]
 async fn a_file_that_changes_between_its_names_is_read_again() {
     let (before, after) = (noise(1, 100_000), noise(1, 100_000).iter().map(|byte| !byte).collect::<Vec<_>>());
-    // Its first name is read, or taken over from the snapshot before.
+    // The first hard link is either read or reused from the parent snapshot.
     for is_known in [false, true] {
         let mut world = World::new();
         world.files.write("/src/a", before.clone());
@@ -299,7 +299,7 @@ async fn a_file_that_changes_between_its_names_is_read_again() {
         world.backup(SOURCE).await;
         let first = usize::from(!is_known);
         assert_eq!(world.files.opens() - opens, first + 2, "the first name, the file between, and the second name");
-        // Whoever comes later finds it changed: none of its names may seem unchanged with old content.
+        // Links visited after the change must not pair the new metadata with the old content.
         world.restore(Some("/src"), "/out").await.unwrap();
         for (name, content) in [("a", &before), ("m", &after), ("z", &after), ("zz", &after)] {
             assert_eq!(world.files.read(format!("/out/{name}")), *content, "{name}, known before: {is_known}");
@@ -381,7 +381,7 @@ proptest! {
         runtime.block_on(async {
             let outcome = world.backup(SOURCE).await;
             prop_assert_eq!((outcome.problems.count, outcome.stats.bytes_source), (0, at + tail));
-            // Once read, once taken over.
+            // The first backup reads the file, and the second reuses it.
             for target in ["/out", "/again"] {
                 let restored = world.restore(Some("/src"), target).await.unwrap();
                 prop_assert_eq!(restored.problems.count, 0);

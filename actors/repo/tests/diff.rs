@@ -98,7 +98,7 @@ async fn data_moved_within_a_file_is_not_counted_as_added() {
     world.backup(&["/src"]).await;
     let (changes, summary) = diff(&world, "/").await.unwrap();
     assert_eq!(changes, [(Difference::Modified, "/src/f".into())]);
-    // The chunks where the two meet are others.
+    // Only the chunks at the boundary differ.
     assert!(summary.bytes_added < 200_000 && summary.bytes_removed < 200_000, "{summary:?}");
 }
 

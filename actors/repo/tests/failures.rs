@@ -84,7 +84,7 @@ async fn nothing_is_committed_that_the_store_has_truncated() {
 
 #[tokio::test]
 async fn backup_fails_if_the_storage_disk_is_swapped_before_the_commit() {
-    // Another one, and the same put back to a moment ago.
+    // Swap in an empty disk, then a slightly older copy of the same disk.
     for stays in [|_: &str| false, |path: &str| !path.contains("/index/")] {
         let mut world = World::with_chunker(Chunker { min: 64, average: 256, max: 1024 });
         sample(&world);
@@ -93,7 +93,7 @@ async fn backup_fails_if_the_storage_disk_is_swapped_before_the_commit() {
         let error = world.try_backup(world.job(&["/src"])).await.unwrap_err();
         assert_eq!(error.kind, Kind::Poisoned, "{error:?}");
     }
-    // If nothing is new, the parent is the newest that it relies upon.
+    // Without new data, the parent is the newest object that the backup relies on.
     let mut world = World::with_chunker(Chunker { min: 64, average: 256, max: 1024 });
     sample(&world);
     world.backup(&["/src"]).await;
@@ -329,7 +329,7 @@ async fn a_damaged_part_of_a_directory_costs_what_is_in_it() {
     let outcome = restore(None, "/out").await.unwrap();
     assert_eq!(outcome.problems.count, 1, "{:?}", outcome.problems);
     assert!((900..FILES).contains(&(outcome.files as usize)), "{outcome:?}");
-    // What is named behind it is found, and what may be in it is not said to be missing.
+    // Entries after the damage are found. A name in the damaged range is corrupt, not missing.
     assert_eq!(restore(Some("/src/f2999"), "/one").await.unwrap().files, 1);
     for (unknown, kind) in [("/src/f0000x", Kind::Corrupt), ("/src/unknown", Kind::NotFound)] {
         let error = restore(Some(unknown), "/two").await.unwrap_err();

@@ -55,7 +55,7 @@ async fn small_files_get_disk_space_before_a_large_one() {
     world.backup(&["/src"]).await;
     // A little more than the large one's part of the first wave.
     world.files.limit_room(7 * MIB + MIB / 2);
-    // As if others had been faster.
+    // Simulate another writer taking the space first.
     world.files.refuse_at_end(1);
     let full = world.restore(Some("/src"), "/out").await.unwrap();
     assert_eq!((full.files, full.no_room, full.problems.count), (1, 1, 1), "{full:?}");
@@ -127,7 +127,7 @@ async fn full_disk_is_detected_when_a_file_is_finished() {
     assert_eq!(world.files.read("/out/f"), b"what was there");
     assert_eq!(world.files.seen("/out").len(), 1);
 
-    // Another one may have had the room, and have given it back.
+    // Another writer may have used the space only temporarily.
     world.files.refuse_at_end(1);
     let restored = world.restore_over(Some("/src"), "/out", Overwrite::Always).await;
     assert_eq!((restored.files, restored.no_room, restored.problems.count), (1, 0, 0), "{restored:?}");

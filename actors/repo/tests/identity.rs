@@ -86,7 +86,7 @@ async fn existing_paths_are_overwritten_only_on_request() {
     let error = world.restore(Some("/home/u"), "/out").await.unwrap_err();
     assert_eq!(error.kind, repo::Kind::Invalid, "{error:?}");
     world.files.write("/out/notes.txt", "old");
-    // A link in the place of a directory leads out of the target, and may be what people rely upon.
+    // A symlink in place of a directory leads outside the target, and users may rely on it.
     world.files.dir("/elsewhere");
     world.files.link("/elsewhere", "/out/deep");
     let mut job = world.restore_job(Some("/home/u"), "/out");

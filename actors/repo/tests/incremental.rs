@@ -169,7 +169,7 @@ async fn memory_mapped_file_is_read_again() {
     world.files.map("/src/database", true);
     world.files.map("/src/old", true);
     world.backup(SOURCE).await;
-    // Its times stay: it was stored to before, and the page is not written out yet.
+    // The timestamps do not change, because the page is still dirty from an earlier write.
     world.files.store("/src/database", 0, b"two");
     world.files.map("/src/database", false);
     let opens = world.files.opens();
@@ -196,7 +196,7 @@ async fn files_that_cannot_be_read_are_named_and_no_more() {
     // The walk is in order of names.
     assert_eq!(named, ["/missing", "/src/f3", "/src/f5", "/src/locked"]);
     assert_eq!((outcome.problems.count, outcome.stats.problems, outcome.stats.files), (4, 4, 9));
-    // What changed while it was read is not trusted next time.
+    // A file that changed during the read is read again by the next backup.
     let opens = world.files.opens();
     world.backup(SOURCE).await;
     assert_eq!(world.files.opens() - opens, 2, "the denied one and the one that changed");
@@ -253,7 +253,7 @@ async fn another_compressor_stores_nothing_again() {
     let chunker = Chunker { min: 4 << 10, average: 16 << 10, max: 64 << 10 };
     let mut world = World::with_chunker(chunker);
     let text = |from: u32| (from..from + 300_000).map(|number| format!("line {number}\n")).collect::<String>();
-    // One whose chunks stand in its entry, and one with blocks of them.
+    // One file has its chunk list inline, and the other has an indirect list.
     world.files.write("/src/short", &text(0)[..200_000]);
     world.files.write("/src/long", text(0));
     world.backup(SOURCE).await;
@@ -264,7 +264,7 @@ async fn another_compressor_stores_nothing_again() {
     world.files.write("/src/long", format!("in front\n{}", text(0)));
     let second = world.backup(SOURCE).await;
     assert_eq!((second.stats.files_unchanged, second.stats.bytes_read), (0, second.stats.bytes_source));
-    // What changed, and the directory.
+    // Only the changed chunks and the directory are new.
     assert!(second.stats.bytes_new < 100_000, "{:?}", second.stats);
     world.restore(Some("/src"), "/out").await.unwrap();
     assert_eq!(world.files.seen("/src"), world.files.seen("/out"));

@@ -124,7 +124,7 @@ async fn a_file_that_takes_many_parts_is_read_once() {
     assert!(world.verify(true).await.is_sound());
     world.history = whole;
 
-    // What comes next finds all of it unchanged.
+    // The next backup finds every file unchanged.
     let again = world.backup(SOURCE).await;
     assert_eq!((world.files.opens(), again.stats.files_unchanged, again.stats.packs), (files, files as u64, 0));
 }
@@ -290,7 +290,7 @@ async fn nothing_is_built_upon_what_was_lost_meanwhile() {
     }
 }
 
-/// A pack was lost, and what was in it is read again, when the lease ends before that is stored.
+/// The chunks of a lost pack are read again, but the lease ends before they are uploaded.
 #[tokio::test]
 async fn lost_chunks_that_were_read_again_survive_the_end_of_a_lease() {
     let mut world = world();
@@ -327,7 +327,7 @@ async fn suspect_pack_affects_only_backups_that_need_it() {
         world.history.push(part);
         let (_, mut ours): (_, Vec<String>) =
             world.objects.paths("/pack/").into_iter().partition(|path| others.contains(path));
-        // Those of trees are shorter.
+        // Tree packs are the smaller ones.
         ours.sort_by_key(|path| world.objects.bytes(path));
         let candidates = if is_ours { &ours } else { &others };
         let lost = if is_trees { candidates.first() } else { candidates.last() }.unwrap().clone();
@@ -337,7 +337,7 @@ async fn suspect_pack_affects_only_backups_that_need_it() {
         next.lease.view.doubted =
             vec![SuspectObject { name: lost.parse::<ObjectKey>().unwrap().name, epoch: 1, is_segment: false }];
         if trees_are_gone {
-            // Without them nobody can say what it needs.
+            // Without the trees, the needed chunks are unknown.
             world.objects.remove(&ours[0]);
             world.cache.pages.lock().unwrap().clear();
         }
@@ -375,7 +375,7 @@ async fn a_list_of_chunks_that_was_lost_is_made_again_by_a_backup_in_parts() {
     while parts == 0 || !world.history.last().unwrap().facts.complete {
         let mut next = BackupJob { part_bytes: 1, ..world.job(SOURCE) };
         (next.lease.view.epoch, next.lease.view.doubted) = (1, vec![doubted]);
-        // The first follows a snapshot that knew nothing of it, the others the part before.
+        // The first part's parent predates the loss. Later parts build on the previous part.
         next.lease.parent.as_mut().unwrap().epoch = u64::from(parts > 0);
         next.lease.parent_complete = None;
         let part = world.go_on(next, &mut checkpoint).await.unwrap();
@@ -397,7 +397,7 @@ async fn a_damaged_list_of_an_unchanged_file_has_it_stored_again() {
     let trees = world.objects.paths("/pack/").into_iter().min_by_key(|path| world.objects.bytes(path)).unwrap();
     world.objects.damage(&trees, |bytes| bytes[100] ^= 1);
     world.cache.pages.lock().unwrap().clear();
-    // It is found in the middle of this one, which may rely upon more of that pack.
+    // The damage is found during this backup, which may already rely on other chunks of the pack.
     assert_eq!(world.try_backup(world.job(SOURCE)).await.unwrap_err().kind, Kind::Poisoned);
     world.backup(SOURCE).await;
     world.cache.pages.lock().unwrap().clear();

@@ -218,7 +218,7 @@ async fn names_that_are_there_are_kept_if_asked() {
     for (name, content) in [("old", b"mine".to_vec()), ("new", b"mine".to_vec()), ("gone", noise(1, 20_000))] {
         assert_eq!(world.files.read(format!("/out/d/{name}")), content, "{name}");
     }
-    // A further name of something that was kept must not become a name of what was kept.
+    // A restored hard link must not point to an existing file that was kept.
     assert_eq!(world.files.read("/out/d/linked-a"), b"mine");
     assert_eq!(world.files.read("/out/d/linked-b"), noise(1, 20_000));
     let directory = world.files.metadata("/out/d".as_ref()).unwrap();
@@ -279,7 +279,7 @@ async fn entry_of_another_type_is_replaced_or_reported() {
     for (problem, name) in outcome.problems.named.iter().zip(["dir", "was-full-dir"]) {
         assert!(problem.path.ends_with(name) && problem.reason.contains("in the way"), "{problem:?}");
     }
-    // All that people have may be where the link leads.
+    // The symlink stays, because the user's data may be behind it.
     assert_eq!(world.files.metadata("/out/dir".as_ref()).unwrap().kind, Kind::Symlink);
     world.files.unlink("/out/was-full-dir/x");
     world.files.unlink("/out/dir");
@@ -333,7 +333,7 @@ async fn a_file_that_cannot_be_whole_does_not_look_whole() {
     let distrusted: Vec<String> = world.context.distrust.keys().iter().map(ToString::to_string).collect();
     assert_eq!(distrusted, std::slice::from_ref(&data));
 
-    // What was saved once is not given for less.
+    // A partially recovered file is not replaced by a less complete one.
     world.context.distrust = Arc::default();
     world.objects.damage(&data, |bytes| bytes[100_000..400_000].fill(0));
     let outcome = world.restore_over(Some("/src"), "/out", Overwrite::Never).await;
@@ -459,7 +459,7 @@ async fn a_file_that_a_kill_cut_short_is_written_again_whatever_is_kept() {
         world.files.write(&begun, &noise(1, 30_000)[..10_000]);
         world.files.change(&begun, |metadata| metadata.mode = BEGUN);
         world.files.write(format!("{target}/kept"), "a person's");
-        // The power failed: its time was on the disk, and its bytes not.
+        // Simulate a power failure after the mtime reached the disk, but before the content did.
         world.files.write(format!("{target}/empty"), "");
         set_mtime(&world, &format!("{target}/empty"), 7_000_000);
         let outcome = world.restore_over(Some("/src"), &target, overwrite).await;
@@ -633,7 +633,7 @@ async fn a_directory_of_somebody_else_is_not_given_away() {
     world.backup(&["/src"]).await;
     world.restore(Some("/src"), "/out").await.unwrap();
     world.files.change("/", |metadata| metadata.uid = 0);
-    // Who may rename in the directory above gave another's the name of his own.
+    // A user who can rename in the parent has swapped in another user's directory.
     for (owner_above, mode_above, refused) in [(1001, 0o755, 1), (0, 0o775, 1), (0, 0o1777, 1), (0, 0o755, 0)] {
         world.files.change("/out", |metadata| metadata.uid = 0);
         world.files.change("/out/home", |metadata| (metadata.uid, metadata.mode) = (owner_above, mode_above));
@@ -644,7 +644,7 @@ async fn a_directory_of_somebody_else_is_not_given_away() {
         let owner = world.files.metadata("/out/home/bob".as_ref()).unwrap().uid;
         assert_eq!(owner, if refused > 0 { 1000 } else { 1001 });
     }
-    // Where an access control list names somebody, it says in the bits of root's own group what he may.
+    // With an ACL, the group bits are the mask, so they can grant access to users outside root's group.
     for refused in [1, 0] {
         world.files.change("/out", |metadata| metadata.uid = 0);
         world.files.change("/out/home", |metadata| (metadata.uid, metadata.gid, metadata.mode) = (0, 0, 0o775));
@@ -657,8 +657,7 @@ async fn a_directory_of_somebody_else_is_not_given_away() {
         let outcome = world.restore_over(Some("/src"), "/out", Overwrite::IfChanged).await;
         assert_eq!(within(&outcome), refused, "{outcome:?}");
     }
-    // What a restore only began is gone on with, if it was begun for this name; also where all gets
-    // the group of what is above.
+    // An unfinished directory is resumed only if it was created for this name, even with an inherited group.
     world.files.change("/out/home", |metadata| metadata.uid = 1001);
     let at = |path: &str| blake3::hash(path.as_bytes()).to_hex()[..16].to_owned();
     let (bob, own) = ("/out/home/bob", 1000);
@@ -720,7 +719,7 @@ async fn a_directory_has_its_new_owner_when_all_is_in_it() {
         assert!(ended || [0o755, 0o700].contains(&app.mode), "its group is not the one that may see it: {app:?}");
         seen.insert((ended, app.uid != 0));
         let began = world.files.metadata("/out".as_ref()).unwrap().mode != 0o755 || ended;
-        // Whatever is kept, this was only begun, if at all.
+        // An unfinished directory is completed even with `Overwrite::Never`.
         let outcome = world.restore_over(Some("/out"), "/out", Overwrite::Never).await;
         let app = world.files.metadata("/out/app".as_ref()).unwrap();
         let expected = if seen.iter().any(|(_, began)| *began) { (0, 1001, 0o770) } else { (0, 0, 0o755) };
@@ -761,7 +760,7 @@ async fn target_keeps_its_attributes_when_another_directory_is_restored_into_it(
     world.files.change("/disk", |metadata| (metadata.uid, metadata.mode) = (0, 0o755));
     world.restore_over(Some("/home/ada"), "/disk", Overwrite::IfChanged).await;
     assert_eq!(target(&world, "/disk"), (1001, 0o700), "a new disk becomes what is restored to it");
-    // What was made for all of a snapshot, or for one file, is nobody else's.
+    // A target created for a whole snapshot or a single file is not given to another user.
     for (whole, path) in [(None, "/rescue"), (Some("/home/ada/f"), "/one")] {
         world.restore(whole, path).await.unwrap();
         assert_eq!(target(&world, path).1, 0o700);
@@ -780,7 +779,7 @@ async fn user_named_in_an_acl_gains_no_access_from_a_restore() {
     }
     world.files.change("/srv/project/mallory", |metadata| metadata.uid = 1001);
     world.backup(&["/srv"]).await;
-    // A list names him; and he has put a directory of root's in the place of his own.
+    // A user named in the ACL has replaced their own directory with one of root's.
     let list = [&[2, 0, 0, 0][..], &[2, 0, 7, 0, 233, 3, 0, 0], &[16, 0, 7, 0, 255, 255, 255, 255]].concat();
     world.files.change("/srv/project", |metadata| (metadata.gid, metadata.mode) = (0, 0o775));
     world.files.label("/srv/project", "system.posix_acl_access", list.clone());
@@ -819,7 +818,7 @@ async fn killed_restore_to_a_new_disk_resumes() {
         world.files.write(format!("{target}/new"), "x");
         let outcome = world.restore_over(Some("/srv/www"), &target, Overwrite::IfChanged).await;
         let mode = world.files.metadata(target.as_ref()).unwrap().mode;
-        // Of one with which it had not begun, nobody knows that it is to be that directory.
+        // If the first restore had not started on the target, nothing marks it as the snapshot's directory.
         let expected = if ended || begun > 0 { (0, 0o2775) } else { (1, 0o755) };
         assert_eq!((outcome.problems.count, mode), expected, "after {answered}: {outcome:?}");
         assert_eq!(world.files.xattrs(target.as_ref()).unwrap(), []);
@@ -887,7 +886,7 @@ async fn directories_that_others_may_have_exchanged_keep_their_permissions() {
     let modes = |world: &World| {
         ["private", "public"].map(|name| world.files.metadata(format!("/out/team/{name}").as_ref()).unwrap().mode)
     };
-    // All belongs to one user. Somebody of his group has exchanged the names.
+    // One user owns everything, and a member of the group has swapped the directories.
     for (group_of, mode, expected, problems) in
         [(50, 0o2775, [0o755, 0o700], 2), (1000, 0o2775, [0o700, 0o755], 0), (50, 0o2755, [0o700, 0o755], 0)]
     {
@@ -916,7 +915,7 @@ async fn a_target_that_somebody_else_may_have_prepared_is_refused() {
     world.files.change("/", |metadata| metadata.uid = 0);
     world.files.dir("/tmp/desk");
     world.files.change("/tmp", |metadata| (metadata.uid, metadata.mode) = (0, 0o1777));
-    // Root's own; the one of who will own it; another's.
+    // The target belongs to root, to its future owner, or to another user.
     for (from, owner, is_refused) in
         [(None, 0, false), (Some("/home/ada"), 1000, false), (Some("/home/ada"), 1001, true), (None, 1001, true)]
     {
@@ -926,7 +925,7 @@ async fn a_target_that_somebody_else_may_have_prepared_is_refused() {
         let restored = repo::restore(world.context.clone(), job, Arc::new(Progress::default())).await;
         assert_eq!(restored.is_err(), is_refused, "{from:?} {owner}: {restored:?}");
     }
-    // Nor does what everybody uses become somebody's.
+    // A shared directory is not given to one user either.
     let mut job = world.restore_job(Some("/home/ada"), "/tmp");
     job.options.overwrite = Overwrite::IfChanged;
     let error = repo::restore(world.context.clone(), job, Arc::new(Progress::default())).await.unwrap_err();
@@ -973,7 +972,7 @@ async fn nothing_is_copied_from_a_file_that_others_may_write() {
     world.files.change("/src/f", |metadata| metadata.uid = 0);
     world.backup(&["/src"]).await;
     world.restore(Some("/src"), "/out").await.unwrap();
-    // What is read may be changed before it is copied, or afterwards.
+    // Another user could change the data between the comparison and the copy.
     let group = world.files.metadata("/out/f".as_ref()).unwrap().gid;
     for (uid, gid, mode, fetched) in [
         (1000, group, 0o644, true),
@@ -998,7 +997,7 @@ async fn a_file_of_somebody_else_is_not_given_away() {
     world.files.change("/src/f", |metadata| (metadata.uid, metadata.mode) = (1000, 0o644));
     world.backup(&["/src"]).await;
     world.restore(Some("/src"), "/out").await.unwrap();
-    // Who may rename there has put root's file in its place: as long, as old, and even the same.
+    // A user who can rename there has swapped in root's file, with the same size, mtime and content.
     let mtime = world.files.metadata("/src/f".as_ref()).unwrap().mtime;
     for overwrite in [Overwrite::IfChanged, Overwrite::Always] {
         for content in [noise(1, 30_000), noise(2, 30_000)] {

@@ -188,7 +188,7 @@ async fn chunk_is_read_from_any_surviving_pack() {
     let outcome = second.try_backup(job(&second, 500, &[])).await.unwrap();
     let both = packs(&first);
     assert!(both.len() > one.len());
-    // Both homes stand in one published segment, and in two.
+    // Both copies are listed in one published segment, and then in two.
     let whole = publish(&first, &both);
     let reading = |shared: &[SharedSegment]| Segments { shared: shared.to_vec(), ..Segments::default() };
     for (pack, _) in &one {

@@ -70,7 +70,7 @@ async fn everything_is_found_by_packs_alone() {
     let packs = Packs::of(&world);
     restores(&world, Segments::default().reading(packs.clone()), "/target").await;
     assert_eq!(packs.asked.load(Ordering::SeqCst), 1, "they are asked once");
-    // Where no listing helps, what is missing is said.
+    // If the listing is empty too, the missing data is reported.
     let none = Segments::default().reading(Arc::new(Packs::default()));
     let job = repo::RestoreJob { segments: none, ..world.restore_job(None, "/none") };
     world.cache.pages.lock().unwrap().clear();

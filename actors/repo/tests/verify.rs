@@ -285,7 +285,7 @@ async fn a_sample_reads_some_packs_and_says_which() {
     // However small the part, something is read.
     let report = verify_as(&world, ReadData::Sample(0.0001)).await.unwrap();
     assert_eq!((report.packs_read, report.packs, report.snapshots), (1, 12, 6));
-    // And what is read is checked.
+    // Damage in the sample is detected.
     for path in &data {
         world.objects.damage(path, |bytes| bytes[100_000] ^= 1);
     }

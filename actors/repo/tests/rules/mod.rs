@@ -95,7 +95,7 @@ async fn ignore_files_apply_to_their_directory_and_below() {
     for path in ["x.log", "only-here", "x.txt", "sub/only-here", "sub/wanted.log", "sub/x.log", "sub/deep/x.txt"] {
         world.files.write(format!("/src/{path}"), path);
     }
-    // Comes behind the inner ones, and is none of their business.
+    // This file is visited after the inner ignore files, which must not apply to it.
     world.files.write("/src/then/x.txt", "kept");
     let outcome = backup(&mut world, &["/src"], Rules::default()).await;
     let below_sub = ["sub", "sub/.nuthatchignore", "sub/only-here", "sub/wanted.log", "sub/deep"];
@@ -173,7 +173,7 @@ async fn a_source_within_another_is_never_left_out() {
     let marked = ["marked", "marked/.nobackup", "marked/in", "marked/in/f"];
     let kept = [&kept[..], &marked].concat();
     assert_eq!((stored(&world).await, outcome.problems.count), (set(&kept), 0), "{:?}", outcome.problems);
-    // What a person names, and is not there or not to be reached, is told; a link stays one.
+    // A missing or unreachable source is reported, and a symlink is stored as a symlink.
     world.files.write("/src/.nuthatchignore", "*\n!.nuthatchignore\n!f\n!link\n!cache\n");
     let outcome =
         backup(&mut world, &["/src", "/src/sub", "/src/gone", "/src/cache/junk/x", "/src/link/f"], rules).await;
@@ -218,7 +218,7 @@ async fn a_second_source_leaves_out_nothing_that_one_alone_would_keep() {
         format!("data {home}")
     );
     assert_eq!(kept("", &["/src", "/src/home"], &["/home/*", "/home/*/", "/home/.*", "/www", "/data"]).await, home);
-    // What is named is all there, though its content was left out, or a directory on the way.
+    // An explicit source is stored in full, even if a pattern excludes its content or a parent.
     assert_eq!(kept("/www/*\n/home", &["/src", "/src/www"], &[]).await, "data www/.env www/data");
     assert_eq!(kept("/www/*/\n/home", &["/src", "/src/www"], &[]).await, "data www/.env www/data");
     let way = kept(".*\n/www", &["/src", "/src/home/.cfg/app"], &[]).await;
@@ -318,7 +318,7 @@ async fn unmounted_source_is_reported_until_it_is_mounted() {
     // Below a source directories come and go.
     world.files.unlink("/src/sub/file");
     assert_eq!(backup(&mut world, &["/src"], Rules::default()).await.problems.count, 0);
-    // One that cannot be listed is told as that, and not as empty.
+    // A directory that cannot be listed is reported as unreadable, not as empty.
     world.files.write("/src/sub/file", "x");
     world.files.deny("/src/disk");
     let denied = backup(&mut world, &["/src/disk", "/src/sub"], Rules::default()).await.problems;

@@ -310,7 +310,7 @@ impl MemoryFiles {
             return Err(io::ErrorKind::NotADirectory.into());
         }
         let inode = self.add(path, kind, Vec::new(), target);
-        // As a real one does: whoever makes a name changes its directory.
+        // As on a real file system, a new entry updates the directory's mtime.
         let now = self.tree.lock().unwrap().now;
         self.change(path.parent().unwrap(), |metadata| metadata.mtime = FileTime { secs: now, nanos: 1 });
         Ok(inode)

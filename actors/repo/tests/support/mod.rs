@@ -164,7 +164,7 @@ pub struct Exchanged(pub Arc<MemoryObjects>, pub fn(&ObjectPrefix) -> bool, pub 
 impl Objects for Exchanged {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
         if let (true, Ok(mut objects)) = (self.1(&key.place), self.0.objects.lock()) {
-            // What the other disk has as well stays.
+            // Keep the objects that the other disk also has.
             objects.retain(|path, _| self.2(path));
         }
         self.0.put(key, body).await
