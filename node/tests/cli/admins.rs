@@ -41,7 +41,7 @@ fn an_admin_leaves_and_what_it_signed_stays() {
 
     let shown = fleet.rooted(&["admin", "remove", "bob"]).well();
     assert_eq!((&shown["acted"], shown["signed"].as_array().unwrap().len()), (&json!(false), 5), "{shown}");
-    // What a thief may have signed is left out, by its id.
+    // A record that a thief may have signed can be excluded by its id.
     fleet.rooted(&["admin", "remove", "bob", "--except", "0123456789"]).fails(1, "not_found", &["0123456789"]);
     let domain = shown["signed"].as_array().unwrap().iter().find(|signed| signed["what"] == "domain bobs").unwrap();
     let without = fleet.rooted(&["admin", "remove", "bob", "--except", &domain["id"].as_str().unwrap()[..8]]).well();
@@ -52,7 +52,7 @@ fn an_admin_leaves_and_what_it_signed_stays() {
     fleet.rooted(&["admin", "remove", "bob", "--yes"]).fails(1, "not_found", &["bob"]);
     fleet.admin("bob", &["client", "revoke", "a", "--yes"]).fails(1, "denied", &[]);
 
-    // What bob decided is in force.
+    // Bob's changes stay in force.
     put(&fleet.path("source/file"), "content\n");
     let source = fleet.path("source");
     let create = ["snapshot", "create", source.to_str().unwrap()];
@@ -76,7 +76,7 @@ fn an_admin_leaves_and_what_it_signed_stays() {
     let table = run(nuthatch().arg("audit").arg("--home").arg(fleet.path("home"))).stdout;
     let voters = table.lines().find(|line| line.contains("voters changed")).unwrap();
     assert!(voters.contains("the cluster") && !table.contains("1970-01-01"), "{table}");
-    // Nobody removes the admin whose directory it is: somebody has to sign again.
+    // An admin cannot remove their own key, because another admin must sign the records again.
     let me = fleet.operator(&["admin", "list"]).well()["admins"][0]["name"].as_str().unwrap().to_owned();
     fleet.rooted(&["admin", "remove", &me, "--yes"]).fails(1, "invalid", &["another admin"]);
 }

@@ -59,7 +59,7 @@ impl Fleet {
     pub fn action(&self, name: &str, script: &str) {
         let (draft, path) = (self.path("draft"), self.path(&format!("actions/{name}")));
         put(&draft, &format!("#!/bin/sh\necho {name} $NUTHATCH_RESULT >>{:?}\n{script}\n", self.path("acted")));
-        // By another process: a child of this one that had it open for a moment would make it busy.
+        // Copy in a subprocess: a child that inherited an open write descriptor would cause ETXTBSY.
         assert!(std::process::Command::new("install").arg("-D").args([&draft, &path]).status().unwrap().success());
         fs::set_permissions(self.dir.path(), fs::Permissions::from_mode(0o700)).unwrap();
     }

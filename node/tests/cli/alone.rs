@@ -82,7 +82,7 @@ fn without_any_orchestrator_everything_comes_back_from_the_storage() {
     assert_eq!(read(&fleet, "fleet", &["verify", "--read-data"]).well()["damages"], 0);
     restores(&fleet, &source, "target");
 
-    // Nor does it take an index.
+    // A restore does not need the index either.
     let (segments, others): (Vec<_>, Vec<_>) =
         before.into_iter().partition(|path| path.to_string_lossy().contains("/index/"));
     segments.iter().for_each(|path| fs::remove_file(path).unwrap());
@@ -94,7 +94,7 @@ fn without_any_orchestrator_everything_comes_back_from_the_storage() {
     let kept: Vec<_> = fs::read_dir(fleet.path(KEYS)).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert_eq!(kept, ["client"]);
 
-    // What the storage does not show any more is missed.
+    // A snapshot that has disappeared from the storage is detected.
     let second = made[1]["snapshot"].as_str().unwrap();
     fs::remove_file(others.iter().find(|path| path.to_string_lossy().contains(second)).unwrap()).unwrap();
     let listed = read(&fleet, "fleet", &["snapshot", "list"]).well();

@@ -43,14 +43,14 @@ fn attestation_finds_a_missing_pack_and_the_next_backup_repairs_it() {
     back_up(&fleet, "c", "mine");
     wait(&fleet, "c", |found| *found == [("present".to_owned(), 0)]);
     fs::remove_file(pack(&fleet)).unwrap();
-    // Another member's backup has the storage looked at.
+    // Another member's backup triggers a check of the storage.
     back_up(&fleet, "d", "theirs");
     wait(&fleet, "c", |found| found[0].0 == "lacking" && found[0].1 > 0);
     assert_eq!(fleet.client("c", &["snapshot", "list"]).code, 3);
     let status = fleet.operator(&["cluster", "status"]).well();
     assert!(status["concerns"].to_string().contains("c: The newest snapshot cannot"), "{status}");
 
-    // What is still here is stored again, and makes the older one whole as well.
+    // The next backup uploads the chunks again, which also repairs the older snapshot.
     back_up(&fleet, "c", "mine");
     wait(&fleet, "c", |found| found.len() == 2 && found.iter().all(|one| *one == ("present".to_owned(), 0)));
     let target = fleet.path("restored");

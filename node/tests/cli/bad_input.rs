@@ -24,7 +24,7 @@ fn tokens_that_are_wrong_garbled_expired_or_spent_are_refused() {
     fleet.enroll("c2", &expired).fails(1, "denied", &["expired", "new one"]);
 
     let joined = fleet.enroll("c3", &good).well();
-    // The same machine again is the same answer.
+    // Enrollment is idempotent.
     assert_eq!(fleet.enroll("c3", &good).well()["client"], joined["client"]);
     fleet.enroll("c4", &good).fails(1, "denied", &["token"]);
     let clients = fleet.operator(&["client", "list"]).well();

@@ -49,7 +49,7 @@ fn a_clock_that_was_wrong_for_a_moment_is_undone() {
 
     // The machines that are there go on.
     fleet.client("early", &["snapshot", "create", &source]).well();
-    // Newcomers hear why they cannot join, and what ends that.
+    // The error explains why enrollment fails and how to fix it.
     fleet.enroll("late", &waiting).fails(1, "denied", &["is valid until", "a clock was once wrong", "set-time"]);
     fleet.operator(&["token", "create", "--domain", "laptops"]).fails(1, "invalid", &["expired", "cluster status"]);
     let status = fleet.operator(&["cluster", "status"]).well();
@@ -93,14 +93,14 @@ fn one_wrong_clock_of_three_decides_nothing_even_where_it_leads() {
         let nodes = status["orchestrators"].as_array().unwrap().clone();
         nodes.iter().any(|node| node["name"] == name && node["leader"] == true)
     };
-    // Whoever else leads is away until that one does.
+    // Stop each other leader until the node with the wrong clock is elected.
     loop {
         let status = cluster.wait_status(|status| ["one", "two", "three"].iter().any(|name| leads(status, name)));
         let Some(other) = ["two", "three"].into_iter().find(|name| leads(&status, name)) else { break };
         cluster.stop(other);
         cluster.wait_status(|status| ["one", "two", "three"].iter().any(|name| *name != other && leads(status, name)));
         cluster.again(other);
-        // How soon it stands for election is drawn when it starts, and may be always later than others do.
+        // Its election timeout is drawn at startup and may be the longest, so restart it.
         cluster.stop("one");
         cluster.again_at("one", AHEAD);
     }

@@ -156,12 +156,12 @@ fn orchestrators_come_and_go_and_nothing_is_lost() {
     let four = cluster.start("four");
     let added = cluster.rooted(&["orchestrator", "add", &four]).well();
     assert_eq!((&added["name"], &added["voters"], &added["keyset"]), (&json!("four"), &json!(4), &json!(2)));
-    // The same again finds that all is done.
+    // Repeating the command changes nothing.
     let again = cluster.rooted(&["orchestrator", "invite", &four]).well();
     assert_eq!((&again["voters"], &again["keyset"]), (&json!(4), &json!(2)));
     assert_eq!(cluster.voters(), ["one", "two", "three", "four"]);
 
-    // One that is lost leaves without being asked, and only when that was confirmed.
+    // A lost orchestrator can be removed without contacting it, but only after confirmation.
     cluster.lose("one");
     let shown = cluster.rooted(&["orchestrator", "remove", "one"]).well();
     assert_eq!(shown["acted"], false, "{shown}");
@@ -170,7 +170,7 @@ fn orchestrators_come_and_go_and_nothing_is_lost() {
     assert_eq!((&removed["acted"], &removed["voters"]), (&json!(true), &json!(3)));
     cluster.rooted(&["orchestrator", "remove", "one", "--yes"]).fails(1, "not_found", &["one", "orchestrator list"]);
 
-    // Now the newcomer is needed for every decision: three of the first are left, less two.
+    // With two of the original three lost, every quorum needs the new orchestrator.
     cluster.lose("two");
     let refused = ["three", "two", "not a quorum", "nothing was changed"];
     cluster.rooted(&["orchestrator", "remove", "three", "--yes"]).fails(1, "invalid", &refused);
@@ -205,7 +205,7 @@ fn orchestrators_come_and_go_and_nothing_is_lost() {
     assert_eq!((&status["keyset"], &status["problems"], &status["warnings"]), (&json!(5), &json!([]), &json!([])));
     let refused = ["five", "add another orchestrator"];
     cluster.rooted(&["orchestrator", "remove", "five", "--yes"]).fails(1, "invalid", &refused);
-    // Who was removed may be taken back as it is.
+    // A removed orchestrator can be added again unchanged.
     let three = cluster.nodes.iter().find(|(name, _)| name == "three").unwrap().1.said.clone();
     cluster.rooted(&["orchestrator", "add", &format!("three={}#{}", three[0], three[1])]).well();
     assert_eq!(cluster.voters(), ["four", "five", "three"]);
@@ -214,7 +214,7 @@ fn orchestrators_come_and_go_and_nothing_is_lost() {
 #[test]
 fn a_status_says_what_is_wrong_and_what_to_do() {
     let mut cluster = Cluster::of_three();
-    // Until then, whoever is lost also holds back the log's next level.
+    // Wait for the cluster version to rise, because a lost node would block that too.
     let well = cluster
         .wait_status(|status| status["level"] == protocol::replicated::cluster_version::ClusterVersions::OWN.last);
     assert_eq!((&well["problems"], &well["warnings"]), (&json!([]), &json!([])), "{well}");

@@ -41,11 +41,11 @@ fn a_cloned_machine_is_noticed_and_becomes_a_client_of_its_own() {
     let first = back_up(&fleet, "one", "before the clone\n").well();
     copy(&fleet.path("one"), &fleet.path("two"));
 
-    // The first word of the copy may as well be that of a restored disk.
+    // The clone's first contact is indistinguishable from a restored disk.
     assert!(!back_up(&fleet, "one", "one's\n").stderr.contains("nuthatch separate"));
     let notice = back_up(&fleet, "two", "two's\n").stderr;
     assert!(notice.contains("earlier state") && notice.contains("no action is needed"), "{notice}");
-    // Now there are two, and both are told, whatever they do.
+    // Now the clone is detected, and every command warns on both machines.
     assert!(back_up(&fleet, "one", "one's again\n").stderr.contains("keys are also in use on"));
     let listing = fleet.client("two", &["snapshot", "list"]);
     assert!(listing.stderr.contains("keys are also in use on"), "{listing:?}");
@@ -84,7 +84,7 @@ fn a_cloned_machine_is_noticed_and_becomes_a_client_of_its_own() {
     let own: Vec<bool> = listed(&fleet, "one").iter().map(|one| one["own"] == true).collect();
     assert_eq!(own, [true, true, false, true, false]);
 
-    // The other has all that there was, and hears of nothing any more.
+    // The original keeps all snapshots and is no longer warned.
     let made = back_up(&fleet, "one", "one's at last\n");
     assert!(!made.stderr.contains("separate"), "{made:?}");
     assert_eq!(listed(&fleet, "one").len(), 6);
@@ -93,7 +93,7 @@ fn a_cloned_machine_is_noticed_and_becomes_a_client_of_its_own() {
     assert_eq!(machines.collect::<Vec<_>>(), [json!([]), json!([])]);
     let status = fleet.operator(&["cluster", "status"]).well();
     assert_eq!(status["warnings"], json!([]));
-    // The old one's end is not the new one's.
+    // Revoking the original does not affect the separated client.
     fleet.operator(&["client", "revoke", "one", "--yes"]).well();
     back_up(&fleet, "two", "still here\n");
 }
@@ -110,7 +110,7 @@ fn a_data_directory_that_was_put_back_goes_on_with_one_notice() {
     fs::rename(fleet.path("aside"), fleet.path("one")).unwrap();
     let told = fleet.client("one", &["snapshot", "list"]);
     assert!(told.stderr.contains("restored to an earlier state"), "{told:?}");
-    // What it had come to since is what it gets back.
+    // `latest` is the snapshot taken after the data directory was copied.
     assert_eq!(restore(&fleet, "one", "latest").1, "newer\n");
     for _ in 0..2 {
         let done = back_up(&fleet, "one", "newest\n");

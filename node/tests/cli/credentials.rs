@@ -145,7 +145,7 @@ fn memory(process: u32) -> Vec<Vec<u8>> {
         let (from, to) = line.split_once(" rw")?.0.split_once('-')?;
         let [from, to] = [from, to].map(|address| u64::from_str_radix(address, 16).unwrap());
         let mut bytes = vec![0; (to - from) as usize];
-        // It may have been given back meanwhile.
+        // The region may have been unmapped meanwhile.
         memory.read_exact_at(&mut bytes, from).ok().map(|()| dense(&bytes))
     };
     maps.lines().filter_map(read).collect()
@@ -179,7 +179,7 @@ async fn orchestrators_and_storage_hold_no_key_to_a_backup() {
         fleet.client(&machine, &["snapshot", "create", &fleet.file(&format!("source/{machine}"))]).well();
         wanted.add_keys(&profile(fleet, &machine));
     }
-    // All by which keys pass through orchestrators.
+    // Run every operation that passes keys through the orchestrators.
     let first = "machine number 0000";
     fleet.operator(&["domain", "rotate", "office", "--yes"]).well();
     let kit = keep(fleet, first, "kit");
@@ -190,7 +190,7 @@ async fn orchestrators_and_storage_hold_no_key_to_a_backup() {
     wanted.add_keys(&profile(fleet, "new"));
     cluster.wait_status(|status| status["backup"]["clients"] == clients);
 
-    // The search finds what is there.
+    // Positive control: the search finds the secrets on a client.
     let on_a_client = wanted.found_in(&files(fleet, "new"));
     assert_eq!(Vec::from_iter(on_a_client), ["a convergence secret", "a private key", "a ring key", "an own secret"]);
     wanted.add("a client's name", first.as_bytes());

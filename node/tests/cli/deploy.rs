@@ -49,7 +49,7 @@ fn units_use_existing_commands_and_matching_examples() {
     }
 }
 
-/// systemd's own opinion, where it is installed.
+/// Validates the units with systemd, if it is installed.
 #[test]
 fn systemd_takes_the_units() {
     let dir = tempfile::tempdir().unwrap();

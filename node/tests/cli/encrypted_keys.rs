@@ -69,14 +69,14 @@ fn encrypted_keys_require_their_passphrase() {
     assert!(!begins_sealed(&data.join("client")));
     run(&mut fleet.client_command("a", &create)).well();
 
-    // Whoever wants it has them sealed from the beginning.
+    // Keys can be encrypted from enrollment on.
     let mut enroll = nuthatch();
     put(&fleet.path("token"), &fleet.token(&[]));
     enroll.env(FILE, file("two")).args(["enroll", "--token-file", &file("token"), "--json", "--data-dir"]);
     run(enroll.arg(fleet.path("b"))).well();
     assert!(begins_sealed(&fleet.path("b/client")));
 
-    // The same for who runs the cluster: an admin key.
+    // An admin key can be encrypted too.
     let home = fleet.path("home");
     assert_eq!(change(&fleet, &["--home", home.to_str().unwrap()], "one", None).well()["files"], 1);
     fleet.operator(&["client", "list"]).fails(1, "internal", &[FILE]);
@@ -85,7 +85,7 @@ fn encrypted_keys_require_their_passphrase() {
         run(list.env(FILE, file(passphrase)).args(["client", "list", "--json", "--home"]).arg(&home))
     };
     list("one").well();
-    // A change that was interrupted leaves files under either passphrase, and is gone on with.
+    // An interrupted change leaves files under both passphrases, and can be resumed.
     let (admin, before) = (home.join("admin.json"), fleet.path("before"));
     fs::copy(&admin, &before).unwrap();
     change(&fleet, &["--home", home.to_str().unwrap()], "two", Some("one")).well();

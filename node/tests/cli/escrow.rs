@@ -85,7 +85,7 @@ fn personal_machine_uses_an_escrow_key_only_with_consent() {
         &["never"],
     );
 
-    // What a machine has agreed to when it joined is that key, and no other.
+    // Consent at enrollment covers only the escrow key of that time.
     fleet.rooted(&["escrow", "set", "laptops", &second, "--yes"]).well();
     assert_eq!(fleet.client("early", &["escrow", "consent"]).well()["acted"], false);
     assert_eq!(all(), json!([null, null, second]));

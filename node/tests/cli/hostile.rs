@@ -78,7 +78,7 @@ fn damaged_keys_are_named_and_not_replaced() {
     }
     fleet.client("c", &["verify", "--read-data"]).well();
 
-    // A client that is there has keys: nobody makes others in their place.
+    // An enrolled client's missing keys are not regenerated.
     let copy = fleet.path("copy");
     fs::rename(&file, &copy).unwrap();
     fleet.client("c", &["snapshot", "list"]).fails(

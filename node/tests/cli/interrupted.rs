@@ -28,7 +28,7 @@ const LOOKS_MAX: u32 = 150_000;
 #[test]
 fn killed_backup_resumes() {
     let total = 8 * PACK;
-    // On a busy machine a backup may be over before anyone looks: then the next one is killed.
+    // On a busy machine the backup may finish before it can be killed. Try again in that case.
     let killed = || {
         let fleet = Fleet::ready();
         fleet.enroll("c", &fleet.token(&[])).well();

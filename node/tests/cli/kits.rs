@@ -90,7 +90,7 @@ fn fifteen_words_bring_everything_back() {
     fs::copy(&page, fleet.path("kit")).unwrap();
     assert_eq!(by_kit(&fleet, &["snapshot", "list"]).well(), listed);
 
-    // What may have gone wrong with the paper.
+    // Mistakes in copying the kit from paper.
     put(&fleet.path("kit"), &kit.replacen(' ', " abandno ", 1));
     by_kit(&fleet, &["snapshot", "list"]).fails(1, "invalid", &["word 2", "abandon"]);
     put(&fleet.path("kit"), &other);

@@ -38,7 +38,7 @@ fn tokens_are_listed_with_what_became_of_them_and_can_be_ended() {
     fleet.enroll("d", &other).fails(1, "denied", &["revoked", "new one"]);
     fleet.operator(&["token", "revoke", &id, "--yes"]).fails(1, "invalid", &["already revoked"]);
     fleet.operator(&["token", "revoke", "nothing", "--yes"]).fails(1, "not_found", &["nothing", "token list"]);
-    // Who has joined stays, and a stolen token that was ended is no news any more.
+    // Enrolled clients keep working, and a revoked token no longer raises a warning.
     assert_eq!(fleet.operator(&["token", "revoke", "twice", "--yes"]).well()["acted"], true);
     fleet.client("a", &["snapshot", "list"]).well();
     assert_eq!(fleet.operator(&["cluster", "status"]).well()["warnings"], json!([]));
@@ -53,7 +53,7 @@ fn revoked_client_cannot_enroll_again_with_the_same_token() {
     let shown = fleet.operator(&["client", "revoke", "left"]).well();
     assert!(shown["would"][2].as_str().unwrap().contains("--with-token"), "{shown}");
 
-    // It is said which token is left, and what ends it.
+    // The output names the token that is still usable, and how to revoke it.
     let revoked = fleet.operator(&["client", "revoke", "left", "--yes"]).well();
     assert_eq!(revoked["token_left"], 1, "{revoked}");
     fleet.operator(&["token", "revoke", revoked["token"].as_str().unwrap(), "--yes"]).well();
@@ -76,7 +76,7 @@ fn a_revoked_client_is_cut_off_and_hears_why() {
     assert_eq!((&shown["snapshots"], &shown["domain_name"]), (&json!(1), &json!("laptops")), "{shown}");
     assert_eq!(shown["snapshot_list"][0]["complete"], true, "{shown}");
 
-    // A resident client has an open connection.
+    // An agent has an open connection.
     let config = fleet.path("lost.toml");
     put(
         &config,
@@ -128,7 +128,7 @@ fn names_cannot_act_on_a_terminal_and_hints_can_be_copied() {
 fn a_warning_that_cannot_be_written_stops_nothing() {
     let fleet = Fleet::ready();
     let path = fleet.path("token");
-    // Others may read it, which is told.
+    // A token file that others can read causes a warning.
     put(&path, &fleet.token(&[]));
     let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
     let mut token = fleet.client_command("c", &["enroll", "--json"]);

@@ -67,7 +67,7 @@ fn backup_is_encrypted_and_restores_identically() {
     for dir in ["storage", "orchestrator"] {
         assert!(!any_file_has(&fleet.path(dir), &[name, words]), "{dir} holds something in the clear");
     }
-    // Without the object that holds the most, that is noticed and named.
+    // The loss of the largest object is detected and reported.
     let largest = files_below(&fleet.path("storage/objects"))
         .into_iter()
         .filter(|path| path.to_string_lossy().contains("/pack/"));

@@ -9,7 +9,7 @@ use std::{
 
 use super::fleet::{Fleet, put};
 
-/// Maps the file that it is given, and changes the byte at each place that it is told.
+/// Maps the given file, and changes the byte at each requested offset.
 const PROGRAM: &str = "
 import mmap, sys
 with open(sys.argv[1], 'r+b') as file:
@@ -21,8 +21,8 @@ for place in sys.stdin:
 /// Longer than the age at which a backup trusts a file's timestamps.
 const REST: Duration = Duration::from_millis(2100);
 
-/// Linux moves the times of a file with the first store to a page, and not with further ones
-/// until it has written that page out: half a minute later, or ten.
+/// Linux updates a file's timestamps on the first write to a mapped page, and not again until that page has been
+/// written back, which can take from half a minute to ten minutes.
 #[test]
 fn backup_detects_mmap_write_with_unchanged_mtime() {
     let fleet = Fleet::ready();

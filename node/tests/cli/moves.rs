@@ -39,7 +39,7 @@ fn orchestrators_change_address_in_turn_without_intervention() {
         wait_at(&cluster, &[(name, &address)]);
         back_up(&cluster, name).well();
     }
-    // A new member hears of no old address.
+    // A new client gets no old address.
     cluster.fleet.enroll("d", &cluster.fleet.token(&[])).well();
     assert_eq!(cluster.fleet.client("c", &["snapshot", "list"]).well()["snapshots"].as_array().map(Vec::len), Some(4));
 }
@@ -60,7 +60,7 @@ fn all_move_at_once_and_one_new_address_is_enough() {
     let status = cluster.fleet.operator(&["cluster", "status"]);
     status.fails(1, "retry", &["none of 3", "nuthatch cluster reconnect HOST:PORT"]);
 
-    // Whoever answers there has to be one of them.
+    // The node at the given address must be one of the cluster's orchestrators.
     let storage = cluster.fleet.storage.said[0].trim_start_matches("http://").to_owned();
     cluster.fleet.operator(&["cluster", "reconnect", &storage]).fails(1, "retry", &[&storage]);
     let found = cluster.fleet.operator(&["cluster", "reconnect", &addresses[0]]).well();
@@ -74,7 +74,7 @@ fn all_move_at_once_and_one_new_address_is_enough() {
     let found = cluster.fleet.client("c", &["reconnect", &addresses[1]]).well();
     assert_eq!((&found["name"], &found["address"]), (&json!("two"), &json!(addresses[1])));
     back_up(&cluster, "second\n").well();
-    // It has learnt of the others, and its resident part of all of them.
+    // The client and its agent have learned the other addresses too.
     cluster.stop("two");
     back_up(&cluster, "third\n").well();
     let is_connected = || cluster.fleet.operator(&["client", "list"]).well()["clients"][0]["connected"] == true;
@@ -89,7 +89,7 @@ fn all_move_while_the_storage_is_away_and_all_new_addresses_are_enough() {
     let addresses = ALL.map(|name| cluster.relocate(name));
     let words: Vec<&str> = ["cluster", "reconnect"].into_iter().chain(addresses.iter().map(String::as_str)).collect();
     cluster.fleet.operator(&words).well();
-    // Whatever they decide takes two of them, who have nothing but each other's word.
+    // A commit needs two orchestrators, which can learn the addresses only from each other.
     let token = cluster.fleet.token(&[]);
     assert!(token.starts_with("nuthatch-token-"), "{token}");
 }

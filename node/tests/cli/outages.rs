@@ -61,8 +61,7 @@ impl Outage {
         self.fleet.client(client, &[&["snapshot", "create", source.to_str().unwrap()], more].concat())
     }
 
-    /// Backs up until what is unchanged is taken over unopened: what was written in the last
-    /// seconds is read again.
+    /// Backs up until unchanged files are reused without reading. Recently written files are always read again.
     fn settled(&self, client: &str) {
         let settled = (0..100).any(|_| self.back_up(client)["files_unchanged"].as_u64() >= Some(80));
         assert!(settled, "unchanged files are not taken over");
@@ -89,7 +88,7 @@ impl Outage {
         fs::create_dir(self.prefix()).unwrap();
     }
 
-    /// Puts it back, over what is there: nothing but what was on its way when the disk went.
+    /// Mounts the disk again, over any uploads that were in flight when it was removed.
     fn mount(&self, disk: &str) {
         let written = objects(&self.fleet, "buckets/bucket/fleet");
         assert!(written.len() <= 2, "a storage without its marker is written to: {written:?}");
@@ -160,7 +159,7 @@ fn a_storage_that_is_empty_for_a_while_loses_nothing() {
     outage.mount("disk");
 
     for (name, before) in CLIENTS.iter().zip(&before) {
-        // Nobody has looked at anything since it is back, and nobody has stored anything.
+        // No check or backup has run since the disk came back.
         if *name == CLIENTS[0] {
             outage.restores(name, before);
         }
@@ -204,7 +203,7 @@ fn another_clusters_repository_in_the_bucket_is_left_alone() {
 fn a_storage_that_has_lost_nothing_but_its_marker_gets_it_again() {
     let outage = Outage::new();
     CLIENTS.iter().for_each(|name| outage.settled(name));
-    // Where old objects are removed, this is the first.
+    // The marker is the oldest object, so an expiry rule deletes it first.
     fs::remove_file(outage.prefix().join("nuthatch=")).unwrap();
     outage.try_to_back_up("a", &["--retry-for", "1s"]).fails(1, "retry", &["main", "marker"]);
     outage.fleet.add_storage("main", &["--adopt"]).well();
@@ -293,7 +292,7 @@ fn loss_of_a_recent_pack_also_reveals_lost_old_packs() {
     assert!(after["chunks_new"].as_u64() >= Some(2), "it is stored again: {after}");
     outage.restores("a", "latest");
 
-    // They are back, and nothing is in doubt any more.
+    // Once the packs are back, they are no longer suspect.
     lost.iter().for_each(|pack| fs::rename(aside(pack), pack).unwrap());
     outage.back_up("a");
     until(&outage.fleet, "the end of doubt", |node| node["objects_doubted"] == 0);

@@ -72,7 +72,7 @@ fn people_are_served_at_an_address_of_their_own_and_clients_where_they_were() {
     let mut fleet = fleet.with_source(&[]);
     fleet.enroll("a", &fleet.token(&[])).well();
 
-    // The operator's socket is of the other kind, and so as good as behind a firewall.
+    // The operator's socket has the other IP version, which simulates a firewall.
     if std::net::UdpSocket::bind("[::1]:0").is_ok() {
         restart(&mut fleet, "[::1]:0");
         fleet.client("a", &["snapshot", "create"]).well();

@@ -61,7 +61,7 @@ fn backup_follows_the_merged_policy_that_explain_shows() {
         assert_eq!((&said["included"], &said["from"]), (&json!(stored.contains(&name.into())), &json!(from)), "{name}");
     }
 
-    // What a person says wins for one run, unless it was fixed.
+    // The command line overrides the policy for one run, except for fixed values.
     fleet.set("domain:laptops", &["exclude+=note", "--fixed"]);
     let made =
         run(&mut fleet.client_command("a", &["snapshot", "create", "--set", "largest_file=none", "--set", "exclude="]));

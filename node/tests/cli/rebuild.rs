@@ -67,7 +67,7 @@ fn cluster_is_rebuilt_after_losing_all_orchestrators() {
     let (mut cluster, first) = at_work();
     let unused = cluster.fleet.token(&["--name", "unused"]);
     cluster.wait_status(|status| status["backup"]["clients"] == 1);
-    // Later than the backup, which does not hurry for what the storage holds anyway.
+    // This snapshot is newer than the ledger backup, which is not urgent for data that the storage already has.
     put(&cluster.fleet.path("source/file"), "second\n");
     let second = back_up(&cluster, "c");
 
@@ -95,11 +95,11 @@ fn cluster_is_rebuilt_after_losing_all_orchestrators() {
     let verified = cluster.fleet.client("c", &["verify", "--read-data"]).well();
     assert_eq!(verified["ok"], true);
 
-    // Tokens of the old life are void, and new ones good.
+    // Tokens from before the rebuild are invalid, and new ones work.
     cluster.fleet.enroll("d", &unused).fails(1, "denied", &["does not know the token"]);
     cluster.fleet.enroll("e", &cluster.fleet.token(&[])).well();
     back_up(&cluster, "e");
-    // And the new life is backed up in its turn.
+    // The rebuilt ledger is backed up too.
     let status = cluster.wait_status(|status| status["backup"]["clients"] == 2);
     assert_eq!(status["orchestrators"][0]["incarnation"], 2, "{status}");
 }
@@ -135,7 +135,7 @@ fn rebuild_reports_damaged_ledger_backups_and_uses_an_older_one() {
     cluster.wait_status(|status| status["backup"]["clients"] == 1);
     cluster.fleet.enroll("d", &cluster.fleet.token(&[])).well();
     cluster.wait_status(|status| status["backup"]["clients"] == 2);
-    // What happens at the same time is in one backup.
+    // Changes that are close in time share one ledger backup.
     while heads(&cluster).len() < 3 {
         let before = heads(&cluster).len();
         cluster.fleet.token(&[]);
@@ -151,7 +151,7 @@ fn rebuild_reports_damaged_ledger_backups_and_uses_an_older_one() {
     let shown = rebuild(&cluster, &named, &[]).well();
     assert_eq!((&shown["clients"], &shown["skipped"]), (&json!(2), &json!([])), "{shown}");
 
-    // Who may write there gives one the last name that there can be.
+    // An attacker with write access gives a backup the name that sorts last.
     let newest = all.last().unwrap();
     let (_, rest) = newest.file_name().unwrap().to_str().unwrap().split_at(24);
     let forged = newest.with_file_name("f".repeat(24) + rest);
@@ -178,7 +178,7 @@ fn rebuild_reports_damaged_ledger_backups_and_uses_an_older_one() {
     let volumes = files_below(&cluster.fleet.path("storage/objects")).into_iter();
     volumes.filter(|path| is_in(path, "cluster/volume")).for_each(|path| damage(&path, |bytes| bytes[40] ^= 1));
     rebuild(&cluster, &named, &["--yes"]).fails(1, "not_found", &["no readable ledger backup", &name(1)]);
-    // A storage that is not there now is no reason to begin with less.
+    // An unreachable storage must not lead to a rebuild from incomplete data.
     let fleet = &cluster.fleet;
     fleet.storage.signal(Signal::KILL);
     rebuild(&cluster, &named, &["--yes"]).fails(1, "retry", &[]);
@@ -211,7 +211,7 @@ fn a_rebuild_that_is_killed_goes_on_when_it_is_run_again() {
     cluster.wait_well();
     assert_eq!(restore(&cluster, &first, "then"), "first\n");
     back_up(&cluster, "c");
-    // Once more is once too often.
+    // A finished rebuild cannot be repeated.
     rebuild(&cluster, &named, &["--yes"]).fails(1, "invalid", &["is still running", "not lost"]);
 }
 
@@ -232,7 +232,7 @@ fn clients_go_on_though_they_have_seen_newer_records_than_the_backup_has() {
     heads(&cluster).iter().filter(|head| !old.contains(head)).for_each(|head| std::fs::remove_file(head).unwrap());
     let rebuilt = rebuild(&cluster, &named, &["--yes"]).well();
     assert_eq!(rebuilt["snapshots"], 2, "{rebuilt}");
-    // Whoever was removed since is back: a person has to know.
+    // The older keyset brings back removed members, so the operator must be warned.
     assert_eq!((&rebuilt["backup_keyset"], &rebuilt["known_keyset"]), (&json!(1), &json!(2)), "{rebuilt}");
     cluster.wait_well();
     back_up(&cluster, "c");
@@ -283,7 +283,7 @@ fn rebuild_works_from_any_storage() {
     assert!(listed.to_string().contains(late["snapshot"].as_str().unwrap()), "{listed}");
 }
 
-/// All orchestrators are lost, and the ledger's backups in one storage are those of an earlier day. The empty ones.
+/// Destroys all orchestrators, and rolls back one storage's ledger backups. Returns the empty replacement nodes.
 fn lose_all_and_put_back(cluster: &mut Cluster, now: &Path, then: &Path) -> Vec<String> {
     NAMES.iter().for_each(|name| cluster.lose(name));
     std::fs::rename(now, cluster.fleet.path("later")).unwrap();

@@ -79,7 +79,7 @@ fn a_kit_that_is_not_the_right_one_changes_nothing_and_says_why() {
 #[test]
 fn a_kit_that_was_found_by_somebody_is_replaced() {
     let (fleet, old) = at_work();
-    // Who has found it takes the machine's place. Its owner takes it back, and leaves the old kit behind.
+    // The finder of the kit takes over the client. The owner recovers it and replaces the kit.
     recover(&fleet, "finder", &old, &["--yes"]).well();
     assert_eq!(recover(&fleet, "a", &old, &["--new-kit", "--yes"]).well()["has_kit"], false);
     let new = words(&fleet, "a");

@@ -132,7 +132,7 @@ fn chattr_flags_are_restored() {
         && set(&source.join("for-ever"), IFlags::APPEND).is_ok();
     let saved = fleet.client("c", &["snapshot", "create", source.to_str().unwrap()]);
     let from = format!("latest:{}", source.display());
-    // Twice: what nobody may change is what it should be.
+    // Restore twice: an immutable file that is already correct is no error.
     let restore = ["restore", &from, target.to_str().unwrap(), "--overwrite", "if-changed"];
     let restored = [(); 2].map(|()| fleet.client("c", &restore));
     let names = ["", "plain", "kept", "dir", "dir/inside", "for-ever", "for-ever/record", "locked", "also-locked"];
@@ -152,7 +152,7 @@ fn a_path_of_four_thousand_bytes_comes_back() {
     fleet.enroll("c", &fleet.token(&[])).well();
     let source = fleet.path("source");
     fs::create_dir(&source).unwrap();
-    // Longer in the target than any call takes.
+    // The path in the target exceeds `PATH_MAX`.
     let name = "d".repeat(200);
     let mut at = rustix::fs::open(&source, rustix::fs::OFlags::DIRECTORY, Mode::empty()).unwrap();
     for _ in 0..20 {
@@ -203,7 +203,7 @@ fn a_restore_never_leads_out_of_its_target() {
         assert_eq!(done.json()["problems"], 1, "{mode}: {done:?}");
         assert_eq!(fs::read_to_string(outside.join("file")).unwrap(), "precious\n", "{mode}");
         assert_eq!(fs::read_dir(&outside).unwrap().count(), 1, "{mode}");
-        // What it leads to may be where people keep all of it.
+        // The symlink stays, because the user's data may be behind it.
         assert!(meta(&target.join("dir")).is_symlink());
     }
 }

@@ -43,12 +43,12 @@ fn a_restored_data_directory_is_not_voted_with() {
     for word in ["--replace one", "orchestrator add", "node vouch"] {
         assert!(said.contains(word), "{word:?}: {said}");
     }
-    // The others decide.
+    // The other two still form a quorum.
     put(&cluster.fleet.path("source/file"), "first\n");
     let source = cluster.fleet.path("source");
     cluster.fleet.client("c", &["snapshot", "create", source.to_str().unwrap()]).well();
 
-    // A person's word does not help against what the others remember.
+    // Vouching cannot override the other orchestrators' evidence of a rollback.
     cluster.stop("one");
     let config = cluster.fleet.path("one.toml");
     let vouch = || run(nuthatch().args(["node", "vouch", "--json", "--config"]).arg(&config));
@@ -86,7 +86,7 @@ fn a_data_directory_that_was_only_moved_is_vouched_for() {
     vouch().well();
     cluster.again("two");
     cluster.wait_well();
-    // And again, without a word.
+    // The next restart needs no vouching.
     cluster.stop("two");
     cluster.again("two");
     cluster.wait_well();

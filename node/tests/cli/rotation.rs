@@ -29,7 +29,7 @@ fn former_member_does_not_get_the_rotated_domain_secret() {
     let explained = || fleet.operator(&["domain", "explain", "laptops"]).well();
     assert_eq!((&explained()["exposed"], &explained()["no_kit"]), (&json!(["left"]), &json!(["away"])));
     let first = generation(&fleet, "a");
-    // Files that are younger are read again, and what is read is sealed under the newest secret.
+    // Recent files would be read again and encrypted with the newest secret.
     std::thread::sleep(std::time::Duration::from_millis(2100));
     fleet.back_up("a").well();
     for round in 1..=2_u8 {
@@ -44,7 +44,7 @@ fn former_member_does_not_get_the_rotated_domain_secret() {
     fleet.enroll("late", &token).fails(1, "denied", &["revoked"]);
     fleet.back_up("left").fails(1, "denied", &["revoked"]);
 
-    // Those who were away, and those who join, share what was stored under the newest.
+    // Offline and new members deduplicate against data stored with the newest secret.
     fleet.enroll("joined", &fleet.token(&[])).well();
     published(&fleet);
     for machine in ["away", "joined"] {

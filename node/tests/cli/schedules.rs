@@ -71,7 +71,7 @@ fn failed_run_reports_its_cause_and_always_runs_cleanup_hooks() {
     let said = fleet.operator(&["order", "diagnose", "a", "--wait", "2m"]).well();
     assert!(said["clients"][0]["details"].as_str().unwrap().contains("no such volume"), "{said}");
 
-    // Told to stop, and killed, while an action is at work.
+    // Stop the agent, and then kill it, while a hook runs.
     fleet.action("hold", "while [ -d $(dirname $0) ] && kill -0 $PPID; do sleep 0.2; done");
     fleet.set("cluster", &["before=hold"]);
     let last_are = |last: &[&str]| {
@@ -94,14 +94,14 @@ fn failed_run_reports_its_cause_and_always_runs_cleanup_hooks() {
     assert_eq!(fleet.acted()[count..count + 2], ["close failed", "close stored"]);
     assert!(missing["health"] == "failing" && number(&missing, "snapshots") > 0, "the rest is backed up: {missing}");
 
-    // A link that a policy names means what it leads to.
+    // A symlink that a policy names as a source is followed.
     put(&fleet.path("volume/file"), "there");
     std::os::unix::fs::symlink("volume", fleet.path("unmounted")).unwrap();
     fleet.shown_once("a", |shown| shown["health"] == "good");
     fleet.client("a", &["restore", "latest", &fleet.file("back")]).well();
     fleet.assert_restored("volume", "back");
 
-    // Unless a user could have root read something else by it.
+    // It is not followed if a user could redirect root with it.
     if rustix::process::geteuid().is_root() {
         std::os::unix::fs::lchown(fleet.path("unmounted"), Some(1000), None).unwrap();
         let refused = fleet.client("a", &["snapshot", "create", "--wait"]);

@@ -113,7 +113,7 @@ fn untrusting_domain_shares_verified_data_but_no_small_files() {
     let third = create("c");
     let stored = number(&third, "bytes_stored");
     assert!(stored < number(&first, "bytes_stored") / 50, "{stored}: {third}");
-    // The small file is its own, and was sealed and stored again.
+    // The small file is not shared, so it was encrypted and stored again.
     assert!(number(&third, "chunks_new") > 0, "{third}");
     restored(&fleet, "c", &source, "target");
 }

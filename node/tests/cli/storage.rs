@@ -55,7 +55,7 @@ fn storage_with_a_private_ca_works_for_all_nodes() {
     add(&["--ca-file", text(&fleet.path("access"))]).fails(1, "invalid", &["access", "no certificate"]);
     add(&["--ca-file", text(&fleet.path("none"))]).fails(1, "not_found", &["none"]);
     add(&["--ca-file", text(&ca)]).well();
-    // Who renews its credential need not say again what vouches for it.
+    // Renewing the credential keeps the CA.
     for renewal in [None, Some("--adopt")] {
         renewal.iter().for_each(|adopt| _ = add(&[adopt]).well());
         let listed = fleet.operator(&["storage", "list"]).well();

@@ -49,7 +49,7 @@ impl Rollout {
         std::thread::spawn(move || listener.incoming().flatten().for_each(|stream| _ = serve(&served, &stream)));
         put(&fleet.path("token"), &fleet.token(&[]));
         fleet.client("a", &["enroll", "--name", "a", "--owner", owner, "--token-file", &fleet.file("token")]).well();
-        // By another process: a child of this one that had it open for a moment would make it busy.
+        // Copy in a subprocess: a child that inherited an open write descriptor would cause ETXTBSY.
         assert!(
             Command::new("install").arg("-D").arg(BUILT).arg(fleet.path("bin/nuthatch")).status().unwrap().success()
         );
@@ -214,7 +214,7 @@ fn upgrade_requires_owner_consent_and_a_valid_release_signature() {
     rollout.start("upgrade = true");
     rollout.fails("not signed with the cluster's release key", "has not signed");
 
-    // What is signed is never served.
+    // The served program always differs from the signed one.
     let (signed, release) = (rollout.fleet.path("signed"), Release::name(&rollout.next));
     rollout.script("#1");
     let served = rollout.served(&rollout.next);

@@ -200,7 +200,7 @@ fn differences(before: &BTreeMap<PathBuf, Seen>, after: &BTreeMap<PathBuf, Seen>
 async fn restore_at_each_moment(overwrite: Overwrite, prepare: impl Fn(&Path, &Path)) -> usize {
     let (_source, source) = ground();
     plant(&source.join("sub"), "mine", ACCOMPLICE, 0o640, true);
-    // What is his stays his: he can strike until the end.
+    // The attacker owns the restored directory, and so can swap entries until the end.
     chown(&source, Some(ACCOMPLICE), Some(ACCOMPLICE)).unwrap();
     let mut world = world();
     let source = source.to_str().unwrap();
@@ -225,7 +225,7 @@ async fn restore_at_each_moment(overwrite: Overwrite, prepare: impl Fn(&Path, &P
             return struck;
         }
         if accomplice.struck.load(Ordering::SeqCst) > 0 {
-            // A link that was there before the restore looked is left, and told.
+            // A symlink that was already present at the first check is kept and reported.
             if done.problems.named.iter().any(|problem| problem.reason.contains("in the way of a directory")) {
                 continue;
             }
@@ -253,7 +253,7 @@ async fn a_restore_writes_nothing_through_a_link_that_appears() {
         return;
     }
     let struck = restore_at_each_moment(Overwrite::Refuse, |_, victim| {
-        // What is not there could be made; the attributes of what is there could be set.
+        // Following the link could create missing entries or change the attributes of existing ones.
         fs::create_dir_all(victim.join("a-dir")).unwrap();
         fs::set_permissions(victim.join("a-dir"), fs::Permissions::from_mode(0o700)).unwrap();
     });

@@ -107,7 +107,7 @@ async fn keeps_its_objects_and_forgets_unfinished_ones() {
     running.stop().await;
 }
 
-/// A disk may take a minute to fail with a bad sector, and whoever wants it asks again.
+/// A read of a bad sector can hang for a minute, while the client retries.
 #[tokio::test]
 async fn an_object_that_hangs_holds_up_no_other() {
     let directory = TempDir::new().unwrap();
@@ -127,7 +127,7 @@ async fn an_object_that_hangs_holds_up_no_other() {
     assert_eq!(well.expect("others hang as well").unwrap(), body(1000, 1));
     let stored = tokio::time::timeout(10 * timeout, store.put_new("more", body(1000, 2))).await;
     stored.expect("what is stored hangs as well").unwrap();
-    // Whoever opens it to write lets the readers go on.
+    // Opening the pipe for writing unblocks the readers.
     drop(std::fs::OpenOptions::new().read(true).write(true).open(&stuck).unwrap());
     hanging.shutdown().await;
     running.stop().await;

@@ -38,7 +38,7 @@ fn a_file_is_replaced_as_a_whole() {
     let (directory, disk) = open();
     assert_eq!(disk.read("f").unwrap_err().kind(), ErrorKind::NotFound);
     disk.replace("f", b"one").unwrap();
-    // What a crash leaves: a replacement that was not finished, here even a link.
+    // A crash leaves a temporary file behind. Here it is even a symlink.
     let left = directory.path().join("a/b/f.new");
     std::os::unix::fs::symlink(directory.path().join("victim"), &left).unwrap();
     let before = std::fs::File::options().read(true).open(directory.path().join("a/b/f")).unwrap();

@@ -85,7 +85,7 @@ fn extended_attributes_and_acls_replace_those_that_are_there() {
     new.finish(0, &attributes(Kind::File, 0o660, &labels)).unwrap();
     assert_eq!(files.xattrs(&root.join("new")).unwrap(), labels);
 
-    // What cannot be set is told, and everything else is done.
+    // An attribute that cannot be set is reported, and the others are applied.
     let strange = [xattr("nonsense", b"x"), xattr("user.kept", b"y")];
     let error = files.set_attributes(&file, &attributes(Kind::File, 0o604, &strange)).unwrap_err();
     assert!(error.to_string().contains("nonsense"), "{error}");

@@ -77,7 +77,7 @@ async fn connection_survives_unavailable_records_and_closes_when_membership_ends
     let peer = there.dial(&address, Some(identity.key()), Pace::Busy, TIMEOUT).await.unwrap();
     assert!(is_answered(&peer).await);
 
-    // An orchestrator that starts again, or was removed, has no records to look into.
+    // A restarting or removed orchestrator has no records with which to identify callers.
     becomes(None);
     assert!(is_answered(&peer).await);
     becomes(Some(Rank::Member));

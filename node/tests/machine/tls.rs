@@ -97,7 +97,7 @@ async fn only_the_configured_ca_is_trusted() {
         let error = failure(&believing(&running, wrong)).await;
         assert!(error.contains("storage's CA did not sign") && error.contains("--adopt"), "{error}");
     }
-    // Without one, the machine's authorities count, and none of them signed it.
+    // Without a configured CA, the system's CAs apply, and none of them signed the certificate.
     let error = failure(&running.storage).await;
     assert!(error.contains("does not trust") && error.contains("--ca-file"), "{error}");
     // One of several is enough.

@@ -182,7 +182,7 @@ impl Walk {
                 .unwrap();
             (done.status.success(), String::from_utf8(done.stdout).unwrap())
         };
-        // On a busy machine the orchestrators may be about to choose who leads.
+        // On a busy machine, a leader election may be in progress.
         let chooses = |(well, said): &(bool, String)| !well && said.contains("have not elected a leader");
         let mut looks = std::iter::repeat_with(once).take(60);
         let (well, said) = looks.find(|look| !chooses(look)).expect("nobody ever leads");
@@ -200,7 +200,7 @@ fn form(line: &str) -> String {
         let is_id = bare.len() >= 8 && bare.bytes().all(|byte| byte.is_ascii_hexdigit());
         let is_code = bare.len() == 19 && bare.split('-').all(|group| group.len() == 4);
         let differs = is_id || is_code || bare.starts_with('/') || bare.bytes().any(|byte| byte.is_ascii_digit());
-        // Whoever leads is nobody's choice.
+        // The choice of the leader is not deterministic.
         let leads = ["leader", "follower"].contains(&word);
         if differs || leads { "#".to_owned() } else { word.to_owned() }
     };
