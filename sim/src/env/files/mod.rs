@@ -290,7 +290,7 @@ impl Directory for Held {
     }
 
     fn rename(&self, from: Name<'_>, to: Name<'_>) -> io::Result<()> {
-        // Nothing else happens between these: a node's work is interrupted only where it waits.
+        // These steps are atomic, because a simulated node is interrupted only at await points.
         let renamed = self.hold(from)?;
         match self.remove(to) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

@@ -350,10 +350,10 @@ pub fn names(directory: &Shared, user: &User) -> io::Result<Vec<OsString>> {
     let Body::Directory(names) = &directory.body else { return Err(io::ErrorKind::NotADirectory.into()) };
     user.check(&directory, READ)?;
     let mut names: Vec<OsString> = names.keys().cloned().collect();
-    // In an order that nobody can mistake for the names' own.
+    // Sort by hash, so that callers cannot rely on name order.
     let hash = |name: &OsString| *blake3::hash(name.as_encoded_bytes()).as_bytes();
     names.sort_by_key(hash);
-    // Some come twice: they went, and came back, while they were listed.
+    // List some names twice, as when they are removed and recreated during a listing.
     let twice: Vec<OsString> = names.iter().filter(|name| hash(name)[0] < LISTED_TWICE).cloned().collect();
     names.extend(twice);
     Ok(names)

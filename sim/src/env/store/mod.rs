@@ -1,7 +1,7 @@
-//! The object storage as nodes reach it: the two halves of `env::store`.
+//! The simulated implementations of `env::store`, for clients and for orchestrators.
 //!
-//! Invariant: a request that has left a node is no longer its own. It arrives,
-//! late perhaps, and takes effect even if its sender has died or given up.
+//! Invariant: a request that has been sent arrives, perhaps late, and takes effect even if its sender has crashed or
+//! timed out.
 
 mod disk;
 mod gate;
@@ -217,7 +217,7 @@ fn check_place(storage: &Storage, target: &str) -> Result<(), StoreError> {
 fn read(what: &str, answer: Result<Reply, String>) -> Result<Bytes, StoreError> {
     match answer {
         Ok(reply) if reply.status == 416 => Ok(Bytes::new()),
-        // One byte of which half arrived is none.
+        // Truncating a one-byte reply leaves an empty body.
         Ok(reply) if reply.status == 200 && reply.body.is_empty() && reply.length > 0 => {
             Err(StoreError::Unclear { what: what.to_owned(), reason: "the reply was cut short".to_owned() })
         }
@@ -272,7 +272,7 @@ impl ObjectStore for SimObjectStore {
             return Err(StoreError::Invalid { reason: format!("no ticket is minted for {len} bytes") });
         }
         self.target(path)?;
-        // An orchestrator that was taken over: what is stored by this ticket is found by nobody.
+        // A compromised orchestrator misdirects the upload to a name that no reader uses.
         let path = if self.lies() { format!("{path}0") } else { path.to_owned() };
         Ok(ticket::mint_put(&self.storage, &self.credential, &path, len, hash, now))
     }

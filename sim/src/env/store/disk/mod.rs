@@ -294,13 +294,13 @@ impl Disk {
         let (back, gone): (Vec<_>, Vec<_>) = destroyed
             .into_iter()
             .partition(|one| one.at_ms >= since_ms || (one.is_rot && self.objects.contains_key(&one.target)));
-        // What was lost of an object that is as it was again was another, later and worse.
+        // Once an object is restored, later losses of its damaged versions no longer count.
         let is_whole =
             |one: &Destroyed| back.iter().any(|other| other.target == one.target && other.at_ms <= one.at_ms);
         self.destroyed = gone.into_iter().filter(|one| !is_whole(one)).collect();
         let is_any = !back.is_empty() || !self.unreadable.is_empty();
         self.unreadable.clear();
-        // The last first: what was destroyed twice is as it was before the first time.
+        // Restore in reverse order, so that an object destroyed twice gets its original bytes.
         back.into_iter().rev().for_each(|one| _ = self.objects.insert(one.target, one.object));
         is_any
     }

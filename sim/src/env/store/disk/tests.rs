@@ -26,7 +26,7 @@ fn objects_stored_on_a_substitute_disk_vanish_with_it() {
     let mut disk = disk();
     disk.exchange(20);
     assert_eq!(names(&disk), ["o1", "o2"]);
-    // It is exchanged for one, however often that is tried.
+    // A second exchange has no effect.
     disk.exchange(0);
     disk.put(40, "meanwhile", Bytes::new());
     disk.come_back(50);
