@@ -365,7 +365,7 @@ async fn own_segments_stand_in_for_a_published_one_that_is_lost() {
     assert_eq!(world.context.distrust.keys(), [ObjectPrefix::Index(DOMAIN).object(published.name)], "it is told of");
 }
 
-/// Runs a backup, and returns the number of store requests with the outcome.
+/// Runs a backup, and returns the number of GET requests with the outcome.
 async fn asked(world: &World, job: BackupJob) -> (usize, Outcome) {
     let before = world.objects.gets.load(Ordering::SeqCst);
     let outcome = world.try_backup(job).await.unwrap();

@@ -81,7 +81,7 @@ fn completions_and_manual_pages_know_every_command() {
     assert_eq!(done["pages"], std::fs::read_dir(&pages).unwrap().count());
 }
 
-/// Where dpkg is installed. `.ci/run` installs it, too.
+/// Builds the package if dpkg is available. `.ci/run` installs it, too.
 #[test]
 fn the_package_has_the_program_and_the_configuration_that_its_units_name() {
     if Command::new("dpkg").arg("--version").output().is_err() {

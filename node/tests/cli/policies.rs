@@ -187,7 +187,7 @@ fn a_program_below_the_least_version_backs_up_nothing_and_both_sides_say_so() {
 }
 
 #[test]
-fn removing_a_compromised_admin_reverts_its_policy_changes() {
+fn removing_a_compromised_admin_can_revert_its_policy_changes() {
     let fleet = Fleet::ready().with_source(&[]);
     fleet.enroll("a", &fleet.token(&[])).well();
     let key = super::people::key_of(&fleet, "thief");
