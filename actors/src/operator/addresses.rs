@@ -11,13 +11,13 @@ use protocol::{
 use super::{Operator, PAUSE, roster::keyset_of};
 use crate::net::link::Remedy;
 
-/// What a person can do at the operator's machine when all orchestrators have moved.
+/// The advice shown when all orchestrators have moved.
 pub(super) const REMEDY: Remedy = Remedy {
     text: "run `nuthatch cluster reconnect HOST:PORT` with the new address of any one. If they and their disks are \
            lost, run `nuthatch cluster rebuild`",
     told: |_| None,
 };
-/// How long orchestrators that do not find each other may take to say where they are.
+/// The time that isolated orchestrators may take to publish their address records.
 const WORD_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Operator {
@@ -25,7 +25,7 @@ impl Operator {
     pub(super) async fn located(&self, keyset: &Record) -> Result<Vec<Orchestrator>, Failure> {
         let subjects = keyset_of(keyset)?.orchestrators.iter().map(|node| Subject::Address(node.id())).collect();
         let said = match self.records(subjects).await {
-            // An older program does not know such records: nobody there says that it has moved.
+            // An older orchestrator has no address records.
             Err(failure) if failure.code == Code::Invalid => Vec::new(),
             said => said?,
         };
@@ -35,9 +35,8 @@ impl Operator {
         Ok(set.roster())
     }
 
-    /// Looks for orchestrators at new addresses, and remembers them. They find the others by
-    /// themselves as long as they reach the storage; those that are named together are told
-    /// of each other.
+    /// Finds orchestrators at new addresses, remembers them and introduces them to each other. They discover the rest
+    /// through the storage.
     pub async fn reconnect(&self, addresses: &[String]) -> Result<Vec<Orchestrator>, Failure> {
         let looks = addresses.iter().map(|address| self.link.find(address));
         let found: Vec<Orchestrator> =
@@ -48,7 +47,7 @@ impl Operator {
         Ok(found)
     }
 
-    /// Tells each of these orchestrators where the others are, by their own word.
+    /// Exchanges the address records of these orchestrators among them.
     async fn introduce(&self, nodes: &[Orchestrator]) {
         let give_up = self.env.clock.monotonic() + WORD_TIMEOUT;
         loop {
@@ -59,7 +58,7 @@ impl Operator {
             };
             let said = futures_util::future::join_all(nodes.iter().map(ask)).await;
             let records: Vec<SignedRecord> = said.into_iter().flatten().flat_map(|page| page.items).collect();
-            // One that reaches nobody says soon where it is.
+            // An isolated orchestrator publishes its address shortly.
             if records.len() >= nodes.len() || self.env.clock.monotonic() >= give_up {
                 let tell = |node| self.ask(node, wire::Submit { records: records.clone() });
                 futures_util::future::join_all(nodes.iter().map(tell)).await;

@@ -1,8 +1,7 @@
 //! Adds and removes admins.
 //!
-//! Invariant: whoever leaves takes nothing along. What counts and was signed by that admin
-//! is signed again by this one before the keyset that removes it, so that at no moment a
-//! domain is gone, or a client that was revoked is one again.
+//! Invariant: removing an admin loses no record. Their effective records are re-signed before the keyset changes, so
+//! that no domain disappears and no revocation lapses even briefly.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -18,25 +17,25 @@ use protocol::{
 
 use super::{Operator, records::batches, roster::Roster};
 
-/// How long most orchestrators may take to answer, and how long to wait before they are asked again.
+/// The timeout for reaching a majority, and the delay between attempts.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_secs(1);
 /// Admins that a keyset has room for, beside its orchestrators: a record stays below
 /// `limits::RECORD_BYTES_MAX`.
 const ADMINS_MAX: usize = 100;
 
-/// What a change of the admins came to.
+/// The result of adding or removing an admin.
 #[derive(Debug, Clone)]
 pub struct ChangedAdmins {
     /// The number of the keyset in force.
     pub keyset: u64,
-    /// Who joined, or left.
+    /// The admin who was added or removed.
     pub admin: Admin,
     /// Records that were signed again.
     pub signed_again: usize,
 }
 
-/// An admin who is to leave, and all that anybody has signed.
+/// A planned removal of an admin, with all known records.
 pub struct Leaving<'a> {
     operator: &'a Operator,
     roster: Roster,
@@ -45,8 +44,7 @@ pub struct Leaving<'a> {
 }
 
 impl Leaving<'_> {
-    /// The same now, as a person takes a while to decide: of others all that they have signed since, of this admin
-    /// what was shown.
+    /// Refreshes the other authors' records after the user has confirmed. This admin's stay as they were shown.
     pub async fn again(mut self) -> Result<Self, Failure> {
         let now = self.operator.leaving(&self.admin).await?;
         let key = self.admin.key;
@@ -55,25 +53,24 @@ impl Leaving<'_> {
         Ok(self)
     }
 
-    /// What counts and is this admin's word.
+    /// The effective records that this admin has signed.
     pub fn signed(&self) -> impl Iterator<Item = &Record> {
         // A policy says nothing unless an index names it.
         self.known.winners().filter(|record| self.is_theirs(record) && !matches!(record.subject(), Subject::Policy(_)))
     }
 
-    /// Shared secrets are none of it: whoever has one seals it again.
+    /// Excludes shared secrets, which their holders encrypt again.
     fn is_theirs(&self, record: &Record) -> bool {
         *record.author() == self.admin.key && !matches!(record.subject(), Subject::Secret(_))
     }
 
-    /// Whether there is any word about this but that admin's.
+    /// Whether another author has a record about this subject.
     pub fn has_other(&self, subject: Subject) -> bool {
         self.known.about(subject).any(|record| *record.author() != self.admin.key)
     }
 
-    /// Ends what the admin may do: what it signs from now on, and signed before, counts no
-    /// more. What counts now is signed again by this operator, `except` for some of it: there counts what others
-    /// said before.
+    /// Removes the admin, which invalidates all their signatures. This operator re-signs their effective records; the
+    /// subjects in `except` revert to other authors' records instead.
     pub async fn remove(&self, except: &BTreeSet<Subject>, root: &Signer) -> Result<ChangedAdmins, Failure> {
         let (operator, number) = (self.operator, self.roster.record.version().keyset);
         operator.check_root(root)?;
@@ -83,8 +80,8 @@ impl Leaving<'_> {
         let mut rest = operator.trust().records();
         rest.insert_all(self.known.iter().filter(|record| !is_left_out(record)).cloned());
 
-        // Before the keyset, so that nothing is gone for a moment. A thief may have left no higher version: then it
-        // counts once he has gone.
+        // Re-sign before the keyset changes, so that there is no gap. If an attacker has used the highest version, the
+        // copy takes effect after the removal.
         let now = |record: &Record| record.version().next(number).unwrap_or(record.version());
         let again: Vec<&Record> = rest.winners().filter(|record| self.is_theirs(record)).collect();
         for batch in batches(again.iter().filter_map(|record| operator.sign_again(record, now(record)))) {
@@ -94,8 +91,8 @@ impl Leaving<'_> {
         // What others have signed meanwhile stays: a storage may have got another credential.
         let others = operator.known_to_most(&self.roster, Vec::new()).await?;
         rest.insert_all(others.into_iter().filter(|record| *record.author() != self.admin.key));
-        // Clients believe no version that is lower than one that they have seen, and he may sign until the last
-        // moment: with the new keyset comes what is newer than all of that.
+        // Clients reject versions below one that they have seen, and the admin can sign until the removal. Versions
+        // under the new keyset outrank all of those.
         let is_followed = |record: &&Record| match record.subject() {
             Subject::Domain(_) | Subject::Storage(_) | Subject::Policies => true,
             Subject::AdminSecrets(_) => false,
@@ -104,7 +101,7 @@ impl Leaving<'_> {
         let renewed = rest.winners().filter(is_followed);
         let renewed = renewed.filter_map(|record| operator.sign_again(record, Version::first(number + 1)));
         let secrets = operator.gathered(&rest, &keyset, root).into_iter();
-        // Clients that have followed his policies take no word that there are none but this.
+        // Clients that followed this admin's policies need a signed empty index to drop them.
         let is_gone = except.contains(&Subject::Policies) && rest.winner(&Subject::Policies).is_none();
         let secrets = secrets.chain(is_gone.then(|| Payload::Policies(PolicyIndex::default())));
         let secrets = secrets.map(|secrets| operator.sign(Version::first(number + 1), secrets));
@@ -124,7 +121,7 @@ impl Operator {
         self.signer.public()
     }
 
-    /// Lets another key sign records, and open the domains' secrets. The same again is no failure.
+    /// Adds an admin, who can then sign records and decrypt domain secrets. Idempotent.
     pub async fn add_admin(&self, admin: Admin, root: &Signer) -> Result<ChangedAdmins, Failure> {
         let roster = self.roster().await?;
         self.check_root(root)?;
@@ -141,7 +138,7 @@ impl Operator {
         Ok(ChangedAdmins { keyset: record.version().keyset, admin, signed_again: 0 })
     }
 
-    /// Looks at what it means that an admin leaves.
+    /// Plans an admin's removal.
     pub async fn leaving(&self, admin: &Admin) -> Result<Leaving<'_>, Failure> {
         let roster = self.roster().await?;
         if admin.key == self.key() {
@@ -157,21 +154,20 @@ impl Operator {
         Ok(Leaving { operator: self, roster, admin: admin.clone(), known })
     }
 
-    /// All that any of most orchestrators keeps about these subjects, or about all that are listed: one that was
-    /// away may lack the newest.
+    /// Collects the records about these subjects (all listed ones, if empty) from a majority, since one node may lag.
     pub(super) async fn known_to_most(&self, roster: &Roster, subjects: Vec<Subject>) -> Result<Vec<Record>, Failure> {
         let call = wire::GetRecords { all: true, ..wire::GetRecords::about(subjects) };
         let known = self.ask_most(roster, |node| self.list_records(Some(node), call.clone())).await?;
         Ok(known.into_iter().flatten().collect())
     }
 
-    /// Has most orchestrators keep records.
+    /// Stores records on a majority of the orchestrators.
     pub(super) async fn submit_to_most(&self, roster: &Roster, records: Vec<SignedRecord>) -> Result<(), Failure> {
         let submit = |node| self.ask_much(node, wire::Submit { records: records.clone() });
         self.ask_most(roster, submit).await.map(drop)
     }
 
-    /// Asks all orchestrators. Fails unless most of them answer.
+    /// Calls all orchestrators. Fails unless a majority answers.
     async fn ask_most<'a, T, F>(
         &self,
         roster: &'a Roster,

@@ -22,13 +22,13 @@ use crate::{
     net::{Endpoint, Pace},
 };
 
-/// How long a node is asked to take its adoption: one that restarts is waited for.
+/// The time for which an adoption is retried, long enough for a node to restart.
 const ADOPT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A node that is to be an orchestrator, as a person names it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Candidate {
-    /// For people.
+    /// The display name.
     pub name: String,
     /// The address on which it listens, as `host:port`.
     pub address: String,
@@ -66,8 +66,7 @@ pub async fn init(
             more: Default::default(),
         };
         let cluster = ClusterId::of_root(&root.public());
-        // Some may have been adopted before an earlier attempt was interrupted: what was
-        // signed then is what the others get.
+        // If an interrupted attempt has adopted some nodes, reuse its keyset for the rest.
         let record = match adopted {
             Some(record) if names_the_same(&record, &keyset) => record,
             Some(_) => {
@@ -104,7 +103,7 @@ pub(super) async fn meet(
     candidate: &Candidate,
     root: &PublicKey,
 ) -> Result<(Orchestrator, Option<Record>), Failure> {
-    // Whoever answers is looked at first: an unexpected key is not an unreachable node.
+    // Dial without pinning a key, so that a wrong key is not reported as an unreachable node.
     let dialed = endpoint.dial(&candidate.address, None, Pace::Busy, TIMEOUT).await;
     let peer = dialed.map_err(|failure| about(candidate, failure))?;
     let hello = peer.call(wire::Hello { agent: AGENT.into() }, TIMEOUT).await;
@@ -145,8 +144,7 @@ pub(super) async fn meet(
     Ok((orchestrator, adopted))
 }
 
-/// Hands the adoption to one node. Repeated until it is taken, since a cluster of
-/// which some nodes know and others do not is of no use to anyone.
+/// Adopts one node, with retries, because a partly adopted cluster is useless.
 pub(super) async fn adopt_one(
     env: &Env,
     endpoint: &Endpoint,

@@ -6,12 +6,12 @@ use protocol::{failure::Failure, ids::Hash, wire};
 
 use super::Operator;
 
-/// Longer than a change waits for its backup while somebody asks.
+/// Longer than the delay before a requested ledger backup.
 const TIMEOUT: Duration = Duration::from_secs(90);
 const PAUSE: Duration = Duration::from_millis(250);
 
 impl Operator {
-    /// How far the log has come.
+    /// The highest applied log index of any orchestrator.
     pub(super) async fn applied(&self) -> Result<u64, Failure> {
         let applied = self.status().await?.into_iter().filter_map(|(_, status)| Some(status.ok()?.applied)).max();
         applied.ok_or_else(|| Failure::retry("no orchestrator responds"))

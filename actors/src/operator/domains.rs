@@ -1,7 +1,7 @@
 //! Manages a domain's secrets: sharing them among admins, delivering them to members, rotation and escrow.
 //!
-//! Invariant: a generation is decided by the log before anybody is told of it, and has all before it in its record. The
-//! domain names it only once its members' copies are with most orchestrators.
+//! Invariant: a generation is committed to the log before it is distributed, and its record includes all earlier ones.
+//! The domain record names it only once a majority of the orchestrators has the members' copies.
 
 use control::RecordSet;
 use protocol::{
@@ -32,26 +32,26 @@ use super::{
     records::{batches, next_version},
 };
 
-/// How often another admin may come first.
+/// The maximum number of attempts when other admins rotate concurrently.
 const ROTATIONS_MAX: u32 = 8;
-/// What a generation adds to the counter of its domain's record: more than all other changes that are made meanwhile, so
-/// that none of these brings back the index keys before it.
+/// The increase of a domain record's version for each generation. It outranks any concurrent edits, so that they cannot
+/// restore older index keys.
 const GENERATION_STEP: u64 = 1 << 16;
-/// Low bits of the counter of a member's secrets, which have the time: above them stands the generation.
+/// In the version counter of a member's secrets, these low bits hold the time, and the rest the generation.
 const TIME_BITS: u32 = 44;
 
-/// What came of sending a domain's secrets to its members.
+/// The result of sending a domain's secrets to its members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Delivered {
     /// The generation that was made, or else the newest.
     pub generation: u32,
-    /// To how many members it was sent.
+    /// The number of members that it was sent to.
     pub members: usize,
     /// The names of those that were left out, since they are revoked.
     pub left_out: Vec<String>,
 }
 
-/// What most orchestrators know of a domain.
+/// A domain's records, collected from a majority.
 struct Known {
     roster: Roster,
     records: RecordSet,
@@ -67,14 +67,13 @@ impl Known {
 }
 
 impl Operator {
-    /// New secrets for a domain whose chunks are sealed so.
+    /// Generates the secrets of a new domain.
     pub fn make_secrets(&self, cipher: Cipher) -> Welcome {
         let first = Generation { number: 0, cipher, secret: self.env.rng.array() };
         Welcome { generations: vec![first], index: IndexKeys::new(self.env.rng.array()), more: Default::default() }
     }
 
-    /// Adds a domain whose secrets were made on this machine: all of them go sealed to the admins, its index key to the
-    /// orchestrators.
+    /// Adds a domain. Its secrets are encrypted to the admins, and its index key to the orchestrators.
     pub async fn add_domain(
         &self,
         name: &str,
@@ -101,7 +100,7 @@ impl Operator {
         Ok(domain)
     }
 
-    /// Seals the secrets of a domain to the admins, which one of them has from elsewhere.
+    /// Encrypts a domain's secrets, obtained elsewhere, to all admins.
     pub async fn share_secrets(&self, domain: DomainId, secrets: &Welcome) -> Result<(), Failure> {
         self.submit(vec![self.for_admins(&self.keyset().await?.1, domain, secrets)?]).await
     }
@@ -114,8 +113,8 @@ impl Operator {
         opened(&records, domain, &[self.signer.sealing()])
     }
 
-    /// Seals the secrets of all domains to the admins and the root that there are now. The domains whose record does not name
-    /// their newest.
+    /// Encrypts every domain's secrets to the current admins and root. Returns the domains whose record does not name
+    /// their newest generation.
     pub(super) async fn wrap_for_admins(&self, root: &Signer) -> Result<Vec<DomainId>, Failure> {
         let mut behind = Vec::new();
         let domains = self.records(Vec::new()).await?.into_iter().filter_map(|record| match record.subject() {
@@ -124,7 +123,7 @@ impl Operator {
         });
         for id in domains {
             let known = self.known(&id).await?;
-            // One that nobody can open must not keep anybody from the others.
+            // One undecryptable domain must not block the others.
             let secrets = opened(&known.records, &known.domain, &[root.sealing(), self.signer.sealing()]);
             let Ok(Some(secrets)) = secrets else { continue };
             let sealed = self.for_admins(&known.roster.keyset, id, &secrets)?;
@@ -134,15 +133,15 @@ impl Operator {
         Ok(behind)
     }
 
-    /// All that admins have sealed of each domain in these records, sealed to those of a keyset: what one of them has
-    /// signed may have a generation that nobody else's has.
+    /// Merges all admins' copies of each domain's secrets, and encrypts them to a keyset's admins. Any copy may have a
+    /// generation that the others lack.
     pub(super) fn gathered(&self, records: &RecordSet, keyset: &Keyset, root: &Signer) -> Vec<Payload> {
         let keys = [root.sealing(), self.signer.sealing()];
         let sealed = |domain: &Domain| self.for_admins(keyset, domain.id, &opened(records, domain, &keys).ok()??).ok();
         records.domains().filter_map(sealed).collect()
     }
 
-    /// Gives a domain a new generation and a new index key, which who was revoked does not get.
+    /// Gives a domain a new generation and index key, which revoked members do not receive.
     pub async fn rotate(&self, id: &DomainId) -> Result<Delivered, Failure> {
         let known = self.known(id).await?;
         let mut secrets = self.own_copy(&known)?;
@@ -155,13 +154,14 @@ impl Operator {
             let proposed = self.sign(known.next(sealed.subject())?, sealed);
             let decided = self.call(wire::Rotate { secrets: proposed.clone() }).await?;
             if decided == proposed {
-                // Nothing is sealed under a secret that would be lost with the orchestrators. A rebuild does the rest.
+                // Back the secret up before it is used, so that it survives the loss of all orchestrators. A rebuild
+                // completes the delivery.
                 self.tell_admins(&known, &next).await?;
                 self.wait_for_backup(before).await?;
                 let delivered = self.publish(id, &next).await?;
                 return Ok(Delivered { generation: next.generation(), ..delivered });
             }
-            // It may have told some of its generation, or none: whatever was sealed under it has to stay readable.
+            // The other admin's generation may already be in use, so it must be kept.
             probe::sometimes("another admin's rotation has come first");
             let mut theirs = self.trust().records();
             theirs.insert_all([known.roster.record.clone(), Record::open(decided, &self.cluster)?]);
@@ -187,7 +187,7 @@ impl Operator {
         self.publish(id, &secrets).await
     }
 
-    /// Has a domain's members seal what opens their backups to this key, or to none.
+    /// Sets or clears the escrow key to which a domain's members encrypt their keys.
     pub async fn set_escrow(&self, id: &DomainId, key: Option<EscrowKey>, root: &Signer) -> Result<(), Failure> {
         let known = self.known(id).await?;
         self.check_root(root)?;
@@ -196,7 +196,7 @@ impl Operator {
             .await
     }
 
-    /// A domain that says this of escrow.
+    /// A copy of the domain with this escrow key, signed by the root.
     pub(super) fn with_escrow(&self, domain: &Domain, key: Option<EscrowKey>, root: &Signer) -> Domain {
         let escrow = key.map(|key| Escrow { cluster: self.cluster, domain: domain.id, key, more: Default::default() });
         let mut domain = domain.clone();
@@ -204,7 +204,7 @@ impl Operator {
         domain
     }
 
-    /// Seals these secrets to the admins.
+    /// Encrypts these secrets to the admins, and submits them to a majority.
     async fn tell_admins(&self, known: &Known, secrets: &Welcome) -> Result<(), Failure> {
         let sealed = self.for_admins(&known.roster.keyset, known.domain.id, secrets)?;
         // Of one admin's records the one with more generations stays, whichever comes last.
@@ -222,7 +222,7 @@ impl Operator {
         }
     }
 
-    /// Tells of these secrets: members, and then the domain's record and the orchestrators.
+    /// Distributes secrets: first to members, then to the domain record and the orchestrators.
     async fn publish(&self, id: &DomainId, secrets: &Welcome) -> Result<Delivered, Failure> {
         let (known, secrets) = (self.known(id).await?, &mut secrets.clone());
         // Another admin may have rotated it under another keyset.
@@ -248,7 +248,7 @@ impl Operator {
         Ok(Delivered { generation, members: members.len(), left_out })
     }
 
-    /// Has the domain's record name the newest of these generations, unless it names that or a later one. Whether it did.
+    /// Advances the domain record to the newest generation. Returns true if it was already there or beyond.
     async fn announce(&self, id: &DomainId, secrets: &Welcome) -> Result<bool, Failure> {
         let known = self.known(id).await?;
         let Some(steps @ 1..) = secrets.generation().checked_sub(known.domain.generation) else { return Ok(true) };
@@ -301,31 +301,31 @@ impl Operator {
     fn for_admins(&self, keyset: &Keyset, domain: DomainId, secrets: &Welcome) -> Result<Payload, Failure> {
         let root = keyset.later_root().unwrap_or(self.trust().root);
         let keys: Vec<PublicKey> = keyset.admins.iter().map(|admin| admin.key).chain([root]).collect();
-        // A key that was mistyped is nobody's.
+        // Skip invalid keys, such as mistyped ones.
         let to: Vec<EncryptionKey> = keys.iter().filter_map(|key| sign::to_x25519(key).ok()).collect();
         Ok(Payload::AdminSecrets(AdminSecrets::seal(domain, secrets, &to, &mut |bytes| self.env.rng.fill(bytes))?))
     }
 
     fn for_member(&self, member: &ClientStatus, secrets: &Welcome, version: Version) -> Result<SignedRecord, Failure> {
         let (enrollment, fill) = (&member.enrollment, &mut |bytes: &mut [u8]| self.env.rng.fill(bytes));
-        // A machine that was stolen gets nothing; its kit does.
+        // A revoked machine's own key is left out, but its recovery kit can still decrypt.
         let to: Vec<EncryptionKey> =
             (!member.revoked).then_some(enrollment.keys.sealing).into_iter().chain([enrollment.kit.opening]).collect();
-        // A member that has named keys to which nothing can be sealed keeps nobody else from the secrets.
+        // A member with invalid keys must not block delivery to the others.
         let sealed = MemberSecrets::seal(enrollment.client, secrets, &to, fill)
             .or_else(|_| MemberSecrets::seal(enrollment.client, secrets, &[], fill))?;
         Ok(self.sign(version, Payload::MemberSecrets(sealed)))
     }
 }
 
-/// The index keys, as a domain's record commits to them, and by the salt to all other secrets: the same for every admin
-/// who has these.
+/// The domain record's commitment to the index keys. The salt derives from all secrets, so it binds them too and is the
+/// same for every admin.
 fn committed(secrets: &Welcome) -> Committed {
     let salt = blake3::derive_key("nuthatch v2 index salt", &Zeroizing::new(codec::encode(secrets)));
     Committed::new(salt, codec::encode(&secrets.index))
 }
 
-/// All that admins have sealed of a domain's secrets, as far as these keys open it. None if they have sealed nothing.
+/// Decrypts and merges the admins' copies of a domain's secrets. Returns None if there is no copy.
 fn opened(records: &RecordSet, domain: &Domain, keys: &[DecryptionKey]) -> Result<Option<Welcome>, Failure> {
     let sealed = records.about(Subject::AdminSecrets(domain.id)).filter_map(|record| match record.payload() {
         Payload::AdminSecrets(sealed) => Some(sealed),
@@ -334,7 +334,7 @@ fn opened(records: &RecordSet, domain: &Domain, keys: &[DecryptionKey]) -> Resul
     let sealed: Vec<&AdminSecrets> = sealed.collect();
     let mut all: Vec<Welcome> =
         sealed.iter().filter_map(|sealed| keys.iter().find_map(|key| sealed.open(key).ok())).collect();
-    // Where they differ, those count to which the domain's record commits.
+    // On conflict, prefer the copy that matches the domain record's commitment.
     all.sort_by_key(|secrets| committed(secrets).hash(&SecretId::DomainIndex(domain.id)) != domain.index);
     let all = all.into_iter().reduce(|mut all, more| {
         all.add(&more);

@@ -16,7 +16,7 @@ use protocol::{
 use super::Operator;
 
 impl Operator {
-    /// Gives an order, which waits so long for who is away.
+    /// Issues an order, which stays valid for `waits` for offline clients.
     pub async fn order(&self, to: Selector, task: Task, waits: Duration) -> Result<Order, Failure> {
         self.give(self.new_order(to, task, waits)).await
     }
@@ -54,7 +54,7 @@ impl Operator {
         self.link.require_cluster_version(&*self.env.clock, cluster_version::HISTORY, what).await
     }
 
-    /// The orders, or one; and what came of them.
+    /// Lists all orders, or one, with their results.
     pub async fn orders(&self, only: Option<OrderId>) -> Result<Vec<(Order, wire::OrderStatus)>, Failure> {
         let page = |last: Option<&wire::OrderStatus>| wire::ListOrders { only, after: last.map(|last| last.id) };
         let mut all = Vec::new();
@@ -67,23 +67,23 @@ impl Operator {
         Ok(all)
     }
 
-    /// What a client has sealed in answer to an order, if this operator gave that.
+    /// Decrypts a client's answer to an order that this operator issued.
     pub fn details(&self, sealed: &EncryptedBox) -> Option<String> {
         self.signer.sealing().open(sealed, DETAILS).ok().map(|text| String::from_utf8_lossy(&text).into_owned())
     }
 
-    /// What is wrong, or was and has not been told.
+    /// Lists active alerts, and resolved ones whose notification is pending.
     pub async fn alerts(&self) -> Result<Vec<Alert>, Failure> {
         self.link.list(|last: Option<&Alert>| wire::ListAlerts { after: last.map(|last| last.condition.key()) }).await
     }
 
-    /// Where alerts go. Only admins see any.
+    /// Lists the alert targets, which only admins can see.
     pub async fn targets(&self) -> Result<Vec<Target>, Failure> {
         let records = self.believed(self.records(Vec::new()).await?).await?;
         Ok(records.targets().map(|(target, _)| target.clone()).collect())
     }
 
-    /// Has each orchestrator tell a target of something that is no alert: any of them may lead one day.
+    /// Sends a test alert from every orchestrator, since any of them may become the leader.
     pub async fn test_alert(&self, target: &str) -> Result<Vec<(Orchestrator, Result<(), Failure>)>, Failure> {
         let nodes = self.roster().await?.nodes.into_iter().map(|(node, _)| async move {
             let sent = self.ask_much(&node, wire::TestAlert { target: target.into() }).await;
@@ -102,7 +102,7 @@ impl Operator {
         Ok(all)
     }
 
-    /// As far as it says; of about so many clients.
+    /// The clients connected to one orchestrator. `count` is the approximate number of enrolled clients.
     async fn connected_to(&self, node: &Orchestrator, count: usize) -> Vec<ClientId> {
         let (mut connected, mut after, mut listed) = (Vec::new(), None, 0);
         while let Ok(page) = self.ask(node, wire::ListClients { after }).await {

@@ -1,7 +1,7 @@
 //! The network side of administrative commands: creates a cluster, signs records and queries the orchestrators.
 //!
-//! Invariant: secrets leave the operator's machine only sealed: the storage's
-//! credential to the orchestrators' keys, the domain's to a token.
+//! Invariant: secrets leave the operator's machine only in encrypted form: the storage credential to the orchestrators'
+//! keys, and domain secrets to a token.
 
 mod addresses;
 mod admins;
@@ -46,9 +46,9 @@ pub use rebuild::{Rebuilt, Remains, Without, survivor};
 pub use roster::{Changed, Roster};
 pub use storages_and_tokens::{Expect, NewToken, mark, refuse_foreign};
 
-/// How long one node may take to answer an operator.
+/// The timeout for a call to one node.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Between two attempts.
+/// The delay between attempts.
 pub(super) const PAUSE: Duration = Duration::from_millis(500);
 
 /// An operator's connection to the cluster.
@@ -70,12 +70,12 @@ impl Operator {
         Ok(Self { env: env.clone(), signer: Signer::from_seed(&admin_seed), cluster, endpoint, link })
     }
 
-    /// Says goodbye.
+    /// Closes the connection.
     pub async fn close(&self) {
         self.link.close().await;
     }
 
-    /// What the connection has learnt about the orchestrators.
+    /// The orchestrators' addresses and keys, as currently known.
     pub fn trust(&self) -> Trust {
         self.link.trust()
     }
@@ -92,7 +92,7 @@ impl Operator {
         self.link.list(page).await
     }
 
-    /// A client's decided snapshots.
+    /// A client's committed snapshots.
     pub async fn snapshots(&self, client: ClientId) -> Result<Vec<SnapshotRecord>, Failure> {
         let page = |last: Option<&SnapshotRecord>| wire::ListSnapshots {
             client: Some(client),
@@ -118,8 +118,7 @@ impl Operator {
         self.link.list(page).await
     }
 
-    /// Sets the cluster's decided time back to the orchestrators' clocks, if this machine's
-    /// shows the same. What it is then.
+    /// Resets cluster time to the orchestrators' clocks if this machine's clock agrees. Returns the new time.
     pub async fn set_time(&self, root: &Signer) -> Result<UnixMillis, Failure> {
         self.keyset_record().await?;
         self.check_root(root)?;
@@ -127,12 +126,12 @@ impl Operator {
         self.call(wire::SetTime { check: check.sign(root) }).await
     }
 
-    /// Ends a client for good: its keys are refused from now on, and what it has open is cut.
+    /// Revokes a client permanently, and closes its connections.
     pub async fn revoke_client(&self, id: ClientId, reason: &str) -> Result<(), Failure> {
         self.submit(vec![Payload::ClientRevocation(Revocation::new(id, reason))]).await
     }
 
-    /// Ends the keys that a client has now: its recovery kit can give it others.
+    /// Revokes a client's current keys. Its recovery kit can issue new ones.
     pub async fn revoke_keys(&self, client: &Enrollment, reason: &str) -> Result<(), Failure> {
         self.submit(vec![Payload::ClientRevocation(Revocation::new(client.client, reason).through(client.authority))])
             .await
@@ -145,7 +144,7 @@ impl Operator {
             .await
     }
 
-    /// Ends a token for good. Clients that have joined with it stay.
+    /// Revokes a token. Clients that enrolled with it are unaffected.
     pub async fn revoke_token(&self, id: TokenId, reason: &str) -> Result<(), Failure> {
         self.submit(vec![Payload::TokenRevocation(Revocation::new(id, reason))]).await
     }

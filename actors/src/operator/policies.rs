@@ -1,7 +1,7 @@
 //! Reads and changes the policies.
 //!
-//! Invariant: a change is made to the newest index that any of a majority has and an admin has signed; its policies are
-//! with a majority before the log hears of it; and where no majority answers, nothing is signed.
+//! Invariant: a change builds on the newest admin-signed index found on a majority. Its policies are stored on a
+//! majority before the index is proposed. Without a quorum, nothing is signed.
 
 use std::time::Duration;
 
@@ -19,27 +19,27 @@ use super::{
     records::{batches, next_version},
 };
 
-/// How long it may take to find an orchestrator that has a majority.
+/// The timeout for finding an orchestrator with a quorum.
 const MAJORITY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often another admin may come first.
+/// The maximum number of attempts when other admins make concurrent changes.
 const TRIES_MAX: u32 = 8;
 
-/// What a change came to.
+/// The result of a policy change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Amended {
     /// The number of the index in force.
     pub number: u64,
     /// The policies before it.
     pub before: Policies,
-    /// Those now.
+    /// The policies after it.
     pub after: Policies,
 }
 
-/// What a change does with the policies that there are.
+/// A change to the policies.
 pub enum Revision<'a> {
-    /// It makes others of them. That may be asked for again, if somebody else has changed them meanwhile.
+    /// Derives new policies from the current ones. Called again after a concurrent change.
     Of(&'a mut (dyn FnMut(&Policies) -> Result<Policies, Failure> + Send)),
-    /// These take their place, also if some of them are lost.
+    /// Replaces all policies, even if some of the current ones are lost.
     All(Policies),
 }
 
@@ -80,7 +80,7 @@ impl Operator {
         Err(Failure::retry("other admins are changing the policies: run the command again when they are done"))
     }
 
-    /// What a change would begin with. `Unavailable`, soon, if no majority answers.
+    /// The base for the next change. Fails quickly with `Unavailable` if there is no quorum.
     pub async fn policy_base(&self) -> Result<wire::PolicyBase, Failure> {
         match tokio::time::timeout(MAJORITY_TIMEOUT, self.call(wire::GetPolicies {})).await {
             Ok(Err(Failure { code: Code::Retry, .. })) | Err(_) => {

@@ -14,13 +14,13 @@ use protocol::{
 
 use super::{Operator, PAUSE, roster};
 
-/// How long an orchestrator that was away may take to hear of the newest keyset.
+/// The time that a lagging orchestrator may take to receive the newest keyset.
 const LAG_TIMEOUT: Duration = Duration::from_secs(15);
 /// Records in one call, as far as they fit: a keyset has room beside them.
 const RECORDS_PER_CALL: usize = limits::RECORDS_PER_FRAME_MAX - 1;
 const RECORDS_BYTES: usize = limits::RECORDS_BYTES_MAX / 2;
 
-/// Records in as many calls as they need.
+/// Splits records into batches that each fit in one call.
 pub(super) fn batches(records: impl Iterator<Item = SignedRecord>) -> Vec<Vec<SignedRecord>> {
     let (mut batches, mut bytes): (Vec<Vec<_>>, _) = (Vec::new(), 0);
     for record in records {
@@ -53,7 +53,7 @@ impl Operator {
         self.list_records(None, wire::GetRecords::about(subjects)).await
     }
 
-    /// The whole list of which a call gives a page, perhaps as one orchestrator knows it.
+    /// Fetches all pages of a listing, from `node` if one is given.
     pub(super) async fn list_records(
         &self,
         node: Option<&Orchestrator>,
@@ -99,7 +99,7 @@ impl Operator {
             let newest = self.records(vec![Subject::Keyset]).await?.into_iter().next();
             let newest = newest.ok_or_else(|| Failure::retry("the orchestrator sent no keyset"));
             match newest.and_then(|newest| self.check_keyset(newest)) {
-                // One that was away hears of it within seconds.
+                // A lagging orchestrator catches up within seconds.
                 Err(failure) if failure.code == Code::Retry && self.env.clock.monotonic() < give_up => {
                     self.env.clock.sleep(PAUSE).await;
                 }
@@ -136,8 +136,8 @@ impl Operator {
     /// Signs payloads, each a version above what is there.
     pub(super) async fn submission(&self, payloads: Vec<Payload>) -> Result<wire::Submit, Failure> {
         let (number, present) = self.versions(payloads.iter().map(Payload::subject).collect()).await?;
-        // A secret and what commits to it win together, also if both are renewed where nobody knows of this: the later
-        // ones, if clocks are right.
+        // Use the time as the version, so that a secret and the record that commits to it win together, even against a
+        // concurrent renewal. The later pair wins if the clocks are right.
         let least = match payloads.iter().any(|payload| matches!(payload, Payload::Secret(_))) {
             true => self.env.clock.now().0,
             false => 0,
@@ -165,7 +165,7 @@ impl Operator {
         }
         let (number, root, mut newest) = (newest.version().keyset, self.trust().newest_root(), BTreeMap::new());
         let counts = |record: &&Record| {
-            // Secrets do not count by their versions: only the own one is in the way.
+            // Secrets of different authors do not compete, so only this admin's own version matters.
             let bears = !matches!(record.subject(), Subject::Secret(_)) || *record.author() == self.signer.public();
             let may = || may_author(&keyset, &root, &record.subject(), record.author());
             bears && record.version().keyset <= number && may()
@@ -182,13 +182,13 @@ impl Operator {
         Record::sign(&self.signer, self.cluster, version, payload).signed().clone()
     }
 
-    /// Signs with the admin key what somebody else has signed. None if nobody would take it.
+    /// Re-signs another author's record with the admin key. Returns None if the result would be invalid.
     pub(super) fn sign_again(&self, record: &Record, version: Version) -> Option<SignedRecord> {
         let signed = record.sign_again(&self.signer, version).signed().clone();
         if signed.head.body.len() <= limits::RECORD_HEAD_BYTES_MAX {
             return Some(signed);
         }
-        // Its head was made as long as it could be. Without what must be understood it would say something else.
+        // The head is now too long. Re-encode the payload, unless it is unknown and would lose its meaning.
         let is_known = !matches!(record.payload(), Payload::Unknown(..));
         is_known.then(|| self.sign(version, record.payload().clone()))
     }

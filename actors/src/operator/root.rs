@@ -29,7 +29,7 @@ impl Operator {
         }
     }
 
-    /// From now on `next` is the root key, and `root` is worth nothing to who hears of that. The number of the keyset.
+    /// Replaces the root key with `next`. Nodes that learn of it reject `root`. Returns the keyset's number.
     pub async fn rotate_root(&self, root: &Signer, next: &Signer) -> Result<u64, Failure> {
         let roster = self.roster().await?;
         let before = self.applied().await?;
@@ -46,7 +46,7 @@ impl Operator {
             records
                 .insert_all(self.known_to_most(&roster, Vec::new()).await?.into_iter().chain([roster.record.clone()]));
             number += 1;
-            // Clients believe no word about escrow but that of the newest root.
+            // Clients accept only an escrow key that the newest root has signed.
             let escrowed = records.domains().filter_map(|domain| Some((domain, domain.escrow(&root.public())?)));
             let renewed = escrowed.map(|(domain, key)| Payload::Domain(self.with_escrow(domain, Some(key), next)));
             let renewed = renewed.map(|domain| self.sign(Version::first(number), domain)).collect();
@@ -56,7 +56,7 @@ impl Operator {
             keyset.follow_root(self.cluster, root, next.public())?;
             self.sign_keyset(&roster, keyset, renewed, next).await?;
         }
-        // What was signed with the keyset may have come in the way of a rotation.
+        // The re-signed domain records may have overwritten a concurrent rotation.
         for domain in self.wrap_for_admins(next).await? {
             self.deliver(&domain).await?;
         }
@@ -68,7 +68,7 @@ impl Operator {
         Ok(number)
     }
 
-    /// Names the key whose releases clients install, or none. The same again is no failure.
+    /// Sets or clears the key whose releases clients install. Idempotent.
     pub async fn set_release_key(&self, key: Option<PublicKey>, root: &Signer) -> Result<(), Failure> {
         let roster = self.roster().await?;
         self.check_root(root)?;
@@ -102,13 +102,13 @@ impl Operator {
         self.add_admin(admin, root).await
     }
 
-    /// Has most orchestrators keep a keyset that one of them has, and that names this operator.
+    /// Replicates a keyset that names this operator from one orchestrator to a majority.
     async fn spread(&self, keyset: &Record) -> Result<(), Failure> {
         let submit = wire::Submit { records: vec![keyset.signed().clone()] };
         let submitted =
             self.link.exchange(|peer| {
                 let submit = submit.clone();
-                // To another one this operator is a stranger still.
+                // Other orchestrators do not know this operator yet, so a refusal causes failover.
                 async move {
                     peer.call(submit, 3 * TIMEOUT).await.map_err(|failure| Failure::new(Code::Retry, failure.message))
                 }
@@ -117,7 +117,7 @@ impl Operator {
         self.link.learn_keyset(keyset.signed().clone())
     }
 
-    /// The newest keyset that orchestrators show to anybody, if most of them answer.
+    /// The newest keyset in the orchestrators' `Hello` replies. A majority must answer.
     async fn keyset_of_most(&self) -> Result<Record, Failure> {
         // From the first that answers the link learns where the others are.
         let hello = || wire::Hello { agent: AGENT.into() };

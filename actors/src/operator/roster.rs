@@ -1,8 +1,7 @@
 //! Adds and removes orchestrators.
 //!
-//! Invariant: each step may be interrupted and the whole repeated: what was done is
-//! found and not done again. A roster is changed only from the newest keyset that a
-//! majority knows, and never so that those who stay could not decide the change.
+//! Invariant: a change can be interrupted and repeated; finished steps are skipped. It builds on the newest keyset that
+//! a majority knows, and requires that the remaining nodes can commit it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,30 +24,29 @@ use super::{
 };
 use crate::net::Pace;
 
-/// How long a change is waited for until it is in force: a newcomer fetches the whole
-/// log in this time.
+/// The time for a change to take effect, including a new node's download of the log.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// The roster as its members know it, and how each of them is.
+/// The orchestrators and their statuses.
 #[derive(Debug, Clone)]
 pub struct Roster {
     /// The record of the newest keyset.
     pub record: Record,
-    /// What it says.
+    /// The decoded keyset.
     pub keyset: Keyset,
     /// Its orchestrators, each with the address at which it answers, and with what it said of
     /// itself.
     pub nodes: Vec<(Orchestrator, Result<NodeStatus, Failure>)>,
 }
 
-/// What a change of the roster came to.
+/// The result of a roster change.
 #[derive(Debug, Clone)]
 pub struct Changed {
     /// The number of the keyset in force.
     pub keyset: u64,
-    /// Who joined, or left.
+    /// The node that was added or removed.
     pub node: Orchestrator,
-    /// Whom it replaced.
+    /// The node that it replaced.
     pub replaced: Option<Orchestrator>,
 }
 
@@ -58,13 +56,12 @@ impl Roster {
         self.nodes.iter().filter(|(_, status)| status.is_ok()).map(|(node, _)| node.id()).collect()
     }
 
-    /// What those that answered said.
+    /// The statuses of the nodes that answered.
     pub fn statuses(&self) -> impl Iterator<Item = (&Orchestrator, &NodeStatus)> {
         self.nodes.iter().filter_map(|(node, status)| Some((node, status.as_ref().ok()?)))
     }
 
-    /// Whoever votes in the log: as most of those that answered see it, and of several views the one of who has
-    /// applied most of it.
+    /// The Raft voters that most nodes report. A tie goes to the node with the highest applied index.
     pub fn voters(&self) -> BTreeSet<NodeId> {
         let voters = |status: &NodeStatus| status.voters.iter().copied().collect::<BTreeSet<_>>();
         let seen = |(_, one): &(&Orchestrator, &NodeStatus)| {
@@ -86,8 +83,7 @@ impl Roster {
         })
     }
 
-    /// Refuses to go on without one orchestrator if the others could not decide that.
-    /// `joins` says that another one takes its place.
+    /// Fails if the others could not commit this removal. `joins` means that a new node replaces it.
     pub fn check_leave(&self, leaving: &Orchestrator, joins: bool) -> Result<(), Failure> {
         let gone = BTreeSet::from([leaving.id()]);
         let staying: BTreeSet<NodeId> =
@@ -124,10 +120,10 @@ impl Roster {
 }
 
 impl Operator {
-    /// The newest keyset that any orchestrator shows, and how its members are.
+    /// Fetches the newest keyset from any orchestrator, and its members' statuses.
     pub async fn roster(&self) -> Result<Roster, Failure> {
         let mut record = self.keyset_record().await?;
-        // Whoever speaks of keysets that it cannot show. The others go on without.
+        // Nodes that claim a keyset which they cannot show. They are treated as failed.
         let mut liars: BTreeMap<NodeId, Failure> = BTreeMap::new();
         loop {
             let keyset = keyset_of(&record)?;
@@ -243,7 +239,7 @@ impl Operator {
         }
     }
 
-    /// What is missing until a roster is in force.
+    /// The reason why a roster is not in effect yet, if any.
     async fn unsettled(&self, roster: &Roster) -> Result<Option<String>, Failure> {
         let wanted: BTreeSet<NodeId> = roster.keyset.orchestrators.iter().map(Orchestrator::id).collect();
         let voters = roster.voters();
@@ -270,7 +266,7 @@ impl Operator {
         self.unsealed(&roster.keyset).await
     }
 
-    /// A shared secret of which someone in the roster has no box.
+    /// Finds a shared secret that is not yet encrypted to every orchestrator.
     async fn unsealed(&self, keyset: &Keyset) -> Result<Option<String>, Failure> {
         let records = self.records(Vec::new()).await?;
         let secrets = records.iter().filter_map(|record| match record.payload() {
@@ -286,7 +282,7 @@ impl Operator {
         }
         let call = wire::GetRecords { all: true, ..wire::GetRecords::about(subjects.clone()) };
         let found = self.list_records(None, call).await?;
-        // Whoever sealed it, and under whatever version.
+        // Any author and version will do.
         let has_box = |node: &Orchestrator, subject: &Subject| {
             let about = found.iter().filter(|record| record.subject() == *subject);
             about
@@ -322,8 +318,7 @@ impl Operator {
         Ok(record)
     }
 
-    /// Tells who was removed, so that it stops to believe otherwise. One that is dead
-    /// hears of it when it comes back.
+    /// Notifies a removed node. One that is offline finds out when it returns.
     async fn tell_removed(&self, leaving: &Orchestrator, record: &Record) {
         let told = self.ask(leaving, wire::Submit { records: vec![record.signed().clone()] }).await;
         if let Err(failure) = told {
@@ -348,7 +343,7 @@ impl Operator {
         futures_util::future::join_all(asked).await
     }
 
-    /// A newcomer whose program cannot read the log would only stand in the way.
+    /// Rejects a new node that does not support the cluster version.
     async fn check_levels(&self, roster: &Roster, newcomer: &Orchestrator) -> Result<(), Failure> {
         let theirs = self.ask(newcomer, wire::GetVersions {}).await?.levels;
         let level = self
@@ -373,12 +368,12 @@ impl Operator {
         self.ask_where(node, call, TIMEOUT).await.map(|(_, answer)| answer)
     }
 
-    /// The same for calls that carry much, or are answered with much.
+    /// Like `ask`, with a longer timeout for large requests or replies.
     pub(super) async fn ask_much<C: wire::Call>(&self, node: &Orchestrator, call: C) -> Result<C::Reply, Failure> {
         self.ask_where(node, call, BULK_TIMEOUT).await.map(|(_, answer)| answer)
     }
 
-    /// The same, and at which of its addresses it answered.
+    /// Like `ask`, and also returns the address that answered.
     async fn ask_where<C: wire::Call>(
         &self,
         node: &Orchestrator,
@@ -392,11 +387,11 @@ impl Operator {
     }
 }
 
-/// How long one orchestrator may take to answer a dial: a dead one is not waited for long.
+/// Short, so that a dead orchestrator causes little delay.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a megabyte may take on a slow line.
+/// Enough for a megabyte on a slow link.
 const BULK_TIMEOUT: Duration = Duration::from_secs(60);
-/// Entries by which a node may lag and be in step: some are always under way.
+/// The number of log entries by which a node may lag and still count as caught up.
 const LAG_MAX: u64 = 64;
 
 pub(super) fn keyset_of(record: &Record) -> Result<Keyset, Failure> {
@@ -410,7 +405,7 @@ fn named<'a>(roster: &'a Roster, name: &str) -> Result<&'a Orchestrator, Failure
     roster.find(name).ok_or_else(|| Failure::not_found(format!("there is no orchestrator {name:?} in this cluster")))
 }
 
-/// Whoever joins must be told from those that are there.
+/// Checks that the roster has room, and that the new node is distinct from the remaining ones.
 fn check_newcomer(roster: &Roster, newcomer: &Orchestrator, replaced: Option<&Orchestrator>) -> Result<(), Failure> {
     let stays = |node: &&Orchestrator| replaced.is_none_or(|leaving| leaving.key != node.key);
     let others: Vec<&Orchestrator> = roster.keyset.orchestrators.iter().filter(stays).collect();

@@ -19,22 +19,22 @@ use protocol::{
 
 use super::{Operator, PAUSE};
 
-/// What a new token is to be good for.
+/// The terms of a new token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewToken {
-    /// For people.
+    /// The display name.
     pub name: String,
-    /// How many clients may redeem it.
+    /// The number of clients that may redeem it.
     pub uses: u32,
-    /// When it ends.
+    /// The expiry time.
     pub expires: UnixMillis,
-    /// Which domain its clients join.
+    /// The domain that its clients join.
     pub domain: DomainId,
     /// Tags that its clients get.
     pub tags: Vec<String>,
 }
 
-/// What may be found at the place of a storage, by its marker.
+/// The repository marker that is expected at a storage's location.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Expect {
     /// Nothing: a repository begins there.
@@ -44,17 +44,15 @@ pub enum Expect {
     /// The repository that the storage is known as, and nothing else: a disk that is not
     /// mounted must not become another repository. It may have lost its marker.
     Itself,
-    /// That, or nothing: what it had is lost for good, and it begins again.
+    /// The known repository, or an empty location if its data is permanently lost.
     ItselfOrNothing,
 }
 
 impl Operator {
-    /// Adds a storage, or renews what is known of one: makes sure that the credential works
-    /// there, writes the repository's marker if there may be none, and hands record and
-    /// sealed credential to the cluster.
+    /// Adds or updates a storage: tests the credential, writes the marker if it may be absent, and submits the record
+    /// and the encrypted credential.
     ///
-    /// `storage.repository` is what a new marker will say. What a storage is found to be
-    /// counts, where that is expected.
+    /// A new marker gets `storage.repository`. An existing marker's id is used instead, if one is expected.
     pub async fn add_storage(
         &self,
         mut storage: Storage,
@@ -77,8 +75,8 @@ impl Operator {
         Ok(storage)
     }
 
-    /// A copy of a storage must not take its place under another name: all clients would go on
-    /// there, and what they store be lost when it is copied again.
+    /// Rejects a copy of a known storage under another name. Clients would switch to it, and the next copy would
+    /// overwrite their backups.
     async fn refuse_copy(&self, storage: &Storage) -> Result<(), Failure> {
         let known = self.records(vec![Subject::Storage(storage.repository)]).await?;
         let name = known.iter().find_map(|record| match record.payload() {
@@ -96,8 +94,7 @@ impl Operator {
         }
     }
 
-    /// Makes a token. Its terms and its release value are at the orchestrators when
-    /// this returns; the token itself is nowhere but here.
+    /// Creates a token. The orchestrators store its terms and enrollment secret, but never the token itself.
     pub async fn add_token(&self, new: NewToken, secrets: &Welcome) -> Result<Token, Failure> {
         let token = self.trust().token(self.env.rng.array());
         let release: [u8; 32] = self.env.rng.array();
@@ -127,7 +124,7 @@ impl Operator {
 
 /// Backups of the ledger that are looked at where a marker is missing.
 const HEADS_READ: usize = 4;
-/// How often an unclear answer of a storage is asked for again.
+/// The number of attempts on transient storage errors.
 const MARK_ATTEMPTS: u32 = 5;
 
 fn unusable(error: StoreError) -> Failure {
@@ -135,8 +132,7 @@ fn unusable(error: StoreError) -> Failure {
     Failure::new(code, format!("the storage cannot be used: {error}"))
 }
 
-/// Writes the marker of a storage, or reads the one that is there. Which repository it is
-/// then. A storage that gives no clear answer is asked again.
+/// Writes or reads a storage's marker, and returns its repository id. Retries transient errors.
 pub async fn mark(
     env: &Env,
     cluster: &ClusterId,
@@ -172,8 +168,8 @@ fn foreign(storage: &Storage, found: RepositoryId) -> Failure {
     ))
 }
 
-/// Whether a storage holds a backup of this cluster's ledger. If it lacks its marker, then nothing
-/// but that was lost: it is older than all else, and first to go where old objects are removed.
+/// Whether a storage holds a backup of this cluster's ledger, which identifies it without a marker. The marker is the
+/// oldest object, so expiry rules remove it first.
 async fn holds_backup(store: &dyn ObjectStore, cluster: &ClusterId) -> Result<bool, Failure> {
     for (path, _) in store.list(HEADS).await.map_err(unusable)?.iter().rev().take(HEADS_READ) {
         let head = store.get(path, limits::OBJECT_BYTES_MAX).await.map_err(unusable)?;
@@ -184,9 +180,9 @@ async fn holds_backup(store: &dyn ObjectStore, cluster: &ClusterId) -> Result<bo
     Ok(false)
 }
 
-/// Which repository a storage's marker names; or why it does not say so: it is lost, damaged or not given now.
+/// Reads the repository id from the marker. The inner error means that it is missing, damaged or unavailable.
 ///
-/// Fails if another version of this program can read it.
+/// The outer error means that it needs another version of this program.
 pub(super) async fn marked(store: &dyn ObjectStore) -> Result<Result<RepositoryId, Failure>, Failure> {
     match store.get(MARKER, limits::MARKER_BYTES_MAX).await.map(|bytes| marker::decode(&bytes)) {
         Ok(Err(error)) if error.is_ours() => Err(error.into()),

@@ -19,8 +19,8 @@ use protocol::{
 
 use super::{INCARNATIONS_LATER_MAX, Remains, objects};
 
-/// Reads a backup, unless its keyset is older than `keyset_floor`, or its author is `behind`: he has left older ones,
-/// and none that is newer. Volumes that cannot be read are noted, and what needs one of them is not read at all.
+/// Reads a backup, unless its keyset is older than `keyset_floor` or its author is in `behind`, the orchestrators known
+/// to have only outdated backups. Unreadable volumes are remembered, and backups that need them are skipped.
 ///
 /// Fails with `Denied` if this program is too old for it: then it must not begin from an older one, either.
 pub async fn read(
@@ -35,7 +35,7 @@ pub async fn read(
     let cluster = *cluster;
     let bytes = objects::read(store, path, clock).await?;
     let (author, head) = Head::open(&bytes, &cluster)?;
-    // Anybody could copy one to a name that is later than all.
+    // Otherwise an old backup could be replayed under a newer name.
     let own_name = |given: ObjectName| given == name(head.incarnation, head.applied, given.hash);
     let backup = objects::named(path).filter(|given| own_name(*given));
     let backup = backup.ok_or_else(|| Failure::corrupt("its object name does not match its signed header"))?;
@@ -98,7 +98,7 @@ pub async fn read(
     }
     let keyset = records.keyset().map(|(number, keyset)| (number, keyset.clone()));
     let keyset = keyset.ok_or_else(|| Failure::corrupt("it holds no keyset signed by the root key"))?;
-    // Who was removed has the keyset of then, and may write as much as he likes until the credential is renewed.
+    // A removed orchestrator can write backups under its old keyset until the credential is replaced.
     if records.keyset_record().is_none_or(|newest| *newest.hash() != head.keyset.hash()) {
         return Err(Failure::corrupt(
             "its volumes and its header have different keysets: a removed orchestrator may have written it",

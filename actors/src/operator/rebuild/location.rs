@@ -12,21 +12,21 @@ use protocol::{
     record::{Storage, StorageCredential},
 };
 
-/// How often a place is asked that does not answer.
+/// The number of attempts to reach a location.
 const ATTEMPTS: usize = 3;
 
-/// What became of the place where a storage was.
+/// The state of a storage's recorded location.
 pub enum Found {
-    /// It is there, and this opens it: what was named is a copy, or another way to the same.
+    /// It still works with this credential. The given location is a copy or an alias.
     There(Arc<dyn ObjectStore>, StorageCredential),
-    /// It cannot be seen from here, and what was named can be seen from nowhere else.
+    /// It is unreachable from here, and the given location is local to this machine.
     Hidden,
     /// It is where the operator says.
     Moved,
 }
 
-/// Looks where the records have a storage, with each of these credentials. `is_marked`: what was named
-/// is the repository for sure.
+/// Probes a storage's recorded location with each credential. `is_marked` means that a marker has confirmed the given
+/// location's repository.
 pub async fn look(
     env: &Env,
     known: &Storage,
@@ -50,7 +50,7 @@ pub async fn look(
             return Found::Moved;
         }
     }
-    // A tunnel leads there from this machine alone, or it is the storage's own.
+    // A local endpoint means a tunnel, or that this machine hosts the storage.
     if is_local(&named.endpoint) && !is_local(&known.endpoint) { Found::Hidden } else { Found::Moved }
 }
 
@@ -88,7 +88,7 @@ pub fn is_same(one: &Storage, other: &Storage) -> bool {
     one.endpoint.trim_end_matches('/') == other.endpoint.trim_end_matches('/') && is_alike(one, other)
 }
 
-/// Whether two storages have the same name at their endpoints.
+/// Whether two storages have the same bucket and prefix.
 pub fn is_alike(one: &Storage, other: &Storage) -> bool {
     (&one.bucket, &one.prefix) == (&other.bucket, &other.prefix)
 }
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tunnel_is_known_by_its_end() {
+    fn local_endpoints_are_recognized() {
         for (endpoint, expected) in [
             ("http://127.0.0.1:9000", true),
             ("https://localhost/x", true),

@@ -1,8 +1,7 @@
 //! Rebuilds a lost cluster on new orchestrators from its ledger backup.
 //!
-//! Invariant: each step may be interrupted and the whole repeated. Nothing is believed but
-//! what the root signed, or what was signed by an orchestrator that a keyset of the root
-//! names; what the storage holds beside the backup counts only with its client's signature.
+//! Invariant: a rebuild can be interrupted at any step and repeated. It trusts only data signed by the root or by an
+//! orchestrator in a root-signed keyset. Commits outside the backup need their client's signature.
 
 mod backup;
 mod location;
@@ -35,29 +34,29 @@ use self::{
 use super::{Roster, storages_and_tokens::marked};
 use crate::net::Trust;
 
-/// Incarnations that may have begun since a backup was written. Who may only put objects could
-/// give one a name of the last incarnation that there can be.
+/// The most incarnations accepted beyond a backup's. Without a limit, write access to the storage would be enough to
+/// exhaust the counter with one object name.
 const INCARNATIONS_LATER_MAX: u32 = 1000;
-/// How often a marker is read that the storage does not give, and how long to wait in between.
+/// The number of attempts to read a marker, and the delay between them.
 const MARKER_READS: usize = 5;
 const MARKER_PAUSE: Duration = Duration::from_secs(3);
 
 /// A storage, and the secret of its credential.
 type StorageAccess = (Storage, Option<Committed>);
 
-/// What a storage has of a lost cluster.
+/// The state of a lost cluster, as recovered from storage.
 pub struct Remains {
-    /// When the backup was written.
+    /// The time of the backup.
     pub at: UnixMillis,
     /// Its name.
     pub backup: ObjectName,
-    /// Which orchestrator wrote it: the name.
+    /// The name of the orchestrator that wrote it.
     pub author: String,
     /// The newest keyset in it, with its number.
     pub keyset: (u64, Keyset),
     /// The incarnation that begins now.
     pub incarnation: u32,
-    /// Backups that are newer, and could not be used: why.
+    /// The reasons why newer backups were unusable.
     pub skipped: Vec<String>,
     /// Snapshots that are in the storage and not in the backup: they were committed later.
     pub later: usize,
@@ -76,14 +75,14 @@ pub struct Remains {
     pub new_ca: Option<Storage>,
     /// Whether its marker is lost, or cannot be read.
     pub is_unmarked: bool,
-    /// The level of the lost log.
+    /// The lost log's cluster version.
     level: u8,
     records: RecordSet,
     secrets: BTreeMap<SecretId, Committed>,
     items: Vec<Item>,
 }
 
-/// What the operator does not want to begin from.
+/// Storages and backups to exclude from a rebuild.
 #[derive(Debug, Clone, Default)]
 pub struct Without {
     /// Names of storages that are lost.
@@ -92,18 +91,17 @@ pub struct Without {
     pub backups: Vec<ObjectName>,
 }
 
-/// What a cluster came to be that began again.
+/// The result of a rebuild.
 pub struct Rebuilt {
     /// The roster, once everything is in force.
     pub roster: Roster,
-    /// Whom the operator is to believe from now on, and where they are.
+    /// The new orchestrators' keys and addresses.
     pub trust: Trust,
 }
 
 impl Remains {
-    /// Reads what is left in a storage, and what clients stored in the others later: but for those
-    /// that are lost `without` return. `known` is what the operator knows of the cluster. Nothing
-    /// is changed.
+    /// Reads the ledger backup, and later commits in all storages except those in `without`. `known` is the operator's
+    /// knowledge of the cluster. Nothing is written.
     pub async fn read(
         env: &Env,
         storage: &Storage,
@@ -150,8 +148,8 @@ impl Remains {
         let left_out: Vec<_> =
             without.storages.iter().map(|name| location::named(&all, name)).collect::<Result<_, _>>()?;
         let is_left_out = |other: &Storage| left_out.contains(&other.repository);
-        // The one that was named may have been away, or put back: others may know who was revoked since, and where the
-        // others are by now.
+        // The given storage may have been offline or rolled back. Others may hold a newer backup, with later
+        // revocations and storage addresses.
         let (mut looked, mut away): (Vec<StorageAccess>, Vec<(StorageAccess, Failure)>) = Default::default();
         let is_other = |place: &StorageAccess| place.0.repository != repository && !is_left_out(&place.0);
         while let Some(place) = remains.places().into_iter().find(|place| is_other(place) && !looked.contains(place)) {
@@ -205,7 +203,7 @@ impl Remains {
         Ok(remains)
     }
 
-    /// Which of two backups is newer.
+    /// A sort key that is greater for newer backups.
     fn age(&self) -> (u64, UnixMillis) {
         (self.keyset.0, self.at)
     }
@@ -222,8 +220,7 @@ impl Remains {
         env.storages.store(other, &credential).map_err(unusable)
     }
 
-    /// Finds out where the storage is that the operator `named`. Some if it is where it was, and what
-    /// was named is not.
+    /// Locates the `named` storage. Returns Some if its recorded location differs and still works.
     async fn find(
         &mut self,
         env: &Env,
@@ -263,29 +260,29 @@ impl Remains {
         self.records.storages().cloned().collect()
     }
 
-    /// Where they are, and what opens them.
+    /// Each storage with its credential.
     fn places(&self) -> Vec<StorageAccess> {
         let secret = |storage: &Storage| self.secrets.get(&SecretId::StorageMinting(storage.repository)).cloned();
         self.records.storages().map(|storage| (storage.clone(), secret(storage))).collect()
     }
 
-    /// Where the lost orchestrators were.
+    /// The lost orchestrators' addresses.
     pub fn addresses(&self) -> Vec<String> {
         self.records.roster().into_iter().map(|node| node.address).collect()
     }
 
-    /// How many clients there are.
+    /// The number of clients.
     pub fn clients(&self) -> usize {
         self.items.iter().filter(|item| matches!(item, Item::Client { .. })).count()
     }
 
-    /// How many snapshots there are, with those that were found beside the backup.
+    /// The number of snapshots, including those committed after the backup.
     pub fn snapshots(&self) -> usize {
         self.items.iter().filter(|item| matches!(item, Item::Snapshot(_))).count()
     }
 }
 
-/// What to say when another storage than the one that was named does not answer.
+/// The error for an unreachable storage other than the given one.
 fn lost_too(other: &Storage, failure: &Failure) -> Failure {
     let name = &other.name;
     Failure::new(

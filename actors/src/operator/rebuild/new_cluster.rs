@@ -35,15 +35,15 @@ use crate::{
 
 /// Bytes of pieces in one command: far enough below `limits::ENTRY_BYTES_MAX`.
 const IMPORT_BYTES: usize = 128 << 10;
-/// Incarnations that one rebuild begins: more are not its own.
+/// The most incarnations that one rebuild starts.
 const BEGINNINGS_MAX: usize = 3;
-/// How long a new log may take to come to the level of the lost one.
+/// The time that the new log may take to reach the lost one's cluster version.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(60);
 /// Secrets that are sealed and handed over at once.
 const SECRETS_AT_ONCE: usize = 32;
 
 impl Remains {
-    /// Makes waiting nodes the orchestrators of the cluster, with all of this.
+    /// Adopts the candidates as the cluster's orchestrators, and imports the recovered state.
     pub async fn rebuild(
         &self,
         env: &Env,
@@ -65,10 +65,10 @@ impl Remains {
         Ok(Rebuilt { roster: done?, trust })
     }
 
-    /// The records that count, as they are handed over: not the keyset, and none of who is lost.
+    /// The admins' effective records, for import. The keyset and the lost orchestrators' records are left out.
     fn handed_over(&self, operator: &Operator) -> Vec<SignedRecord> {
         let is_admins = |record: &&Record| self.keyset.1.admins.iter().any(|admin| admin.key == *record.author());
-        // Clients believe none that is older than one that they have seen: of the new keyset, all are newer.
+        // Clients reject versions below one that they have seen. Versions under the new keyset outrank all of those.
         let version = Version::first(operator.trust().keyset_floor);
         let renewed = |record: &Record| match record.payload() {
             Payload::Storage(_) | Payload::Domain(_) | Payload::Policies(_) => operator.sign_again(record, version),
@@ -83,7 +83,7 @@ impl Remains {
         all.chain(none.map(|index| operator.sign(version, Payload::Policies(index)))).collect()
     }
 
-    /// Has the nodes adopted by the next keyset. Its number.
+    /// Adopts the nodes under the next keyset, and returns its number.
     async fn adopt(
         &self,
         env: &Env,
@@ -102,7 +102,7 @@ impl Remains {
         let (number, last) = &self.keyset;
         let mut keyset = Keyset { orchestrators: orchestrators.clone(), founds: true, ..last.clone() };
         if keyset.admins.iter().all(|other| other.key != admin) {
-            // That of the machine which is lost may have the same name.
+            // The lost machine's admin may have the same name.
             let is_taken = keyset.admins.iter().any(|other| other.name == admin_name);
             let name = if is_taken { format!("{admin_name}-{}", admin.short()) } else { admin_name.into() };
             keyset.admins.push(Admin::new(name, admin));
@@ -129,7 +129,7 @@ impl Remains {
         Ok(record.version().keyset)
     }
 
-    /// Hands over everything that was kept.
+    /// Imports the recovered state.
     async fn fill(&self, operator: &Operator, root: &Signer) -> Result<Roster, Failure> {
         if Self::is_done(operator).await? {
             probe::sometimes("a rebuild finds that an earlier one has handed over everything");
@@ -147,7 +147,7 @@ impl Remains {
             }
             operator.submit(sealed).await?;
         }
-        // Also if an earlier attempt was told of another place.
+        // This also corrects a different location from an earlier attempt.
         let changed = self.moved.as_ref().or(self.new_ca.as_ref());
         let now = |known: &Storage| changed.filter(|changed| changed.repository == known.repository).cloned();
         for known in self.storages() {
@@ -165,7 +165,7 @@ impl Remains {
         Self::finish(operator, root).await
     }
 
-    /// A rotation may have come further than the backup says: what was stored under its keys has to be readable.
+    /// Completes rotations that the backup shows as unfinished, since data may already be encrypted under their keys.
     async fn finish(operator: &Operator, root: &Signer) -> Result<Roster, Failure> {
         for domain in operator.wrap_for_admins(root).await? {
             operator.deliver(&domain).await?;
@@ -173,7 +173,7 @@ impl Remains {
         operator.settled().await
     }
 
-    /// Waits until the new log may have what the lost one had.
+    /// Waits until the new log has reached the lost one's cluster version.
     async fn await_cluster_version(&self, operator: &Operator) -> Result<(), Failure> {
         let give_up = operator.env.clock.monotonic() + VERSION_TIMEOUT;
         while self.level >= cluster_version::KEYS_CHANGE
@@ -197,9 +197,8 @@ impl Remains {
         Ok(seen.readiness == wire::Readiness::Open && !seen.importing)
     }
 
-    /// Has the log begin again with these pieces. How many of them it has. An earlier attempt
-    /// may have begun with others, since it looked at the storage at another time: what it
-    /// handed over is dropped by beginning in one more incarnation.
+    /// Starts or resumes the import, and returns the number of items already imported. If an earlier attempt found
+    /// different items, its import is discarded by starting another incarnation.
     async fn begin(&self, operator: &Operator, root: &Signer) -> Result<u64, Failure> {
         let mut charter = Charter {
             cluster: operator.cluster,
@@ -247,7 +246,7 @@ impl Remains {
     }
 }
 
-/// The first of these pieces, as far as they go into one command; one at least.
+/// The longest prefix that fits in one command, with at least one item.
 fn fitting(rest: &[Item], most: usize) -> &[Item] {
     let mut bytes = 0;
     let fits = |item: &&Item| {
@@ -258,8 +257,7 @@ fn fitting(rest: &[Item], most: usize) -> &[Item] {
     rest.get(..count).unwrap_or(rest)
 }
 
-/// Looks whether any of the old orchestrators is still at work. Its address, if so: while
-/// one is left, nothing is lost.
+/// Returns the address of an old orchestrator that is still running. While there is one, the ledger is not lost.
 pub async fn survivor(env: &Env, admin_seed: [u8; 32], trust: &Trust) -> Result<Option<String>, Failure> {
     let identity = Identity::of_operator(admin_seed);
     let endpoint = Endpoint::bind(env, &identity, any_port(&trust.addresses), false)?.of_person();
@@ -267,7 +265,7 @@ pub async fn survivor(env: &Env, admin_seed: [u8; 32], trust: &Trust) -> Result<
         let peer = endpoint.dial(address, None, Pace::Busy, TIMEOUT).await.ok()?;
         let at_work = match peer.call(wire::Inspect {}, TIMEOUT).await {
             Ok(seen) => seen.readiness == wire::Readiness::Open && !seen.importing,
-            // Who has nothing but the root key is no admin to it.
+            // A survivor refuses an operator who has only the root key and is not an admin.
             Err(refusal) if matches!(refusal.code, Code::Denied | Code::Retry) => {
                 let shown = peer.call(wire::Hello { agent: crate::AGENT.into() }, TIMEOUT).await;
                 let shown = shown.ok().and_then(|welcome| Record::open(welcome.keyset?, &trust.cluster()).ok());
@@ -295,7 +293,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_handed_over_at_once_fits_a_command() {
+    fn import_batch_fits_in_one_command() {
         let (repository, domain) = (RepositoryId([1; 16]), DomainId([2; 16]));
         let name = ObjectName { lease: LeaseId { incarnation: 1, index: 1 }, hash: Sha256([3; 32]) };
         let doubt = Suspect { key: ObjectPrefix::Pack(domain).object(name), is_missing: true };

@@ -1,6 +1,6 @@
 //! Reads and verifies the objects that the lost cluster stored.
 //!
-//! Invariant: what is handed on are the bytes that the object's name says.
+//! Invariant: the returned bytes match the hash in the object's name.
 
 use std::time::Duration;
 
@@ -16,10 +16,10 @@ use protocol::{
 
 use crate::damage::unreadable::UNREAD_MIN;
 
-/// How often an object is read that arrives damaged: that may have happened on its way.
+/// The number of reads of a corrupt object, in case it was damaged in transit.
 const READS_MAX: usize = 3;
 const PAUSE: Duration = Duration::from_secs(10);
-/// Where the marker cannot be read either, so many others are tried.
+/// The number of other objects to try if the marker is unreadable too.
 const OTHERS_READ: usize = 4;
 
 /// Reads an object that is named after its bytes.
@@ -34,7 +34,7 @@ pub async fn read(store: &dyn ObjectStore, path: &str, clock: &dyn Clock) -> Res
             Ok(bytes) if Sha256::of(&bytes) == name.hash => return Ok(bytes),
             Ok(_) => damaged += 1,
             Err(error @ StoreError::Unclear { .. }) => {
-                // A bad sector is answered like this, and so is everything while the storage is out of order.
+                // A bad sector and a storage outage give the same error.
                 if !gives_another(store, path).await {
                     return Err(unusable(error));
                 }
@@ -69,7 +69,7 @@ pub fn named(path: &str) -> Option<ObjectName> {
     path.rsplit_once('/')?.1.parse().ok()
 }
 
-/// Why a storage is of no use now.
+/// Converts a storage error. Only transient ones can be retried.
 pub fn unusable(error: StoreError) -> Failure {
     let code = if matches!(error, StoreError::Unclear { .. }) { Code::Retry } else { Code::Invalid };
     Failure::new(code, error.to_string())

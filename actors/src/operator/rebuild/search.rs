@@ -15,16 +15,16 @@ use super::{
 };
 use crate::net::Trust;
 
-/// Backups of which is told why they could not be used.
+/// The most skipped backups to report.
 const SKIPPED_MAX: usize = 16;
 
-/// What was looked for in one storage.
+/// The result of searching one storage.
 pub struct Search {
     /// All backups of ledgers that it has.
     pub heads: Vec<(String, u64)>,
     /// The newest that can be used.
     pub found: Option<Remains>,
-    /// Those that are newer, and cannot: why.
+    /// The reasons why newer backups were unusable.
     pub skipped: Vec<String>,
 }
 
@@ -42,8 +42,8 @@ impl Search {
         let is_left_out = |path: &str| named(path).is_some_and(|name| without.backups.contains(&name));
         let (mut skipped, mut found) = (Vec::new(), None);
         let (mut behind, mut spoilt) = (BTreeSet::new(), BTreeSet::new());
-        // An orchestrator that was removed may have left some that are called newer than all. The last keyset may also
-        // be newer than any backup: then these are what there is.
+        // Prefer the newest keyset, since a removed orchestrator may have left backups with later names. Fall back to
+        // any keyset, since the newest may not have been backed up.
         for floor in [keyset_floor, 0] {
             let mut place = None;
             for (path, _) in heads.iter().rev().filter(|(path, _)| !is_left_out(path)) {
@@ -56,7 +56,7 @@ impl Search {
                         if remains.keyset.0 < keyset_floor {
                             behind.insert(author);
                         } else {
-                            // While nothing is decided, several are made at one place of the log.
+                            // An idle log can have several backups at the same position.
                             place = own_place;
                         }
                         found = found.into_iter().chain([remains]).max_by_key(Remains::age);

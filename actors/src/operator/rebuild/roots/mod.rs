@@ -1,8 +1,7 @@
 //! Recovers snapshots that were committed after the ledger backup was written, by listing the storage.
 //!
-//! Invariant: what is taken comes after its client's chain, as the backup knows it, and is
-//! signed by that client. Whether the lost log had decided it is not known any more, nor what
-//! was in a gap: rather a snapshot too many than one too few.
+//! Invariant: a recovered commit is signed by its client and follows the client's chain in the backup. It is unknown
+//! whether the lost log accepted it, or what a gap held; an extra snapshot is better than a lost one.
 
 #[cfg(test)]
 mod tests;
@@ -25,18 +24,17 @@ use protocol::{
 /// Commits that are read at the same time: a large fleet makes tens of thousands between two
 /// backups of its ledger, and a storage takes some time for each.
 const READS_AT_ONCE: usize = 16;
-/// Snapshots that an accident takes at the most. A member that numbers its own as it likes must not bring
-/// their count to its end.
+/// The largest accepted gap in sequence numbers, so that a malicious client cannot exhaust the counter.
 const GAP_MAX: u64 = 1 << 20;
-/// So many are tried to see whether a storage refuses everything.
+/// The number of known commits to read when testing whether a storage denies everything.
 const KNOWN_READ: usize = 4;
 
-/// What was found in one storage.
+/// The result of scanning one storage.
 #[derive(Default)]
 pub struct Roots {
     /// The highest incarnation that any name bears.
     pub incarnation: u32,
-    /// How many snapshots were found.
+    /// The number of recovered snapshots.
     pub snapshots: usize,
     /// Clients that are not in the backup.
     pub unknown: BTreeSet<ClientId>,
@@ -61,7 +59,7 @@ impl Roots {
     }
 }
 
-/// Where a client's chain ends.
+/// The end of a client's chain.
 #[derive(Default)]
 struct Tip {
     lease: Option<LeaseId>,
@@ -70,7 +68,7 @@ struct Tip {
     at: UnixMillis,
 }
 
-/// Looks through what clients have stored. Names of incarnations after `last` are nobody's.
+/// Scans the clients' commits. Names with an incarnation above `last` are ignored.
 pub async fn find(
     store: &dyn ObjectStore,
     repository: RepositoryId,
@@ -117,7 +115,7 @@ pub async fn find(
             later.push((path, key.name, enrollment));
         }
     }
-    // What is refused is asked for once more, much later: that may be a setting which is just being mended.
+    // Retry denied reads once after a long pause, in case a setting is being fixed.
     for is_last in [false, true] {
         let (mut again, mut refused) = (Vec::new(), None);
         for some in later.chunks(READS_AT_ONCE) {
@@ -137,7 +135,7 @@ pub async fn find(
                     Err(failure) => return Err(failure),
                 };
                 known.insert(ObjectPrefix::Snapshot(enrollment.client).object(*name));
-                // What its client has not signed is no snapshot.
+                // Only a commit that its client signed is a snapshot.
                 let keys = earlier
                     .get(&enrollment.client)
                     .map_or(std::slice::from_ref(&enrollment.keys.commit), Vec::as_slice);
@@ -149,7 +147,7 @@ pub async fn find(
                     continue;
                 };
                 let its = (enrollment.client, repository, enrollment.domain, name.lease);
-                // The log takes no others, either.
+                // The ledger enforces the same rule.
                 let is_own = body.segments.iter().all(|segment| segment.lease == name.lease);
                 if (body.client, body.repository, body.domain, body.lease) == its && is_own {
                     made.insert(*name, body.at);
@@ -160,7 +158,7 @@ pub async fn find(
         }
         later = again;
         let Some(failure) = refused else { break };
-        // Some may lie in an archive, or be encrypted anew. Who is refused everything is to be let in first.
+        // Single objects may be archived or re-encrypted. If all are denied, access must be fixed first.
         if !gives_any(store, &known).await {
             return Err(failure);
         }
@@ -176,7 +174,7 @@ pub async fn find(
         for commit in after(&tip, commits) {
             let own = commit.segments.iter().map(|name| Item::Own { repository, domain, client, name: *name });
             let own: Vec<Item> = own.collect();
-            // Of those that ended after the backup was written nobody knows.
+            // Uncommitted leases that ended after the backup are unknown.
             let adopted = left.remove(&client).unwrap_or_default();
             let id = SnapshotId(commit.object.hash.0);
             // The client's clock may have been wrong.
@@ -199,8 +197,8 @@ fn after(tip: &Tip, mut commits: Vec<CommitFacts>) -> Vec<CommitFacts> {
     commits.sort_unstable_by_key(|commit| std::cmp::Reverse(commit.lease));
     let mut chain: Vec<CommitFacts> = Vec::new();
     for commit in commits {
-        // A lease is granted when those before it have ended. If it goes on from an earlier snapshot, what they
-        // were for was not decided, or in a ledger that was lost.
+        // A client's leases do not overlap. If a later commit builds on an earlier snapshot, the commits in between
+        // were never accepted, or only by a ledger that was lost.
         let is_before = chain.last().is_none_or(|next| match next.sequence.checked_sub(commit.sequence) {
             None | Some(0) => false,
             Some(1) => next.previous == Some(SnapshotId(commit.object.hash.0)),

@@ -25,7 +25,7 @@ use protocol::format::commit::CommitBody;
 
 const REPOSITORY: RepositoryId = RepositoryId([1; 16]);
 const DOMAIN: DomainId = DomainId([2; 16]);
-/// When the first was made; it is now 9.
+/// The time of the first commit. The current time is 9.
 const MADE: u64 = 4;
 
 /// A storage that can only be read, and counts who reads at the same time.
@@ -34,9 +34,9 @@ struct Shelf {
     objects: BTreeMap<String, Vec<u8>>,
     reading: AtomicUsize,
     reading_most: AtomicUsize,
-    /// What cannot be read: a bad sector, or everything.
+    /// Paths that contain this fail with a server error.
     unreadable: Option<String>,
-    /// What is refused: it lies in an archive, or everything.
+    /// Paths that contain this are denied.
     refused: Option<String>,
 }
 
@@ -70,7 +70,7 @@ impl ObjectStore for Shelf {
     }
     async fn get(&self, path: &str, _: usize) -> Result<Bytes, StoreError> {
         self.reading_most.fetch_max(self.reading.fetch_add(1, Relaxed) + 1, Relaxed);
-        // Whoever reads besides comes in here.
+        // Let concurrent reads start.
         tokio::task::yield_now().await;
         self.reading.fetch_sub(1, Relaxed);
         if self.unreadable.as_ref().is_some_and(|what| path.contains(what)) {
@@ -179,7 +179,7 @@ impl Member {
 }
 
 #[tokio::test]
-async fn many_later_commits_are_read_side_by_side_and_only_so_many() {
+async fn later_commits_are_read_with_bounded_concurrency() {
     const EACH: u64 = 30;
     let (mut shelf, members) = (Shelf::default(), [Member::new(1), Member::new(2)]);
     for member in &members {
@@ -212,7 +212,7 @@ async fn many_later_commits_are_read_side_by_side_and_only_so_many() {
 }
 
 #[tokio::test]
-async fn what_the_backup_has_is_not_read() {
+async fn commits_in_the_backup_are_not_read() {
     let (mut shelf, member) = (Shelf::default(), Member::new(1));
     shelf.commit(&member, 1, None);
     let items = vec![member.item()];
@@ -227,7 +227,7 @@ async fn what_the_backup_has_is_not_read() {
 }
 
 #[tokio::test]
-async fn what_comes_after_a_lost_commit_is_found() {
+async fn commits_after_a_lost_one_are_recovered() {
     let (mut shelf, member) = (Shelf::default(), Member::new(1));
     let mut items = vec![member.item()];
     let first = shelf.commit(&member, 1, None);
@@ -236,7 +236,7 @@ async fn what_comes_after_a_lost_commit_is_found() {
     let lost = shelf.objects.keys().next_back().cloned().unwrap();
     shelf.commit(&member, 3, Some(second));
     shelf.objects.remove(&lost);
-    // Nobody's: the backup knows another first one, and no member makes so many.
+    // Both are invalid: one contradicts the backup's first commit, and the other's sequence number is too high.
     shelf.commit(&member, 2, None);
     shelf.commit(&member, u64::MAX, Some(second));
     let found = find(&shelf, REPOSITORY, &items, &Still::default(), 1000).await.unwrap();
@@ -249,7 +249,7 @@ async fn what_comes_after_a_lost_commit_is_found() {
 }
 
 #[test]
-fn what_a_lost_ledger_decided_does_not_come_before_what_came_of_the_next() {
+fn newer_incarnation_wins_over_conflicting_commits() {
     let id = |hash: u8| SnapshotId([hash; 32]);
     let commit = |incarnation, index, sequence, previous, hash| {
         let lease = LeaseId { incarnation, index };
@@ -299,7 +299,7 @@ async fn a_bad_sector_costs_what_is_on_it_and_a_storage_out_of_order_is_waited_f
 }
 
 #[tokio::test]
-async fn what_alone_is_refused_is_lost_and_a_storage_that_refuses_everything_is_not() {
+async fn denied_commit_is_skipped_unless_all_are_denied() {
     let (mut shelf, member) = (Shelf::default(), Member::new(1));
     let first = shelf.commit(&member, 1, None);
     let mut items = vec![member.item()];
@@ -316,7 +316,7 @@ async fn what_alone_is_refused_is_lost_and_a_storage_that_refuses_everything_is_
 }
 
 #[tokio::test]
-async fn what_the_log_would_not_take_is_no_snapshot() {
+async fn commits_that_the_ledger_would_reject_are_skipped() {
     let (mut shelf, member) = (Shelf::default(), Member::new(1));
     let foreign = ObjectName { lease: LeaseId { incarnation: 1, index: 7 }, hash: Sha256([0; 32]) };
     shelf.commit_with(&member, 1, None, DomainId([9; 16]), Vec::new());
