@@ -1,6 +1,6 @@
 //! The state that the components of an adopted orchestrator share.
 //!
-//! Requests and jobs know this, and not each other.
+//! Requests and jobs depend on this module, and never on each other.
 
 use std::sync::{Arc, atomic::AtomicBool};
 
@@ -32,54 +32,51 @@ use crate::{
 /// The incarnation of a ledger that was never rebuilt.
 pub const FIRST_INCARNATION: u32 = 1;
 
-/// What every part works with. Clones are cheap.
+/// Handles to the orchestrator's components. Clones are cheap.
 #[derive(Clone)]
 pub struct Context {
-    /// The world.
     pub env: Env,
     /// This node.
     pub me: NodeId,
     /// Its keys.
     pub identity: Identity,
-    /// Converging state.
+    /// The signed records, which are eventually consistent.
     pub records: Records,
-    /// What clients work by, for those that wait for news.
+    /// Client configurations, for long polls.
     pub configurations: Configurations,
-    /// Decided state.
+    /// The Raft log and the ledger.
     pub log: Log,
-    /// Which levels of that the program speaks.
+    /// The cluster versions that this program supports.
     pub levels: ClusterVersions,
-    /// This node's word for it.
+    /// This node's signed statement of those versions.
     pub statement: Signed,
     /// Whether this node has begun to take part in the log.
     pub began: LogMarker,
-    /// Who is alive.
+    /// The liveness of the other orchestrators.
     pub gossip: Gossip,
     /// The other orchestrators.
     pub peers: Peers,
-    /// What is known of where this node is.
+    /// This node's own address.
     pub address: Address,
-    /// The storages, opened, and what else orchestrators share.
+    /// Shared secrets, and the storages opened with them.
     pub secrets: Secrets,
-    /// Release values.
     pub enrollment_secrets: EnrollmentSecrets,
-    /// Looks at objects that are said to be damaged.
+    /// Checks objects that are reported as damaged.
     pub scrubber: Scrubber,
-    /// Who is connected.
     pub connections: Connections,
     /// Bytes from clients over connections that have ended.
     pub client_bytes: Arc<Meter>,
-    /// How the ledger's backups are.
+    /// The status of the ledger backups.
     pub backups: watch::Receiver<Option<BackupStatus>>,
-    /// Whether somebody has asked since the last of them was begun.
+    /// Whether the backup status was requested since the last backup started.
     pub backups_asked: Arc<AtomicBool>,
     /// The digest of the records in the newest backup that all working storages have, while this node leads.
     pub records_backed_up: Shared<Option<Hash>>,
     /// The targets at which this node's alerts do not arrive.
     pub unreached: Shared<Vec<String>>,
-    /// What is to be entered into the audit trail.
+    /// Pending entries for the audit trail.
     pub acts: Acts,
-    /// Whether this node was adopted so that a lost ledger begins again.
+    /// Whether this node was adopted for a rebuild.
     pub rebuilds: bool,
     /// Held while index segments are written and published, so that the publisher and a prune run take turns.
     pub publishing: Arc<tokio::sync::Mutex<()>>,
@@ -96,17 +93,17 @@ impl Context {
         ledger.reuses().map(|(key, _)| *key).filter(|(repository, _)| !records.is_storage_removed(repository)).collect()
     }
 
-    /// Who the holder of a key is, as far as this replica knows.
+    /// The role of a key's holder, according to this replica.
     pub fn standing(&self, key: &PublicKey) -> Standing {
         Standing::of(&self.records.set().read(), &self.log.ledger().read(), key)
     }
 
-    /// What time it is by a majority of the clocks; by this one, if they disagree.
+    /// The time that a majority of clocks agrees on, or else the local time.
     pub fn now(&self) -> UnixMillis {
         self.log.time().unwrap_or_else(|| self.env.clock.now())
     }
 
-    /// That a leader has made up the ledger which this node has, if one has.
+    /// The health issue for a forged ledger, if a leader has sent one.
     pub fn forgery(&self) -> Option<HealthIssue> {
         let Forgery { by, at, first, count } = self.log.forgery()?;
         let sender = self.records.set().read().roster().into_iter().find(|node| Some(node.voter) == by);
@@ -118,7 +115,7 @@ impl Context {
         self.configurations.update_fleet(&self.records.set().read(), &self.log.ledger().read());
     }
 
-    /// Makes the policy index that was decided last a record here, unless it is one. Returns it.
+    /// Adds the last committed policy index to the local records if needed, and returns it.
     pub async fn serve_decided(&self) -> Result<Option<SignedRecord>, Failure> {
         let decided = self.log.ledger().read().amendments(0).next_back().map(|last| last.index.clone());
         let Some(index) = decided else { return Ok(None) };
@@ -131,7 +128,7 @@ impl Context {
         Ok(Some(index))
     }
 
-    /// Whether a lost ledger is to begin again here, and that has not begun.
+    /// Whether this node is waiting for a rebuild to start.
     pub fn is_rebuilt_later(&self, ledger: &Ledger) -> bool {
         self.rebuilds && ledger.incarnation() == FIRST_INCARNATION
     }

@@ -5,10 +5,10 @@ use control::{alerts, health::Judge};
 use super::context::Context;
 use crate::metrics::Page;
 
-/// Clients that are judged without letting the log go on.
+/// The number of clients evaluated for each hold of the ledger's lock.
 const AT_ONCE: usize = 500;
 
-/// Adds all of it. Without a context the node takes no part in a cluster.
+/// Adds the orchestrator's metrics. `context` is None if the node is not an active cluster member.
 pub fn measure(context: Option<Context>, page: &mut Page) {
     page.gauge(
         "orchestrator_ready",

@@ -1,11 +1,10 @@
 //! The orchestrator role.
 //!
-//! Before its adoption a node answers `Hello`, `GetVersions`, `GetReferral`, `Adopt` and `Inspect` only. Adopted, it opens its parts:
-//! records, log, gossip and jobs, and answers with them. A keyset that does not name it any more
-//! closes them for good.
+//! Before adoption, a node answers only `Hello`, `GetVersions`, `GetReferral`, `Adopt` and `Inspect`. Afterwards it
+//! starts its components: records, log, gossip and jobs. A keyset that no longer names the node stops them.
 //!
-//! Invariant: all parts run, or none. If one of the actors fails, all of them end, what callers
-//! had under way ends, and all are opened again from disk; callers meanwhile are told to retry.
+//! Invariant: all components run, or none. If one actor fails, all stop, pending calls are cancelled, and all restart
+//! from disk. Callers get `Retry` in the meantime.
 
 mod address;
 mod audit;
@@ -58,24 +57,23 @@ use crate::{
 /// Holds the root's public key and the keyset of the adoption: what a node needs
 /// to know which cluster it belongs to.
 const CLUSTER_FILE: &str = "cluster";
-/// Between the end of the parts and the attempt to open them again.
+/// The delay before failed components restart.
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
 
-/// What an orchestrator is told at its start.
+/// An orchestrator's startup settings.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// Which levels of the log the program speaks: fewer than its own are those of an older
-    /// program.
+    /// The supported cluster versions. A narrower range emulates an older program.
     pub levels: ClusterVersions,
-    /// How many handshakes of callers that are not known yet may be under way.
+    /// The limit on concurrent handshakes of unauthenticated callers.
     pub handshakes: usize,
-    /// Where it is reached, if a person says so: `host:port`.
+    /// The configured public address, as `host:port`.
     pub address: Option<String>,
-    /// Where it takes people's commands, if not where it serves all others.
+    /// A separate endpoint for administrative commands.
     pub for_people: Option<Endpoint>,
-    /// By which code its operator adopts it. None: one that is drawn with its empty disk.
+    /// The adoption code. If None, a random one is generated on the first start.
     pub code: Option<AdoptionCode>,
-    /// Where it says what it measures.
+    /// The metrics registry.
     pub metrics: Metrics,
 }
 
@@ -92,7 +90,6 @@ impl Default for Settings {
     }
 }
 
-/// The name of its file.
 const CODE_FILE: &str = "adoption-code";
 
 /// Whether the node that has this data directory belongs to a cluster.
@@ -105,9 +102,9 @@ pub fn adoption_code(disk: &dyn env::Disk) -> Option<AdoptionCode> {
     small_file::read(disk, CODE_FILE).ok().flatten()
 }
 
-/// The code by which a node is adopted, drawn with its empty disk.
+/// Loads the adoption code, or generates one.
 pub(crate) fn load_or_create_code(env: &Env) -> AdoptionCode {
-    // One that was adopted long ago must not fail over it.
+    // A problem with this file must not stop a node that is already adopted.
     if let Some(code) = adoption_code(&*env.disk) {
         return code;
     }
@@ -133,7 +130,7 @@ pub async fn start(
     Ok(actor)
 }
 
-/// What the orchestrator is told.
+/// A message to the orchestrator actor.
 pub enum Message {
     /// Join a cluster. Whether the caller has proved that it has the code.
     Adopt(Box<wire::Adopt>, bool, RpcReplyPort<Result<(), Failure>>),
@@ -141,7 +138,7 @@ pub enum Message {
     Reopen,
     /// The newest keyset does not name this node.
     Removed,
-    /// Another voter remembers what this disk has forgotten.
+    /// Another voter has shown that this node's disk was rolled back.
     Forgotten(String),
     /// This orchestrator refuses this process, because it works with another that has the same keys.
     Duplicate(NodeId),
@@ -149,7 +146,6 @@ pub enum Message {
 
 struct Orchestrator;
 
-/// What it is started with.
 struct Arguments {
     env: Env,
     identity: Identity,
@@ -172,9 +168,9 @@ struct State {
     log: Option<Log>,
     /// Whether the newest keyset does not name this node.
     removed: bool,
-    /// Whether its disk is not one to vote with.
+    /// Whether the node must not vote with this disk.
     unfit: bool,
-    /// Serving ends with these.
+    /// The server's tasks, which are cancelled on drop.
     tasks: Tasks,
 }
 
@@ -253,7 +249,7 @@ impl Actor for Orchestrator {
                 state.stand_aside(&myself, why).await;
             }
             Message::Forgotten(why) => {
-                // Without this note it would vote the next time that nobody else is there.
+                // Persist this, or the node would vote after a restart with no peer there to detect the rollback.
                 disk_rollback::condemn(&state.env, &why).map_err(|failure| failure.message)?;
                 let why = match disk_rollback::check(&state.env).map_err(|failure| failure.message)? {
                     Verdict::Old(why) => why,
@@ -343,8 +339,7 @@ impl State {
         self.close_parts(myself).await;
     }
 
-    /// Closes the parts, since this node's voter may have forgotten what it promised. The
-    /// node goes on to say so.
+    /// Stops the components, because this voter may have lost its Raft promises. The node stays up to report that.
     async fn stand_aside(&mut self, myself: &ActorRef<Message>, why: String) {
         tracing::error!("{why}");
         self.unfit = true;
@@ -352,8 +347,7 @@ impl State {
         self.close_parts(myself).await;
     }
 
-    /// Tells this actor when another voter remembers what this one has forgotten; and once
-    /// none does, notes that this disk is the newest.
+    /// Notifies this actor if another voter detects a disk rollback. Once that is ruled out, marks the disk as current.
     fn watch_memory(&self, myself: &ActorRef<Message>, log: &Log) {
         let (env, mut doubt) = (self.env.clone(), log.doubt());
         if *doubt.borrow() {

@@ -18,12 +18,12 @@ use protocol::{
 
 use super::store::{DomainStore, Location, READS_IN_FLIGHT};
 
-/// What is read of a segment at first.
+/// The size of the first read of a segment.
 const HEAD_GUESS: u64 = 64 << 10;
 /// Blocks of a table that are read at once: some megabytes.
 const BLOCKS_AT_ONCE: usize = 64;
 
-/// Heads of segments that were read: whoever asks for much asks often.
+/// A cache of segment heads, for repeated lookups.
 #[derive(Default)]
 pub struct Heads(Mutex<BTreeMap<ObjectName, Arc<Opened>>>);
 
@@ -46,8 +46,8 @@ impl Heads {
     }
 }
 
-/// Homes of these chunks, which are sorted, in these segments; and whether all of these could be read. One
-/// that cannot has none here: whoever merges it finds out.
+/// Finds the locations of the sorted `ids`, and returns whether all segments were readable. Unreadable segments are
+/// skipped; a later merge detects them.
 pub async fn seek(
     store: &DomainStore,
     segments: Vec<(ObjectName, Published)>,
@@ -68,7 +68,7 @@ pub async fn seek(
     Ok((locations, all_read))
 }
 
-/// None if not all of the segment could be read that may have them.
+/// Returns None if a needed part of the segment is unreadable.
 async fn seek_in(
     store: &DomainStore,
     name: ObjectName,
@@ -154,7 +154,7 @@ pub async fn peek_newest_packs(store: &DomainStore, name: ObjectName) -> Option<
     Some(NewestPacks { packs: segment.open_block::<PackRow>(block, &sealed).ok()?, reads })
 }
 
-/// Which of these packs a segment names; None if it cannot be read.
+/// The subset of these packs that a segment names; None if it is unreadable.
 pub async fn named(
     store: &DomainStore,
     name: ObjectName,
@@ -214,7 +214,7 @@ fn part_of(whole: &Bytes, range: &Range<u64>) -> Option<Bytes> {
 }
 
 async fn get(store: &DomainStore, name: ObjectName, range: Range<u64>) -> Result<Option<Bytes>, Failure> {
-    // What it knows is published again from elsewhere.
+    // A damaged segment's rows are republished from other sources.
     let key = store.segment(name);
     if store.is_damaged(&key) {
         return Ok(None);

@@ -12,7 +12,7 @@ use super::{
     store::{DomainStore, Location, Publisher, Read, Whole},
 };
 
-/// Rows that are merged before others have their turn on this thread.
+/// The number of rows to merge before yielding.
 const ROWS_PER_TURN: usize = 4096;
 
 /// Merges these runs, and publishes what comes out in their place.
@@ -49,7 +49,7 @@ pub async fn merge(publisher: &Publisher, scope: Option<ClientId>, runs: Vec<Vec
     publisher.publish(publication).await
 }
 
-/// A place in a run.
+/// A position in a run.
 struct Cursor {
     names: vec::IntoIter<ObjectName>,
     whole: Option<(Whole, usize)>,
@@ -76,7 +76,7 @@ impl Cursor {
             }
             match self.whole.take() {
                 Some((whole, block)) if block < whole.blocks() => {
-                    // It was read whole under its name, and this program wrote it.
+                    // The segment's hash was verified, and this program wrote it.
                     self.rows = whole.locations(block)?.into_iter();
                     self.whole = Some((whole, block + 1));
                 }

@@ -1,13 +1,11 @@
 //! The index publisher: turns clients' own index segments into published ones, and merges those to keep their number
 //! low.
 //!
-//! It works while this node leads the log. What is to be done stands in the ledger
-//! (`control::index::publishing`), so whoever leads next goes on; what a dead leader had
-//! written and not published is garbage under an ended claim.
+//! It runs on the leader. Pending work is in the ledger (`control::index::publishing`), so the next leader resumes it.
+//! Segments that a dead leader wrote but did not publish are garbage under an ended claim.
 //!
-//! Invariant: a row is published only if the pack's own table of contents says the
-//! same, or the pack is in doubt; and among strangers, for others than its author, only if this node read the
-//! chunk and hashed it to its id (I11).
+//! Invariant: a row is published only if it matches the pack's table of contents, or the pack is suspect. In an
+//! untrusting domain, it is published to other members only after this node has hashed the chunk against its id (I11).
 
 pub mod lookup;
 pub mod merge;
@@ -48,16 +46,15 @@ use super::{context::Context, rounds};
 use crate::{damage::client_reports::Charged, tasks::Tasks};
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How often it looks whether something in doubt is in the storage again. Whoever is about to
-/// back up looks as well.
+/// The interval between checks for suspect objects that have returned. Each backup also triggers one.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(60);
-/// How often one of those that are damaged is read again.
+/// The interval between rereads of a damaged object.
 const REREAD_INTERVAL: Duration = Duration::from_secs(3600);
-/// How often all that is shared is compared with what the storage lists.
+/// The interval between full comparisons of the index with the storage's listing.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(24 * 3600);
-/// When that is tried again if it did not come to its end.
+/// The delay before an incomplete comparison is retried.
 const COMPARISON_AGAIN: Duration = Duration::from_secs(3600);
-/// The longest pause after what failed for everybody; each is twice the one before.
+/// The cap on exponential backoff after a domain-wide failure.
 const REST_MAX: Duration = Duration::from_secs(600);
 /// Pieces of work in one domain before the next has its turn.
 const CHORES_PER_TURN: usize = 16;
@@ -79,18 +76,18 @@ struct State {
     tasks: Tasks,
 }
 
-/// What a publisher knows beside the ledger, and may forget.
+/// The publisher's in-memory state, which is safe to lose.
 #[derive(Default)]
 struct Memory {
-    /// Until when nothing is done in a place where all failed, and how long that is.
+    /// The deadline and length of each failed domain's backoff.
     rests: BTreeMap<(RepositoryId, DomainId), (Duration, Duration)>,
     aside: Deferred,
     charged: Charged,
-    /// When it looks again at what is in doubt.
+    /// The time of the next check of suspect objects.
     review_at: BTreeMap<(RepositoryId, DomainId), Duration>,
-    /// When it reads again what is damaged.
+    /// The time of the next reread of damaged objects.
     reread_at: BTreeMap<(RepositoryId, DomainId), Duration>,
-    /// When it compares all again.
+    /// The time of the next full comparison.
     compare_at: BTreeMap<(RepositoryId, DomainId), Duration>,
 }
 
@@ -105,7 +102,7 @@ impl Actor for IndexPublisher {
     }
 
     async fn handle(&self, myself: ActorRef<Tick>, _: Tick, state: &mut State) -> Result<(), ActorProcessingErr> {
-        // Beside the actor, so that it stops at once when the orchestrator ends.
+        // Use a separate task, so that the actor can stop at once.
         let work = Work { context: state.context.clone(), memory: state.memory.clone() };
         let (clock, next) = (state.context.env.clock.clone(), Next(myself));
         state.tasks.spawn(async move {
@@ -120,7 +117,7 @@ impl Actor for IndexPublisher {
     }
 }
 
-/// Whatever becomes of a round, another follows.
+/// Schedules the next round when dropped, however this one ends.
 struct Next(ActorRef<Tick>);
 
 impl Drop for Next {
@@ -154,7 +151,7 @@ impl Work {
             self.memory(|memory| match failure.code {
                 // The next turn takes a new claim.
                 Code::Fenced => {}
-                // The storage takes nothing, or the log decides nothing: much was read in vain.
+                // The storage or the log rejects writes. Back off, because each attempt wastes many reads.
                 _ => {
                     let pause = memory.rests.get(&place).map_or(INTERVAL, |(_, pause)| (2 * *pause).min(REST_MAX));
                     memory.rests.insert(place, (now() + pause, pause));

@@ -23,24 +23,23 @@ use super::{
 };
 use crate::damage::client_reports::Charged;
 
-/// Packs of which a segment may say what is not so before nothing of it is believed: no honest client
-/// writes of one.
+/// The number of misdescribed packs tolerated before a whole segment is rejected. An honest client has none.
 const FALSE_PACKS_MAX: usize = 2;
 
-/// What became of an own segment.
+/// The result of validating a client's segment.
 enum Own {
     /// These of its rows are true, or name packs that are lost.
     Rows(Vec<Location>),
     /// It is missing or damaged.
     Bad(Suspect),
-    /// It is not one, and never will be.
+    /// It is permanently invalid.
     False,
     /// It was written by a newer program.
     Unknown,
 }
 
-/// Publishes what is true of these segments in their place. Those are left aside that cannot be read
-/// now, or never by this program, or name too much that is not there.
+/// Replaces these segments with their valid rows. Defers those that are unreadable, too new for this program, or name
+/// too many missing packs.
 pub async fn publish(
     publisher: &Publisher,
     scope: Option<ClientId>,
@@ -87,9 +86,9 @@ pub async fn publish(
             break;
         }
     }
-    // Before the rows that name them: a view never has one without the other.
+    // Mark lost packs as suspect first, so that no view has their rows without the mark.
     match publisher.doubt(&lost.into_values().collect::<Vec<_>>()).await {
-        // There is no room for them: what needs none is published the next time.
+        // The suspect set is full. Segments without lost packs are published in the next round.
         Err(failure) if failure.code == Code::Invalid && !lossy.is_empty() => {
             for piece in lossy {
                 round.failed(piece, failure.clone()).await?;
@@ -179,14 +178,14 @@ fn open(bytes: bytes::Bytes, index: &IndexKeys) -> Result<(Whole, Vec<Location>)
     Ok((whole, rows))
 }
 
-/// Names the liar.
+/// Logs an invalid segment and its author.
 fn denied(key: &protocol::names::ObjectKey, client: &ClientId, reason: &str) -> Own {
     tracing::error!(%key, %client, reason, "a client committed an invalid index segment; ignoring it");
     Own::False
 }
 
-/// The rows that agree with their packs' tables, and those of packs that are lost. None if too much
-/// is not so: each such pack has to be read whole.
+/// Returns the rows that match their packs' tables, and those of lost packs. Returns None after too many mismatches,
+/// since each costs a read of the whole pack.
 async fn compare(
     store: &DomainStore,
     client: &ClientId,
@@ -202,7 +201,7 @@ async fn compare(
         .map(|(pack, rows)| {
             let known = doubted.contains(&store.pack(pack.name));
             async move {
-                // The rows of what is in doubt stay: who reads tries it, and it may come back.
+                // Keep a suspect pack's rows: readers still try it, and it may return.
                 let table = if known { Table::Suspect } else { table(store, &pack).await? };
                 Ok::<_, Failure>((pack, rows, table))
             }
@@ -231,7 +230,7 @@ async fn compare(
             Table::Bad { doubt, reason } => {
                 tracing::warn!(%key, %client, reason, "a pack is suspect");
                 lost.insert(pack.name, doubt);
-                // More than it is believed of: the rest need not be looked for.
+                // The client's limit of suspect objects is exceeded, so skip the rest.
                 if lost.len() > limits::SUSPECTS_OWN_MAX {
                     return Ok(Some(Vec::new()));
                 }

@@ -1,9 +1,8 @@
 //! Promotes packs in a domain of untrusting members (`--strangers`). When a second member names a chunk, every chunk in
 //! the first member's pack is hashed against its id, and then all members may reuse the pack.
 //!
-//! Invariant: what is published for all members of a domain of strangers was read and
-//! hashed here. A pack that promises what it does not have is put in doubt, and its
-//! author named.
+//! Invariant: every chunk published to all members was read and hashed here. A pack whose content contradicts its table
+//! is marked as suspect, and its author is reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,8 +26,7 @@ use super::{
 /// again when this leader dies.
 const PACKS_PER_PUBLICATION: usize = 64;
 
-/// Publishes for all what this client's rows, sorted, have in common with others'.
-/// Gives the rows back.
+/// Promotes other members' packs that share chunks with this client's sorted rows. Returns the rows.
 pub async fn promote(publisher: &Publisher, client: ClientId, rows: Vec<Location>) -> Result<Vec<Location>, Failure> {
     let mut ids: Vec<ChunkId> = rows.iter().map(|row| row.id).collect();
     ids.dedup();
@@ -53,11 +51,11 @@ pub async fn promote(publisher: &Publisher, client: ClientId, rows: Vec<Location
     Ok(rows)
 }
 
-/// Where others have these chunks, as far as not everybody may use them yet.
+/// The locations of these chunks in other members' packs, except for chunks that are already shared.
 async fn in_common(publisher: &Publisher, client: ClientId, mut ids: Vec<ChunkId>) -> Result<Vec<Location>, Failure> {
     let heads = Heads::default();
     let (shared, _) = seek(publisher, publisher.published(Option::is_none), &ids, &heads).await?;
-    // What is lost is not there for anybody: who has it still shares it again.
+    // Ignore suspect copies, so that a surviving copy is promoted.
     let doubted = publisher.doubted();
     let is_sound = |location: &Location| !doubted.contains(&publisher.pack(location.pack.name));
     let shared: BTreeSet<ChunkId> = shared.into_iter().filter(is_sound).map(|location| location.id).collect();
@@ -66,8 +64,8 @@ async fn in_common(publisher: &Publisher, client: ClientId, mut ids: Vec<ChunkId
     seek(publisher, others, &ids, &heads).await.map(|(found, _)| found)
 }
 
-/// Publishes what is in these packs. Whether the next are to be read as well: what cannot be read now is
-/// left to its author, until another member names it.
+/// Publishes these packs' chunks, and returns whether to continue. An unreadable pack stays private until another
+/// member names its chunks.
 async fn publish(publisher: &Publisher, packs: &[PackRow], attempts: &mut Attempts<'_>) -> Result<bool, Failure> {
     let (mut rows, mut bad, mut goes_on) = (Vec::new(), Vec::new(), true);
     for pack in packs {

@@ -15,8 +15,7 @@ use super::store::{DomainStore, unanswered};
 const FAILURES_MAX: usize = 64;
 const FAILURES_TIME: Duration = Duration::from_secs(60);
 
-/// Looks at one object after the other though some cannot be read: what stays so is in doubt the next
-/// time.
+/// Lets a series of reads continue past failures. Objects that stay unreadable become suspect on the next attempt.
 pub struct Attempts<'a> {
     clock: &'a dyn Clock,
     give_up: Duration,
@@ -28,7 +27,7 @@ impl<'a> Attempts<'a> {
         Self { clock: &*env.clock, give_up: Duration::MAX, failures: Vec::new() }
     }
 
-    /// What was read. None if that failed, and others are to be tried; the failure if they are not.
+    /// Returns the value, None for a tolerated failure, or the error once the limits are reached.
     pub fn take<T>(&mut self, read: Result<T, Failure>) -> Result<Option<T>, Failure> {
         let failure = match read {
             Ok(read) => return Ok(Some(read)),
@@ -52,10 +51,10 @@ impl<'a> Attempts<'a> {
 /// Work on several pieces, of which some fail.
 pub struct Round<'a> {
     store: &'a DomainStore,
-    /// When it began with the piece that it works on.
+    /// The start time of the current piece.
     began: Duration,
     lost: Duration,
-    /// What failed.
+    /// The pieces that failed.
     pub aside: Deferred,
 }
 
@@ -64,13 +63,13 @@ impl<'a> Round<'a> {
         Self { store, began: store.env.clock.monotonic(), lost: Duration::ZERO, aside: Deferred::default() }
     }
 
-    /// It begins with the next piece.
+    /// Starts timing the next piece.
     pub fn begin(&mut self) {
         self.began = self.store.env.clock.monotonic();
     }
 
-    /// Sets aside a piece that failed. Whether there is time for another: what is ready is to be published
-    /// soon. The failure is everybody's if the storage gives nothing, or this publisher's time is over.
+    /// Defers a failed piece, and returns whether there is time for another before finished work is published. Fails
+    /// the whole round if the storage is down or the publisher is fenced.
     pub async fn failed(&mut self, piece: Piece, failure: Failure) -> Result<bool, Failure> {
         if failure.code == Code::Fenced {
             return Err(failure);

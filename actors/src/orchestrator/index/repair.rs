@@ -29,8 +29,8 @@ use crate::damage::client_reports::Charged;
 /// Packs' tables that are read at the same time: one may have two million rows.
 const TABLES_IN_FLIGHT: usize = 3;
 
-/// Indexes the packs of these leases again, or of the first of them, if they hold much. Those are left
-/// aside of which some packs cannot be read now. What is damaged is in doubt, as far as its client is believed.
+/// Reindexes the packs of these leases, or of the first few if they are large. Defers leases with unreadable packs, and
+/// marks damaged packs as suspect up to the client's limit.
 pub async fn mend(
     publisher: &Publisher,
     scope: Option<ClientId>,
@@ -39,7 +39,7 @@ pub async fn mend(
     round: &mut Round<'_>,
 ) -> Result<(), Failure> {
     let prefix = format!("domain/{}/pack", publisher.domain);
-    // All packs of the domain are listed, as names are spread: once for all that is lost.
+    // A lease's packs share no prefix, so list the whole domain once for all leases.
     let listed = publisher.objects.list(&prefix).await.map_err(|error| unanswered(&error))?;
     let mut packs: BTreeMap<LeaseId, Vec<(ObjectKey, u32)>> =
         lost.iter().map(|(_, lease)| (*lease, Vec::new())).collect();
@@ -78,7 +78,7 @@ pub async fn mend(
     if mends.is_empty() { Ok(()) } else { publish(publisher, scope, rows, mends).await }
 }
 
-/// Publishes rows, and which leases are made up for with them.
+/// Publishes rows, and records the leases that they repair.
 async fn publish(
     publisher: &Publisher,
     scope: Option<ClientId>,
@@ -96,8 +96,7 @@ async fn publish(
     publisher.publish(publication).await
 }
 
-/// What is in the packs of a lease, and which of them are damaged. As much as a segment has is published at once: a
-/// client may have stored more than there is memory for.
+/// Returns a lease's rows and its damaged packs. Each full segment is published at once, to bound memory.
 async fn index(
     publisher: &Publisher,
     scope: Option<ClientId>,
@@ -109,7 +108,7 @@ async fn index(
     while let Some(read) = tables.next().await {
         match attempts.take(read)? {
             Some(Ok(more)) => rows.extend(more),
-            // One more than a client is believed of is enough to know.
+            // One more than the client's limit shows that it is exceeded.
             Some(Err(doubt)) if damaged.len() <= limits::SUSPECTS_OWN_MAX => damaged.push(doubt),
             Some(Err(_)) | None => {}
         }
@@ -125,7 +124,7 @@ async fn index(
     attempts.end().map(|()| (rows, damaged))
 }
 
-/// A pack does not say what is in it. If it is not damaged, a reply was wrong, or a newer program wrote it: `Invalid`.
+/// Handles an undecodable pack table. A sound pack gives `Invalid`: the reply was wrong, or a newer program wrote it.
 async fn unsaid(
     store: &DomainStore,
     key: ObjectKey,
@@ -143,28 +142,28 @@ async fn unsaid(
     Ok(Err(doubt))
 }
 
-/// What is in a pack; or that it is damaged, which its caller sees to. Nothing if that is in doubt, or it cannot be read:
-/// that is in doubt from then on.
+/// Returns a pack's rows, or damage for the caller to record. A suspect pack has no rows; an unreadable one has none
+/// and becomes suspect.
 pub async fn locations(
     store: &DomainStore,
     key: ObjectKey,
     mut len: u32,
 ) -> Result<Result<Vec<Location>, Suspect>, Failure> {
     if len == 0 {
-        // A loss of power left nothing of it; or the storage could not look at it when it listed it.
+        // A listed length of zero means truncation by a power loss, or a failed `stat` during the listing.
         len = match store.objects.head(&key.to_string()).await {
             Ok(len) => u32::try_from(len).unwrap_or_default(),
             Err(StoreError::NotFound { .. }) => 0,
             Err(error) => return Err(unanswered(&error)),
         };
-        // Storages have no word for a range of nothing.
+        // An empty range cannot be requested.
         if len == 0 {
             return Ok(Ok(Vec::new()));
         }
     }
     let pack_len = u64::from(len);
     let last = |count: u64| store.part(key, pack_len.saturating_sub(count)..pack_len);
-    // Not more: what lies before the table may be unreadable.
+    // Read only the trailer, because the data before the table may be unreadable.
     let Some(end) = last(TRAILER_LEN as u64).await? else { return Ok(Ok(Vec::new())) };
     let mut opened = pack::open_end(&store.index, &end, pack_len);
     if let Ok(End::Longer(tail_len)) = opened {

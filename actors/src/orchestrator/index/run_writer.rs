@@ -18,14 +18,14 @@ use super::store::{DomainStore, Location, Publisher, unanswered};
 /// A run that is being written.
 pub struct RunWriter<'a> {
     publisher: &'a Publisher,
-    /// Of a chunk's homes those in these packs are the first to be left out. They tell clients what is in doubt, and
-    /// where to look when there is nothing else.
+    /// Suspect packs. Their locations are dropped first; those kept show clients that a chunk is suspect, and serve as
+    /// a last resort for reads.
     doubted: BTreeSet<ObjectKey>,
     /// Packs that pruning has retired. Every publication passes here, so nothing offers them again.
     withdrawn: BTreeSet<ObjectName>,
-    /// The homes of the chunk that came last.
+    /// The locations of the current chunk.
     homes: Vec<Location>,
-    /// How many of them are in doubt, and how many are not.
+    /// The numbers of suspect and sound locations among them.
     homes_doubted: usize,
     homes_sound: usize,
     rows: Vec<Location>,
@@ -57,8 +57,7 @@ impl<'a> RunWriter<'a> {
                 self.write().await?;
             }
         }
-        // Whoever lies about one chunk a million times is not believed the second time. Homes that are lost do not
-        // take the place of one that is there.
+        // Cap the locations per chunk against flooding. Count suspect ones separately, so they displace no sound one.
         let is_suspect = self.doubted.contains(&self.publisher.pack(location.pack.name));
         let doubted = if is_suspect { &mut self.homes_doubted } else { &mut self.homes_sound };
         if *doubted < 4 * limits::CHUNK_HOMES_MAX {
@@ -68,7 +67,7 @@ impl<'a> RunWriter<'a> {
         Ok(())
     }
 
-    /// Writes what is left. What is published is these segments.
+    /// Writes the remaining rows, and returns the segments to publish.
     pub async fn finish(mut self) -> Result<Vec<NewSegment>, Failure> {
         self.close_chunk();
         if !self.rows.is_empty() {
@@ -91,7 +90,7 @@ impl<'a> RunWriter<'a> {
         let (Some(first), Some(last)) = (rows.first(), rows.last()) else { return Ok(()) };
         let (first, last, count) = (first.id.leading(), last.id.leading(), rows.len() as u64);
         let DomainStore { env, repository, domain, index, .. } = &self.publisher.store;
-        // What comes out of a merge may be what went in, and must not have its name: that goes.
+        // A merge's output may equal its input. It needs a different name, because the input is retired.
         let edition = u64::from_le_bytes(env.rng.array());
         let scope = Scope { repository: *repository, domain: *domain, edition };
         let (index, signer) = (index.clone(), self.publisher.signer.clone());

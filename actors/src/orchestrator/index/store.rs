@@ -33,26 +33,23 @@ use crate::{
 
 /// Tables, heads or blocks that are read at the same time.
 pub const READS_IN_FLIGHT: usize = 8;
-/// What takes longer is not tried again.
+/// A failed read that took longer than this counts as hanging.
 const HANGS: Duration = Duration::from_secs(10);
-/// Segments of each kind of which one must be readable before an object is given up that the storage
-/// refuses.
+/// The number of segments of each kind to probe. One must be readable before a denied object counts as lost.
 const OTHERS: usize = 3;
 
 /// Attempts at one request of a long job, and the pause after the first. Each pause is twice the one before.
 const ATTEMPTS_MAX: u32 = 4;
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// Where a chunk is: a row of a run. Ordered by chunk, then by pack.
+/// A chunk's location: one row of a run. Ordered by chunk, then by pack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Location {
-    /// Which chunk.
     pub id: ChunkId,
-    /// Its pack.
     pub pack: PackRow,
-    /// Where in it the sealed bytes start.
+    /// The offset of the encrypted chunk in the pack.
     pub offset: u32,
-    /// How many they are.
+    /// Its encrypted length.
     pub len: u32,
 }
 
@@ -66,7 +63,7 @@ pub struct DomainStore {
     context: Context,
 }
 
-/// Who publishes there, under a claim.
+/// A `DomainStore` with a claim to publish.
 pub struct Publisher {
     pub store: DomainStore,
     pub claim: LeaseId,
@@ -82,7 +79,7 @@ impl Deref for Publisher {
 
 /// An object that was read whole.
 pub enum Read {
-    /// Its bytes are those of its name.
+    /// Its bytes match the hash in its name.
     Sound(Bytes),
     /// It is missing, or damaged.
     Bad { doubt: Suspect, reason: String },
@@ -104,7 +101,7 @@ impl DomainStore {
         &self.context.log
     }
 
-    /// Runs what computes for long on a thread, and waits for it.
+    /// Runs CPU-bound work on a thread.
     pub async fn run<T, F>(&self, work: F) -> T
     where
         T: Send + 'static,
@@ -141,7 +138,7 @@ impl DomainStore {
         judged.await.err().unwrap_or_else(|| Failure::retry(format!("{} cannot be read", self.segment(name))))
     }
 
-    /// Who may have signed a client's commits and own segments.
+    /// The keys that may have signed a client's commits and own segments.
     pub fn commit_keys(&self, client: &ClientId) -> Vec<PublicKey> {
         self.log().ledger().read().commit_keys(client)
     }
@@ -151,24 +148,24 @@ impl DomainStore {
         self.log().ledger().read().pack_sources(client, &self.repository, segment.lease)
     }
 
-    /// Whom a client goes back to, if its machine was copied: together they are believed of as much as one.
+    /// The original client of a clone. All its clones share one limit of suspect objects.
     pub fn eldest(&self, client: &ClientId) -> ClientId {
         self.log().ledger().read().eldest(client)
     }
 
-    /// What is in doubt now, and why.
+    /// The suspect objects, with reasons.
     pub fn doubts(&self) -> Vec<Suspect> {
         let ledger = self.log().ledger().read();
         let reuse = ledger.reuse(&self.repository, &self.domain);
         reuse.map(|reuse| reuse.doubted().copied().collect()).unwrap_or_default()
     }
 
-    /// The epoch of doubt: it rises when more is in doubt.
+    /// The suspect epoch, which rises when objects become suspect.
     pub fn epoch(&self) -> u64 {
         self.log().ledger().read().reuse(&self.repository, &self.domain).map_or(0, |reuse| reuse.epoch())
     }
 
-    /// What is in doubt now.
+    /// The keys of the suspect objects.
     pub fn doubted(&self) -> BTreeSet<ObjectKey> {
         self.doubts().into_iter().map(|doubt| doubt.key).collect()
     }
@@ -178,13 +175,13 @@ impl DomainStore {
         self.log().ledger().read().reuse(&self.repository, &self.domain).is_some_and(Reuse::is_settled)
     }
 
-    /// Whether an object is in doubt, and not because it was missing.
+    /// Whether an object is suspect for a reason other than being missing.
     pub fn is_damaged(&self, key: &ObjectKey) -> bool {
         let ledger = self.log().ledger().read();
         ledger.reuse(&self.repository, &self.domain).is_some_and(|reuse| reuse.is_damaged(key))
     }
 
-    /// Since which epoch an object is in doubt.
+    /// The epoch in which an object became suspect.
     pub fn suspects_since(&self, key: &ObjectKey) -> Option<u64> {
         self.log().ledger().read().reuse(&self.repository, &self.domain)?.suspects_since(key)
     }
@@ -196,8 +193,7 @@ impl DomainStore {
         own.filter(|(holder, _)| holder == client).map(|(_, name)| *name).collect()
     }
 
-    /// The index segments in which everything stands that a client may rely upon. What others
-    /// say in theirs, and nobody has looked at yet, is not among it.
+    /// The segments that a client may rely on: published ones and its own, but not others' unvalidated ones.
     pub fn segments(&self, client: &ClientId) -> Vec<ObjectName> {
         let published = self.published(|_| true).into_iter().map(|(name, _)| name);
         published.chain(self.own_segments(client)).collect()
@@ -219,7 +215,7 @@ impl DomainStore {
         ObjectPrefix::Index(self.domain).object(name)
     }
 
-    /// Reads an object whole, and checks that its bytes are those of its name.
+    /// Reads a whole object, and verifies it against the hash in its name.
     pub async fn read(&self, key: ObjectKey) -> Result<Read, Failure> {
         let path = key.to_string();
         let read = tokio::time::timeout(TIMEOUT, self.objects.get(&path, limits::OBJECT_BYTES_MAX)).await;
@@ -232,7 +228,7 @@ impl DomainStore {
                 let doubt = Suspect { key, is_missing: true };
                 return Ok(Read::Bad { doubt, reason: "it is not in the storage".into() });
             }
-            // If it never can be read, that is told.
+            // Report a permanently unreadable object as bad.
             Err(error) => {
                 let judged = self.judge(key).await?;
                 return judged
@@ -250,8 +246,7 @@ impl DomainStore {
         }
     }
 
-    /// Reads a part of an object. None if it is not there, or cannot be read: that is in doubt from then
-    /// on.
+    /// Reads a range. Returns None if the object is missing or unreadable; an unreadable one becomes suspect.
     pub async fn part(&self, key: ObjectKey, range: Range<u64>) -> Result<Option<Bytes>, Failure> {
         // That one part can be read says nothing of the others.
         let (path, began) = (key.to_string(), self.env.clock.monotonic());
@@ -267,7 +262,7 @@ impl DomainStore {
             self.doubt(&[*doubt]).await?;
         }
         let is_sound = matches!(judged, Some(None));
-        // What was refused for a moment is not, and what is damaged may be so elsewhere.
+        // Retry: the error may have been transient, or the damage may lie outside this range.
         if is_sound || !hangs {
             match self.objects.get_range(&path, range).await {
                 Ok(bytes) => return Ok(Some(bytes)),
@@ -278,15 +273,14 @@ impl DomainStore {
         self.objects.head(MARKER).await.map(|_| None).map_err(|error| unanswered(&error))
     }
 
-    /// Looks at an object that is said not to be what it should be.
+    /// Scrubs an object that is reported as bad.
     pub async fn look(&self, key: ObjectKey) -> Verdict {
         let mut others = self.others();
         others.retain(|other| *other != key);
         self.context.scrubber.scrub(&self.env, &*self.objects, &key, &self.index, &others).await
     }
 
-    /// Some segments, the newest of each kind: if a storage gives none of them, an object that it
-    /// does not give either may be as it should be.
+    /// The newest segments of each kind, as controls: if all are unreadable too, the fault may be the storage's.
     fn others(&self) -> Vec<ObjectKey> {
         let mut published = self.published(|_| true);
         published.sort_by_key(|(_, segment)| std::cmp::Reverse(segment.run));
@@ -297,7 +291,7 @@ impl DomainStore {
         published.chain(own).map(|name| self.segment(name)).collect()
     }
 
-    /// Judges an object that was not what it should be. Some if it is bad.
+    /// Scrubs an object, and returns the finding if it is bad.
     pub async fn judge(&self, key: ObjectKey) -> Result<Option<(Suspect, String)>, Failure> {
         match self.look(key).await {
             Verdict::Sound => Ok(None),
@@ -306,7 +300,7 @@ impl DomainStore {
         }
     }
 
-    /// Puts objects in doubt.
+    /// Marks objects as suspect.
     pub async fn doubt(&self, objects: &[Suspect]) -> Result<(), Failure> {
         for some in objects.chunks(limits::SUSPECTS_AT_ONCE) {
             let command =
@@ -347,7 +341,7 @@ impl Publisher {
         Ok(Self { store, claim, signer: context.identity.signer() })
     }
 
-    /// A publication of nothing in the place of nothing.
+    /// An empty publication.
     pub fn publication(&self, scope: Option<ClientId>) -> Publication {
         Publication {
             claim: self.claim,
@@ -369,7 +363,7 @@ impl Publisher {
     }
 }
 
-/// The storage gave no clear answer: the work is done again.
+/// Converts a storage error into a retryable failure.
 pub fn unanswered(error: &StoreError) -> Failure {
     Failure::retry(error.to_string())
 }
@@ -406,7 +400,7 @@ impl Whole {
         Ok(whole)
     }
 
-    /// How many blocks of chunks there are.
+    /// The number of blocks in the chunk table.
     pub fn blocks(&self) -> usize {
         self.segment.blocks::<ChunkRow>()
     }

@@ -12,19 +12,19 @@ use protocol::{
 
 use super::store::{DomainStore, unanswered};
 
-/// What a pack's table is.
+/// The result of reading a pack's table.
 pub enum Table {
     /// These are its chunks, by their offset.
     Rows(Vec<Row>),
     /// The pack is missing, damaged or false: this node has seen it.
     Bad { doubt: Suspect, reason: String },
-    /// That was seen before.
+    /// The pack was already suspect.
     Suspect,
     /// The pack is sound, but it is not what the segment says of it.
     Other,
 }
 
-/// Reads the table of a pack of which a segment says how long it is.
+/// Reads a pack's table, using the lengths that a segment gives.
 pub async fn table(store: &DomainStore, pack: &PackRow) -> Result<Table, Failure> {
     let (len, tail_len) = (u64::from(pack.len), u64::from(pack.tail.len));
     let range = len.saturating_sub(tail_len)..len;
@@ -34,7 +34,7 @@ pub async fn table(store: &DomainStore, pack: &PackRow) -> Result<Table, Failure
         Err(StoreError::NotFound { .. } | StoreError::Refused { .. } | StoreError::Invalid { .. }) => {
             bytes::Bytes::new()
         }
-        // If it never can be read, that is told.
+        // Report a permanently unreadable pack as bad.
         Err(error) => {
             return match store.judge(store.pack(pack.name)).await? {
                 Some((doubt, reason)) => Ok(Table::Bad { doubt, reason }),
@@ -48,7 +48,7 @@ pub async fn table(store: &DomainStore, pack: &PackRow) -> Result<Table, Failure
     if let Some((doubt, reason)) = store.judge(store.pack(pack.name)).await? {
         return Ok(Table::Bad { doubt, reason });
     }
-    // What came at first may not have been what is there.
+    // The first read may have been corrupted in transit.
     let tail = store.objects.get_range(&store.pack(pack.name).to_string(), range.clone()).await;
     let tail = match tail {
         // If it has no such range, it is shorter than the segment says.

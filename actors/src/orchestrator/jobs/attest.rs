@@ -1,8 +1,7 @@
 //! The attestation job: checks, without any client's key, that the storage has every chunk of a snapshot, and commits
 //! the result.
 //!
-//! It works while this node leads the log. What is to be looked at stands in the ledger, so whoever leads
-//! next goes on.
+//! It runs on the leader. Pending work is in the ledger, so the next leader resumes it.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -33,16 +32,15 @@ use crate::{
 };
 
 const INTERVAL: Duration = Duration::from_secs(2);
-/// How long a client is left alone after what could not be looked at, at least.
+/// The minimum delay before a client's failed attestation is retried.
 const REST: Duration = Duration::from_secs(60);
-/// How long one look may take.
+/// The timeout for one client's attestation.
 const TIMEOUT: Duration = Duration::from_secs(3600);
-/// After so long what was found is told, and the rest has another turn.
+/// After this time, results are committed and the remaining snapshots wait for another turn.
 const TURN: Duration = Duration::from_secs(600);
-/// After so many snapshots that still lack something, others are not looked at again.
+/// Rechecking stops after this many snapshots that still have missing chunks.
 const AGAIN_IN_VAIN: u32 = 2;
 
-/// Starts it.
 pub async fn start(context: Context, supervisor: &ActorCell) -> Result<(), ractor::SpawnErr> {
     let work = Arc::new(Work { context });
     let state = State { work, rests: BTreeMap::new(), last: None, tasks: Tasks::new() };
@@ -54,23 +52,22 @@ struct Attests;
 type Whose = (ClientId, RepositoryId);
 
 enum Message {
-    /// It is time for a look.
     Tick,
-    /// A client was looked at, or could not be; and how long that took.
+    /// A client's attestation has ended, with its duration and result.
     Done(Whose, Duration, Result<(), Failure>),
 }
 
 struct State {
     work: Arc<Work>,
-    /// Until when a client is left alone.
+    /// The earliest time of each client's next attestation.
     rests: BTreeMap<Whose, Duration>,
-    /// Who was looked at last: all have their turn.
+    /// The round-robin cursor.
     last: Option<Whose>,
     tasks: Tasks,
 }
 
 impl State {
-    /// Whose turn it is.
+    /// The next client that is due.
     fn next(&self) -> Option<Whose> {
         let context = &self.work.context;
         if !context.log.leads() {
@@ -78,7 +75,7 @@ impl State {
         }
         let (ledger, records) = (context.log.ledger().read(), context.records.set().read());
         let is_due = |whose: &Whose| !self.rests.contains_key(whose) && !records.client_revoked(&whose.0);
-        // There may be a hundred thousand.
+        // Resume at the cursor, because there may be 100,000 clients.
         let from_last = ledger.unattested(self.last.map(|(client, _)| client));
         let after_last = from_last.filter(|whose| Some(*whose) > self.last);
         after_last.chain(ledger.unattested(None)).find(is_due)
@@ -142,7 +139,7 @@ struct Work {
 }
 
 impl Work {
-    /// Looks at what is due of a client, and has the log know what came of it.
+    /// Attests a client's pending snapshots, and commits the result.
     async fn look(&self, client: &ClientId, repository: &RepositoryId) -> Result<(), Failure> {
         let due = self.context.log.ledger().read().to_attest(client, repository);
         let Some(Unattested { domain, keepers, mut found, base, fresh, again }) = due else {
@@ -154,7 +151,7 @@ impl Work {
         let store = DomainStore::open(&self.context, *repository, domain)?;
         let indexed =
             || (store.doubted(), store.published(|_| true).into_iter().map(|(name, _)| name).collect::<Vec<_>>());
-        // In this order: what is published in between is noticed in the end, and looked at again.
+        // Read in this order, so that a publication in between is detected and causes a recheck.
         let before = indexed();
         let is_settled = store.is_settled();
         let batch = || {
@@ -173,7 +170,7 @@ impl Work {
                 (Some(missing), _) => found.lacking.push(lacking(snapshot, missing, is_settled)),
             }
             found.through = snapshot.commit.sequence;
-            // What was found is not lost if the next takes too long.
+            // Commit the results so far, before a timeout can discard them.
             if clock.monotonic().saturating_sub(began) > TURN {
                 break;
             }
@@ -189,7 +186,7 @@ impl Work {
                     lack += 1;
                 }
             }
-            // As a rule the others lack the same: their turn comes when more is published.
+            // The others probably miss the same chunks. They are rechecked when more is published.
             if whole_again == 0 && lack == AGAIN_IN_VAIN {
                 break;
             }
@@ -201,7 +198,8 @@ impl Work {
         if !again.is_empty() {
             found.again = whole_again > 0;
         }
-        // What came while it was looked for may be what was missing; and only now it may be told what was never stored.
+        // A concurrent publication may have the missing chunks, and only a settled index shows that a chunk was never
+        // stored.
         let came = || indexed() != before || !is_settled && store.is_settled();
         loop {
             found.again = (found.again || came()) && !found.lacking.is_empty();
@@ -210,14 +208,14 @@ impl Work {
                 Applied::Attested => {}
                 other => return Err(unexpected(&other)),
             }
-            // The log has forgotten what was published until it was decided.
+            // The ledger schedules no recheck for publications that preceded this commit, so test again.
             if found.again || found.lacking.is_empty() || !came() {
                 return Ok(());
             }
         }
     }
 
-    /// What a snapshot lacks, if it lacks anything; and the nodes of its root directory.
+    /// Returns a snapshot's missing chunks, if any, and the nodes of its root directory.
     async fn missing(
         &self,
         store: &DomainStore,

@@ -5,14 +5,13 @@ use protocol::{failure::Failure, ids::NodeId};
 
 use crate::{net::PASS_ON_TIMEOUT, orchestrator::context::Context};
 
-/// Erases release values that nobody needs any more.
+/// Erases enrollment secrets that are no longer needed.
 pub async fn sweep(context: &Context) -> Result<(), Failure> {
     let is_over = |token: &_| tokens::is_over(&context.records.set().read(), &context.log.ledger().read(), token);
     context.enrollment_secrets.sweep(context.log.time(), is_over).await
 }
 
-/// Gives another orchestrator the release values that are kept here: it may have
-/// joined, or been away, after they were made.
+/// Sends the enrollment secrets to an orchestrator that may have missed them, being new or offline.
 pub async fn hand_over(context: &Context, to: NodeId) -> Result<(), Failure> {
     for release in context.enrollment_secrets.all()? {
         let is_over = tokens::is_over(&context.records.set().read(), &context.log.ledger().read(), &release.token);

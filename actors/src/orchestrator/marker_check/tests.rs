@@ -124,7 +124,7 @@ async fn a_truncated_object_does_not_count_as_written() {
 }
 
 #[tokio::test]
-async fn another_repository_is_neither_changed_nor_believed() {
+async fn another_repository_is_neither_changed_nor_trusted() {
     let (bucket, storage) = guarded(Bucket::default());
     bucket.set(MARKER, marker::encode(&OTHER));
     bucket.set("theirs", four());

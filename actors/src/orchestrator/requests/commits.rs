@@ -21,17 +21,17 @@ use crate::{
     },
 };
 
-/// How long the storage may take: well below what the caller waits for its commit.
+/// The timeout for a storage request, well below the caller's timeout for the commit.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(4);
 const FETCH_ATTEMPTS: u32 = 3;
 /// Commit objects that are read at the same time.
 const AT_ONCE: usize = 8;
 
-/// Commit objects that are being read: each may be as large as an object may be.
+/// Limits concurrent reads of commit objects, which can be large.
 #[derive(Clone)]
 pub struct Reading {
     turns: Arc<Semaphore>,
-    /// Whose.
+    /// The clients with a read in progress.
     clients: Busy,
 }
 
@@ -41,7 +41,7 @@ impl Default for Reading {
     }
 }
 
-/// Reads a commit object, and has the log decide that it is a snapshot.
+/// Reads a commit object, and commits its snapshot to the ledger.
 pub async fn commit(
     context: &Context,
     reading: &Reading,
@@ -59,11 +59,11 @@ pub async fn commit(
     if !is_open(context, &call) {
         context.log.sync().await?;
         if !is_open(context, &call) {
-            // Nothing opens a lease again, and so nothing has to be read.
+            // An ended lease never reopens, so the ledger already has the answer.
             let snapshot = context.log.ledger().read().came_of(&client, &call.commit)?;
-            // Whoever has not heard of his snapshot yet must not be told of one that is lost by now.
+            // A retried commit must not succeed if its object has been lost since.
             let store = context.secrets.store(&call.repository)?;
-            // A loss of power may have left the name alone.
+            // A power loss may have left an empty object.
             return if ask(|| store.head(&path)).await? > 0 { Ok(snapshot) } else { Err(gone()) };
         }
     }
@@ -95,8 +95,8 @@ fn is_open(context: &Context, call: &wire::Commit) -> bool {
     context.log.ledger().read().open_lease(&call.commit.lease).is_some()
 }
 
-/// The object was read where the lease allows writing. A lease that has ended is
-/// the log's to judge: this may be a repetition of a commit that was decided.
+/// Checks that an open lease belongs to this client and repository. An ended lease is left to the ledger, because the
+/// call may repeat an accepted commit.
 fn check_lease(context: &Context, client: &ClientId, call: &wire::Commit) -> Result<(), Failure> {
     let ledger = context.log.ledger().read();
     match ledger.open_lease(&call.commit.lease) {

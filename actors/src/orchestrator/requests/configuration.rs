@@ -1,6 +1,6 @@
 //! Handlers that send a client its configuration, on request and whenever it changes.
 //!
-//! Invariant: a client that waits costs nothing but its place, whatever else changes.
+//! Invariant: a waiting client costs only its slot; unrelated changes cause no work for it.
 
 use std::time::Duration;
 
@@ -17,8 +17,7 @@ use crate::orchestrator::{
     requests::{Caller, domain_of, not_here_yet},
 };
 
-/// What is left of a caller's patience when it is told that there is no news: the answer
-/// has to reach it.
+/// The part of the caller's timeout that is reserved for delivering the reply.
 const MARGIN: Duration = Duration::from_secs(5);
 
 pub fn configure(context: &Context, caller: &Caller<'_>) -> Result<Vec<SignedRecord>, Failure> {
@@ -35,7 +34,7 @@ pub fn configure(context: &Context, caller: &Caller<'_>) -> Result<Vec<SignedRec
         }
     }
     let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
-    // By the index a member sees that a policy is lacking.
+    // The index lets a member detect a missing policy.
     let subjects = configurations::storages(&domain, &records, &ledger).chain(is_member.then_some(Subject::Policies));
     told.extend(subjects.filter_map(|subject| records.winner(&subject)).map(|record| record.signed().clone()));
     Ok(told)
@@ -51,8 +50,7 @@ pub async fn watch(
     let domain = domain_of(context, &client)?;
     let mut common = context.configurations.follow(domain, &context.records.set().read());
     let mut fleet = context.configurations.follow_fleet();
-    // Half of the patience, and a part of the rest: clients that were told something at
-    // the same moment do not all come back at the same moment.
+    // Wait for 50 to 100% of the timeout, so that clients notified together do not poll again together.
     let half = caller.incoming.timeout.saturating_sub(MARGIN) / 2;
     let wait = half + context.env.rng.part_of(half);
     let news = async {

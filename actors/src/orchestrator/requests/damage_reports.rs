@@ -1,9 +1,8 @@
 //! Handlers for the index that clients read with, and for their reports of damaged objects.
 //!
-//! Invariant: nothing is in doubt on a client's word: this orchestrator has read the
-//! object itself, and found it lost, other than its name says, or false. What is lost must have
-//! been there once, for all that others know (I16). A look goes on when its caller has gone: a
-//! disk may take longer to fail than anybody waits.
+//! Invariant: a report alone makes nothing suspect. This orchestrator reads the object and must find it missing,
+//! corrupt or forged. A missing object must be known to have existed (I16). A scrub outlives its caller, because a disk
+//! may take longer to fail than the caller waits.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -38,26 +37,25 @@ use crate::{
     tasks::Tasks,
 };
 
-/// Objects said to be damaged that are looked at at the same time.
+/// The limit on concurrent scrubs.
 const AT_ONCE: usize = 2;
 
-/// What is being looked at, and what came of earlier looks. Clones share it.
+/// Running scrubs and earlier results. Clones share them.
 #[derive(Clone)]
 pub struct ReportScrubs {
-    /// Turns at looking at an object that is said to be damaged.
     turns: Arc<Semaphore>,
-    /// Whose reports are being looked into.
+    /// The clients with a report in progress.
     clients: Busy,
-    /// What each client has put in doubt by its word alone.
+    /// The suspect objects for whose existence there is only one client's claim.
     charged: Arc<Mutex<Charged>>,
-    /// What somebody looks at again later.
+    /// Objects with a scheduled recheck.
     unsettled: Arc<Mutex<BTreeSet<ObjectKey>>>,
-    /// Looks at what storages have.
+    /// Storage inventory checks.
     checks: Checks,
     /// Sends the requests of those checks ahead of time.
     prefetcher: Prefetcher,
-    /// What goes on without its caller. It ends when the gate closes, so none of them may hold a
-    /// `ReportScrubs` or `Requests`: it would keep itself alive.
+    /// Tasks that outlive their callers and end when the gate closes. They must not hold a `ReportScrubs` or
+    /// `Requests`, which would be a reference cycle.
     tasks: Tasks,
 }
 
@@ -69,8 +67,7 @@ impl Default for ReportScrubs {
     }
 }
 
-/// Compares the storage with what it should have, and tells the client what is in doubt. Who asks
-/// next, or again, has what an earlier look found.
+/// Checks the storage for missing objects, and summarizes the suspect ones. Later calls reuse earlier results.
 pub async fn check_storage(
     context: &Context,
     looks: &ReportScrubs,
@@ -97,7 +94,7 @@ pub async fn check_storage(
         let mut checked = inventory::check(&checking, place, asked, &early, &mut compared).await;
         drop(compared);
         if checked.is_ok() {
-            // What one client says of itself keeps nobody else waiting.
+            // Checking one client's own segments must not block other clients.
             let eldest = checking.log.ledger().read().eldest(&client);
             let believe = |objects: &[ObjectName]| lock(&charged).charge(&eldest, objects);
             let mut own = own.lock().await;
@@ -113,7 +110,7 @@ pub async fn check_storage(
     view.map(|view| wire::SuspectSummary::of(&view)).ok_or_else(not_here_yet)
 }
 
-/// What a client reads by.
+/// Returns the index view that a client reads with.
 pub async fn survey(context: &Context, caller: &Caller<'_>, call: &wire::GetView) -> Result<View, Failure> {
     let client = caller.reads_as()?;
     check_repository(context, &client, &call.repository)?;
@@ -126,7 +123,7 @@ pub async fn survey(context: &Context, caller: &Caller<'_>, call: &wire::GetView
     context.log.ledger().read().reading(&client, &call.repository).ok_or_else(not_here_yet)
 }
 
-/// Looks at what a client says is damaged. Returns what is.
+/// Scrubs the objects that a client reports, and returns those confirmed as bad.
 pub async fn report(
     context: &Context,
     looks: &ReportScrubs,
@@ -162,36 +159,35 @@ pub async fn report(
     answered.await.map_err(|_| Failure::retry("this orchestrator is shutting down"))?
 }
 
-/// A look at what one client says is damaged.
+/// The scrub of one client's report.
 struct ReportScrub {
     context: Context,
     client: ClientId,
     place: (RepositoryId, DomainId),
     turns: Arc<Semaphore>,
     charged: Arc<Mutex<Charged>>,
-    /// What somebody looks at again later.
+    /// Objects with a scheduled recheck.
     waiting: Arc<Mutex<BTreeSet<ObjectKey>>>,
 }
 
-/// What it found.
 #[derive(Default)]
 struct Found {
-    /// What is bad.
+    /// Newly found bad objects.
     doubts: Vec<Suspect>,
-    /// What was in doubt already.
+    /// Objects that were already suspect.
     known: Vec<ObjectKey>,
-    /// What is to be looked at again, and after how long.
+    /// Objects to recheck, with their delays.
     unsettled: BTreeMap<ObjectKey, Duration>,
 }
 
 impl ReportScrub {
-    /// Looks at these objects.
+    /// Scrubs these objects.
     async fn at(&self, objects: &[ObjectKey]) -> Result<Found, Failure> {
         let Self { context, client, place: (repository, domain), .. } = self;
         let store = DomainStore::open(context, *repository, *domain)?;
         let mut found = Found::default();
         for key in objects {
-            // Reading it again may take minutes: perhaps its look ended when its caller had gone.
+            // An earlier scrub may have finished after its caller left. Repeating it could take minutes.
             if store.is_damaged(key) {
                 found.known.push(*key);
                 continue;
@@ -217,8 +213,7 @@ impl ReportScrub {
         Ok(found)
     }
 
-    /// Puts in doubt what was found. Returns what is bad, and whether packs or segments are missing
-    /// that nobody missed before.
+    /// Marks the findings as suspect. Returns the bad objects, and whether packs or segments are newly missing.
     async fn doubt(&self, found: Result<Found, Failure>) -> Result<(Vec<ObjectKey>, bool), Failure> {
         let Found { doubts, known, .. } = found?;
         let bad = doubts.iter().map(|doubt| doubt.key).chain(known).collect();
@@ -235,8 +230,7 @@ impl ReportScrub {
         }
     }
 
-    /// Looks again at what may have been a moment's trouble, until that is clear. Whether more is
-    /// missing.
+    /// Rechecks possibly transient failures until they are settled. Returns whether more objects are missing.
     async fn again(&self, mut unsettled: BTreeMap<ObjectKey, Duration>) -> bool {
         unsettled.retain(|key, _| lock(&self.waiting).insert(*key));
         let waiting: Vec<ObjectKey> = unsettled.keys().copied().collect();
@@ -260,12 +254,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Looks at what storages have: one at a time for what the members of a domain share, and for what
-/// each of them alone knows.
+/// Serializes inventory checks: one at a time for a domain's shared objects, and one for each member's own.
 #[derive(Clone, Default)]
 struct Checks {
     turns: Arc<Mutex<Turns>>,
-    /// Where all is about to be compared.
+    /// Domains with a queued full comparison.
     waiting: Arc<Mutex<BTreeSet<(RepositoryId, DomainId)>>>,
 }
 
@@ -280,13 +273,13 @@ impl Checks {
         lock(&self.turns).entry((repository, domain, client)).or_default().clone()
     }
 
-    /// Where one object is missing, more may be. Whoever backs up next waits for this.
+    /// Runs a full comparison, since one missing object suggests more. The next backup waits for it.
     async fn compare(&self, context: &Context, place: (RepositoryId, DomainId)) {
         if !lock(&self.waiting).insert(place) {
             return;
         }
         let _turn = self.turn(place, None).lock_owned().await;
-        // What is found missing from now on may be more than this sees.
+        // This comparison may miss later losses, so allow another to be queued.
         lock(&self.waiting).remove(&place);
         let (repository, domain) = place;
         if let Err(failure) = inventory::check_all(context, repository, domain).await {

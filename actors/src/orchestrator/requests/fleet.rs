@@ -20,16 +20,16 @@ use crate::orchestrator::{
     requests::{Caller, await_cluster_version, decide},
 };
 
-/// How long a person waits to hear that this orchestrator has no majority: another may have.
+/// Short, so that the caller can try another orchestrator if this one has no quorum.
 const MAJORITY_TIMEOUT: Duration = Duration::from_secs(2);
-/// Less than who asks waits.
+/// Shorter than the caller's timeout.
 const TEST_TIMEOUT: Duration = Duration::from_secs(25);
-/// How old a report may be that is not decided again when a client says the same.
+/// The age after which an unchanged report is committed again.
 const REPORT_SECS: u64 = 5 * 3600;
 /// Clients that are named for one order.
 const NAMED_MAX: usize = 50;
 
-/// What the next change of the policies begins with.
+/// The base for the next policy change.
 pub async fn policies(context: &Context) -> Result<wire::PolicyBase, Failure> {
     let synced = tokio::time::timeout(MAJORITY_TIMEOUT, context.log.sync()).await;
     synced.map_err(|_| Failure::retry("this orchestrator cannot reach a quorum"))??;
@@ -38,7 +38,7 @@ pub async fn policies(context: &Context) -> Result<wire::PolicyBase, Failure> {
     Ok(wire::PolicyBase { decided, index })
 }
 
-/// Has the log decide a policy index, and serves it.
+/// Commits a policy index, and distributes it.
 pub async fn amend(context: &Context, call: wire::AmendPolicies) -> Result<(), Failure> {
     // Its author may have become an admin just now.
     context.log.admit_newest(context.records.set()).await?;
@@ -56,7 +56,7 @@ pub async fn list_amendments(
     Ok(wire::Page::of(context.log.ledger().read().amendments(call.after).cloned()))
 }
 
-/// Keeps what a client says of its runs, unless that is known.
+/// Commits a client's run report, unless it repeats a recent one.
 pub async fn tell(context: &Context, caller: &Caller<'_>, call: wire::RecordRuns) -> Result<(), Failure> {
     let client = caller.client()?;
     check_report(&call.report)?;
@@ -74,7 +74,7 @@ pub async fn tell(context: &Context, caller: &Caller<'_>, call: wire::RecordRuns
     caller.propose(context, Command::RecordRuns { client, report: call.report }).await.map(drop)
 }
 
-/// Has the log keep an order of the caller.
+/// Commits the caller's order.
 pub async fn put_order(context: &Context, caller: &Caller<'_>, call: wire::PutOrder) -> Result<(), Failure> {
     if call.order.head.author != caller.incoming.caller {
         return Err(Failure::denied("an order must be sent by the person who signed it"));
@@ -151,7 +151,7 @@ pub async fn list_alerts(context: &Context, call: &wire::ListAlerts) -> Result<w
     Ok(wire::Page::of(context.log.ledger().read().alerts(call.after).map(|(_, alert)| alert.clone())))
 }
 
-/// Tells a target of something that is no alert, from here.
+/// Sends a test alert from this node.
 pub async fn test_alert(context: &Context, call: &wire::TestAlert) -> Result<(), Failure> {
     let (channel, cluster, me) = {
         let records = context.records.set().read();

@@ -15,9 +15,9 @@ use crate::{
     orchestrator::{context::Context, requests::Caller},
 };
 
-/// Makes a stranger a client, by its token.
+/// Enrolls the caller by redeeming its token.
 pub async fn redeem(context: &Context, caller: &Caller<'_>, call: wire::Redeem) -> Result<Enrollment, Failure> {
-    // Anybody may ask the log about a token that he has found, and it has other work to do.
+    // The caller is unauthenticated, so validate the request before it burdens the log.
     if call.redemption.body.len() > limits::REDEMPTION_BYTES_MAX {
         return Err(Failure::invalid("the enrollment request is too large"));
     }
@@ -36,7 +36,7 @@ pub async fn redeem(context: &Context, caller: &Caller<'_>, call: wire::Redeem) 
             let all_answered = fetch(context, &subject).await;
             known().ok_or_else(|| match all_answered {
                 true => Failure::not_found("this cluster does not know the token"),
-                // It was taken by one orchestrator, and may not have come further.
+                // The token's record may have reached only one orchestrator.
                 false => Failure::retry(
                     "no reachable orchestrator knows the token, but an offline one may: try again when all of them \
                      are running",
@@ -50,7 +50,7 @@ pub async fn redeem(context: &Context, caller: &Caller<'_>, call: wire::Redeem) 
     // The terms' author must be an admin of the keyset that the log has admitted.
     match context.log.admit_newest(context.records.set()).await {
         Err(failure) if failure.code == Code::Retry => return Err(failure),
-        // A partition has left another keyset here than the log has. That one counts.
+        // After a partition, the local keyset may differ from the log's. The log's wins.
         _ => {}
     }
     match context.log.propose(Command::RedeemToken { terms, redemption: call.redemption }).await? {
@@ -91,15 +91,14 @@ pub async fn acknowledge(context: &Context, caller: &Caller<'_>, token: TokenId)
     }
 }
 
-/// Keeps a release value here and, from an admin, at a majority: any majority then
-/// has one that can give it out.
+/// Stores an enrollment secret. One from an admin is copied to a majority, so that every quorum can release it.
 pub async fn put_release(
     context: &Context,
     caller: &Caller<'_>,
     call: wire::PutEnrollmentSecret,
 ) -> Result<(), Failure> {
     if !matches!(caller.standing, Standing::Admin(_)) {
-        // Handed over by one that may not have heard yet that nobody needs it.
+        // The sending orchestrator may not know yet that the secret is no longer needed.
         return if tokens::is_over(&context.records.set().read(), &context.log.ledger().read(), &call.token) {
             Ok(())
         } else {

@@ -27,7 +27,7 @@ pub async fn deposit(context: &Context, caller: &Caller<'_>, call: wire::Deposit
         Some(news) if news.client != caller.client()? => {
             Err(Failure::denied("a client may deposit only its own key ring"))
         }
-        // Boxes for keys of its own would take the room of those that count.
+        // Copies for escrow keys of the client's choosing would displace the real ones.
         Some(news) if news.custody.escrow.is_some_and(|key| Some(key) != escrow_of(context, &news.client)) => {
             Err(Failure::invalid("the domain's escrow key has changed"))
         }
@@ -44,7 +44,7 @@ fn escrow_of(context: &Context, client: &ClientId) -> Option<EscrowKey> {
     records.domain(&domain)?.escrow(records.root())
 }
 
-/// Tells whoever has a recovery kit what it takes to go on as its client.
+/// Gives the holder of a recovery kit the data needed to recover its client.
 pub async fn find_client(
     context: &Context,
     caller: &Caller<'_>,
@@ -82,7 +82,7 @@ pub async fn find_client(
 
 /// Gives a client the caller's keys.
 pub async fn succeed(context: &Context, caller: &Caller<'_>, call: wire::ReplaceKeys) -> Result<Enrollment, Failure> {
-    // Anybody may ask this, and the log has other work to do.
+    // The caller is unauthenticated, so validate the request before proposing it.
     context.log.sync().await?;
     let (keys, enrollment) = {
         let ledger = context.log.ledger().read();
@@ -117,8 +117,8 @@ pub async fn list_tenures(context: &Context, call: &wire::ListTenures) -> Result
     Ok(wire::Page::of(ledger.tenures(&call.client).iter().filter(|tenure| tenure.number > call.after).cloned()))
 }
 
-/// What the caller's domain has got since it joined. Index keys are handed over by who has them: nobody can read
-/// without, also not who has joined while they were changed.
+/// Returns the domain's newer secrets. Orchestrators supply the index keys, because every reader needs them, including
+/// one that enrolled during a rotation.
 pub fn secrets(context: &Context, caller: &Caller<'_>) -> Result<wire::LaterSecrets, Failure> {
     let index = context.secrets.open(&SecretId::DomainIndex(domain_of(context, &caller.reads_as()?)?))?;
     let records = context.records.set().read();
@@ -127,7 +127,7 @@ pub fn secrets(context: &Context, caller: &Caller<'_>) -> Result<wire::LaterSecr
     Ok(wire::LaterSecrets { generations: caller.standing.client().and_then(sealed), index: index.to_bytes().to_vec() })
 }
 
-/// Has the log decide the next generation of a domain.
+/// Commits a domain's next generation.
 pub async fn rotate(context: &Context, call: wire::Rotate) -> Result<SignedRecord, Failure> {
     // Its author may have become an admin just now.
     context.log.admit_newest(context.records.set()).await?;

@@ -1,8 +1,7 @@
 //! Answers calls to an orchestrator that belongs to a cluster.
 //!
-//! Invariant: every call is judged by who its caller is *now*. A refusal that may
-//! only mean that this replica lags is given after a linearizable look (`sync`),
-//! never before.
+//! Invariant: every call is authorized by the caller's current role. A refusal that replica lag could explain is
+//! returned only after a linearizable read (`sync`).
 
 mod admin;
 mod commits;
@@ -34,25 +33,23 @@ use protocol::{
 
 use crate::{net::Incoming, orchestrator::context::Context};
 
-/// How often it is looked whether the log of a new cluster has come to a level, and how long to wait in between.
+/// The number and interval of polls while a new cluster raises its version.
 const VERSION_POLLS: u32 = 50;
 const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Answers calls. Clones share what is under way.
 #[derive(Clone)]
 pub struct Requests {
-    /// What it answers with.
     pub context: Context,
     commits: commits::Reading,
     damage: damage_reports::ReportScrubs,
-    /// How often each client may have the log decide something here.
+    /// Per-client rate limits on log proposals.
     budgets: Arc<Mutex<Budgets>>,
     /// Held from the check of a new record's name until the record is inserted.
     naming: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Requests {
-    /// Nothing is under way.
     pub fn new(context: Context) -> Self {
         let (commits, damage, budgets, naming) = Default::default();
         Self { context, commits, damage, budgets, naming }
@@ -161,7 +158,7 @@ impl Requests {
 }
 
 impl Requests {
-    /// Refuses a client that has the log decide something in a loop.
+    /// Refuses a client that exceeds its rate limit on proposals.
     fn check_budget(&self, standing: &Standing, request: &Request) -> Result<(), Failure> {
         let Some(client) = standing.client().filter(|_| is_decided(request)) else { return Ok(()) };
         let now = self.context.env.clock.monotonic();
@@ -173,7 +170,7 @@ impl Requests {
     }
 }
 
-/// Whether the log decides about a client's request.
+/// Whether a client's request causes a log proposal.
 fn is_decided(request: &Request) -> bool {
     matches!(
         request,
@@ -192,11 +189,11 @@ fn is_decided(request: &Request) -> bool {
     )
 }
 
-/// Who the caller is, if it may make this call. A stranger may be a client whose
-/// enrollment has not been applied here yet: one look at the leader tells.
+/// Authorizes a call, and returns the caller's role. An unknown caller may be a client whose enrollment is not applied
+/// here yet, which a linearizable read settles.
 async fn permit(context: &Context, incoming: &Incoming) -> Result<Standing, Failure> {
     let standing = context.standing(&incoming.caller);
-    // A newcomer that the log has not reached knows nobody: another one is asked sooner.
+    // A new node without the log knows no clients. Fail at once, so that the caller tries another.
     if matches!(standing, Standing::Client(_) | Standing::Unauthenticated) && !context.log.takes_part() {
         return Err(not_here_yet());
     }
@@ -271,13 +268,13 @@ pub fn check_storage_of(context: &Context, client: &ClientId, repository: &Repos
     }
 }
 
-/// Proposes a command of a later level than the first. A log that has just begun comes to the last within moments.
+/// Proposes a command that needs a later cluster version. Waits briefly for a new cluster to reach it.
 pub async fn decide(context: &Context, command: Command) -> Result<Applied, Failure> {
     await_cluster_version(context, command.level()).await?;
     context.log.propose(command).await
 }
 
-/// Catches up, and fails unless the log is at a level then.
+/// Catches up, and fails unless the cluster has reached this version.
 pub async fn await_cluster_version(context: &Context, level: u8) -> Result<(), Failure> {
     for _ in 0..VERSION_POLLS {
         if context.log.ledger().read().level() >= level || !context.levels.speaks(level) {
@@ -301,7 +298,6 @@ pub fn domain_of(context: &Context, client: &ClientId) -> Result<DomainId, Failu
     ledger.enrollment(client).map(|enrollment| enrollment.domain).ok_or_else(not_here_yet)
 }
 
-/// How a client is.
 pub fn client_status(
     records: &RecordSet,
     ledger: &Ledger,
@@ -328,11 +324,9 @@ pub fn client_status(
     status
 }
 
-/// Who makes a call, and how.
+/// An authorized call and its caller's role.
 pub struct Caller<'a> {
-    /// Who it is.
     pub standing: Standing,
-    /// The call.
     pub incoming: &'a Incoming,
 }
 
@@ -342,7 +336,7 @@ impl Caller<'_> {
         self.standing.client().ok_or_else(|| Failure::denied("only an enrolled client may make this request"))
     }
 
-    /// Has the log decide what the client asks, unless it has got other keys than the caller's by then.
+    /// Proposes a client's command, which is rejected if the caller's keys have been replaced by then.
     pub async fn propose(&self, context: &Context, command: Command) -> Result<Applied, Failure> {
         context.log.propose_for(&self.incoming.caller, command).await
     }
@@ -355,7 +349,7 @@ impl Caller<'_> {
         }
     }
 
-    /// The client that calls, or that shares with who calls.
+    /// The calling client, or the share's owner if the caller is a guest.
     pub fn reads_as(&self) -> Result<ClientId, Failure> {
         self.standing.reads_as().ok_or_else(|| Failure::denied("only an enrolled client may make this request"))
     }
@@ -366,7 +360,7 @@ pub fn not_here_yet() -> Failure {
     Failure::retry("this orchestrator has not caught up with the cluster yet: try again, or try another orchestrator")
 }
 
-/// For which clients something is done that each has done once at a time.
+/// Limits each client to one request of a kind at a time.
 #[derive(Clone, Default)]
 pub struct Busy(Arc<Mutex<BTreeSet<ClientId>>>);
 

@@ -14,7 +14,7 @@ pub async fn take_raft(context: &Context, caller: &Caller<'_>, call: &wire::Raft
     Ok(answer)
 }
 
-/// Another orchestrator reached this one in vain where it is said to be, and found it there.
+/// Handles a peer's report that it reached this node at an address other than the recorded one.
 pub async fn moved(context: &Context, caller: &Caller<'_>, call: wire::Moved) -> Result<(), Failure> {
     let Standing::Orchestrator(by) = caller.standing else {
         return Err(Failure::denied("only an orchestrator may report another orchestrator's address"));

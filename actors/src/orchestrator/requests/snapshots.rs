@@ -56,7 +56,7 @@ fn as_listed(ledger: &Ledger, snapshot: &SnapshotRecord) -> SnapshotRecord {
     listed
 }
 
-/// Remembers what shows which chunks the caller's snapshots need.
+/// Stores the caller's keeper key, which reveals the chunks that its snapshots need.
 pub async fn keep(context: &Context, caller: &Caller<'_>, call: wire::StoreKeeperKey) -> Result<(), Failure> {
     let client = caller.client()?;
     if context.log.ledger().read().keepers(&client).contains(&call.keeper) {
@@ -68,7 +68,7 @@ pub async fn keep(context: &Context, caller: &Caller<'_>, call: wire::StoreKeepe
     }
 }
 
-/// What was found of the caller's snapshots; for an admin, of everybody's.
+/// Lists the caller's attestation results, or all clients' for an admin.
 pub async fn list_attests(
     context: &Context,
     caller: &Caller<'_>,

@@ -1,7 +1,7 @@
 //! Reminders: alerts that a follower sends on its own about machines that remain unprotected.
 //!
-//! Invariant: it believes the leader nothing that it can see for itself: not that somebody was told, nor that a
-//! snapshot was made, or when. If it cannot tell whether its ledger is the newest, it says that instead.
+//! Invariant: a follower does not trust the leader on anything that it can check: whether an alert was sent, or whether
+//! and when a snapshot was made. If it cannot confirm that its ledger is current, it reports that instead.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -26,16 +26,16 @@ use protocol::{
 
 use super::{NOTICE_MAX, TIMEOUT, Watch, unowned};
 
-/// Between two looks, at least; and so many times as long as judging everybody took.
+/// The minimum interval between checks, in absolute terms and as a multiple of the last evaluation's duration.
 const INTERVAL: Duration = Duration::from_secs(20);
 const REST_FACTOR: u32 = 200;
-/// How long one look reads commits: the rest have their turn in the next.
+/// The time budget for reading commits in one check. The rest are read in the next.
 const READING: Duration = Duration::from_secs(5);
 const READS_AT_ONCE: usize = 16;
-/// How long it may be cut off, before it says so: nobody backs up if all others are lost.
+/// The time before an isolated node alerts. If all other nodes are lost, no backup can run.
 const CUT_OFF: Duration = Duration::from_secs(600);
 
-/// What it remembers, until its process ends.
+/// The in-memory state of the reminders.
 #[derive(Default)]
 pub struct State {
     of_clients: Reminders,
@@ -47,7 +47,7 @@ pub struct State {
 }
 
 impl Watch {
-    /// Takes a look, if it is time for one.
+    /// Runs a check if one is due.
     pub(super) async fn remind(&mut self, state: &mut State) {
         let (context, began) = (self.context.clone(), self.context.env.clock.monotonic());
         if began < state.next_look {
@@ -70,7 +70,7 @@ impl Watch {
         state.next_look = context.env.clock.monotonic() + rest;
     }
 
-    /// Who leads is not cut off, and tells of clients in the log's name.
+    /// Ends reminders on a leader, which is not isolated and sends the regular alerts.
     pub(super) async fn end_reminders(&self, state: &mut State) {
         state.of_itself.note(Vec::new(), 0, (self.context.env.clock.monotonic(), self.context.now()));
         state.of_clients.end_told(self.context.now());
@@ -79,7 +79,7 @@ impl Watch {
         }
     }
 
-    /// What is critical about clients, each with its wait; and how long it took to judge them.
+    /// Returns the clients' critical conditions with their delays, and the evaluation's duration.
     async fn critical(
         &mut self,
         sightings: &mut BTreeMap<ClientId, Sighting>,
@@ -94,7 +94,7 @@ impl Watch {
             let sighting = sightings.entry(client).or_insert(Sighting::new(began));
             let due = sighting.due(case.newest, overdue, wait);
             unread.extend((due <= began).then_some((due, client)));
-            // What the storage is known to have lost is told as that.
+            // Known damage has its own alert.
             if sighting.is_unfounded() && !health.concerns.iter().any(|concern| concern.kind == "damaged") {
                 unfounded.push((client, waiting(issues::unfounded())));
             }
@@ -114,14 +114,14 @@ impl Watch {
                 sightings.entry(*client).and_modify(|sighting| sighting.note(read, began));
             }
         }
-        // As far as what was read just now has not ended it.
+        // Keep only the conditions that the commits just read have not resolved.
         holding.extend(unfounded.into_iter().filter(|(client, _)| sightings[client].is_unfounded()).map(|it| it.1));
         holding
             .extend(unseen.into_iter().filter(|(client, limit, _)| sightings[client].is_late(*limit)).map(|it| it.2));
         (holding, judged - began)
     }
 
-    /// Tells, once and at once, that this node was handed a ledger which its leader has made up.
+    /// Alerts immediately, and only once, if a leader has sent this node a forged ledger.
     pub(super) async fn tell_of_forgery(&self, state: &mut State) {
         let Some(condition) = self.context.forgery().and_then(|concern| self.of_itself(concern)) else { return };
         state.forgery.note(
