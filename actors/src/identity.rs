@@ -14,10 +14,9 @@ use zeroize::{Zeroize, ZeroizeOnDrop};
 
 use crate::small_file;
 
-/// The name of its file.
 pub(crate) const FILE: &str = "identity";
 
-/// What the identity file holds.
+/// The content of the identity file.
 #[derive(Clone, Serialize, Deserialize, Zeroize, ZeroizeOnDrop)]
 struct Seeds {
     tls: [u8; 32],
@@ -66,7 +65,7 @@ impl Identity {
         self.key
     }
 
-    /// Signs records with the TLS key: what is signed tells the two uses apart.
+    /// Signs records with the TLS key. The signed messages are domain-separated from TLS.
     pub fn signer(&self) -> Signer {
         Signer::from_seed(&self.seeds.tls)
     }
@@ -81,12 +80,12 @@ impl Identity {
         NodeId::of_key(&self.key)
     }
 
-    /// What a keyset says of the node beside its TLS key.
+    /// The node's encryption key and voter id, for its keyset entry.
     pub fn card(&self) -> NodeCard {
         NodeCard { sealing: self.sealing().public(), voter: self.seeds.voter }
     }
 
-    /// The key that opens what is sealed for this node.
+    /// The node's decryption key.
     pub fn sealing(&self) -> DecryptionKey {
         DecryptionKey::from_seed(&self.seeds.sealing)
     }

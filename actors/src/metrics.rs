@@ -1,6 +1,6 @@
 //! A node's metrics page, in the Prometheus text format.
 //!
-//! Invariant: what is not known is absent, and never zero.
+//! Invariant: an unknown value is omitted, never reported as zero.
 
 use std::{
     collections::BTreeMap,
@@ -12,17 +12,17 @@ use protocol::time::UnixMillis;
 
 type Source = Arc<dyn Fn(&mut Page) + Send + Sync>;
 
-/// Where the roles of a node say what they measure. Clones share it.
+/// The registry of each role's metrics. Clones share it.
 #[derive(Clone, Default)]
 pub struct Metrics(Arc<Mutex<BTreeMap<&'static str, Source>>>);
 
 impl Metrics {
-    /// From now on this is asked for a role.
+    /// Sets or replaces a role's collector.
     pub(crate) fn set(&self, role: &'static str, source: impl Fn(&mut Page) + Send + Sync + 'static) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(role, Arc::new(source));
     }
 
-    /// All of them, as they are now. Blocks: there may be many clients.
+    /// Renders all metrics. Blocks, because there may be many clients.
     pub fn text(&self) -> String {
         let sources: Vec<Source> = self.0.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect();
         let mut page = Page::default();
@@ -43,7 +43,7 @@ impl fmt::Debug for Metrics {
     }
 }
 
-/// The lines of each metric: they have to stand together.
+/// Lines grouped by metric, as the format requires.
 #[derive(Default)]
 pub(crate) struct Page(BTreeMap<&'static str, String>);
 

@@ -1,7 +1,6 @@
 //! State that one actor writes and many read.
 //!
-//! Invariant: only the actor that made it calls `write`; a reader holds the lock
-//! for one look and never across an await.
+//! Invariant: only the owning actor calls `write`. Readers hold the lock briefly, and never across an await.
 
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
@@ -14,7 +13,7 @@ impl<T> Shared<T> {
         Self(Arc::new(RwLock::new(value)))
     }
 
-    /// Looks at the value.
+    /// Locks the value for reading.
     pub fn read(&self) -> RwLockReadGuard<'_, T> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,7 +1,7 @@
 //! Checksummed small files in a node's data directory, such as its keys and its cluster membership.
 //!
-//! `version ‖ postcard ‖ BLAKE3 of all before (32 bytes)`. Invariant: a file that
-//! rotted is an error that names it, and never other keys.
+//! `version ‖ postcard ‖ BLAKE3 of all before (32 bytes)`. Invariant: a corrupt file gives an error that names it, and
+//! never yields different keys.
 
 use std::io;
 
@@ -14,16 +14,16 @@ use serde::{Serialize, de::DeserializeOwned};
 use zeroize::{Zeroize, Zeroizing};
 
 const VERSION: u8 = 2;
-/// That of files whose form has changed since.
+/// The version of files whose format has changed.
 const NEXT: u8 = 3;
 const SUM_LEN: usize = 32;
 
-/// Replaces a file. The bytes in between are wiped: they may hold keys.
+/// Replaces a file. Intermediate buffers are zeroed, because they may hold keys.
 pub fn write<T: Serialize>(disk: &dyn Disk, name: &str, value: &T) -> Result<(), Failure> {
     write_as(disk, name, VERSION, value)
 }
 
-/// The same for a file that has had another form before.
+/// Like `write`, for a file in its newer format.
 pub fn write_next<T: Serialize>(disk: &dyn Disk, name: &str, value: &T) -> Result<(), Failure> {
     write_as(disk, name, NEXT, value)
 }

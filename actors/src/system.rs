@@ -19,7 +19,7 @@ use crate::{
 
 /// Starts that one role may need within `RESTARTS_WINDOW`.
 const RESTARTS_MAX: usize = 20;
-/// What failed longer ago does not count: a node runs for years.
+/// Older failures do not count, because a node runs for years.
 const RESTARTS_WINDOW: Duration = Duration::from_secs(10 * 60);
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 
@@ -29,7 +29,7 @@ pub type StartRole = Arc<dyn Fn(ActorCell) -> BoxFuture<'static, Result<ActorCel
 /// One role of a node.
 #[derive(Clone)]
 pub struct Role {
-    /// For people.
+    /// The name in messages.
     pub name: &'static str,
     /// Starts it, again if it fails.
     pub start: StartRole,
@@ -45,9 +45,9 @@ pub struct System {
 pub struct Bound {
     /// The role.
     pub role: Role,
-    /// Where it listens.
+    /// The listening address.
     pub address: SocketAddr,
-    /// What its owner tells the operator, who then adopts it.
+    /// The code with which an operator adopts it.
     pub code: AdoptionCode,
 }
 
@@ -112,12 +112,12 @@ struct Running {
     restarts: Restarts,
 }
 
-/// When a role was started again, by the monotonic clock, as far as it still counts.
+/// The monotonic times of a role's recent restarts.
 #[derive(Debug, Default)]
 struct Restarts(VecDeque<Duration>);
 
 impl Restarts {
-    /// Counts one more. False if that is one too many.
+    /// Records a restart. Returns false if the limit is exceeded.
     fn add(&mut self, now: Duration) -> bool {
         self.0.retain(|at| now.saturating_sub(*at) < RESTARTS_WINDOW);
         self.0.push_back(now);
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_failed_lately_counts() {
+    fn only_recent_restarts_count() {
         let (mut restarts, second) = (Restarts::default(), Duration::from_secs(1));
         for number in 0..RESTARTS_MAX as u32 {
             assert!(restarts.add(second * number));

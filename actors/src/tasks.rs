@@ -28,7 +28,7 @@ impl Tasks {
         set.spawn(task)
     }
 
-    /// How many tasks have not been reaped yet.
+    /// The number of tasks that have not been reaped yet.
     pub fn len(&self) -> usize {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).len()
     }
@@ -50,7 +50,7 @@ impl std::fmt::Debug for Tasks {
     }
 }
 
-/// ractor wraps the error of a start twice; a person wants the innermost.
+/// Extracts the cause of a startup error from ractor's wrappers.
 pub fn start_error(error: &ractor::SpawnErr) -> String {
     match error {
         ractor::SpawnErr::StartupFailed(reason) => reason.to_string(),

@@ -38,7 +38,7 @@ impl Memory {
         Self(Arc::new(Mutex::new(bytes.to_vec())))
     }
 
-    /// What is in it.
+    /// The file's content.
     pub fn bytes(&self) -> MutexGuard<'_, Vec<u8>> {
         self.0.lock().unwrap()
     }
@@ -80,7 +80,7 @@ impl MemoryDisk {
         self.0.lock().unwrap().keys().cloned().collect()
     }
 
-    /// What all files are told apart by from now on: their number, and when they were changed.
+    /// Sets the inode number and change time that all files report.
     pub fn mark_as(&self, inode: u64, changed_ns: i128) {
         *self.1.lock().unwrap() = Some(Mark { inode, born_ns: None, changed_ns, machine: None });
     }
@@ -129,7 +129,7 @@ impl Disk for MemoryDisk {
     }
 }
 
-/// What a node of this data directory has around it.
+/// A test environment with this data directory.
 pub fn env(disk: Arc<MemoryDisk>) -> Env {
     Env {
         clock: Arc::new(Waiting::default()),
@@ -145,7 +145,7 @@ pub fn env(disk: Arc<MemoryDisk>) -> Env {
     }
 }
 
-/// A clock that goes on by as much as somebody waits. In milliseconds.
+/// A clock, in milliseconds, that advances by the length of each sleep.
 #[derive(Default)]
 struct Waiting(AtomicU64);
 
