@@ -16,7 +16,7 @@ use tokio::{
 
 use crate::{error::CliError, terminal::input::read_file};
 
-/// How long a node may take from its start to its first words.
+/// The timeout for a node's startup lines.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// Lines of a failed node's log that are shown.
 const LOG_LINES: usize = 5;
@@ -82,7 +82,7 @@ impl Process {
         }
     }
 
-    /// Kills it, as a power cut would.
+    /// Kills it with SIGKILL.
     pub fn kill(&mut self) -> Result<(), CliError> {
         self.child
             .start_kill()
@@ -91,11 +91,11 @@ impl Process {
 
     /// Kills it, and waits until nothing of it is left.
     pub async fn end(&mut self) {
-        // One that has ended already is as gone as one that is killed now.
+        // It may already have exited.
         let _ = self.child.kill().await;
     }
 
-    /// Asks it to stop in order, and waits until it has.
+    /// Requests a graceful shutdown and waits for it.
     pub async fn stop(&mut self) {
         let pid = self.id().and_then(|id| rustix::process::Pid::from_raw(id.try_into().ok()?));
         pid.into_iter().for_each(|pid| _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM));
@@ -134,7 +134,7 @@ fn spawn(config: &Path, log: &Path, keep: bool) -> Result<Child, CliError> {
     spawned.map_err(|error| CliError::file("run", &exe, &error))
 }
 
-/// What a node said is an address.
+/// Parses an address that a node printed.
 pub fn address(text: &str) -> Result<SocketAddr, CliError> {
     text.parse().map_err(|_| CliError::new("internal", format!("a node reported the invalid address {text:?}")))
 }

@@ -9,7 +9,7 @@ use protocol::failure::{Code, Failure};
 use repo::{Kind, RepoError};
 use serde_json::{Value, json};
 
-/// How the program ends.
+/// The program's exit status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
     /// All well: 0.
@@ -33,17 +33,17 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// Why a command ended without its result.
+/// The error of a failed command.
 #[derive(Debug, Clone)]
 pub struct CliError {
     /// For scripts: `retry`, `fenced`, `superseded`, `denied`, `invalid`, `corrupt`, `internal`,
     /// `not_found`, `cancelled`, `busy`, `usage`; `no_room`, where a restore could put nothing.
     pub code: &'static str,
-    /// What happened, to what.
+    /// A description of the failure.
     pub message: String,
-    /// What caused it, nearest first; nothing that the message says already.
+    /// The underlying causes, nearest first, without those that the message contains.
     pub causes: Vec<String>,
-    /// What to do next, if the message does not say it.
+    /// Advice on the next step, if the message has none.
     pub hint: Option<String>,
 }
 
@@ -53,17 +53,17 @@ impl CliError {
         Self { code, message: message.into(), causes: Vec::new(), hint: None }
     }
 
-    /// The request makes no sense as it is.
+    /// The request is invalid.
     pub fn invalid(message: impl Into<String>) -> Self {
         Self::new("invalid", message)
     }
 
-    /// What was asked for does not exist.
+    /// The requested item does not exist.
     pub fn not_found(message: impl Into<String>) -> Self {
         Self::new("not_found", message)
     }
 
-    /// The command line or a configuration file makes no sense.
+    /// The command line or a configuration file is invalid.
     pub fn usage(message: impl Into<String>) -> Self {
         Self::new("usage", message)
     }
@@ -79,13 +79,13 @@ impl CliError {
         Self::new(code, format!("cannot {verb} {}: {error}", path.display()))
     }
 
-    /// With what to do next.
+    /// Adds advice on the next step.
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
     }
 
-    /// With what caused it.
+    /// Adds the chain of causes.
     fn because(mut self, mut source: Option<&(dyn Error + 'static)>) -> Self {
         while let Some(error) = source {
             let text = error.to_string();
@@ -97,7 +97,7 @@ impl CliError {
         self
     }
 
-    /// How the program ends on it.
+    /// The exit status for this error.
     pub fn exit(&self) -> Exit {
         if self.code == "usage" { Exit::Usage } else { Exit::Failed }
     }
@@ -124,7 +124,7 @@ impl fmt::Display for CliError {
     }
 }
 
-/// What to do when orchestrators or storage did not answer.
+/// The hint for unreachable orchestrators or storage.
 const AGAIN: &str = "No stored data was lost. Check that the orchestrators and the storage are running and reachable, \
     and then try again.";
 

@@ -1,6 +1,6 @@
 //! HTTP requests to user-supplied addresses, for alerts and releases.
 //!
-//! Invariant: what is said here of an address is its host alone: the path of a webhook may be its secret.
+//! Invariant: messages name only a URL's origin, because a webhook's path may be a secret.
 
 use reqx::{
     TlsRootStore,
@@ -18,7 +18,7 @@ pub fn origin(url: &str) -> Result<String, String> {
     }
 }
 
-/// What makes each request once, and believes the authorities of this machine; or, if it has none, those of browsers.
+/// A client without retries that trusts the machine's CAs, or the bundled browser CAs if the machine has none.
 pub fn client(origin: &str, redirects: RedirectPolicy) -> Result<Client, String> {
     let proxy = Proxy::for_origin(origin);
     let client = |roots| {
@@ -29,7 +29,7 @@ pub fn client(origin: &str, redirects: RedirectPolicy) -> Result<Client, String>
     client(TlsRootStore::System).or_else(|_| client(TlsRootStore::WebPki)).map_err(|error| failed(origin, &error))
 }
 
-/// What went wrong with a request, for a person.
+/// Describes a failed request for the user.
 pub fn failed(origin: &str, error: &reqx::Error) -> String {
     let cause = std::iter::successors(std::error::Error::source(error), |cause| cause.source()).last();
     format!("no answer from {origin}: {}", cause.map_or_else(|| format!("{:?}", error.code()), ToString::to_string))

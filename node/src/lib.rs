@@ -1,7 +1,7 @@
-//! The `nuthatch` program: its command line, and the adapters between the simulated core and a real machine.
+//! The `nuthatch` program: its command line, the real implementations of the `env` traits, the S3 client and the
+//! built-in storage, the FUSE mount, archive writers, and the reader of storage format 1.
 //!
-//! Invariant: nothing here decides anything that the simulator could not run.
-//! These modules implement the seams of `env`, and serve the built-in storage.
+//! The simulator does not run this crate, so cluster and backup logic belongs in `actors`, `control` or `repo`.
 
 pub mod allocator;
 pub mod archive;

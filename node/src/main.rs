@@ -11,7 +11,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     allocator::release_promptly();
-    // Damage of a database is told as an error, with what to do.
+    // A damaged database is reported as an error with advice, not as a panic.
     actors::db::hush_panics();
     match cli::parse(std::env::args_os()) {
         Ok(asked) => cli::run(asked),

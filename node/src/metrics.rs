@@ -1,6 +1,6 @@
 //! Serves a node's metrics over HTTP, for Prometheus.
 //!
-//! Invariant: however many ask, they are put together once at a time, and not more often than each second.
+//! Invariant: the page is rendered for one request at a time, and at most once per second.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -46,7 +46,7 @@ pub async fn serve(env: &Env, listener: &TcpListener, metrics: &Metrics) {
         Ok((stream, _)) => {
             let connection =
                 http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service_fn(&answer));
-            // Whoever has asked notices.
+            // The scraper notices a failure itself.
             let _ = timeout(TIMEOUT, connection).await;
         }
         Err(_) => env.clock.sleep(FRESH).await,

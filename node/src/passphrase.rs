@@ -12,12 +12,11 @@ use zeroize::Zeroizing;
 
 use crate::text_file;
 
-/// What new keys are made with: RFC 9106's second recommendation. A guess costs
-/// 64 MiB and a tenth of a second.
+/// The parameters for new keys: RFC 9106's second recommendation. A guess costs 64 MiB and a tenth of a second.
 const MEMORY_KIB: u32 = 64 << 10;
 const PASSES: u32 = 3;
 const LANES: u32 = 4;
-/// Most that is believed of a file, so that a damaged one cannot take the machine down.
+/// Limits on a file's parameters, so that a damaged file cannot exhaust the machine.
 const MEMORY_KIB_MAX: u32 = 4 << 20;
 const PASSES_MAX: u32 = 64;
 const LANES_MAX: u32 = 64;
@@ -74,7 +73,7 @@ impl Passphrase {
     }
 }
 
-/// How a key is made of a passphrase, as a file keeps it.
+/// Key derivation parameters, as stored in a file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Kdf {
@@ -86,7 +85,7 @@ pub struct Kdf {
 }
 
 impl Kdf {
-    /// One with a salt of its own.
+    /// The default parameters with a random salt.
     pub fn new(rng: &dyn Rng) -> Self {
         let salt: [u8; 16] = rng.array();
         Self {

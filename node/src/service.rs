@@ -40,7 +40,7 @@ use crate::{
     terminal::{output::line, signals::StopSignals},
 };
 
-/// How much libraries may say.
+/// Default log directives for libraries.
 const QUIET: &str = "openraft=off,foyer=off,foyer_storage=off,foyer_memory=off,chitchat=warn,quinn=warn,s3s=off";
 /// Index pages that a node keeps in memory, in bytes, if it reads none.
 const CACHE_BYTES: usize = 1 << 20;
@@ -85,7 +85,7 @@ pub async fn run(config: &Path, options: RunOptions) -> Result<(), CliError> {
         return Err(go_on_as(&program.path));
     }
     let cache = match follows_schedule {
-        // One of its own: commands have theirs while it runs.
+        // The agent has a separate cache, so that commands can lock theirs while it runs.
         true => client_cache(&settings.data_dir.join("cache-resident")),
         false => CacheSettings { directory: None, memory_bytes: CACHE_BYTES, disk_bytes: 0 },
     };
@@ -106,7 +106,7 @@ pub async fn run(config: &Path, options: RunOptions) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Counts this start. Whether it was one too many for a new program, and the one before is in its place again.
+/// Counts this start. Returns true if a new program has restarted too often and was rolled back.
 async fn is_taken_back(program: &ThisProgram, disk: &Arc<DataDir>) -> bool {
     match upgrade::start(&**disk, SystemClock::new().now()) {
         Start::Proven => false,
@@ -122,7 +122,7 @@ async fn is_taken_back(program: &ThisProgram, disk: &Arc<DataDir>) -> bool {
     }
 }
 
-/// A role that panics is started again within the process, and that would not be counted.
+/// Makes panics fatal on probation, because a role's restart within the process would not be counted.
 fn die_of_panics(disk: Arc<DataDir>) {
     let tell = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -133,7 +133,7 @@ fn die_of_panics(disk: Arc<DataDir>) {
     }));
 }
 
-/// Runs another program as this process, so that whoever has started the node goes on to look after it. Or why not.
+/// Replaces this process with `program`, so that its supervisor keeps tracking it. Returns only on failure.
 fn go_on_as(program: &Path) -> CliError {
     CliError::file("run", program, &Command::new(program).args(std::env::args_os().skip(1)).exec())
 }
@@ -148,7 +148,7 @@ pub async fn vouch(settings: &Settings) -> Result<(), CliError> {
     vouched
 }
 
-/// Two nodes with one data directory would be one voter with two minds.
+/// Locks the data directory. Two nodes that shared it could cast conflicting votes as one voter.
 fn hold(disk: &dyn Disk, settings: &Settings) -> Result<Box<dyn Guard>, CliError> {
     disk.lock("node").map_err(|error| match error.kind() {
         std::io::ErrorKind::WouldBlock => {
@@ -159,14 +159,14 @@ fn hold(disk: &dyn Disk, settings: &Settings) -> Result<Box<dyn Guard>, CliError
     })
 }
 
-/// Why a node has stopped in order.
+/// The reason for a graceful stop.
 enum Ended {
     Told,
-    /// Another program is in the place of this one.
+    /// The executable was replaced.
     Replaced,
 }
 
-/// Whether a client's policy may replace its program, if the machine's owner has a word on it.
+/// Whether a policy may upgrade this client. `None` if neither the configuration nor another role decides it.
 fn allows_upgrades(settings: &Settings) -> Option<bool> {
     // Their units run the same program, and are upgraded one at a time.
     let has_other_roles =
@@ -331,13 +331,12 @@ fn end_with_parent() -> Result<(), CliError> {
 fn start_log(settings: &Settings) -> Result<(), CliError> {
     let level = std::env::var("NUTHATCH_LOG").unwrap_or_else(|_| settings.log_level.clone());
     let LogLevel { directives, warning } = LogLevel::read(&level, "info");
-    // What others write below warnings is about their insides. A person's own
-    // directives come later, and so win.
+    // Libraries log only internals below the warning level. The user's directives come later, and so win.
     let filter = EnvFilter::try_new(format!("{QUIET},{directives}")).map_err(|error| {
         CliError::usage(format!("log.level = {level:?} cannot be used: {error}"))
             .hint("Use error, warn, info, debug or trace.")
     })?;
-    // Whoever read the log may have gone, or its disk be full: to say so there would end the node.
+    // Stderr may be closed or its disk full, and reporting that on stderr would crash the node.
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).log_internal_errors(false);
     let ansi = std::io::IsTerminal::is_terminal(&std::io::stderr());
     match settings.log_format {

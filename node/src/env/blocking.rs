@@ -14,8 +14,7 @@ use std::{
 
 use ::env::{Blocking, blocking::Job};
 
-/// Threads for each core: jobs that wait for a disk leave room for those that
-/// compute, and few enough that a full pool does not thrash.
+/// Enough that jobs blocked on disk leave threads for computation, and few enough to avoid thrashing.
 const THREADS_PER_CORE: usize = 4;
 
 /// Threads that run jobs. They are started as they are needed, and end when the
@@ -81,13 +80,13 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What one thread does all its life.
+    /// A worker thread's main loop.
     fn work(&self) {
         let mut state = self.lock();
         loop {
             if let Some(job) = state.jobs.pop_front() {
                 drop(state);
-                // Whoever waits for a job learns of its panic by itself; the thread stays.
+                // The job's caller detects the panic itself. Keep the thread alive.
                 let _ = panic::catch_unwind(panic::AssertUnwindSafe(job));
                 state = self.lock();
             } else if state.closed {
@@ -111,7 +110,7 @@ impl Blocking for ThreadPool {
         state.threads += usize::from(grow);
         drop(state);
         if grow && let Err(error) = self.grow() {
-            // The threads that there are will come to the job, only later.
+            // An existing thread will run the job later.
             tracing::warn!(%error, "cannot start another thread");
             self.shared.lock().threads -= 1;
         }

@@ -1,8 +1,7 @@
 //! The page cache: foyer, in memory and in a directory.
 //!
-//! Invariant: no trouble with the directory ever reaches a caller. One that is
-//! unusable is warned of once, and the cache is then in memory only, as it is for the
-//! second of two processes.
+//! Invariant: directory errors never reach a caller. If the directory is unusable (one warning) or locked by another
+//! process, the cache uses only memory.
 
 use std::{
     io,
@@ -18,10 +17,10 @@ use foyer::{
 
 use super::directory::{FileLock, lock_file, private_dir};
 
-/// How large the cache may be, and where it lies.
+/// The size and location of the cache.
 #[derive(Debug, Clone)]
 pub struct CacheSettings {
-    /// Where pages lie on disk. None: in memory only.
+    /// The cache directory, or `None` for memory only.
     pub directory: Option<PathBuf>,
     /// Bytes of pages in memory.
     pub memory_bytes: usize,
@@ -42,7 +41,7 @@ pub fn client_cache(directory: &Path) -> CacheSettings {
     }
 }
 
-/// What foyer evicts at once; a page must fit into it.
+/// foyer's unit of eviction. A page must fit into it.
 const BLOCK_BYTES: usize = 16 << 20;
 /// Independently locked parts of the memory, at most: more than the cores of most
 /// machines.

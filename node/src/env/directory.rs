@@ -29,20 +29,20 @@ pub fn private_dir(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Gives what root made in a directory of somebody's own to that one: a command by root locks nobody out.
+/// Gives a file that root created to the owner of its directory, so that a root command does not lock that user out.
 pub fn give_to_owner(path: &Path, made: impl AsFd) -> io::Result<()> {
     const OTHERS_WRITE: u32 = 0o022;
     if !rustix::process::geteuid().is_root() {
         return Ok(());
     }
     let (above, found) = (rustix::fs::stat(parent(path))?, rustix::fs::fstat(&made)?);
-    // One with something in it, or with other names, is older, and may have been put there to be had.
+    // A file with content or other hard links is not new, and may have been planted to gain ownership of it.
     let is_new = found.st_uid == 0 && found.st_size == 0 && found.st_nlink == 1;
     if !is_new || above.st_uid == 0 || above.st_mode & OTHERS_WRITE != 0 {
         return Ok(());
     }
     match rustix::fs::fchown(made, Some(Uid::from_raw(above.st_uid)), Some(Gid::from_raw(above.st_gid))) {
-        // A root that may not give anything away can read what it keeps.
+        // If root cannot chown the file, root can still read it.
         Ok(()) | Err(Errno::PERM | Errno::ROFS) => Ok(()),
         Err(error) => Err(error.into()),
     }
@@ -75,7 +75,7 @@ impl ::env::disk::Guard for FileLock {}
 pub fn lock_file(path: &Path) -> io::Result<FileLock> {
     let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let file = match rustix::fs::openat(CWD, path, flags, Mode::RUSR | Mode::WUSR) {
-        // A disk that fails is mounted so to rescue what is on it.
+        // A failing disk is often mounted read-only for rescue.
         Err(Errno::ROFS) => {
             rustix::fs::openat(CWD, path, OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?
         }

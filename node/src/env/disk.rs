@@ -1,8 +1,7 @@
 //! The node's data directory.
 //!
-//! Invariant: a small file is only ever replaced as a whole: its bytes reach the
-//! disk under another name, which then takes the place of the old one. A crash
-//! at any point leaves the old bytes or the new ones.
+//! Invariant: small files are replaced atomically, by syncing a temporary file and renaming it. A crash leaves either
+//! the old content or the new.
 
 use std::{
     fs::File,
@@ -29,15 +28,14 @@ use super::{
     secrets::{self, Secrets},
 };
 
-/// Where QEMU shows the generation of the virtual machine: a GUID that its host changes
-/// whenever the machine goes back in time ("Virtual Machine Generation ID", Microsoft 2012).
-/// Readable by root, where the kernel has the driver.
+/// QEMU's VM generation id: a GUID that the host changes whenever the machine is rolled back ("Virtual Machine
+/// Generation ID", Microsoft 2012). Root can read it if the kernel has the driver.
 const MACHINE_GENERATION: &str = "/sys/firmware/qemu_fw_cfg/by_name/etc/vmgenid_guid/raw";
-/// Longer than it is.
+/// A generous bound on that file's size.
 const MACHINE_GENERATION_BYTES_MAX: u64 = 4096;
-/// Ends the name of a replacement that is being written.
+/// The suffix of temporary files.
 const NEW: &str = ".new";
-/// The file that holds room for the small ones, and how much: each of them fits many times.
+/// The file that reserves disk space for the small files. Each of them fits into it many times.
 const RESERVE: &str = "reserve";
 const RESERVE_BYTES: u64 = 1 << 20;
 const RESERVE_STEP_BYTES: u64 = 64 << 10;
@@ -59,14 +57,14 @@ impl DataDir {
         Ok(Self { path: path.to_path_buf(), replacing: Mutex::new(()), secrets: Secrets::of(path) })
     }
 
-    /// Seals the files with keys with another passphrase, or with none. How many there are. Nobody else may work with
-    /// them meanwhile.
+    /// Re-encrypts the key files with a new passphrase, or decrypts them, and returns their number. The caller must
+    /// have exclusive access.
     pub fn change_passphrase(&self, passphrase: Option<&str>) -> io::Result<usize> {
         let owner = std::fs::metadata(&self.path)?.uid();
         let key = passphrase.map(|passphrase| self.secrets.add(passphrase)).transpose()?;
         let mut contents = Vec::new();
         for name in self.secrets.names()? {
-            // Root is not to be shown another's file.
+            // A planted link must not make root read another user's file.
             let found = std::fs::symlink_metadata(self.path.join(&name))?;
             if !found.is_file() || found.nlink() != 1 || found.uid() != owner {
                 return Err(io::Error::other(format!(
@@ -76,7 +74,7 @@ impl DataDir {
             let content = Zeroizing::new(self.read(&name)?);
             contents.push((name, content));
         }
-        // Until here nothing was changed, and from here on each can be read by itself.
+        // Nothing has changed yet. Each file decrypts independently, so an interruption from here on loses no key.
         for (name, content) in &contents {
             match &key {
                 Some(key) => self.write(name, &secrets::sealed(key, name, content))?,
@@ -86,7 +84,7 @@ impl DataDir {
         Ok(contents.len())
     }
 
-    /// From now on the small files can be replaced when the disk is full: on that day a machine has to say what is wrong.
+    /// Reserves space so that small files can be replaced on a full disk, which the machine must still report.
     pub fn keep_reserve(&self) -> io::Result<()> {
         fill(&self.reserve(OFlags::CREATE)?)
     }
@@ -95,7 +93,7 @@ impl DataDir {
         let path = self.path.join(RESERVE);
         let flags = OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC | more;
         let file = File::from(rustix::fs::openat(CWD, &path, flags, Mode::RUSR | Mode::WUSR)?);
-        // Root is not to cut another's file short.
+        // A planted link must not make root truncate another file.
         let found = file.metadata()?;
         (found.is_file() && found.nlink() == 1)
             .then_some(file)
@@ -107,14 +105,14 @@ impl DataDir {
         let mut written = self.write_once(name, bytes);
         let Ok(reserve) = self.reserve(OFlags::empty()) else { return written };
         let is_full = |error: &io::Error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
-        // Little at a time: whoever has filled the disk takes what he gets.
+        // Release small steps, because the process that filled the disk may take any freed space.
         while written.as_ref().is_err_and(is_full)
             && let len @ 1.. = reserve.metadata()?.len()
         {
             reserve.set_len(len.saturating_sub(RESERVE_STEP_BYTES))?;
             written = self.write_once(name, bytes);
         }
-        // As far as there is room.
+        // Refill the reserve as far as space allows.
         let _ = fill(&reserve);
         written
     }
@@ -153,7 +151,7 @@ impl Disk for DataDir {
     }
 
     fn read(&self, name: &str) -> io::Result<Vec<u8>> {
-        // Whatever else has its name is not waited for.
+        // Do not block if the name refers to a FIFO or a device.
         let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let mut file = File::from(rustix::fs::openat(CWD, component(&self.path, name)?, flags, Mode::empty())?);
         if !file.metadata()?.is_file() {
@@ -206,7 +204,7 @@ impl Disk for DataDir {
     }
 }
 
-/// Has the reserve take its room.
+/// Allocates the reserve's disk space.
 fn fill(reserve: &File) -> io::Result<()> {
     const BLOCK_BYTES: u64 = 4096;
     for at in (reserve.metadata()?.len()..RESERVE_BYTES).step_by(BLOCK_BYTES as usize) {
@@ -215,7 +213,7 @@ fn fill(reserve: &File) -> io::Result<()> {
     Ok(())
 }
 
-/// Most machines have none, and one that cannot be read tells nothing.
+/// The VM generation id, or `None` if it is unreadable or absent, as on most machines.
 fn machine_generation() -> Option<Vec<u8>> {
     let file = std::fs::OpenOptions::new().read(true).open(MACHINE_GENERATION).ok()?;
     let mut bytes = Vec::new();
@@ -223,8 +221,7 @@ fn machine_generation() -> Option<Vec<u8>> {
     (!bytes.is_empty()).then_some(bytes)
 }
 
-/// Gives what root writes in the place of another's file to that other: a command by root does not
-/// lock the service out whose file it is.
+/// Preserves the owner when root replaces a file, so that a root command does not lock the service out.
 fn keep_owner(old: &Path, new: &File) -> io::Result<()> {
     if !rustix::process::geteuid().is_root() {
         return Ok(());
@@ -232,7 +229,7 @@ fn keep_owner(old: &Path, new: &File) -> io::Result<()> {
     match rustix::fs::lstat(old) {
         Ok(old) if old.st_uid != 0 => {
             match rustix::fs::fchown(new, Some(Uid::from_raw(old.st_uid)), Some(Gid::from_raw(old.st_gid))) {
-                // A root that may not give anything away can read what it keeps.
+                // If root cannot chown the file, root can still read it.
                 Ok(()) | Err(Errno::PERM) => Ok(()),
                 Err(error) => Err(error.into()),
             }

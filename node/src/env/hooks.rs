@@ -1,7 +1,7 @@
 //! The runner of hooks: programs that the machine's owner has installed, and that policies and alert targets name.
 //!
-//! Invariant: nothing runs but what lies in the directory of actions, and only if nobody but root, and the user of this
-//! process, can change it or any directory on the way to it. It gets no arguments.
+//! Invariant: only programs in the `actions` directory run, and only if nobody but root and this process's user can
+//! modify them or any directory above them. They get no arguments.
 
 use std::{
     io,
@@ -20,16 +20,16 @@ use tokio::{
 };
 
 const DIRECTORY: &str = "/etc/nuthatch/actions";
-/// Bytes of its last complaints that are kept.
+/// Bytes kept from the end of a hook's stderr.
 const COMPLAINTS_BYTES: usize = 400;
-/// How long they may take once it has ended: what it has started may keep the pipe open.
+/// The timeout for draining stderr after a hook exits, because its children may keep the pipe open.
 const COMPLAINTS_TIMEOUT: Duration = Duration::from_millis(100);
 /// Time between SIGTERM and SIGKILL for a hook that has timed out, in which it can release a lock or thaw a file system.
 const TERMINATION_GRACE: Duration = Duration::from_secs(10);
 const TERMINATION_POLL: Duration = Duration::from_millis(20);
 const STICKY: u32 = 0o1000;
 
-/// A directory of actions.
+/// A directory of hooks.
 #[derive(Debug, Clone)]
 pub struct Hooks(pub PathBuf);
 
@@ -39,7 +39,7 @@ impl Default for Hooks {
     }
 }
 
-/// Ends all processes of a child with a group of its own, unless that has ended by itself.
+/// Kills a child's process group on drop, unless it was marked as ended.
 pub(super) struct Group(Option<Pid>);
 
 impl Group {
@@ -73,7 +73,7 @@ impl Drop for Group {
 }
 
 impl Hooks {
-    /// Runs one to its end. What went wrong, for a person.
+    /// Runs a hook to completion. The error is a message for the user.
     pub async fn run(&self, action: Hook<'_>) -> Result<(), String> {
         self.run_with_grace(action, TERMINATION_GRACE).await
     }
@@ -85,7 +85,7 @@ impl Hooks {
             .envs(action.variables.iter().map(|(name, value)| (name, value)))
             .current_dir("/")
             .stdin(Stdio::piped())
-            // What a command prints is its result alone.
+            // Our stdout is reserved for the command's result.
             .stdout(io::stderr())
             .stderr(Stdio::piped())
             .process_group(0)
@@ -134,11 +134,11 @@ impl Hooks {
         Err(format!("the hook {name} {how}: {}", String::from_utf8_lossy(&said).trim()).trim_end_matches(": ").into())
     }
 
-    /// Where an action is, if nobody else has a say in that.
+    /// Resolves a hook's path, and fails if another user could modify it.
     fn trusted(&self, name: &str) -> io::Result<PathBuf> {
         let directory = self.0.canonicalize()?;
         let program = directory.join(name).canonicalize()?;
-        // In a directory like /tmp others can make names, and change none.
+        // In a sticky directory like /tmp, others can create entries but cannot replace ours.
         [&directory, &program].into_iter().try_for_each(|path| check(path, 0))?;
         directory.ancestors().chain(program.ancestors()).try_for_each(|above| check(above, STICKY))?;
         Ok(program)
@@ -157,7 +157,7 @@ fn check(path: &Path, excuse: u32) -> io::Result<()> {
     }
 }
 
-/// Keeps the last of what comes through a pipe, until that is closed.
+/// Reads a pipe until it closes, and keeps the tail.
 async fn listen(pipe: &mut Option<ChildStderr>, said: &mut Vec<u8>) {
     let (Some(pipe), mut buffer) = (pipe, [0; 1024]) else { return };
     while let Ok(read @ 1..) = pipe.read(&mut buffer).await {
@@ -172,7 +172,7 @@ mod tests {
 
     use super::*;
 
-    /// Written by another process: a child of this one that had it open for a moment would make it busy.
+    /// Writes from a subprocess: a concurrent fork that inherited our descriptor would cause `ETXTBSY`.
     fn script(path: &Path, text: &str, mode: u32) {
         let mut writer =
             std::process::Command::new("tee").arg(path).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_what_nobody_else_can_change_is_run_and_not_for_ever() {
+    async fn hooks_need_safe_permissions_and_time_out() {
         let dir = tempfile::Builder::new().permissions(std::fs::Permissions::from_mode(0o700)).tempdir().unwrap();
         let actions = Hooks(dir.path().into());
         let run = async |name, millis| {

@@ -1,6 +1,6 @@
 //! The state of a Linux host that policies depend on, such as battery power and metered networks.
 //!
-//! Invariant: what cannot be found out keeps no backup waiting.
+//! Invariant: a condition that cannot be determined never delays a backup.
 
 use std::{
     fs, io,
@@ -25,11 +25,11 @@ const BUS_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct ThisHost {
     /// The node's data directory.
     pub data: PathBuf,
-    /// Its actions.
+    /// Its hooks.
     pub actions: Hooks,
 }
 
-/// What the machine calls itself.
+/// The host name, or `client` if it is empty.
 pub fn host_name() -> String {
     let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
     if name.is_empty() { "client".into() } else { name }
@@ -58,7 +58,7 @@ impl Host for ThisHost {
     }
 
     fn be_nice(&self, nice: u8) {
-        // Each thread has its own, and so has its share of the disks.
+        // The nice value, which also determines I/O priority, is per thread.
         for thread in fs::read_dir("/proc/self/task").into_iter().flatten().flatten() {
             let id = thread.file_name().to_str().and_then(|id| Pid::from_raw(id.parse().ok()?));
             // Only root may become less nice.
@@ -79,7 +79,7 @@ impl Host for ThisHost {
     }
 }
 
-/// The charge of the fullest battery, if the machine runs on batteries. That of a mouse is none of them.
+/// The charge of the fullest battery, if the machine runs on batteries. Peripherals' batteries are ignored.
 fn charge(supplies: &Path) -> Option<u8> {
     let said = |supply: &Path, what: &str| fs::read_to_string(supply.join(what)).unwrap_or_default().trim().to_owned();
     let all: Vec<PathBuf> = fs::read_dir(supplies).ok()?.flatten().map(|supply| supply.path()).collect();

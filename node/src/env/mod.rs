@@ -33,7 +33,7 @@ pub use self::{
 };
 use crate::{notify::Notifiers, s3::S3Storages};
 
-/// What has to be known to make an `Env`.
+/// The settings for a real `Env`.
 #[derive(Debug, Clone)]
 pub struct EnvSettings {
     /// The node's own data directory. Made if it does not exist.
@@ -71,12 +71,12 @@ impl RealEnv {
         Ok(Self { env, cache })
     }
 
-    /// The seams, to be handed to every actor.
+    /// The environment to pass to actors.
     pub fn env(&self) -> &Env {
         &self.env
     }
 
-    /// Writes what the cache still holds back. Nothing is lost without it but time.
+    /// Flushes the cache. Skipping this only costs time later.
     pub async fn close(self) {
         self.cache.close().await;
     }

@@ -15,7 +15,7 @@ use rustix::net::sockopt;
 /// calls from many clients fits while this process is not running.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 
-/// Where nothing would answer (RFC 863).
+/// The port of the discard service (RFC 863).
 const DISCARD_PORT: u16 = 9;
 
 /// The machine's network.
@@ -36,8 +36,8 @@ impl Net for UdpNet {
     }
 
     fn own_ip(&self) -> Option<IpAddr> {
-        // To connect a UDP socket sends nothing: the system only chooses a way. Both addresses
-        // are for documentation (RFC 5737, RFC 3849), and so nobody's.
+        // Connecting a UDP socket only selects a route, and sends nothing. Both addresses are reserved for
+        // documentation (RFC 5737, RFC 3849).
         let toward = |own: IpAddr, there: IpAddr| {
             let socket = UdpSocket::bind((own, 0)).ok()?;
             socket.connect((there, DISCARD_PORT)).ok()?;

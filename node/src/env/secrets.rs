@@ -2,7 +2,7 @@
 //!
 //! Each file holds its own key derivation parameters, so a copy of it and the passphrase are enough to decrypt it.
 //!
-//! Invariant: what replaces a sealed file is sealed; a new file is, if any other in its directory is.
+//! Invariant: an encrypted file stays encrypted when replaced. A new key file is encrypted if another one there is.
 
 use std::{
     borrow::Cow,
@@ -22,18 +22,18 @@ use zeroize::Zeroizing;
 use super::OsRandom;
 use crate::passphrase::{Kdf, Passphrase};
 
-/// How a sealed file begins: behind it stand a `Kdf` and what was sealed. No file with keys begins like this in the clear.
+/// The prefix of an encrypted file, followed by a `Kdf` and the ciphertext. No plaintext key file starts with it.
 const MAGIC: &[u8] = b"nuthseal\x01";
-/// Where the passphrase is, if nobody is to be asked: in a file, or in what a command prints.
+/// The variables that supply the passphrase without a prompt, from a file or a command's output.
 const PASSPHRASE_FILE: &str = "NUTHATCH_PASSPHRASE_FILE";
 const PASSPHRASE_COMMAND: &str = "NUTHATCH_PASSPHRASE_COMMAND";
-/// No file with keys, or a passphrase, is longer.
+/// The size limit for key files and passphrase files.
 const BYTES_MAX: u64 = 16 << 20;
 
-/// A key, and how it was made.
+/// A derived key with its parameters.
 type Key = (Kdf, Zeroizing<[u8; 32]>);
 
-/// What opens the files with keys of one directory.
+/// Encrypts and decrypts the key files of one directory.
 pub struct Secrets {
     directory: PathBuf,
     known: Mutex<Known>,
@@ -43,9 +43,9 @@ pub struct Secrets {
 struct Known {
     /// The passphrase, once it was needed.
     now: Option<Passphrase>,
-    /// Another one, to which it is being changed.
+    /// The new passphrase during a change.
     next: Option<Passphrase>,
-    /// Keys that were made of them, which takes a while.
+    /// A cache of derived keys, because derivation is slow.
     keys: Vec<Key>,
 }
 
@@ -66,7 +66,7 @@ impl Secrets {
         ["client", "identity", "admin.json"].contains(&name) || name.starts_with("domain-") && name.ends_with(".json")
     }
 
-    /// The content of a file, as it was before it was sealed.
+    /// Decrypts a file's content if it is an encrypted key file.
     pub fn open(&self, name: &str, bytes: Vec<u8>) -> io::Result<Vec<u8>> {
         match is_sealed(&bytes) && Self::concern(name) {
             true => Ok(self.unlock(name, &bytes)?.1),
@@ -74,13 +74,13 @@ impl Secrets {
         }
     }
 
-    /// A file's content as it is to be written.
+    /// Encrypts a file's content for writing, if required.
     pub fn seal<'a>(&self, name: &str, bytes: &'a [u8]) -> io::Result<Cow<'a, [u8]>> {
         if !Self::concern(name) {
             return Ok(Cow::Borrowed(bytes));
         }
         let key = match whole(&self.directory.join(name)) {
-            // Somebody may have sealed it since it was read.
+            // Another process may have encrypted it since it was read.
             Ok(there) if is_sealed(&there) => Some(self.unlock(name, &there)?.0),
             Ok(_) => None,
             Err(error) if error.kind() == io::ErrorKind::NotFound => self.key_for_new()?,
@@ -89,7 +89,7 @@ impl Secrets {
         Ok(key.map_or(Cow::Borrowed(bytes), |key| Cow::Owned(sealed(&key, name, bytes))))
     }
 
-    /// What a file is sealed with that was not there yet.
+    /// The encryption key for a new file, if it needs one.
     fn key_for_new(&self) -> io::Result<Option<Key>> {
         for name in self.names()? {
             let there = whole(&self.directory.join(&name))?;
@@ -100,13 +100,13 @@ impl Secrets {
         if !is_set(PASSPHRASE_FILE) && !is_set(PASSPHRASE_COMMAND) {
             return Ok(None);
         }
-        // Whoever has set them wants no keys in the clear, not even for a moment.
+        // With a passphrase variable set, keys must never be written as plaintext.
         let mut known = self.known();
         let passphrase = known.passphrase(&self.directory)?;
         known.new_key(&passphrase).map(Some)
     }
 
-    /// The files with keys that there are.
+    /// The names of the existing key files.
     pub fn names(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in std::fs::read_dir(&self.directory)? {
@@ -116,14 +116,14 @@ impl Secrets {
         Ok(names)
     }
 
-    /// What seals with another passphrase, which is tried from now on, too.
+    /// Derives a key from a new passphrase, which is from now on also tried for decryption.
     pub fn add(&self, passphrase: &str) -> io::Result<Key> {
         let (mut known, passphrase) = (self.known(), Passphrase::new(passphrase));
         known.next = Some(passphrase.clone());
         known.new_key(&passphrase)
     }
 
-    /// Opens a sealed file. What it is sealed with, and what is in it.
+    /// Decrypts a file, and returns its key and plaintext.
     fn unlock(&self, name: &str, bytes: &[u8]) -> io::Result<(Key, Vec<u8>)> {
         let damaged = || io::Error::other(format!("{name} is damaged: restore it from a copy"));
         let body = bytes.strip_prefix(MAGIC).ok_or_else(damaged)?;
@@ -155,7 +155,7 @@ impl Secrets {
 }
 
 impl Known {
-    /// The one that was asked for.
+    /// The current passphrase, requested on first use.
     fn passphrase(&mut self, directory: &Path) -> io::Result<Passphrase> {
         match &self.now {
             Some(passphrase) => Ok(passphrase.clone()),
@@ -171,13 +171,13 @@ impl Known {
     }
 }
 
-/// Seals the content of a file with keys.
+/// Encrypts the content of a key file.
 pub fn sealed(key: &Key, name: &str, bytes: &[u8]) -> Vec<u8> {
     let sealed = Blob(siv::seal(&key.1, name.as_bytes(), bytes));
     [MAGIC, &codec::encode(&(&key.0, sealed))].concat()
 }
 
-/// Whether a file with keys is sealed.
+/// Whether a key file is encrypted.
 pub fn is_sealed(bytes: &[u8]) -> bool {
     bytes.starts_with(MAGIC)
 }

@@ -17,7 +17,7 @@ use zeroize::Zeroizing;
 use super::VERSION;
 use crate::passphrase::{Kdf, Passphrase};
 
-/// What a key is for: none does for the other.
+/// The purpose of a key. The kinds are not interchangeable.
 #[derive(Debug, Clone, Copy)]
 pub enum KeyKind {
     /// It signs keysets.
@@ -35,7 +35,7 @@ impl KeyKind {
     }
 }
 
-/// What the file holds.
+/// The JSON content of a key file.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EncryptedKeyFile {
@@ -51,7 +51,7 @@ pub struct EncryptedKeyFile {
 }
 
 impl EncryptedKeyFile {
-    /// Seals a seed. Takes a tenth of a second.
+    /// Encrypts a seed. Takes a tenth of a second.
     pub fn seal(
         kind: KeyKind,
         seed: &[u8; 32],
@@ -79,14 +79,14 @@ impl EncryptedKeyFile {
         self.public.parse().map_err(|_| damaged())
     }
 
-    /// What its holder believes who knows nothing else of the cluster.
+    /// The trust anchors that follow from this file alone.
     pub fn trust(&self, addresses: Vec<String>) -> Result<Trust, Failure> {
         let first: Option<PublicKey> = self.first.as_deref().map(str::parse).transpose().map_err(|_| damaged())?;
         let public = self.public()?;
         Ok(Trust { later_root: first.map(|_| public), ..Trust::new(first.unwrap_or(public), 0, addresses) })
     }
 
-    /// Opens the key.
+    /// Decrypts the key.
     pub fn open(&self, kind: KeyKind, passphrase: &Passphrase) -> Result<Signer, Failure> {
         let name = kind.name();
         if self.kind.strip_prefix("nuthatch ") != Some(name) {

@@ -8,8 +8,7 @@
 //! | `cluster.json` | the cluster's name, its root's public key, its orchestrators' addresses |
 //! | `domain-<hash of the name>.json` | a domain's secrets, from earlier versions; now encrypted in the cluster |
 //!
-//! Invariant: a key that was ever shown to anyone is on disk before, and no file
-//! with a key is ever lost to one with another.
+//! Invariant: a key is saved before it is shown to anyone, and is never lost by being overwritten with another.
 
 mod key_file;
 mod root;
@@ -45,7 +44,7 @@ pub struct Home {
     disk: std::sync::Arc<dyn Disk>,
 }
 
-/// What an operator remembers of the cluster.
+/// The content of `cluster.json`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClusterFile {
@@ -93,7 +92,7 @@ struct GenerationFile {
     secret: String,
 }
 
-/// Where the operator's directory is, if nobody says.
+/// The default path of the operator's directory.
 pub fn default_path() -> Option<PathBuf> {
     let config = std::env::var_os("XDG_CONFIG_HOME").filter(|path| Path::new(path).is_absolute());
     let config = config.map(PathBuf::from).or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".config")));
@@ -111,12 +110,12 @@ impl Home {
         Self { disk }
     }
 
-    /// Where it is, for people.
+    /// Its location, for messages.
     pub fn place(&self) -> String {
         self.disk.place()
     }
 
-    /// Takes the right to change it.
+    /// Takes the exclusive lock for changes.
     pub fn lock(&self) -> Result<Box<dyn Guard>, Failure> {
         self.disk.lock("lock").map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => {
@@ -167,12 +166,12 @@ impl Home {
         }
     }
 
-    /// Whose the admin key is.
+    /// The name of the admin key's owner.
     pub fn admin_name(&self) -> Result<String, Failure> {
         Ok(self.read::<AdminFile>(ADMIN)?.map_or_else(|| "admin".to_owned(), |file| file.name.clone()))
     }
 
-    /// Keeps whom the operator believes, and where to find them.
+    /// Saves the cluster's name, trust anchors and orchestrator addresses.
     pub fn save_cluster(&self, name: &str, trust: &Trust) -> Result<(), Failure> {
         let file = ClusterFile {
             version: VERSION,
@@ -261,7 +260,7 @@ impl Home {
 }
 
 impl ClusterFile {
-    /// Whom to believe, and where to look.
+    /// The trust anchors and orchestrator addresses.
     pub fn trust(&self) -> Result<Trust, Failure> {
         let key =
             |text: &str| text.parse::<PublicKey>().map_err(|error| Failure::corrupt(format!("{CLUSTER}: {error}")));
@@ -270,7 +269,7 @@ impl ClusterFile {
     }
 }
 
-/// Names are anything a person likes; file names are not.
+/// Hashes the domain's name, which may not be a valid file name.
 fn domain_file(name: &str) -> String {
     format!("domain-{}.json", &blake3::hash(name.as_bytes()).to_hex()[..16])
 }

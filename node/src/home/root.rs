@@ -10,12 +10,12 @@ const ROOT: &str = "root.json";
 const NEXT: &str = "root-next.json";
 
 impl Home {
-    /// The root key: made and sealed, or, after an attempt that was interrupted, opened again.
+    /// Creates and encrypts the root key, or decrypts the one that an interrupted attempt left.
     pub fn root_key(&self, passphrase: &Passphrase, rng: &dyn Rng) -> Result<Signer, Failure> {
         self.key_in(ROOT, None, passphrase, rng)
     }
 
-    /// The same for the one that is to follow it, in the cluster of this first root key.
+    /// Creates or decrypts the next root key of the cluster whose first root key is `first`.
     pub fn next_root_key(&self, first: PublicKey, passphrase: &Passphrase, rng: &dyn Rng) -> Result<Signer, Failure> {
         self.key_in(NEXT, Some(first), passphrase, rng).map_err(|failure| match self.disk.exists(NEXT) {
             Ok(true) => Failure::new(
@@ -29,7 +29,7 @@ impl Home {
         })
     }
 
-    /// Whether an attempt was interrupted that has made one.
+    /// Whether an interrupted rotation has left a next root key.
     pub fn has_next_root_key(&self) -> bool {
         self.disk.exists(NEXT).unwrap_or(false)
     }
@@ -49,7 +49,7 @@ impl Home {
         Ok(Signer::from_seed(&seed))
     }
 
-    /// The root key that is there.
+    /// Decrypts the existing root key.
     pub fn open_root_key(&self, passphrase: &Passphrase) -> Result<Signer, Failure> {
         let sealed = self.read::<EncryptedKeyFile>(ROOT)?.ok_or_else(|| {
             Failure::not_found(format!(
@@ -60,7 +60,7 @@ impl Home {
         sealed.open(KeyKind::Root, passphrase)
     }
 
-    /// From now on this is the root key here. One that was stays beside it.
+    /// Installs a root key, and keeps the previous one in a separate file.
     pub fn put_root_key(&self, sealed: &EncryptedKeyFile) -> Result<(), Failure> {
         if let Some(before) = self.read::<EncryptedKeyFile>(ROOT)?
             && before.public()? != sealed.public()?
@@ -70,7 +70,7 @@ impl Home {
         self.write(ROOT, sealed)
     }
 
-    /// The key that was to follow the root key has.
+    /// Completes a rotation by making the next root key current.
     pub fn advance_root_key(&self) -> Result<(), Failure> {
         self.read::<EncryptedKeyFile>(NEXT)?.iter().try_for_each(|next| self.put_root_key(next))?;
         self.disk.remove(NEXT).map_err(|error| self.failure("write", &error))

@@ -17,7 +17,7 @@ use crate::env::host_name;
 
 type Transport = AsyncSmtpTransport<Tokio1Executor>;
 
-/// How a server is reached: `smtps://host[:465]`, or `smtp://host[:587]`.
+/// Builds the transport for `smtps://host[:465]` or `smtp://host[:587]`.
 pub fn server(address: &str) -> Result<AsyncSmtpTransportBuilder, String> {
     let wrong =
         || format!("invalid mail server {address:?}: use smtps://HOST[:PORT], or smtp://HOST[:PORT] for STARTTLS");

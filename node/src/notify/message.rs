@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_templates_make_what_their_receivers_take_whatever_a_client_is_called() {
+    fn templates_render_valid_payloads_for_any_client_name() {
         let body =
             |name: &str| render(TEMPLATES.iter().find(|(known, _)| *known == name).unwrap().1, &sample()).unwrap();
         let read = |name| serde_json::from_str::<Value>(&body(name)).unwrap();

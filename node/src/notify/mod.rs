@@ -17,9 +17,9 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// All channels.
 pub struct Notifiers {
-    /// Dates mail.
+    /// The clock for the date of emails.
     pub clock: Arc<dyn Clock>,
-    /// What commands name.
+    /// The hooks that command channels run.
     pub actions: Hooks,
 }
 

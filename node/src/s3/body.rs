@@ -18,10 +18,10 @@ use tokio::io::AsyncReadExt as _;
 
 use super::{connection::StorageConnection, response::unclear};
 
-/// How much of a body is handed to the connection at once: what a stall is told by.
+/// Bytes passed to the connection at once, which is the granularity of stall detection.
 const SLICE_BYTES: usize = 64 << 10;
 
-/// The body in slices that share its memory, each when a throttle lets it, counting what was taken.
+/// Streams a body in throttled slices without copying, and counts progress in `taken`.
 pub fn slices(
     body: Bytes,
     taken: Arc<AtomicUsize>,
@@ -53,7 +53,7 @@ pub async fn body_of(
     if announced.is_some_and(|len| len > len_max) {
         return too_long();
     }
-    // A reader must be offered room beyond the end to see the end.
+    // One spare byte lets the last read detect the end without growing the buffer.
     let mut body = BytesMut::with_capacity(announced.unwrap_or(SLICE_BYTES) + 1);
     loop {
         if body.capacity() == body.len() {

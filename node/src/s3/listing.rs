@@ -8,9 +8,9 @@ use serde::Deserialize;
 pub struct Page {
     /// Whether another page follows.
     pub is_truncated: bool,
-    /// What asks for that one.
+    /// The token that requests the next page.
     pub next_continuation_token: Option<String>,
-    /// What lies there.
+    /// The objects on this page.
     #[serde(default)]
     pub contents: Vec<Object>,
 }
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_page_is_refused() {
+    fn malformed_pages_are_refused() {
         let deep = format!("<ListBucketResult>{}", "<a>".repeat(100_000));
         for text in [
             "",

@@ -1,7 +1,7 @@
 //! A repository's location: the validated form of a `Storage` record.
 //!
-//! Invariant: what stands here needs no escaping anywhere, in no URL, header or
-//! signature; and plain HTTP leads to this machine only, unless an admin has allowed it.
+//! Invariant: no field needs escaping in a URL, header or signature. Plain HTTP is limited to loopback unless an admin
+//! has allowed it.
 
 use std::net::IpAddr;
 
@@ -33,10 +33,9 @@ pub struct BucketLocation {
     pub bucket: String,
     /// Whether the bucket stands in the host name.
     pub virtual_host: bool,
-    /// What every key in the bucket starts with: empty, or ending with a slash.
+    /// The prefix of every key: empty, or ending with a slash.
     pub key_prefix: String,
-    /// The only authorities, as certificates in DER, that may vouch for the server;
-    /// none: those that the machine knows.
+    /// The DER certificates of the only CAs trusted for this server. If empty, the machine's CAs are trusted.
     pub authorities: Vec<Vec<u8>>,
     /// The optional headers of uploads.
     pub form: UploadForm,
@@ -122,8 +121,7 @@ impl BucketLocation {
     }
 }
 
-/// Whether the server is reached over TLS, and its `host[:port]`, without the port
-/// that goes without saying.
+/// Returns whether the endpoint uses TLS, and its `host[:port]` without a default port.
 fn server(endpoint: &str, allows_http: bool) -> Result<(bool, String), StoreError> {
     let what_to_do = "expected https://host[:port]";
     let uri: Uri = match endpoint.trim_end_matches('/').parse() {
@@ -182,8 +180,7 @@ pub fn is_bucket(name: &str) -> bool {
         && name.split('.').all(|label| !label.is_empty() && !label.starts_with('-') && !label.ends_with('-'))
 }
 
-/// Checks the authorities of a storage: certificates, not too large, and for a
-/// server that shows one.
+/// Checks that a storage's CAs are certificates within the size limit, and that it uses TLS.
 fn authorities(given: &[Vec<u8>], tls: bool) -> Result<Vec<Vec<u8>>, StoreError> {
     if !given.is_empty() && !tls {
         return invalid("a storage that uses plain HTTP has no certificate: omit --ca-file".into());

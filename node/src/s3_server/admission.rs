@@ -1,9 +1,7 @@
 //! The admission check, which rejects requests by their headers before any other processing.
 //!
-//! Invariant: what passes is signed with Signature Version 4 for S3, every
-//! `x-amz-*` header in it is signed and known, and an upload commits to its
-//! bytes. Servers that ignored an unsigned or unknown header were the holes
-//! through which tickets could be bent.
+//! Invariant: an admitted request uses Signature Version 4 for S3, all its `x-amz-*` headers are signed and known, and
+//! an upload states its hash. On servers that ignore unsigned or unknown headers, tickets can be abused.
 
 use hyper::{HeaderMap, Method, http::request::Parts};
 use protocol::limits::OBJECT_BYTES_MAX;
@@ -40,7 +38,7 @@ pub fn check(parts: &Parts) -> S3Result<()> {
     }
 }
 
-/// What the signature of a request covers, separated by `;`.
+/// The names of a request's signed headers, separated by `;`.
 fn signed_headers(parts: &Parts) -> S3Result<&str> {
     let denied = |reason: &'static str| Err(S3Error::with_message(s3s::S3ErrorCode::AccessDenied, reason));
     let query = parts.uri.query().unwrap_or("");
@@ -108,7 +106,7 @@ fn only<'a>(headers: &'a HeaderMap, name: &'static str) -> S3Result<Option<&'a s
     }
 }
 
-/// Whether a path goes on behind the bucket.
+/// Whether a path has a key after the bucket.
 fn names_object(path: &str) -> bool {
     path.trim_start_matches('/').split_once('/').is_some_and(|(_, key)| !key.is_empty())
 }

@@ -1,8 +1,7 @@
 //! The built-in storage's connection limits: `STORAGE_CONNECTIONS_MAX`, and a few for unauthenticated peers.
 //!
-//! Invariant: who has no request under way, and was not allowed what he asked for last, holds few of them,
-//! shared fairly among networks (`control::network::slots`): so nobody without a credential or ticket keeps
-//! others out.
+//! Invariant: idle connections whose last request was not authorized share a few slots, divided fairly among networks
+//! (`control::network::slots`). A peer without a credential or ticket therefore cannot lock others out.
 
 use std::{
     net::IpAddr,
@@ -15,35 +14,33 @@ use protocol::limits::STORAGE_CONNECTIONS_MAX;
 use repo::CancellationToken;
 use tokio::sync::watch;
 
-/// Connections of strangers.
 const UNAUTHENTICATED_MAX: usize = STORAGE_CONNECTIONS_MAX / 4;
 
 /// All connections that are open.
 pub struct Connections {
     clock: Arc<dyn Clock>,
     strangers: Mutex<Slots<CancellationToken>>,
-    /// How many others there are.
+    /// The number of connections that are authorized or have a request in progress.
     others: watch::Sender<usize>,
 }
 
-/// One of them, until it is dropped.
+/// A connection, which is counted until it is dropped.
 pub struct Connection {
     all: Arc<Connections>,
     from: IpAddr,
     state: Mutex<State>,
-    /// Ends it, to make room for another.
+    /// Cancelled to evict the connection.
     pub leave: CancellationToken,
 }
 
 struct State {
-    /// Its place among the strangers. None: it is none.
+    /// Its unauthenticated slot, if it holds one.
     place: Option<u64>,
     /// Whether its last request was allowed.
     is_known: bool,
 }
 
 impl Connections {
-    /// None is open.
     pub fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
         let (strangers, others) = (Mutex::new(Slots::new(UNAUTHENTICATED_MAX)), watch::Sender::new(0));
         Arc::new(Self { clock, strangers, others })
@@ -62,7 +59,7 @@ impl Connections {
         Some(Connection { all: self.clone(), from, state: Mutex::new(state), leave })
     }
 
-    /// A place among the strangers.
+    /// Takes an unauthenticated slot, possibly by evicting its holder.
     fn place(&self, from: IpAddr, leave: &CancellationToken) -> Option<u64> {
         let place = lock(&self.strangers).take(leave.clone(), from, self.clock.monotonic())?;
         place.instead_of.inspect(CancellationToken::cancel);
@@ -71,7 +68,7 @@ impl Connections {
 }
 
 impl Connection {
-    /// A request begins: nobody takes its place.
+    /// Marks the start of a request, during which the connection cannot be evicted.
     pub fn begin(&self) {
         if let Some(number) = lock(&self.state).place.take() {
             lock(&self.all.strangers).give_back(number);
@@ -79,7 +76,7 @@ impl Connection {
         }
     }
 
-    /// It was answered, and was allowed or not.
+    /// Marks the end of a request. After a refusal, the connection needs an unauthenticated slot again.
     pub fn end(&self, is_allowed: bool) {
         let mut state = lock(&self.state);
         state.is_known = is_allowed;

@@ -60,15 +60,15 @@ impl Key {
     }
 }
 
-/// S3 writes no later date, and some file systems have them.
+/// The latest date that S3 can represent. Some file systems allow later ones.
 const YEAR_9999: Duration = Duration::from_secs(253_402_300_799);
 
-/// What is known of an object without reading it.
+/// An object's metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Facts {
     /// Its length in bytes.
     pub len: u64,
-    /// When it was written.
+    /// Its modification time.
     pub written: SystemTime,
 }
 
@@ -77,21 +77,21 @@ impl Facts {
         Ok(Self { len: metadata.len(), written: metadata.modified()?.clamp(UNIX_EPOCH, UNIX_EPOCH + YEAR_9999) })
     }
 
-    /// What tells it from another object that once had its name.
+    /// An ETag that distinguishes it from earlier objects with the same key.
     pub fn tag(&self) -> String {
         let written = self.written.duration_since(UNIX_EPOCH).unwrap_or_default();
         format!("{:x}-{:x}", written.as_nanos(), self.len)
     }
 }
 
-/// What a listing asks for.
+/// The parameters of a listing.
 #[derive(Debug, Clone, Default)]
 pub struct Query {
-    /// What keys start with.
+    /// The required key prefix.
     pub prefix: String,
-    /// Only keys behind this one.
+    /// Only keys that sort after this one are listed.
     pub after: String,
-    /// How many keys at most.
+    /// The maximum number of keys.
     pub max: usize,
 }
 
@@ -123,7 +123,7 @@ pub struct Directory {
     drafts_made: AtomicU64,
     /// The free space that backups may not use.
     pub reserve: Reserve,
-    // Who opens the directory removes all drafts: there must be only one.
+    // Opening the directory removes all temporary files, so access must be exclusive.
     _lock: FileLock,
 }
 
@@ -139,7 +139,7 @@ impl Directory {
         let mut next = 0;
         for draft in fs::read_dir(&drafts)? {
             let path = draft?.path();
-            // What is there can be read, whatever is wrong with a leftover; and no new one has its name.
+            // A leftover that cannot be removed must not prevent startup. New temporary files skip its number.
             if let Err(error) = fs::remove_file(&path) {
                 tracing::warn!(path = %path.display(), %error, "an unfinished object cannot be removed");
                 let number = path.file_name().and_then(|name| name.to_str()?.parse::<u64>().ok());
@@ -164,14 +164,14 @@ impl Directory {
         self.bucket(bucket).is_ok_and(|path| path.is_dir())
     }
 
-    /// Starts an object that nobody sees yet.
+    /// Creates the temporary file for an upload.
     pub fn draft(&self) -> io::Result<TempFile> {
         let number = self.drafts_made.fetch_add(1, Relaxed);
         TempFile::create(self.drafts.join(number.to_string()))
     }
 
-    /// Whether there is an object of this name. If so, it still is after a crash: whoever hears that it
-    /// exists takes it for stored, and who stored it may still wait for the disk.
+    /// Whether an object exists. If so, syncs its directory: the caller will treat it as durable, but its uploader may
+    /// not have synced yet.
     pub fn has(&self, bucket: &str, key: &Key) -> io::Result<bool> {
         match self.facts(bucket, key) {
             Ok(_) => sync_dir(parent(&self.object(bucket, key)?)?).map(|()| true),
@@ -180,7 +180,7 @@ impl Directory {
         }
     }
 
-    /// Makes a draft an object. `AlreadyExists` if there is one of that name; it stays as it is.
+    /// Publishes a temporary file as an object. Fails with `AlreadyExists` instead of overwriting.
     pub fn publish(&self, draft: TempFile, bucket: &str, key: &Key) -> io::Result<()> {
         let path = self.object(bucket, key)?;
         let directory = parent(&path)?;
@@ -190,7 +190,7 @@ impl Directory {
         match draft.link(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound && self.has_bucket(bucket) => {
                 private_dir(directory)?;
-                // Nobody asked for the draft: that it is missing is no answer to a client.
+                // A missing temporary file must not reach the client as `NoSuchKey`.
                 draft
                     .link(&path)
                     .map_err(|error| io::Error::other(format!("its temporary file cannot be linked: {error}")))?;
@@ -204,7 +204,7 @@ impl Directory {
         sync_dir(directory)
     }
 
-    /// What is known of an object; `NotFound` if there is none.
+    /// An object's metadata, or `NotFound`.
     pub fn facts(&self, bucket: &str, key: &Key) -> io::Result<Facts> {
         Facts::of(&fs::symlink_metadata(self.object(bucket, key)?)?)
     }
@@ -256,7 +256,7 @@ fn walk(path: &Path, above: &str, query: &Query, page: &mut Page) -> io::Result<
         let entry = entry?;
         let Ok(name) = entry.file_name().into_string() else { continue };
         let is_dir = match entry.file_type() {
-            // Some file systems say what it is only when it is looked at, and it went meanwhile.
+            // Some file systems need a `stat` for the type, and the entry has been deleted since.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             kind => kind?.is_dir(),
         };
@@ -269,7 +269,7 @@ fn walk(path: &Path, above: &str, query: &Query, page: &mut Page) -> io::Result<
             entries.push(Reverse(key));
         }
     }
-    // Each page reads its directories anew, and needs few of very many: the rest is not sorted.
+    // Each page rereads its directories and needs few of their entries, so a heap avoids a full sort.
     let mut entries = BinaryHeap::from(entries);
     while let Some(Reverse(entry)) = entries.pop()
         && !page.more
@@ -287,7 +287,7 @@ fn walk(path: &Path, above: &str, query: &Query, page: &mut Page) -> io::Result<
             Ok(metadata) => page.objects.push((entry, Facts::of(&metadata)?)),
             // Deleted since its directory was read.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            // One that cannot be read hides no other: of it nothing can be had.
+            // List an unreadable object as empty, so that it does not hide the others.
             Err(error) => {
                 tracing::error!(key = entry, %error, "cannot stat an object's file: check the disk");
                 page.objects.push((entry, Facts { len: 0, written: UNIX_EPOCH }));

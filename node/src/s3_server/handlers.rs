@@ -41,7 +41,7 @@ use crate::s3::built_in::FULL_HEADER;
 pub const BUFFER_BYTES: usize = 1 << 20;
 const STALL: Duration = Duration::from_secs(STORE_STALL_SECS_MAX);
 
-/// What answers requests for this directory, to whoever has the credential.
+/// Builds the S3 service for a directory, authenticated by `credential`.
 pub fn service(
     directory: Arc<Directory>,
     trash: Arc<Trash>,
@@ -58,7 +58,7 @@ struct Handlers {
     directory: Arc<Directory>,
     trash: Arc<Trash>,
     blocking: Arc<dyn Blocking>,
-    /// Runs what reads objects.
+    /// The threads that read objects.
     reading: Arc<dyn Blocking>,
     reads: Reads,
 }
@@ -151,7 +151,7 @@ impl S3 for Handlers {
         let (file, facts) = self.with_on(&*self.reading, &input.bucket, open).await?;
         let range = match input.range {
             None => 0..facts.len,
-            // Of an empty object there is none.
+            // An empty object has no valid range.
             Some(_) if facts.len == 0 => return Err(s3_error!(InvalidRange)),
             Some(range) => range.check(facts.len)?,
         };
@@ -239,7 +239,7 @@ impl S3 for Handlers {
 }
 
 impl Handlers {
-    /// Writes a body into a draft, the next bytes being received meanwhile.
+    /// Writes a body to a temporary file, receiving the next bytes during each write.
     async fn receive(&self, mut body: StreamingBlob) -> S3Result<TempFile> {
         let mut writing: Pending<io::Result<TempFile>> = self.start(Directory::draft);
         loop {
@@ -308,7 +308,7 @@ fn exists_already() -> S3Error {
     s3_error!(PreconditionFailed, "the object already exists")
 }
 
-/// What trouble with the disk means to a client. Paths stay here.
+/// Converts a disk error to an S3 error without revealing paths.
 fn failure(error: io::Error) -> S3Error {
     match error.kind() {
         io::ErrorKind::NotFound => s3_error!(NoSuchKey, "the object does not exist"),

@@ -32,23 +32,22 @@ use super::{
 };
 use crate::s3::built_in::TRASH_HEADER;
 
-/// How long a connection may wait for its next request, or for the rest of a
-/// request's head: longer than clients keep theirs, so that they close first.
+/// The timeout for the next request's headers. It exceeds the clients' idle timeout, so that they close first.
 const IDLE: Duration = Duration::from_secs(120);
-/// How long the rest of a refused body is awaited, so that the refusal arrives.
+/// The timeout for draining a refused body, so that the refusal reaches the client.
 const LINGER: Duration = Duration::from_secs(5);
-/// How long a connection may take to become one of TLS.
+/// The TLS handshake timeout.
 const HANDSHAKE: Duration = Duration::from_secs(10);
-/// Pause after the system gave no connection for want of resources.
+/// The pause after `accept` fails for lack of resources.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Owns the listening socket.
 pub struct Listener {
     /// The socket.
     pub listener: TcpListener,
-    /// What makes a connection one of TLS, if it is to be.
+    /// `None` for plain HTTP.
     pub tls: Option<TlsAcceptor>,
-    /// What answers.
+    /// The request handlers.
     pub service: S3Service,
     /// For pauses.
     pub clock: Arc<dyn Clock>,
@@ -91,7 +90,7 @@ impl Listener {
         }
         // No new connections from here on.
         drop(listener);
-        // Whatever is not done then is cut off with the set.
+        // Dropping the set aborts the remaining connections.
         let _ = timeout(grace, async { while connections.join_next().await.is_some() {} }).await;
     }
 }
@@ -152,7 +151,7 @@ where
     }
 }
 
-/// Small answers go out at once, and a peer that takes nothing is given up.
+/// Sends small responses without delay, and times out a peer that stops receiving.
 fn prepare(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let millis = u32::try_from(STORE_STALL_SECS_MAX * 1000).unwrap_or(u32::MAX);
@@ -170,7 +169,7 @@ async fn answer(
         Ok(()) => {
             connection.begin();
             let answered = service.call(hyper::Request::from_parts(parts, s3s::Body::from(body))).await;
-            // All else is told only to who may ask.
+            // Only authorized callers get any other status.
             let is_refused = |status| matches!(status, StatusCode::FORBIDDEN | StatusCode::BAD_REQUEST);
             let is_authorized = answered.as_ref().is_ok_and(|response| !is_refused(response.status()));
             connection.end(is_authorized);
@@ -193,8 +192,7 @@ async fn answer(
     Ok(response)
 }
 
-/// Closes in the order that lets the last answer arrive: closing with unread bytes
-/// of a refused body would make the system throw it away at the other end.
+/// Shuts down and drains the stream. Closing with unread bytes would reset it and discard the last response.
 async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
     let rest = async {
         stream.shutdown().await?;

@@ -36,45 +36,45 @@ pub use self::tls::TlsFiles;
 use self::{directory::Directory, listener::Listener, trash::Trash};
 use crate::env::ThreadPool;
 
-/// How long requests that are being served may take to finish when the storage stops.
+/// The time that running requests get to finish at shutdown.
 const GRACE: Duration = Duration::from_secs(5);
-/// How often a directory that is in use is tried, and the pause between two tries.
+/// The attempts to open a locked directory, and the pause between them.
 const OPEN_TRIES: usize = 10;
 const OPEN_PAUSE: Duration = Duration::from_millis(100);
 
-/// What the storage serves, and where.
+/// The settings of the built-in storage.
 #[derive(Debug, Clone)]
 pub struct StorageSettings {
-    /// Where the objects lie. Made, for its owner only, if it does not exist.
+    /// The storage directory. If missing, it is created with access for its owner only.
     pub directory: PathBuf,
     /// A loopback address, or with TLS any; port 0 takes any free one.
     pub listen: SocketAddr,
-    /// With what it speaks TLS. They are read at every start, so a restart renews them.
+    /// The TLS certificate and key. They are read at every start, so a restart picks up renewed ones.
     pub tls: Option<TlsFiles>,
     /// A bucket that exists from the start.
     pub bucket: String,
-    /// Who may do everything here.
+    /// The credential that grants full access.
     pub credential: StorageCredential,
 }
 
-/// What a `StorageActor` is started with.
+/// The startup arguments of a `StorageActor`.
 pub struct StorageArguments {
-    /// What to serve.
+    /// The storage's settings.
     pub settings: StorageSettings,
     /// For pauses, and for the age of the trash.
     pub clock: Arc<dyn Clock>,
 }
 
-/// What a `StorageActor` can be told.
+/// The messages of a `StorageActor`.
 #[derive(Debug)]
 pub enum StorageMessage {
-    /// Tells the address that clients connect to.
+    /// Requests the address that clients connect to.
     Address(RpcReplyPort<SocketAddr>),
     /// The listener ended by itself: the actor fails, for its supervisor to see.
     Ended,
 }
 
-/// What a `StorageActor` remembers.
+/// The state of a `StorageActor`.
 pub struct StorageState {
     address: SocketAddr,
     stop: watch::Sender<bool>,
@@ -83,8 +83,7 @@ pub struct StorageState {
     expiry: JoinSet<()>,
 }
 
-/// Serves one directory. It starts only when it is ready to be connected to; when
-/// it is stopped it finishes what it is doing, when it is killed nothing goes on.
+/// Serves one directory. Startup completes once it listens. Stopping it lets requests finish; killing it aborts them.
 #[derive(Debug)]
 pub struct StorageActor;
 
@@ -106,8 +105,7 @@ impl Actor for StorageActor {
             );
             return Err(io::Error::new(io::ErrorKind::InvalidInput, reason).into());
         }
-        // Its disk may hang, a minute for each bad sector or for ever: it has threads of its own, and what
-        // reads has others than what writes.
+        // The disk may hang for a minute per bad sector, or forever, so reads and writes get dedicated pools.
         let blocking: Arc<dyn Blocking> = Arc::new(ThreadPool::of(STORAGE_CONNECTIONS_MAX)?);
         let reading = Arc::new(ThreadPool::of(reading::READING_THREADS)?);
         let files = settings.tls.clone();
@@ -132,7 +130,7 @@ impl Actor for StorageActor {
         let mut tasks = JoinSet::new();
         tasks.spawn(async move {
             listener.serve(GRACE).await;
-            // An actor that is gone needs no news.
+            // The actor may already have stopped.
             let _ = myself.send_message(StorageMessage::Ended);
         });
         tracing::info!(%address, directory = %settings.directory.display(), "the storage is serving");

@@ -23,11 +23,11 @@ use super::handlers::BUFFER_BYTES;
 
 /// Threads that read objects: most are only there when some hang.
 pub const READING_THREADS: usize = 4 * STORAGE_CONNECTIONS_MAX;
-/// How many of them one object may have.
+/// The most threads that one object may occupy.
 const READS_MAX: usize = STORAGE_CONNECTIONS_MAX / 2;
 
-/// How many threads read each object. A disk may hang for a minute with each bad sector, and for ever
-/// with a file of another machine; who waited for it comes again, and the thread still hangs.
+/// Counts the threads that read each object. A read can hang for a minute on a bad sector, or forever on a network file
+/// system, and each retry by the client would occupy another thread.
 #[derive(Default)]
 pub struct Reads(Mutex<HashMap<String, Read>>);
 

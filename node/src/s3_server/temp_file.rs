@@ -1,7 +1,6 @@
 //! The temporary file of an upload in progress.
 //!
-//! Invariant: a draft is nobody's object until it is linked under its name, and
-//! its own name goes when it is dropped, whatever happened.
+//! Invariant: an upload is invisible until it is linked under its key. The temporary name is removed on drop.
 
 use std::{
     fs::File,
@@ -24,7 +23,7 @@ pub struct TempFile {
 }
 
 impl TempFile {
-    /// Makes an empty draft.
+    /// Creates an empty temporary file.
     pub fn create(path: PathBuf) -> io::Result<Self> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let file = File::from(rustix::fs::open(&path, flags, Mode::RUSR | Mode::WUSR)?);
@@ -41,7 +40,7 @@ impl TempFile {
         self.file.sync_data()
     }
 
-    /// Gives it a name that nothing may have yet: `AlreadyExists` otherwise.
+    /// Links it at `path`, or fails with `AlreadyExists`.
     pub fn link(&self, path: &Path) -> io::Result<()> {
         match rustix::fs::linkat(CWD, &self.path, CWD, path, AtFlags::empty()) {
             // exFAT and many SMB shares have no hard links.

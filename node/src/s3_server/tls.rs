@@ -15,13 +15,13 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::text_file;
 
-/// No chain of certificates is longer, with whatever is written around it.
+/// The size limit of a PEM file.
 const PEM_BYTES_MAX: u64 = 64 << 10;
 
-/// Where the certificate lies, and its key.
+/// The paths of the certificate and its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// The certificate of the server's name and those between it and its authority, in PEM.
+    /// The server's certificate and any intermediates, in PEM.
     pub certificate: PathBuf,
     /// Its private key, in PEM.
     pub key: PathBuf,

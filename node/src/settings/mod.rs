@@ -1,7 +1,6 @@
 //! A node's configuration: the TOML file of `nuthatch node run`, validated and completed with defaults.
 //!
-//! Invariant: `Settings` makes sense as it is: every unit was read, every secret
-//! named by file, and no key of the file was ignored.
+//! Invariant: a `Settings` is valid: units are parsed, secrets are given as files, and no key was ignored.
 
 mod log;
 pub mod units;
@@ -21,19 +20,19 @@ use serde::{
 pub use self::log::LogLevel;
 use crate::{error::CliError, s3_server::TlsFiles, terminal::input::read_file, text_file::parse_toml};
 
-/// What a node does.
+/// A role that a node can run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RoleName {
-    /// Decides, remembers, mints tickets.
+    /// Replicates the ledger, and issues leases and tickets.
     Orchestrator,
-    /// Is present for the orchestrators on behalf of an enrolled machine.
+    /// Runs the agent of an enrolled machine.
     Client,
     /// Serves the built-in storage.
     Storage,
 }
 
-/// How log lines look.
+/// The format of log lines.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
@@ -47,17 +46,17 @@ pub enum LogFormat {
 /// A node's settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
-    /// Where the node keeps its own data.
+    /// The node's data directory.
     pub data_dir: PathBuf,
-    /// What it does; each role once.
+    /// The node's roles, without duplicates.
     pub roles: Vec<RoleName>,
-    /// Where an orchestrator listens, UDP.
+    /// The UDP address on which an orchestrator listens.
     pub listen: SocketAddr,
-    /// Where an orchestrator is reached, if it is somewhere else than the cluster was told.
+    /// The orchestrator's advertised address, if it differs from the one that the cluster has.
     pub address: Option<String>,
-    /// What the built-in storage serves, if it is a role.
+    /// The built-in storage's settings, if the node has that role.
     pub storage: Option<StorageRole>,
-    /// How often a client asks for news.
+    /// The interval at which a client polls for updates.
     pub client_refresh: Duration,
     /// Whether it follows its schedule, and orders.
     pub client_schedule: bool,
@@ -65,24 +64,24 @@ pub struct Settings {
     pub client_upgrade: Option<bool>,
     /// The directory below which orders may restore files. Without one, such orders are refused.
     pub client_restore_dir: Option<PathBuf>,
-    /// Where an orchestrator takes people's commands, UDP; if not at `listen`.
+    /// The UDP address for administrative commands, if it differs from `listen`.
     pub admin_listen: Option<SocketAddr>,
-    /// Where metrics are served, TCP.
+    /// The TCP address for metrics.
     pub metrics_listen: Option<SocketAddr>,
-    /// What is logged: a level, or `tracing` directives.
+    /// A log level, or `tracing` directives.
     pub log_level: String,
-    /// How log lines look.
+    /// The format of log lines.
     pub log_format: LogFormat,
 }
 
 /// The built-in storage.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StorageRole {
-    /// Where it listens, TCP: a loopback address, or with TLS any.
+    /// The TCP address to listen on. Without TLS it must be a loopback address.
     pub listen: SocketAddr,
-    /// With what it speaks TLS, if it does.
+    /// The configured TLS certificate and key, if any.
     pub tls: Option<TlsFiles>,
-    /// Where the objects lie.
+    /// The storage directory.
     pub dir: PathBuf,
     /// The bucket that exists from the start.
     pub bucket: String,
@@ -92,7 +91,7 @@ pub struct StorageRole {
     pub key_files: Option<(PathBuf, PathBuf)>,
 }
 
-/// The port that orchestrators listen on, if nothing else is said.
+/// The default port of orchestrators.
 const PORT: u16 = 7300;
 const STORAGE_LISTEN: ([u8; 4], u16) = ([127, 0, 0, 1], 9300);
 const CLIENT_REFRESH: Duration = Duration::from_secs(60);
@@ -330,7 +329,7 @@ mod tests {
             "format",
         ];
         for key in keys {
-            // What fits nobody as it stands is shown behind a #.
+            // Settings without a generally useful value are commented out.
             let shows = |line: &str| line.trim_start_matches("# ").starts_with(&format!("{key} = "));
             assert!(all.lines().any(shows), "no example shows {key}");
         }
@@ -349,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused_by_name() {
+    fn invalid_settings_are_refused_by_name() {
         for (text, word) in [
             ("data_dir = \"/x\"\nroles = [\"orchestrator\"]\nlisten_on = \"127.0.0.1:1\"", "listen_on"),
             ("data_dir = \"x\"\nroles = [\"orchestrator\"]", "absolute"),

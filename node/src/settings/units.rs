@@ -4,7 +4,7 @@ use std::time::Duration;
 
 pub use control::units::{duration, size, switch};
 
-/// How long a token, a role or an order may be good for: more than no time, and at most ten years.
+/// Parses the lifetime of a token, role or order, which must be positive and at most ten years.
 pub fn lifetime(text: &str) -> Result<Duration, String> {
     const LONGEST: Duration = Duration::from_secs(10 * 366 * 86_400);
     let lifetime = duration(text)?;

@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_is_told_once_that_is_more_than_a_guess() {
+    fn remaining_time_is_shown_once_the_estimate_is_reliable() {
         let told = |done, total, secs| left(done, total, Duration::from_secs(secs));
         assert!(told(100, Some(400), 600).unwrap().ends_with("300 B left, about 30 min"));
         let untold =

@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_terminal_would_act_on_is_written_out() {
+    fn terminal_control_characters_are_escaped() {
         assert_eq!(safe("plain, ünïcode 日本"), "plain, ünïcode 日本");
         assert_eq!(safe("a\nb\x1b[31mred\u{9b}2J"), "a\\nb\\x1b[31mred\\u{9b}2J");
         assert_eq!(safe("evil\u{202e}txt.exe"), "evil\\u{202e}txt.exe");

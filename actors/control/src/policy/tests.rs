@@ -64,7 +64,7 @@ fn lists_add_up_and_can_be_undone_unless_they_are_fixed() {
 }
 
 #[test]
-fn a_path_has_what_is_said_of_those_above_it() {
+fn a_path_inherits_the_settings_of_its_ancestors() {
     let (mut policies, enrollment) = (Policies::new(), enrollment(&[]));
     set(&mut policies, Selector::Client(client(0)), None, false, &["largest_file=1B"]);
     set(&mut policies, Selector::Client(client(0)), Some("/srv"), false, &["largest_file=2B"]);
@@ -84,7 +84,7 @@ fn a_clients_own_layer_says_which_tags_it_has() {
 }
 
 #[test]
-fn what_makes_no_sense_is_refused_and_what_a_later_program_wrote_is_kept() {
+fn invalid_settings_are_refused_and_those_of_newer_releases_are_kept() {
     let wrong =
         ["before+=../sh", "before+=rm -rf", "sources+=etc", "sources+=/a/../b", "bandwidth+=1kB", "tags+=a", "nice=20"];
     for (path, text) in
@@ -120,7 +120,7 @@ fn nothing_is_resolved_while_a_policy_is_withheld() {
 
 proptest! {
     #[test]
-    fn what_was_fixed_stays_whatever_lower_layers_say(edits in prop::collection::vec((0..3_usize, "[-+]?", 0..4), 0..12)) {
+    fn fixed_settings_cannot_be_overridden(edits in prop::collection::vec((0..3_usize, "[-+]?", 0..4), 0..12)) {
         let (mut policies, enrollment) = (Policies::new(), enrollment(&["a", "b"]));
         set(&mut policies, Selector::Cluster, None, true, &["after+=a0"]);
         for (layer, sign, item) in edits {

@@ -1,6 +1,6 @@
 //! Reads and changes file attributes through a descriptor.
 //!
-//! Invariant: whatever is asked or changed here reaches the very thing that a descriptor is of.
+//! Invariant: every operation applies to the descriptor's own inode, even if its name has been replaced.
 
 use std::{
     io,
@@ -18,22 +18,22 @@ use super::{
     xattrs,
 };
 
-/// Setuid and setgid: they would lend the rights of somebody else than the wanted owner.
+/// Setuid and setgid, which would grant the wrong user's rights if the owner cannot be set.
 const SET_IDS: u32 = 0o6000;
 
 /// No file can have this owner or group, because `chown` reads it as "unchanged".
 const NO_ID: u32 = u32::MAX;
 
-/// How the system is told what is meant.
+/// The way in which system calls address a file.
 #[derive(Debug)]
 pub enum Of<'a> {
     /// An open file or directory, by its descriptor.
     Open(BorrowedFd<'a>),
-    /// What a descriptor only points to, by the name in /proc that stands for the very thing.
+    /// An `O_PATH` descriptor, by its path in `/proc/self/fd`.
     Pointed(String),
 }
 
-/// The name in /proc of what a descriptor points to.
+/// The path of a descriptor in `/proc/self/fd`.
 pub fn pointed(fd: BorrowedFd<'_>) -> String {
     format!("/proc/self/fd/{}", fd.as_raw_fd())
 }
@@ -44,11 +44,10 @@ impl Of<'_> {
         xattrs::read(self)
     }
 
-    /// Sets what a restore puts back.
+    /// Applies restored attributes.
     pub fn set(&self, attributes: &Attributes) -> io::Result<()> {
-        // A new owner clears setuid, setgid and capabilities, so these come after it; the mode
-        // comes after the ACL, and says the same.
-        // Where one cannot be set, the others are.
+        // `chown` clears setuid, setgid and capabilities, so it comes first. The mode follows the ACL, and agrees with
+        // it. If one attribute fails, the others are still set.
         let owned = attributes.owner.map_or(Ok(()), |owner| self.set_owner(owner));
         let lacks_id = attributes.owner.is_some_and(|(uid, gid)| uid == NO_ID || gid == NO_ID);
         let flagged = if attributes.flags == 0 { Ok(()) } else { self.set_flags(attributes.flags) };
@@ -70,7 +69,7 @@ impl Of<'_> {
         self.chown(uid, gid).or_else(|_| self.chown(None, gid).and(self.chown(uid, None)))
     }
 
-    /// Sets what `chattr` does, of [`FLAGS`].
+    /// Sets the `chattr` flags in [`FLAGS`].
     fn set_flags(&self, wanted: u32) -> io::Result<()> {
         match self {
             Self::Open(fd) => Ok(stat::set_flags(fd, FLAGS, wanted)?),
@@ -78,7 +77,7 @@ impl Of<'_> {
         }
     }
 
-    /// Lets nobody change it.
+    /// Sets the immutable and append-only flags.
     pub fn lock(&self, wanted: u32) -> io::Result<()> {
         match self {
             Self::Open(fd) => stat::lock(fd, wanted),
@@ -149,7 +148,7 @@ fn opened(name: &str) -> rustix::io::Result<OwnedFd> {
     rustix::fs::open(name, OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())
 }
 
-/// Refuses attributes that are meant for another kind of thing.
+/// Refuses attributes of a different file type.
 pub fn expect(found: Kind, wanted: &Attributes) -> io::Result<()> {
     if found == wanted.kind {
         return Ok(());

@@ -22,7 +22,7 @@ pub fn is_shared(at: &Descriptor) -> io::Result<bool> {
     Ok(found.uid != rustix::process::geteuid().as_raw() || found.mode & OTHERS_WRITE != 0)
 }
 
-/// Whether something belongs to whoever owns what this process makes in a directory.
+/// Whether an entry has the owner that this process's new files get in the directory.
 pub fn is_ours(at: &Descriptor, found: &Metadata) -> bool {
     if found.uid == rustix::process::geteuid().as_raw() {
         return true;
@@ -31,12 +31,12 @@ pub fn is_ours(at: &Descriptor, found: &Metadata) -> bool {
     let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
     match rustix::fs::openat(at.fd(), ".", flags, Mode::RUSR | Mode::WUSR) {
         Ok(file) => rustix::fs::fstat(file).is_ok_and(|made| made.st_uid == found.uid),
-        // Those that do are among those that cannot tell.
+        // Such file systems are among those without `O_TMPFILE`.
         Err(error) => matches!(error, Errno::OPNOTSUPP | Errno::ISDIR | Errno::INVAL),
     }
 }
 
-/// Holds what was just made.
+/// Returns a handle to a newly created entry, after checking that it was not swapped.
 pub fn made(at: &Descriptor, name: Name<'_>, kind: Kind, rdev: u64) -> io::Result<HostHandle> {
     let held = HostHandle::new(at.fd(), name)?;
     if is_shared(at)? {
@@ -48,7 +48,7 @@ pub fn made(at: &Descriptor, name: Name<'_>, kind: Kind, rdev: u64) -> io::Resul
     Ok(held)
 }
 
-/// What to say if it is not.
+/// The error for a swapped entry.
 pub fn replaced() -> io::Error {
     io::Error::other("another process replaced it while it was being created")
 }

@@ -19,9 +19,9 @@ use super::{
     directory::Opened,
 };
 
-/// Most directories that are open: as many as the waves of a restore can be about.
+/// The most open directories: as many as the waves of a restore can touch.
 const OPEN_MAX: u64 = 8192;
-/// Directories take one in so many of the descriptors that the process may have.
+/// Directories may use the process's descriptor limit divided by this.
 const SHARE: u64 = 2;
 
 /// The directories that are open.
@@ -33,28 +33,26 @@ pub struct Descriptors {
     open: Mutex<VecDeque<Weak<Opened>>>,
 }
 
-/// The descriptor of a directory. It counts for as long as it is there.
+/// A directory's descriptor, which counts towards the limit until it is dropped.
 #[derive(Debug)]
 pub struct Descriptor {
     fd: OwnedFd,
-    /// Whether it only points to the directory, which may not be read.
+    /// Whether it was opened with `O_PATH`, because the directory is not readable.
     pub only_points: bool,
     all: Arc<Descriptors>,
 }
 
 impl Descriptor {
-    /// Counts it.
     pub fn new(fd: OwnedFd, only_points: bool, all: Arc<Descriptors>) -> Arc<Self> {
         all.count.fetch_add(1, Ordering::Relaxed);
         Arc::new(Self { fd, only_points, all })
     }
 
-    /// Itself.
     pub fn fd(&self) -> BorrowedFd<'_> {
         self.fd.as_fd()
     }
 
-    /// For its attributes.
+    /// Gives access to its attributes.
     pub fn of(&self) -> Of<'_> {
         if self.only_points { Of::Pointed(attributes::pointed(self.fd())) } else { Of::Open(self.fd()) }
     }
@@ -67,7 +65,7 @@ impl Drop for Descriptor {
 }
 
 impl Descriptors {
-    /// As many as this process has room for.
+    /// Derives the limit from `RLIMIT_NOFILE`.
     pub fn of_this_process() -> Self {
         let limit = rustix::process::getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         Self::new((limit / SHARE).min(OPEN_MAX) as usize)
@@ -77,15 +75,14 @@ impl Descriptors {
         Self { most, count: AtomicUsize::new(0), open: Mutex::default() }
     }
 
-    /// Takes in a directory that was opened, and closes others if there are too many: the
-    /// oldest, but for those that were used since their turn came last.
+    /// Registers an open directory. Above the limit, closes the oldest ones not recently used (second chance).
     pub fn add(&self, directory: &Arc<Opened>) {
         let mut open = lock(&self.open);
         open.push_back(Arc::downgrade(directory));
         if open.len() > 2 * self.most {
             open.retain(|directory| directory.strong_count() > 0);
         }
-        // Everyone's turn comes once, or twice if all were used.
+        // A second pass is needed if all were recently used.
         for _ in 0..2 * open.len() {
             if self.count.load(Ordering::Relaxed) <= self.most {
                 return;
@@ -98,7 +95,7 @@ impl Descriptors {
     }
 }
 
-/// What a panic elsewhere left is as good as ever: nothing is changed in two steps.
+/// Ignores poisoning, which is safe because every update is a single step.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,8 +1,7 @@
 //! Open directories, and the operations on their entries.
 //!
-//! Invariant: a directory stays what it was when it was opened, whatever its name stands for by
-//! now. One that was closed for want of descriptors is opened again by its name in the one above
-//! it, and is the same by number, owner and time of birth, or an error.
+//! Invariant: a handle keeps referring to the same directory, even after a rename. One that was closed to save
+//! descriptors is reopened by name in its parent, which fails unless inode, owner and birth time still match.
 
 use std::{
     any::Any,
@@ -41,8 +40,8 @@ use super::{
 const READ_AHEAD_BYTES_MIN: u64 = 1 << 20;
 /// Bytes of directory entries fetched by one system call.
 const DIRECTORY_BYTES: usize = 32 << 10;
-/// What `statfs` calls file systems that show what the kernel knows: procfs, sysfs, cgroup and cgroup2,
-/// debugfs, tracefs, securityfs, configfs, bpf, pstore, efivarfs, rpc_pipefs.
+/// The `statfs` types of the kernel's virtual file systems: procfs, sysfs, cgroup, cgroup2, debugfs, tracefs,
+/// securityfs, configfs, bpf, pstore, efivarfs and rpc_pipefs.
 const VIRTUAL: [u64; 12] = [
     0x9fa0,
     0x6265_6572,
@@ -60,18 +59,18 @@ const VIRTUAL: [u64; 12] = [
 
 /// The `statfs` type of all FUSE file systems.
 const FUSE: u64 = 0x6573_5546;
-/// What `statfs` calls overlayfs: when something in a directory changes, that counts as made anew there.
+/// The `statfs` type of overlayfs, where a copy-up changes a directory's birth time.
 const OVERLAY: rustix::fs::FsWord = 0x794c_7630;
 
-/// A directory that counts as open.
+/// A logically open directory, whose descriptor may be closed temporarily.
 #[derive(Debug)]
 pub struct Opened {
-    /// The directory that it is in, and its name there. None: somebody named it by a path, and it stays open.
+    /// Its parent and its name there. `None` if it was opened by path, in which case it stays open.
     above: Option<(Arc<Self>, OsString)>,
     descriptor: Mutex<Slot>,
-    /// Whether it was used since it was last thought of closing it.
+    /// Whether it was used since the last attempt to close it.
     used: AtomicBool,
-    /// One at a time goes through its names.
+    /// Serializes listings.
     listing: Mutex<()>,
     all: Arc<Descriptors>,
 }
@@ -82,13 +81,13 @@ enum Slot {
     Closed(Identity),
 }
 
-/// What makes a directory the same. Its number alone does not: the next one that is made gets it.
+/// Identifies a directory. The inode number alone is not enough, because it is reused.
 #[derive(Debug, PartialEq, Eq)]
 struct Identity {
     device: u64,
     inode: u64,
     owner: u32,
-    /// When it was made, where the file system tells it.
+    /// The birth time, if the file system reports one.
     born: Option<FileTime>,
 }
 
@@ -122,7 +121,7 @@ impl Opened {
         if self.above.is_none() || self.used.swap(false, Ordering::Relaxed) {
             return false;
         }
-        // Whoever holds this lock may wait for who asks.
+        // Blocking could deadlock: the lock's holder may be waiting for the caller.
         let Ok(mut slot) = self.descriptor.try_lock() else { return false };
         let Slot::Open(descriptor) = &*slot else { return true };
         let Ok(identity) = Identity::of(descriptor.fd()) else { return false };
@@ -168,7 +167,7 @@ impl Opened {
 }
 
 impl Drop for Opened {
-    /// Lets go of those above it one after the other, however many they are.
+    /// Drops the ancestors iteratively, so that a deep tree cannot overflow the stack.
     fn drop(&mut self) {
         let mut above = self.above.take();
         while let Some((directory, _)) = above {
@@ -182,7 +181,7 @@ impl Drop for Opened {
 pub struct HostDirectory(Arc<Opened>);
 
 impl HostDirectory {
-    /// Where somebody wants to begin.
+    /// Wraps a directory that was opened by path.
     pub fn start(opened: (OwnedFd, bool), all: Arc<Descriptors>) -> Self {
         Self(Opened::new(None, opened, all))
     }
@@ -249,7 +248,7 @@ impl Directory for HostDirectory {
 
     fn room(&self) -> io::Result<u64> {
         let found = rustix::fs::fstatvfs(self.0.descriptor()?.fd())?;
-        // Some file systems make room for more files as they need it, and count none.
+        // File systems that allocate inodes dynamically report a total of zero.
         if found.f_files > 0 && found.f_ffree == 0 {
             return Ok(0);
         }
@@ -259,7 +258,7 @@ impl Directory for HostDirectory {
 
     fn sync(&self) -> io::Result<()> {
         let descriptor = self.0.descriptor()?;
-        // One that only points to a directory cannot ask for anything.
+        // `syncfs` does not accept an `O_PATH` descriptor.
         if descriptor.only_points { Ok(()) } else { Ok(rustix::fs::syncfs(descriptor.fd())?) }
     }
 
@@ -291,7 +290,7 @@ impl Directory for HostDirectory {
         let at = self.0.descriptor()?;
         let flags = OFlags::NONBLOCK | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let file = match open_path::patiently(|| open_path::quietly(at.fd(), name.as_os(), flags)) {
-            // What the kernel says of a link, and of a socket.
+            // The errors for a symlink and for a socket.
             Err(Errno::LOOP | Errno::NXIO) => return Err(not_regular()),
             opened => opened?,
         };
@@ -363,7 +362,7 @@ impl Directory for HostDirectory {
     fn rename_new(&self, from: Name<'_>, to: Name<'_>) -> io::Result<()> {
         let at = self.0.descriptor()?;
         match rustix::fs::renameat_with(at.fd(), from.as_os(), at.fd(), to.as_os(), RenameFlags::NOREPLACE) {
-            // Some file systems cannot: then a look has to do, one at a time, as two names may be the same there.
+            // Without `RENAME_NOREPLACE`, check first. The lock is global because two names may alias.
             Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => {
                 static ONE: Mutex<()> = Mutex::new(());
                 let _one = lock(&ONE);
@@ -381,7 +380,7 @@ impl Directory for HostDirectory {
         let at = self.0.descriptor()?;
         let is_directory = || self.look(name).is_ok_and(|found| found.kind == Kind::Directory);
         match rustix::fs::unlinkat(at.fd(), name.as_os(), AtFlags::empty()) {
-            // Linux says the first of a directory, POSIX the second.
+            // For a directory, Linux returns `EISDIR` and POSIX specifies `EPERM`.
             Err(Errno::ISDIR | Errno::PERM) if is_directory() => {
                 Ok(rustix::fs::unlinkat(at.fd(), name.as_os(), AtFlags::REMOVEDIR)?)
             }
@@ -411,7 +410,7 @@ mod tests {
             identity.unwrap()
         };
         let first = made();
-        // Not everywhere are numbers used again, or times of birth told. Those move by ticks.
+        // Not every file system reuses inodes or reports birth times, which advance in ticks.
         if made().inode == first.inode && first.born.is_some() {
             while made().born == first.born {}
             assert_ne!(made(), first);

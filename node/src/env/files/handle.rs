@@ -1,7 +1,6 @@
 //! Handles that refer to a file without opening it (`O_PATH`).
 //!
-//! Invariant: the thing itself is not opened, so no pipe or device feels it, and whoever gets
-//! its name meanwhile is not reached.
+//! Invariant: a handle has no side effects on a pipe or device, and never reaches a file that later takes its name.
 
 use std::{
     io,
@@ -16,20 +15,19 @@ use super::{
     stat,
 };
 
-/// Whatever has, or had, a name in a directory.
+/// An `O_PATH` descriptor of a directory entry of any type.
 #[derive(Debug)]
 pub struct HostHandle(OwnedFd);
 
 impl HostHandle {
-    /// What has this name now.
     pub fn new(at: BorrowedFd<'_>, name: Name<'_>) -> rustix::io::Result<Self> {
         let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         rustix::fs::openat(at, name.as_os(), flags, Mode::empty()).map(Self)
     }
 
-    /// Gives it a further name.
+    /// Creates a hard link to it.
     pub fn link(&self, at: BorrowedFd<'_>, name: Name<'_>) -> io::Result<()> {
-        // What is followed is the name in /proc. Where that ends nothing is, not even a link.
+        // Only the link in /proc is followed. If the file is itself a symlink, that is not.
         let existing = attributes::pointed(self.0.as_fd());
         Ok(rustix::fs::linkat(CWD, existing, at, name.as_os(), AtFlags::SYMLINK_FOLLOW)?)
     }
@@ -50,7 +48,7 @@ impl Handle for HostHandle {
     }
 
     fn lock(&self, flags: u32) -> io::Result<()> {
-        // To open anything else could do something.
+        // Opening any other file type could have side effects.
         if self.metadata()?.kind != Kind::File {
             return Err(io::ErrorKind::InvalidInput.into());
         }

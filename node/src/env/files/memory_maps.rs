@@ -7,14 +7,13 @@ use std::{
     os::unix::ffi::OsStrExt as _,
 };
 
-/// Of a line, what stands before the path: the path may be any length, as may a list of maps.
+/// Bytes kept of each line: enough for the fields before the path, which may have any length.
 const FIELDS_BYTES_MAX: u64 = 160;
 /// Bytes of lists that are read: that of a busy machine with thousands of processes.
 const LISTS_BYTES_MAX: u64 = 512 << 20;
 
-/// The inodes of all files that a process has mapped shared and writable. A process that
-/// ends meanwhile, or that this one may not look into, tells nothing. None: there is too much
-/// to be read.
+/// The inodes of all files with a shared writable mapping, skipping processes that exit or are inaccessible. Returns
+/// `None` if the lists reach `LISTS_BYTES_MAX`.
 pub fn mapped() -> Option<BTreeSet<u64>> {
     let (mut inodes, mut left) = (BTreeSet::new(), LISTS_BYTES_MAX);
     // Where there is no /proc, nothing is known of maps.
@@ -23,7 +22,7 @@ pub fn mapped() -> Option<BTreeSet<u64>> {
             && let Ok(file) = OpenOptions::new().read(true).open(process.path().join("maps"))
         {
             let mut list = BufReader::new(file.take(left));
-            // What cannot be read to its end tells as much as was read.
+            // Use the part that could be read.
             let _ = list_into(&mut list, &mut inodes);
             left = list.into_inner().limit();
         }
@@ -58,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shared_maps_that_can_be_stored_to_are_told() {
+    fn shared_writable_mappings_are_detected() {
         for (line, inode) in [
             ("7f07c000-7f07d000 rw-s 00001000 fe:00 1234                    /a file", Some(1234)),
             ("7f07c000-7f07d000 -w-s 00000000 00:1b 9 /b (deleted)", Some(9)),

@@ -1,8 +1,7 @@
 //! The machine's file systems.
 //!
-//! Invariant: nothing is followed or opened that is not what was asked for: a
-//! file is opened as itself, never through a link, and never waits for a pipe's
-//! other end. A new file is readable by its owner only until it is finished.
+//! Invariant: opening a file never follows a symlink or blocks on a FIFO. A new file is readable only by its owner
+//! until it is finished.
 
 mod attributes;
 mod block_device;
@@ -97,7 +96,7 @@ impl Files for HostFiles {
     }
 }
 
-/// Who is found, if the machine could look.
+/// Treats a failed user or group lookup as no match, with a warning.
 fn known<T>(found: nix::Result<Option<T>>) -> Option<T> {
     found.unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot look up users and groups; using numeric ids");

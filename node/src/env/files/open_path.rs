@@ -1,7 +1,6 @@
 //! Resolution of a source or target path of any length.
 //!
-//! Invariant: the kernel is only ever given a path it takes; the directories on the way
-//! of a longer one are opened one stretch after the other, and mean what they would in it.
+//! Invariant: no system call gets a path beyond `PATH_MAX`. A longer one is opened in pieces, with the same result.
 
 use std::{
     ffi::OsStr,
@@ -21,16 +20,15 @@ use rustix::{
 
 /// The longest stretch of a path in one call, in bytes: Linux takes 4,095.
 const STRETCH_BYTES_MAX: usize = 4000;
-/// How long another program may take to end its lease on a file.
+/// The timeout for another process to release its lease on a file.
 const LEASE_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long all of them together may keep this process waiting: anybody may hold leases on all
-/// files that are his.
+/// The limit on the total wait for leases, because any user can hold leases on all of their files.
 const LEASES_TIMEOUT_MS: u64 = 30 * 60 * 1000;
 
-/// How long they did so far.
+/// The total wait so far.
 static WAITED_MS: AtomicU64 = AtomicU64::new(0);
 
-/// Opens the directory at a path, and says whether the descriptor only points to it.
+/// Opens the directory at a path. The flag is true for an `O_PATH` descriptor.
 pub fn start(path: &Path) -> rustix::io::Result<(OwnedFd, bool)> {
     let mut way: Option<OwnedFd> = None;
     let mut rest = path.as_os_str().as_bytes();
@@ -49,8 +47,7 @@ pub fn start(path: &Path) -> rustix::io::Result<(OwnedFd, bool)> {
     }
 }
 
-/// Opens a directory, and says whether the descriptor only points to it: one that may not be
-/// read may still be entered.
+/// Opens a directory. One that is searchable but not readable is opened with `O_PATH`, and the flag is then true.
 pub fn open(at: BorrowedFd<'_>, path: &OsStr, extra: OFlags) -> rustix::io::Result<(OwnedFd, bool)> {
     let flags = OFlags::DIRECTORY | OFlags::CLOEXEC | extra;
     match quietly(at, path, flags) {
@@ -59,8 +56,7 @@ pub fn open(at: BorrowedFd<'_>, path: &OsStr, extra: OFlags) -> rustix::io::Resu
     }
 }
 
-/// Opens a file that another program may hold a lease on: a file server does, for a client that
-/// has it open. To ask for the file makes it let go, which takes it a moment.
+/// Retries an open while another process, such as a file server, holds a lease. The attempt starts a lease break.
 pub fn patiently(open: impl Fn() -> rustix::io::Result<OwnedFd>) -> rustix::io::Result<OwnedFd> {
     let mut waited = Duration::ZERO;
     loop {

@@ -47,7 +47,7 @@ impl SourceFile for HostSource {
     fn data_after(&self, offset: u64) -> io::Result<Option<Range<u64>>> {
         let start = match rustix::fs::seek(&self.file, SeekFrom::Data(offset)) {
             Err(Errno::NXIO) => return Ok(None),
-            // It does not know holes.
+            // The file system does not report holes.
             Err(Errno::INVAL | Errno::SPIPE | Errno::NOTSUP) => {
                 let len = self.metadata()?.len;
                 return Ok(if offset < len { Some(offset..len) } else { None });
@@ -59,7 +59,7 @@ impl SourceFile for HostSource {
             Err(Errno::NXIO) => Ok(None),
             end => match end? {
                 end if start >= offset && end > start => Ok(Some(start..end)),
-                // Nonsense, as some network file systems give: whoever believed it would ask for ever.
+                // Some network file systems return invalid offsets, which would cause an endless loop.
                 _ => Ok(Some(offset..self.metadata()?.len.max(offset + 1))),
             },
         }
@@ -81,7 +81,7 @@ impl SourceFile for HostSource {
 /// A file being written.
 pub struct HostTarget {
     file: OwnedFd,
-    /// Behind the last byte written: how long the file is without being told.
+    /// The offset after the last written byte, which is the file's current length.
     end: u64,
     /// Bytes that were written since write-back was last started.
     dirty_bytes: u64,
@@ -133,17 +133,16 @@ impl TargetFile for HostTarget {
     fn end(&mut self, len: u64) -> io::Result<()> {
         if len != self.end {
             if self.end > 0 {
-                // Its length is on the disk at once, and would count for what comes later: a loss of
-                // power would leave zeros in a file that looks finished.
+                // The new length can reach the disk before the data, so a power loss would leave zeros in a file that
+                // looks finished.
                 rustix::fs::fdatasync(&self.file)?;
             }
             rustix::fs::ftruncate(&self.file, len)?;
         }
-        // NFS and others keep what they write in memory, and say when a descriptor of the file is
-        // closed, and not before, that the server had no room for it.
+        // NFS and others buffer writes, and report a full server only when a descriptor is closed.
         let told = again(|| match self.file.try_clone() {
             Ok(copy) => nix::unistd::close(copy).map_err(|error| Errno::from_raw_os_error(error as i32)),
-            // No more can be open.
+            // No descriptor is left for the duplicate.
             Err(_) => rustix::fs::fdatasync(&self.file),
         });
         Ok(told?)
@@ -154,7 +153,7 @@ impl TargetFile for HostTarget {
     }
 }
 
-/// Calls again what a signal interrupted.
+/// Retries a call on `EINTR`.
 fn again<T>(mut call: impl FnMut() -> rustix::io::Result<T>) -> rustix::io::Result<T> {
     loop {
         match call() {

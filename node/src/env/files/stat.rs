@@ -40,12 +40,12 @@ pub fn times_of(attributes: &Attributes) -> Timestamps {
     }
 }
 
-/// What is open.
+/// The metadata of an open file.
 pub fn of(fd: impl AsFd) -> io::Result<Metadata> {
     look(fd, c"", AtFlags::EMPTY_PATH)
 }
 
-/// What has this name in a directory: itself, where that is a link.
+/// The metadata of a directory entry, without following a symlink.
 pub fn at(directory: impl AsFd, name: &OsStr) -> io::Result<Metadata> {
     look(directory, name, AtFlags::SYMLINK_NOFOLLOW)
 }
@@ -57,7 +57,7 @@ pub fn cached_at(directory: impl AsFd, name: &OsStr) -> io::Result<Metadata> {
 
 fn look(at: impl AsFd, name: impl Arg + Copy, flags: AtFlags) -> io::Result<Metadata> {
     match rustix::fs::statx(&at, name, flags, StatxFlags::BASIC_STATS | StatxFlags::BTIME) {
-        // Old kernels have none, and old containers forbid it.
+        // Old kernels lack `statx`, and old containers forbid it.
         Err(Errno::NOSYS | Errno::PERM) => {
             metadata_of(&rustix::fs::statat(at, name, flags - AtFlags::STATX_DONT_SYNC)?)
         }
@@ -65,13 +65,13 @@ fn look(at: impl AsFd, name: impl Arg + Copy, flags: AtFlags) -> io::Result<Meta
     }
 }
 
-/// What `chattr` sets.
+/// The file's `chattr` flags.
 pub fn flags(fd: impl AsFd) -> u32 {
     // Many file systems have none.
     rustix::fs::ioctl_getflags(fd).map_or(0, |flags| flags.bits())
 }
 
-/// Sets what `chattr` does, of those in `which`. What a file system does not have is left out.
+/// Sets the `chattr` flags in the mask `which`, skipping unsupported ones.
 pub fn set_flags(fd: impl AsFd, which: u32, wanted: u32) -> rustix::io::Result<()> {
     let Ok(found) = rustix::fs::ioctl_getflags(&fd) else { return Ok(()) };
     let others = found.bits() & !which;
@@ -79,7 +79,7 @@ pub fn set_flags(fd: impl AsFd, which: u32, wanted: u32) -> rustix::io::Result<(
         Err(Errno::OPNOTSUPP | Errno::INVAL) => {}
         done => return done,
     }
-    // Some have a few.
+    // The file system may support only some, so try each.
     let each = (0..u32::BITS).map(|bit| 1 << bit).filter(|flag| wanted & which & flag != 0);
     let set = each.fold(others, |set, flag| {
         let more = IFlags::from_bits_retain(set | flag);
@@ -88,7 +88,7 @@ pub fn set_flags(fd: impl AsFd, which: u32, wanted: u32) -> rustix::io::Result<(
     rustix::fs::ioctl_setflags(fd, IFlags::from_bits_retain(set)).or(Ok(()))
 }
 
-/// Sets those that lock, and fails if they are not there then.
+/// Sets the immutable and append-only flags, and fails if they do not take effect.
 pub fn lock(fd: impl AsFd, wanted: u32) -> io::Result<()> {
     set_flags(&fd, LOCKS, wanted)?;
     match flags(fd) & LOCKS == wanted & LOCKS {

@@ -1,7 +1,6 @@
 //! Extended attributes: POSIX ACLs and capabilities among them.
 //!
-//! Invariant: a file system that has none, or a kernel that hides some from this
-//! process, is no error of the file: what can be seen is what there is.
+//! Invariant: attributes that are unsupported or hidden from this process are read as absent, without an error.
 
 use std::{collections::BTreeMap, io};
 
@@ -11,7 +10,7 @@ use rustix::io::Errno;
 
 use super::attributes::Of;
 
-/// What most names and values fit into: no allocation for the many files that have none.
+/// A buffer size that fits most names and values. Files without attributes need no allocation.
 const SMALL_BYTES: usize = 1 << 10;
 /// The longest list of names, and the longest value, that Linux hands out.
 const LARGE_BYTES: usize = 64 << 10;
@@ -66,8 +65,8 @@ fn grown(mut read: impl FnMut(&mut [u8]) -> rustix::io::Result<usize>) -> rustix
     Ok(large)
 }
 
-/// Makes the attributes of something these and no others. All are tried; the first
-/// failure is told. The caller must set the mode afterwards, because this may add the owner's write permission.
+/// Replaces a file's attributes. Tries all of them and returns the first failure. The caller must set the mode
+/// afterwards, because this may add the owner's write permission.
 ///
 /// An attribute that can never be stored there is no failure. The first of those is returned.
 pub fn write(of: &Of<'_>, kind: Kind, wanted: &[Xattr]) -> io::Result<Option<UnsupportedAttribute>> {

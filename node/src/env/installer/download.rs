@@ -1,6 +1,6 @@
 //! The download of a release file over HTTP.
 //!
-//! Invariant: it ends, whatever the server does, and soon if that is nothing.
+//! Invariant: every download has a deadline, and a stalled one times out early.
 
 use std::time::Duration;
 
@@ -9,13 +9,13 @@ use tokio::{io::AsyncReadExt as _, time::timeout};
 
 use crate::http_client;
 
-/// How long nothing may arrive.
+/// The timeout while no data arrives.
 const STALL: Duration = Duration::from_secs(30);
 /// Backups wait meanwhile: a slower server is given up.
 const BYTES_PER_SEC_MIN: u64 = 30_000;
 const REDIRECTS_MAX: usize = 5;
 
-/// A file that arrives.
+/// A download in progress.
 pub struct Download<'a> {
     address: &'a str,
     response: ResponseStream,
@@ -25,7 +25,7 @@ pub struct Download<'a> {
 }
 
 impl<'a> Download<'a> {
-    /// Asks for one of at most so many bytes.
+    /// Requests a file of at most `len_max` bytes.
     pub async fn begin(address: &'a str, len_max: u64) -> Result<Self, String> {
         let (origin, total) = (http_client::origin(address)?, STALL + Duration::from_secs(len_max / BYTES_PER_SEC_MIN));
         let client = http_client::client(&origin, RedirectPolicy::limited(REDIRECTS_MAX))?;

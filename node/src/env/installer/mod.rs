@@ -1,8 +1,8 @@
 //! The installer that upgrades an agent's program: with the Debian package if that is installed, or else by
 //! replacing the executable.
 //!
-//! Invariant: a candidate lies where nobody else can reach it, from its first byte until it is installed. What is
-//! installed is the very file that was tried.
+//! Invariant: a candidate stays in a private directory from download to installation, so the installed file is the one
+//! that passed the trial.
 
 mod download;
 mod package;
@@ -33,15 +33,15 @@ use super::{private_dir, sync_dir};
 /// The program that runs.
 #[derive(Debug, Clone)]
 pub struct ThisProgram {
-    /// Where it lies, and so does one that has taken its place.
+    /// The executable's path, which an upgrade keeps.
     pub path: PathBuf,
-    /// Says that one has.
+    /// Cancelled once the executable has been replaced.
     pub replaced: CancellationToken,
     config: PathBuf,
     data: PathBuf,
 }
 
-/// A release's file on its way.
+/// A release file that awaits installation.
 struct Staged {
     program: ThisProgram,
     form: Form,
@@ -49,19 +49,18 @@ struct Staged {
     directory: Arc<Directory>,
 }
 
-/// One that goes when this does.
+/// A directory that is removed on drop.
 struct Directory(PathBuf);
 
 impl Drop for Directory {
     fn drop(&mut self) {
-        // Else it goes when the node is started next.
+        // On failure, the next start removes it.
         let _ = fs::remove_dir_all(&self.0).or_else(|_| fs::remove_file(&self.0));
     }
 }
 
 impl ThisProgram {
-    /// That of the node with this configuration, which has locked its data directory. Removes what an attempt has
-    /// left that was cut short.
+    /// Creates the installer and cleans up after an interrupted upgrade. The data directory must be locked.
     pub fn new(config: &Path, data: &Path) -> io::Result<Self> {
         let (path, config) = (std::env::current_exe()?, std::path::absolute(config)?);
         let this = Self { path, replaced: CancellationToken::new(), config, data: data.into() };
@@ -69,12 +68,12 @@ impl ThisProgram {
         Ok(this)
     }
 
-    /// Where the program lies that was installed before this one.
+    /// The path of the previously installed program.
     fn previous(&self) -> PathBuf {
         self.data.join("previous/nuthatch")
     }
 
-    /// Puts that in this one's place.
+    /// Rolls back to the previous program.
     pub async fn take_back(&self) -> Result<(), String> {
         let (previous, beside) = (self.previous(), self.staging(Form::Program));
         match package::find(&self.path).await? {
@@ -170,11 +169,11 @@ impl Candidate for Staged {
         let (file, ThisProgram { path, replaced, .. }) = (self.file(), self.program.clone());
         let previous = self.program.previous();
         previous.parent().map(private_dir).transpose().map_err(cannot("create the directory for", &previous))?;
-        // The one that runs: another may have been installed since.
+        // Copy the running executable, because the file at its path may have been replaced.
         copy("/proc/self/exe".as_ref(), &previous.with_extension("new"), &previous)?;
         if self.form == Form::Program {
             fs::rename(&file, &path).map_err(cannot("replace", &path))?;
-            // If that is lost, the program before makes the upgrade again.
+            // If a crash loses the rename, the old program repeats the upgrade.
             let _ = path.parent().map(sync_dir);
             replaced.cancel();
             return Ok(());
@@ -192,7 +191,7 @@ impl Candidate for Staged {
     }
 }
 
-/// Replaces a file by a copy of another, whole or not at all.
+/// Atomically replaces a file with a copy of another.
 fn copy(from: &Path, beside: &Path, to: &Path) -> Result<(), String> {
     let copied = fs::copy(from, beside).and_then(|_| File::options().read(true).open(beside)?.sync_all());
     copied.and_then(|()| fs::rename(beside, to)).map_err(|error| {

@@ -8,11 +8,11 @@ use std::{
 
 use tokio::process::Command;
 
-/// Where the package has the program.
+/// The program's path within the package.
 const PROGRAM: &str = "usr/bin/nuthatch";
 /// It is there if systemd runs the machine (sd_booted(3)).
 const SYSTEMD: &str = "/run/systemd/system";
-/// What is kept of dpkg's complaints: its last lines say what is wrong.
+/// Lines kept from the end of dpkg's error output, where the cause is.
 const LINES_MAX: usize = 4;
 
 /// The package, as dpkg knows it.
@@ -21,7 +21,7 @@ pub struct Package {
     pub is_configured: bool,
 }
 
-/// The one that a program belongs to, if any.
+/// The package that owns a program, if any.
 pub async fn find(program: &Path) -> Result<Option<Package>, String> {
     if program != Path::new("/").join(PROGRAM) {
         return Ok(None);
@@ -38,19 +38,19 @@ pub async fn find(program: &Path) -> Result<Option<Package>, String> {
     }
 }
 
-/// Unpacks a package into a directory, and installs nothing. Where its program is then.
+/// Extracts a package without installing it, and returns the path of its program.
 pub async fn unpack(package: &Path, directory: &Path) -> Result<PathBuf, String> {
     let (root, mut unpack) = (directory.join("root"), Command::new("dpkg-deb"));
     unpack.arg("--extract").arg(package).arg(&root).stdin(Stdio::null()).kill_on_drop(true);
     said("dpkg-deb", unpack.output().await).map(|_| root.join(PROGRAM))
 }
 
-/// Installs one, and keeps the machine's configurations.
+/// Installs a package, keeping the existing configuration files.
 pub async fn install(package: &Path) -> Result<(), String> {
     said("dpkg", apart("dpkg").args(["--force-confold", "--install"]).arg(package).output().await).map(drop)
 }
 
-/// Begins to configure it. That does nothing while another dpkg is at work, and else has this node restarted.
+/// Starts `dpkg --configure`, which restarts this node. It does nothing while another dpkg is running.
 pub fn configure() {
     let mut configure = apart("dpkg");
     configure.args(["--force-confold", "--configure", "nuthatch"]).stdout(Stdio::null()).stderr(Stdio::null());
@@ -76,7 +76,7 @@ fn apart(program: &str) -> Command {
     command
 }
 
-/// What a program has printed, if it went well.
+/// Returns a program's stdout, or an error if it failed.
 fn said(name: &str, ended: io::Result<Output>) -> Result<String, String> {
     let Output { status, stdout, stderr } = ended.map_err(|error| format!("cannot run {name}: {error}"))?;
     if status.success() {

@@ -22,12 +22,12 @@ use tokio::{process::Command, time};
 use super::cannot;
 use crate::env::hooks::Group;
 
-/// What a program on trial prints before its name, once orchestrators have its report.
+/// The prefix with which a trial prints its name once orchestrators have received its report.
 pub const REPORTED: &str = "reported ";
-/// Bytes of the last that it has said which are looked at.
+/// Bytes read from the end of the trial's output.
 const SAID_BYTES: u64 = 4096;
 
-/// Tries a program, which prints into files in a directory. As which program it has reported.
+/// Runs a trial with its output in `directory`, and returns the program name that it reported.
 pub async fn run(program: &Path, config: &Path, directory: &Path, timeout: Duration) -> Result<String, String> {
     let (printed, logged) = (directory.join("stdout"), directory.join("stderr"));
     let output = |path| File::create_new(path).map_err(cannot("create", path));
@@ -62,7 +62,7 @@ fn end_of(path: &Path) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes).into())
 }
 
-/// The data directory as a program on trial has it: what it writes is dropped, and its locks keep nobody waiting.
+/// The data directory during a trial: writes are discarded, and locks do nothing.
 pub struct Unwritten(pub Arc<dyn Disk>);
 
 #[derive(Debug)]

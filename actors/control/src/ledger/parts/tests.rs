@@ -30,7 +30,7 @@ fn a_backup_writes_little_however_many_there_were() {
 }
 
 #[test]
-fn what_is_gone_is_told() {
+fn removed_parts_are_reported_as_changed() {
     let mut ledger = enrolled(1);
     let name = object(grant(&mut ledger, 0, 1).id, 1);
     let (repository, doubt) = (repository(1), missing(name));

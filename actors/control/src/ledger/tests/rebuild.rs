@@ -58,7 +58,7 @@ fn lost() -> Ledger {
 }
 
 #[test]
-fn what_was_decided_is_there_again_in_another_incarnation() {
+fn rebuild_restores_committed_state_in_a_new_incarnation() {
     let old = lost();
     let open = old.lease(&client(0), &repository(1)).unwrap().clone();
     let items: Vec<Item> = old.items().collect();
