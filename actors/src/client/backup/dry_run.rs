@@ -14,7 +14,7 @@ use crate::client::{BackupRequest, Client, Configuration, Reader as _};
 const BEFORE_ALL: LeaseId = LeaseId { incarnation: 0, index: 0 };
 
 impl Client {
-    /// Fails if the backup would be refused. Returns its lineage, and the commits that it would build on, with their index.
+    /// Fails if the backup would be refused. Returns its series, and its base commits with their index.
     pub(super) async fn predict_lease(
         &self,
         configuration: &Configuration,

@@ -54,8 +54,8 @@ pub async fn look(
     if is_local(&named.endpoint) && !is_local(&known.endpoint) { Found::Hidden } else { Found::Moved }
 }
 
-/// Returns the known storage with the CA of the `named` one, if that CA now vouches for the server at the known address.
-/// If the operator gave no CA, the known one stays for as long as it works, because other machines may need it.
+/// Returns the known storage with the `named` one's CA, if that CA now verifies the server at the known address. If the
+/// operator gave no CA, the known one stays for as long as it works, because other machines may need it.
 pub async fn with_new_ca(
     env: &Env,
     known: &Storage,

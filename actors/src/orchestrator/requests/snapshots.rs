@@ -43,7 +43,7 @@ pub async fn list_snapshots(
     Ok(wire::Page::of(visible.map(|snapshot| as_listed(&ledger, snapshot))))
 }
 
-/// A snapshot with its pin, and without the segments that pruning may have deleted: a reader would take those for damage.
+/// A snapshot with its pin, and without possibly pruned segments, which a reader would mistake for damage.
 fn as_listed(ledger: &Ledger, snapshot: &SnapshotRecord) -> SnapshotRecord {
     let mut listed = snapshot.clone();
     if ledger.mark_of(snapshot) == Some(Mark::Pinned) {
