@@ -34,7 +34,7 @@ use crate::{
 };
 
 const FUSE_DEVICE: &str = "/dev/fuse";
-/// How long the kernel gets to end the session after the unmount. It takes longer only if the mount is in use.
+/// The timeout for the kernel to end the session after the unmount. It takes longer only if the mount is in use.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(1);
 const WITHOUT_FUSE: &str = "`nuthatch restore` and `nuthatch dump` work without FUSE.";
 

@@ -67,7 +67,7 @@ impl Stdout {
     }
 }
 
-/// Where a command's results go.
+/// The destination of a command's results.
 #[derive(Debug, Clone, Copy)]
 pub struct Output {
     json: bool,
@@ -132,7 +132,7 @@ impl Output {
         }
     }
 
-    /// Why there is no result.
+    /// Prints a command's error.
     pub fn error(&self, error: &CliError) {
         if self.json {
             Stdout::lock().hold(error.json());

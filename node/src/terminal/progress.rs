@@ -21,12 +21,12 @@ const LINE: Duration = Duration::from_secs(5);
 /// Between two lines in a pipe that say what is waited for.
 const WAITING_LINE: Duration = Duration::from_secs(30);
 
-/// What a job is called, and how much there is to do.
+/// A job's label and total size.
 #[derive(Debug, Clone, Copy)]
 pub struct Shown {
     /// `backing up`, `restoring`.
     pub verb: &'static str,
-    /// What is done with bytes on their way: `stored`, `fetched`.
+    /// The verb for transferred bytes: `stored` or `fetched`.
     pub moved: &'static str,
     /// Bytes in all, if that is known.
     pub bytes_total: Option<u64>,
@@ -82,7 +82,7 @@ struct View {
     shown: Shown,
     started: Duration,
     bar: Option<ProgressBar>,
-    /// When it was last said what is waited for.
+    /// The time of the last message about waiting.
     waiting_told: Cell<Option<Duration>>,
 }
 
@@ -154,7 +154,7 @@ impl View {
     }
 }
 
-/// How much is left and for how long, at the speed so far. Nothing if there is more than was thought.
+/// The remaining bytes and time at the average speed so far. `None` if the expected total is exceeded.
 fn left(done: u64, total: Option<u64>, took: Duration) -> Option<String> {
     let bytes = total?.checked_sub(done).filter(|bytes| *bytes > 0 && done > 0 && took >= LINE)?;
     let ms = took.as_millis() as f64 * bytes as f64 / done as f64;

@@ -6,10 +6,10 @@
 //!
 //! - Level 1: all commands but those of later levels.
 //! - Level 2: `NoteBackup`. The ledger knows of its last backup.
-//! - Level 3: `DepositKeyRing`, `ReplaceKeys`, `Rotate`, `Offer`, and keysets of later root keys. Keys change.
-//! - Level 4: `UseKeyCertificate`, `AmendPolicies`, `RecordRuns`, `Order`, `Alert`. The fleet is looked after.
-//! - Level 5: `Mark`, `ExpireSnapshots`, `OrderPrune`, `BeginPrune`, `Prune`, `RecordUsage`, `Reindexed`. Snapshots are forgotten, and
-//!   their data is deleted.
+//! - Level 3: `DepositKeyRing`, `ReplaceKeys`, `RotateSecrets`, `UpdateShare`, and keysets of later root keys.
+//! - Level 4: `UseKeyCertificate`, `AmendPolicies`, `RecordRuns`, `AddOrder`, `UpdateAlerts`.
+//! - Level 5: `MarkSnapshots`, `ExpireSnapshots`, `OrderPrune`, `BeginPrune`, `Prune`, `RecordUsage`, `Reindexed`.
+//!   Snapshots are forgotten, and their data is deleted.
 //! - Level 6: `CommitImport`, imported snapshots in `ImportItems`, and orders to restore. The ledger keeps the days on
 //!   which backups failed and the space used on each day.
 //! - Level 7: `RecordExtent`, from which retention derives its holds. A leap of the clock postpones grace periods.
