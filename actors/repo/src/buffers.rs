@@ -1,7 +1,6 @@
 //! A pool of reusable buffers.
 //!
-//! Invariant: at most so many free buffers are kept; what they held is never
-//! read, only overwritten.
+//! Invariant: at most `kept_max` free buffers are kept. Their old content is overwritten, never read.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -38,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn so_many_are_kept_and_used_again() {
+    fn pool_reuses_buffers_up_to_its_limit() {
         let buffers = Buffers::new(2);
         (1..=3).for_each(|len| buffers.give(vec![0; len]));
         assert_eq!([buffers.take().len(), buffers.take().len(), buffers.take().len()], [2, 1, 0]);

@@ -1,7 +1,6 @@
 //! Content-defined chunking: FastCDC (Xia et al., 2020) with a separate gear table for each domain.
 //!
-//! Invariant: where a chunk ends depends on its own bytes and on nothing before
-//! it but where it starts, so equal stretches of files are cut equally.
+//! Invariant: a chunk's end depends only on the bytes from its start, so equal data is cut at the same boundaries.
 
 use fastcdc::v2020::{Normalization, cut_gear, select_masks};
 use protocol::{limits, record::Chunker};
@@ -39,13 +38,13 @@ impl Cutter {
         self.max
     }
 
-    /// What chunk sizes gather around.
+    /// The target average chunk size.
     pub fn average(&self) -> usize {
         self.average
     }
 
-    /// Length of the first chunk of `data`, which is not empty. None if it takes
-    /// more data to say so; `last` means that there is no more.
+    /// The length of the first chunk of the non-empty `data`, or `None` if more is needed. `last` marks the end of
+    /// input.
     pub fn cut(&self, data: &[u8], last: bool) -> Option<usize> {
         let (_, len) = cut_gear(
             data,

@@ -6,7 +6,7 @@ use env::{Blocking, Cache, Clock, Env, Files, Rng, run_blocking};
 
 use crate::{damage::DamagedObjects, keys::Keys, objects::Objects};
 
-/// The seams and keys of a job.
+/// The environment and keys of a job.
 #[derive(Clone)]
 pub struct Context {
     /// Wall clock.
@@ -23,7 +23,7 @@ pub struct Context {
     pub objects: Arc<dyn Objects>,
     /// The client's keys.
     pub keys: Arc<Keys>,
-    /// What the job found lost, damaged or false.
+    /// The objects that the job found missing, damaged or forged.
     pub distrust: Arc<DamagedObjects>,
 }
 
@@ -51,7 +51,7 @@ impl Context {
         run_blocking(&*self.blocking, work).await
     }
 
-    /// How many jobs compute at the same time with profit.
+    /// The number of CPU-bound jobs to run in parallel.
     pub(crate) fn cores(&self) -> usize {
         self.blocking.parallelism().clamp(1, 64)
     }

@@ -14,15 +14,14 @@ use zstd::bulk::Decompressor;
 
 use crate::{error::RepoError, keys::Keys};
 
-/// Opens chunk after chunk, with one decompression context and one buffer for
-/// all of them.
+/// Decrypts chunks, reusing one decompression context and one buffer.
 pub struct ChunkDecryptor {
     decompressor: Decompressor<'static>,
     payload: Vec<u8>,
 }
 
 impl ChunkDecryptor {
-    /// A new opener.
+    /// Creates a decryptor.
     pub fn new() -> Result<Self, RepoError> {
         let decompressor =
             Decompressor::new().map_err(|error| RepoError::internal("cannot create a zstd context").because(error))?;

@@ -13,14 +13,14 @@ use zstd::bulk::Compressor;
 
 use crate::{error::RepoError, keys::Keys};
 
-/// Seals chunk after chunk, with one compression context for all of them.
+/// Encrypts chunks, reusing one compression context.
 pub struct ChunkEncryptor {
     compressor: Option<Compressor<'static>>,
     scratch: Vec<u8>,
 }
 
 impl ChunkEncryptor {
-    /// A sealer that compresses as the domain says.
+    /// Creates an encryptor with the domain's compression.
     pub fn new(codec: Codec) -> Result<Self, RepoError> {
         let compressor = match codec {
             Codec::Raw => None,
@@ -31,8 +31,8 @@ impl ChunkEncryptor {
         Ok(Self { compressor, scratch: Vec::new() })
     }
 
-    /// Seals `plain`, whose key that chunk key gives, and appends the sealed bytes to `out`.
-    /// Compresses where that makes it smaller.
+    /// Compresses `plain` if that shrinks it, encrypts it and appends it to `out`. `key` must be derived from `plain`
+    /// with `chunk_key`.
     pub fn seal(
         &mut self,
         (chunk_key, under): (&ChunkKey, Under),
@@ -49,14 +49,14 @@ impl ChunkEncryptor {
         ChunkRef { id, key, len: plain.len() as u32, under }
     }
 
-    /// Seals a node that has this key. Returns also the sealed bytes.
+    /// Encrypts a node with its key, and returns its reference and ciphertext.
     pub fn encrypt_node(&mut self, keys: &Keys, key: MessageKey, node: &Node) -> (ChunkRef, Vec<u8>) {
         let sealed = keys.secrets.own.nodes.seal(&key, &node.needs, self.smaller(&node.body));
         // Nodes are cut at `tree::NODE_BYTES_MAX`.
         (ChunkRef { id: chunk::id_of(&sealed), key, len: node.body.len() as u32, under: keys.newest_own() }, sealed)
     }
 
-    /// Seals the manifest of the commit under a lease. Returns also the nodes that the commit has to name.
+    /// Encrypts the manifest for a lease's commit. Also returns the nodes that the commit must list.
     pub fn encrypt_manifest(&mut self, keys: &Keys, lease: &LeaseId, manifest: &Manifest) -> (Vec<u8>, Vec<ChunkId>) {
         let (bytes, nodes) = manifest.encode();
         (manifest::seal(&keys.secrets.own.secret, lease, self.smaller(&bytes)), nodes)

@@ -8,7 +8,7 @@ use protocol::{
     failure::{Code, Failure},
 };
 
-/// What the caller should do about an error.
+/// The category of an error, which determines how the caller reacts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// Try the whole job again later: storage or network did not answer.
@@ -21,27 +21,26 @@ pub enum Kind {
     Busy,
     /// The storage or an orchestrator refused; a person must act (quota, rights).
     Denied,
-    /// The job makes no sense as it is.
+    /// The request is invalid.
     Invalid,
     /// Stored bytes are damaged.
     Corrupt,
-    /// Chunks that the job relied upon are not what they should be: back up again
-    /// without the packs that it now distrusts.
+    /// Chunks that the job reused are lost or corrupt: back up again without the suspect packs.
     Poisoned,
     /// A defect, or a broken machine.
     Internal,
-    /// What was asked for does not exist.
+    /// The requested item does not exist.
     NotFound,
     /// The job's owner cancelled it.
     Cancelled,
 }
 
-/// Why a job of the data plane ended without its result.
+/// An error that ends a data plane job.
 #[derive(Clone)]
 pub struct RepoError {
-    /// What to do.
+    /// The category of an error, which determines how the caller reacts.
     pub kind: Kind,
-    /// What happened, to what, and what to do next, for a person.
+    /// A message for the user that names the failure, its subject and the next step.
     pub message: String,
     source: Option<Arc<dyn std::error::Error + Send + Sync>>,
     is_intended_archive: bool,
@@ -64,7 +63,7 @@ impl RepoError {
         self.is_intended_archive
     }
 
-    /// The job makes no sense.
+    /// The request is invalid.
     pub fn invalid(message: impl Into<String>) -> Self {
         Self::new(Kind::Invalid, message)
     }
@@ -84,7 +83,7 @@ impl RepoError {
         Self::new(Kind::Cancelled, "cancelled")
     }
 
-    /// What was read could not be understood: names the object it was read from.
+    /// A decoding error in the named object.
     pub(crate) fn decoding(object: impl fmt::Display, error: DecodeError) -> Self {
         match error {
             // The program is too old, not the bytes damaged.
@@ -105,7 +104,7 @@ impl RepoError {
         text
     }
 
-    /// The code with which it travels between nodes.
+    /// The error code on the wire.
     pub fn code(&self) -> Code {
         match self.kind {
             Kind::Retry | Kind::Busy | Kind::Cancelled => Code::Retry,
@@ -158,8 +157,7 @@ impl From<StoreError> for RepoError {
     fn from(error: StoreError) -> Self {
         let kind = match &error {
             StoreError::NotFound { .. } => Kind::NotFound,
-            // Names commit to their bytes: whoever asks for a PUT takes this as done,
-            // so here it can only be a request that was never meant.
+            // Names contain the content hash, so uploaders treat `Exists` as success. Here it means a bad request.
             StoreError::Exists { .. } | StoreError::Invalid { .. } => Kind::Invalid,
             StoreError::Refused { .. } | StoreError::Full { .. } => Kind::Denied,
             StoreError::Unclear { .. } => Kind::Retry,
@@ -184,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_newer_program_wrote_is_not_called_damaged() {
+    fn newer_format_is_not_reported_as_corrupt() {
         let newer = RepoError::decoding("a pack", DecodeError::UnknownVersion { what: "pack", found: 9, known: 2 });
         assert_eq!(newer.kind, Kind::Invalid);
         assert!(newer.told().contains("upgrade nuthatch"), "{}", newer.told());

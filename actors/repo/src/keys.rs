@@ -23,15 +23,15 @@ use zeroize::{Zeroize, ZeroizeOnDrop};
 
 use crate::error::RepoError;
 
-/// Who makes snapshots.
+/// The keys of a client that creates snapshots.
 pub struct Author {
     /// Signs commits and index segments.
     pub signer: Signer,
     /// The client's own secrets, from which the keys of trees and manifests are derived.
     pub own: Vec<OwnSecret>,
-    /// An `KeyCertificate`: for which client the signer's key speaks.
+    /// A `KeyCertificate` that binds the signer's key to a client.
     pub authority: Signed,
-    /// What key rings for the client's kit are sealed under.
+    /// The key that wraps key rings for the client's recovery kit.
     pub ring_key: RingKey,
 }
 
@@ -40,11 +40,11 @@ pub struct Keys {
     pub(crate) repository: RepositoryId,
     pub(crate) domain: Domain,
     pub(crate) client: ClientId,
-    /// Who may have signed its commits and index segments.
+    /// The public keys that may have signed the client's commits and index segments.
     commit_keys: Vec<PublicKey>,
-    /// What signs new ones, and what the kit is to find in each commit. None if what the client made is only to be read.
+    /// The signing key, and the wrapped key ring that each commit carries. `None` for read-only keys.
     writing: Option<(Signer, WrappedRing)>,
-    /// What the client has shared with whoever has these keys, if that is somebody else: then none of its secrets are here.
+    /// The shared excerpt, if these are a guest's keys. They then contain none of the client's secrets.
     pub(crate) excerpt: Option<Excerpt>,
     pub(crate) secrets: Secrets,
 }
@@ -54,16 +54,16 @@ pub struct Keys {
 pub(crate) struct Secrets {
     #[zeroize(skip)]
     generations: BTreeMap<u32, ChunkKey>,
-    /// Of the newest own secret, under which all is sealed that is new.
+    /// The keys from the newest client secret, used for new data.
     pub(crate) own: Own,
-    /// Of those before it, the first one first.
+    /// The keys from earlier client secrets, oldest first.
     earlier: Vec<Own>,
     pub(crate) gear: [u64; 256],
     pub(crate) index: IndexKeys,
     pub(crate) cache: [u8; 32],
 }
 
-/// What comes of one own secret.
+/// The keys derived from one client secret.
 #[derive(Zeroize, ZeroizeOnDrop)]
 pub(crate) struct Own {
     pub(crate) number: u32,
@@ -94,7 +94,7 @@ impl Secrets {
         })
     }
 
-    /// What comes of each own secret, the newest first.
+    /// The keys of every client secret, newest first.
     pub(crate) fn all_own(&self) -> impl Iterator<Item = &Own> {
         [&self.own].into_iter().chain(self.earlier.iter().rev())
     }
@@ -107,7 +107,7 @@ impl std::fmt::Debug for Keys {
 }
 
 impl Keys {
-    /// Derives everything.
+    /// Derives the keys for reading and writing.
     pub fn new(
         domain: Domain,
         author: Author,
@@ -125,7 +125,7 @@ impl Keys {
         Ok(Self { writing: Some((signer, WrappedRing::new(signed, &authority, &ring_key, &ring))), ..keys })
     }
 
-    /// The keys in a key ring, which open what a client has signed with these, and make nothing.
+    /// Derives read-only keys from a key ring, for data signed with `commit_keys`.
     pub fn of_ring(ring: &Ring, client: ClientId, commit_keys: Vec<PublicKey>) -> Result<Self, RepoError> {
         let Ring { domain, generations, index, own, .. } = ring;
         let (repository, secrets) =
@@ -133,7 +133,7 @@ impl Keys {
         Ok(Self { repository, domain: domain.clone(), client, commit_keys, writing: None, excerpt: None, secrets })
     }
 
-    /// The keys of a guest, which open what is shared with it. `secret` is any of its own.
+    /// The keys with which a guest reads a share. `secret` can be any secret of the guest.
     pub fn of_guest(excerpt: Excerpt, domain: Domain, index: IndexKeys, secret: [u8; 32]) -> Result<Self, RepoError> {
         Ok(Self {
             repository: domain.repository,
@@ -146,7 +146,7 @@ impl Keys {
         })
     }
 
-    /// Whose keys these are.
+    /// The client that these keys belong to.
     pub fn client(&self) -> ClientId {
         self.client
     }
@@ -156,12 +156,12 @@ impl Keys {
         &self.domain
     }
 
-    /// What shows orchestrators which chunks the client's snapshots need.
+    /// The key that lets orchestrators see which chunks the client's snapshots need.
     pub fn keeper(&self) -> KeeperKey {
         *self.secrets.own.nodes.keeper()
     }
 
-    /// Who may have signed the client's commits and index segments.
+    /// The public keys that may have signed the client's commits and index segments.
     pub fn commit_keys(&self) -> &[PublicKey] {
         &self.commit_keys
     }
@@ -171,7 +171,7 @@ impl Keys {
         self.writing().map(|(signer, _)| signer)
     }
 
-    /// What a commit has for the client's kit: the authority of its author, and the key ring.
+    /// The key certificate and wrapped key ring that each commit carries for the recovery kit.
     pub fn for_kit(&self) -> Result<&WrappedRing, RepoError> {
         self.writing().map(|(_, ring)| ring)
     }
@@ -186,7 +186,7 @@ impl Keys {
         keys::lineage(&self.secrets.earlier.first().unwrap_or(&self.secrets.own).secret, &sources)
     }
 
-    /// What comes of the own secret of this number.
+    /// The keys derived from the client secret with this number.
     pub(crate) fn own(&self, number: u32) -> Result<&Own, RepoError> {
         self.secrets.all_own().find(|own| own.number == number).ok_or_else(|| {
             RepoError::invalid(format!(
@@ -195,7 +195,7 @@ impl Keys {
         })
     }
 
-    /// The key of what a chunk was sealed under.
+    /// The chunk key for a client secret or domain generation.
     pub(crate) fn chunk_key(&self, under: Under) -> Result<&ChunkKey, RepoError> {
         match under {
             Under::Own(number) => self.own(number).map(|own| &own.chunks),
@@ -209,7 +209,7 @@ impl Keys {
         }
     }
 
-    /// How a chunk was sealed; and what tells whether its key is that of its plaintext, which a guest has not.
+    /// A chunk's cipher and, except for guests, the key for checking that its message key matches its plaintext.
     pub(crate) fn opening(&self, under: Under) -> Result<(Cipher, Option<&ChunkKey>), RepoError> {
         let Some(excerpt) = &self.excerpt else { return self.chunk_key(under).map(|key| (key.cipher, Some(key))) };
         let cipher = match under {
@@ -219,24 +219,24 @@ impl Keys {
         Ok((cipher.ok_or_else(|| RepoError::corrupt("the share does not name the cipher of its chunks"))?, None))
     }
 
-    /// How the chunks of each generation are sealed.
+    /// The cipher of each generation.
     pub(crate) fn ciphers(&self) -> Vec<(u32, Cipher)> {
         self.secrets.generations.iter().map(|(number, key)| (*number, key.cipher)).collect()
     }
 
-    /// Under what new chunks of files are sealed: what the domain names. A member that has not got its domain's newest secret backs up all the same.
+    /// The secret for new file chunks: the domain's current generation, or a fallback if this client lacks it.
     pub(crate) fn newest(&self) -> Under {
         let mut named = self.secrets.generations.range(..=self.domain.generation);
         named.next_back().map_or(self.newest_own(), |(newest, _)| Under::Generation(*newest))
     }
 
-    /// Under what new nodes are sealed, and chunks that are not shared.
+    /// The secret for new tree nodes and private chunks.
     pub(crate) fn newest_own(&self) -> Under {
         Under::Own(self.secrets.own.number)
     }
 
-    /// Whether a file of this length is sealed under the client's own secret: among
-    /// strangers a short one could be guessed, and sharing it saves little.
+    /// Whether a file of this length is encrypted with the client's own secret. In an untrusting domain, members could
+    /// guess a short file, and deduplicating it saves little.
     pub(crate) fn seals_privately(&self, file_len: u64) -> bool {
         self.domain.trust == Trust::Untrusting && file_len < limits::PRIVATE_FILE_BYTES_MAX
     }

@@ -17,14 +17,14 @@ use crate::{
     },
 };
 
-/// What to list.
+/// The snapshot and path to list.
 #[derive(Debug, Clone)]
 pub struct ListJob {
     /// The commit object of the snapshot.
     pub snapshot: ObjectName,
     /// The segments in which its chunks are.
     pub segments: Segments,
-    /// An absolute path in it; a directory is listed, anything else is itself the answer.
+    /// An absolute path in the snapshot. A directory yields its entries, and anything else yields itself.
     pub path: PathBuf,
     /// Whether directories below are listed as well.
     pub recursive: bool,

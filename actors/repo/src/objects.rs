@@ -9,7 +9,7 @@ use protocol::names::ObjectKey;
 
 use crate::error::{Kind, RepoError};
 
-/// Objects that are looked at at the same time: each request reads one byte.
+/// The number of objects checked concurrently. Each request reads one byte.
 const CHECKS_IN_FLIGHT: usize = 32;
 
 /// An object store as the data plane sees it. Tickets, retries and the choice of

@@ -5,13 +5,13 @@ use std::path::Path;
 pub use protocol::format::manifest::Problem;
 use protocol::limits;
 
-/// Bytes of problems that a snapshot names.
+/// The limit on the total length of the problems in a manifest.
 const BYTES_IN_MANIFEST: usize = 256 << 10;
 
-/// All of them: the count is exact, the list is cut at `limits::PROBLEMS_NAMED_MAX`.
+/// A job's problems. The count is exact, and the list is limited to `limits::PROBLEMS_NAMED_MAX`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Problems {
-    /// How many there were.
+    /// The total number.
     pub count: u64,
     /// The first of them.
     pub named: Vec<Problem>,
@@ -26,7 +26,7 @@ impl Problems {
         }
     }
 
-    /// Those that a snapshot names: their texts have a bound as well.
+    /// The problems that fit in a manifest.
     pub(crate) fn for_manifest(&self) -> Vec<Problem> {
         let mut room = BYTES_IN_MANIFEST;
         let fits = |problem: &&Problem| {

@@ -12,12 +12,12 @@ use std::{
 /// The number of different warnings that one job keeps. More would bury the result.
 const WARNINGS_MAX: usize = 50;
 
-/// A number that grows. Read it at any time from any thread.
+/// A monotonic counter that any thread can read.
 #[derive(Debug, Default)]
 pub struct Tally {
-    /// Of the walk that is under way.
+    /// The count of the current walk.
     now: AtomicU64,
-    /// The most that any walk came to.
+    /// The highest count of any walk.
     most: AtomicU64,
 }
 
@@ -27,7 +27,7 @@ impl Tally {
         self.most.fetch_max(now, Ordering::Relaxed);
     }
 
-    /// What it is now.
+    /// The current value.
     pub fn get(&self) -> u64 {
         self.most.load(Ordering::Relaxed)
     }
@@ -37,22 +37,22 @@ impl Tally {
     }
 }
 
-/// How far a backup, restore or verification is.
+/// The progress of a backup, restore or verification.
 #[derive(Debug, Default)]
 pub struct Progress {
-    /// Files done with.
+    /// Files processed.
     pub files: Tally,
-    /// Directories done with.
+    /// Directories processed.
     pub directories: Tally,
-    /// Of the files: not opened, as they had not changed.
+    /// Files that were not opened because they were unchanged.
     pub files_unchanged: Tally,
-    /// Bytes of files done with: read, taken over, or restored.
+    /// File bytes read, reused or restored.
     pub bytes: Tally,
     /// Bytes stored, or fetched.
     pub bytes_moved: Tally,
-    /// Files that could not be done.
+    /// Files that failed.
     pub problems: Tally,
-    /// Whether somebody looks on, so that it is worth finding out how much there is to do.
+    /// Whether progress is displayed, which makes a size estimate worthwhile.
     pub is_watched: bool,
     /// Zero if nothing is known.
     bytes_expected: AtomicU64,
@@ -71,12 +71,12 @@ pub struct Access {
 }
 
 impl Progress {
-    /// That of a job which somebody looks on, or not.
+    /// Creates counters at zero.
     pub fn new(is_watched: bool) -> Self {
         Self { is_watched, ..Self::default() }
     }
 
-    /// How many bytes there were the last time, or were counted.
+    /// The expected total, from the previous snapshot or a size estimate.
     pub fn bytes_expected(&self) -> Option<u64> {
         Some(self.bytes_expected.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
     }
@@ -85,7 +85,7 @@ impl Progress {
         self.bytes_expected.fetch_max(bytes, Ordering::Relaxed);
     }
 
-    /// The same walk begins again: what it goes through once more counts once.
+    /// Records a restart of the walk, so that entries are not counted twice.
     pub fn walk_again(&self) {
         for tally in [&self.files, &self.directories, &self.files_unchanged, &self.bytes, &self.problems] {
             tally.again();
@@ -120,12 +120,12 @@ impl Progress {
         self.access.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// What the job waits for, if it does not get on: a sentence without an end.
+    /// The reason why the job is stalled, as a sentence without final punctuation.
     pub fn waiting(&self) -> Option<String> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Says what the job waits for; None if it gets on again.
+    /// Sets the reason why the job is stalled, or clears it with `None`.
     pub fn wait_for(&self, what: Option<String>) {
         *self.waiting.lock().unwrap_or_else(PoisonError::into_inner) = what;
     }
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_walked_through_again_counts_once() {
+    fn restarted_walk_is_not_counted_twice() {
         let progress = Progress::default();
         for (files, most) in [(5, 5), (3, 5), (7, 7)] {
             progress.walk_again();

@@ -1,8 +1,7 @@
 //! The conformance suite that every object storage must pass. The tests of `node` run it against the built-in storage
 //! and others, and those of `sim` against the simulated one. No product code depends on this crate.
 //!
-//! Invariant: what is asked here is what `env::store` promises, no more; a check
-//! that fails panics with what it saw.
+//! Invariant: only the guarantees of `env::store` are tested. A failed check panics with the observed result.
 #![allow(
     clippy::unwrap_used,
     clippy::panic,
@@ -27,7 +26,7 @@ use protocol::{
     wire::{PutTicket, ReadTicket},
 };
 
-/// Sends what no ticketed store would send.
+/// Sends requests that a `TicketedStore` would refuse to send.
 #[async_trait]
 pub trait Raw: Send + Sync {
     /// Sends `body` with exactly the path and headers of `ticket`, and returns the
@@ -41,13 +40,13 @@ pub trait Raw: Send + Sync {
 pub struct Subject {
     /// Connects to it.
     pub storages: Arc<dyn Storages>,
-    /// Tells the time that tickets are minted with.
+    /// The clock for minting tickets.
     pub clock: Arc<dyn Clock>,
-    /// A way around the ticketed store.
+    /// Direct access that bypasses the ticketed store.
     pub raw: Box<dyn Raw>,
-    /// Where it is: a bucket that exists, and a prefix that is unused.
+    /// An existing bucket and an unused prefix.
     pub storage: Storage,
-    /// May do everything there.
+    /// A credential with full access.
     pub credential: StorageCredential,
 }
 
@@ -87,7 +86,7 @@ impl Bench {
         self.ticketed.put(&self.put_ticket(path, body), body.clone()).await
     }
 
-    /// Reads by ticket and as the store, which must come to the same.
+    /// Reads both by ticket and with the credential, and asserts that the results agree.
     async fn get(&self, path: &str, range: Option<Range<u64>>) -> Result<Bytes, StoreError> {
         let by_ticket = self.ticketed.get(&self.read_ticket(path), range.clone()).await;
         let own = match range {

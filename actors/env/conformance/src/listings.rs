@@ -51,7 +51,7 @@ async fn deleting(bench: &Bench) {
     bench.store.delete("deleted").await.unwrap();
     bench.absent("deleted").await;
     assert_eq!(bench.store.list("deleted").await.unwrap(), [("deleted/below".to_string(), 10)]);
-    // It is no error that it is gone, and nothing keeps its name.
+    // Deleting a missing object succeeds, and its name can be reused.
     bench.store.delete("deleted").await.unwrap();
     bench.put("deleted", &good).await.unwrap();
     assert_eq!(bench.get("deleted", None).await.unwrap(), good);

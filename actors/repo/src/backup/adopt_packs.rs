@@ -1,10 +1,9 @@
 //! Adopts the packs that expired leases left behind: reads each pack's table of contents from the storage, and writes
 //! index segments for them under the current lease.
 //!
-//! Invariant: a pack is adopted only if its table of contents is where its row says,
-//! and authentic; and only under a lease whose view names the one that wrote it. What
-//! is missing or damaged is left out, and costs an upload; unless a walk that goes on has
-//! relied upon it, which then has to begin anew.
+//! Invariant: a pack is adopted only if its table of contents is authentic and at the recorded position, and the
+//! current lease's view names the lease that wrote it. A missing or damaged pack is skipped and its data uploaded
+//! again, unless a resumed walk depends on it; that walk must restart.
 
 use std::collections::BTreeSet;
 
@@ -32,20 +31,19 @@ use crate::{
 /// Tables that are read at the same time.
 const TABLES_IN_FLIGHT: usize = 8;
 
-/// What was adopted.
+/// The adopted packs and their index.
 #[derive(Default)]
 pub struct Recovered {
-    /// The segments that name it, stored.
+    /// The uploaded index segments for the packs.
     pub segments: Vec<ExpectedObject>,
-    /// Their bytes.
+    /// The total size of the segments.
     pub bytes_stored: u64,
-    /// The packs.
     pub packs: Vec<StoredPack>,
-    /// The parts of trees in it: these are not looked for in the index.
+    /// The ids of the tree nodes in the packs, which a backup does not look up in the index.
     pub trees: BTreeSet<ChunkId>,
 }
 
-/// Adopts what the job's view allows of what it was told of, and all of what is needed.
+/// Adopts all `needed` packs, and those of `job.left` that the lease's view allows.
 pub async fn recover(
     context: &Context,
     job: &BackupJob,
@@ -60,7 +58,7 @@ pub async fn recover(
         return Err(lost(context, barred));
     }
     let needed_names: BTreeSet<ObjectName> = needed.iter().map(|needed| needed.pack.name).collect();
-    // The newest first: if there are too many, they are worth most.
+    // The newest packs are the most useful if the limit is reached.
     let others = |left: &&StoredPack| allowed(left) && !needed_names.contains(&left.pack.name);
     let mut left: Vec<StoredPack> = job.left.iter().filter(others).copied().collect();
     left.sort_unstable_by_key(|found| std::cmp::Reverse(found.pack.name));

@@ -17,7 +17,7 @@ use crate::problems::Problems;
 /// One step of the walk.
 #[derive(Debug)]
 pub enum Item {
-    /// The root directory is a source, and is this.
+    /// The entry of the root directory, if that is a source.
     Root(Entry),
     /// A directory begins. It is unsettled if something is missing in it: its disk may not be mounted.
     Enter(Entry),
@@ -29,27 +29,25 @@ pub enum Item {
     Chunk,
     /// The file being read goes on with a hole of this many bytes.
     Hole(u64),
-    /// The file being read ends; the entry's content is what was gathered, if that is anything.
+    /// The current file ends. Its chunks and holes, if there were any, become the entry's content.
     Read {
-        /// The entry.
         entry: Entry,
-        /// Whether further names of it will come as `Link`.
+        /// Whether hard links to it will follow as `Link`.
         linked: bool,
     },
-    /// The file being read could not be read to its end: forget what was gathered.
+    /// Reading the current file failed, so its pieces are discarded.
     Abort,
-    /// The walk pauses here: the next part goes on from this place. These file systems are known.
+    /// The walk pauses until the next part. Carries the volumes seen so far.
     Pause(Vec<Blob>),
-    /// The walk has come to its end, and met these file systems.
+    /// The walk is complete. Carries the volumes that it visited.
     End(Vec<Blob>, Coverage),
     /// An entry that is complete as it stands: taken over from the parent, or without content.
     Whole {
-        /// The entry.
         entry: Entry,
-        /// Whether further names of it will come as `Link`.
+        /// Whether hard links to it will follow as `Link`.
         linked: bool,
     },
-    /// A further name of a file that came before; the content is that file's.
+    /// A hard link to an earlier file, whose content it shares.
     Link(Entry),
     /// The imported file being read ends. Its content is what was gathered, or else this. It gets its names later.
     ImportedContent(Content),
@@ -62,7 +60,7 @@ pub enum Item {
         /// False for the further names of a file with hard links.
         is_first: bool,
     },
-    /// So much was passed over since this was said last.
+    /// The counts of entries skipped since the previous such item.
     Skipped(Skipped),
 }
 
@@ -71,58 +69,55 @@ pub enum Item {
 pub struct Skipped {
     /// Left out by the rules.
     pub excluded: u64,
-    /// Gone between the listing of their directory and their turn: the snapshot shows the
-    /// moment after. Files come and go on a machine that is in use, so this is no problem;
-    /// if it were, every backup would end with one, and nobody would read of the others.
+    /// Deleted after their directory was listed. This is normal on a live system; reporting it as a problem would flag
+    /// every backup and hide the real problems.
     pub vanished: u64,
 }
 
-/// Contents as they were read.
+/// A batch of plaintext chunks and walk items.
 #[derive(Debug)]
 pub struct Batch {
-    /// Its place in the row.
+    /// The sequence number.
     pub number: u64,
     /// Whether it is the last of this part.
     pub last: bool,
-    /// The bytes.
     pub data: Vec<u8>,
-    /// Where in `data` the chunks are, in order.
+    /// The range of each chunk in `data`, in order.
     pub chunks: Vec<Range<usize>>,
-    /// Which of the chunks are sealed under the client's own secret.
+    /// The indexes of the chunks to encrypt with the client's own secret.
     pub private: BTreeSet<usize>,
-    /// What they belong to.
+    /// The walk items that the chunks belong to.
     pub items: Vec<Item>,
     /// About how many bytes the items take.
     pub items_len: usize,
-    /// What could not be read meanwhile.
+    /// Read errors that occurred while the batch was filled.
     pub problems: Problems,
 }
 
-/// One chunk, sealed or known.
+/// A chunk that was either encrypted or deduplicated.
 #[derive(Debug)]
 pub struct EncryptedChunk {
-    /// How trees refer to it.
     pub reference: ChunkRef,
-    /// Where its sealed bytes are in the batch; none if it is stored already.
+    /// The range of its ciphertext in the batch, or `None` if it is already stored.
     pub fresh: Option<Range<usize>>,
 }
 
-/// Contents as they will be stored.
+/// A batch after compression and encryption.
 #[derive(Debug)]
 pub struct EncryptedBatch {
-    /// Its place in the row.
+    /// The sequence number.
     pub number: u64,
     /// Whether it is the last of this part.
     pub last: bool,
-    /// The sealed bytes of fresh chunks.
+    /// The ciphertext of the new chunks.
     pub sealed: Vec<u8>,
     /// All chunks, in order.
     pub chunks: Vec<EncryptedChunk>,
-    /// What they belong to.
+    /// The walk items that the chunks belong to.
     pub items: Vec<Item>,
     /// About how many bytes the items take.
     pub items_len: usize,
-    /// What could not be read meanwhile.
+    /// Read errors that occurred while the batch was filled.
     pub problems: Problems,
     /// The memory it takes.
     pub credit: OwnedSemaphorePermit,

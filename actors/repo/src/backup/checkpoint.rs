@@ -1,9 +1,8 @@
 //! The state of a backup between two leases: the directory walk with its open file, the unfinished trees, and data that
 //! was read but not yet stored.
 //!
-//! Invariant: nothing that was read is read again. All that the trees name so far is in a
-//! commit, is adopted from a lease that ended without one, or is here. If any of it was lost
-//! since, nothing is built upon it: the walk begins anew.
+//! Invariant: no data is read twice. Every chunk that the trees reference is committed, adopted from a lease that ended
+//! without a commit, or held here. If any has been lost, the walk restarts.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -40,31 +39,30 @@ use crate::{
     view::trees::TreeReader,
 };
 
-/// What one lease hands on to the next.
+/// The state that a backup carries from one lease to the next.
 pub struct Checkpoint {
     pub(super) scanner: Scanner,
     pub(super) assembly: Assembly,
     pub(super) memory: Memory,
-    /// What is made and not stored.
+    /// Finished objects that were not uploaded.
     pub(super) unstored: Vec<Ready>,
     /// Packs that are stored, and in no commit before this one.
     packs: Vec<StoredPack>,
-    /// What the last lease was to commit. It may have ended before that was decided.
+    /// The snapshot of the last lease, which may have expired before the ledger committed it.
     commit: Option<SnapshotId>,
-    /// What was in doubt up to here is not needed.
+    /// The trees depend on no object that was suspect at this epoch.
     epoch: u64,
-    /// Nor is what this backup had found damaged itself, when the last lease began.
+    /// Nor do they depend on these objects, which this backup had found damaged before the last lease began.
     known: BTreeSet<ObjectName>,
 }
 
 impl Checkpoint {
-    /// Before anything was read.
     pub(super) fn at_start(scanner: Scanner, assembly: Assembly, memory: Memory) -> Self {
         let (unstored, packs, known) = Default::default();
         Self { scanner, assembly, memory, unstored, packs, commit: None, epoch: 0, known }
     }
 
-    /// What a part left behind.
+    /// The checkpoint at the end of a part.
     pub(super) fn new(
         scanner: Scanner,
         ended: Ended,
@@ -77,7 +75,7 @@ impl Checkpoint {
         Self { scanner, assembly, memory, unstored, packs, commit, epoch: lease.view.epoch, known }
     }
 
-    /// The snapshot that the last part became, if that was decided.
+    /// The snapshot of the last part, if its commit object was written.
     pub(super) fn commit(&self) -> Option<SnapshotId> {
         self.commit
     }
@@ -92,7 +90,7 @@ impl Checkpoint {
         if self.is_committed(lease) { &[] } else { &self.packs }
     }
 
-    /// Goes on under the lease of a job.
+    /// Resumes under the job's lease.
     pub(super) fn go_on(
         &mut self,
         job: &BackupJob,
@@ -107,15 +105,15 @@ impl Checkpoint {
         self.assembly.go_on(assembling, &self.unstored);
     }
 
-    /// What must still be there for the walk to go on.
+    /// The data that must still exist for the walk to resume.
     pub(super) fn reliance(&self) -> Reliance<'_> {
         Reliance { needs: self.assembly.needs(), unstored: &self.unstored, epoch: self.epoch, known: &self.known }
     }
 }
 
-/// What the trees so far rely upon.
+/// The dependencies of the unfinished trees.
 pub struct Reliance<'a> {
-    /// Through this all of it is found.
+    /// The roots from which all dependencies are reachable.
     needs: Needs,
     unstored: &'a [Ready],
     epoch: u64,
@@ -123,7 +121,7 @@ pub struct Reliance<'a> {
 }
 
 impl Reliance<'_> {
-    /// Refuses to go on if any of it is in doubt since and is nowhere else, nor here.
+    /// Fails if a dependency has become suspect and has no other copy in the storage or in memory.
     pub async fn check(
         self,
         context: &Context,
@@ -167,7 +165,7 @@ impl Reliance<'_> {
             match needs {
                 Ok(needs) if is_hit(&needs) => return Ok(true),
                 Ok(needs) => self.needs.nodes.extend(needs.nodes),
-                // Nobody can tell, and the next commit would need it.
+                // The node cannot be checked, and the next commit would need it.
                 Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => return Ok(true),
                 Err(error) => return Err(error),
             }
@@ -175,7 +173,7 @@ impl Reliance<'_> {
         Ok(false)
     }
 
-    /// The sealed nodes that are made and not stored.
+    /// The encrypted tree nodes that were not uploaded.
     fn unstored_trees(&self) -> BTreeMap<ChunkId, Bytes> {
         let rows = self.unstored.iter().flat_map(|ready| match &ready.kind {
             ReadyKind::Pack { rows, trees: true, .. } => rows.iter().map(|row| (row, &ready.bytes)).collect(),
@@ -185,7 +183,7 @@ impl Reliance<'_> {
     }
 }
 
-/// What to say when a walk cannot go on.
+/// The error for a walk that must restart because data was lost.
 pub fn lost() -> RepoError {
     RepoError::new(Kind::Poisoned, "the storage has lost data that this backup reused; run the backup again")
 }

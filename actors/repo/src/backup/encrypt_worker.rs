@@ -1,7 +1,6 @@
 //! The actors that compress and encrypt batches, one for each core.
 //!
-//! Invariant: a chunk is taken as stored only if this job has it on its way, or
-//! the index of what the lease may reuse says so.
+//! Invariant: a chunk is deduplicated only if this job is already storing it, or the index of the lease's view has it.
 
 use std::sync::Arc;
 
@@ -24,19 +23,16 @@ use crate::{
     keys::Keys,
 };
 
-/// Work for a sealer.
 pub struct EncryptBatch {
-    /// What is to be sealed.
     pub batch: Batch,
-    /// The memory of the batch and of what becomes of it.
+    /// The memory credit for the plaintext and its ciphertext.
     pub credit: OwnedSemaphorePermit,
-    /// Its place among the batches that the workers have at one time.
+    /// A permit that limits the number of batches given to the workers.
     pub slot: OwnedSemaphorePermit,
-    /// What was reported as the length of this work.
+    /// The amount that this batch added to the worker's `Load`.
     pub len: u64,
 }
 
-/// What a sealer is given at its start.
 pub struct EncryptWorkerArguments {
     pub context: Context,
     pub index: Arc<Index>,
@@ -47,25 +43,23 @@ pub struct EncryptWorkerArguments {
     pub load: Load,
 }
 
-/// The actor.
 pub struct EncryptWorker;
 
-/// Its state.
 pub struct EncryptWorkerState {
     arguments: EncryptWorkerArguments,
-    /// None only while it is away on a thread.
+    /// `None` while it is in use on a blocking thread.
     sealer: Option<ChunkEncryptor>,
 }
 
-/// What sealing needs to know on its thread.
+/// The state that moves to the blocking thread.
 struct Work {
     sealer: ChunkEncryptor,
     batch: Batch,
     sealed: Vec<u8>,
     chunks: Vec<EncryptedChunk>,
-    /// Which of `chunks` are known from the parent only.
+    /// Indexes of the chunks that are known only from the parent snapshot.
     doubtful: Vec<usize>,
-    /// Which of `chunks` were not known for certain before.
+    /// Indexes of the chunks to record as confirmed in `KnownChunks`.
     learned: Vec<usize>,
 }
 
@@ -143,8 +137,7 @@ impl EncryptWorkerArguments {
         Ok((sealer, EncryptedBatch { number, last, sealed, chunks, items, items_len, problems, credit }))
     }
 
-    /// Asks the index about what was sealed or is doubtful. Returns the chunks that
-    /// are only thought to be stored.
+    /// Looks up new and unconfirmed chunks in the index. Returns the unconfirmed ones that must be encrypted after all.
     async fn resolve(&self, work: &mut Work) -> Result<Vec<usize>, RepoError> {
         let fresh = (0..work.chunks.len()).filter(|number| work.chunks[*number].fresh.is_some());
         let asked: Vec<usize> = fresh.chain(std::mem::take(&mut work.doubtful)).collect();
@@ -185,7 +178,7 @@ impl Work {
         Ok(())
     }
 
-    /// Under what a chunk of the batch is sealed.
+    /// The secret with which a chunk of the batch is encrypted.
     fn under(&self, keys: &Keys, number: usize) -> Under {
         if self.batch.private.contains(&number) { keys.newest_own() } else { keys.newest() }
     }

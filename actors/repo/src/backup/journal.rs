@@ -1,7 +1,6 @@
 //! The journal interface: it records uploaded packs that no commit names yet, so that an interrupted backup can resume.
 //!
-//! Invariant: a journal only saves uploads. Losing rows of it, or all, costs no
-//! snapshot anything; a row is believed only as far as the storage bears it out.
+//! Invariant: the journal only saves uploads, so losing it harms no snapshot. Each row is verified against the storage.
 
 use protocol::format::index::PackRow;
 
@@ -16,11 +15,11 @@ pub struct StoredPack {
 
 /// Remembers what a backup has stored.
 pub trait Journal: Send + Sync {
-    /// A pack is stored. Returns at once; that it is remembered soon is enough.
+    /// Records an uploaded pack. It must return at once, and may persist the row later.
     fn stored(&self, pack: StoredPack);
 }
 
-/// Remembers nothing: for who does not go on with what was interrupted.
+/// A journal that records nothing, for callers that do not resume interrupted backups.
 pub struct NoJournal;
 
 impl Journal for NoJournal {

@@ -1,8 +1,8 @@
 //! Chunks that this client recognizes by the keys derived from their plaintext, without compressing and encrypting
 //! them.
 //!
-//! Invariant: what a file was in the parent is in doubt until the index has resolved it;
-//! only what was stored in this job, and the parent's trees, are taken as they are.
+//! Invariant: the parent's file chunks are unconfirmed until the index has resolved them. Only this job's chunks and
+//! the parent's tree nodes are trusted without a lookup.
 
 use std::{
     borrow::Borrow,
@@ -17,16 +17,15 @@ use protocol::{
     limits,
 };
 
-/// A chunk that was sealed before.
+/// A chunk that was encrypted before.
 #[derive(Debug, Clone, Copy)]
 pub struct Known {
-    /// How trees refer to it.
     pub reference: ChunkRef,
     /// Whether the index must still say that it is stored.
     pub doubtful: bool,
 }
 
-/// The first eight bytes of a keyed hash are hash enough, and the same in every run.
+/// A deterministic hasher that uses the first eight bytes of a key, which is already a keyed hash.
 #[derive(Default)]
 struct FirstWord(u64);
 
@@ -68,21 +67,18 @@ impl Eq for ByKey {}
 /// Never iterated.
 type Half = HashSet<ByKey, BuildHasherDefault<FirstWord>>;
 
-/// Key → chunk, bounded: when the newer half is full, the older
-/// is forgotten.
+/// A bounded map from keys to chunks. When the newer half is full, the older one is dropped.
 #[derive(Default)]
 pub struct KnownChunks {
     halves: Mutex<[Half; 2]>,
 }
 
 impl KnownChunks {
-    /// What is known of the chunk with this key.
     pub fn get(&self, key: &MessageKey) -> Option<Known> {
         let halves = self.halves.lock().unwrap_or_else(PoisonError::into_inner);
         halves.iter().find_map(|half| half.get(key)).map(|found| found.0)
     }
 
-    /// Remembers a chunk.
     pub fn insert(&self, reference: ChunkRef, doubtful: bool) {
         let mut halves = self.halves.lock().unwrap_or_else(PoisonError::into_inner);
         let [newer, older] = &mut *halves;

@@ -13,19 +13,19 @@ const BUFFERS_KEPT: usize = 2;
 /// encrypting actors. The rest of the smallest budget still covers both open packs and a batch of the largest chunks.
 const REUSED_BYTES: usize = 8 * limits::BATCH_BYTES;
 
-/// What bounds it, and what is used again.
+/// The memory budget and the buffer pools.
 #[derive(Clone)]
 pub struct Memory {
     /// A permit for each byte.
     pub credit: Arc<Semaphore>,
-    /// For what is read.
+    /// Buffers for plaintext.
     pub buffers: Arc<Buffers>,
-    /// For what is sealed.
+    /// Buffers for ciphertext.
     pub sealed_buffers: Arc<Buffers>,
 }
 
 impl Memory {
-    /// A budget of about so many bytes.
+    /// Creates a budget of about `bytes`.
     pub fn new(bytes: usize) -> Self {
         let credit = Semaphore::new(bytes.clamp(limits::MEMORY_BYTES_MIN, limits::MEMORY_BYTES_MAX) - REUSED_BYTES);
         let buffers = || Arc::new(Buffers::new(BUFFERS_KEPT));

@@ -1,14 +1,11 @@
 //! The backup job, a pipeline of actors.
 //!
-//! `reader` drives the walk (`scan`) and fills batches; one `encrypt_worker` actor for
-//! each core compresses and seals them; `writer` puts them in order, has packs,
-//! trees made of them (`assembly`), and gives objects to the `upload`
-//! actors; `root` supervises. They live as long as a lease; what outlives it, the walk with
-//! its open file above all, goes from one to the next in a `checkpoint`.
+//! `reader` drives the walk (`scan`) and fills batches. One `encrypt_worker` for each core compresses and encrypts
+//! them. `writer` orders them, builds packs and trees (`assembly`), and passes objects to the `upload` actors. All run
+//! under `supervisor` for one lease; a `checkpoint` carries the walk and its open file to the next.
 //!
-//! Invariant: every batch and pack on its way carries the credit for its bytes,
-//! taken before it was read and given back when it is stored. Nothing else bounds
-//! the mailboxes.
+//! Invariant: every batch and pack in flight holds memory credit, acquired before its data is read and released after
+//! the upload. Nothing else bounds the mailboxes.
 
 mod adopt_packs;
 mod assembly;
@@ -86,12 +83,12 @@ use crate::{
     view::{snapshot, trees::TreeReader},
 };
 
-/// What to back up.
+/// The sources and settings of a backup.
 #[derive(Clone)]
 pub struct BackupJob {
     /// Absolute paths. They are stored under these paths.
     pub sources: Vec<PathBuf>,
-    /// What is left out of them.
+    /// The exclusion rules.
     pub rules: Rules,
     /// A stream or an import that is stored in their place. The sources then only name its content.
     pub stream: Option<Stream>,
@@ -99,27 +96,26 @@ pub struct BackupJob {
     pub lease: Lease,
     /// The machine's name.
     pub host: String,
-    /// For people.
+    /// The snapshot's description.
     pub description: String,
-    /// For people and policies.
+    /// The snapshot's tags, for users and policies.
     pub tags: Vec<String>,
     /// The program and version that writes.
     pub program: String,
-    /// When it began.
+    /// The start time of the backup.
     pub started: UnixMillis,
-    /// Memory for file contents on their way, in bytes; at least `limits::MEMORY_BYTES_MIN`.
+    /// The memory budget for file data in flight; at least `limits::MEMORY_BYTES_MIN`.
     pub memory_bytes: usize,
     /// Objects uploaded at the same time.
     pub uploads: usize,
-    /// What is known to be stored under earlier leases and named by no commit. What the
-    /// lease's view allows of it is used.
+    /// Uncommitted packs of earlier leases. They are reused if the lease's view allows it.
     pub left: Vec<StoredPack>,
-    /// Is told what is stored under this lease.
+    /// Records the packs uploaded under this lease.
     pub journal: Arc<dyn Journal>,
-    /// Has the walk pause where it is, and what was read so far committed, as a part. The
-    /// job itself says so when its commit is about to be full.
+    /// Pauses the walk and commits the data read so far as a part. The job triggers it itself when its commit is nearly
+    /// full.
     pub wind_up: CancellationToken,
-    /// The same once so many bytes of files were read.
+    /// The number of file bytes read after which `wind_up` is triggered.
     pub part_bytes: u64,
     /// Ends the job without a commit.
     pub cancel: CancellationToken,
@@ -132,16 +128,16 @@ impl fmt::Debug for BackupJob {
     }
 }
 
-/// What a backup came to. Nothing is a snapshot before `facts` is decided.
+/// The result of a backup. It becomes a snapshot only when `facts` is committed to the ledger.
 #[derive(Debug, Clone)]
 pub struct Outcome {
-    /// What to propose.
+    /// The commit to propose to the orchestrators.
     pub facts: CommitFacts,
     /// The id the snapshot will have.
     pub snapshot: SnapshotId,
-    /// What it came to.
+    /// The totals.
     pub stats: Stats,
-    /// What could not be read.
+    /// The paths that could not be read.
     pub problems: Problems,
 }
 
@@ -154,9 +150,8 @@ impl Drop for Guard {
     }
 }
 
-/// Backs up, up to and including the PUT of the commit object. A part ends with a
-/// checkpoint, from which the next lease goes on; without one the walk begins. If a lease
-/// ends under its hands the error is `Fenced`, and there is a checkpoint all the same.
+/// Runs a backup up to and including the upload of the commit object. It resumes from `checkpoint`, if set, and leaves
+/// a new one for the next lease. If the lease ends early, it fails with `Fenced` but still leaves a checkpoint.
 pub async fn backup(
     context: Context,
     job: BackupJob,
@@ -265,14 +260,14 @@ async fn run(
     let (scanner, ended) = result.await.unwrap_or_else(lost)?;
     let result = ended.result.clone();
     if result.is_ok() && goes_on && distrust.keys().iter().any(|key| !distrusted.contains(&key.name)) {
-        // What earlier leases relied upon was compared with what was known when this one began.
+        // Damage was found after the dependencies of earlier leases were checked, and may affect them.
         return Err(checkpoint::lost());
     }
     *checkpoint = Some(Checkpoint::new(scanner, ended, memory, &lease, distrusted));
     result
 }
 
-/// The start of a walk.
+/// Creates the initial checkpoint.
 async fn begin(
     context: &Context,
     job: &Arc<BackupJob>,
@@ -323,7 +318,7 @@ async fn begin(
     Ok(Checkpoint::at_start(scanner, assembly, memory))
 }
 
-/// Refuses jobs that cannot come to anything.
+/// Rejects a mismatched lease or unusable sources.
 async fn check(context: &Context, job: &BackupJob, goes_on: bool, progress: &Arc<Progress>) -> Result<(), RepoError> {
     if job.lease.repository != context.keys.repository || job.lease.domain != context.keys.domain.id {
         return Err(RepoError::invalid("the lease is for another repository or domain"));
@@ -335,12 +330,12 @@ async fn check(context: &Context, job: &BackupJob, goes_on: bool, progress: &Arc
     context.run(move || sources::check(&*files, &job.sources, &job.rules, &progress)).await
 }
 
-/// What is built upon.
+/// The data taken from the parent snapshots.
 #[derive(Default)]
 struct Parent {
     /// The root directories, the newest snapshot's first.
     roots: Vec<Directory>,
-    /// Where the newest snapshot's file systems were.
+    /// The mount points of the newest snapshot's volumes.
     volumes: Vec<Blob>,
     /// The mount points of the complete one, if it has the same sources and exclusions.
     disks: Disks,
@@ -348,13 +343,13 @@ struct Parent {
     bytes: u64,
     /// The newest commit that is built upon.
     newest: Option<ObjectName>,
-    /// Chunks that were lost since: what needs them is read, and stored, again.
+    /// Chunks that may have been lost since. Files that need them are read and stored again.
     suspects: Arc<Suspects>,
 }
 
 impl Parent {
-    /// Reads the pinned parents, but for the one that this walk itself has made: nothing in
-    /// it lies ahead. One that is damaged or gone is no reason to stop: its files are read again.
+    /// Loads the pinned parents, except this walk's own last part, which has no entries ahead of the walk. A damaged or
+    /// missing parent is skipped, and its files are read again.
     async fn load(
         context: &Context,
         job: &BackupJob,
@@ -400,14 +395,14 @@ impl Parent {
     }
 }
 
-/// What was doubted after the parents were made, so that they may need it.
+/// The objects that became suspect after the parents were made, and that the parents may therefore reference.
 fn holes(lease: &Lease, distrust: &DamagedObjects) -> Option<BTreeSet<ObjectName>> {
     let parents = [lease.parent, lease.parent_complete].into_iter().flatten();
     parents.map(|parent| parent.epoch).min().map_or(Some(BTreeSet::new()), |known| holes_since(known, lease, distrust))
 }
 
-/// What was doubted after an epoch, and what this backup found itself. None if nobody can tell:
-/// an index segment is in doubt.
+/// The objects that became suspect after the epoch `known`, plus those that this backup found damaged. `None` if an
+/// index segment is suspect, because the affected chunks are then unknown.
 fn holes_since(known: u64, lease: &Lease, distrust: &DamagedObjects) -> Option<BTreeSet<ObjectName>> {
     let holes = lease.view.doubted.iter().filter(|doubted| doubted.epoch > known);
     let found = distrust.keys().into_iter().map(|key| Some(key.name));

@@ -17,7 +17,7 @@ use protocol::{
     },
 };
 
-/// What a lookup in one parent came to.
+/// The result of a lookup in one parent.
 #[derive(Debug)]
 enum Lookup {
     /// The parent's entry of this name.
@@ -28,7 +28,7 @@ enum Lookup {
     Needs(Branch),
 }
 
-/// What a lookup in all parents came to.
+/// The result of a lookup in all parents.
 #[derive(Debug)]
 pub enum Before {
     /// Their entries of this name, the newest parent's first.
@@ -44,15 +44,14 @@ pub struct Parents {
 }
 
 impl Parents {
-    /// Each at its first name.
     pub fn new(mut directories: Vec<Directory>) -> Self {
-        // What is the same in both need not be read twice.
+        // Identical directories need to be read only once.
         directories.dedup();
         let unlooked = directories.into_iter().map(|directory| (ParentDirectory::new(directory), None));
         Self { directories: unlooked.collect() }
     }
 
-    /// Looks for a name, which is after all names looked for before.
+    /// Looks up a name, which must sort after all earlier ones.
     pub fn lookup(&mut self, name: &Blob) -> Before {
         for (directory, looked) in self.directories.iter_mut().filter(|(_, looked)| looked.is_none()) {
             *looked = Some(match directory.lookup(name) {
@@ -64,7 +63,7 @@ impl Parents {
         Before::Found(self.directories.iter_mut().filter_map(|(_, looked)| looked.take().flatten()).collect())
     }
 
-    /// Hands over what the last lookup needs. None if it cannot be read.
+    /// Supplies the node that the last lookup requested, or `None` if it is unreadable.
     pub fn supply(&mut self, names: Option<Names>) {
         if let Some((directory, _)) = self.directories.iter_mut().find(|(_, looked)| looked.is_none()) {
             directory.supply(names);
@@ -80,12 +79,11 @@ struct ParentDirectory {
 }
 
 impl ParentDirectory {
-    /// At its first name.
     fn new(directory: Directory) -> Self {
         Self { cursor: Cursor::new(directory), entries: Vec::new().into_iter().peekable(), ended: false }
     }
 
-    /// Looks for a name, which is after all names looked for before.
+    /// Looks up a name, which must sort after all earlier ones.
     fn lookup(&mut self, name: &Blob) -> Lookup {
         while self.entries.next_if(|entry| entry.name < *name).is_some() {}
         if self.entries.peek().is_some() {
@@ -100,7 +98,7 @@ impl ParentDirectory {
         next.map_or(Lookup::Absent, Lookup::Needs)
     }
 
-    /// Hands over what a node has. None if it cannot be read: the rest counts as absent.
+    /// Supplies a node's content. If it is unreadable (`None`), all remaining names count as absent.
     fn supply(&mut self, names: Option<Names>) {
         match names {
             Some(Names::Entries(entries)) => self.entries = entries.into_iter().peekable(),

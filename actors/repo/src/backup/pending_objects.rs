@@ -1,7 +1,6 @@
 //! Objects awaiting upload: packs that are still being filled, and finished objects.
 //!
-//! Invariant: the bytes of a pack are covered by credit from before they are sealed
-//! until they are written.
+//! Invariant: a pack's bytes are covered by memory credit from before their encryption until their upload.
 
 use bytes::Bytes;
 use protocol::format::{
@@ -12,15 +11,12 @@ use tokio::sync::OwnedSemaphorePermit;
 
 /// An object ready to be written.
 pub struct Ready {
-    /// Which kind.
     pub kind: ReadyKind,
-    /// Its bytes.
     pub bytes: Bytes,
     /// The memory it takes, given back when it is written.
     pub credit: Option<OwnedSemaphorePermit>,
 }
 
-/// What kind of object is ready.
 pub enum ReadyKind {
     /// A pack; its rows go into the index once it is written.
     Pack {
@@ -55,8 +51,7 @@ impl OpenPack {
         }
     }
 
-    /// Gives back what is more than lies in the pack: one that never fills would
-    /// keep it all.
+    /// Releases credit beyond the pack's size. A pack that never fills would otherwise hoard the whole budget.
     pub(super) fn trim_credit(&mut self) {
         if let Some(mine) = &mut self.credit {
             let excess = mine.num_permits().saturating_sub(self.writer.len());
@@ -64,13 +59,13 @@ impl OpenPack {
         }
     }
 
-    /// The credit of a pack that is closed; what is more stays for the next.
+    /// Splits off the credit for the finished pack, and keeps the rest for the next.
     fn closing_credit(&mut self) -> Option<OwnedSemaphorePermit> {
         let mine = self.credit.as_mut()?;
         mine.split(self.writer.len().min(mine.num_permits()))
     }
 
-    /// Makes room at once for all that it will hold, if it holds nothing yet.
+    /// Allocates the full buffer if the pack is still empty.
     pub(super) fn reserve(&mut self) {
         if self.writer.is_empty() {
             // The last chunk and the table reach beyond the target, and a buffer that grows is copied.
@@ -78,12 +73,12 @@ impl OpenPack {
         }
     }
 
-    /// Whether it has as many bytes as it should.
+    /// Whether it has reached its target size.
     pub(super) fn is_full(&self) -> bool {
         self.writer.len() >= self.target
     }
 
-    /// Seals its table under the index key, and begins the next pack.
+    /// Encrypts its table of contents with the index key, and starts the next pack.
     pub(super) fn close(&mut self, index: &IndexKeys, trees: bool) -> Ready {
         let credit = self.closing_credit();
         let writer = std::mem::replace(&mut self.writer, PackWriter::new(0));

@@ -6,12 +6,12 @@ use protocol::codec::blob::Blob;
 
 use crate::{error::RepoError, paths};
 
-/// What is walked at a path.
+/// A node in the tree of source paths.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// Whether it is a source: all of it is walked then, but for what the rules leave out.
+    /// Whether it is a source, whose whole subtree is walked except for exclusions.
     pub is_source: bool,
-    /// Names in it that are sources, or lead to some: these are walked whatever the rules leave out.
+    /// The children that are sources or lead to one. They are walked even if excluded.
     pub names: BTreeMap<Blob, Plan>,
 }
 
@@ -32,7 +32,7 @@ impl Plan {
         Ok(root)
     }
 
-    /// The sources that this is the plan for, if it is the plan for `path`.
+    /// Lists the sources in this subtree, which is rooted at `path`.
     pub fn sources(self, path: PathBuf) -> Vec<PathBuf> {
         let mut sources = Vec::new();
         let mut waiting = vec![(path, self)];

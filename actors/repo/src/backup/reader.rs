@@ -29,15 +29,14 @@ use crate::{
 /// The one message: make the next step.
 pub struct Go;
 
-/// How much is read for one commit.
+/// The limits of one part of a backup.
 pub struct Part {
-    /// Bytes of files.
+    /// The file bytes that may still be read.
     pub bytes: u64,
-    /// Has the walk pause.
+    /// Pauses the walk.
     pub wind_up: CancellationToken,
 }
 
-/// What the reader is given at its start.
 pub struct ReaderArguments {
     pub context: Context,
     pub scanner: Scanner,
@@ -50,17 +49,15 @@ pub struct ReaderArguments {
     pub memory: Memory,
     pub part: Part,
     pub writer: ActorRef<WriterMessage>,
-    /// Gets the walk back.
+    /// Receives the scanner when the walk pauses or ends.
     pub root: ActorRef<RootMessage>,
 }
 
-/// The actor.
 pub struct Reader;
 
-/// Its state.
 pub struct ReaderState {
     context: Context,
-    /// None while it is away on a thread, and once it was handed back.
+    /// `None` while in use on a blocking thread, and after it was returned to the supervisor.
     scanner: Option<Scanner>,
     trees: TreeReader,
     read_ahead: ReadAhead,
@@ -68,10 +65,10 @@ pub struct ReaderState {
     suspects: Arc<Suspects>,
     credit: Arc<Semaphore>,
     part: Part,
-    /// For the batch that is being filled.
+    /// The memory credit for the batch being filled.
     held: Option<OwnedSemaphorePermit>,
     sealers: WorkerPool<EncryptBatch>,
-    /// One permit for each sealer. A longer queue would only take more buffers than are kept for reuse.
+    /// One permit for each worker. A longer queue would only take more buffers than are kept for reuse.
     slots: Arc<Semaphore>,
     root: ActorRef<RootMessage>,
 }
@@ -154,12 +151,12 @@ impl ReaderState {
         let mut scanner =
             self.scanner.take().ok_or_else(|| RepoError::internal("the state of the directory walk is missing"))?;
         if self.held.is_none() {
-            // For the bytes read and, at worst, as many sealed.
+            // Credit for the plaintext and, at worst, as much ciphertext.
             let most = u32::try_from(2 * scanner.batch_len_max()).unwrap_or(u32::MAX);
             let credit = tokio::select! {
                 biased;
                 credit = self.credit.clone().acquire_many_owned(most) => credit,
-                // To pause takes none, and there may be none before the next lease.
+                // Pausing needs no credit, and none may be released before the next lease.
                 () = self.part.wind_up.cancelled() => self.credit.clone().acquire_many_owned(0).await,
             };
             self.held = Some(credit.map_err(|_| RepoError::internal("the memory budget was closed"))?);

@@ -95,7 +95,7 @@ impl Rules {
         }
     }
 
-    /// For people: the patterns, and the rest as options of the command line.
+    /// Describes the rules for display: the patterns, then the other rules as command-line options.
     pub(crate) fn describe(&self) -> Vec<String> {
         let mut all = self.patterns.clone();
         let options = [
@@ -110,7 +110,7 @@ impl Rules {
         all.extend(self.largest_file.map(|bytes| format!("largest_file={bytes}B")));
         let mut above = Vec::new();
         for (path, rules) in &self.places {
-            // Most of it is said of the first already.
+            // Omit the rules already listed for the root directory.
             let said: Vec<String> = rules.describe().into_iter().filter(|one| !above.contains(one)).collect();
             all.extend((!said.is_empty()).then(|| format!("[{}: {}]", path.display(), said.join(" "))));
             above.extend(said.into_iter().filter(|_| path.parent().is_none()));

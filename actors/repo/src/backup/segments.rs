@@ -20,7 +20,7 @@ pub fn rows_max() -> usize {
     probe::limit(Limit::OwnSegmentRows, limits::SEGMENT_ROWS_MAX)
 }
 
-/// The segment of these packs: its bytes are the same in whatever order they come.
+/// Encodes the segment for these packs. The result does not depend on their order.
 pub async fn encode(context: &Context, mut packs: Vec<PackContents>) -> Result<Bytes, RepoError> {
     let (keys, signer) = (context.keys.clone(), context.keys.signer()?.clone());
     let make = move || {
@@ -39,8 +39,8 @@ pub async fn encode(context: &Context, mut packs: Vec<PackContents>) -> Result<B
     Ok(context.run(make).await.into())
 }
 
-/// Takes packs off the end of the list for one segment: until it has `rows_least` rows,
-/// or all. A pack overshoots by fewer rows than a segment has room for.
+/// Removes packs from the end of the list until they total `rows_least` rows or none are left. A segment has enough
+/// capacity for the overshoot of the last pack.
 pub fn take(packs: &mut Vec<PackContents>, rows_least: usize) -> Vec<PackContents> {
     let mut rows = 0;
     let wanted = packs.iter().rev().take_while(|(_, more)| {

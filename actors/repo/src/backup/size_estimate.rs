@@ -1,7 +1,7 @@
 //! Estimates the size of a backup for the progress display, when no earlier snapshot gives it.
 //!
-//! Invariant: it is a guess, and nothing depends on it. It opens no file that is backed up, passes over whatever it
-//! cannot see, and works in steps: it ends soon when nobody waits for it any more.
+//! Invariant: nothing depends on the estimate. It opens no file that is backed up, skips inaccessible entries, and
+//! works in short steps so that it stops soon after it is cancelled.
 
 use std::{
     collections::BTreeSet,
@@ -24,12 +24,12 @@ use super::{
 };
 use crate::progress::Progress;
 
-/// Names that one step looks at.
+/// The number of entries examined in one step.
 const STEP_NAMES: usize = 1000;
-/// What lies deeper is not counted: each level holds a descriptor.
+/// Deeper directories are not counted, because each level holds a file descriptor.
 const DEPTH_MAX: usize = 64;
 
-/// Counts what is in the sources, and tells the `progress`.
+/// Sums the file sizes in the sources and reports the total to `progress`.
 pub async fn count(
     files: Arc<dyn Files>,
     blocking: &dyn Blocking,
@@ -58,11 +58,11 @@ struct Count {
     files: Arc<dyn Files>,
     matcher: Matcher,
     protected: Identities,
-    /// Those that are yet to be begun.
+    /// The sources not yet started.
     sources: Vec<PathBuf>,
     /// The source that is being counted.
     source: Option<Source>,
-    /// From a source down.
+    /// The stack of open directories, starting with the source.
     open: Vec<DirectoryFrame>,
     bytes: u64,
 }
@@ -77,7 +77,7 @@ struct DirectoryFrame {
 }
 
 impl Count {
-    /// Looks at one name. None if nothing came of it.
+    /// Examines one entry. Returns `None` if it was skipped.
     fn next(&mut self) -> Option<()> {
         let Some(level) = self.open.last_mut() else {
             let source =

@@ -1,7 +1,7 @@
 //! Input that can be read only once: a stream that becomes the content of one file, or the entries of an import.
 //!
-//! Invariant: it is read once, from its start to its end, or the backup fails: what is
-//! left of a broken stream looks like a whole file, and must not become a snapshot.
+//! Invariant: the input is read once and completely, or the backup fails. A truncated stream looks like a complete
+//! file, and must not become a snapshot.
 
 use std::{
     ffi::OsString,
@@ -35,8 +35,8 @@ enum Input {
 }
 
 impl Stream {
-    /// What `source` yields, as the file `/name`. Its attributes are what `source` says;
-    /// its length is what it comes to. Refuses a name that is no single file name.
+    /// Stores `source` as the file `/name`, with its attributes and the length actually read. Fails unless `name` is a
+    /// single path component.
     pub fn new(name: OsString, source: Box<dyn SourceFile>) -> Result<Self, RepoError> {
         let name = Blob(name.into_vec());
         if tree::check_name(&name.0).is_err() {

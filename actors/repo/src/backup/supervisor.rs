@@ -19,51 +19,47 @@ use crate::{
     error::RepoError,
 };
 
-/// What the root is told.
 pub enum RootMessage {
-    /// The walk stands still, or has come to its end.
+    /// The walk has paused or finished.
     Paused(Box<Scanner>),
     /// The commit object is stored, or the lease has ended.
     Ended(Box<Ended>),
 }
 
-/// How a part ended, and what it hands on.
+/// The result of a part, and the writer's state for the next one.
 pub struct Ended {
-    /// What was committed, or why nothing can be under this lease.
+    /// The written commit, or the error that ended the lease.
     pub result: Result<Outcome, RepoError>,
-    /// What the trees and lists are made by.
     pub assembly: Assembly,
-    /// What is made and not stored.
+    /// Finished objects that were not uploaded.
     pub unstored: Vec<Ready>,
     /// Packs that are stored, and in no commit but this one.
     pub packs: Vec<StoredPack>,
 }
 
-/// What the root reports: both halves of the pipeline.
+/// The final state of the reader and the writer.
 pub type Report = Result<(Scanner, Ended), RepoError>;
 
-/// How the parts are started, once the root is there.
+/// Builds the children's arguments once the supervisor's address is known.
 pub struct RootArguments {
     pub writer: Box<dyn FnOnce(ActorRef<RootMessage>) -> WriterArguments + Send>,
     pub reader: Box<dyn FnOnce(ActorRef<RootMessage>, ActorRef<WriterMessage>) -> ReaderArguments + Send>,
     pub result: oneshot::Sender<Report>,
 }
 
-/// The actor.
 pub struct Root;
 
-/// Its state.
 pub struct RootState {
     scanner: Option<Box<Scanner>>,
     ended: Option<Box<Ended>>,
-    /// Where the result goes; none once it is reported.
+    /// `None` once the result has been sent.
     result: Option<oneshot::Sender<Report>>,
 }
 
 impl RootState {
     fn report(&mut self, result: Report) {
         if let Some(sender) = self.result.take() {
-            // Whoever does not wait any more does not want to know.
+            // The caller may have stopped waiting.
             let _ = sender.send(result);
         }
     }

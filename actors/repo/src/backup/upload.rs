@@ -24,7 +24,6 @@ use crate::{
     error::{Kind, RepoError},
 };
 
-/// What an uploader is given at its start.
 pub struct UploadArguments {
     pub context: Context,
     pub lease: LeaseId,
@@ -35,15 +34,12 @@ pub struct UploadArguments {
 
 /// An object that is stored.
 pub struct Stored {
-    /// Its name.
     pub name: ObjectName,
     /// Its length in bytes.
     pub len: u64,
-    /// Which kind.
     pub kind: StoredKind,
 }
 
-/// What kind of object is stored.
 pub enum StoredKind {
     /// A pack.
     Pack {
@@ -56,7 +52,6 @@ pub enum StoredKind {
     Segment(Bytes),
 }
 
-/// The actor.
 pub struct Upload;
 
 impl Actor for Upload {
@@ -87,13 +82,13 @@ impl Actor for Upload {
             if error.kind != Kind::Fenced {
                 return Err(error.into());
             }
-            // It is not lost with the lease: the next one stores it.
+            // Return the object, so that the next lease uploads it.
             let ready = Ready { kind, bytes, credit };
             return state.tell(WriterMessage::Unstored(ready, error));
         }
         let kind = match kind {
             ReadyKind::Pack { rows, tail, trees } => {
-                // Here and not in the writer: what other uploads come to may end that first.
+                // Journal the pack here, because another upload's failure may stop the writer first.
                 let pack = StoredPack { pack: pack_row(name, len, tail), trees };
                 state.journal.stored(pack);
                 StoredKind::Pack { rows, pack }

@@ -11,29 +11,26 @@ use ractor::{ActorRef, Message};
 
 use crate::error::RepoError;
 
-/// How many bytes of work a worker still has.
+/// The bytes of work queued for a worker.
 #[derive(Debug, Clone, Default)]
 pub struct Load(Arc<AtomicU64>);
 
 impl Load {
-    /// Says that work is done.
+    /// Subtracts finished work.
     pub fn done(&self, len: u64) {
         self.0.fetch_sub(len, Ordering::Relaxed);
     }
 }
 
-/// The workers.
 pub struct WorkerPool<M> {
     workers: Vec<(ActorRef<M>, Load)>,
 }
 
 impl<M: Message> WorkerPool<M> {
-    /// Without workers yet.
     pub fn new() -> Self {
         Self { workers: Vec::new() }
     }
 
-    /// Takes in a worker that reports to this load.
     pub fn add(&mut self, worker: ActorRef<M>, load: Load) {
         self.workers.push((worker, load));
     }
@@ -46,15 +43,13 @@ impl<M: Message> WorkerPool<M> {
             .min_by_key(|(_, load)| load.0.load(Ordering::Relaxed))
             .ok_or_else(|| RepoError::internal("the backup has no workers"))?;
         load.0.fetch_add(len, Ordering::Relaxed);
-        // One that is gone has failed, and its supervisor is about to hear why: that is the
-        // error to be told, not this one.
+        // A stopped worker has failed. Its supervisor reports the cause, which is more useful than this error.
         let _ = worker.send_message(message);
         Ok(())
     }
 }
 
-/// What a supervisor does about its children: one that ends before the backup
-/// does takes the whole backup with it, by its own error.
+/// Fails the supervisor, and so the backup, if a child fails or stops early. The child's error is preserved.
 pub fn propagate(event: ractor::SupervisionEvent) -> Result<(), ractor::ActorProcessingErr> {
     match event {
         ractor::SupervisionEvent::ActorFailed(_, error) => Err(error),

@@ -1,8 +1,7 @@
 //! The writer actor: puts encrypted batches in order, has them assembled and uploaded, and commits.
 //!
-//! Invariant: the commit object is written last, when every pack and
-//! segment that it needs is stored, and still there. What is made and cannot be stored, since the lease has
-//! ended, is handed back.
+//! Invariant: the commit object is written last, after every pack and segment that it needs was uploaded and rechecked.
+//! Packs that cannot be uploaded because the lease has ended are returned for the next lease.
 
 use std::{collections::BTreeMap, ffi::OsString, path::Path, sync::Arc};
 
@@ -44,23 +43,19 @@ use crate::{
     progress::Progress,
 };
 
-/// Why a backup may lack what nothing says is missing.
+/// The problem reported when the suspect set is full, so that further losses may be untracked.
 const LOST_MORE: &str = "the storage has lost more objects than can be tracked, so unchanged files may refer to \
                          missing data. Run `nuthatch verify` to list them. If the objects cannot be recovered, \
                          create a new domain and enroll the clients in it with new data directories. Keep the old \
                          data directories: their keys decrypt everything that can still be restored";
 
-/// What the writer is told.
 pub enum WriterMessage {
-    /// A batch is sealed.
     Encrypted(EncryptedBatch),
-    /// An object is stored.
     Stored(Stored),
-    /// An object is not, as the lease has ended.
+    /// An upload failed because the lease has ended.
     Unstored(Ready, RepoError),
 }
 
-/// What the writer is given at its start.
 pub struct WriterArguments {
     pub context: Context,
     pub job: Arc<BackupJob>,
@@ -68,9 +63,9 @@ pub struct WriterArguments {
     pub assembly: Assembly,
     /// The number of the first batch.
     pub next: u64,
-    /// What was made under an earlier lease and is not stored yet.
+    /// Objects from an earlier lease that still need uploading.
     pub unstored: Vec<Ready>,
-    /// What dead leases left.
+    /// The packs adopted from expired leases.
     pub recovered: Recovered,
     /// The newest commit that is built upon.
     pub parent: Option<ObjectName>,
@@ -78,10 +73,8 @@ pub struct WriterArguments {
     pub root: ActorRef<RootMessage>,
 }
 
-/// The actor.
 pub struct Writer;
 
-/// Its state.
 pub struct WriterState {
     context: Context,
     job: Arc<BackupJob>,
@@ -89,7 +82,7 @@ pub struct WriterState {
     progress: Arc<Progress>,
     root: ActorRef<RootMessage>,
     uploads: WorkerPool<Ready>,
-    /// None while it is away on a thread, and once it was handed back.
+    /// `None` while in use on a blocking thread, and after it was returned to the supervisor.
     assembly: Option<Assembly>,
     /// Batches that came before their turn; bounded by credit.
     early: BTreeMap<u64, EncryptedBatch>,
@@ -101,7 +94,7 @@ pub struct WriterState {
     /// Rows of all packs that were made, stored or not.
     rows_made: usize,
     segments: Vec<ExpectedObject>,
-    /// Of the segments: those that were there at the start.
+    /// The number of segments written for adopted packs.
     segments_left: usize,
     parent: Option<ObjectName>,
     bytes_stored: u64,
@@ -111,7 +104,7 @@ pub struct WriterState {
     /// Whether the last batch has come.
     is_last: bool,
     assembled: Option<Assembled>,
-    /// Why nothing can be stored any more, and what is not.
+    /// The error that ended the lease. Objects then collect in `unstored`.
     fenced: Option<RepoError>,
     unstored: Vec<Ready>,
 }
@@ -224,13 +217,13 @@ impl WriterState {
         }
     }
 
-    /// Nothing is stored any more, and the walk pauses.
+    /// Stops uploading and pauses the walk.
     fn fence(&mut self, error: RepoError) {
         self.fenced.get_or_insert(error);
         self.job.wind_up.cancel();
     }
 
-    /// Hands everything back, once it stands still.
+    /// After the lease has ended and the pipeline has drained, returns the state to the supervisor.
     fn end_if_fenced(&mut self) -> Result<(), RepoError> {
         let Some(error) = self.fenced.clone().filter(|_| self.is_last && self.in_flight == 0) else { return Ok(()) };
         if let Some(assembly) = &mut self.assembly {
@@ -292,7 +285,7 @@ impl WriterState {
             let len = ready.bytes.len() as u64;
             self.uploads.give(ready, len)?;
         }
-        // What is on its way when the walk pauses must find room in this commit, too.
+        // Pause early enough that the data in flight still fits in this commit.
         if self.segments_left + self.rows_made / segments::rows_max() >= limits::SEGMENTS_WIND_UP {
             self.job.wind_up.cancel();
         }
@@ -399,8 +392,8 @@ impl WriterState {
         let bytes = Bytes::from(CommitObject::seal(&body, keys.signer()?));
         let name = upload::name(&self.context, job.lease.id, bytes.clone()).await;
         self.context.objects.put(keys.commit(name), bytes).await?;
-        // That may have taken several attempts, the last of them on another disk, or on the same as it was
-        // before. The last segment came after all else; if nothing is new, the parent did.
+        // The storage may have been replaced or rolled back between upload attempts. Recheck the newest object before
+        // the commit: the last segment or, if nothing is new, the parent.
         let parent = self.parent.map(|parent| ExpectedObject { key: keys.commit(parent), len: None });
         let newest = self.segments.last().copied().or(parent);
         recheck::recheck(&self.context, newest.as_slice()).await?;
@@ -409,7 +402,7 @@ impl WriterState {
     }
 }
 
-/// What the machine calls those to whom something belongs.
+/// Looks up the names of the owning users and groups.
 fn names(files: &dyn Files, owners: &Owners) -> (Vec<Owner>, Vec<Owner>) {
     let owner = |id: u32, name: Option<OsString>| name.map(|name| Owner { id, name: paths::blob(&name) });
     let users = owners.users.iter().filter_map(|id| owner(*id, files.user(*id)));

@@ -1,6 +1,6 @@
 //! The set of objects that a job found missing, damaged or forged, to be reported to the orchestrators.
 //!
-//! Invariant: what stands here is not used again by the job that found it, or was told of it.
+//! Invariant: a job does not reuse an object in this set, whichever job found the damage.
 
 pub(crate) mod recheck;
 
@@ -14,25 +14,25 @@ use protocol::{
     names::{ObjectKey, ObjectName},
 };
 
-/// What a job does not trust any more: at most `limits::DAMAGED_OBJECTS_MAX`.
+/// The objects that a job treats as damaged: at most `limits::DAMAGED_OBJECTS_MAX`.
 #[derive(Debug, Default)]
 pub struct DamagedObjects {
     objects: Mutex<BTreeMap<ObjectName, Object>>,
-    /// Index segments that count only as the storage gives them, and not as the cache has them.
+    /// Index segments that must be read from the storage instead of the cache.
     reread: Mutex<BTreeSet<ObjectName>>,
-    /// Who hears of everything as well.
+    /// Another set that also receives this job's findings.
     listener: Option<Arc<DamagedObjects>>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Object {
     key: ObjectKey,
-    /// Whether this job found it, and was not only told.
+    /// Whether this job found the damage, rather than an earlier one.
     is_found: bool,
 }
 
 impl DamagedObjects {
-    /// An empty one that tells another what comes to it.
+    /// Creates an empty set that forwards its findings to `listener`.
     pub(crate) fn telling(listener: Arc<Self>) -> Self {
         Self { listener: Some(listener), ..Self::default() }
     }
@@ -51,7 +51,7 @@ impl DamagedObjects {
         self.reread.lock().unwrap_or_else(PoisonError::into_inner).insert(segment);
     }
 
-    /// Whether an index segment counts as the cache has it.
+    /// Whether the cached copy of an index segment may be used.
     pub(crate) fn spares_cached(&self, segment: &ObjectName) -> bool {
         !self.reread.lock().unwrap_or_else(PoisonError::into_inner).contains(segment)
     }
@@ -73,12 +73,12 @@ impl DamagedObjects {
         self.lock().contains_key(name)
     }
 
-    /// All of it.
+    /// All objects in the set.
     pub fn keys(&self) -> Vec<ObjectKey> {
         self.lock().values().map(|object| object.key).collect()
     }
 
-    /// What this job found.
+    /// The objects that this job found damaged.
     pub fn found(&self) -> Vec<ObjectKey> {
         self.lock().values().filter(|object| object.is_found).map(|object| object.key).collect()
     }

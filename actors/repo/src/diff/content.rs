@@ -9,8 +9,7 @@ use protocol::format::{
 
 use crate::{error::RepoError, view::trees::TreeReader};
 
-/// Differing pieces of one file that are compared: 32 MiB, for a file of about 256 GiB.
-/// What more there is counts as different.
+/// The limit on unmatched pieces in memory: 32 MiB, for about 256 GiB of data. Further pieces count as different.
 const PIECES_MAX: usize = 256 << 10;
 
 /// Bytes of pieces that only the first has, and bytes that only the second has. Lists that both have at the same
@@ -18,7 +17,7 @@ const PIECES_MAX: usize = 256 << 10;
 pub async fn differing(trees: &TreeReader, before: Content, after: Content) -> Result<[u64; 2], RepoError> {
     let mut cursors = [Cursor::new(before), Cursor::new(after)];
     let mut bytes = [0, 0];
-    // How often more the first has had a piece than the second.
+    // Each piece's occurrences in the first file minus those in the second.
     let mut ahead: BTreeMap<Piece, i64> = BTreeMap::new();
     loop {
         let nexts = [cursors[0].next(), cursors[1].next()];
@@ -34,7 +33,7 @@ pub async fn differing(trees: &TreeReader, before: Content, after: Content) -> R
                 Some(piece) => {
                     let len = piece.len();
                     let count = ahead.get(&piece).copied().unwrap_or(0) + sign;
-                    // What the other side has had without a match has found one.
+                    // A piece that matches an unmatched one of the other side cancels it.
                     if count * sign <= 0 {
                         bytes[1 - side] -= len
                     } else {

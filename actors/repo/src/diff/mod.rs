@@ -3,8 +3,8 @@
 //! Both trees are walked together. Where they list the same chunks, nothing is read:
 //! the cost follows the difference, not the size.
 //!
-//! Invariant: no recursion, and of each directory on the way one node of each side is
-//! held. Changes are told in the order of paths.
+//! Invariant: the walk does not recurse, and holds one node per side for each open directory. Changes are reported in
+//! path order.
 
 mod content;
 mod sides;
@@ -26,7 +26,7 @@ use crate::{
     view::{View, snapshot::Snapshot, trees::TreeReader},
 };
 
-/// What to compare.
+/// The snapshots and path to compare.
 #[derive(Debug, Clone)]
 pub struct DiffJob {
     /// The commit object of the first snapshot.
@@ -39,7 +39,7 @@ pub struct DiffJob {
     pub path: PathBuf,
 }
 
-/// How a path differs.
+/// The kind of change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Difference {
     /// Only the second snapshot has it.
@@ -48,42 +48,41 @@ pub enum Difference {
     Removed,
     /// Its content differs: of a file, the target of a link, the number of a device.
     Modified,
-    /// Mode, owner, time of modification or extended attributes differ, and nothing else.
-    /// That a directory was written to does not count.
+    /// Only the mode, owner, mtime or extended attributes differ. A directory's mtime is ignored.
     Metadata,
-    /// It is another kind of thing.
+    /// The file type differs.
     Type,
 }
 
 /// A path that differs.
 #[derive(Debug)]
 pub struct Change<'a> {
-    /// Which.
+    /// The absolute path.
     pub path: &'a Path,
-    /// How.
+    /// The kind of change.
     pub difference: Difference,
-    /// What it was.
+    /// The entry in the first snapshot.
     pub before: Option<&'a Entry>,
-    /// What it is.
+    /// The entry in the second snapshot.
     pub after: Option<&'a Entry>,
 }
 
-/// How many differ.
+/// The totals of a comparison.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DiffSummary {
-    /// Names that were added, whatever they are.
+    /// Added entries of any type.
     pub added: u64,
     /// Removed.
     pub removed: u64,
-    /// With other content.
+    /// Entries whose content changed.
     pub modified: u64,
-    /// With other attributes only.
+    /// Entries of which only the attributes changed.
     pub metadata: u64,
-    /// Of another kind.
+    /// Entries whose type changed.
     pub types: u64,
-    /// Bytes of files that the first snapshot's file of that name has not.
+    /// File bytes that only the second snapshot has, compared path by path.
     pub bytes_added: u64,
-    /// Bytes of files that the second snapshot's file of that name has no more.
+    /// File bytes that only the first snapshot has, compared path by path.
     pub bytes_removed: u64,
 }
 
@@ -125,7 +124,7 @@ impl Differ<'_> {
         self.pair(path.into(), pair).await.map(drop)
     }
 
-    /// Goes one pair of names on. False at the end.
+    /// Compares the next pair of entries. Returns false at the end.
     async fn step(&mut self) -> Result<bool, RepoError> {
         let Some((path, sides)) = self.stack.last_mut() else { return Ok(false) };
         let damaged = |error: RepoError| {
@@ -157,7 +156,7 @@ impl Differ<'_> {
         Ok(())
     }
 
-    /// Tells how a name differs, and goes into its directories. False: nobody listens.
+    /// Reports a pair's difference and descends into its directories. Returns false if the visitor asks to stop.
     async fn pair(&mut self, path: PathBuf, pair: Pair) -> Result<bool, RepoError> {
         let difference = pair.difference();
         self.count(difference, &pair).await?;

@@ -21,12 +21,11 @@ pub struct Pair {
 }
 
 impl Pair {
-    /// The name.
     pub fn name(&self) -> Option<&Blob> {
         self.before.as_ref().or(self.after.as_ref()).map(|entry| &entry.name)
     }
 
-    /// How the sides differ; what is in directories aside.
+    /// The difference between the entries, ignoring the contents of directories.
     pub fn difference(&self) -> Option<Difference> {
         let (before, after) = match (&self.before, &self.after) {
             (Some(before), Some(after)) => (before, after),
@@ -66,7 +65,6 @@ struct Side {
 }
 
 impl Sides {
-    /// At the first name.
     pub fn new(before: Directory, after: Directory) -> Self {
         Self { before: Side::new(before), after: Side::new(after) }
     }

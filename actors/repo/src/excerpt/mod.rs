@@ -1,6 +1,6 @@
 //! Extracts the part of a snapshot that a share exposes.
 //!
-//! Invariant: of the directories above it an excerpt has name and attributes, and of their other entries nothing.
+//! Invariant: an excerpt reveals the names and attributes of the shared path's ancestors, but not their other entries.
 
 mod data_dirs;
 
@@ -26,21 +26,21 @@ use crate::{
     view::{View, snapshot::Snapshot},
 };
 
-/// What is to be shared.
+/// The snapshot and path to share.
 pub struct ExcerptJob {
     /// The snapshot's commit object.
     pub snapshot: ObjectName,
-    /// Where its chunks are.
+    /// The index segments that locate its chunks.
     pub segments: Segments,
     /// An absolute path in it.
     pub path: PathBuf,
-    /// Whether later snapshots are to take its place.
+    /// Whether the share follows later snapshots.
     pub follows: bool,
     /// The client's data directory, which is never shared.
     pub data_dir: PathBuf,
 }
 
-/// A snapshot that has nothing but a path of this one, and the way there.
+/// Builds a snapshot that contains only the job's path and its ancestors.
 pub async fn excerpt(context: &Context, job: ExcerptJob) -> Result<Excerpt, RepoError> {
     let (keys, view) = (&context.keys, View::new(context.clone(), job.segments));
     let snapshot = view.snapshot(job.snapshot).await?;
@@ -80,7 +80,7 @@ pub async fn excerpt(context: &Context, job: ExcerptJob) -> Result<Excerpt, Repo
     })
 }
 
-/// Says when and where a snapshot was made, how much of the path it lacks, and nothing of the rest.
+/// A manifest reduced to the host, times, program, shared path and number of problems below that path.
 fn manifest(snapshot: &Snapshot, path: &Path, root: Entry) -> Manifest {
     let Manifest { host, paths: sources, started, finished, program, problems, .. } = snapshot.manifest.clone();
     let problems = problems.iter().filter(|problem| Path::new(&problem.path).starts_with(path)).count() as u64;

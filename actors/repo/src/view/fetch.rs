@@ -1,8 +1,8 @@
 //! Fetches many chunks at once: adjacent chunks in one request, several requests in flight, and decryption on all
 //! cores.
 //!
-//! Invariant: a chunk is returned only if it hashes to its id and its key is the
-//! hash of its payload. If one home of a chunk is damaged, the others are tried.
+//! Invariant: a chunk is returned only if it hashes to its id and its key is the hash of its payload. If one copy is
+//! damaged, the others are tried.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -21,14 +21,13 @@ use crate::{
     view::trees,
 };
 
-/// Up to this many bytes between two wanted chunks are fetched along.
+/// The largest gap between two chunks that one request spans.
 const GAP_MAX: u32 = 256 << 10;
-/// Longest range of one request: enough that its latency vanishes, few enough
-/// bytes that the chunks of one file are opened on all cores.
+/// The longest range of one request: large enough to hide latency, and small enough to decrypt a file on all cores.
 const RANGE_MAX: u32 = 4 << 20;
 /// Most plaintext of one request.
 const RANGE_PLAIN_MAX: u64 = 8 << 20;
-/// Buffers that are kept to be used again: what is free while a wave is written.
+/// The number of buffers kept for reuse, which matches those that are free while a wave is written.
 const BUFFERS_KEPT: usize = 2;
 
 /// Fetches chunks.
@@ -37,7 +36,7 @@ pub struct Fetcher {
     context: Context,
     index: Arc<Index>,
     in_flight: usize,
-    /// Requests that may be under way, whoever asked for them.
+    /// Limits concurrent requests across all fetches.
     requests: Arc<Semaphore>,
     buffers: Arc<Buffers>,
 }
@@ -61,7 +60,7 @@ impl Drop for Pooled {
     }
 }
 
-/// What was fetched.
+/// The result of a fetch.
 #[derive(Default)]
 pub struct Fetched {
     /// Plaintext, or why there is none.
@@ -78,7 +77,7 @@ struct Range {
     plain_len: u64,
 }
 
-/// Chunks that were opened, or not.
+/// The decryption result of each chunk.
 type Opened = Vec<(Home, ChunkRef, Result<Bytes, RepoError>)>;
 
 impl Fetcher {
@@ -97,7 +96,7 @@ impl Fetcher {
     /// Fetches these chunks; fails only if the store does not answer.
     pub async fn fetch(&self, refs: &[ChunkRef]) -> Result<Fetched, RepoError> {
         let mut fetched = Fetched::default();
-        // By id: each block of the index is then needed once.
+        // Sort by id, so that each index block is read once.
         let wanted: BTreeMap<ChunkId, ChunkRef> = refs.iter().map(|reference| (reference.id, *reference)).collect();
         let ids: Vec<ChunkId> = wanted.keys().copied().collect();
         let mut homes = Vec::with_capacity(wanted.len());
@@ -146,7 +145,7 @@ impl Fetcher {
                     let damaged = RepoError::corrupt(format!("{key} is damaged at chunk {}", reference.id));
                     let damaged = damaged.because(unread.clone().unwrap_or(error));
                     let again = self.again(&reference, home, unread.as_ref()).await?;
-                    // One reply may have been wrong.
+                    // If a retry from the same pack succeeded, only the response was corrupt.
                     let was_once = unread.is_none() && again.as_ref().is_some_and(|(_, home)| *home == pack);
                     if reply.damaged.is_empty() && !was_once {
                         tracing::warn!(%key, error = damaged.told(), "a pack is damaged");
@@ -162,8 +161,8 @@ impl Fetcher {
         Ok(reply)
     }
 
-    /// Tries all homes of a chunk by itself that could not be read, or opened, with its neighbours in a
-    /// pack. Says in which it was found.
+    /// Retries a chunk that failed in a combined request, trying each of its locations. Also returns the pack that had
+    /// it.
     async fn again(
         &self,
         reference: &ChunkRef,
@@ -171,12 +170,12 @@ impl Fetcher {
         unread: Option<&RepoError>,
     ) -> Result<Option<(Bytes, ObjectName)>, RepoError> {
         let mut homes = self.index.homes(&reference.id).await?;
-        // Whoever said where in the pack it lies may have lied, and somebody else not.
+        // One index entry may have a false offset while another for the same pack is correct.
         homes.retain(|other| *other != home);
         match unread.map(|error| error.kind) {
             None => homes.insert(0, home),
             Some(Kind::NotFound) => homes.retain(|other| other.pack.name != home.pack.name),
-            // To fail again may take it minutes.
+            // Try it last, because another failure may take minutes.
             Some(_) => homes.push(home),
         }
         if let Some(found) = self.first_whole(reference, &homes).await? {
@@ -187,7 +186,7 @@ impl Fetcher {
         self.first_whole(reference, &more).await
     }
 
-    /// The chunk out of the first of these homes that has it, and which pack that is.
+    /// Returns the first intact copy among these locations, with its pack.
     async fn first_whole(
         &self,
         reference: &ChunkRef,

@@ -55,7 +55,7 @@ pub struct View {
 }
 
 impl View {
-    /// Nothing is read before something is asked.
+    /// Creates a view without reading anything.
     pub fn new(context: Context, segments: Segments) -> Self {
         let index = Arc::new(Index::new(context.clone(), segments));
         let cache_fetcher = Fetcher::new(context.clone(), index.clone(), READS_IN_FLIGHT).without_buffer_pool();
@@ -71,7 +71,7 @@ impl View {
         })
     }
 
-    /// What is at an absolute path of a snapshot; none if that is its root, and only leads to what was backed up.
+    /// The entry at an absolute path, or `None` for the root if that was not itself a source.
     pub async fn entry(&self, snapshot: &Snapshot, path: &Path) -> Result<Option<Entry>, RepoError> {
         let names = paths::components(path)?;
         if names.is_empty() {

@@ -31,14 +31,14 @@ pub struct Snapshot {
     pub id: SnapshotId,
     /// Its commit object.
     pub object: ObjectName,
-    /// What was signed.
+    /// The signed body of the commit.
     pub commit: CommitBody,
-    /// What a person wants to know.
+    /// The decrypted manifest.
     pub manifest: Manifest,
 }
 
 impl Snapshot {
-    /// What a guest is shown in the place of a snapshot.
+    /// The snapshot that a guest sees for a share.
     pub fn of_excerpt(excerpt: &Excerpt) -> Result<Self, RepoError> {
         let (object, commit) = (excerpt.object, excerpt.commit.clone());
         let manifest = Manifest::decode(&excerpt.manifest.0, &commit.nodes);
@@ -91,9 +91,8 @@ fn open(keys: &Keys, object: ObjectName, bytes: &[u8]) -> Result<Snapshot, RepoE
     Ok(Snapshot { id: SnapshotId(object.hash.0), object, commit, manifest })
 }
 
-/// Reads several snapshots, some at a time. What was listed before comes from the
-/// cache: a list says what was committed, not what is whole. A storage that gives no answer
-/// is not waited for again.
+/// Reads several snapshots concurrently. It uses cached commits, so success does not prove that the stored ones are
+/// intact. After the storage fails to answer once, no further requests are made.
 pub async fn show_all(context: &Context, objects: &[ObjectName]) -> Vec<Result<Snapshot, RepoError>> {
     let silent = OnceLock::new();
     let shown = stream::iter(objects.to_vec()).map(|object| show_kept(context, object, &silent));

@@ -1,7 +1,7 @@
 //! Reads tree nodes from the cache, or else from the storage, a whole tree pack at a time.
 //!
-//! Invariant: whatever came from cache or store is opened against the reference
-//! that asked for it, so damage is an error here and never an entry.
+//! Invariant: every node, cached or stored, is verified against its reference, so damage yields an error and never a
+//! false entry.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -35,15 +35,15 @@ const PACKS_KEPT: usize = 3;
 /// A pack up to this length is read whole when one tree chunk of it is asked for.
 const PACK_WHOLE_MAX: u32 = 2 * limits::TREE_PACK_BYTES_TARGET as u32;
 
-/// Makes something of a node's sealed bytes, or says how they are damaged.
+/// Decrypts and verifies a node.
 type Open<'a, T> = dyn FnMut(&[u8]) -> Result<T, RepoError> + Send + 'a;
 
 /// Packs that were read.
 #[derive(Default)]
 struct Packs {
-    /// The last of them, whole.
+    /// The most recently fetched whole packs.
     whole: VecDeque<(ObjectName, Bytes)>,
-    /// Those of which only parts can be read.
+    /// Damaged packs, which are read by range instead.
     in_parts: BTreeSet<ObjectName>,
 }
 
@@ -66,7 +66,7 @@ pub struct TreeReader {
     context: Context,
     index: Arc<Index>,
     packs: Mutex<Packs>,
-    /// Tree chunks read since the last [`TreeReader::take_read`], if someone wants to know.
+    /// Tree chunks read since the last [`TreeReader::take_read`], if recording is enabled.
     read: Option<Mutex<Vec<ChunkId>>>,
 }
 
@@ -88,7 +88,7 @@ impl TreeReader {
         read.unwrap_or_default()
     }
 
-    /// Reads a node by its id, from the cache or from one of its homes, the first of which `open` takes.
+    /// Reads a node from the cache, or else from the first location whose bytes `open` accepts.
     async fn read<T>(&self, id: &ChunkId, open: &mut Open<'_, T>) -> Result<T, RepoError> {
         let mut shared = self.context.keys.excerpt.iter().flat_map(|excerpt| &excerpt.nodes);
         if let Some(sealed) = shared.find(|sealed| chunk::id_of(&sealed.0) == *id) {
@@ -125,8 +125,7 @@ impl TreeReader {
         Err(damage)
     }
 
-    /// What lies in one of the node's homes, or how that is damaged. Fails if the store does
-    /// not answer.
+    /// Reads a node from one location. The inner error is damage; the outer one is a failed request.
     async fn open_at<T>(
         &self,
         home: &Home,
@@ -136,7 +135,7 @@ impl TreeReader {
         let pack = self.context.keys.pack(home.pack.name);
         let mut opened = self.open_once(home, id, open).await;
         if opened.as_ref().is_err_and(|error| error.kind == Kind::Corrupt) {
-            // What is damaged may lie elsewhere in the pack, and a reply may have been wrong.
+            // Retry by range: the damage may be elsewhere in the pack, or only in the response.
             self.packs().read_in_parts(home.pack.name);
             opened = self.open_once(home, id, open).await;
         }
@@ -174,7 +173,7 @@ impl TreeReader {
             Some(bytes) => bytes,
             None => {
                 let got = self.context.objects.get(&key, None).await;
-                // No later backup is to rely on what cannot be read whole.
+                // Later backups must not reuse a pack that cannot be read completely.
                 let bytes = got.inspect_err(|error| {
                     if error.kind == Kind::Corrupt {
                         self.context.distrust.add(key);
@@ -198,7 +197,7 @@ impl TreeReader {
         self.read(&reference.id, &mut |sealed| opener.open_node(&self.context.keys, sealed, reference)).await
     }
 
-    /// What one node of a directory has.
+    /// Reads one node of a directory.
     pub async fn names(&self, branch: &Branch) -> Result<Names, RepoError> {
         let node = self.open(&branch.node).await?;
         tree::decode(&node, branch).map_err(|error| RepoError::decoding(format_args!("tree {}", branch.node.id), error))
@@ -225,7 +224,7 @@ impl TreeReader {
         self.read(id, open).await
     }
 
-    /// The next piece of a file that is no list, with the lists between read.
+    /// The next piece of a file, with nested lists expanded.
     pub async fn next_piece(&self, cursor: &mut Cursor<Piece>) -> Result<Option<Piece>, RepoError> {
         while let Some(piece) = cursor.next() {
             match &piece {
@@ -236,7 +235,7 @@ impl TreeReader {
         Ok(None)
     }
 
-    /// The entry at a path below a directory; None if there is none. Fails if it may be in what cannot be read.
+    /// The entry at a path below a directory, if it exists. Fails if a node on that path is unreadable.
     pub async fn find(&self, directory: Directory, path: &[Blob]) -> Result<Option<Entry>, RepoError> {
         let (mut directory, mut found) = (directory, None);
         for name in path {
@@ -301,7 +300,7 @@ impl DirectoryStream {
         Self { cursor, entries: Vec::new().into_iter(), last: None, after }
     }
 
-    /// The next entry. After a part that cannot be read, the next call goes on behind it.
+    /// The next entry. After an error, the next call continues past the unreadable node.
     pub async fn next(&mut self, trees: &TreeReader) -> Result<Option<Entry>, RepoError> {
         loop {
             if let Some(entry) = self.entries.next() {

@@ -1,7 +1,7 @@
 //! A depth-first walk of a snapshot's tree, in the order of names.
 //!
-//! Invariant: no recursion, and of each directory on the way one node is held.
-//! A part of a tree that cannot be read costs what is in it, and the walk goes on behind it.
+//! Invariant: the walk does not recurse, and holds one node for each open directory. An unreadable node loses only its
+//! own subtree.
 
 use std::path::{Path, PathBuf};
 
@@ -16,12 +16,12 @@ use crate::{
     view::trees::{DirectoryStream, TreeReader},
 };
 
-/// What a walk comes to.
+/// An event of the walk.
 #[derive(Debug)]
 pub enum Event {
     /// A directory begins.
     Enter(PathBuf, Entry),
-    /// Everything in the directory was told.
+    /// A directory ends.
     Leave(PathBuf),
     /// Something else than a directory.
     Other(PathBuf, Entry),
@@ -40,7 +40,7 @@ struct DirectoryFrame {
 }
 
 impl Walk {
-    /// Starts in a directory, which itself is not told.
+    /// Starts inside a directory, which gets no events of its own.
     pub fn new(path: PathBuf, content: Directory) -> Self {
         Self { stack: vec![DirectoryFrame { path, stream: Some(DirectoryStream::new(content)) }] }
     }
@@ -62,7 +62,7 @@ impl Walk {
         Ok(Self { stack })
     }
 
-    /// Goes on.
+    /// Returns the next event, or `None` at the end.
     pub async fn next(&mut self, trees: &TreeReader) -> Result<Option<Event>, RepoError> {
         let depth = self.stack.len();
         let Some(level) = self.stack.last_mut() else { return Ok(None) };
@@ -84,7 +84,7 @@ impl Walk {
             }
             Ok(None) => {
                 let ended = self.stack.pop();
-                // The directory at which the walk started was not told.
+                // The starting directory had no `Enter`, so it gets no `Leave`.
                 Ok(ended.filter(|_| !self.stack.is_empty()).map(|level| Event::Leave(level.path)))
             }
             Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {

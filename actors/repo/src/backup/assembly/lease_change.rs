@@ -1,13 +1,12 @@
 //! Carries the assembly's state from one lease to the next.
 //!
-//! Invariant: what a commit needs is closed in copies, so the backup goes on as if there had
-//! been none. The tree of a part has each open directory as far as it goes, and nothing of
-//! the file that is being read.
+//! Invariant: a commit closes copies of the open directories, so it does not affect the rest of the backup. A part's
+//! tree has the entries read so far, without the file that is being read.
 
 use super::*;
 
 impl Assembly {
-    /// Makes what a commit needs of all that there is so far.
+    /// Finishes the trees and packs for a commit of everything read so far.
     pub fn conclude(&mut self) -> Result<Assembled, RepoError> {
         if self.complete && self.directories.len() != 1 {
             return Err(RepoError::internal("a directory was not closed"));
@@ -30,8 +29,7 @@ impl Assembly {
         Ok(Assembled { root, stats, volumes, coverage, owners, held, problems, complete: self.complete, ready })
     }
 
-    /// Makes a node of what there is of the file that is being read, and of an import's files: nothing else says yet
-    /// that it is needed.
+    /// Creates a node that references the chunks of the unfinished file and of imported files, which no tree does yet.
     fn hold(&mut self) -> Result<Option<ChunkId>, RepoError> {
         if self.complete {
             return Ok(None);
@@ -56,7 +54,7 @@ impl Assembly {
         self.directories.iter().skip(1).map(|directory| directory.entry.name.clone()).collect()
     }
 
-    /// What the trees need that are being made: all that was made so far is found through it.
+    /// The references of the unfinished trees, from which all data so far is reachable.
     pub fn needs(&self) -> Needs {
         let mut needs = Needs::default();
         for open in self.directories.iter().map(|directory| directory.nodes.needs()) {
@@ -70,12 +68,11 @@ impl Assembly {
         needs
     }
 
-    /// Goes on under the lease of these arguments. `unstored` is what the one before has not
-    /// stored.
+    /// Resumes under a new lease. `unstored` holds the objects that the previous one did not upload.
     pub fn go_on(&mut self, arguments: AssemblyArguments, unstored: &[Ready]) {
         self.arguments = arguments;
         self.complete = true;
-        // What is stored is found in the index from now on.
+        // Uploaded chunks are now found through the index.
         self.pending.clear();
         for ready in unstored {
             if let ReadyKind::Pack { rows, .. } = &ready.kind {
@@ -84,7 +81,7 @@ impl Assembly {
         }
     }
 
-    /// Counts anew what is told of each commit by itself.
+    /// Resets the statistics that are reported per commit.
     pub fn count_anew(&mut self) {
         self.stats = Stats { bytes_read: 0, bytes_new: 0, chunks_new: 0, ..self.stats };
     }

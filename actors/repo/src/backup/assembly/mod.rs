@@ -46,32 +46,30 @@ use crate::{
     problems::Problems,
 };
 
-/// What an assembly is given.
 pub struct AssemblyArguments {
     pub keys: Arc<Keys>,
     pub cache: Arc<dyn Cache>,
     /// Tree chunks known by their plaintext: those of the parent snapshot.
     pub known_trees: Arc<KnownChunks>,
-    /// Tree chunks that a dead lease left in storage.
+    /// Tree nodes in the packs adopted from expired leases.
     pub left_trees: BTreeSet<ChunkId>,
 }
 
-/// Everything but the packs and the index, once the walk has come to its end, or to that
-/// of a part.
+/// The input for a commit, at the end of the walk or of a part.
 pub struct Assembled {
     /// The root directory.
     pub root: Entry,
-    /// Where its file systems are.
+    /// The mount points of its volumes.
     pub volumes: Vec<Blob>,
     /// The disks that a complete backup has read or missed.
     pub coverage: Coverage,
-    /// To whom something in it belongs.
+    /// The users and groups that its entries refer to.
     pub owners: Owners,
-    /// The node that holds what was read of a file that goes on in the next part.
+    /// The node that references the chunks of a file that continues in the next part.
     pub held: Option<ChunkId>,
-    /// What it came to so far.
+    /// The totals so far.
     pub stats: Stats,
-    /// What could not be read.
+    /// The paths that could not be read.
     pub problems: Problems,
     /// Whether the walk came to its end.
     pub complete: bool,
@@ -103,18 +101,17 @@ impl Owners {
     }
 }
 
-/// The state.
 pub struct Assembly {
     arguments: AssemblyArguments,
     sealed_buffers: Arc<Buffers>,
     sealer: ChunkEncryptor,
     directories: Vec<Directory>,
-    /// What the file that is being read has so far.
+    /// The pieces of the current file.
     file: ListBuilder<Piece>,
     links: BTreeMap<(u32, u64), Linked>,
     imported: ImportedContents,
     owners: Owners,
-    /// Of the part that has come to its end.
+    /// The volumes of the part that has just ended.
     volumes: Vec<Blob>,
     coverage: Coverage,
     data: OpenPack,
@@ -129,20 +126,19 @@ pub struct Assembly {
 
 #[derive(Clone, Default)]
 struct Directory {
-    /// Itself, with nothing in it yet.
+    /// The directory's entry, without content.
     entry: Entry,
     nodes: NodeBuilder,
     content: ListBuilder<Branch>,
 }
 
-/// A file with names still to come.
+/// A file with hard links that are yet to be seen.
 struct Linked {
     names_left: u64,
     entry: Entry,
 }
 
 impl Assembly {
-    /// Nothing yet; the root directory is open.
     pub fn new(arguments: AssemblyArguments, sealed_buffers: Arc<Buffers>) -> Result<Self, RepoError> {
         Ok(Self {
             sealer: ChunkEncryptor::new(arguments.keys.domain.codec)?,
@@ -165,7 +161,7 @@ impl Assembly {
         })
     }
 
-    /// Takes the next batch of the row; returns the objects that it completed.
+    /// Adds the next batch in sequence, and returns the objects that it completed.
     pub fn absorb(&mut self, batch: EncryptedBatch) -> Result<Vec<Ready>, RepoError> {
         let EncryptedBatch { sealed, chunks, items, items_len, problems, mut credit, .. } = batch;
         self.problems.merge(problems);
@@ -251,7 +247,7 @@ impl Assembly {
         self.piece(Piece::Chunk(reference))
     }
 
-    /// The file that is being read goes on with this.
+    /// Appends a piece to the current file.
     fn piece(&mut self, piece: Piece) -> Result<(), RepoError> {
         let mut file = std::mem::take(&mut self.file);
         file.push(piece, &mut |node| self.node(node))?;

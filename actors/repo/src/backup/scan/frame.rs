@@ -13,19 +13,18 @@ use crate::{
 
 /// A directory being walked, and what of it is still to be visited.
 pub struct Frame {
-    /// Itself. None on the way to a source: that is reached by its path, as it was named.
+    /// `None` for an ancestor of a source, because sources are opened by their full path.
     pub directory: Option<Arc<dyn Directory>>,
-    /// Whether patterns in files leave it out, or one above it, and it is only on the way to a source.
+    /// Whether an ignore file excludes it or an ancestor, so that it is walked only to reach a source.
     pub is_left_out: bool,
     pub waiting: Waiting,
     pub parents: Parents,
-    /// Names that were listed, and by which nothing was found.
+    /// Names that were listed but then not found.
     pub unfound: Vec<Blob>,
     pub omitted: Omitted,
 }
 
 impl Frame {
-    /// At the first name.
     pub fn new(directory: Option<Arc<dyn Directory>>, waiting: Waiting, parents: Parents) -> Self {
         Self { directory, is_left_out: false, waiting, parents, unfound: Vec::new(), omitted: Omitted::default() }
     }
@@ -34,20 +33,20 @@ impl Frame {
 /// Names to be visited, in order.
 pub struct Waiting {
     names: Names,
-    /// The place of the next one.
+    /// The index of the next name.
     next: usize,
     told: BTreeMap<Blob, NamedSource>,
 }
 
-/// A name that a person told.
+/// An entry that is a source or leads to one.
 pub struct NamedSource {
     pub plan: Plan,
-    /// Whether all of the directory is walked, so that it is visited anyway.
+    /// Whether the directory listing has it too, so that it would be visited anyway.
     pub is_listed: bool,
 }
 
 impl Waiting {
-    /// What a directory told, sorted, and what a person told of it.
+    /// Merges a sorted directory listing with the planned names.
     pub fn listed(mut names: Names, plans: BTreeMap<Blob, Plan>) -> Self {
         let os = |name: &Blob| OsStr::from_bytes(&name.0).to_owned();
         let told = plans.into_iter().map(|(name, plan)| {
@@ -63,7 +62,7 @@ impl Waiting {
         Self { names, next: 0, told }
     }
 
-    /// What a person told.
+    /// Visits only the planned names.
     pub fn named(plans: BTreeMap<Blob, Plan>) -> Self {
         Self::listed(Names::default(), plans)
     }
@@ -73,7 +72,7 @@ impl Waiting {
         self.names.get(self.next).map(paths::blob)
     }
 
-    /// Goes on to the one after `name`, which is the next; says what a person told of that.
+    /// Advances past `name`, which must be the next one, and returns its plan, if any.
     pub fn pass(&mut self, name: &Blob) -> Option<NamedSource> {
         self.next += 1;
         self.told.remove(name)
@@ -82,10 +81,10 @@ impl Waiting {
 
 /// The source that is being walked.
 pub struct Within {
-    /// How many frames there are while the walk is in it.
+    /// The stack depth of its frame.
     pub depth: usize,
     /// The file system that it is on.
     pub device: u64,
-    /// Whether it was named in spite of patterns in files above it: these do not hold in it.
+    /// Whether ignore files above it would exclude it. Their patterns then do not apply inside it.
     pub is_apart: bool,
 }

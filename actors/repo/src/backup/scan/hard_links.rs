@@ -1,9 +1,7 @@
 //! Tracks hard-linked files that were already read, so that their other names are not read again.
 //!
-//! Invariant: what it knows, the assembly knows: a file is remembered from its first
-//! name until its last, by the number of names that it had when it was first seen. A
-//! further name has the content of the first only if the file is what it was then: one that
-//! changed in between, or whose inode is another file by now, is read for this name anew.
+//! Invariant: the assembly also tracks every file tracked here, until as many links were seen as the file first had. A
+//! link reuses the content only if the file is unchanged; after a change or inode reuse, it is read again.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +15,7 @@ use protocol::{
     limits,
 };
 
-/// What remembering a file costs beside its pieces: here and in the assembly.
+/// The memory for tracking one file here and in the assembly, excluding its pieces.
 const LINK_BYTES: usize = 256;
 
 /// The files, by volume and inode.
@@ -33,7 +31,7 @@ struct Link {
     bytes: usize,
 }
 
-/// What moves when a file changes.
+/// The attributes that reveal a change to a file.
 #[derive(PartialEq, Eq)]
 struct Version {
     len: u64,
@@ -42,9 +40,8 @@ struct Version {
 }
 
 impl Links {
-    /// Remembers a file whose first name this is, with about so many pieces; false if it
-    /// has no other or there is no more room. Its other names are then read as well, and
-    /// still are hard links: their volume and inode say so.
+    /// Tracks a file of about `pieces` pieces. Returns false if it has no other links or the table is full. Untracked
+    /// links are read again, but their volume and inode still identify them as hard links.
     pub fn remember(&mut self, entry: &Entry, pieces: u64) -> bool {
         let Entry { attributes, xattrs, what: What::File { len, .. }, .. } = entry else { return false };
         let pieces = usize::try_from(pieces).map_or(SHORT_MAX, |pieces| pieces.min(SHORT_MAX));
@@ -61,7 +58,7 @@ impl Links {
         true
     }
 
-    /// Whether this is a further name of a file that is remembered, and has not changed since.
+    /// Counts a link, and returns whether its file is tracked and unchanged.
     pub fn take(&mut self, attributes: &Attributes, len: u64) -> bool {
         let key = (attributes.volume, attributes.inode);
         let Some(link) = self.seen.get_mut(&key) else { return false };
@@ -82,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_remembered_stays_within_the_bound() {
+    fn link_table_stays_within_its_memory_limit() {
         let xattr = Xattr { name: Blob(b"user.long".to_vec()), value: Blob(vec![0; 60_000]) };
         let entry = |inode| {
             let attributes = Attributes { inode, links: 2, ..Attributes::default() };

@@ -1,21 +1,17 @@
 //! Detects files that could change after they were read without any change to their timestamps.
 //!
-//! Times are all that tells the next backup that a file changed, and they say less than it
-//! seems. They move by ticks, so a second change within one leaves no trace. And a store to a
-//! file through a shared map moves them only if it is the first to a page that is clean: until
-//! the kernel has written that page out, whatever else is stored to it moves nothing. Linux
-//! writes after half a minute, by default, and after ten on machines that spare their disks.
+//! The next backup relies on timestamps, which can miss changes. Two changes within one clock tick share a timestamp. A
+//! write through a shared mmap updates it only if the page was clean, so later writes go unnoticed until write-back.
+//! Linux writes back after 30 seconds by default, and after ten minutes in laptop mode.
 //!
-//! Invariant: a file is settled only if its last change was over a while before it was
-//! opened, and no process that can be seen could store to it through a map made before.
-//! A map that is made later starts with a store that moves the times.
+//! Invariant: a file is settled only if it last changed some time before it was opened, and no visible process had a
+//! writable mapping of it. The first write through a later mapping updates the timestamps.
 //!
-//! A file with holes has to rest longer: OpenZFS before 2.2.2 may show a hole for a moment where
-//! something was just written, and compresses so that any file may seem to have some.
+//! Sparse files need a longer delay: OpenZFS before 2.2.2 can briefly report new data as a hole, and its compression
+//! can make any file appear sparse.
 //!
-//! What remains: maps of processes that cannot be seen (another user's, for who is not root;
-//! another machine's, on a network file system); file systems in memory alone, and machines
-//! told to keep pages for more than an hour: such pages are never clean.
+//! Not covered: mappings of invisible processes (other users' without root, or other machines' on a network file
+//! system), in-memory file systems, and systems that keep pages dirty for more than an hour.
 
 use std::collections::BTreeSet;
 
@@ -24,29 +20,28 @@ use protocol::time::UnixMillis;
 
 /// A file that changed less than this before it was read may change again within the tick.
 const TICK_MS: u64 = 2000;
-/// After this long a file system has written down what it will show as holes: ZFS takes 5 s, unless told otherwise.
+/// The delay after which holes are reported reliably. ZFS needs 5 s by default.
 const HOLES_MS: u64 = 60_000;
-/// After this long no page is still to be written out.
+/// The delay after which all dirty pages are assumed to be written back.
 const WRITTEN_MS: u64 = 3600 * 1000;
-/// Files that changed since maps were looked at last are not worth another look sooner.
+/// The minimum interval between samples of the mappings.
 const RESAMPLE_MS: u64 = 10_000;
 
-/// What is known of maps.
+/// Caches the latest sample of memory mappings.
 #[derive(Default)]
 pub struct Settling {
     looked: Option<MapsSample>,
 }
 
-/// Which files were mapped at some moment.
+/// The inodes that were mapped for writing at one time.
 struct MapsSample {
     at: UnixMillis,
-    /// None: nobody knows.
+    /// `None` if they could not be determined.
     mapped: Option<BTreeSet<u64>>,
 }
 
 impl Settling {
-    /// Whether a file that was just opened, and is like this, can change only so that its times
-    /// tell. `began` is a moment before it was opened.
+    /// Whether any later change to a newly opened file will show in its timestamps. `began` precedes the open.
     pub fn is_settled(&mut self, files: &dyn Files, clock: &dyn Clock, metadata: &Metadata, began: UnixMillis) -> bool {
         let changed_ms = i128::from(metadata.ctime.secs) * 1000 + i128::from(metadata.ctime.nanos / 1_000_000);
         let rested = |since: u64, until: UnixMillis| changed_ms + i128::from(since) <= i128::from(until.0);
@@ -58,11 +53,11 @@ impl Settling {
         }
         let is_stale = |look: &MapsSample| {
             let age = began.0.checked_sub(look.at.0);
-            // A look in the future was at a clock that was set since.
+            // A sample from the future means that the clock was set back.
             age.is_none_or(|age| age >= RESAMPLE_MS && !rested(TICK_MS, look.at))
         };
         if self.looked.as_ref().is_none_or(is_stale) {
-            // The moment comes first: a map that is made while others are looked at is a later one.
+            // Take the time first, so that a mapping created during the scan counts as later.
             let at = clock.now();
             self.looked = Some(MapsSample { at, mapped: files.mapped() });
         }

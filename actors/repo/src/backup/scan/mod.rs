@@ -1,11 +1,9 @@
 //! The directory walk: reads directories and files, splits files into chunks, and fills batches.
 //!
-//! It blocks, so it runs a step at a time on `Blocking`, and keeps everything in
-//! itself between steps, and between leases. What it needs of the parent snapshot it asks
-//! for, and goes on when that was supplied.
+//! It blocks, so it runs one step at a time on `Blocking`, and keeps its state between steps and leases. When it needs
+//! a node of the parent snapshot, it returns a request and resumes once that is supplied.
 //!
-//! Invariant: what cannot be read is a problem of that path alone. Only a stream, which
-//! nobody can read again, fails as a whole.
+//! Invariant: a read error affects only its path. Only a stream, which cannot be read again, fails the whole backup.
 
 mod appended;
 mod disks;
@@ -80,39 +78,36 @@ use crate::{
     progress::Progress,
 };
 
-/// What an item is taken to weigh, beside what it holds.
+/// The estimated memory of an item, excluding its variable-length data.
 const ITEM_LEN: usize = 256;
 
-/// What a step came to.
+/// The result of one step of the walk.
 #[derive(Debug)]
 pub enum Step {
-    /// A batch is full, or the walk has come to its end, or to that of this part.
+    /// A batch is full, or the walk has finished or paused.
     Batch(Batch),
     /// Something must be supplied before the next step.
     Need(Need),
-    /// The backup is to end with this: a stream broke.
+    /// Reading a stream failed, which ends the backup.
     Failed(RepoError),
 }
 
-/// What the walk cannot get by itself.
+/// A node of a parent snapshot that the reader must fetch for the walk.
 #[derive(Debug, Clone)]
 pub enum Need {
-    /// What a node of a directory has in the parent's tree.
+    /// A directory node.
     Names(Branch),
-    /// A list of pieces in it.
+    /// A file's piece list.
     Pieces(PieceList),
 }
 
 /// The answer to a [`Need`]; None if it cannot be read.
 #[derive(Debug)]
 pub enum Supply {
-    /// What the node has.
     Names(Option<Names>),
-    /// The list.
     Pieces(Option<Vec<Piece>>),
 }
 
-/// What a walk is given.
 pub struct ScannerArguments {
     pub files: Arc<dyn Files>,
     pub clock: Arc<dyn Clock>,
@@ -120,7 +115,6 @@ pub struct ScannerArguments {
     pub cutter: Cutter,
     pub buffers: Arc<Buffers>,
     pub progress: Arc<Progress>,
-    /// What is walked.
     pub plan: Plan,
     /// The exclusion rules.
     pub matcher: Matcher,
@@ -134,9 +128,9 @@ pub struct ScannerArguments {
     pub disks: Disks,
     /// Chunks of the parents that were lost since.
     pub suspects: Arc<Suspects>,
-    /// Where it puts what files were in the parents that are read again.
+    /// Receives the parents' chunks of files that are read again.
     pub known: Arc<KnownChunks>,
-    /// The walk pauses where it is once this says so.
+    /// Pauses the walk.
     pub wind_up: CancellationToken,
 }
 
@@ -155,7 +149,7 @@ pub struct Scanner {
     stack: Vec<Frame>,
     /// Directories of the parent snapshot that were decoded before the walk needed them.
     ahead: Window,
-    /// The source that is being walked; none on the way to one.
+    /// The sources that contain the current directory, outermost first.
     within: Vec<Within>,
     /// The same sources, as the matcher needs them.
     sources: Vec<Source>,
@@ -180,7 +174,6 @@ pub struct Scanner {
 }
 
 impl Scanner {
-    /// At the start of the walk.
     pub fn new(arguments: ScannerArguments) -> Self {
         Self::with(arguments, None)
     }
@@ -224,7 +217,7 @@ impl Scanner {
         scanner
     }
 
-    /// Has the walk start with a file in the root directory whose content is this stream.
+    /// Starts the walk by reading `stream` as a file in the root directory.
     pub fn read_first(&mut self, name: Blob, stream: Box<dyn SourceFile>) -> Result<(), RepoError> {
         let path = crate::paths::join(&self.path, &name);
         let open = Open::stream(path, name, stream);
@@ -238,8 +231,7 @@ impl Scanner {
         probe::limit(Limit::BatchBytes, limits::BATCH_BYTES).max(self.cutter.max()) + limits::INLINE_BYTES_MAX
     }
 
-    /// Goes on until a batch is full, something is needed, or the walk has come to its end,
-    /// or to that of this part.
+    /// Runs until a batch is full, a parent node is needed, or the walk finishes or pauses.
     pub fn step(&mut self) -> Step {
         let step = self.advance();
         self.progress.access(None);
@@ -273,7 +265,7 @@ impl Scanner {
         }
     }
 
-    /// Stands still, in the middle of a file if that is where it is.
+    /// Pauses the walk, even in the middle of a file, and returns the part's last batch.
     fn pause(&mut self) -> Batch {
         let mut batch = match self.open.take() {
             Some(open) => self.break_off(open),
@@ -284,8 +276,8 @@ impl Scanner {
         batch
     }
 
-    /// Goes on from where it paused under another lease, which allows other parents: each
-    /// directory that is open as it is in them, from the root down.
+    /// Resumes under a new lease. `parents` holds each open directory's versions in that lease's parent snapshots, from
+    /// the root down.
     pub fn go_on(
         &mut self,
         parents: Vec<Vec<Directory>>,
@@ -296,7 +288,7 @@ impl Scanner {
             frame.parents = Parents::new(directories);
         }
         if let Some(open) = &mut self.open {
-            // What was lost is told of this lease's parents: the file is looked up in them.
+            // The suspects refer to the new lease's parents, so look the file up again in those.
             open.former = None;
         }
         self.ahead = Window::default();
@@ -325,7 +317,7 @@ impl Scanner {
             }
             Supply::Pieces(pieces) => match (&mut self.taking, pieces) {
                 (Some(taking), Some(pieces)) => taking.cursor.enter(pieces),
-                // The parent's list cannot be read, so the file is, again.
+                // The parent's piece list is unreadable, so read the file again.
                 (Some(_), None) => {
                     if let Some(name) = self.taking.take().map(|taking| taking.entry.name) {
                         self.start_reading(crate::paths::join(&self.path, &name), name, Vec::new());
@@ -372,7 +364,7 @@ impl Scanner {
         batch
     }
 
-    /// What is kept of what `lstat` said of something in the directory being walked, or of that itself.
+    /// The attributes to store for the current directory or one of its entries.
     fn attributes(&mut self, metadata: &Metadata) -> Attributes {
         let path = std::mem::take(&mut self.path);
         let attributes = self.attributes_at(&path, metadata);
@@ -380,7 +372,7 @@ impl Scanner {
         attributes
     }
 
-    /// The same of something in or at this directory.
+    /// The attributes to store for `directory` or one of its entries.
     fn attributes_at(&mut self, directory: &Path, metadata: &Metadata) -> Attributes {
         let volume = self.volumes.number(metadata.device, directory);
         Attributes {
@@ -392,7 +384,7 @@ impl Scanner {
             birth: metadata.birth,
             inode: metadata.inode,
             volume: volume.unwrap_or_default(),
-            // What is on a file system that has no number cannot be told from others of its inode.
+            // Without a volume number the inode is ambiguous, so hard links are not recorded.
             links: if volume.is_some() { metadata.links } else { 1 },
         }
     }
@@ -417,8 +409,7 @@ impl Scanner {
         self.problem(path, format!("its extended attributes were not backed up: {}", describe(error)));
     }
 
-    /// The extended attributes as they were `read`. Those that cannot be read are a problem,
-    /// but no reason to leave something out.
+    /// Returns the extended attributes. A read error is reported, but the entry is still backed up.
     fn xattrs(&mut self, path: &Path, read: io::Result<Vec<Xattr>>) -> Vec<Xattr> {
         read.unwrap_or_else(|error| {
             self.problem_of_xattrs(path, &error);
@@ -452,7 +443,7 @@ fn broken_stream(error: &io::Error) -> RepoError {
     RepoError::invalid(format!("reading the stream failed, so no snapshot was created: {error}"))
 }
 
-/// What entries are taken to weigh beside what an item does.
+/// The estimated memory of extended attributes.
 fn xattrs_len(xattrs: &[Xattr]) -> usize {
     xattrs.iter().map(|xattr| size_of::<Xattr>() + xattr.len()).sum()
 }

@@ -9,21 +9,20 @@ use protocol::format::{
 
 use crate::backup::known_chunks::KnownChunks;
 
-/// How far ahead of what is read the parents' chunks are learned, in chunks of average length: what is
-/// deleted pulls them forward.
+/// The look-ahead in the parents' chunk lists, in average chunks. Deletions shift later chunks to earlier offsets.
 const AHEAD: u64 = 256;
 
 /// The chunks that a file had.
 #[derive(Default)]
 pub(super) struct PreviousChunks {
-    /// In each parent, up to which offset they were learned.
+    /// For each parent, a cursor and the offset that it has reached.
     lists: Vec<(Cursor<Piece>, u64)>,
-    /// The one that waits for a list.
+    /// The index of the cursor that awaits a piece list.
     waiting: usize,
 }
 
 impl PreviousChunks {
-    /// Of a file that was these in the parents.
+    /// Starts from the file's entries in the parents.
     pub fn new(before: Vec<Entry>) -> Self {
         let content = |entry: Entry| match entry.what {
             What::File { content, .. } => Some((Cursor::new(content), 0)),
@@ -32,8 +31,7 @@ impl PreviousChunks {
         Self { lists: before.into_iter().filter_map(content).collect(), waiting: 0 }
     }
 
-    /// Learns what is needed when reading has come to this offset. Some: this list must be supplied
-    /// first.
+    /// Adds the chunks up to `read` plus the look-ahead to `known`. Returns a list if that must be supplied first.
     pub fn learn(&mut self, read: u64, average: usize, known: &KnownChunks) -> Option<PieceList> {
         let end = read.saturating_add(AHEAD * average as u64);
         for (number, (cursor, at)) in self.lists.iter_mut().enumerate() {
@@ -58,7 +56,7 @@ impl PreviousChunks {
         None
     }
 
-    /// Hands over that list. None if it cannot be read: the rest is not known.
+    /// Supplies the requested list. If it is unreadable (`None`), the rest of that parent's chunks are skipped.
     pub fn supply(&mut self, pieces: Option<Vec<Piece>>) {
         if let Some((cursor, at)) = self.lists.get_mut(self.waiting) {
             match pieces {

@@ -22,14 +22,13 @@ use super::{
 };
 use crate::{backup::parent::Before, paths};
 
-/// How often a file that changed while it was read is read again at once.
+/// The number of immediate retries for a file that changed while it was read.
 const RETRIES: u32 = 2;
 /// A longer file would most likely change again. It is read again only once, to verify that it is only appended to.
 const RETRY_BYTES_MAX: u64 = 64 << 20;
 /// A long file that changed less than this before it was opened is expected to grow, which saves that retry.
 const BUSY_SECS: i64 = 5;
-/// A shorter hole is read as zeros: they compress to nothing, and a file is not cut
-/// into more pieces than its content asks for.
+/// Shorter holes are read as zeros, which compress well and avoid fragmenting the file into many pieces.
 const HOLE_BYTES_MIN: u64 = 64 << 10;
 
 /// A file being read.
@@ -37,17 +36,17 @@ pub(super) struct Open {
     path: PathBuf,
     name: Blob,
     file: Box<dyn SourceFile>,
-    /// Whether it is no file but a stream: its length is not known before its end.
+    /// Whether the input can be read only once, as a stream or an import.
     is_stream: bool,
     metadata: Metadata,
-    /// Whether its times will tell if it changes from now on.
+    /// Whether any later change will show in its timestamps.
     settled: bool,
     read: u64,
-    /// Where the next hole may begin.
+    /// The offset at which the next hole may begin.
     data_end: u64,
-    /// Where in the buffer the bytes start that are not cut yet.
+    /// The buffer offset of the first byte that is not yet in a chunk.
     uncut: usize,
-    /// What it was in the parents. None: that is to be looked up.
+    /// Its chunks in the parents. `None` until they are looked up.
     pub(super) former: Option<PreviousChunks>,
     retries_left: u32,
     /// The hash of the bytes read so far, if this is the last attempt and the file is expected to change.
@@ -66,7 +65,7 @@ enum Change {
     Modified,
 }
 
-/// Where in a batch a file starts.
+/// The position of a file's start in its batch, for rolling back.
 #[derive(Default)]
 struct Start {
     batch: u64,
@@ -218,7 +217,7 @@ impl Scanner {
         None
     }
 
-    /// Closes the batch in the middle of a file: what cannot be cut yet goes to the next.
+    /// Closes the batch in the middle of a file, carrying the incomplete chunk over to the next.
     pub(super) fn break_off(&mut self, mut open: Open) -> Batch {
         self.cut(&mut open, false);
         let carry = self.filled - open.uncut;
@@ -227,7 +226,7 @@ impl Scanner {
         self.end_batch(carry)
     }
 
-    /// Passes over the hole at which reading has come, if it is one worth passing over.
+    /// Skips the hole at the read position if it is at least `HOLE_BYTES_MIN` long.
     fn pass_hole(&mut self, open: &mut Open) -> io::Result<()> {
         let len = open.metadata.len;
         let (hole_end, data_end) = match open.file.data_after(open.read)? {
@@ -269,13 +268,13 @@ impl Scanner {
             self.filling.items.truncate(items);
             self.filling.items_len = items_len;
         } else {
-            // A part of it is under way.
+            // Part of the file was already sent in an earlier batch.
             self.filled = open.uncut;
             self.item(Item::Abort, 0);
         }
     }
 
-    /// Has what the file was there be known. Some: this is needed for it.
+    /// Adds the file's previous chunks to the known chunks. Returns a request if a parent node is needed first.
     fn remember(&mut self, open: &mut Open) -> Option<Need> {
         if open.former.is_none() {
             let before = match self.stack.last_mut().map(|frame| frame.parents.lookup(&open.name)) {
@@ -300,7 +299,7 @@ impl Scanner {
         }
     }
 
-    /// A file so short that it needs no chunk, if this is one.
+    /// Takes the file's content out of the buffer if it is short enough to be stored inline.
     fn short(&mut self, open: &Open) -> Option<Content> {
         let is_here = open.start.batch == self.filling.number && open.start.items == self.filling.items.len();
         let bytes = self.filling.data.get(open.uncut..self.filled)?;
@@ -325,7 +324,7 @@ impl Scanner {
         if open.retries_left > 0 && (is_short || has_grown) {
             self.forget(&open);
             let retries_left = if is_short { open.retries_left - 1 } else { 0 };
-            // What it was is known by now.
+            // Its previous chunks are already in `known`.
             return self.try_reading(open.path, open.name, PreviousChunks::default(), retries_left);
         }
         match open.digest.take().filter(|_| has_grown) {
@@ -349,7 +348,7 @@ impl Scanner {
         if change == Change::Modified {
             self.problem(&open.path, "it changed while it was being read; the backup contains the data as it was read");
         }
-        // Without them it is not taken over as it is.
+        // If the extended attributes are missing, the next backup must not reuse this entry either.
         let unsettled = change != Change::None || !open.settled || xattrs.is_err();
         let xattrs = xattrs.unwrap_or_else(|error| {
             self.problem_of_xattrs(&open.path, &error);
@@ -367,7 +366,7 @@ impl Scanner {
     }
 }
 
-/// Whether a file has no length, and bytes all the same: some are made only when they are read.
+/// Whether a file reports a length of 0 but has content, as files that are generated on read do.
 fn is_said_to_be_empty(open: &mut Open) -> bool {
     open.read == 0
         && !open.is_stream

@@ -10,21 +10,20 @@ use protocol::format::{
 use super::{Item, Need, Scanner, Step, xattrs_len};
 use crate::paths;
 
-/// An unchanged file whose pieces are being gone through.
+/// An unchanged file whose pieces are being checked.
 pub(super) struct Taking {
     pub(super) entry: Entry,
     pub(super) cursor: Cursor<Piece>,
 }
 
 impl Scanner {
-    /// Goes on taking over an unchanged file. Some if the step ends here.
+    /// Continues to check and reuse an unchanged file. Returns `Some` if the step ends here.
     pub(super) fn take_over(&mut self) -> Option<Step> {
         let mut taking = self.taking.take()?;
-        // Its lists are read though it is not: one that is damaged shows itself here, and nowhere else
-        // before somebody restores.
+        // Read its piece lists, because damage to them would otherwise go unnoticed until a restore.
         while let Some(piece) = taking.cursor.next() {
             if piece.reference().is_some_and(|(reference, _)| self.suspects.has(&reference.id)) {
-                // It was lost since, and is stored again only if it is read again.
+                // The chunk may be lost, so read the file to store it again.
                 let path = paths::join(&self.path, &taking.entry.name);
                 self.start_reading(path, taking.entry.name.clone(), vec![taking.entry]);
                 return None;
@@ -48,9 +47,8 @@ impl Scanner {
     }
 }
 
-/// Whether a file is what the parent's entry says, as far as can be told without
-/// opening it. The number of its device says nothing: with many file systems it is
-/// another one after every start of the machine.
+/// Whether a file's metadata matches the parent's entry. The device number is ignored, because on many file systems it
+/// changes with every boot.
 pub(super) fn unchanged(entry: &Entry, metadata: &Metadata) -> bool {
     let was = &entry.attributes;
     let What::File { len, .. } = entry.what else { return false };

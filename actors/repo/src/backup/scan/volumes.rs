@@ -1,7 +1,7 @@
 //! Identifies file systems by numbers that are stable across reboots.
 //!
-//! A system may give a file system another number each time that it starts: if that stood in trees, each
-//! start would change all of them. So a file system is known again by where it is.
+//! Device numbers can change at boot, so storing them would change every tree. A file system is therefore recognized by
+//! its path.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,22 +15,21 @@ use crate::paths;
 /// The file systems of a backup.
 #[derive(Default)]
 pub struct Volumes {
-    /// By the numbers that the system gives them now.
+    /// Volume numbers by current device number.
     numbers: BTreeMap<u64, u32>,
-    /// Where each is. Empty: the number is free.
+    /// The path of each volume. An empty path marks an unused number.
     places: Vec<Blob>,
-    /// Those that were met in this backup.
+    /// The volumes seen in this backup.
     met: BTreeSet<u32>,
 }
 
 impl Volumes {
-    /// None met yet; they were here in the snapshot before.
+    /// Starts with the volume paths of the previous snapshot.
     pub fn new(places: Vec<Blob>) -> Self {
         Self { places, ..Self::default() }
     }
 
-    /// The number of the one that the system calls `device`, which is met in or at this directory. None: there
-    /// are too many.
+    /// The volume number of `device`, seen in or at `directory`. `None` if the volume table is full.
     pub fn number(&mut self, device: u64, directory: &Path) -> Option<u32> {
         if let Some(number) = self.numbers.get(&device) {
             return Some(*number);
@@ -59,13 +58,13 @@ impl Volumes {
         !self.numbers.contains_key(&device)
     }
 
-    /// Whether one was at this directory in the snapshot before, and has not been met.
+    /// Whether the previous snapshot had a volume here that this backup has not seen.
     pub fn is_gone(&self, directory: &Path) -> bool {
         let place = directory.as_os_str().as_encoded_bytes();
         (0..).zip(&self.places).any(|(number, was)| was.0 == place && !self.met.contains(&number))
     }
 
-    /// Where they are. What a whole backup has not met is gone.
+    /// The volume paths for the manifest. A complete backup frees the numbers of volumes that it has not seen.
     pub fn places(&self, is_whole: bool) -> Vec<Blob> {
         let is_there = |number: &u32| !is_whole || self.met.contains(number);
         let places = (0..).zip(&self.places);
@@ -90,13 +89,13 @@ mod tests {
     }
 
     #[test]
-    fn two_at_one_place_are_two() {
+    fn devices_at_the_same_path_get_different_numbers() {
         let mut volumes = Volumes::new(vec![Blob(b"/".to_vec())]);
         assert_eq!(numbers(&mut volumes, [(7, "/"), (8, "/"), (9, "/")]), [Some(0), Some(1), Some(2)]);
     }
 
     #[test]
-    fn what_is_gone_leaves_its_number_to_another() {
+    fn number_of_a_removed_volume_is_reused() {
         let mut volumes = Volumes::new(["/", "/media/stick", "/home"].map(|at| Blob(at.into())).to_vec());
         assert_eq!(numbers(&mut volumes, [(7, "/"), (8, "/new"), (9, "/home")]), [Some(0), Some(3), Some(2)]);
         assert_eq!(volumes.places(false)[1], Blob(b"/media/stick".to_vec()), "a part has not seen all");
@@ -105,11 +104,11 @@ mod tests {
     }
 
     #[test]
-    fn there_is_a_bound() {
+    fn volume_table_is_bounded() {
         let mut volumes = Volumes::default();
         let all = (0..limits::VOLUMES_MAX as u64 + 1).map(|device| volumes.number(device, "/".as_ref()));
         assert_eq!(all.filter(Option::is_none).count(), 1);
-        // Whoever may make file systems may give them long paths.
+        // A user who can mount file systems can give them very long paths.
         let (mut volumes, deep) = (Volumes::default(), "/".repeat(4096));
         let all = (0..limits::VOLUMES_MAX as u64).map(|device| volumes.number(device, deep.as_ref()));
         assert_eq!(all.flatten().count(), limits::VOLUMES_BYTES_MAX / 4096);

@@ -34,9 +34,9 @@ use crate::{
     paths,
 };
 
-/// Names of one directory by which nothing is found, and that are looked for again.
+/// The limit, for each directory, on names that are rechecked because they were listed but not found.
 const UNFOUND_MAX: usize = 1000;
-/// Why something is not backed up that is there until it is opened, as what is mounted on demand.
+/// The problem reported for an entry that exists but is not found when opened, such as a failed automount.
 const AWAY: &str = "it cannot be opened; check that its disk or file server is online";
 
 impl Scanner {
@@ -93,7 +93,7 @@ impl Scanner {
             self.leave();
             return None;
         };
-        // The name stays where it is until everything that it needs is there.
+        // Do not advance past the name until its parent nodes have been supplied.
         let before = match frame.parents.lookup(&name) {
             Before::Found(entries) => entries,
             Before::Needs(branch) => {
@@ -155,14 +155,14 @@ impl Scanner {
         None
     }
 
-    /// Tells names by which nothing was found from those that the directory does not list any more.
+    /// Reports names that are still listed but cannot be looked up, and counts the rest as vanished.
     fn tell_unfound(&mut self) {
         let unfound = self.stack.last_mut().map(|frame| std::mem::take(&mut frame.unfound)).unwrap_or_default();
         if unfound.is_empty() {
             return;
         }
         let mut there = unfound.clone();
-        // What comes and goes may be listed in the wrong moment, and hardly twice.
+        // A file that is often recreated may hit this race once, but is unlikely to do so twice.
         for _ in 0..2 {
             if there.is_empty() {
                 break;
@@ -201,7 +201,7 @@ impl Scanner {
         self.progress.directories.add(1);
     }
 
-    /// Visits what a person named: a source, or a directory that leads to some.
+    /// Visits a source, or a directory that leads to one.
     fn visit_named(
         &mut self,
         here: &dyn Directory,
@@ -225,7 +225,7 @@ impl Scanner {
             let is_apart = is_left_out || self.is_ignored(&path.join(ANY_NAME), true);
             self.enter_source(&path, metadata.device, is_apart);
             self.visit(here, path, name, plan, metadata, before);
-            // Something that is no directory, or cannot be entered, is done with.
+            // If no directory was entered, the source ends here.
             self.drop_closed_rules();
             return;
         }
@@ -242,7 +242,7 @@ impl Scanner {
         let mut attributes = self.attributes_at(&path, &metadata);
         let mut xattrs = Vec::new();
         if metadata.kind == Kind::Symlink {
-            // The way to a source may lead through links; in the tree it is directories.
+            // Symbolic links above a source are stored as directories.
             attributes.mode = 0o755;
         } else {
             xattrs = self.xattrs_of(here, &name, &path);
@@ -297,7 +297,7 @@ impl Scanner {
         self.xattrs(path, read)
     }
 
-    /// Something that was there a moment ago cannot be read.
+    /// Handles a read error for an entry that existed a moment ago.
     pub(super) fn unvisited(&mut self, path: &Path, error: &io::Error) {
         match error.kind() {
             io::ErrorKind::NotFound if self.is_there(path) => self.problem(path, AWAY),
@@ -306,13 +306,13 @@ impl Scanner {
         }
     }
 
-    /// Whether something in the directory being walked has its name still.
+    /// Whether an entry of the current directory still exists.
     pub(super) fn is_there(&self, path: &Path) -> bool {
         self.here().and_then(|here| here.look(Name::last_of(path)?)).is_ok()
     }
 
-    /// A directory that was there a moment ago cannot be opened. If a person named it, or something in it, that
-    /// is told: what is mounted on demand is there until it is looked into.
+    /// Handles a directory that cannot be opened. Sources at or below it are reported, because a failed automount
+    /// appears to exist until it is opened.
     fn unopened(&mut self, path: PathBuf, plan: Plan, error: &io::Error) {
         let named = plan.sources(path.clone());
         if error.kind() != io::ErrorKind::NotFound || named.is_empty() {
@@ -334,7 +334,7 @@ impl Scanner {
         let depth = self.stack.len() + 1;
         let is_source = self.within.last().is_some_and(|within| within.depth == depth);
         if let Some(source) = self.within.last_mut().filter(|_| is_source) {
-            // What is mounted on demand is mounted by opening it, and not by looking at it.
+            // Opening triggers an automount but stat does not, so the device may have changed.
             source.device = metadata.device;
         }
         let listed = self.list(&path, &*directory, &metadata);
@@ -353,7 +353,7 @@ impl Scanner {
         if has_all && (!names.is_empty() || self.disks.is_expected(&path)) {
             self.record_mount(here, &path, &metadata);
         }
-        // Told until there is something again: to a machine that backs up by itself, nobody listens each time.
+        // Report an emptied directory in every backup, because one report from an unattended machine is easily missed.
         let (attributes, flags) = (self.attributes_at(&path, &metadata), directory.flags());
         let unsettled = names.is_empty()
             && before.iter().any(had_names)
@@ -438,7 +438,7 @@ impl Scanner {
     }
 }
 
-/// Whether this was a directory with something in it, or one in which that was missing already.
+/// Whether the entry is a directory that was non-empty, or was already flagged as emptied.
 fn had_names(entry: &Entry) -> bool {
     matches!(&entry.what, What::Directory { content } if entry.unsettled || !content.is_empty())
 }
