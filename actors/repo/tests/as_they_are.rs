@@ -58,7 +58,7 @@ async fn extended_attributes_come_back_on_everything_that_has_them() {
     assert_comes_back(&world, "/out").await;
     assert_eq!(entry(&world, "/src/dir/same").await.xattrs.len(), 2, "all names of a file have them");
 
-    // One that is not opened keeps them; one that is labelled anew is looked at again.
+    // An unchanged file keeps its attributes without being opened. A changed attribute is picked up.
     world.files.label("/src/dir/file", "user.more", "new");
     let second = world.backup(SOURCE).await;
     assert_eq!((second.stats.files_unchanged, second.stats.bytes_new < 5000), (0, true));
@@ -88,7 +88,7 @@ async fn short_files_need_no_chunks() {
 
 /// Linux numbers many file systems anew at each start.
 #[tokio::test]
-async fn a_start_of_the_machine_changes_no_tree() {
+async fn new_device_numbers_after_reboot_change_no_tree() {
     let mut world = World::new();
     for number in 0..300 {
         world.files.write(format!("/src/{}/{number}", number % 9), noise(number, 1000));
@@ -107,7 +107,7 @@ async fn a_start_of_the_machine_changes_no_tree() {
 }
 
 #[tokio::test]
-async fn a_snapshot_says_to_whom_its_files_belong_and_what_it_lacks() {
+async fn snapshot_records_file_owners_and_omissions() {
     let mut world = World::new();
     world.files.write("/src/hers", noise(1, 1000));
     world.files.write("/src/locked", noise(2, 1000));
@@ -145,7 +145,7 @@ async fn the_holes_of_a_huge_file_cost_nothing() {
     assert_eq!((world.files.opens() - opens, second.stats.files_unchanged), (0, 2));
     assert!(world.verify(false).await.is_sound());
 
-    // A change at the end: what is between is known as it was, or is still a hole.
+    // Change only the end. The rest is deduplicated or still a hole.
     let pieces = [(0, noise(1, 100_000)), (5 << 30, noise(2, 3 << 20)), (TIB - 4096, noise(4, 4096))];
     world.files.write_sparse("/src/disk", TIB, &pieces);
     let third = world.backup(SOURCE).await;
@@ -154,7 +154,7 @@ async fn the_holes_of_a_huge_file_cost_nothing() {
 }
 
 #[tokio::test]
-async fn many_holes_make_a_list_that_ends() {
+async fn file_with_many_holes_has_a_bounded_list() {
     let mut world = World::with_chunker(Chunker { min: 64, average: 256, max: 1024 });
     let pieces: Vec<_> = (0..6000).map(|number| (number * (96 << 10), noise(number, 100))).collect();
     world.files.write_sparse("/src/sieve", 6000 * (96 << 10), &pieces);
@@ -167,8 +167,8 @@ async fn many_holes_make_a_list_that_ends() {
 }
 
 #[tokio::test]
-async fn a_file_that_moves_is_read_again_and_then_kept_as_it_was_read() {
-    // One that stands in a batch with others, and one that takes several.
+async fn file_that_changes_during_a_read_is_read_again() {
+    // One file shares a batch with others, and one spans several batches.
     for (len, times, happening) in [
         (50_000, 2, Happening::Grows(5000)),
         (50_000, 2, Happening::Shrinks(3000)),
@@ -187,7 +187,7 @@ async fn a_file_that_moves_is_read_again_and_then_kept_as_it_was_read() {
 }
 
 #[tokio::test]
-async fn a_file_that_does_not_come_to_rest_is_named() {
+async fn file_that_keeps_changing_is_reported() {
     let mut world = World::new();
     world.files.write("/src/log", noise(2, 50_000));
     world.files.write_sparse("/src/sparse", 1 << 20, &[(0, noise(1, 100_000))]);
@@ -203,7 +203,7 @@ async fn a_file_that_does_not_come_to_rest_is_named() {
     assert_eq!(restored.problems.count, 0);
     assert_eq!(world.files.read("/out/log"), noise(2, 50_000));
 
-    // It shrinks every time: what is there at last is kept, and its length is that.
+    // The file shrinks on every read. The backup keeps its final content and length.
     world.files.write_sparse("/src/sparse", 1 << 20, &[(0, noise(1, 100_000))]);
     world.files.when_read("/src/sparse", 9, Happening::Shrinks(200_000));
     world.files.when_read("/src/log", 9, Happening::Grows(100));
@@ -215,14 +215,14 @@ async fn a_file_that_does_not_come_to_rest_is_named() {
 }
 
 #[tokio::test]
-async fn what_vanishes_is_counted_and_what_breaks_is_named() {
+async fn vanished_files_are_counted_and_read_errors_are_reported() {
     let mut world = World::new();
     for number in 0..5 {
         world.files.write(format!("/src/f{number}"), noise(number, 100_000));
     }
     world.files.dir("/src/sub");
     world.files.haunt("/src/sub/ghost", 1);
-    // It is listed ever again.
+    // The name appears in every listing.
     world.files.haunt("/src/na\u{fffd}ve", u32::MAX);
     world.files.dir("/src/nas");
     world.files.remove_when_opened("/src/nas");
@@ -242,7 +242,7 @@ async fn what_vanishes_is_counted_and_what_breaks_is_named() {
 }
 
 #[tokio::test]
-async fn a_source_that_may_not_be_seen_is_told_apart_from_one_that_is_not_there() {
+async fn forbidden_source_is_distinguished_from_a_missing_one() {
     let mut world = World::new();
     world.files.write("/src/file", "x");
     world.files.dir("/locked");
@@ -255,7 +255,7 @@ async fn a_source_that_may_not_be_seen_is_told_apart_from_one_that_is_not_there(
     let outcome = world.backup(&["/src/file/below", "/locked", "/other"]).await;
     let named: Vec<_> = outcome.problems.named.iter().map(|problem| (&*problem.path, &*problem.reason)).collect();
     assert_eq!(named[1], ("/src/file/below", "it does not exist"));
-    // It would be an empty directory, and the newest snapshot.
+    // Otherwise the newest snapshot would be an empty directory.
     let error = world.try_backup(world.job(&["/locked"])).await.unwrap_err();
     assert!(error.kind == repo::Kind::Invalid && error.message.contains("permission denied"), "{error:?}");
 }
@@ -270,7 +270,7 @@ async fn a_file_of_many_names_is_forgotten_when_all_were_seen() {
             world.files.hard_link(first.as_ref(), format!("/src/{number:03}-{more}").as_ref()).unwrap();
         }
     }
-    // One of its names lies elsewhere.
+    // One hard link is outside the source.
     world.files.hard_link("/src/007-0".as_ref(), "/elsewhere".as_ref()).unwrap();
     world.files.link("target", "/src/link");
     world.files.hard_link("/src/link".as_ref(), "/src/link-too".as_ref()).unwrap();
@@ -283,7 +283,7 @@ async fn a_file_of_many_names_is_forgotten_when_all_were_seen() {
 #[tokio::test]
 async fn a_file_that_changes_between_its_names_is_read_again() {
     let (before, after) = (noise(1, 100_000), noise(1, 100_000).iter().map(|byte| !byte).collect::<Vec<_>>());
-    // Its first name is read, or taken over from the snapshot before.
+    // The first hard link is either read or reused from the parent snapshot.
     for is_known in [false, true] {
         let mut world = World::new();
         world.files.write("/src/a", before.clone());
@@ -299,7 +299,7 @@ async fn a_file_that_changes_between_its_names_is_read_again() {
         world.backup(SOURCE).await;
         let first = usize::from(!is_known);
         assert_eq!(world.files.opens() - opens, first + 2, "the first name, the file between, and the second name");
-        // Whoever comes later finds it changed: none of its names may seem unchanged with old content.
+        // Links visited after the change must not pair the new metadata with the old content.
         world.restore(Some("/src"), "/out").await.unwrap();
         for (name, content) in [("a", &before), ("m", &after), ("z", &after), ("zz", &after)] {
             assert_eq!(world.files.read(format!("/out/{name}")), *content, "{name}, known before: {is_known}");
@@ -314,7 +314,7 @@ async fn a_file_that_changes_between_its_names_is_read_again() {
 }
 
 #[tokio::test]
-async fn all_names_of_a_file_that_changed_just_now_are_in_doubt() {
+async fn all_hard_links_of_a_recently_changed_file_are_read_again() {
     let mut world = World::new();
     world.files.write("/src/a", noise(1, 50_000));
     world.files.hard_link("/src/a".as_ref(), "/src/z".as_ref()).unwrap();
@@ -325,7 +325,7 @@ async fn all_names_of_a_file_that_changed_just_now_are_in_doubt() {
 }
 
 #[tokio::test]
-async fn holes_that_appeared_just_now_are_in_doubt() {
+async fn recently_changed_sparse_file_is_read_again() {
     let mut world = World::new();
     for (path, seconds_ago) in [("/src/new", 30), ("/src/old", 90)] {
         world.files.write(path, noise(1, 500_000));
@@ -381,7 +381,7 @@ proptest! {
         runtime.block_on(async {
             let outcome = world.backup(SOURCE).await;
             prop_assert_eq!((outcome.problems.count, outcome.stats.bytes_source), (0, at + tail));
-            // Once read, once taken over.
+            // The first backup reads the file, and the second reuses it.
             for target in ["/out", "/again"] {
                 let restored = world.restore(Some("/src"), target).await.unwrap();
                 prop_assert_eq!(restored.problems.count, 0);

@@ -43,7 +43,7 @@ async fn everything_comes_back() {
     assert!(world.verify(true).await.is_sound());
 }
 
-/// Writers may one day pad chunks, so that lengths tell less, and programs of today are to read that.
+/// Current readers must accept padding, which future writers may add to hide chunk lengths.
 #[test]
 fn a_chunk_may_have_padding() {
     let (world, generation) = (World::new(), support::generation());
@@ -78,7 +78,7 @@ async fn a_path_comes_back_directly_into_the_target() {
 }
 
 #[tokio::test]
-async fn what_is_in_the_way_is_refused_unless_asked_for() {
+async fn existing_paths_are_overwritten_only_on_request() {
     let mut world = World::new();
     sample(&world);
     world.backup(&["/home/u"]).await;
@@ -86,7 +86,7 @@ async fn what_is_in_the_way_is_refused_unless_asked_for() {
     let error = world.restore(Some("/home/u"), "/out").await.unwrap_err();
     assert_eq!(error.kind, repo::Kind::Invalid, "{error:?}");
     world.files.write("/out/notes.txt", "old");
-    // A link in the place of a directory leads out of the target, and may be what people rely upon.
+    // A symlink in place of a directory leads outside the target, and users may rely on it.
     world.files.dir("/elsewhere");
     world.files.link("/elsewhere", "/out/deep");
     let mut job = world.restore_job(Some("/home/u"), "/out");

@@ -30,7 +30,7 @@ const CHUNKER: Chunker = Chunker { min: 64 << 10, average: 256 << 10, max: 512 <
 const SOURCE: &[&str] = &["/src"];
 const DOMAIN: DomainId = DomainId([2; 16]);
 
-/// A world with three megabytes in three files, so old that they are taken over.
+/// A world with 3 MiB in three files that are old enough to be reused without reading.
 fn world() -> World {
     let world = World::with_chunker(CHUNKER);
     for number in 0..3 {
@@ -61,7 +61,7 @@ fn other(world: &World, trust: Trust) -> World {
     }
 }
 
-/// What stands in the packs of the store, as their tables say.
+/// The table of contents of each pack in the store.
 fn packs(world: &World) -> Vec<(PackRow, Vec<pack::Row>)> {
     let objects = world.objects.objects.lock().unwrap();
     let of = |(path, bytes): (&String, &Bytes)| {
@@ -134,13 +134,13 @@ fn world_options() -> repo::RestoreOptions {
     repo::RestoreOptions::default()
 }
 
-/// What a client reads by: its own segments and the published ones.
+/// The index for reading: the client's own segments and the published ones.
 fn reading(outcome: &Outcome, shared: &[SharedSegment]) -> Segments {
     Segments { own: outcome.facts.segments.clone(), shared: shared.to_vec(), ..Segments::default() }
 }
 
 #[tokio::test]
-async fn what_another_member_stored_is_not_stored_again() {
+async fn chunks_of_another_member_are_deduplicated() {
     let mut first = world();
     first.backup(SOURCE).await;
     let shared = [publish(&first, &packs(&first))];
@@ -180,7 +180,7 @@ async fn a_member_that_lies_is_noticed_before_the_commit() {
 }
 
 #[tokio::test]
-async fn a_chunk_is_read_from_whatever_home_is_left() {
+async fn chunk_is_read_from_any_surviving_pack() {
     let mut first = world();
     first.backup(SOURCE).await;
     let one = packs(&first);
@@ -188,7 +188,7 @@ async fn a_chunk_is_read_from_whatever_home_is_left() {
     let outcome = second.try_backup(job(&second, 500, &[])).await.unwrap();
     let both = packs(&first);
     assert!(both.len() > one.len());
-    // Both homes stand in one published segment, and in two.
+    // Both copies are listed in one published segment, and then in two.
     let whole = publish(&first, &both);
     let reading = |shared: &[SharedSegment]| Segments { shared: shared.to_vec(), ..Segments::default() };
     for (pack, _) in &one {
@@ -200,7 +200,7 @@ async fn a_chunk_is_read_from_whatever_home_is_left() {
 }
 
 #[tokio::test]
-async fn a_chunk_is_found_in_its_pack_though_somebody_says_that_it_lies_elsewhere_there() {
+async fn chunk_is_found_despite_a_wrong_offset_in_the_index() {
     let mut first = world();
     let outcome = first.backup(SOURCE).await;
     let mut told = packs(&first);
@@ -215,7 +215,7 @@ async fn a_chunk_is_found_in_its_pack_though_somebody_says_that_it_lies_elsewher
 }
 
 #[tokio::test]
-async fn what_was_lost_since_is_stored_again_though_no_file_changed() {
+async fn lost_chunks_of_unchanged_files_are_stored_again() {
     let mut world = world();
     let first = world.backup(SOURCE).await;
     let unchanged = world.backup(SOURCE).await;
@@ -291,7 +291,7 @@ impl repo::FallbackIndex for Names {
     }
 }
 
-/// Has no names, and publishes this, one after the other, once it is waited for.
+/// An index source that starts empty and publishes its segments in turn when a reader waits.
 #[derive(Debug)]
 struct Press {
     waiting: Mutex<Vec<SharedSegment>>,
@@ -365,7 +365,7 @@ async fn own_segments_stand_in_for_a_published_one_that_is_lost() {
     assert_eq!(world.context.distrust.keys(), [ObjectPrefix::Index(DOMAIN).object(published.name)], "it is told of");
 }
 
-/// What the store is asked for during a job: how often, and for how many bytes.
+/// Runs a backup, and returns the number of GET requests with the outcome.
 async fn asked(world: &World, job: BackupJob) -> (usize, Outcome) {
     let before = world.objects.gets.load(Ordering::SeqCst);
     let outcome = world.try_backup(job).await.unwrap();

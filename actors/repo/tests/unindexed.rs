@@ -14,10 +14,10 @@ use repo::{Cost, FallbackIndex, ListedPack, Progress, ReadData, RepoError, Segme
 
 use crate::support::{World, noise};
 
-/// What a storage lists.
+/// A mock storage listing.
 #[derive(Debug, Default)]
 struct Packs {
-    /// Index segments, told once.
+    /// Index segments, returned only once.
     segments: Mutex<Vec<ObjectName>>,
     listed: Vec<ListedPack>,
     asked: AtomicUsize,
@@ -70,7 +70,7 @@ async fn everything_is_found_by_packs_alone() {
     let packs = Packs::of(&world);
     restores(&world, Segments::default().reading(packs.clone()), "/target").await;
     assert_eq!(packs.asked.load(Ordering::SeqCst), 1, "they are asked once");
-    // Where no listing helps, what is missing is said.
+    // If the listing is empty too, the missing data is reported.
     let none = Segments::default().reading(Arc::new(Packs::default()));
     let job = repo::RestoreJob { segments: none, ..world.restore_job(None, "/none") };
     world.cache.pages.lock().unwrap().clear();
@@ -78,7 +78,7 @@ async fn everything_is_found_by_packs_alone() {
     assert!(done.map_or(true, |done| done.problems.count > 0));
 }
 
-/// What a newer program wrote, or somebody who pretends to be one, is in nobody's way.
+/// A segment in a newer format, real or forged, must not block a restore.
 #[tokio::test]
 async fn a_segment_that_is_not_understood_does_not_stop_a_restore() {
     let mut world = World::new();
@@ -103,10 +103,9 @@ async fn twice(world: &mut World) -> Vec<String> {
     first
 }
 
-/// A pack that lost its bytes is not the last word, where another that no segment tells of
-/// has them as well.
+/// If a pack is damaged, a restore finds its chunks in another, unindexed pack.
 #[tokio::test]
-async fn a_second_home_is_found_by_packs_alone() {
+async fn second_copy_of_a_chunk_is_found_without_an_index() {
     let mut world = World::new();
     for path in &twice(&mut world).await {
         world.objects.damage(path, |bytes| bytes[16..].fill(0));
@@ -114,9 +113,9 @@ async fn a_second_home_is_found_by_packs_alone() {
     restores(&world, world.segments().reading(Packs::of(&world)), "/target").await;
 }
 
-/// Nor is it for who verifies.
+/// Verification also falls back to the second copy.
 #[tokio::test]
-async fn what_can_be_restored_from_a_second_home_is_not_called_lost() {
+async fn verify_reports_no_loss_if_a_second_copy_exists() {
     let mut world = World::new();
     twice(&mut world).await.iter().for_each(|path| world.objects.remove(path));
     // Those of the first backup are asked first.

@@ -9,7 +9,7 @@ use super::{
     shared::objects,
 };
 
-/// Each snapshot of a client: how it is, and how much it lacks.
+/// The attestation state and missing count of each of a client's snapshots.
 fn states(fleet: &Fleet, client: &str) -> Vec<(String, u64)> {
     let listed = fleet.client(client, &["snapshot", "list"]).json();
     let snapshots = listed["snapshots"].as_array().unwrap_or_else(|| panic!("{listed}"));
@@ -32,7 +32,7 @@ fn pack(fleet: &Fleet) -> PathBuf {
 }
 
 #[test]
-fn a_pack_that_is_gone_is_told_by_who_holds_no_key_and_mended_by_its_owner() {
+fn attestation_finds_a_missing_pack_and_the_next_backup_repairs_it() {
     let fleet = Fleet::ready();
     for client in ["c", "d"] {
         fleet.enroll(client, &fleet.token(&[])).well();
@@ -43,14 +43,14 @@ fn a_pack_that_is_gone_is_told_by_who_holds_no_key_and_mended_by_its_owner() {
     back_up(&fleet, "c", "mine");
     wait(&fleet, "c", |found| *found == [("present".to_owned(), 0)]);
     fs::remove_file(pack(&fleet)).unwrap();
-    // Another member's backup has the storage looked at.
+    // Another member's backup triggers a check of the storage.
     back_up(&fleet, "d", "theirs");
     wait(&fleet, "c", |found| found[0].0 == "lacking" && found[0].1 > 0);
     assert_eq!(fleet.client("c", &["snapshot", "list"]).code, 3);
     let status = fleet.operator(&["cluster", "status"]).well();
     assert!(status["concerns"].to_string().contains("c: The newest snapshot cannot"), "{status}");
 
-    // What is still here is stored again, and makes the older one whole as well.
+    // The next backup uploads the chunks again, which also repairs the older snapshot.
     back_up(&fleet, "c", "mine");
     wait(&fleet, "c", |found| found.len() == 2 && found.iter().all(|one| *one == ("present".to_owned(), 0)));
     let target = fleet.path("restored");

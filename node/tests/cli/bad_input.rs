@@ -24,7 +24,7 @@ fn tokens_that_are_wrong_garbled_expired_or_spent_are_refused() {
     fleet.enroll("c2", &expired).fails(1, "denied", &["expired", "new one"]);
 
     let joined = fleet.enroll("c3", &good).well();
-    // The same machine again is the same answer.
+    // Enrollment is idempotent.
     assert_eq!(fleet.enroll("c3", &good).well()["client"], joined["client"]);
     fleet.enroll("c4", &good).fails(1, "denied", &["token"]);
     let clients = fleet.operator(&["client", "list"]).well();
@@ -80,7 +80,7 @@ fn storages_that_cannot_be_used_are_not_added() {
 }
 
 #[test]
-fn a_cluster_out_of_reach_is_said_to_be() {
+fn unreachable_cluster_is_reported() {
     let fleet = Fleet::ready();
     fleet.enroll("c", &fleet.token(&[])).well();
     let Fleet { orchestrator, storage, dir } = fleet;

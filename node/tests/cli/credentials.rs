@@ -37,7 +37,7 @@ use super::{
     recovery::recover,
 };
 
-/// As much of a secret as is looked for: half a key is too much already.
+/// The length of the secret prefix to search for. Leaking half a key is already a failure.
 const PIECE: usize = 16;
 const PAGE: usize = 4096;
 
@@ -101,7 +101,7 @@ fn profile(fleet: &Fleet, machine: &str) -> Profile {
     Profile::enrolled(&DataDir::open(&fleet.path(machine)).unwrap()).unwrap().0
 }
 
-/// What is looked for, each by its first bytes, and what it is.
+/// The secrets to search for: a description of each, keyed by its prefix.
 #[derive(Default)]
 struct Wanted(BTreeMap<[u8; PIECE], String>);
 
@@ -110,7 +110,7 @@ impl Wanted {
         self.0.insert(*bytes.first_chunk().unwrap(), what.into());
     }
 
-    /// All that a machine has of which the centre is to know nothing.
+    /// Adds all client secrets that orchestrators and storage must never hold.
     fn add_keys(&mut self, profile: &Profile) {
         let (keys, author) = (profile.present(), profile.present().author());
         // After the client's id: the secret halves of its three keys.
@@ -136,7 +136,7 @@ fn dense(bytes: &[u8]) -> Vec<u8> {
     bytes.chunks(PAGE).filter(|page| **page != [0; PAGE]).collect::<Vec<_>>().concat()
 }
 
-/// All that a process can write to.
+/// The writable memory of a process.
 fn memory(process: u32) -> Vec<Vec<u8>> {
     let (maps, memory) =
         (fs::read_to_string(format!("/proc/{process}/maps")), fs::File::open(format!("/proc/{process}/mem")));
@@ -145,7 +145,7 @@ fn memory(process: u32) -> Vec<Vec<u8>> {
         let (from, to) = line.split_once(" rw")?.0.split_once('-')?;
         let [from, to] = [from, to].map(|address| u64::from_str_radix(address, 16).unwrap());
         let mut bytes = vec![0; (to - from) as usize];
-        // It may have been given back meanwhile.
+        // The region may have been unmapped meanwhile.
         memory.read_exact_at(&mut bytes, from).ok().map(|()| dense(&bytes))
     };
     maps.lines().filter_map(read).collect()
@@ -160,7 +160,7 @@ fn files(fleet: &Fleet, directory: &str) -> Vec<Vec<u8>> {
 }
 
 #[tokio::test]
-async fn nothing_at_the_centre_opens_a_backup() {
+async fn orchestrators_and_storage_hold_no_key_to_a_backup() {
     let cluster = Cluster::of_three();
     let (fleet, bucket) = (&cluster.fleet, Bucket::of(&cluster.fleet));
     let clients = var("NUTHATCH_TEST_CLIENTS").map_or(3, |count| count.parse().unwrap());
@@ -179,7 +179,7 @@ async fn nothing_at_the_centre_opens_a_backup() {
         fleet.client(&machine, &["snapshot", "create", &fleet.file(&format!("source/{machine}"))]).well();
         wanted.add_keys(&profile(fleet, &machine));
     }
-    // All by which keys pass through orchestrators.
+    // Run every operation that passes keys through the orchestrators.
     let first = "machine number 0000";
     fleet.operator(&["domain", "rotate", "office", "--yes"]).well();
     let kit = keep(fleet, first, "kit");
@@ -190,7 +190,7 @@ async fn nothing_at_the_centre_opens_a_backup() {
     wanted.add_keys(&profile(fleet, "new"));
     cluster.wait_status(|status| status["backup"]["clients"] == clients);
 
-    // The search finds what is there.
+    // Positive control: the search finds the secrets on a client.
     let on_a_client = wanted.found_in(&files(fleet, "new"));
     assert_eq!(Vec::from_iter(on_a_client), ["a convergence secret", "a private key", "a ring key", "an own secret"]);
     wanted.add("a client's name", first.as_bytes());
@@ -216,7 +216,7 @@ async fn nothing_at_the_centre_opens_a_backup() {
 }
 
 #[tokio::test]
-async fn who_writes_to_the_storage_gives_a_kit_neither_other_files_nor_other_keys() {
+async fn storage_writer_cannot_forge_files_or_keys_for_a_kit() {
     let fleet = Fleet::ready();
     let (bucket, token) = (Bucket::of(&fleet), token(&fleet, 2));
     for machine in ["member", "a"] {
@@ -262,7 +262,7 @@ async fn who_writes_to_the_storage_gives_a_kit_neither_other_files_nor_other_key
 }
 
 #[tokio::test]
-async fn who_had_a_machine_spoils_no_later_snapshot_by_a_key_ring_of_his_own() {
+async fn forged_key_ring_from_old_keys_breaks_no_later_snapshot() {
     let fleet = Fleet::ready();
     let bucket = Bucket::of(&fleet);
     put(&fleet.path("source/file"), &"before\n".repeat(1000));

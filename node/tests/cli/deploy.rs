@@ -32,7 +32,7 @@ fn value<'a>(unit: &'a str, key: &str) -> Option<&'a str> {
 }
 
 #[test]
-fn units_run_commands_that_there_are_with_examples_that_fit() {
+fn units_use_existing_commands_and_matching_examples() {
     let units = units();
     assert_eq!(units.len(), 5, "{units:?}");
     for (name, unit) in units.iter().filter(|(name, _)| name.ends_with(".service")) {
@@ -49,7 +49,7 @@ fn units_run_commands_that_there_are_with_examples_that_fit() {
     }
 }
 
-/// systemd's own opinion, where it is installed.
+/// Validates the units with systemd, if it is installed.
 #[test]
 fn systemd_takes_the_units() {
     let dir = tempfile::tempdir().unwrap();
@@ -81,7 +81,7 @@ fn completions_and_manual_pages_know_every_command() {
     assert_eq!(done["pages"], std::fs::read_dir(&pages).unwrap().count());
 }
 
-/// Where dpkg is installed. `.ci/run` installs it, too.
+/// Builds the package if dpkg is available. `.ci/run` installs it, too.
 #[test]
 fn the_package_has_the_program_and_the_configuration_that_its_units_name() {
     if Command::new("dpkg").arg("--version").output().is_err() {

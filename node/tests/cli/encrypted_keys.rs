@@ -10,7 +10,7 @@ use super::{
 const FILE: &str = "NUTHATCH_PASSPHRASE_FILE";
 const COMMAND: &str = "NUTHATCH_PASSPHRASE_COMMAND";
 
-/// Seals the keys of a directory with what is in a file.
+/// Encrypts a directory's keys with a passphrase from a file.
 fn change(fleet: &Fleet, args: &[&str], passphrase: &str, before: Option<&str>) -> Done {
     let mut command = nuthatch();
     command.args(["key", "change-passphrase", "--json", "--passphrase-file"]).arg(fleet.path(passphrase)).args(args);
@@ -30,7 +30,7 @@ fn begins_sealed(path: &Path) -> bool {
 }
 
 #[test]
-fn sealed_keys_work_with_their_passphrase_and_with_nothing_else() {
+fn encrypted_keys_require_their_passphrase() {
     let fleet = Fleet::ready();
     fleet.enroll("a", &fleet.token(&[])).well();
     put(&fleet.path("one"), "correct horse\n");
@@ -69,14 +69,14 @@ fn sealed_keys_work_with_their_passphrase_and_with_nothing_else() {
     assert!(!begins_sealed(&data.join("client")));
     run(&mut fleet.client_command("a", &create)).well();
 
-    // Whoever wants it has them sealed from the beginning.
+    // Keys can be encrypted from enrollment on.
     let mut enroll = nuthatch();
     put(&fleet.path("token"), &fleet.token(&[]));
     enroll.env(FILE, file("two")).args(["enroll", "--token-file", &file("token"), "--json", "--data-dir"]);
     run(enroll.arg(fleet.path("b"))).well();
     assert!(begins_sealed(&fleet.path("b/client")));
 
-    // The same for who runs the cluster: an admin key.
+    // An admin key can be encrypted too.
     let home = fleet.path("home");
     assert_eq!(change(&fleet, &["--home", home.to_str().unwrap()], "one", None).well()["files"], 1);
     fleet.operator(&["client", "list"]).fails(1, "internal", &[FILE]);
@@ -85,7 +85,7 @@ fn sealed_keys_work_with_their_passphrase_and_with_nothing_else() {
         run(list.env(FILE, file(passphrase)).args(["client", "list", "--json", "--home"]).arg(&home))
     };
     list("one").well();
-    // A change that was interrupted leaves files under either passphrase, and is gone on with.
+    // An interrupted change leaves files under both passphrases, and can be resumed.
     let (admin, before) = (home.join("admin.json"), fleet.path("before"));
     fs::copy(&admin, &before).unwrap();
     change(&fleet, &["--home", home.to_str().unwrap()], "two", Some("one")).well();

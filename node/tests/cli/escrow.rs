@@ -15,7 +15,7 @@ fn offline(fleet: &Fleet, args: &[&str]) -> Done {
     run(nuthatch().env("HOME", "/nowhere").current_dir(fleet.path("")).arg("escrow").args(args).arg("--json"))
 }
 
-/// A key of which two of three parts in this directory make the private half.
+/// Creates an escrow key, split into three parts in `directory`, of which two are needed.
 fn key(fleet: &Fleet, directory: &str) -> String {
     let made = offline(fleet, &["create", "--parts", "3", "--needed", "2", "--output", directory]).well();
     made["key"].as_str().unwrap().to_owned()
@@ -25,14 +25,14 @@ fn join(fleet: &Fleet, name: &str, owner: &str) -> Value {
     fleet.typing(name, &["enroll", "--name", name, "--owner", owner], &fleet.token(&[])).well()
 }
 
-/// To which key a client has sealed once it has backed up.
+/// The escrow key that a client uses after a backup.
 fn escrow_of(fleet: &Fleet, name: &str) -> Value {
     fleet.back_up(name).well();
     fleet.operator(&["client", "show", name]).well()["escrow"].clone()
 }
 
 #[test]
-fn two_of_three_parts_open_the_backups_of_a_machine_and_do_nothing_in_its_name() {
+fn two_of_three_escrow_parts_decrypt_backups_but_cannot_act_as_the_client() {
     let fleet = Fleet::ready();
     let (key, _) = (key(&fleet, "parts"), key(&fleet, "others"));
     join(&fleet, "a", "company");
@@ -64,7 +64,7 @@ fn two_of_three_parts_open_the_backups_of_a_machine_and_do_nothing_in_its_name()
 }
 
 #[test]
-fn a_persons_machine_seals_to_no_key_that_nobody_there_has_agreed_to() {
+fn personal_machine_uses_an_escrow_key_only_with_consent() {
     let fleet = Fleet::ready();
     let (first, second) = (key(&fleet, "first"), key(&fleet, "second"));
     put(&fleet.path("source/file"), "content\n");
@@ -85,7 +85,7 @@ fn a_persons_machine_seals_to_no_key_that_nobody_there_has_agreed_to() {
         &["never"],
     );
 
-    // What a machine has agreed to when it joined is that key, and no other.
+    // Consent at enrollment covers only the escrow key of that time.
     fleet.rooted(&["escrow", "set", "laptops", &second, "--yes"]).well();
     assert_eq!(fleet.client("early", &["escrow", "consent"]).well()["acted"], false);
     assert_eq!(all(), json!([null, null, second]));

@@ -17,18 +17,18 @@ use super::{
 };
 
 const MIB: usize = 1 << 20;
-/// What a pack holds at most.
+/// The maximum size of a pack.
 const PACK: u64 = 16 << 20;
-/// Packs on their way at one time, of which a killed client does not know whether they came.
+/// Concurrent pack uploads, whose outcome a killed client does not know.
 const IN_FLIGHT: u64 = 4;
-/// How often a test looks whether a process has come so far, and how often at most.
+/// The polling interval and the maximum number of polls.
 const LOOK_EVERY: Duration = Duration::from_millis(2);
 const LOOKS_MAX: u32 = 150_000;
 
 #[test]
-fn a_backup_that_is_killed_is_gone_on_with() {
+fn killed_backup_resumes() {
     let total = 8 * PACK;
-    // On a busy machine a backup may be over before anyone looks: then the next one is killed.
+    // On a busy machine the backup may finish before it can be killed. Try again in that case.
     let killed = || {
         let fleet = Fleet::ready();
         fleet.enroll("c", &fleet.token(&[])).well();
@@ -151,7 +151,7 @@ fn a_damaged_journal_stops_no_backup() {
 }
 
 #[test]
-fn a_long_backup_is_told_as_one() {
+fn backup_in_parts_is_reported_as_one() {
     let fleet = Fleet::ready();
     fleet.enroll("c", &fleet.token(&[])).well();
     let source = fleet.path("source");
@@ -304,7 +304,7 @@ fn ended(child: &mut Child) -> bool {
     child.try_wait().unwrap().is_some()
 }
 
-/// Looks again and again, for as long as no machine is so slow.
+/// Polls until `met` holds, with a limit that allows for slow machines.
 fn wait_for(mut met: impl FnMut() -> bool) {
     let mut looks = 0;
     while !met() {

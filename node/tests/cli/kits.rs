@@ -22,7 +22,7 @@ fn checked(fleet: &Fleet, client: &str, kit: &str) -> Done {
     fleet.typing(client, &["key", "check"], kit)
 }
 
-/// Somebody keeps a client's kit in the file `to`, and shows it.
+/// Saves a client's kit in the file `to`, and confirms it with `key check`.
 pub fn keep(fleet: &Fleet, client: &str, to: &str) -> String {
     let kit = words(fleet, client);
     put(&fleet.path(to), &kit);
@@ -90,7 +90,7 @@ fn fifteen_words_bring_everything_back() {
     fs::copy(&page, fleet.path("kit")).unwrap();
     assert_eq!(by_kit(&fleet, &["snapshot", "list"]).well(), listed);
 
-    // What may have gone wrong with the paper.
+    // Mistakes in copying the kit from paper.
     put(&fleet.path("kit"), &kit.replacen(' ', " abandno ", 1));
     by_kit(&fleet, &["snapshot", "list"]).fails(1, "invalid", &["word 2", "abandon"]);
     put(&fleet.path("kit"), &other);

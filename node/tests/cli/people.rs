@@ -16,7 +16,7 @@ pub fn key_of(fleet: &Fleet, name: &str) -> String {
 }
 
 #[test]
-fn each_role_may_what_it_says_and_sees_no_secret() {
+fn each_role_has_only_its_permissions_and_sees_no_secret() {
     let fleet = Fleet::ready().with_source(&["schedule=manual"]);
     let token = fleet.token(&["--uses", "2"]);
     ["a", "b"].iter().for_each(|name| _ = fleet.enroll(name, &token).well());
@@ -72,7 +72,7 @@ fn people_are_served_at_an_address_of_their_own_and_clients_where_they_were() {
     let mut fleet = fleet.with_source(&[]);
     fleet.enroll("a", &fleet.token(&[])).well();
 
-    // The operator's socket is of the other kind, and so as good as behind a firewall.
+    // The operator's socket has the other IP version, which simulates a firewall.
     if std::net::UdpSocket::bind("[::1]:0").is_ok() {
         restart(&mut fleet, "[::1]:0");
         fleet.client("a", &["snapshot", "create"]).well();

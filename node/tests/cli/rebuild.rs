@@ -63,11 +63,11 @@ fn restore(cluster: &Cluster, snapshot: &Value, target: &str) -> String {
 }
 
 #[test]
-fn a_cluster_begins_again_when_all_its_orchestrators_are_lost() {
+fn cluster_is_rebuilt_after_losing_all_orchestrators() {
     let (mut cluster, first) = at_work();
     let unused = cluster.fleet.token(&["--name", "unused"]);
     cluster.wait_status(|status| status["backup"]["clients"] == 1);
-    // Later than the backup, which does not hurry for what the storage holds anyway.
+    // This snapshot is newer than the ledger backup, which is not urgent for data that the storage already has.
     put(&cluster.fleet.path("source/file"), "second\n");
     let second = back_up(&cluster, "c");
 
@@ -95,11 +95,11 @@ fn a_cluster_begins_again_when_all_its_orchestrators_are_lost() {
     let verified = cluster.fleet.client("c", &["verify", "--read-data"]).well();
     assert_eq!(verified["ok"], true);
 
-    // Tokens of the old life are void, and new ones good.
+    // Tokens from before the rebuild are invalid, and new ones work.
     cluster.fleet.enroll("d", &unused).fails(1, "denied", &["does not know the token"]);
     cluster.fleet.enroll("e", &cluster.fleet.token(&[])).well();
     back_up(&cluster, "e");
-    // And the new life is backed up in its turn.
+    // The rebuilt ledger is backed up too.
     let status = cluster.wait_status(|status| status["backup"]["clients"] == 2);
     assert_eq!(status["orchestrators"][0]["incarnation"], 2, "{status}");
 }
@@ -130,12 +130,12 @@ fn damage(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
 }
 
 #[test]
-fn damaged_backups_are_told_and_the_one_before_is_used() {
+fn rebuild_reports_damaged_ledger_backups_and_uses_an_older_one() {
     let (mut cluster, _) = at_work();
     cluster.wait_status(|status| status["backup"]["clients"] == 1);
     cluster.fleet.enroll("d", &cluster.fleet.token(&[])).well();
     cluster.wait_status(|status| status["backup"]["clients"] == 2);
-    // What happens at the same time is in one backup.
+    // Changes that are close in time share one ledger backup.
     while heads(&cluster).len() < 3 {
         let before = heads(&cluster).len();
         cluster.fleet.token(&[]);
@@ -151,7 +151,7 @@ fn damaged_backups_are_told_and_the_one_before_is_used() {
     let shown = rebuild(&cluster, &named, &[]).well();
     assert_eq!((&shown["clients"], &shown["skipped"]), (&json!(2), &json!([])), "{shown}");
 
-    // Who may write there gives one the last name that there can be.
+    // An attacker with write access gives a backup the name that sorts last.
     let newest = all.last().unwrap();
     let (_, rest) = newest.file_name().unwrap().to_str().unwrap().split_at(24);
     let forged = newest.with_file_name("f".repeat(24) + rest);
@@ -178,7 +178,7 @@ fn damaged_backups_are_told_and_the_one_before_is_used() {
     let volumes = files_below(&cluster.fleet.path("storage/objects")).into_iter();
     volumes.filter(|path| is_in(path, "cluster/volume")).for_each(|path| damage(&path, |bytes| bytes[40] ^= 1));
     rebuild(&cluster, &named, &["--yes"]).fails(1, "not_found", &["no readable ledger backup", &name(1)]);
-    // A storage that is not there now is no reason to begin with less.
+    // An unreachable storage must not lead to a rebuild from incomplete data.
     let fleet = &cluster.fleet;
     fleet.storage.signal(Signal::KILL);
     rebuild(&cluster, &named, &["--yes"]).fails(1, "retry", &[]);
@@ -211,7 +211,7 @@ fn a_rebuild_that_is_killed_goes_on_when_it_is_run_again() {
     cluster.wait_well();
     assert_eq!(restore(&cluster, &first, "then"), "first\n");
     back_up(&cluster, "c");
-    // Once more is once too often.
+    // A finished rebuild cannot be repeated.
     rebuild(&cluster, &named, &["--yes"]).fails(1, "invalid", &["is still running", "not lost"]);
 }
 
@@ -232,7 +232,7 @@ fn clients_go_on_though_they_have_seen_newer_records_than_the_backup_has() {
     heads(&cluster).iter().filter(|head| !old.contains(head)).for_each(|head| std::fs::remove_file(head).unwrap());
     let rebuilt = rebuild(&cluster, &named, &["--yes"]).well();
     assert_eq!(rebuilt["snapshots"], 2, "{rebuilt}");
-    // Whoever was removed since is back: a person has to know.
+    // The older keyset brings back removed members, so the operator must be warned.
     assert_eq!((&rebuilt["backup_keyset"], &rebuilt["known_keyset"]), (&json!(1), &json!(2)), "{rebuilt}");
     cluster.wait_well();
     back_up(&cluster, "c");
@@ -256,7 +256,7 @@ fn add_servers(cluster: &Cluster) {
 /// Each storage has the whole ledger, and any of them is enough to begin from: what the
 /// others need is in it.
 #[test]
-fn a_cluster_of_several_storages_begins_again_from_any_of_them() {
+fn rebuild_works_from_any_storage() {
     let (mut cluster, _) = at_work();
     add_servers(&cluster);
     // Later than the backup, in the storage that the command is not told of.
@@ -283,7 +283,7 @@ fn a_cluster_of_several_storages_begins_again_from_any_of_them() {
     assert!(listed.to_string().contains(late["snapshot"].as_str().unwrap()), "{listed}");
 }
 
-/// All orchestrators are lost, and the ledger's backups in one storage are those of an earlier day. The empty ones.
+/// Destroys all orchestrators, and rolls back one storage's ledger backups. Returns the empty replacement nodes.
 fn lose_all_and_put_back(cluster: &mut Cluster, now: &Path, then: &Path) -> Vec<String> {
     NAMES.iter().for_each(|name| cluster.lose(name));
     std::fs::rename(now, cluster.fleet.path("later")).unwrap();
@@ -293,7 +293,7 @@ fn lose_all_and_put_back(cluster: &mut Cluster, now: &Path, then: &Path) -> Vec<
 
 /// The storage that is named was put back to an earlier state, and another knows who has joined since.
 #[test]
-fn a_cluster_begins_again_from_the_newest_backup_that_any_storage_has() {
+fn rebuild_uses_the_newest_ledger_backup_of_all_storages() {
     let (mut cluster, _) = at_work();
     add_servers(&cluster);
     let place = |prefix: &str| cluster.fleet.path("storage/objects/buckets/bucket").join(prefix).join("cluster");
@@ -335,7 +335,7 @@ fn a_storage_that_has_moved_since_the_backup_is_found_where_it_is() {
 }
 
 #[test]
-fn a_cluster_begins_again_though_one_storage_has_moved_and_another_is_lost() {
+fn rebuild_works_with_one_storage_moved_and_another_lost() {
     let (mut cluster, first) = at_work();
     add_servers(&cluster);
     NAMES.iter().for_each(|name| cluster.lose(name));

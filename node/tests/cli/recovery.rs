@@ -27,7 +27,7 @@ pub fn recover(fleet: &Fleet, machine: &str, kit: &str, more: &[&str]) -> Done {
 }
 
 #[test]
-fn a_kit_takes_the_place_of_a_machine_and_its_thief_is_out() {
+fn recovery_by_kit_locks_out_the_stolen_machine() {
     let (fleet, kit) = at_work();
     let before = fleet.operator(&["client", "show", "a"]).well();
     // The thief has all that is on the disk, and that gives him no new keys.
@@ -79,7 +79,7 @@ fn a_kit_that_is_not_the_right_one_changes_nothing_and_says_why() {
 #[test]
 fn a_kit_that_was_found_by_somebody_is_replaced() {
     let (fleet, old) = at_work();
-    // Who has found it takes the machine's place. Its owner takes it back, and leaves the old kit behind.
+    // The finder of the kit takes over the client. The owner recovers it and replaces the kit.
     recover(&fleet, "finder", &old, &["--yes"]).well();
     assert_eq!(recover(&fleet, "a", &old, &["--new-kit", "--yes"]).well()["has_kit"], false);
     let new = words(&fleet, "a");
@@ -101,7 +101,7 @@ fn a_kit_that_was_found_by_somebody_is_replaced() {
 }
 
 #[test]
-fn keys_that_were_revoked_are_followed_by_others_and_a_client_is_not() {
+fn recovery_replaces_revoked_keys_but_not_a_revoked_client() {
     let fleet = Fleet::ready();
     fleet.enroll("a", &fleet.token(&[])).well();
     put(&fleet.path("source/file"), "content\n");

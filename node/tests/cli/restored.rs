@@ -23,7 +23,7 @@ fn new_file(path: &Path) -> fs::File {
     fs::OpenOptions::new().create(true).truncate(true).write(true).open(path).unwrap()
 }
 
-/// What rsync would still change: nothing, if the trees are the same.
+/// The differences that rsync finds between two trees.
 fn rsync(from: &Path, to: &Path) -> Option<String> {
     let from = format!("{}/", from.display());
     let done = Command::new("rsync")
@@ -112,7 +112,7 @@ fn every_kind_of_file_comes_back() {
 }
 
 #[test]
-fn what_chattr_set_comes_back() {
+fn chattr_flags_are_restored() {
     const NOT_DUMPED: IFlags = IFlags::NODUMP;
     let set = |path: &Path, flags| rustix::fs::ioctl_setflags(fs::File::open(path).unwrap(), flags);
     let has = |path: &Path| {
@@ -132,7 +132,7 @@ fn what_chattr_set_comes_back() {
         && set(&source.join("for-ever"), IFlags::APPEND).is_ok();
     let saved = fleet.client("c", &["snapshot", "create", source.to_str().unwrap()]);
     let from = format!("latest:{}", source.display());
-    // Twice: what nobody may change is what it should be.
+    // Restore twice: an immutable file that is already correct is no error.
     let restore = ["restore", &from, target.to_str().unwrap(), "--overwrite", "if-changed"];
     let restored = [(); 2].map(|()| fleet.client("c", &restore));
     let names = ["", "plain", "kept", "dir", "dir/inside", "for-ever", "for-ever/record", "locked", "also-locked"];
@@ -152,7 +152,7 @@ fn a_path_of_four_thousand_bytes_comes_back() {
     fleet.enroll("c", &fleet.token(&[])).well();
     let source = fleet.path("source");
     fs::create_dir(&source).unwrap();
-    // Longer in the target than any call takes.
+    // The path in the target exceeds `PATH_MAX`.
     let name = "d".repeat(200);
     let mut at = rustix::fs::open(&source, rustix::fs::OFlags::DIRECTORY, Mode::empty()).unwrap();
     for _ in 0..20 {
@@ -203,7 +203,7 @@ fn a_restore_never_leads_out_of_its_target() {
         assert_eq!(done.json()["problems"], 1, "{mode}: {done:?}");
         assert_eq!(fs::read_to_string(outside.join("file")).unwrap(), "precious\n", "{mode}");
         assert_eq!(fs::read_dir(&outside).unwrap().count(), 1, "{mode}");
-        // What it leads to may be where people keep all of it.
+        // The symlink stays, because the user's data may be behind it.
         assert!(meta(&target.join("dir")).is_symlink());
     }
 }
@@ -271,7 +271,7 @@ fn parts_are_chosen_listed_and_compared() {
 }
 
 #[test]
-fn what_cannot_be_read_back_is_no_success() {
+fn unreadable_backup_data_is_a_failure() {
     let fleet = Fleet::ready();
     fleet.enroll("c", &fleet.token(&[])).well();
     let source = fleet.path("source");

@@ -14,8 +14,8 @@ fn copy(from: &std::path::Path, to: &std::path::Path) {
     assert!(copied.success());
 }
 
-/// Waits until all have applied what was decided: until then one that was stopped has
-/// promised nothing that its copy does not hold.
+/// Waits until all nodes have applied the committed entries. Before that, a stopped node's copy may still hold
+/// everything that the node has acknowledged.
 fn in_step(cluster: &Cluster) {
     cluster.wait_status(|status| {
         let nodes = status["orchestrators"].as_array().unwrap();
@@ -43,12 +43,12 @@ fn a_restored_data_directory_is_not_voted_with() {
     for word in ["--replace one", "orchestrator add", "node vouch"] {
         assert!(said.contains(word), "{word:?}: {said}");
     }
-    // The others decide.
+    // The other two still form a quorum.
     put(&cluster.fleet.path("source/file"), "first\n");
     let source = cluster.fleet.path("source");
     cluster.fleet.client("c", &["snapshot", "create", source.to_str().unwrap()]).well();
 
-    // A person's word does not help against what the others remember.
+    // Vouching cannot override the other orchestrators' evidence of a rollback.
     cluster.stop("one");
     let config = cluster.fleet.path("one.toml");
     let vouch = || run(nuthatch().args(["node", "vouch", "--json", "--config"]).arg(&config));
@@ -86,14 +86,14 @@ fn a_data_directory_that_was_only_moved_is_vouched_for() {
     vouch().well();
     cluster.again("two");
     cluster.wait_well();
-    // And again, without a word.
+    // The next restart needs no vouching.
     cluster.stop("two");
     cluster.again("two");
     cluster.wait_well();
 }
 
 #[test]
-fn other_attributes_are_no_reason_to_stand_aside() {
+fn changed_file_attributes_do_not_stop_an_orchestrator_from_voting() {
     let mut cluster = Cluster::of_three();
     // As some systems do whenever they mount a volume: with all nodes at once.
     ["one", "two", "three"].iter().for_each(|name| cluster.stop(name));

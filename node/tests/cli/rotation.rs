@@ -21,7 +21,7 @@ fn generation(fleet: &Fleet, machine: &str) -> u32 {
 }
 
 #[test]
-fn who_has_left_a_domain_does_not_get_its_next_secret() {
+fn former_member_does_not_get_the_rotated_domain_secret() {
     let (fleet, kit) = at_work();
     let token = fleet.token(&["--uses", "3"]);
     ["away", "left"].iter().for_each(|name| _ = fleet.enroll(name, &token).well());
@@ -29,7 +29,7 @@ fn who_has_left_a_domain_does_not_get_its_next_secret() {
     let explained = || fleet.operator(&["domain", "explain", "laptops"]).well();
     assert_eq!((&explained()["exposed"], &explained()["no_kit"]), (&json!(["left"]), &json!(["away"])));
     let first = generation(&fleet, "a");
-    // Files that are younger are read again, and what is read is sealed under the newest secret.
+    // Recent files would be read again and encrypted with the newest secret.
     std::thread::sleep(std::time::Duration::from_millis(2100));
     fleet.back_up("a").well();
     for round in 1..=2_u8 {
@@ -44,7 +44,7 @@ fn who_has_left_a_domain_does_not_get_its_next_secret() {
     fleet.enroll("late", &token).fails(1, "denied", &["revoked"]);
     fleet.back_up("left").fails(1, "denied", &["revoked"]);
 
-    // Those who were away, and those who join, share what was stored under the newest.
+    // Offline and new members deduplicate against data stored with the newest secret.
     fleet.enroll("joined", &fleet.token(&[])).well();
     published(&fleet);
     for machine in ["away", "joined"] {
@@ -60,7 +60,7 @@ fn who_has_left_a_domain_does_not_get_its_next_secret() {
 }
 
 #[test]
-fn a_root_key_that_was_followed_lets_nobody_in() {
+fn replaced_root_key_grants_no_access() {
     let (fleet, kit) = at_work();
     let (early, at) = (fleet.token(&[]), fleet.orchestrator.said[0].clone());
     fs::copy(fleet.path("home/root.json"), fleet.path("old.json")).unwrap();
@@ -87,7 +87,7 @@ fn a_root_key_that_was_followed_lets_nobody_in() {
     fleet.assert_restored("source", "back");
 }
 
-/// All orchestrators burn, and new ones begin from what the root key opens.
+/// Destroys all orchestrators, and rebuilds the cluster with the root key.
 pub fn burn_and_rebuild(cluster: &mut Cluster) {
     let names = ["one", "two", "three"];
     names.iter().for_each(|name| cluster.lose(name));
@@ -100,7 +100,7 @@ pub fn burn_and_rebuild(cluster: &mut Cluster) {
 }
 
 #[test]
-fn what_was_rotated_stays_so_if_all_orchestrators_burn_that_moment() {
+fn rotation_survives_the_immediate_loss_of_all_orchestrators() {
     let mut cluster = Cluster::of_three();
     let fleet = &cluster.fleet;
     fleet.enroll("a", &fleet.token(&[])).well();

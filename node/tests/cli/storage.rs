@@ -38,7 +38,7 @@ fn text(path: &Path) -> &str {
 }
 
 #[test]
-fn a_storage_with_an_authority_of_its_own_serves_everyone() {
+fn storage_with_a_private_ca_works_for_all_nodes() {
     let fleet = Fleet::waiting();
     fleet.init(&fleet.orchestrator.said[1]).well();
     let (right, wrong) = (authority("right"), authority("wrong"));
@@ -55,7 +55,7 @@ fn a_storage_with_an_authority_of_its_own_serves_everyone() {
     add(&["--ca-file", text(&fleet.path("access"))]).fails(1, "invalid", &["access", "no certificate"]);
     add(&["--ca-file", text(&fleet.path("none"))]).fails(1, "not_found", &["none"]);
     add(&["--ca-file", text(&ca)]).well();
-    // Who renews its credential need not say again what vouches for it.
+    // Renewing the credential keeps the CA.
     for renewal in [None, Some("--adopt")] {
         renewal.iter().for_each(|adopt| _ = add(&[adopt]).well());
         let listed = fleet.operator(&["storage", "list"]).well();
@@ -75,7 +75,7 @@ fn a_storage_with_an_authority_of_its_own_serves_everyone() {
 }
 
 #[test]
-fn what_a_storage_enforces_is_said_with_what_follows() {
+fn storage_check_reports_enforcement_and_its_consequences() {
     let fleet = Fleet::waiting();
     let (access, secret) = (fleet.path("access"), fleet.path("secret"));
     let keys = ["--access-key-file", text(&access), "--secret-key-file", text(&secret)];

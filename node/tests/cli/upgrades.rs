@@ -49,7 +49,7 @@ impl Rollout {
         std::thread::spawn(move || listener.incoming().flatten().for_each(|stream| _ = serve(&served, &stream)));
         put(&fleet.path("token"), &fleet.token(&[]));
         fleet.client("a", &["enroll", "--name", "a", "--owner", owner, "--token-file", &fleet.file("token")]).well();
-        // By another process: a child of this one that had it open for a moment would make it busy.
+        // Copy in a subprocess: a child that inherited an open write descriptor would cause ETXTBSY.
         assert!(
             Command::new("install").arg("-D").arg(BUILT).arg(fleet.path("bin/nuthatch")).status().unwrap().success()
         );
@@ -101,7 +101,7 @@ impl Rollout {
         eventually(|| self.fleet.operator(&["release", "status"]).well()["clients"][0].clone(), is_so)
     }
 
-    /// Waits until the machine says this of its last attempt, and the centre that.
+    /// Waits until the client reports `details` for its last attempt, and the orchestrator reports `cause`.
     #[track_caller]
     fn fails(&self, details: &str, cause: &str) {
         let has = |value: &Value, text| value.as_str().is_some_and(|all| all.contains(text));
@@ -133,7 +133,7 @@ impl Rollout {
 }
 
 #[test]
-fn a_machine_of_the_share_goes_on_as_the_new_program_and_back_if_it_is_told_to() {
+fn client_in_a_rollout_upgrades_and_downgrades_on_request() {
     let rollout = Rollout::new("company");
     let (fleet, next) = (&rollout.fleet, &rollout.next);
     rollout.serve_next();
@@ -202,7 +202,7 @@ fn a_program_that_was_installed_and_keeps_dying_is_taken_back() {
 }
 
 #[test]
-fn nothing_is_run_without_the_owners_consent_and_the_release_keys_word_for_each_byte() {
+fn upgrade_requires_owner_consent_and_a_valid_release_signature() {
     let mut rollout = Rollout::new("personal");
     rollout.script("");
     rollout.sign(&rollout.next, "key");
@@ -214,7 +214,7 @@ fn nothing_is_run_without_the_owners_consent_and_the_release_keys_word_for_each_
     rollout.start("upgrade = true");
     rollout.fails("not signed with the cluster's release key", "has not signed");
 
-    // What is signed is never served.
+    // The served program always differs from the signed one.
     let (signed, release) = (rollout.fleet.path("signed"), Release::name(&rollout.next));
     rollout.script("#1");
     let served = rollout.served(&rollout.next);

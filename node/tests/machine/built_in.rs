@@ -107,7 +107,7 @@ async fn keeps_its_objects_and_forgets_unfinished_ones() {
     running.stop().await;
 }
 
-/// A disk may take a minute to fail with a bad sector, and whoever wants it asks again.
+/// A read of a bad sector can hang for a minute, while the client retries.
 #[tokio::test]
 async fn an_object_that_hangs_holds_up_no_other() {
     let directory = TempDir::new().unwrap();
@@ -127,7 +127,7 @@ async fn an_object_that_hangs_holds_up_no_other() {
     assert_eq!(well.expect("others hang as well").unwrap(), body(1000, 1));
     let stored = tokio::time::timeout(10 * timeout, store.put_new("more", body(1000, 2))).await;
     stored.expect("what is stored hangs as well").unwrap();
-    // Whoever opens it to write lets the readers go on.
+    // Opening the pipe for writing unblocks the readers.
     drop(std::fs::OpenOptions::new().read(true).write(true).open(&stuck).unwrap());
     hanging.shutdown().await;
     running.stop().await;
@@ -232,7 +232,7 @@ async fn stopping_ends_all_connections() {
 }
 
 #[tokio::test]
-async fn who_holds_connections_and_says_nothing_keeps_nobody_out() {
+async fn idle_connections_do_not_block_other_clients() {
     let directory = TempDir::new().unwrap();
     let running = start(directory.path()).await;
     let mut idle = Vec::new();
@@ -266,9 +266,9 @@ async fn ask(stream: &mut TcpStream, path: &str, status: &str) -> io::Result<()>
     Ok(())
 }
 
-/// He had a ticket once.
+/// The peer that holds the connections once had a valid ticket.
 #[tokio::test]
-async fn who_was_let_in_once_keeps_nobody_out() {
+async fn formerly_authorized_connections_do_not_block_other_clients() {
     let directory = TempDir::new().unwrap();
     let running = start(directory.path()).await;
     let store = storages().store(&running.storage, &credential()).unwrap();

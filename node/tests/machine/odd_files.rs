@@ -38,8 +38,8 @@ fn xattr(name: &str, value: &[u8]) -> Xattr {
     Xattr { name: Blob(name.into()), value: Blob(value.into()) }
 }
 
-/// What `setfacl -m u:4242:rw` makes of a file that its group may read: version 2, then for
-/// each entry its tag, permissions and id.
+/// The ACL that `setfacl -m u:4242:rw` gives a group-readable file: version 2, then the tag, permissions and id of each
+/// entry.
 fn acl() -> Vec<u8> {
     let entries: [(u16, u16, u32); 5] =
         [(1, 6, u32::MAX), (2, 6, 4242), (4, 4, u32::MAX), (0x10, 6, u32::MAX), (0x20, 0, u32::MAX)];
@@ -51,7 +51,7 @@ fn acl() -> Vec<u8> {
     bytes
 }
 
-/// Says that the machine lacks what a test needs: loudly, and no more.
+/// Reports that a test is skipped because the machine lacks a feature.
 fn skipped(what: &str) {
     eprintln!("SKIPPED: {what}");
 }
@@ -85,7 +85,7 @@ fn extended_attributes_and_acls_replace_those_that_are_there() {
     new.finish(0, &attributes(Kind::File, 0o660, &labels)).unwrap();
     assert_eq!(files.xattrs(&root.join("new")).unwrap(), labels);
 
-    // What cannot be set is told, and everything else is done.
+    // An attribute that cannot be set is reported, and the others are applied.
     let strange = [xattr("nonsense", b"x"), xattr("user.kept", b"y")];
     let error = files.set_attributes(&file, &attributes(Kind::File, 0o604, &strange)).unwrap_err();
     assert!(error.to_string().contains("nonsense"), "{error}");
@@ -140,7 +140,7 @@ fn holes_are_found_and_made() {
 }
 
 #[test]
-fn what_is_no_file_is_made_and_told() {
+fn special_files_are_created_and_recognized() {
     let (_directory, root, files) = tree();
     let null = rustix::fs::makedev(1, 3);
     for (name, kind, rdev) in [

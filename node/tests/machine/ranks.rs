@@ -20,7 +20,7 @@ use protocol::{
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Answers every call in the same way, and says of everyone the same.
+/// A mock service that gives every caller the same reply and the same identity.
 pub struct Desk {
     rank: Mutex<Option<Rank>>,
     peer: Option<SocketAddr>,
@@ -56,7 +56,7 @@ async fn is_answered(peer: &Peer) -> bool {
 }
 
 #[tokio::test]
-async fn a_member_stays_while_nobody_can_tell_who_it_is_and_goes_when_it_is_one_no_more() {
+async fn connection_survives_unavailable_records_and_closes_when_membership_ends() {
     let home = tempfile::tempdir().unwrap();
     let cache = CacheSettings { directory: None, memory_bytes: 1 << 20, disk_bytes: 0 };
     let settings = EnvSettings { data: home.path().join("data"), cache };
@@ -77,7 +77,7 @@ async fn a_member_stays_while_nobody_can_tell_who_it_is_and_goes_when_it_is_one_
     let peer = there.dial(&address, Some(identity.key()), Pace::Busy, TIMEOUT).await.unwrap();
     assert!(is_answered(&peer).await);
 
-    // An orchestrator that starts again, or was removed, has no records to look into.
+    // A restarting or removed orchestrator has no records with which to identify callers.
     becomes(None);
     assert!(is_answered(&peer).await);
     becomes(Some(Rank::Member));

@@ -88,14 +88,14 @@ async fn patterns_are_relative_to_each_source_and_never_leave_one_out() {
 }
 
 #[tokio::test]
-async fn files_of_patterns_hold_where_they_are_and_below() {
+async fn ignore_files_apply_to_their_directory_and_below() {
     let mut world = World::new();
     world.files.write("/src/.nuthatchignore", "*.log\r\n/only-here\n\n# a comment\n[\n\\xff");
     world.files.write("/src/sub/.nuthatchignore", "!wanted.log\n*.txt\n");
     for path in ["x.log", "only-here", "x.txt", "sub/only-here", "sub/wanted.log", "sub/x.log", "sub/deep/x.txt"] {
         world.files.write(format!("/src/{path}"), path);
     }
-    // Comes behind the inner ones, and is none of their business.
+    // This file is visited after the inner ignore files, which must not apply to it.
     world.files.write("/src/then/x.txt", "kept");
     let outcome = backup(&mut world, &["/src"], Rules::default()).await;
     let below_sub = ["sub", "sub/.nuthatchignore", "sub/only-here", "sub/wanted.log", "sub/deep"];
@@ -173,7 +173,7 @@ async fn a_source_within_another_is_never_left_out() {
     let marked = ["marked", "marked/.nobackup", "marked/in", "marked/in/f"];
     let kept = [&kept[..], &marked].concat();
     assert_eq!((stored(&world).await, outcome.problems.count), (set(&kept), 0), "{:?}", outcome.problems);
-    // What a person names, and is not there or not to be reached, is told; a link stays one.
+    // A missing or unreachable source is reported, and a symlink is stored as a symlink.
     world.files.write("/src/.nuthatchignore", "*\n!.nuthatchignore\n!f\n!link\n!cache\n");
     let outcome =
         backup(&mut world, &["/src", "/src/sub", "/src/gone", "/src/cache/junk/x", "/src/link/f"], rules).await;
@@ -182,7 +182,7 @@ async fn a_source_within_another_is_never_left_out() {
 }
 
 #[tokio::test]
-async fn what_leaves_a_source_out_does_not_hold_in_it() {
+async fn pattern_that_excludes_a_source_does_not_apply_inside_it() {
     let mut world = World::new();
     for path in ["docker/overlay/junk", "docker/volumes/a/f", "docker/volumes/a/tmp", "f"] {
         world.files.write(format!("/src/{path}"), path);
@@ -218,7 +218,7 @@ async fn a_second_source_leaves_out_nothing_that_one_alone_would_keep() {
         format!("data {home}")
     );
     assert_eq!(kept("", &["/src", "/src/home"], &["/home/*", "/home/*/", "/home/.*", "/www", "/data"]).await, home);
-    // What is named is all there, though its content was left out, or a directory on the way.
+    // An explicit source is stored in full, even if a pattern excludes its content or a parent.
     assert_eq!(kept("/www/*\n/home", &["/src", "/src/www"], &[]).await, "data www/.env www/data");
     assert_eq!(kept("/www/*/\n/home", &["/src", "/src/www"], &[]).await, "data www/.env www/data");
     let way = kept(".*\n/www", &["/src", "/src/home/.cfg/app"], &[]).await;
@@ -226,7 +226,7 @@ async fn a_second_source_leaves_out_nothing_that_one_alone_would_keep() {
 }
 
 #[tokio::test]
-async fn a_source_that_is_there_until_it_is_opened_is_told() {
+async fn source_that_vanishes_when_opened_is_reported() {
     let mut world = World::new();
     world.files.write("/src/f", "x");
     world.files.write("/src/nas/data/f", "away");
@@ -239,7 +239,7 @@ async fn a_source_that_is_there_until_it_is_opened_is_told() {
 }
 
 #[tokio::test]
-async fn what_the_kernel_shows_is_left_out_unless_it_is_a_source() {
+async fn virtual_file_system_is_excluded_unless_it_is_a_source() {
     let mut world = World::new();
     world.files.write("/src/proc/kcore", "all memory there could be");
     world.files.write("/src/here", "here");
@@ -262,7 +262,7 @@ async fn a_source_that_is_mounted_on_demand_is_not_left_out() {
 }
 
 #[tokio::test]
-async fn a_disk_below_a_source_that_is_not_mounted_is_told_until_somebody_says_that_it_is_meant() {
+async fn unmounted_disk_below_a_source_is_reported_until_acknowledged() {
     let mut world = World::new();
     let mount = |world: &World, paths: &[&str], device| {
         paths.iter().for_each(|path| world.files.change(path, |metadata| metadata.device = device));
@@ -302,7 +302,7 @@ async fn a_mount_point_that_disappears_is_reported_unless_it_is_transient() {
 }
 
 #[tokio::test]
-async fn a_source_whose_disk_is_not_mounted_is_told_until_it_is() {
+async fn unmounted_source_is_reported_until_it_is_mounted() {
     let mut world = World::new();
     world.files.write("/src/disk/file", "x");
     world.files.write("/src/sub/file", "x");
@@ -318,7 +318,7 @@ async fn a_source_whose_disk_is_not_mounted_is_told_until_it_is() {
     // Below a source directories come and go.
     world.files.unlink("/src/sub/file");
     assert_eq!(backup(&mut world, &["/src"], Rules::default()).await.problems.count, 0);
-    // One that cannot be listed is told as that, and not as empty.
+    // A directory that cannot be listed is reported as unreadable, not as empty.
     world.files.write("/src/sub/file", "x");
     world.files.deny("/src/disk");
     let denied = backup(&mut world, &["/src/disk", "/src/sub"], Rules::default()).await.problems;

@@ -1,7 +1,7 @@
-//! The object storage as nodes reach it: the two halves of `env::store`.
+//! The simulated implementations of `env::store`, for clients and for orchestrators.
 //!
-//! Invariant: a request that has left a node is no longer its own. It arrives,
-//! late perhaps, and takes effect even if its sender has died or given up.
+//! Invariant: a request that has been sent arrives, perhaps late, and takes effect even if its sender has crashed or
+//! timed out.
 
 mod disk;
 mod gate;
@@ -34,7 +34,7 @@ use crate::{
     points::sometimes,
 };
 
-/// How long a client waits for the answer to one request.
+/// The timeout of one request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Connects a node to the storage.
@@ -65,7 +65,7 @@ impl Storages for SimStorages {
     }
 }
 
-/// The way from one life to the storage and back.
+/// The connection between one process and the storage.
 #[derive(Debug, Clone)]
 struct Line {
     life: Life,
@@ -142,7 +142,7 @@ impl Line {
     }
 }
 
-/// What an answer means to the caller.
+/// Maps a failed request or an error reply to a `StoreError`.
 fn judge(what: &str, answer: Result<Reply, String>) -> Result<Reply, StoreError> {
     let what = what.to_owned();
     match answer {
@@ -217,7 +217,7 @@ fn check_place(storage: &Storage, target: &str) -> Result<(), StoreError> {
 fn read(what: &str, answer: Result<Reply, String>) -> Result<Bytes, StoreError> {
     match answer {
         Ok(reply) if reply.status == 416 => Ok(Bytes::new()),
-        // One byte of which half arrived is none.
+        // Truncating a one-byte reply leaves an empty body.
         Ok(reply) if reply.status == 200 && reply.body.is_empty() && reply.length > 0 => {
             Err(StoreError::Unclear { what: what.to_owned(), reason: "the reply was cut short".to_owned() })
         }
@@ -234,8 +234,7 @@ struct SimObjectStore {
 }
 
 impl SimObjectStore {
-    /// Whether an orchestrator that was taken over mints a ticket for something else: what is stored by it is found
-    /// by nobody, and what is read is another object.
+    /// Whether a compromised orchestrator issues this ticket for the wrong object, which misdirects the upload or read.
     fn lies(&self) -> bool {
         let lies = self.line.store.misleads();
         if lies {
@@ -273,7 +272,7 @@ impl ObjectStore for SimObjectStore {
             return Err(StoreError::Invalid { reason: format!("no ticket is minted for {len} bytes") });
         }
         self.target(path)?;
-        // An orchestrator that was taken over: what is stored by this ticket is found by nobody.
+        // A compromised orchestrator misdirects the upload to a name that no reader uses.
         let path = if self.lies() { format!("{path}0") } else { path.to_owned() };
         Ok(ticket::mint_put(&self.storage, &self.credential, &path, len, hash, now))
     }
