@@ -207,7 +207,7 @@ async fn serve(
                     AgentDuties::None
                 };
                 let (refresh, restore_dir) = (settings.client_refresh, settings.client_restore_dir.clone());
-                let told = AgentSettings { refresh, duty, restore_dir, metrics: metrics.clone() };
+                let told = AgentSettings { refresh, duties: duty, restore_dir, metrics: metrics.clone() };
                 let (id, role) = client::agent(env, told)?;
                 lines.push(format!("client {id}"));
                 roles.push(role);

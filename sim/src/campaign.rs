@@ -205,7 +205,7 @@ impl Tally {
             line(out, name, row)?;
         }
         line(out, "all", &all)?;
-        self.tell_paths(out)?;
+        self.print_coverage(out)?;
         let (real, simulated) = (self.real.as_secs_f64(), all.simulated.as_secs_f64());
         writeln!(
             out,
@@ -220,7 +220,7 @@ impl Tally {
     }
 
     /// Prints how many runs reached each coverage point, and the reachable points that no run reached.
-    fn tell_paths(&self, out: &mut dyn Write) -> io::Result<()> {
+    fn print_coverage(&self, out: &mut dyn Write) -> io::Result<()> {
         if !probe::LIVE {
             return writeln!(out, "this build has no probes: which paths were taken is not known");
         }

@@ -346,7 +346,7 @@ fn run_twice(scenario: &'static Scenario, seed: u64) -> Done {
 fn failed(scenario: &Scenario, seed: u64, what: &str, names: &[String]) -> String {
     let mut faults = Vec::new();
     // Writing to memory cannot fail.
-    let _ = timeline::tell_plan(&mut faults, &(scenario.plan)(seed), names, None);
+    let _ = timeline::write_plan(&mut faults, &(scenario.plan)(seed), names, None);
     let faults = String::from_utf8_lossy(&faults).into_owned();
     let commit = commit().map_or_else(String::new, |commit| format!("  commit   {commit}\n"));
     let program = std::env::args().next().unwrap_or_else(|| "sim".to_owned());
@@ -407,7 +407,7 @@ fn explain(scenario: &'static Scenario, run: &Run) -> anyhow::Result<bool> {
     let report = process::run_apart(scenario, run)?;
     let mut out = io::stdout().lock();
     writeln!(out, "{}, seed {}: {}\nits faults:", scenario.name, run.seed, scenario.about)?;
-    timeline::tell_plan(&mut out, &(scenario.plan)(run.seed), &report.names, run.only.as_deref())?;
+    timeline::write_plan(&mut out, &(scenario.plan)(run.seed), &report.names, run.only.as_deref())?;
     writeln!(out, "what happened:")?;
     timeline::tell(&mut out, &report.trace, &report.names)?;
     let reached: Vec<&str> = report.reached.iter().map(|(name, _)| name.as_str()).collect();

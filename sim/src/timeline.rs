@@ -39,7 +39,7 @@ pub fn tell(out: &mut dyn Write, trace: &[u8], names: &[String]) -> io::Result<(
 }
 
 /// Writes a plan's faults with their indexes. A dash marks those that `only` excludes.
-pub fn tell_plan(out: &mut dyn Write, plan: &[Planned], names: &[String], only: Option<&[usize]>) -> io::Result<()> {
+pub fn write_plan(out: &mut dyn Write, plan: &[Planned], names: &[String], only: Option<&[usize]>) -> io::Result<()> {
     for (number, planned) in plan.iter().enumerate() {
         let mark = if only.is_none_or(|only| only.contains(&number)) { ' ' } else { '-' };
         let fault = with_names(&planned.fault.to_string(), names);

@@ -65,7 +65,7 @@ pub fn notified(records: &RecordSet, names: &[String]) -> Vec<String> {
 }
 
 /// Whether a condition is routed to a target.
-pub fn hears(target: &Target, condition: &Condition) -> bool {
+pub fn is_routed_to(target: &Target, condition: &Condition) -> bool {
     let (matcher, concern) = (&target.matcher, &condition.concern);
     let is_anybodys = condition.client.is_none() || condition.notify.iter().any(|name| name == "*");
     // These can conceal late clients, so they match `late`. Cluster-wide ones bypass the tag and name filters.
@@ -81,7 +81,7 @@ pub fn hears(target: &Target, condition: &Condition) -> bool {
 
 /// Whether a target must still be notified of an alert's current state.
 pub fn is_owed(target: &Target, alert: &Alert) -> bool {
-    hears(target, &alert.condition) && !alert.told.contains(&target.name)
+    is_routed_to(target, &alert.condition) && !alert.told.contains(&target.name)
 }
 
 /// The changes that make the ledger's alerts match the conditions in `holding`. Alerts of the `unknown` kinds, which
@@ -179,12 +179,12 @@ impl Reminders {
 
     /// Resolves the alerts that this node sent on its own, once it is the leader and notifies from the log. Pending
     /// timers keep running, or an attacker could reset them by making the node lead briefly.
-    pub fn end_told(&mut self, time: UnixMillis) {
+    pub fn resolve_sent(&mut self, time: UnixMillis) {
         self.0.values_mut().for_each(|reminder| reminder.end(time));
     }
 
     /// Gives unsent reminders the ids of the matching alerts in the ledger. Their contents stay as observed locally.
-    pub fn name_as(&mut self, ledger: &Ledger) {
+    pub fn adopt_ids(&mut self, ledger: &Ledger) {
         for (key, noted) in ledger.alerts(None).filter(|(_, noted)| noted.over.is_none()) {
             let alert = self.0.get_mut(key).map(|reminder| &mut reminder.alert);
             if let Some(alert) = alert.filter(|alert| alert.told.is_empty() && alert.over.is_none()) {
@@ -238,8 +238,9 @@ mod tests {
 
     #[test]
     fn alerts_are_routed_by_matcher_and_policy() {
-        let heard =
-            |matcher: Matcher| ["*", "ops", "other"].map(|notify| hears(&target(matcher.clone()), &late(notify)));
+        let heard = |matcher: Matcher| {
+            ["*", "ops", "other"].map(|notify| is_routed_to(&target(matcher.clone()), &late(notify)))
+        };
         let (any, words) = (Matcher::default, |word: &str| vec!["x".to_owned(), word.to_owned()]);
         assert_eq!(heard(Matcher { kinds: words("late"), tags: words("db"), ..any() }), [true, true, false]);
         assert_eq!(heard(Matcher { only_named: true, ..any() }), [false, true, false]);
@@ -258,7 +259,7 @@ mod tests {
             Matcher { kinds: vec!["late".into()], tags: vec!["db".into()], only_named: true, ..Matcher::default() };
         let heard = [Severity::Warning, Severity::Critical].map(|severity| {
             let concern = crate::health::issues::of_cluster("orchestrator_down", severity, "");
-            hears(&target(scoped.clone()), &Condition { client: None, tags: Vec::new(), concern, ..late("*") })
+            is_routed_to(&target(scoped.clone()), &Condition { client: None, tags: Vec::new(), concern, ..late("*") })
         });
         assert_eq!(heard, [false, true]);
     }
@@ -288,7 +289,7 @@ mod tests {
         reminders.note(vec![(late("*"), Duration::ZERO), waiting], 0, (Duration::ZERO, UnixMillis(1)));
         let told: Vec<Alert> = reminders.owed(&ops, Duration::ZERO).cloned().collect();
         reminders.told(&ops, &told);
-        reminders.end_told(UnixMillis(2));
+        reminders.resolve_sent(UnixMillis(2));
         let owed: BTreeMap<_, _> = reminders.owed(&ops, later).map(|it| (it.condition.client, it.over)).collect();
         assert_eq!(owed, [(Some(client(0)), Some(UnixMillis(2))), (Some(client(1)), None)].into());
     }

@@ -13,7 +13,7 @@ const FRESH: Duration = Duration::from_secs(60);
 /// The latest readings of the other orchestrators' clocks.
 #[derive(Debug, Clone, Default)]
 pub struct Clocks {
-    shown: BTreeMap<NodeId, Shown>,
+    readings: BTreeMap<NodeId, Shown>,
     /// The majority time that the leader reported.
     told: Option<Shown>,
 }
@@ -37,7 +37,7 @@ impl Shown {
 impl Clocks {
     /// Records a reading that a peer reported of its own clock.
     pub fn note(&mut self, node: NodeId, time: UnixMillis, at: Duration) {
-        self.shown.insert(node, Shown { time, at });
+        self.readings.insert(node, Shown { time, at });
     }
 
     /// Records the majority time reported by the leader, which has readings of all clocks.
@@ -47,7 +47,7 @@ impl Clocks {
 
     /// A time on which a majority of this node and the `others` agrees. The local time `own` is preferred.
     pub fn majority(&self, others: &[NodeId], own: UnixMillis, at: Duration) -> Option<UnixMillis> {
-        let theirs = others.iter().filter_map(|node| self.shown.get(node)?.by(at));
+        let theirs = others.iter().filter_map(|node| self.readings.get(node)?.by(at));
         let shown: Vec<UnixMillis> =
             std::iter::once(own).chain(theirs).filter(|time| time.0 >= limits::CLOCK_MS_MIN).collect();
         let needed = others.len().div_ceil(2) + 1;

@@ -123,7 +123,7 @@ impl SuspectSet {
     }
 
     /// Records that a lease was reindexed without its suspect packs, which must be indexed if they reappear.
-    pub fn made_up_for(&mut self, client: ClientId, lease: LeaseId) {
+    pub fn mark_reindexed(&mut self, client: ClientId, lease: LeaseId) {
         let packs = self.packs.iter_mut().filter(|(name, _)| name.lease == lease);
         packs.for_each(|(_, pack)| pack.own = Some(client));
     }

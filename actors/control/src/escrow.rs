@@ -17,7 +17,7 @@ pub struct Consent {
 
 impl Consent {
     /// The escrow key that the machine uses when its domain requests `asked`.
-    pub fn seals_to(&self, asked: Option<EscrowKey>) -> Option<EscrowKey> {
+    pub fn effective_key(&self, asked: Option<EscrowKey>) -> Option<EscrowKey> {
         let follows = self.ownership == Ownership::Company;
         asked.filter(|_| follows || self.escrow == asked)
     }
@@ -33,7 +33,7 @@ mod tests {
     fn only_personal_machines_need_consent_to_escrow() {
         let [first, second] = [1, 2].map(|byte| Some(EscrowKey(EncryptionKey([byte; 32]))));
         let seals =
-            |ownership, escrow| [None, first, second].map(|asked| Consent { ownership, escrow }.seals_to(asked));
+            |ownership, escrow| [None, first, second].map(|asked| Consent { ownership, escrow }.effective_key(asked));
         assert_eq!(seals(Ownership::Personal, None), [None, None, None]);
         assert_eq!(seals(Ownership::Personal, first), [None, first, None]);
         assert_eq!(seals(Ownership::Company, None), [None, first, second]);

@@ -24,7 +24,7 @@ pub struct Context {
     /// The client's keys.
     pub keys: Arc<Keys>,
     /// The objects that the job found missing, damaged or forged.
-    pub distrust: Arc<DamagedObjects>,
+    pub damaged: Arc<DamagedObjects>,
 }
 
 impl Context {
@@ -38,7 +38,7 @@ impl Context {
             blocking: env.blocking.clone(),
             objects,
             keys,
-            distrust: Arc::default(),
+            damaged: Arc::default(),
         }
     }
 

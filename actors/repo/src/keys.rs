@@ -237,7 +237,7 @@ impl Keys {
 
     /// Whether a file of this length is encrypted with the client's own secret. In an untrusting domain, members could
     /// guess a short file, and deduplicating it saves little.
-    pub(crate) fn seals_privately(&self, file_len: u64) -> bool {
+    pub(crate) fn encrypts_privately(&self, file_len: u64) -> bool {
         self.domain.trust == Trust::Untrusting && file_len < limits::PRIVATE_FILE_BYTES_MAX
     }
 

@@ -45,7 +45,7 @@ async fn nothing_is_committed_that_the_store_has_lost_meanwhile() {
     let error = world.try_backup(world.job(&["/src"])).await.unwrap_err();
     assert_eq!(error.kind, Kind::Poisoned, "{error:?}");
     assert!(world.objects.paths("/snapshot/").is_empty());
-    let distrusted = world.context.distrust.keys();
+    let distrusted = world.context.damaged.keys();
     assert!(distrusted.iter().any(|key| matches!(key.place, ObjectPrefix::Pack(_))));
     assert!(distrusted.iter().all(|key| matches!(key.place, ObjectPrefix::Pack(_))));
 }
@@ -77,7 +77,7 @@ async fn nothing_is_committed_that_the_store_has_truncated() {
         let error = world.try_backup(world.job(&["/src"])).await.unwrap_err();
         assert!(error.kind == Kind::Poisoned && error.message.contains("truncated"), "{error:?}");
         assert!(world.objects.paths("/snapshot/").is_empty());
-        let distrusted = world.context.distrust.keys();
+        let distrusted = world.context.damaged.keys();
         assert!(!distrusted.is_empty() && distrusted.iter().all(|key| is_truncated(&key.place)));
     }
 }

@@ -18,13 +18,13 @@ async fn full_disk_restores_files_that_fit_and_fetches_little_else() {
     }
     world.files.change("/src/a", |metadata| metadata.mode = 0o755);
     world.backup(&["/src"]).await;
-    world.files.limit_room(5 * MIB + MIB / 2);
+    world.files.limit_free_space(5 * MIB + MIB / 2);
     let full = world.restore(Some("/src"), "/out").await.unwrap();
     assert_eq!((full.files, full.no_room, full.problems.count), (65, 55, 55), "{full:?}");
     assert!(full.bytes_fetched < 50 * MIB as u64, "{} bytes were fetched", full.bytes_fetched);
     assert_eq!(world.files.metadata("/out/a".as_ref()).unwrap().mode, 0o755);
 
-    world.files.limit_room(usize::MAX);
+    world.files.limit_free_space(usize::MAX);
     let rest = world.restore_over(Some("/src"), "/out", Overwrite::IfChanged).await;
     assert_eq!((rest.files, rest.unchanged, rest.problems.count), (55, 65, 0));
     assert_eq!(world.files.seen("/src"), world.files.seen("/out"));
@@ -38,7 +38,7 @@ async fn a_large_file_is_not_fetched_to_its_end_and_leaves_its_room_to_small_one
         world.files.write(format!("/src/small{number}"), noise(number + 100, 100_000));
     }
     world.backup(&["/src"]).await;
-    world.files.limit_room(12 * MIB);
+    world.files.limit_free_space(12 * MIB);
     let full = world.restore(Some("/src"), "/out").await.unwrap();
     assert_eq!((full.files, full.no_room, full.problems.count), (100, 1, 1), "{full:?}");
     assert_eq!(full.problems.named[0].path, "/out/large");
@@ -54,7 +54,7 @@ async fn small_files_get_disk_space_before_a_large_one() {
     world.files.write("/src/large", noise(2, 100 * MIB));
     world.backup(&["/src"]).await;
     // A little more than the large one's part of the first wave.
-    world.files.limit_room(7 * MIB + MIB / 2);
+    world.files.limit_free_space(7 * MIB + MIB / 2);
     // Simulate another writer taking the space first.
     world.files.refuse_at_end(1);
     let full = world.restore(Some("/src"), "/out").await.unwrap();
@@ -68,7 +68,7 @@ async fn a_hole_takes_no_room() {
     let mut world = World::new();
     world.files.write_sparse("/src/image", 100 * MIB as u64, &[(50 * MIB as u64, noise(1, 1000))]);
     world.backup(&["/src"]).await;
-    world.files.limit_room(MIB);
+    world.files.limit_free_space(MIB);
     let whole = world.restore(Some("/src"), "/out").await.unwrap();
     assert_eq!((whole.files, whole.no_room, whole.problems.count), (1, 0, 0), "{whole:?}");
     assert_eq!(world.files.seen("/src"), world.files.seen("/out"));

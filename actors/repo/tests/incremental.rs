@@ -88,7 +88,7 @@ async fn index_segment_that_survives_only_in_the_cache_is_not_reused() {
     for path in world.objects.paths("/domain/") {
         world.objects.remove(&path);
         if let Ok(ObjectKey { place: ObjectPrefix::Index(_), name }) = path.parse() {
-            world.context.distrust.reread(name);
+            world.context.damaged.reread(name);
         }
     }
     world.backup(&["/src"]).await;

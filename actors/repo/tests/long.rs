@@ -297,7 +297,7 @@ async fn lost_chunks_that_were_read_again_survive_the_end_of_a_lease() {
     world.backup(SOURCE).await;
     for path in world.objects.paths("/pack/") {
         world.objects.remove(&path);
-        world.context.distrust.add(path.parse().unwrap());
+        world.context.damaged.add(path.parse().unwrap());
     }
     let mut checkpoint = None;
     lose(&world, &mut checkpoint, BackupJob { lease: lease(&world, 1, &[]), ..world.job(SOURCE) }, 0).await;
@@ -305,7 +305,7 @@ async fn lost_chunks_that_were_read_again_survive_the_end_of_a_lease() {
     let outcome = world.go_on(next, &mut checkpoint).await.unwrap();
     assert!(outcome.facts.complete);
     world.history.push(outcome);
-    world.context.distrust = Arc::default();
+    world.context.damaged = Arc::default();
     comes_back(&world, false, "/out").await;
 }
 
@@ -401,7 +401,7 @@ async fn a_damaged_list_of_an_unchanged_file_has_it_stored_again() {
     assert_eq!(world.try_backup(world.job(SOURCE)).await.unwrap_err().kind, Kind::Poisoned);
     world.backup(SOURCE).await;
     world.cache.pages.lock().unwrap().clear();
-    world.context.distrust = Arc::default();
+    world.context.damaged = Arc::default();
     comes_back(&world, false, "/out").await;
 }
 

@@ -330,11 +330,11 @@ async fn a_file_that_cannot_be_whole_does_not_look_whole() {
     assert!(salvaged.len() == 1 << 20 && differ > 0 && differ <= 64 << 10, "{differ}");
     assert!(!outcome.is_empty());
     // So that no backup relies on it any more.
-    let distrusted: Vec<String> = world.context.distrust.keys().iter().map(ToString::to_string).collect();
+    let distrusted: Vec<String> = world.context.damaged.keys().iter().map(ToString::to_string).collect();
     assert_eq!(distrusted, std::slice::from_ref(&data));
 
     // A partially recovered file is not replaced by a less complete one.
-    world.context.distrust = Arc::default();
+    world.context.damaged = Arc::default();
     world.objects.damage(&data, |bytes| bytes[100_000..400_000].fill(0));
     let outcome = world.restore_over(Some("/src"), "/out", Overwrite::Never).await;
     assert_eq!(names(&world, "/out"), ["big.nuthatch-damaged", "small"]);

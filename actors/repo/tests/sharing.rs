@@ -50,7 +50,7 @@ fn other(world: &World, trust: Trust) -> World {
     let keys = Keys::new(domain, support::author(client, 44, 77), &[support::generation()], index_keys()).unwrap();
     let cache = Arc::new(support::MemoryCache::default());
     let context =
-        Context { cache: cache.clone(), keys: Arc::new(keys), distrust: Arc::default(), ..world.context.clone() };
+        Context { cache: cache.clone(), keys: Arc::new(keys), damaged: Arc::default(), ..world.context.clone() };
     World {
         files: world.files.clone(),
         objects: world.objects.clone(),
@@ -171,7 +171,7 @@ async fn a_member_that_lies_is_noticed_before_the_commit() {
     let error = victim.try_backup(job(&victim, 500, &shared)).await.unwrap_err();
     assert_eq!(error.kind, Kind::Poisoned, "{error:?}");
     assert!(error.message.contains(&key.to_string()), "the pack is named: {error:?}");
-    assert_eq!(victim.context.distrust.keys(), [key]);
+    assert_eq!(victim.context.damaged.keys(), [key]);
     assert!(honest.objects.paths("client/").iter().filter(|path| path.contains("snapshot")).count() == 1, "no commit");
     // Again, without it: all is stored.
     let outcome = victim.try_backup(job(&victim, 501, &shared)).await.unwrap();
@@ -210,7 +210,7 @@ async fn chunk_is_found_despite_a_wrong_offset_in_the_index() {
     for shared in [[truth, lie], [lie, truth]] {
         let reading = Segments { shared: shared.to_vec(), ..Segments::default() };
         restores(&first, &outcome, reading, &format!("/{}", lie.name == shared[0].name)).await;
-        assert_eq!(first.context.distrust.keys(), [], "the pack is as it should be");
+        assert_eq!(first.context.damaged.keys(), [], "the pack is as it should be");
     }
 }
 
@@ -362,7 +362,7 @@ async fn own_segments_stand_in_for_a_published_one_that_is_lost() {
     world.objects.remove(&ObjectPrefix::Index(DOMAIN).object(published.name).to_string());
     world.cache.pages.lock().unwrap().clear();
     restores(&world, &outcome, Segments::of_view(&view).reading(fallback_index()), "/after").await;
-    assert_eq!(world.context.distrust.keys(), [ObjectPrefix::Index(DOMAIN).object(published.name)], "it is told of");
+    assert_eq!(world.context.damaged.keys(), [ObjectPrefix::Index(DOMAIN).object(published.name)], "it is told of");
 }
 
 /// Runs a backup, and returns the number of GET requests with the outcome.

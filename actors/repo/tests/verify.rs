@@ -79,7 +79,7 @@ async fn a_restore_reports_a_lost_or_damaged_commit() {
             world.objects.damage(&path, |bytes| bytes[HEADER_LEN] ^= 4)
         }
         assert!(world.restore(None, "/out").await.is_err());
-        let found: Vec<String> = world.context.distrust.found().iter().map(ToString::to_string).collect();
+        let found: Vec<String> = world.context.damaged.found().iter().map(ToString::to_string).collect();
         assert_eq!(found, [path]);
     }
 }
@@ -153,7 +153,7 @@ async fn damaged_data_is_found_by_reading_it_and_named_by_file() {
             downloads: 1,
             cancel: repo::CancellationToken::new(),
         };
-        let context = repo::Context { distrust: Arc::default(), ..world.context.clone() };
+        let context = repo::Context { damaged: Arc::default(), ..world.context.clone() };
         repo::verify(context, job, Arc::default()).await.unwrap()
     };
     // The newest segment is asked first.
@@ -175,7 +175,7 @@ async fn a_pack_of_directories_that_is_gone_is_named() {
     let world = sample().await;
     let path = tree_pack(&world);
     world.objects.remove(&path);
-    let (report, found) = world.verify_telling(false).await;
+    let (report, found) = world.verify_with_suspects(false).await;
     assert!(report.damages.iter().any(|damage| damage.reason.contains(&path)), "{report:?}");
     assert!(found.contains(&path), "{found:?}");
 }
@@ -185,13 +185,13 @@ async fn files_in_a_pack_that_cannot_be_read_are_lost_though_no_data_was_asked_f
     let world = sample().await;
     let path = data_pack(&world);
     *world.objects.unreadable.lock().unwrap() = Some(path.clone());
-    let (report, found) = world.verify_telling(false).await;
+    let (report, found) = world.verify_with_suspects(false).await;
     assert_eq!((only(&report).0, only(&report).1), (path.as_str(), Cost::Files), "{report:?}");
     assert_eq!(found, std::slice::from_ref(&path));
     // Likewise one of which little is left.
     *world.objects.unreadable.lock().unwrap() = None;
     world.objects.damage(&path, |bytes| bytes.truncate(100));
-    let (report, found) = world.verify_telling(false).await;
+    let (report, found) = world.verify_with_suspects(false).await;
     assert_eq!((only(&report).0, only(&report).1), (path.as_str(), Cost::Files), "{report:?}");
     assert_eq!(found, [path]);
 }
@@ -207,7 +207,7 @@ async fn a_damaged_index_costs_all_files() {
             1 => bytes.truncate(200),
             _ => bytes.clear(),
         });
-        let (report, found) = world.verify_telling(false).await;
+        let (report, found) = world.verify_with_suspects(false).await;
         let damage = report.damages.iter().find(|damage| damage.object == path);
         let damage = damage.unwrap_or_else(|| panic!("{path} {change}: {report:?}"));
         assert!(found.contains(&path));

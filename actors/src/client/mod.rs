@@ -182,10 +182,10 @@ impl Client {
 
     /// Saves the profile. Errors are only logged: a full disk must not fail a restore or a committed backup.
     fn keep_profile(&mut self) {
-        if let Err(error) = self.profile.keep(&*self.env.disk) {
+        if let Err(error) = self.profile.merge_and_save(&*self.env.disk) {
             tracing::warn!(%error, "cannot save the orchestrators' addresses and keys; check whether the disk is full");
         }
-        self.link.note_told(&self.profile.trust().addresses);
+        self.link.note_saved(&self.profile.trust().addresses);
     }
 
     /// Builds the context for jobs that read a client's snapshots or write this client's.

@@ -64,7 +64,7 @@ pub struct TicketedObjects {
     repository: RepositoryId,
     writing: Option<Writing>,
     /// Whether a read-only job has logged its wait.
-    is_told: AtomicBool,
+    is_wait_logged: AtomicBool,
     read_tickets: Mutex<BTreeMap<ObjectKey, ReadTicket>>,
     readable: ReadFailures,
     /// Serializes damage reports, because an orchestrator scrubs one at a time for each client.
@@ -82,7 +82,17 @@ impl TicketedObjects {
     ) -> Self {
         let (read_tickets, readable) = (Mutex::default(), ReadFailures::default());
         let (reporting, is_told) = (tokio::sync::Mutex::default(), AtomicBool::new(false));
-        Self { env: env.clone(), link, ticketed, repository, writing, is_told, read_tickets, readable, reporting }
+        Self {
+            env: env.clone(),
+            link,
+            ticketed,
+            repository,
+            writing,
+            is_wait_logged: is_told,
+            read_tickets,
+            readable,
+            reporting,
+        }
     }
 
     async fn put_once(&self, lease: LeaseId, key: ObjectKey, body: &Bytes) -> Result<(), Attempt> {
@@ -97,7 +107,7 @@ impl TicketedObjects {
         };
         match stored {
             Ok(()) => Ok(()),
-            Err(StoreError::Exists { .. }) => self.look(&key, body).await,
+            Err(StoreError::Exists { .. }) => self.verify_existing(&key, body).await,
             Err(error) => Err(Attempt::of_put(error)),
         }
     }
@@ -113,7 +123,7 @@ impl TicketedObjects {
     }
 
     /// Verifies an object that already exists. The usual cause is a lost response, but it may be a truncated upload.
-    async fn look(&self, key: &ObjectKey, body: &Bytes) -> Result<(), Attempt> {
+    async fn verify_existing(&self, key: &ObjectKey, body: &Bytes) -> Result<(), Attempt> {
         probe::sometimes("an object exists already when it is stored");
         let (range, expected) = tail(body);
         match self.get_once(key, Some(range)).await {
@@ -245,7 +255,7 @@ impl TicketedObjects {
                     refusals += 1;
                     // An orchestrator whose clock is wrong gives tickets that no storage takes.
                     if refusals == REFUSALS_MAX {
-                        self.link.look_elsewhere(&link).await;
+                        self.link.fail_over(&link).await;
                     }
                     // Keep waiting until the deadline, because an admin may be replacing the credential.
                     if refusals > REFUSALS_MAX && self.env.clock.monotonic() >= give_up_refused {
@@ -279,7 +289,7 @@ impl TicketedObjects {
     fn wait_for(&self, what: Option<String>) {
         match &self.writing {
             Some(writing) => writing.progress.wait_for(what),
-            None if self.is_told.swap(what.is_some(), Relaxed) => {}
+            None if self.is_wait_logged.swap(what.is_some(), Relaxed) => {}
             None => what.iter().for_each(|what| tracing::warn!("waiting for the storage: {what}")),
         }
     }
@@ -384,7 +394,7 @@ impl Objects for TicketedObjects {
                 && let Some(last) = self.read_now(key, range.clone()).await
             {
                 self.wait_for(None);
-                return self.readable.judged(key, last, self.env.clock.monotonic());
+                return self.readable.record_retry(key, last, self.env.clock.monotonic());
             }
             if self.env.clock.monotonic() >= give_up {
                 return Err(error);

@@ -19,7 +19,7 @@ use super::types::RaftEntry;
 /// The high-water mark, and the versions that this program supports. Clones share it.
 #[derive(Debug, Clone)]
 pub struct Mark {
-    levels: ClusterVersions,
+    versions: ClusterVersions,
     mark: Arc<AtomicU8>,
 }
 
@@ -27,7 +27,7 @@ impl Mark {
     /// Fails unless this program supports the saved mark. `place` names the directory in the error.
     pub fn new(levels: ClusterVersions, mark: u8, place: &str) -> Result<Self, Failure> {
         if levels.speaks(mark) {
-            return Ok(Self { levels, mark: Arc::new(AtomicU8::new(mark)) });
+            return Ok(Self { versions: levels, mark: Arc::new(AtomicU8::new(mark)) });
         }
         let remedy = if mark > levels.last {
             "run the newer version of nuthatch that wrote it"
@@ -57,12 +57,12 @@ impl Mark {
 
     /// Fails unless this program supports the cluster version.
     pub fn check(&self, level: u8) -> Result<(), Failure> {
-        if self.levels.speaks(level) {
+        if self.versions.speaks(level) {
             return Ok(());
         }
         Err(Failure::invalid(format!(
             "the cluster version is {level}, but this node's program supports {}: upgrade nuthatch on this node",
-            self.levels
+            self.versions
         )))
     }
 

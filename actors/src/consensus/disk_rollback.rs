@@ -89,7 +89,7 @@ pub fn settle(env: &Env) -> Result<(), Failure> {
 }
 
 /// Permanently records that a peer has revealed a rollback.
-pub fn condemn(env: &Env, why: &str) -> Result<(), Failure> {
+pub fn record_rollback(env: &Env, why: &str) -> Result<(), Failure> {
     small_file::write(&*env.disk, OLD_FILE, &why)
 }
 
@@ -140,7 +140,7 @@ mod tests {
         assert!(matches!(check(&env), Ok(Verdict::Old(why)) if why.contains("its files are copies")));
         vouch(&env).unwrap();
         assert_eq!(check(&env), Ok(Verdict::Newest));
-        condemn(&env, "it forgot a vote").unwrap();
+        record_rollback(&env, "it forgot a vote").unwrap();
         assert!(vouch(&env).is_err() && matches!(check(&env), Ok(Verdict::Old(_))));
     }
 }

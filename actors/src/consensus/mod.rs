@@ -94,7 +94,7 @@ pub struct Core {
     peers: Peers,
     clocks: Clocks,
     voter: u64,
-    levels: ClusterVersions,
+    versions: ClusterVersions,
 }
 
 /// This node's view of the Raft state.
@@ -119,16 +119,16 @@ pub struct Opening {
     /// Whether the disk may have been rolled back, so that all peers must be consulted first.
     pub doubtful: bool,
     /// The cluster versions that this program supports.
-    pub levels: ClusterVersions,
+    pub versions: ClusterVersions,
 }
 
 impl Log {
     /// Opens the log from disk and starts its actor under `supervisor`.
     pub async fn start(env: &Env, opening: Opening, peers: Peers, supervisor: &ActorCell) -> Result<Self, Failure> {
-        let Opening { voter, empty, doubtful, levels } = opening;
+        let Opening { voter, empty, doubtful, versions: levels } = opening;
         let refuse = |error: &dyn std::fmt::Display| Failure::internal(format!("cannot start Raft: {error}"));
         let store = Store::open(env, voter, levels, empty).await?;
-        store.memory().doubt_disk(doubtful);
+        store.memory().set_rollback_suspected(doubtful);
         let (progress, watched) = watch::channel(0);
         let forgeries = Forgeries::open(env)?;
         let machine = Machine::restore(store.clone(), forgeries.clone(), env.clock.clone(), progress);
@@ -153,7 +153,7 @@ impl Log {
         let arrivals = Arrivals::new(store.images().clone(), store.mark().clone(), env.blocking.clone());
         let network = Network { peers: peers.clone(), memory, mark, clocks: clocks.clone(), arrivals };
         let raft = Raft::new(voter, config, network.clone(), store, machine).await.map_err(|error| refuse(&error))?;
-        let core = Core { env: env.clone(), raft, ledger, progress: watched, peers, clocks, voter, levels };
+        let core = Core { env: env.clone(), raft, ledger, progress: watched, peers, clocks, voter, versions: levels };
         let (actor, _) = Actor::spawn_linked(None, Proposer, core.clone(), supervisor.clone())
             .await
             .map_err(|error| refuse(&error))?;
@@ -260,13 +260,13 @@ impl Log {
     }
 
     /// The latest vote and acknowledgement that this node has seen from a voter.
-    pub fn recall(&self, voter: u64) -> Option<wire::Promise> {
+    pub fn promise_of(&self, voter: u64) -> Option<wire::Promise> {
         self.network.memory.of(voter)
     }
 
     /// Whether this node must still consult all peers about a possible rollback.
-    pub fn doubt(&self) -> watch::Receiver<bool> {
-        self.network.memory.doubt()
+    pub fn rollback_suspected(&self) -> watch::Receiver<bool> {
+        self.network.memory.rollback_suspected()
     }
 
     /// The reason why this node must stop voting, once a peer has revealed a rollback.
@@ -333,7 +333,7 @@ impl Core {
 
     /// Writes one entry, if this node leads.
     async fn write(&self, commands: Vec<Command>) -> Result<wire::ProposalResult, Failure> {
-        self.check_levels(&commands)?;
+        self.check_versions(&commands)?;
         let entry = Entry { at: self.clocks.majority(), commands };
         match self.raft.client_write(entry).await {
             Ok(written) => {
@@ -351,10 +351,10 @@ impl Core {
     }
 
     /// Rejects commands above the cluster version, which some voter might be unable to decode.
-    fn check_levels(&self, commands: &[Command]) -> Result<(), Failure> {
+    fn check_versions(&self, commands: &[Command]) -> Result<(), Failure> {
         let level = self.ledger.read().level();
         let early = |command: &&Command| match command {
-            Command::RaiseVersion { level, .. } => !self.levels.speaks(*level),
+            Command::RaiseVersion { level, .. } => !self.versions.speaks(*level),
             command => command.level() > level,
         };
         match commands.iter().find(early) {

@@ -38,7 +38,7 @@ struct Inner {
     /// The explanation, once a peer has revealed a rollback.
     verdict: watch::Sender<Option<String>>,
     /// Whether a rollback is suspected, so that all peers must be consulted.
-    doubt: watch::Sender<bool>,
+    rollback_suspected: watch::Sender<bool>,
 }
 
 struct Others {
@@ -51,17 +51,17 @@ impl Memory {
     pub fn new(voter: u64, kept: Promise, promises: Promises) -> Self {
         let others = Mutex::new(Others { promises, unsaved: false });
         let (verdict, doubt) = (watch::Sender::new(None), watch::Sender::new(false));
-        Self(Arc::new(Inner { voter, kept, others, met: Mutex::default(), verdict, doubt }))
+        Self(Arc::new(Inner { voter, kept, others, met: Mutex::default(), verdict, rollback_suspected: doubt }))
     }
 
     /// Sets whether a rollback is suspected.
-    pub fn doubt_disk(&self, doubtful: bool) {
-        self.0.doubt.send_replace(doubtful);
+    pub fn set_rollback_suspected(&self, doubtful: bool) {
+        self.0.rollback_suspected.send_replace(doubtful);
     }
 
     /// Watches whether a rollback is still suspected.
-    pub fn doubt(&self) -> watch::Receiver<bool> {
-        self.0.doubt.subscribe()
+    pub fn rollback_suspected(&self) -> watch::Receiver<bool> {
+        self.0.rollback_suspected.subscribe()
     }
 
     /// Remembers another voter's promise.
@@ -90,12 +90,12 @@ impl Memory {
 
     /// Consults a peer once per run, or all peers if a rollback is suspected. Fails if one does not respond or reveals
     /// a rollback.
-    pub async fn meet(&self, peers: &Peers, node: NodeId) -> Result<(), Failure> {
-        if *self.0.doubt.borrow() {
+    pub async fn consult(&self, peers: &Peers, node: NodeId) -> Result<(), Failure> {
+        if *self.0.rollback_suspected.borrow() {
             for other in peers.others() {
                 self.ask(peers, other.id()).await?;
             }
-            self.0.doubt.send_replace(false);
+            self.0.rollback_suspected.send_replace(false);
         }
         self.ask(peers, node).await
     }
@@ -107,7 +107,7 @@ impl Memory {
         if lock(&self.0.met).contains(&node) {
             return Ok(());
         }
-        let remembered = heard(peers.call(node, GetPromise { voter: self.0.voter }, TIMEOUT).await)?;
+        let remembered = interpret_reply(peers.call(node, GetPromise { voter: self.0.voter }, TIMEOUT).await)?;
         let kept = self.0.kept;
         let mut met = lock(&self.0.met);
         // A concurrent call may have finished first. This reply may then include promises made since startup.
@@ -134,7 +134,7 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 }
 
 /// Interprets a `GetPromise` reply. No response is an error, since the peer may remember anything.
-fn heard(answer: Result<Option<Promise>, Failure>) -> Result<Option<Promise>, Failure> {
+fn interpret_reply(answer: Result<Option<Promise>, Failure>) -> Result<Option<Promise>, Failure> {
     match answer {
         // An older program that does not know this call.
         Err(failure) if failure.code == Code::Invalid => Ok(None),
@@ -148,9 +148,9 @@ mod tests {
 
     #[test]
     fn unanswered_promise_query_is_an_error() {
-        assert!(heard(Err(Failure::retry("nobody there"))).is_err());
-        assert_eq!(heard(Err(Failure::invalid("what is this?"))), Ok(None));
+        assert!(interpret_reply(Err(Failure::retry("nobody there"))).is_err());
+        assert_eq!(interpret_reply(Err(Failure::invalid("what is this?"))), Ok(None));
         let promise = Promise::default();
-        assert_eq!(heard(Ok(Some(promise))), Ok(Some(promise)));
+        assert_eq!(interpret_reply(Ok(Some(promise))), Ok(Some(promise)));
     }
 }

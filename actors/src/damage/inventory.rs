@@ -45,8 +45,8 @@ const SEGMENT_TIMEOUT: Duration = Duration::from_secs(15);
 pub(super) const PACKS: usize = 8;
 
 /// Fails if the storage does not hold the repository.
-pub async fn in_order(context: &Context, repository: &RepositoryId) -> Result<(), Failure> {
-    let store = context.secrets.marked(repository)?;
+pub async fn require_marker(context: &Context, repository: &RepositoryId) -> Result<(), Failure> {
+    let store = context.secrets.verified_store(repository)?;
     store.require(store.marker().await.map_err(|error| unanswered(&error))?)
 }
 
@@ -54,7 +54,7 @@ pub async fn in_order(context: &Context, repository: &RepositoryId) -> Result<()
 #[derive(Debug, Default)]
 pub struct Compared {
     /// The monotonic start time of the last successful check.
-    looked: Option<Duration>,
+    checked_at: Option<Duration>,
     /// The suspect epoch of the last full comparison. That can outlast a call, and a retry must not repeat it.
     epoch: Option<u64>,
 }
@@ -101,7 +101,7 @@ pub async fn check(
     early: &Prefetched,
     compared: &mut Compared,
 ) -> Result<(), Failure> {
-    if compared.looked.is_some_and(|began| began > asked) {
+    if compared.checked_at.is_some_and(|began| began > asked) {
         return Ok(());
     }
     let began = early.began().unwrap_or_else(|| context.env.clock.monotonic());
@@ -111,7 +111,7 @@ pub async fn check(
     newest.extend(segments_and_packs(&store, newest_published(&store, None), early).await?);
     let published = || names(store.published(Option::is_none));
     check_newest(&store, newest, early, compared, None, &published).await?;
-    compared.looked = Some(began);
+    compared.checked_at = Some(began);
     Ok(())
 }
 
@@ -135,7 +135,7 @@ pub async fn check_own(
         let published = store.published(|scope| *scope == Some(client));
         names(published).into_iter().chain(store.own_segments(&client)).collect()
     };
-    check_newest(&store, newest, early, compared, Some(Word { client, believe }), &private).await
+    check_newest(&store, newest, early, compared, Some(Word { client, accept: believe }), &private).await
 }
 
 /// Marks a check as based on one client's unverified claims.
@@ -143,7 +143,7 @@ pub async fn check_own(
 struct Word<'a> {
     client: ClientId,
     /// Decides whether these objects may become suspect on that client's claim alone.
-    believe: &'a (dyn Fn(&[ObjectName]) -> bool + Sync),
+    accept: &'a (dyn Fn(&[ObjectName]) -> bool + Sync),
 }
 
 fn names(published: Vec<(ObjectName, Published)>) -> Vec<ObjectName> {
@@ -235,7 +235,7 @@ async fn check_newest(
         newest.into_iter().partition(|wanted| doubted.contains(&wanted.key));
     let now = store.env.clock.monotonic();
     unknown.retain(|wanted| !early.length(&wanted.key, now).is_some_and(|len| wanted.may_be(len)));
-    let CheckResult { bad, unclear } = look(store, unknown).await?;
+    let CheckResult { bad, unclear } = check_objects(store, unknown).await?;
     // An earlier check may have marked objects as suspect without finishing the full comparison.
     if bad.is_empty() && compared.covers(store, &known) {
         return unclear.map_or(Ok(()), Err);
@@ -265,7 +265,7 @@ async fn mark_suspect(
     is_by_word: impl Fn(&ObjectName) -> bool,
 ) -> Result<(), Failure> {
     let by_word: Vec<ObjectName> = bad.iter().map(|doubt| doubt.key.name).filter(is_by_word).collect();
-    if word.is_some_and(|word| !(word.believe)(&by_word)) {
+    if word.is_some_and(|word| !(word.accept)(&by_word)) {
         return Err(Failure::invalid(
             "this client has committed too many objects that are not in the storage: enroll it again with another \
              data directory",
@@ -276,7 +276,7 @@ async fn mark_suspect(
 
 /// Checks all of a domain's published objects, since daily backups do not reveal the loss of old ones.
 pub async fn check_all(context: &Context, repository: RepositoryId, domain: DomainId) -> Result<(), Failure> {
-    in_order(context, &repository).await?;
+    require_marker(context, &repository).await?;
     let store = DomainStore::open(context, repository, domain)?;
     compare(&store, &|| names(store.published(|_| true)), None).await
 }
@@ -310,7 +310,7 @@ pub async fn known(
         }
         // Conclude nothing if the whole storage is unavailable.
         if !all_read {
-            in_order(context, &repository).await?;
+            require_marker(context, &repository).await?;
         }
     }
     // A pack that appears only in the client's own segments counts against its quota.
@@ -338,7 +338,7 @@ async fn judge(store: &DomainStore, key: ObjectKey) -> Result<Option<Suspect>, F
 }
 
 /// Checks that these objects exist with the expected lengths.
-async fn look(store: &DomainStore, wanted: Vec<Wanted>) -> Result<CheckResult, Failure> {
+async fn check_objects(store: &DomainStore, wanted: Vec<Wanted>) -> Result<CheckResult, Failure> {
     let looks = stream::iter(wanted).map(|wanted| async move {
         let key = wanted.key;
         match store.objects.head(&key.to_string()).await {
@@ -421,7 +421,7 @@ async fn compare(
         }
         // Some may have been stored since the list was made.
         let CheckResult { mut bad, unclear } =
-            look(store, unlisted.values().map(|(wanted, _)| *wanted).collect()).await?;
+            check_objects(store, unlisted.values().map(|(wanted, _)| *wanted).collect()).await?;
         unread = unclear.or(unread);
         bad.append(&mut rotten);
         if !bad.is_empty() {

@@ -82,12 +82,12 @@ struct Listing {
     by_key: BTreeMap<PublicKey, Vec<Entry>>,
     count: usize,
     /// The connections that were unauthenticated when they were accepted.
-    strangers: Slots<(PublicKey, usize)>,
+    unauthenticated: Slots<(PublicKey, usize)>,
 }
 
 impl Default for Listing {
     fn default() -> Self {
-        Self { by_key: BTreeMap::new(), count: 0, strangers: Slots::new(limits::UNAUTHENTICATED_MAX) }
+        Self { by_key: BTreeMap::new(), count: 0, unauthenticated: Slots::new(limits::UNAUTHENTICATED_MAX) }
     }
 }
 
@@ -139,7 +139,7 @@ impl Connections {
         let rank = ranks.rank(&key).unwrap_or(Rank::Unauthenticated);
         self.with(|listing| listing.rank(&key, id, rank));
         if rank == Rank::Unauthenticated {
-            self.with(|listing| listing.add_stranger(key, connection, ranks, now));
+            self.with(|listing| listing.add_unauthenticated(key, connection, ranks, now));
         }
         connection.close_reason().is_none().then_some(place)
     }
@@ -194,14 +194,14 @@ impl Listing {
     }
 
     /// Counts an unauthenticated connection, and evicts one if there are too many.
-    fn add_stranger(&mut self, key: PublicKey, connection: &Connection, ranks: &dyn Ranks, now: Duration) {
-        if self.strangers.is_full() {
+    fn add_unauthenticated(&mut self, key: PublicKey, connection: &Connection, ranks: &dyn Ranks, now: Duration) {
+        if self.unauthenticated.is_full() {
             // Free the slots of callers that have enrolled since.
-            self.strangers.retain(|(key, _)| matches!(ranks.rank(key), Some(Rank::Unauthenticated) | None));
+            self.unauthenticated.retain(|(key, _)| matches!(ranks.rank(key), Some(Rank::Unauthenticated) | None));
         }
         let (own, from) = ((key, connection.stable_id()), connection.remote_address().ip());
-        let leaves = match self.strangers.take(own, from, now) {
-            Some(place) => place.instead_of,
+        let leaves = match self.unauthenticated.take(own, from, now) {
+            Some(place) => place.evicted,
             None => Some(own),
         };
         let Some((key, id)) = leaves else { return };
@@ -220,7 +220,7 @@ impl Listing {
                 self.by_key.remove(key);
             }
         }
-        self.strangers.retain(|(_, stranger)| *stranger != id);
+        self.unauthenticated.retain(|(_, stranger)| *stranger != id);
     }
 }
 

@@ -26,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub struct Handshakes {
     /// The number of used slots from which addresses are validated, so that a spoofed flood takes no more.
-    trusting: usize,
+    validation_threshold: usize,
     /// Eviction drops the slot's sender, which cancels its handshake.
     places: Arc<Mutex<Slots<oneshot::Sender<()>>>>,
     of_peers: Arc<Semaphore>,
@@ -61,7 +61,7 @@ impl Handshakes {
     /// Creates a pool with this many shared slots. An orchestrator uses `limits::HANDSHAKES_MAX`.
     pub fn new(places: usize) -> Self {
         Self {
-            trusting: places / 4,
+            validation_threshold: places / 4,
             places: Arc::new(Mutex::new(Slots::new(places))),
             of_peers: Arc::new(Semaphore::new(limits::HANDSHAKES_OF_PEERS_MAX)),
         }
@@ -79,7 +79,7 @@ impl Handshakes {
         now: Duration,
     ) -> Option<Handshake> {
         let from = incoming.remote_address();
-        let crowded = self.places().taken() >= self.trusting;
+        let crowded = self.places().taken() >= self.validation_threshold;
         if crowded && !incoming.remote_address_validated() {
             // It fails only for addresses that were validated.
             let _ = incoming.retry();

@@ -156,7 +156,7 @@ impl Operator {
             if decided == proposed {
                 // Back the secret up before it is used, so that it survives the loss of all orchestrators. A rebuild
                 // completes the delivery.
-                self.tell_admins(&known, &next).await?;
+                self.submit_admin_secrets(&known, &next).await?;
                 self.wait_for_backup(before).await?;
                 let delivered = self.publish(id, &next).await?;
                 return Ok(Delivered { generation: next.generation(), ..delivered });
@@ -181,7 +181,7 @@ impl Operator {
         let secrets = self.own_copy(&known)?;
         if secrets.generation() > known.domain.generation {
             // A rotation was interrupted.
-            self.tell_admins(&known, &secrets).await?;
+            self.submit_admin_secrets(&known, &secrets).await?;
             self.wait_for_backup(before).await?;
         }
         self.publish(id, &secrets).await
@@ -205,7 +205,7 @@ impl Operator {
     }
 
     /// Encrypts these secrets to the admins, and submits them to a majority.
-    async fn tell_admins(&self, known: &Known, secrets: &Welcome) -> Result<(), Failure> {
+    async fn submit_admin_secrets(&self, known: &Known, secrets: &Welcome) -> Result<(), Failure> {
         let sealed = self.for_admins(&known.roster.keyset, known.domain.id, secrets)?;
         // Of one admin's records the one with more generations stays, whichever comes last.
         let version = known.next(sealed.subject())?.max(self.version_of(known, secrets));

@@ -182,7 +182,7 @@ impl Operator {
             None => {
                 let replaced = replaces.map(|name| named(&roster, name).cloned()).transpose()?;
                 check_newcomer(&roster, &newcomer, replaced.as_ref())?;
-                self.check_levels(&roster, &newcomer).await?;
+                self.check_cluster_version(&roster, &newcomer).await?;
                 if let Some(leaving) = &replaced {
                     roster.check_leave(leaving, true)?;
                 } else {
@@ -196,7 +196,7 @@ impl Operator {
             }
         };
         if let Some(leaving) = &replaced {
-            self.tell_removed(leaving, &record).await;
+            self.notify_removed(leaving, &record).await;
         }
         adopt_one(&self.env, &self.endpoint, &node, &record, &candidate.code)
             .await
@@ -212,7 +212,7 @@ impl Operator {
         let mut keyset = roster.keyset.clone();
         keyset.orchestrators.retain(|node| node.key != leaving.key);
         let record = self.sign_keyset(&roster, keyset, Vec::new(), root).await?;
-        self.tell_removed(&leaving, &record).await;
+        self.notify_removed(&leaving, &record).await;
         Ok(Changed { keyset: record.version().keyset, node: leaving, replaced: None })
     }
 
@@ -319,7 +319,7 @@ impl Operator {
     }
 
     /// Notifies a removed node. One that is offline finds out when it returns.
-    async fn tell_removed(&self, leaving: &Orchestrator, record: &Record) {
+    async fn notify_removed(&self, leaving: &Orchestrator, record: &Record) {
         let told = self.ask(leaving, wire::Submit { records: vec![record.signed().clone()] }).await;
         if let Err(failure) = told {
             tracing::debug!(%failure, "cannot notify the removed orchestrator");
@@ -344,7 +344,7 @@ impl Operator {
     }
 
     /// Rejects a new node that does not support the cluster version.
-    async fn check_levels(&self, roster: &Roster, newcomer: &Orchestrator) -> Result<(), Failure> {
+    async fn check_cluster_version(&self, roster: &Roster, newcomer: &Orchestrator) -> Result<(), Failure> {
         let theirs = self.ask(newcomer, wire::GetVersions {}).await?.levels;
         let level = self
             .ask_each(roster, wire::GetVersions {})

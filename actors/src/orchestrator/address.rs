@@ -41,13 +41,14 @@ impl Address {
 }
 
 /// Signs and distributes a new address record if this node's address has changed.
-pub async fn tell_address(context: &Context, seen: Option<&str>) -> Result<(), Failure> {
+pub async fn announce_address(context: &Context, seen: Option<&str>) -> Result<(), Failure> {
     let record = {
         let records = context.records.set().read();
         let Some((_, keyset)) = records.keyset() else { return Ok(()) };
         let own = keyset.orchestrators.iter().find(|node| node.id() == context.me);
         let Some(own) = own else { return Ok(()) };
-        let Some(news) = addresses::news(own, records.address(&context.me), context.address.named.as_deref(), seen)
+        let Some(news) =
+            addresses::announcement(own, records.address(&context.me), context.address.named.as_deref(), seen)
         else {
             return Ok(());
         };
@@ -60,6 +61,6 @@ pub async fn tell_address(context: &Context, seen: Option<&str>) -> Result<(), F
     };
     let push = wire::Push { records: vec![record.signed().clone()] };
     context.records.insert(vec![record]).await?;
-    let _ = context.peers.tell_all(push).await;
+    let _ = context.peers.broadcast(push).await;
     Ok(())
 }

@@ -81,7 +81,7 @@ impl Acts {
     }
 
     /// Flushes the queue, waiting at most `ENTRY_TIMEOUT` for a quorum.
-    pub async fn enter_soon(&self, log: &Log, records: &Shared<RecordSet>) {
+    pub async fn try_flush(&self, log: &Log, records: &Shared<RecordSet>) {
         if !matches!(tokio::time::timeout(ENTRY_TIMEOUT, self.enter(log, records)).await, Ok(Ok(()))) {
             tracing::info!("an admin action will be added to the audit trail when there is a quorum");
         }

@@ -47,7 +47,7 @@ pub struct Context {
     /// The Raft log and the ledger.
     pub log: Log,
     /// The cluster versions that this program supports.
-    pub levels: ClusterVersions,
+    pub cluster_versions: ClusterVersions,
     /// This node's signed statement of those versions.
     pub statement: Signed,
     /// Whether this node has begun to take part in the log.
@@ -111,12 +111,12 @@ impl Context {
     }
 
     /// Wakes the clients that wait, if policies or orders have changed.
-    pub fn tell_fleet(&self) {
+    pub fn notify_fleet(&self) {
         self.configurations.update_fleet(&self.records.set().read(), &self.log.ledger().read());
     }
 
     /// Adds the last committed policy index to the local records if needed, and returns it.
-    pub async fn serve_decided(&self) -> Result<Option<SignedRecord>, Failure> {
+    pub async fn serve_committed(&self) -> Result<Option<SignedRecord>, Failure> {
         let decided = self.log.ledger().read().amendments(0).next_back().map(|last| last.index.clone());
         let Some(index) = decided else { return Ok(None) };
         if self.records.set().read().get(&index.hash()).is_none() {

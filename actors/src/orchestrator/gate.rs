@@ -26,12 +26,12 @@ use crate::{
 };
 
 /// Effectively unlimited: the server already bounds the number of calls.
-const VISITS_MAX: u32 = u32::MAX >> 4;
+const CALLS_MAX: u32 = u32::MAX >> 4;
 
 /// The service that receives all incoming calls.
 pub struct Gate {
     identity: Identity,
-    levels: ClusterVersions,
+    versions: ClusterVersions,
     code: Option<AdoptionCode>,
     open: Shared<Option<Open>>,
     /// The keyset that removed this node.
@@ -49,7 +49,7 @@ struct Open {
     /// Set to cancel the calls in progress.
     ended: watch::Sender<bool>,
     /// One permit is taken by each call under way.
-    visits: Arc<Semaphore>,
+    calls: Arc<Semaphore>,
 }
 
 impl Gate {
@@ -57,13 +57,13 @@ impl Gate {
     pub fn new(identity: Identity, settings: &Settings, client_bytes: Arc<Meter>, actor: ActorRef<Message>) -> Self {
         let (open, removed_by, unfit) = (Shared::new(None), Shared::new(None), Shared::new(None));
         let (levels, code) = (settings.levels, settings.code.clone());
-        Self { identity, levels, code, open, removed_by, unfit, client_bytes, actor }
+        Self { identity, versions: levels, code, open, removed_by, unfit, client_bytes, actor }
     }
 
     /// Starts forwarding calls.
     pub fn open(&self, requests: Requests) {
-        let visits = Arc::new(Semaphore::new(VISITS_MAX as usize));
-        let open = Open { requests, ended: watch::Sender::new(false), visits };
+        let visits = Arc::new(Semaphore::new(CALLS_MAX as usize));
+        let open = Open { requests, ended: watch::Sender::new(false), calls: visits };
         self.removed_by.write(|keyset| *keyset = None);
         self.unfit.write(|unfit| *unfit = None);
         self.open.write(|now| *now = Some(open));
@@ -81,11 +81,11 @@ impl Gate {
 
     /// Stops forwarding, cancels the calls in progress and waits for them to end.
     pub async fn close(&self) {
-        let Some(Open { requests, ended, visits }) = self.open.write(Option::take) else { return };
+        let Some(Open { requests, ended, calls: visits }) = self.open.write(Option::take) else { return };
         drop(requests);
         ended.send_replace(true);
         // It fails only if the semaphore is closed, which nobody does.
-        let _ = visits.acquire_many(VISITS_MAX).await;
+        let _ = visits.acquire_many(CALLS_MAX).await;
     }
 
     /// The handlers' context, if the gate is open.
@@ -108,11 +108,11 @@ impl Gate {
         Ok(wire::Welcome { agent: AGENT.into(), card: self.identity.card(), keyset, proof })
     }
 
-    fn speech(&self) -> wire::SupportedVersions {
+    fn supported_versions(&self) -> wire::SupportedVersions {
         let context = self.context();
         let active = context.as_ref().map(|context| context.log.ledger().read().level());
         let statement = context.map(|context| context.statement);
-        wire::SupportedVersions { levels: self.levels, active, statement }
+        wire::SupportedVersions { levels: self.versions, active, statement }
     }
 
     async fn adopt(&self, incoming: &Incoming, adopt: wire::Adopt) -> Result<(), Failure> {
@@ -142,10 +142,10 @@ impl Gate {
         }
     }
 
-    async fn visit(&self, incoming: Incoming) -> Answer {
+    async fn forward(&self, incoming: Incoming) -> Answer {
         let not_ready =
             || Failure::retry(format!("node {} is not ready: {}", self.identity.node(), self.readiness().1));
-        let Some(Open { requests, ended, visits }) = self.open.read().clone() else { return Err(not_ready()) };
+        let Some(Open { requests, ended, calls: visits }) = self.open.read().clone() else { return Err(not_ready()) };
         let Ok(_visit) = visits.acquire().await else { return Err(not_ready()) };
         // Dropped before the permit is.
         let requests = requests;
@@ -164,7 +164,7 @@ impl Service for Gate {
     async fn answer(&self, incoming: Incoming) -> Answer {
         match &incoming.request {
             Request::Hello(_) => self.welcome(&incoming).map(Reply::Welcome),
-            Request::GetVersions(_) => Ok(Reply::Versions(self.speech())),
+            Request::GetVersions(_) => Ok(Reply::Versions(self.supported_versions())),
             Request::GetReferral(_) => Ok(Reply::Referred(None)),
             Request::Adopt(adopt) => self.adopt(&incoming, adopt.clone()).await.map(Reply::Adopted),
             Request::Inspect(_) if self.open.read().is_none() => {
@@ -173,7 +173,7 @@ impl Service for Gate {
                 let (incarnation, importing, backup) = (0, false, None);
                 Ok(Reply::Inspected(wire::Inspection { agent, voter, readiness, why, incarnation, importing, backup }))
             }
-            _ => self.visit(incoming).await,
+            _ => self.forward(incoming).await,
         }
     }
 

@@ -250,7 +250,7 @@ impl Actor for Orchestrator {
             }
             Message::Forgotten(why) => {
                 // Persist this, or the node would vote after a restart with no peer there to detect the rollback.
-                disk_rollback::condemn(&state.env, &why).map_err(|failure| failure.message)?;
+                disk_rollback::record_rollback(&state.env, &why).map_err(|failure| failure.message)?;
                 let why = match disk_rollback::check(&state.env).map_err(|failure| failure.message)? {
                     Verdict::Old(why) => why,
                     _ => why,
@@ -349,7 +349,7 @@ impl State {
 
     /// Notifies this actor if another voter detects a disk rollback. Once that is ruled out, marks the disk as current.
     fn watch_memory(&self, myself: &ActorRef<Message>, log: &Log) {
-        let (env, mut doubt) = (self.env.clone(), log.doubt());
+        let (env, mut doubt) = (self.env.clone(), log.rollback_suspected());
         if *doubt.borrow() {
             tracing::warn!(
                 "the files in the data directory were changed by another program; this node will rejoin Raft after \

@@ -53,7 +53,7 @@ pub async fn measured_history(
 
 /// Brings a client's marks in line with its policy. Returns the history that was evaluated.
 pub async fn apply(context: &Context, client: &ClientId) -> Result<History, Failure> {
-    context.serve_decided().await?;
+    context.serve_committed().await?;
     let history = measured_history(context, client, &[], MEASURE_TIMEOUT).await?;
     for expiry in history.expiries(&judged_dates(context, &history).await?) {
         tracing::info!(

@@ -50,17 +50,17 @@ impl Secrets {
 
     /// The store of a repository.
     pub fn store(&self, repository: &RepositoryId) -> Result<Arc<dyn ObjectStore>, Failure> {
-        Ok(self.marked(repository)?)
+        Ok(self.verified_store(repository)?)
     }
 
     /// The stores of all storages whose credential this orchestrator has.
     pub fn stores(&self) -> Vec<Arc<VerifiedStore>> {
         let repositories: Vec<_> = self.0.records.read().storages().map(|storage| storage.repository).collect();
-        repositories.iter().filter_map(|repository| self.marked(repository).ok()).collect()
+        repositories.iter().filter_map(|repository| self.verified_store(repository).ok()).collect()
     }
 
     /// The store of a repository, for callers that ask about its marker.
-    pub fn marked(&self, repository: &RepositoryId) -> Result<Arc<VerifiedStore>, Failure> {
+    pub fn verified_store(&self, repository: &RepositoryId) -> Result<Arc<VerifiedStore>, Failure> {
         let inner = &*self.0;
         let records = inner.records.read();
         if records.is_storage_removed(repository) {

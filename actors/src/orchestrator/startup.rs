@@ -90,7 +90,7 @@ impl State {
 
         let empty = Ledger::new(cluster, adoption.root, FIRST_INCARNATION);
         let doubtful = disk == Verdict::Doubtful;
-        let opening = Opening { voter: self.identity.voter(), empty, doubtful, levels: self.settings.levels };
+        let opening = Opening { voter: self.identity.voter(), empty, doubtful, versions: self.settings.levels };
         let log = Log::start(env, opening, peers.clone(), &supervisor).await?;
         self.log = Some(log.clone());
         // This check must precede any Raft message.
@@ -114,7 +114,7 @@ impl State {
             records,
             configurations: Configurations::default(),
             log: log.clone(),
-            levels: self.settings.levels,
+            cluster_versions: self.settings.levels,
             statement: Statement { cluster, levels: self.settings.levels, more: Default::default() }
                 .sign(&self.identity.signer()),
             gossip,

@@ -205,7 +205,7 @@ impl Catalog {
     async fn open_group(&self, reader: &mut dyn Reader, snapshot: &SnapshotRecord) -> Result<Group, RepoError> {
         let context = reader.reading(snapshot).await?;
         let segments = reader.segments(snapshot).await?;
-        let damaged = context.distrust.clone();
+        let damaged = context.damaged.clone();
         reader.damaged(snapshot.repository).into_iter().for_each(|key| damaged.tell(key));
         Ok(Group {
             member: snapshot.clone(),

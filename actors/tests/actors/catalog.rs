@@ -57,7 +57,7 @@ impl Reader for MemoryReader {
     async fn reading(&mut self, _: &SnapshotRecord) -> Result<Context, RepoError> {
         match self.0.is_down.load(SeqCst) {
             true => Err(RepoError::new(Kind::Retry, "no orchestrator answers")),
-            false => Ok(Context { distrust: Arc::default(), ..self.1.clone() }),
+            false => Ok(Context { damaged: Arc::default(), ..self.1.clone() }),
         }
     }
 

@@ -31,7 +31,7 @@ impl Reader for PrunedReader {
     }
 
     async fn reading(&mut self, _: &SnapshotRecord) -> Result<Context, RepoError> {
-        Ok(Context { distrust: Arc::default(), ..self.world.context.clone() })
+        Ok(Context { damaged: Arc::default(), ..self.world.context.clone() })
     }
 
     async fn segments(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError> {

@@ -71,8 +71,8 @@ impl Deletion {
             path: request.path.clone(),
             target: request.target.clone(),
             options: request.options.clone(),
-            memory_bytes: request.means.memory_bytes,
-            downloads: request.means.transfers,
+            memory_bytes: request.limits.memory_bytes,
+            downloads: request.limits.transfers,
             cancel: cancel.clone(),
         };
         let planning = Box::pin(repo::plan_deletion(context.clone(), job, mount_points(&request.target)?));

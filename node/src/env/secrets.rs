@@ -62,13 +62,13 @@ impl Secrets {
     }
 
     /// Whether a file of this name holds keys.
-    pub fn concern(name: &str) -> bool {
+    pub fn is_key_file(name: &str) -> bool {
         ["client", "identity", "admin.json"].contains(&name) || name.starts_with("domain-") && name.ends_with(".json")
     }
 
     /// Decrypts a file's content if it is an encrypted key file.
     pub fn open(&self, name: &str, bytes: Vec<u8>) -> io::Result<Vec<u8>> {
-        match is_sealed(&bytes) && Self::concern(name) {
+        match is_encrypted(&bytes) && Self::is_key_file(name) {
             true => Ok(self.unlock(name, &bytes)?.1),
             false => Ok(bytes),
         }
@@ -76,12 +76,12 @@ impl Secrets {
 
     /// Encrypts a file's content for writing, if required.
     pub fn seal<'a>(&self, name: &str, bytes: &'a [u8]) -> io::Result<Cow<'a, [u8]>> {
-        if !Self::concern(name) {
+        if !Self::is_key_file(name) {
             return Ok(Cow::Borrowed(bytes));
         }
         let key = match whole(&self.directory.join(name)) {
             // Another process may have encrypted it since it was read.
-            Ok(there) if is_sealed(&there) => Some(self.unlock(name, &there)?.0),
+            Ok(there) if is_encrypted(&there) => Some(self.unlock(name, &there)?.0),
             Ok(_) => None,
             Err(error) if error.kind() == io::ErrorKind::NotFound => self.key_for_new()?,
             Err(error) => return Err(error),
@@ -93,7 +93,7 @@ impl Secrets {
     fn key_for_new(&self) -> io::Result<Option<Key>> {
         for name in self.names()? {
             let there = whole(&self.directory.join(&name))?;
-            if is_sealed(&there) {
+            if is_encrypted(&there) {
                 return Ok(Some(self.unlock(&name, &there)?.0));
             }
         }
@@ -110,7 +110,7 @@ impl Secrets {
     pub fn names(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in std::fs::read_dir(&self.directory)? {
-            names.extend(entry?.file_name().into_string().ok().filter(|name| Self::concern(name)));
+            names.extend(entry?.file_name().into_string().ok().filter(|name| Self::is_key_file(name)));
         }
         names.sort();
         Ok(names)
@@ -178,7 +178,7 @@ pub fn sealed(key: &Key, name: &str, bytes: &[u8]) -> Vec<u8> {
 }
 
 /// Whether a key file is encrypted.
-pub fn is_sealed(bytes: &[u8]) -> bool {
+pub fn is_encrypted(bytes: &[u8]) -> bool {
     bytes.starts_with(MAGIC)
 }
 

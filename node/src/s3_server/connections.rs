@@ -19,7 +19,7 @@ const UNAUTHENTICATED_MAX: usize = STORAGE_CONNECTIONS_MAX / 4;
 /// All connections that are open.
 pub struct Connections {
     clock: Arc<dyn Clock>,
-    strangers: Mutex<Slots<CancellationToken>>,
+    unauthenticated: Mutex<Slots<CancellationToken>>,
     /// The number of connections that are authorized or have a request in progress.
     others: watch::Sender<usize>,
 }
@@ -43,11 +43,11 @@ struct State {
 impl Connections {
     pub fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
         let (strangers, others) = (Mutex::new(Slots::new(UNAUTHENTICATED_MAX)), watch::Sender::new(0));
-        Arc::new(Self { clock, strangers, others })
+        Arc::new(Self { clock, unauthenticated: strangers, others })
     }
 
     /// Returns when one more can be open.
-    pub async fn have_room(&self) {
+    pub async fn wait_for_capacity(&self) {
         // This is their only sender: it does not fail.
         let _ = self.others.subscribe().wait_for(|others| *others < STORAGE_CONNECTIONS_MAX).await;
     }
@@ -61,8 +61,8 @@ impl Connections {
 
     /// Takes an unauthenticated slot, possibly by evicting its holder.
     fn place(&self, from: IpAddr, leave: &CancellationToken) -> Option<u64> {
-        let place = lock(&self.strangers).take(leave.clone(), from, self.clock.monotonic())?;
-        place.instead_of.inspect(CancellationToken::cancel);
+        let place = lock(&self.unauthenticated).take(leave.clone(), from, self.clock.monotonic())?;
+        place.evicted.inspect(CancellationToken::cancel);
         Some(place.number)
     }
 }
@@ -71,7 +71,7 @@ impl Connection {
     /// Marks the start of a request, during which the connection cannot be evicted.
     pub fn begin(&self) {
         if let Some(number) = lock(&self.state).place.take() {
-            lock(&self.all.strangers).give_back(number);
+            lock(&self.all.unauthenticated).give_back(number);
             self.all.others.send_modify(|others| *others += 1);
         }
     }
@@ -93,7 +93,7 @@ impl Connection {
 impl Drop for Connection {
     fn drop(&mut self) {
         match lock(&self.state).place {
-            Some(number) => drop(lock(&self.all.strangers).give_back(number)),
+            Some(number) => drop(lock(&self.all.unauthenticated).give_back(number)),
             None => self.all.others.send_modify(|others| *others -= 1),
         }
     }

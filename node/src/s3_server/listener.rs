@@ -64,7 +64,7 @@ impl Listener {
             let accepted = tokio::select! {
                 _ = stopping.wait_for(|stop| *stop) => break,
                 accepted = async {
-                    all.have_room().await;
+                    all.wait_for_capacity().await;
                     listener.accept().await
                 } => accepted,
             };

@@ -41,7 +41,7 @@ impl Fleet {
     }
 
     /// Starts a client's agent, and waits until it prints its id and metrics address.
-    pub fn resident(&self, name: &str) -> Node {
+    pub fn start_agent(&self, name: &str) -> Node {
         let config = self.path(&format!("{name}.toml"));
         let data = self.path(name);
         put(
@@ -56,7 +56,7 @@ impl Fleet {
     }
 
     /// Installs a hook that logs its name to the file `acted` and then runs `script`.
-    pub fn action(&self, name: &str, script: &str) {
+    pub fn install_hook(&self, name: &str, script: &str) {
         let (draft, path) = (self.path("draft"), self.path(&format!("actions/{name}")));
         put(&draft, &format!("#!/bin/sh\necho {name} $NUTHATCH_RESULT >>{:?}\n{script}\n", self.path("acted")));
         // Copy in a subprocess: a child that inherited an open write descriptor would cause ETXTBSY.
@@ -65,7 +65,7 @@ impl Fleet {
     }
 
     /// The hooks that have run.
-    pub fn acted(&self) -> Vec<String> {
+    pub fn hooks_run(&self) -> Vec<String> {
         fs::read_to_string(self.path("acted")).unwrap_or_default().lines().map(str::to_owned).collect()
     }
 

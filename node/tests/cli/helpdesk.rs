@@ -37,7 +37,7 @@ fn ordered_restore_writes_only_below_the_configured_directory() {
     put(file.as_ref(), "current");
     let order = |source: &str| fleet.admin("operator", &["order", "restore", "a", source, "--wait", "2m"]);
 
-    let agent = fleet.resident("a");
+    let agent = fleet.start_agent("a");
     let refused = order(&file);
     assert!(refused.code == 1 && refused.stdout.contains("set `restore_dir`"), "{refused:?}");
     drop(agent);

@@ -149,8 +149,8 @@ fn agent_survives_a_full_disk_and_reports_failures() {
     let fleet = Fleet::ready().with_source(&["schedule=every 2s"]);
     let Some(_disk) = SmallDisk::mount(fleet.path("c"), "80m") else { return };
     fleet.enroll("c", &fleet.token(&[])).well();
-    fleet.action("dump", "exit 1");
-    let _resident = fleet.resident("c");
+    fleet.install_hook("dump", "exit 1");
+    let _resident = fleet.start_agent("c");
     let before = fleet.shown_once("c", |shown| shown["health"] == "good")["snapshots"].as_u64().unwrap();
     let fill = |name: &str| fs::write(fleet.path(name), vec![1; 80 << 20]).unwrap_err();
     fill("c/filler");

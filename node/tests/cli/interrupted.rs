@@ -22,7 +22,7 @@ const PACK: u64 = 16 << 20;
 /// Concurrent pack uploads, whose outcome a killed client does not know.
 const IN_FLIGHT: u64 = 4;
 /// The polling interval and the maximum number of polls.
-const LOOK_EVERY: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const LOOKS_MAX: u32 = 150_000;
 
 #[test]
@@ -310,7 +310,7 @@ fn wait_for(mut met: impl FnMut() -> bool) {
     while !met() {
         looks += 1;
         assert!(looks < LOOKS_MAX, "it never came to that");
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 

@@ -37,7 +37,7 @@ fn metrics_report_protected_clients_and_omit_unknown_values() {
     ["a", "ne\"ver"].iter().for_each(|name| _ = fleet.enroll(name, &token).well());
     fleet.set("client:ne\"ver", &["overdue=1s"]);
     fleet.operator(&["alert", "add", "ops", "--command", "absent"]).well();
-    let resident = fleet.resident("a");
+    let resident = fleet.start_agent("a");
     let newest = number(&fleet.shown_once("a", |shown| shown["snapshots"] == 1), "newest_ms") / 1000;
     let expected = [
         &format!("name=\"a\"}} {newest}\n"),

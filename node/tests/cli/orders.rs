@@ -21,7 +21,7 @@ fn orders_are_carried_out_once_and_say_what_came_of_them() {
     plant(&fleet.path("source/more"), 2, 1);
     let token = fleet.token(&["--uses", "3", "--tag", "web"]);
     ["a", "away"].iter().for_each(|name| _ = fleet.enroll(name, &token).well());
-    let mut resident = fleet.resident("a");
+    let mut resident = fleet.start_agent("a");
     assert_eq!(order(&["verify", "client:a"]).json()["clients"][0]["why"], "there is no snapshot yet");
     order(&["back-up", "tag:wbe"]).fails(1, "not_found", &["no client matches"]);
     order(&["backup", "tag:wbe"]).fails(1, "not_found", &["no client matches"]);
@@ -33,7 +33,7 @@ fn orders_are_carried_out_once_and_say_what_came_of_them() {
 
     resident.kill();
     fleet.enroll("later", &token).well();
-    let _residents = ["a", "away", "later"].map(|name| fleet.resident(name));
+    let _residents = ["a", "away", "later"].map(|name| fleet.start_agent(name));
     shown([2, 0, 0]);
     assert_eq!(counts(&order(&["pause", "cluster", "--for", "1h"]).well()), [3, 0, 0]);
     assert!(fleet.client("a", &["schedule", "status"]).well()["paused_ms"].is_u64());

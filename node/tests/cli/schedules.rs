@@ -18,15 +18,15 @@ fn status_once(fleet: &Fleet, is_so: impl Fn(&Value) -> bool) -> Value {
 #[test]
 fn agent_follows_its_schedule_defers_and_catches_up_once() {
     let fleet = Fleet::ready().with_source(&["before+=open", "after+=close"]);
-    ["open", "close"].iter().for_each(|name| fleet.action(name, ""));
+    ["open", "close"].iter().for_each(|name| fleet.install_hook(name, ""));
     fleet.enroll("a", &fleet.token(&[])).well();
     assert_eq!(fleet.operator(&["client", "show", "a"]).well()["health"], "new");
-    let _resident = fleet.resident("a");
+    let _resident = fleet.start_agent("a");
     let shown = fleet.shown_once("a", |shown| {
         shown["sure"] == "present" && shown["next_run_ms"].as_u64() > shown["newest_ms"].as_u64()
     });
     assert_eq!((&shown["health"], number(&shown, "overdue_secs")), (&Value::from("good"), 36 * 3600));
-    assert_eq!(fleet.acted()[..2], ["open", "close stored"]);
+    assert_eq!(fleet.hooks_run()[..2], ["open", "close stored"]);
     fleet.client("a", &["restore", "latest", &fleet.file("back")]).well();
     fleet.assert_restored("source", "back");
 
@@ -58,13 +58,13 @@ fn agent_follows_its_schedule_defers_and_catches_up_once() {
 #[test]
 fn failed_run_reports_its_cause_and_always_runs_cleanup_hooks() {
     let fleet = Fleet::ready().with_source(&["before+=open", "after+=close", "retry=1s"]);
-    fleet.action("open", "echo no such volume >&2; exit 1");
-    fleet.action("close", "");
+    fleet.install_hook("open", "echo no such volume >&2; exit 1");
+    fleet.install_hook("close", "");
     fleet.enroll("a", &fleet.token(&[])).well();
-    let mut resident = fleet.resident("a");
+    let mut resident = fleet.start_agent("a");
     let failing = fleet.shown_once("a", |shown| shown["health"] == "failing");
     assert_eq!(
-        (number(&failing, "snapshots"), &fleet.acted()[..2]),
+        (number(&failing, "snapshots"), &fleet.hooks_run()[..2]),
         (0, &["open", "close failed"].map(String::from)[..])
     );
     assert!(!failing.to_string().contains("volume"), "the centre hears codes");
@@ -72,26 +72,29 @@ fn failed_run_reports_its_cause_and_always_runs_cleanup_hooks() {
     assert!(said["clients"][0]["details"].as_str().unwrap().contains("no such volume"), "{said}");
 
     // Stop the agent, and then kill it, while a hook runs.
-    fleet.action("hold", "while [ -d $(dirname $0) ] && kill -0 $PPID; do sleep 0.2; done");
+    fleet.install_hook("hold", "while [ -d $(dirname $0) ] && kill -0 $PPID; do sleep 0.2; done");
     fleet.set("cluster", &["before=hold"]);
     let last_are = |last: &[&str]| {
-        eventually(|| fleet.acted(), |acted| acted.iter().rev().zip(last.iter().rev()).all(|(one, other)| one == other))
+        eventually(
+            || fleet.hooks_run(),
+            |acted| acted.iter().rev().zip(last.iter().rev()).all(|(one, other)| one == other),
+        )
     };
     last_are(&["hold"]);
     resident.signal(rustix::process::Signal::TERM);
     assert_eq!(resident.wait(), Some(0));
-    assert_eq!(fleet.acted().last().unwrap(), "close failed");
-    resident = fleet.resident("a");
+    assert_eq!(fleet.hooks_run().last().unwrap(), "close failed");
+    resident = fleet.start_agent("a");
     last_are(&["hold"]);
     resident.kill();
     fleet.set("cluster", &["before=", &format!("sources+={}", fleet.file("unmounted"))]);
     fleet.client("a", &["schedule", "pause"]).well();
-    let count = fleet.acted().len();
-    let _resident = fleet.resident("a");
+    let count = fleet.hooks_run().len();
+    let _resident = fleet.start_agent("a");
     last_are(&["hold", "close failed"]);
     fleet.client("a", &["schedule", "resume"]).well();
     let missing = fleet.shown_once("a", |shown| shown["concerns"][0]["text"].as_str().unwrap().contains("source"));
-    assert_eq!(fleet.acted()[count..count + 2], ["close failed", "close stored"]);
+    assert_eq!(fleet.hooks_run()[count..count + 2], ["close failed", "close stored"]);
     assert!(missing["health"] == "failing" && number(&missing, "snapshots") > 0, "the rest is backed up: {missing}");
 
     // A symlink that a policy names as a source is followed.

@@ -176,7 +176,7 @@ fn an_upgrade_that_fails_is_taken_back() {
     rollout.script("echo on trial >>\"$(dirname \"$4\")/acted\"; exec sleep 30");
     rollout.sign(&rollout.next, "key");
     rollout.again(63);
-    eventually(|| rollout.fleet.acted(), |acted| acted.contains(&"on trial".into()));
+    eventually(|| rollout.fleet.hooks_run(), |acted| acted.contains(&"on trial".into()));
     rollout.resident = None;
     rollout.fleet.set("cluster", &["upgrade=none"]);
     rollout.start("");
@@ -231,5 +231,5 @@ fn upgrade_requires_owner_consent_and_a_valid_release_signature() {
     rollout.fails("no release key", "has not signed");
     rollout.sign(&rollout.next, "key");
     rollout.assert_works("after");
-    assert_eq!(rollout.fleet.acted(), [""; 0]);
+    assert_eq!(rollout.fleet.hooks_run(), [""; 0]);
 }

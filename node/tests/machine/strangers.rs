@@ -21,9 +21,9 @@ use tokio::{net::UdpSocket, sync::watch, task::JoinSet};
 use super::ranks::Desk;
 
 /// The number of handshake slots.
-const PLACES: usize = 8;
+const HANDSHAKE_SLOTS: usize = 8;
 /// The number of concurrent unfinished handshakes.
-const HALVES: usize = 4 * PLACES;
+const HALVES: usize = 4 * HANDSHAKE_SLOTS;
 /// A refusal is immediate, but a successful handshake can be slow on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const LONG_HEADER: u8 = 0x80;
@@ -115,7 +115,8 @@ async fn dials_through(sources: Vec<Ipv4Addr>, is_peer: bool) -> usize {
     let bind = |identity: &Identity| Endpoint::bind(env, identity, "127.0.0.1:0".parse().unwrap(), true).unwrap();
     let (here, there) = (bind(&identity), bind(&Identity::of_operator([7; 32])));
     let desk = Arc::new(Desk::with_peer(is_peer.then(|| there.address().unwrap())));
-    let serving = tokio::spawn(server::serve(here.clone(), desk, Connections::default(), Handshakes::new(PLACES)));
+    let serving =
+        tokio::spawn(server::serve(here.clone(), desk, Connections::default(), Handshakes::new(HANDSHAKE_SLOTS)));
 
     let mut siege = Siege::lay(env, here.address().unwrap(), sources).await;
     siege.stands().await;

@@ -57,7 +57,7 @@ async fn start_tls(directory: &Path, files: TlsFiles) -> Running {
     running
 }
 
-fn believing(running: &Running, authority: &Ca) -> Storage {
+fn trusting(running: &Running, authority: &Ca) -> Storage {
     Storage { authorities: vec![authority.der().to_vec()], ..running.storage.clone() }
 }
 
@@ -84,7 +84,7 @@ async fn failure(storage: &Storage) -> String {
 async fn the_built_in_storage_conforms_over_tls() {
     let (directory, authority) = (TempDir::new().unwrap(), authority());
     let running = serve(directory.path(), &authority, params("127.0.0.1")).await;
-    suite::run(believing(&running, &authority), credential()).await;
+    suite::run(trusting(&running, &authority), credential()).await;
     running.stop().await;
 }
 
@@ -94,14 +94,14 @@ async fn only_the_configured_ca_is_trusted() {
     let running = serve(directory.path(), &right, params("127.0.0.1")).await;
     // One of another name, and one that was made anew under the old name.
     for wrong in [&wrong, &authority()] {
-        let error = failure(&believing(&running, wrong)).await;
+        let error = failure(&trusting(&running, wrong)).await;
         assert!(error.contains("storage's CA did not sign") && error.contains("--adopt"), "{error}");
     }
     // Without a configured CA, the system's CAs apply, and none of them signed the certificate.
     let error = failure(&running.storage).await;
     assert!(error.contains("does not trust") && error.contains("--ca-file"), "{error}");
     // One of several is enough.
-    let mut both = believing(&running, &wrong);
+    let mut both = trusting(&running, &wrong);
     both.authorities.push(right.der().to_vec());
     storages().store(&both, &credential()).unwrap().put_new("a", body(10, 1)).await.unwrap();
     running.stop().await;
@@ -125,7 +125,7 @@ async fn a_certificate_is_for_a_name_and_a_time() {
         let mut params = params(address);
         change(&mut params);
         let running = serve(directory.path(), &authority, params).await;
-        let error = failure(&believing(&running, &authority)).await;
+        let error = failure(&trusting(&running, &authority)).await;
         assert!(words.iter().all(|word| error.contains(word)), "{error}");
         assert!(error.contains(&running.storage.endpoint), "{error}");
         running.stop().await;
@@ -140,7 +140,7 @@ async fn ca_certificate_is_refused_as_a_server_certificate() {
     let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
     let files = write(directory.path(), authority.as_ref(), authority.key());
     let running = start_tls(directory.path(), files).await;
-    let error = failure(&believing(&running, &authority)).await;
+    let error = failure(&trusting(&running, &authority)).await;
     assert!(error.contains("issue a server certificate"), "{error}");
     running.stop().await;
 }

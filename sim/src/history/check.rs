@@ -250,7 +250,7 @@ fn invariant_calm_means_everything_works(history: &[Event], found: &mut Vec<Stri
         };
         match &event.what {
             What::Backup { client, outcome, .. } | What::Restore { client, outcome, .. }
-                if *outcome != Outcome::Done && !revoked(client) && !has_company(history, event) =>
+                if *outcome != Outcome::Done && !revoked(client) && !has_concurrent_backup(history, event) =>
             {
                 found.push(format!("after all faults were over, at {} ms: {:?}", event.from_ms, event.what));
             }
@@ -263,7 +263,7 @@ fn invariant_calm_means_everything_works(history: &[Event], found: &mut Vec<Stri
 }
 
 /// Whether another backup of the same client overlapped this one, in which case either may displace the other.
-fn has_company(history: &[Event], backup: &Event) -> bool {
+fn has_concurrent_backup(history: &[Event], backup: &Event) -> bool {
     let What::Backup { client, .. } = &backup.what else { return false };
     history.iter().any(|other| {
         *other != *backup

@@ -143,7 +143,7 @@ impl Recorder {
 
 impl Asked {
     /// Records the request's outcome at the current time.
-    pub fn came_of(self, what: What) {
+    pub fn finish(self, what: What) {
         let to_ms = self.recorder.now_ms();
         if let Some(event) = lock(&self.recorder.history).get_mut(self.place) {
             (event.to_ms, event.what) = (to_ms, what);

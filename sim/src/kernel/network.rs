@@ -174,7 +174,7 @@ impl Network {
     }
 
     /// The node's listening address: its lowest bound port, unless that is ephemeral.
-    pub fn door(&self, node: Node) -> Option<SocketAddr> {
+    pub fn listen_address(&self, node: Node) -> Option<SocketAddr> {
         let own = self.inboxes.iter().filter(|(_, inbox)| inbox.node == node).map(|(address, _)| *address);
         own.min_by_key(SocketAddr::port).filter(|address| !EPHEMERAL_PORTS.contains(&address.port()))
     }

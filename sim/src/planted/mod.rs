@@ -32,7 +32,7 @@ use crate::{
 pub const IS_COPY: bool = false;
 
 /// The length at which a failure message is cut to fit the table.
-const TOLD_CHARS: usize = 110;
+const SUMMARY_CHARS: usize = 110;
 
 /// A search for seeds that detect planted faults.
 #[derive(Debug, Clone)]
@@ -171,5 +171,5 @@ impl Search {
 /// The first line of a failure, cut to fit the table.
 fn told(failure: &str) -> String {
     let line = failure.lines().next().unwrap_or_default();
-    line.chars().take(TOLD_CHARS).collect()
+    line.chars().take(SUMMARY_CHARS).collect()
 }

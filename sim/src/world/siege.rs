@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 impl World {
     /// Floods a machine with handshakes for `lasts`, if it is listening.
     pub(super) fn besiege(&mut self, target: Node, lasts: Duration) {
-        let Some(door) = self.kernel.network(|network| network.door(target)) else { return };
+        let Some(door) = self.kernel.network(|network| network.listen_address(target)) else { return };
         let number = self.slots.len() as u8;
         let address = IpAddr::V4(Ipv4Addr::new(10, 9, number, 1));
         let machine = Machine { restart_after: None, ..Machine::new(format!("siege{number}"), address) };

@@ -9,32 +9,32 @@ use std::{collections::BTreeMap, time::Duration};
 use protocol::ids::ClientId;
 
 /// The burst size, in commands.
-const SAVED_MAX: u32 = 300;
+const BURST_MAX: u32 = 300;
 /// The time to earn one command. It allows twice the three commands that each of `limits::SNAPSHOTS_A_DAY_MAX` daily
 /// snapshots needs.
-const EACH: Duration = Duration::from_secs(10);
+const REFILL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A token bucket for each client. A client without an entry has its full budget.
 #[derive(Debug, Default)]
 pub struct Budgets {
     /// The time at which each client's budget is full again.
-    whole_at: BTreeMap<ClientId, Duration>,
+    full_at: BTreeMap<ClientId, Duration>,
     /// The size of the map at which full budgets are next removed from it.
-    crowd: usize,
+    sweep_at_len: usize,
 }
 
 impl Budgets {
     /// Spends one command from a client's budget, or returns the time to wait.
     pub fn take(&mut self, client: &ClientId, now: Duration) -> Result<(), Duration> {
-        let whole_at = self.whole_at.get(client).map_or(now, |at| now.max(*at)) + EACH;
-        if let Some(wait) = whole_at.checked_sub(now + EACH * SAVED_MAX).filter(|wait| !wait.is_zero()) {
+        let whole_at = self.full_at.get(client).map_or(now, |at| now.max(*at)) + REFILL_INTERVAL;
+        if let Some(wait) = whole_at.checked_sub(now + REFILL_INTERVAL * BURST_MAX).filter(|wait| !wait.is_zero()) {
             return Err(wait);
         }
-        if self.whole_at.len() >= self.crowd {
-            self.whole_at.retain(|_, at| *at > now);
-            self.crowd = 2 * self.whole_at.len() + 64;
+        if self.full_at.len() >= self.sweep_at_len {
+            self.full_at.retain(|_, at| *at > now);
+            self.sweep_at_len = 2 * self.full_at.len() + 64;
         }
-        self.whole_at.insert(*client, whole_at);
+        self.full_at.insert(*client, whole_at);
         Ok(())
     }
 }
@@ -51,11 +51,11 @@ mod tests {
     fn request_loop_limits_only_its_own_client() {
         let (mut budgets, now) = (Budgets::default(), Duration::from_secs(5));
         let taken = (0..1000).take_while(|_| budgets.take(&ONE, now).is_ok()).count();
-        assert_eq!(taken, SAVED_MAX as usize);
-        assert_eq!(budgets.take(&ONE, now), Err(EACH));
+        assert_eq!(taken, BURST_MAX as usize);
+        assert_eq!(budgets.take(&ONE, now), Err(REFILL_INTERVAL));
         assert_eq!(budgets.take(&ClientId([2; 16]), now), Ok(()));
-        assert_eq!(budgets.take(&ONE, now + EACH), Ok(()));
-        assert_eq!(budgets.take(&ONE, now + EACH), Err(EACH));
+        assert_eq!(budgets.take(&ONE, now + REFILL_INTERVAL), Ok(()));
+        assert_eq!(budgets.take(&ONE, now + REFILL_INTERVAL), Err(REFILL_INTERVAL));
     }
 
     /// Each backup takes a lease and a commit, and retries both once.
@@ -75,6 +75,6 @@ mod tests {
             let client = ClientId([number.to_le_bytes(); 4].concat().try_into().expect("16 bytes"));
             budgets.take(&client, Duration::from_secs(number.into())).expect("it is new");
         }
-        assert!(budgets.whole_at.len() < 200, "{}", budgets.whole_at.len());
+        assert!(budgets.full_at.len() < 200, "{}", budgets.full_at.len());
     }
 }

@@ -10,7 +10,7 @@ use protocol::{
 };
 
 /// The backoff, as a multiple of the failed attempt's duration.
-const PAUSE_SHARE: u32 = 10;
+const BACKOFF_FACTOR: u32 = 10;
 const PAUSE_MAX: Duration = Duration::from_secs(1800);
 /// The time after the backoff for which the work keeps a low priority.
 const REMEMBERED: Duration = Duration::from_secs(24 * 3600);
@@ -53,7 +53,7 @@ impl Deferred {
 
     /// Defers a piece whose attempt failed after `took`.
     pub fn failed(&mut self, piece: Piece, took: Duration, now: Duration) {
-        self.0.insert(piece, now + took.saturating_mul(PAUSE_SHARE).min(PAUSE_MAX));
+        self.0.insert(piece, now + took.saturating_mul(BACKOFF_FACTOR).min(PAUSE_MAX));
     }
 
     /// Defers a piece for the lifetime of this publisher.

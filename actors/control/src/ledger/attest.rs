@@ -56,7 +56,7 @@ impl Keeping {
     }
 
     /// The snapshots that refer to chunks that were never stored.
-    pub fn hollow(&self, repository: &RepositoryId) -> BTreeSet<SnapshotId> {
+    pub fn never_stored(&self, repository: &RepositoryId) -> BTreeSet<SnapshotId> {
         let lacking = self.attests.get(repository).into_iter().flat_map(|attest| &attest.lacking);
         lacking.filter(|lacking| lacking.never_stored).map(|lacking| lacking.snapshot).collect()
     }
@@ -96,7 +96,7 @@ pub struct Protection {
 }
 
 /// The snapshots that attestation covers: the newest `INCOMPLETE_SNAPSHOTS_MAX` visible ones, oldest first.
-fn looked_at(chain: &Chain) -> impl DoubleEndedIterator<Item = &SnapshotRecord> {
+fn attestable(chain: &Chain) -> impl DoubleEndedIterator<Item = &SnapshotRecord> {
     let newest_first: Vec<&SnapshotRecord> = chain.visible().rev().take(limits::INCOMPLETE_SNAPSHOTS_MAX).collect();
     newest_first.into_iter().rev()
 }
@@ -203,7 +203,7 @@ impl Ledger {
         let mut lost: BTreeSet<SnapshotId> = commits.map(|name| SnapshotId(name.hash.0)).collect();
         lacking.iter().for_each(|known| _ = lost.remove(&known.snapshot));
         if let Some(chain) = holder.chains.get(repository).filter(|_| !lost.is_empty()) {
-            let lost = looked_at(chain).filter(|snapshot| lost.contains(&snapshot.id));
+            let lost = attestable(chain).filter(|snapshot| lost.contains(&snapshot.id));
             lacking.extend(lost.map(|snapshot| IncompleteSnapshot {
                 snapshot: snapshot.id,
                 chunks: 1,
@@ -290,13 +290,13 @@ impl Ledger {
         let known = holder.keeping.attests.get(repository).filter(|attest| attest.epoch >= epoch);
         let mut found = known.cloned().unwrap_or(Attest { epoch: reuse.epoch, ..Attest::default() });
         // Snapshots after `through` are attested again: an undelete may have lowered it.
-        let attested = looked_at(chain).filter(|snapshot| snapshot.commit.sequence <= found.through);
+        let attested = attestable(chain).filter(|snapshot| snapshot.commit.sequence <= found.through);
         let there: BTreeSet<SnapshotId> = attested.map(|snapshot| snapshot.id).collect();
         found.lacking.retain(|lacking| there.contains(&lacking.snapshot));
         let lacking: BTreeSet<SnapshotId> = found.lacking.iter().map(|lacking| lacking.snapshot).collect();
         let is_new = |snapshot: &&SnapshotRecord| snapshot.commit.sequence > found.through;
-        let fresh: Vec<SnapshotRecord> = looked_at(chain).filter(is_new).take(AT_ONCE).cloned().collect();
-        let again = looked_at(chain).rev().filter(|snapshot| lacking.contains(&snapshot.id));
+        let fresh: Vec<SnapshotRecord> = attestable(chain).filter(is_new).take(AT_ONCE).cloned().collect();
+        let again = attestable(chain).rev().filter(|snapshot| lacking.contains(&snapshot.id));
         let mut again: Vec<SnapshotRecord> =
             if found.again && fresh.is_empty() { again.cloned().collect() } else { Vec::new() };
         // Always check the newest, and rotate through the older ones.
@@ -304,7 +304,7 @@ impl Ledger {
             older.rotate_left((self.applied.unwrap_or_default() % older.len() as u64) as usize);
         }
         again.truncate(AT_ONCE);
-        let mut whole = looked_at(chain).rev().filter(|one| !is_new(one) && !lacking.contains(&one.id));
+        let mut whole = attestable(chain).rev().filter(|one| !is_new(one) && !lacking.contains(&one.id));
         let base = whole.next().cloned();
         Some(Unattested { domain, keepers: holder.keeping.keepers.clone(), base, fresh, again, found })
     }

@@ -34,7 +34,7 @@ impl Audit {
 
 impl Ledger {
     /// Enters a record that an admin, or the root, has signed.
-    pub(super) fn witness(&mut self, signed: &SignedRecord) -> Result<(), Failure> {
+    pub(super) fn append_audit(&mut self, signed: &SignedRecord) -> Result<(), Failure> {
         let record = Record::open(signed.clone(), &self.cluster).map_err(refused)?;
         let is_keyset = matches!(record.payload(), Payload::Keyset(_));
         let name = if record.keyset_under(&self.root()).is_some() {

@@ -16,7 +16,7 @@ const ASKED: Duration = Duration::from_secs(60);
 /// The average bandwidth that backups may use.
 const BYTES_PER_SEC: u64 = 256 << 10;
 /// The interval between full backups. They run even without changes, to show that backups still work.
-const WHOLE_EACH: Duration = Duration::from_secs(24 * 3600);
+const FULL_BACKUP_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// The limit on incremental volumes after a full backup.
 const CHANGES_MAX: usize = 256;
 
@@ -48,14 +48,14 @@ pub struct Last {
 
 impl Fingerprint {
     /// The fields that track state which a rebuild cannot recover from commits.
-    fn only_here(&self) -> (Hash, u64, u64, u64) {
+    fn unrecoverable(&self) -> (Hash, u64, u64, u64) {
         (self.records, self.clients, self.key_changes, self.doubted)
     }
 }
 
 /// Whether a storage's last backup lacks unrecoverable changes, so that it joins any backup written to others.
 pub fn is_behind(last: Option<&Last>, now: &Fingerprint) -> bool {
-    last.is_none_or(|last| last.of.only_here() != now.only_here())
+    last.is_none_or(|last| last.of.unrecoverable() != now.unrecoverable())
 }
 
 /// Whether another backup is due. A status request (`asks`) shortens the wait, so that a storage which has filled up,
@@ -63,8 +63,8 @@ pub fn is_behind(last: Option<&Last>, now: &Fingerprint) -> bool {
 pub fn is_due(last: Option<&Last>, now: &Fingerprint, asks: bool) -> bool {
     let Some(Last { of, age, bytes }) = last else { return true };
     let pause = SOON.max(time_for(*bytes));
-    match (of.only_here() == now.only_here(), of.applied == now.applied) {
-        (true, true) => *age >= WHOLE_EACH,
+    match (of.unrecoverable() == now.unrecoverable(), of.applied == now.applied) {
+        (true, true) => *age >= FULL_BACKUP_INTERVAL,
         (true, false) => *age >= pause.max(if asks { ASKED } else { LATER }),
         (false, _) => *age >= pause,
     }
@@ -94,7 +94,7 @@ impl Series {
     pub fn ends(&self, small: u64) -> bool {
         let Self { age, whole, changes, volumes } = *self;
         let is_long = changes >= whole || volumes >= CHANGES_MAX;
-        whole <= small || age >= WHOLE_EACH || is_long && age >= time_for(whole)
+        whole <= small || age >= FULL_BACKUP_INTERVAL || is_long && age >= time_for(whole)
     }
 }
 
@@ -130,7 +130,10 @@ mod tests {
             !large.ends(0) && Series { age: Duration::from_secs(61), ..large }.ends(0),
             "wholes are not written often"
         );
-        assert!(!Series { age: WHOLE_EACH / 2, ..chain }.ends(0) && Series { age: WHOLE_EACH, ..chain }.ends(0));
+        assert!(
+            !Series { age: FULL_BACKUP_INTERVAL / 2, ..chain }.ends(0)
+                && Series { age: FULL_BACKUP_INTERVAL, ..chain }.ends(0)
+        );
     }
 
     #[test]

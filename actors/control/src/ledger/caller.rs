@@ -28,7 +28,7 @@ impl Ledger {
     /// Decodes a wrapped command, and refuses it unless the key certificate is its client's current one.
     pub(super) fn unwrap(&self, authority: u64, command: &Blob) -> Result<Command, Failure> {
         let command: Command = codec::decode("command", &command.0).map_err(refused)?;
-        self.check_level(&command)?;
+        self.check_cluster_version(&command)?;
         let client =
             command.caller().ok_or_else(|| Failure::invalid("this command is not one that a client can request"))?;
         match self.enrollment(&client).is_some_and(|enrollment| enrollment.authority == authority) {

@@ -30,7 +30,7 @@ struct Known {
 }
 
 impl Known {
-    fn is_at_work(&self, now: UnixMillis) -> bool {
+    fn is_active(&self, now: UnixMillis) -> bool {
         self.missed <= limits::MACHINE_MISSED_MAX && now.since(self.machine.seen) <= limits::MACHINE_SILENT_SECS * 1000
     }
 }
@@ -41,7 +41,7 @@ impl Machines {
         let Presence { last, next, host } = presence;
         if self.known.iter().any(|known| known.marks.contains(next)) {
             probe::sometimes("a machine says again that it is there");
-            return self.company(next, now);
+            return self.clones_of(next, now);
         }
         // Forget clones that have gone silent, so that a later disk rollback is not mistaken for a clone.
         self.shared = self.shared.filter(|_| self.are_shared(now));
@@ -65,14 +65,14 @@ impl Machines {
         self.known.iter_mut().for_each(|other| other.missed = other.missed.saturating_add(1));
         self.known.push(known);
         self.known.drain(..self.known.len().saturating_sub(limits::MACHINES_MAX));
-        self.company(next, now)
+        self.clones_of(next, now)
     }
 
     /// The clones of the machine with the mark `own`.
-    fn company(&self, own: &MarkId, now: UnixMillis) -> Clones {
+    fn clones_of(&self, own: &MarkId, now: UnixMillis) -> Clones {
         let others = || self.known.iter().filter(|known| !known.marks.contains(own));
         if self.are_shared(now) {
-            let others = others().filter(|other| other.is_at_work(now)).map(|other| other.machine.clone()).collect();
+            let others = others().filter(|other| other.is_active(now)).map(|other| other.machine.clone()).collect();
             return Clones { others, at_work: true };
         }
         // A new machine has probably replaced the previous one, so report that only on its first appearance.
@@ -83,12 +83,12 @@ impl Machines {
 
     /// Whether several machines are active as clones.
     fn are_shared(&self, now: UnixMillis) -> bool {
-        self.shared.is_some() && self.known.iter().filter(|known| known.is_at_work(now)).count() > 1
+        self.shared.is_some() && self.known.iter().filter(|known| known.is_active(now)).count() > 1
     }
 
     /// The active machines if there are clones, and otherwise none.
-    pub fn several(&self, now: UnixMillis) -> impl Iterator<Item = &Machine> {
-        let at_work = self.known.iter().filter(move |known| self.are_shared(now) && known.is_at_work(now));
+    pub fn active_clones(&self, now: UnixMillis) -> impl Iterator<Item = &Machine> {
+        let at_work = self.known.iter().filter(move |known| self.are_shared(now) && known.is_active(now));
         at_work.map(|known| &known.machine)
     }
 

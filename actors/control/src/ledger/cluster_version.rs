@@ -113,7 +113,7 @@ impl Ledger {
     }
 
     /// Refuses a command that needs a higher cluster version.
-    pub(super) fn check_level(&self, command: &Command) -> Result<(), Failure> {
+    pub(super) fn check_cluster_version(&self, command: &Command) -> Result<(), Failure> {
         if matches!(command, Command::RaiseVersion { .. }) || command.level() <= self.level() {
             return Ok(());
         }

@@ -56,7 +56,7 @@ impl Changes {
     }
 
     /// Whether the end of the stream has arrived.
-    pub fn are_whole(&self) -> bool {
+    pub fn are_complete(&self) -> bool {
         self.whole.is_some()
     }
 }
@@ -114,7 +114,7 @@ mod tests {
             changes
         };
         let (last, others) = all.split_last().unwrap();
-        assert!(take(&all).are_whole() && !take(others).are_whole());
+        assert!(take(&all).are_complete() && !take(others).are_complete());
         assert!(to.changed_by(take(others), empty()).is_err());
         if let [_, rest @ ..] = others {
             let lacking = [rest, std::slice::from_ref(last)].concat();

@@ -83,7 +83,7 @@ impl Ledger {
             return Err(Failure::superseded("somebody else has changed the policies in the meantime"));
         }
         let entry = last.map_or(0, |(_, last)| last.entry) + 1;
-        self.witness(signed)?;
+        self.append_audit(signed)?;
         let amendment = Amendment { entry, at: self.decided(), index: signed.clone() };
         self.fleet.amendments.insert(entry, Arc::new((record.version(), amendment)));
         if self.fleet.amendments.len() > limits::AMENDMENTS_MAX {

@@ -64,7 +64,7 @@ impl Client {
 impl Ledger {
     /// Stores a client's key ring and custody state.
     pub(super) fn deposit(&mut self, signed: &Signed) -> Result<(), Failure> {
-        let Some(Deposition { client, ring, custody, .. }) = self.news_in(signed)? else { return Ok(()) };
+        let Some(Deposition { client, ring, custody, .. }) = self.check_deposition(signed)? else { return Ok(()) };
         let holder = self.holder(&client)?;
         let kit_kept = custody.kit_kept || holder.custody.is_some_and(|known| known.kit_kept);
         holder.custody = Some(Custody { kit_kept, ..custody });
@@ -84,7 +84,7 @@ impl Ledger {
     }
 
     /// Decodes and validates a deposition. Returns `None` if it adds nothing to the ledger.
-    pub fn news_in(&self, signed: &Signed) -> Result<Option<Deposition>, Failure> {
+    pub fn check_deposition(&self, signed: &Signed) -> Result<Option<Deposition>, Failure> {
         const WHAT: &str = "deposition";
         check_len(WHAT, signed)?;
         let deposition: Deposition = signed.open(WHAT, sign::DEPOSITION).map_err(refused)?;
@@ -116,7 +116,7 @@ impl Ledger {
     }
 
     /// Validates a succession without applying it. Also returns its key certificate and the current enrollment.
-    pub fn judge_succession(&self, signed: &Signed) -> Result<(Succession, KeyCertificate, &Enrollment), Failure> {
+    pub fn check_succession(&self, signed: &Signed) -> Result<(Succession, KeyCertificate, &Enrollment), Failure> {
         let (succession, authority) = read_succession(signed)?;
         let enrollment = self.enrollment(&succession.client).filter(|_| succession.cluster == self.cluster);
         let enrollment =
@@ -151,8 +151,8 @@ impl Ledger {
     }
 
     /// Gives a client the keys that its recovery kit names.
-    pub(super) fn succeed(&mut self, signed: &Signed) -> Result<Enrollment, Failure> {
-        let (Succession { client, keys, ring, .. }, authority, enrollment) = self.judge_succession(signed)?;
+    pub(super) fn replace_keys(&mut self, signed: &Signed) -> Result<Enrollment, Failure> {
+        let (Succession { client, keys, ring, .. }, authority, enrollment) = self.check_succession(signed)?;
         if enrollment.keys == keys {
             return Ok(enrollment.clone());
         }

@@ -154,7 +154,7 @@ impl Ledger {
             return Err(Failure::denied(format!("client {} is not enrolled: enroll it first", client.short())));
         };
         let domain = holder.enrollment.domain;
-        let hollow = holder.keeping.hollow(repository);
+        let hollow = holder.keeping.never_stored(repository);
         let chain = holder.chains.entry(*repository).or_default();
         let reuse = self.reuse.entry((*repository, domain)).or_default();
         if let Some(granted) = chain.granted_for(attempt) {
@@ -241,7 +241,7 @@ impl Ledger {
         let id = SnapshotId(commit.object.hash.0);
         let lease = match self.open_lease(&commit.lease) {
             Some(lease) if lease.client == *client => lease,
-            _ => return self.came_of(client, commit),
+            _ => return self.late_commit_outcome(client, commit),
         };
         check(lease, commit)?;
         if self.chains(client).any(|chain| chain.snapshots.values().any(|snapshot| snapshot.id == id)) {
@@ -277,7 +277,7 @@ impl Ledger {
         chain.snapshots.insert(commit.sequence, snapshot.with_imported(original));
         let is_counted = self.level() >= cluster_version::RETENTION;
         let reuse = self.reuse.entry((repository, domain)).or_default();
-        reuse.wrote(client, &commit.segments);
+        reuse.queue_segments(client, &commit.segments);
         if is_counted {
             reuse.measured.committed = reuse.measured.committed.saturating_add(commit.bytes_stored);
         }
@@ -286,8 +286,8 @@ impl Ledger {
     }
 
     /// The outcome of a commit whose lease is not open: it is a snapshot already, or never will be one.
-    pub fn came_of(&self, client: &ClientId, commit: &CommitFacts) -> Result<SnapshotId, Failure> {
-        if self.is_decided(client, commit) {
+    pub fn late_commit_outcome(&self, client: &ClientId, commit: &CommitFacts) -> Result<SnapshotId, Failure> {
+        if self.is_committed(client, commit) {
             probe::sometimes("a commit is proposed again after it was decided");
             return Ok(SnapshotId(commit.object.hash.0));
         }
@@ -361,7 +361,7 @@ impl Ledger {
     }
 
     /// Whether exactly this commit of this client is a snapshot already.
-    fn is_decided(&self, client: &ClientId, commit: &CommitFacts) -> bool {
+    fn is_committed(&self, client: &ClientId, commit: &CommitFacts) -> bool {
         self.chains(client)
             .any(|chain| chain.snapshots.get(&commit.sequence).is_some_and(|snapshot| snapshot.commit == *commit))
     }

@@ -219,7 +219,7 @@ impl Ledger {
                 limits::COMMANDS_PER_ENTRY_MAX
             )));
         }
-        self.check_level(command)?;
+        self.check_cluster_version(command)?;
         let rebuilds =
             matches!(command, Command::AdmitKeyset { .. } | Command::BeginRebuild { .. } | Command::ImportItems { .. });
         if self.is_importing() && !rebuilds {
@@ -256,11 +256,11 @@ impl Ledger {
             }
             Command::PublishSegments { publication } => self.publish(place, publication).map(|()| Applied::Published),
             Command::MarkSuspect { repository, domain, objects } => {
-                self.doubt(repository, domain, objects).map(Applied::SuspectMarked)
+                self.mark_suspect(repository, domain, objects).map(Applied::SuspectMarked)
             }
             Command::BeginRebuild { charter } => self.found(charter).map(Applied::Imported),
             Command::ImportItems { from, items } => self.import(*from, items).map(Applied::Imported),
-            Command::AppendAudit { record } => self.witness(record).map(|()| Applied::AuditAppended),
+            Command::AppendAudit { record } => self.append_audit(record).map(|()| Applied::AuditAppended),
             Command::RaiseVersion { level, statements } => self.raise(*level, statements).map(Applied::VersionRaised),
             Command::ClearSuspect { repository, domain, objects } => {
                 self.clear_suspect(repository, domain, objects);
@@ -282,7 +282,7 @@ impl Ledger {
                 self.attest(client, repository, attest).map(|()| Applied::Attested)
             }
             Command::DepositKeyRing { deposition } => self.deposit(deposition).map(|()| Applied::Deposited),
-            Command::ReplaceKeys { succession } => self.succeed(succession).map(Applied::KeysReplaced),
+            Command::ReplaceKeys { succession } => self.replace_keys(succession).map(Applied::KeysReplaced),
             Command::RotateSecrets { secrets } => self.rotate(secrets).map(Applied::Rotated),
             Command::UpdateShare { offer } => self.offer(offer).map(|()| Applied::ShareUpdated),
             Command::AmendPolicies { after, index } => self.amend(*after, index).map(|()| Applied::Noted),

@@ -110,7 +110,7 @@ impl Reuse {
     }
 
     /// Queues the segments of a new commit for publication.
-    pub(super) fn wrote(&mut self, client: &ClientId, segments: &[ObjectName]) {
+    pub(super) fn queue_segments(&mut self, client: &ClientId, segments: &[ObjectName]) {
         self.own.extend(segments.iter().map(|segment| (*client, *segment)));
     }
 
@@ -260,7 +260,7 @@ impl Ledger {
     }
 
     /// The view that a lease granted now would give the client. Reads use it too.
-    pub fn survey(&self, client: &ClientId, repository: &RepositoryId) -> Option<View> {
+    pub fn current_view(&self, client: &ClientId, repository: &RepositoryId) -> Option<View> {
         let holder = self.clients.get(client)?;
         let index = self.applied.unwrap_or_default();
         let nothing = Reuse::default();
@@ -301,7 +301,7 @@ impl Ledger {
         }
         for (client, lease) in mends {
             reuse.lost.remove(&(*client, *lease));
-            reuse.doubts.made_up_for(*client, *lease);
+            reuse.doubts.mark_reindexed(*client, *lease);
         }
         for NewSegment { name, rows, first, last } in segments {
             let published = Published { scope: *scope, run, rows: *rows, first: *first, last: *last };
@@ -313,7 +313,7 @@ impl Ledger {
     }
 
     /// Marks objects as suspect. Returns an epoch that covers all of them.
-    pub(super) fn doubt(
+    pub(super) fn mark_suspect(
         &mut self,
         repository: &RepositoryId,
         domain: &DomainId,
@@ -361,7 +361,7 @@ impl Ledger {
             reuse.doubts.segment_mut(&name).into_iter().for_each(|segment| segment.own = Some(client));
         }
         for scope in scopes {
-            self.uncover(repository, domain, &scope);
+            self.requeue_segments(repository, domain, &scope);
         }
         Ok(epoch)
     }
@@ -396,7 +396,7 @@ impl Ledger {
     /// Queues all client segments of a scope for publication again after a published segment became suspect, because
     /// the ledger does not record which ones it covered. Lost ones are reindexed from their packs again. Rows may then
     /// be duplicated until the next merge. A pruned domain no longer has those segments, and is indexed from its packs.
-    fn uncover(&mut self, repository: &RepositoryId, domain: &DomainId, scope: &Option<ClientId>) {
+    fn requeue_segments(&mut self, repository: &RepositoryId, domain: &DomainId, scope: &Option<ClientId>) {
         let reuse = self.reuse.get_mut(&(*repository, *domain));
         let Some(reuse) = reuse.filter(|reuse| !reuse.pruning.is_pruned()) else {
             return;

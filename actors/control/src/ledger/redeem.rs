@@ -106,7 +106,7 @@ impl Ledger {
         if self.later_keys.contains_key(&redemption.keys.tls) {
             return Err(Failure::denied("these keys are already enrolled: to enroll again, create new keys"));
         }
-        let kit = self.read_authority(&redemption.authority, &client, &redemption.keys)?;
+        let kit = self.read_key_certificate(&redemption.authority, &client, &redemption.keys)?;
         let terms = self.read_terms(terms, &redemption.token)?;
         let (decided, name) = (self.decided(), redemption.token.short());
         if terms.expires <= decided {
@@ -142,7 +142,7 @@ impl Ledger {
     }
 
     /// Checks a new client's first key certificate, and returns the public keys of its recovery kit.
-    pub(super) fn read_authority(
+    pub(super) fn read_key_certificate(
         &self,
         signed: &Signed,
         client: &ClientId,

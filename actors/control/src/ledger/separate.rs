@@ -32,7 +32,7 @@ impl Ledger {
     /// The machines that act as this client if it has clones, and otherwise none.
     pub fn machines(&self, client: &ClientId) -> Vec<Machine> {
         let now = self.decided();
-        self.clients.get(client).into_iter().flat_map(|client| client.machines.several(now)).cloned().collect()
+        self.clients.get(client).into_iter().flat_map(|client| client.machines.active_clones(now)).cloned().collect()
     }
 
     /// The machine that last worked as a client.
@@ -47,9 +47,12 @@ impl Ledger {
     }
 
     /// The clients that have active clones.
-    pub fn shared_clients(&self) -> impl Iterator<Item = &ClientId> {
+    pub fn cloned_clients(&self) -> impl Iterator<Item = &ClientId> {
         let now = self.decided();
-        self.clients.iter().filter(move |(_, client)| client.machines.several(now).next().is_some()).map(|(id, _)| id)
+        self.clients
+            .iter()
+            .filter(move |(_, client)| client.machines.active_clones(now).next().is_some())
+            .map(|(id, _)| id)
     }
 
     /// Makes a machine a client of its own.
@@ -79,10 +82,12 @@ impl Ledger {
         if self.is_taken(&keys.tls) {
             return Err(Failure::denied("this key is already in use: a client needs its own"));
         }
-        let kit = self.read_authority(&authority, &id, &keys)?;
-        let eldest = self.eldest(&from);
-        let separated =
-            self.enrollments().filter(|one| one.former.is_some() && self.eldest(&one.client) == eldest).count();
+        let kit = self.read_key_certificate(&authority, &id, &keys)?;
+        let eldest = self.original_client(&from);
+        let separated = self
+            .enrollments()
+            .filter(|one| one.former.is_some() && self.original_client(&one.client) == eldest)
+            .count();
         let until = self.lease_id(place)?;
         let old = self.clients.get_mut(&from).map(Arc::make_mut).ok_or_else(|| not_enrolled(client))?;
         if separated >= limits::SEPARATED_MAX {
@@ -138,7 +143,7 @@ impl Ledger {
     }
 
     /// The original client at the start of a chain of separations.
-    pub fn eldest(&self, client: &ClientId) -> ClientId {
+    pub fn original_client(&self, client: &ClientId) -> ClientId {
         self.formers(client).last().map_or(*client, |former| former.client)
     }
 
@@ -156,8 +161,8 @@ impl Ledger {
 
     /// The view for reads. It adds the private segments of the client's former identities to the current view and, as a
     /// last resort, the segments that an open prune batch has replaced.
-    pub fn reading(&self, client: &ClientId, repository: &RepositoryId) -> Option<View> {
-        let mut view = self.survey(client, repository)?;
+    pub fn read_view(&self, client: &ClientId, repository: &RepositoryId) -> Option<View> {
+        let mut view = self.current_view(client, repository)?;
         let formers: Vec<ClientId> = self.formers(client).map(|former| former.client).collect();
         let domain = self.enrollment(client)?.domain;
         let published = self.reuse.get(&(*repository, domain)).into_iter().flat_map(|reuse| reuse.published());
@@ -177,7 +182,7 @@ impl Ledger {
     }
 
     /// Whether `client` separated from `whose` after the object's lease was granted.
-    pub fn was_once(&self, client: &ClientId, whose: &ClientId, object: &ObjectName) -> bool {
+    pub fn inherits_object(&self, client: &ClientId, whose: &ClientId, object: &ObjectName) -> bool {
         self.formers(client).any(|former| former.client == *whose && object.lease < former.until)
     }
 

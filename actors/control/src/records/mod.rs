@@ -306,7 +306,7 @@ impl RecordSet {
             let ((subject, _), mut winner) = heads.next()?;
             while let Some((_, other)) = heads.next_if(|((next, _), _)| next == subject) {
                 // Authors are in ascending order, so the higher one wins a tie.
-                if (reach(other), other.version()) >= (reach(winner), winner.version()) {
+                if (revoked_through(other), other.version()) >= (revoked_through(winner), winner.version()) {
                     winner = other;
                 }
             }
@@ -412,7 +412,7 @@ impl RecordSet {
 
     /// Whether a client's key certificate of this number is revoked.
     pub fn keys_revoked(&self, id: &ClientId, authority: u64) -> bool {
-        self.winner(&Subject::ClientRevocation(*id)).is_some_and(|revocation| authority <= reach(revocation))
+        self.winner(&Subject::ClientRevocation(*id)).is_some_and(|revocation| authority <= revoked_through(revocation))
     }
 
     /// Whether a token was revoked.
@@ -423,7 +423,7 @@ impl RecordSet {
 
 /// The last key certificate that a client revocation covers. It outranks the version, so that a later record cannot
 /// narrow a revocation.
-fn reach(record: &Record) -> u64 {
+fn revoked_through(record: &Record) -> u64 {
     match record.payload() {
         Payload::ClientRevocation(revocation) => revocation.last_ended(),
         _ => u64::MAX,
@@ -435,7 +435,7 @@ const HIGHEST: PublicKey = PublicKey([u8::MAX; 32]);
 
 /// Of two records with the same subject and author, the one with the higher rank is kept.
 fn rank(record: &Record) -> (u64, Version, &Hash) {
-    (reach(record), record.version(), record.hash())
+    (revoked_through(record), record.version(), record.hash())
 }
 
 /// Whether a keyset authorizes this author for this subject.

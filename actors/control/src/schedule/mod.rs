@@ -153,7 +153,7 @@ pub struct Timetable {
     /// The windows in which runs are allowed. An empty list allows them at any time.
     windows: Vec<Window>,
     /// A stable number from the client's id, which staggers the runs of a fleet.
-    lot: u64,
+    jitter_seed: u64,
     /// The delay of this client's slots after the calendar's times, in milliseconds.
     offset: u64,
 }
@@ -162,7 +162,7 @@ impl Timetable {
     /// The timetable of a client, whose slots are up to `jitter` after the calendar's times.
     pub fn new(schedule: Schedule, zone: TimeZone, windows: Vec<Window>, jitter: Duration, client: &ClientId) -> Self {
         let lot = client.0.iter().take(8).fold(0, |lot, byte| lot << 8 | u64::from(*byte));
-        Self { schedule, zone, windows, lot, offset: lot % jitter.as_secs().saturating_add(1) * 1000 }
+        Self { schedule, zone, windows, jitter_seed: lot, offset: lot % jitter.as_secs().saturating_add(1) * 1000 }
     }
 
     /// This client's delay for work that the whole fleet would otherwise start at once.
@@ -174,7 +174,7 @@ impl Timetable {
     pub fn slot_after(&self, at: UnixMillis) -> Option<UnixMillis> {
         let after = |rule: &Rule| match rule {
             Rule::Every(period) => {
-                let since_last = (at.0 % period + (period - self.lot % period)) % period;
+                let since_last = (at.0 % period + (period - self.jitter_seed % period)) % period;
                 at.0.checked_add(period - since_last)
             }
             Rule::At(calendar) => {

@@ -52,7 +52,7 @@ pub async fn recover(
 ) -> Result<Recovered, RepoError> {
     let view = &job.lease.view;
     let doubted: BTreeSet<ObjectName> = view.doubted.iter().map(|doubted| doubted.name).collect();
-    let is_bad = |name: &ObjectName| doubted.contains(name) || context.distrust.has(name);
+    let is_bad = |name: &ObjectName| doubted.contains(name) || context.damaged.has(name);
     let allowed = |left: &&StoredPack| view.left.contains(&left.pack.name.lease) && !is_bad(&left.pack.name);
     if let Some(barred) = needed.iter().find(|needed| !allowed(needed)) {
         return Err(lost(context, barred));

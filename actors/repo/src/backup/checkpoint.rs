@@ -129,7 +129,7 @@ impl Reliance<'_> {
         trees: &TreeReader,
         lease: &Lease,
     ) -> Result<(), RepoError> {
-        let Some(mut news) = holes_since(self.epoch, lease, &context.distrust) else { return Err(lost()) };
+        let Some(mut news) = holes_since(self.epoch, lease, &context.damaged) else { return Err(lost()) };
         news.retain(|name| !self.known.contains(name));
         if news.is_empty() {
             return Ok(());

@@ -48,12 +48,12 @@ pub struct EncryptWorker;
 pub struct EncryptWorkerState {
     arguments: EncryptWorkerArguments,
     /// `None` while it is in use on a blocking thread.
-    sealer: Option<ChunkEncryptor>,
+    encryptor: Option<ChunkEncryptor>,
 }
 
 /// The state that moves to the blocking thread.
 struct Work {
-    sealer: ChunkEncryptor,
+    encryptor: ChunkEncryptor,
     batch: Batch,
     sealed: Vec<u8>,
     chunks: Vec<EncryptedChunk>,
@@ -74,7 +74,7 @@ impl Actor for EncryptWorker {
         arguments: EncryptWorkerArguments,
     ) -> Result<EncryptWorkerState, ActorProcessingErr> {
         let sealer = ChunkEncryptor::new(arguments.context.keys.domain.codec)?;
-        Ok(EncryptWorkerState { arguments, sealer: Some(sealer) })
+        Ok(EncryptWorkerState { arguments, encryptor: Some(sealer) })
     }
 
     async fn handle(
@@ -83,12 +83,12 @@ impl Actor for EncryptWorker {
         message: EncryptBatch,
         state: &mut EncryptWorkerState,
     ) -> Result<(), ActorProcessingErr> {
-        let sealer = match state.sealer.take() {
+        let sealer = match state.encryptor.take() {
             Some(sealer) => sealer,
             None => ChunkEncryptor::new(state.arguments.context.keys.domain.codec)?,
         };
         let sealed = state.arguments.seal(sealer, message.batch, message.credit).await?;
-        state.sealer = Some(sealed.0);
+        state.encryptor = Some(sealed.0);
         state.arguments.load.done(message.len);
         drop(message.slot);
         state
@@ -110,7 +110,7 @@ impl EncryptWorkerArguments {
         let mut sealed = self.sealed_buffers.take();
         sealed.clear();
         let chunks = Vec::with_capacity(batch.chunks.len());
-        let mut work = Work { sealer, batch, sealed, chunks, doubtful: Vec::new(), learned: Vec::new() };
+        let mut work = Work { encryptor: sealer, batch, sealed, chunks, doubtful: Vec::new(), learned: Vec::new() };
         let (keys, known) = (self.context.keys.clone(), self.known.clone());
         work = self.context.run(move || work.seal_unknown(&keys, &known).map(|()| work)).await?;
         let refuted = self.resolve(&mut work).await?;
@@ -122,7 +122,7 @@ impl EncryptWorkerArguments {
             let chunk = &work.chunks[number];
             self.known.insert(chunk.reference, false);
         }
-        let Work { sealer, batch, sealed, chunks, .. } = work;
+        let Work { encryptor: sealer, batch, sealed, chunks, .. } = work;
         // The plaintext is not needed any more: its memory goes to the next batch.
         let keep = (sealed.len() + batch.items_len).min(credit.num_permits());
         let keep = credit.split(keep);
@@ -199,7 +199,7 @@ impl Work {
         key: MessageKey,
     ) -> Result<EncryptedChunk, RepoError> {
         let (plain, start) = (&self.batch.data[self.batch.chunks[number].clone()], self.sealed.len());
-        let reference = self.sealer.seal((keys.chunk_key(under)?, under), key, plain, &mut self.sealed);
+        let reference = self.encryptor.seal((keys.chunk_key(under)?, under), key, plain, &mut self.sealed);
         Ok(EncryptedChunk { reference, fresh: Some(start..self.sealed.len()) })
     }
 }

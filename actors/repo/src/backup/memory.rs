@@ -21,7 +21,7 @@ pub struct Memory {
     /// Buffers for plaintext.
     pub buffers: Arc<Buffers>,
     /// Buffers for ciphertext.
-    pub sealed_buffers: Arc<Buffers>,
+    pub encrypted_buffers: Arc<Buffers>,
 }
 
 impl Memory {
@@ -29,6 +29,6 @@ impl Memory {
     pub fn new(bytes: usize) -> Self {
         let credit = Semaphore::new(bytes.clamp(limits::MEMORY_BYTES_MIN, limits::MEMORY_BYTES_MAX) - REUSED_BYTES);
         let buffers = || Arc::new(Buffers::new(BUFFERS_KEPT));
-        Self { credit: Arc::new(credit), buffers: buffers(), sealed_buffers: buffers() }
+        Self { credit: Arc::new(credit), buffers: buffers(), encrypted_buffers: buffers() }
     }
 }

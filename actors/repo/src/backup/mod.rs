@@ -197,7 +197,7 @@ async fn run(
     let trees = TreeReader::new(context.clone(), index.clone());
     let (suspects, parent_commit) = (parent.suspects, parent.newest);
     let goes_on = checkpoint.is_some();
-    let distrust = context.distrust.clone();
+    let distrust = context.damaged.clone();
     let distrusted: BTreeSet<ObjectName> = distrust.keys().into_iter().map(|key| key.name).collect();
     let (lease, job) = (job.lease.clone(), Arc::new(job));
     if let Some(checkpoint) = checkpoint {
@@ -314,7 +314,7 @@ async fn begin(
             Ok::<_, RepoError>(scanner)
         })
         .await?;
-    let assembly = Assembly::new(assembling, memory.sealed_buffers.clone())?;
+    let assembly = Assembly::new(assembling, memory.encrypted_buffers.clone())?;
     Ok(Checkpoint::at_start(scanner, assembly, memory))
 }
 
@@ -356,7 +356,7 @@ impl Parent {
         index: &Index,
         own: Option<SnapshotId>,
     ) -> Result<Self, RepoError> {
-        let suspects = match holes(&job.lease, &context.distrust) {
+        let suspects = match holes(&job.lease, &context.damaged) {
             Some(holes) => index.suspects(&holes).await?,
             None => None,
         };

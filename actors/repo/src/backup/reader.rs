@@ -67,7 +67,7 @@ pub struct ReaderState {
     part: Part,
     /// The memory credit for the batch being filled.
     held: Option<OwnedSemaphorePermit>,
-    sealers: WorkerPool<EncryptBatch>,
+    encrypt_workers: WorkerPool<EncryptBatch>,
     /// One permit for each worker. A longer queue would only take more buffers than are kept for reuse.
     slots: Arc<Semaphore>,
     root: ActorRef<RootMessage>,
@@ -91,7 +91,7 @@ impl Actor for Reader {
             known,
             known_trees,
             suspects,
-            memory: Memory { credit, buffers, sealed_buffers },
+            memory: Memory { credit, buffers, encrypted_buffers: sealed_buffers },
             part,
             writer,
             root,
@@ -123,7 +123,7 @@ impl Actor for Reader {
             credit,
             part,
             held: None,
-            sealers,
+            encrypt_workers: sealers,
             root,
         })
     }
@@ -199,7 +199,7 @@ impl ReaderState {
         let len = len as u64 + batch.items_len as u64;
         let slot = self.slots.clone().acquire_owned().await;
         let slot = slot.map_err(|_| RepoError::internal("the queue of batches was closed"))?;
-        self.sealers.give(EncryptBatch { batch, credit: needed, slot, len }, len)
+        self.encrypt_workers.give(EncryptBatch { batch, credit: needed, slot, len }, len)
     }
 
     /// Gives the walk what it needs, together with the nodes after it if those have been read ahead.

@@ -33,7 +33,7 @@ struct Object {
 
 impl DamagedObjects {
     /// Creates an empty set that forwards its findings to `listener`.
-    pub(crate) fn telling(listener: Arc<Self>) -> Self {
+    pub(crate) fn with_listener(listener: Arc<Self>) -> Self {
         Self { listener: Some(listener), ..Self::default() }
     }
 

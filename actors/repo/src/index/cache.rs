@@ -57,24 +57,24 @@ pub(super) type BlockKey = (ObjectName, u32, usize);
 pub(super) struct Blocks {
     uses: u64,
     /// Each block's last use and its rows, whose type depends on the kind of table.
-    by_place: BTreeMap<BlockKey, (u64, Arc<dyn Any + Send + Sync>)>,
+    by_key: BTreeMap<BlockKey, (u64, Arc<dyn Any + Send + Sync>)>,
 }
 
 impl Blocks {
     pub fn get<R: Row>(&mut self, place: &BlockKey) -> Option<Arc<Vec<R>>> {
         self.uses += 1;
-        let (used, rows) = self.by_place.get_mut(place)?;
+        let (used, rows) = self.by_key.get_mut(place)?;
         *used = self.uses;
         rows.clone().downcast().ok()
     }
 
     pub fn insert<R: Row>(&mut self, place: BlockKey, rows: Arc<Vec<R>>) {
         self.uses += 1;
-        if self.by_place.len() >= probe::limit(Limit::OpenIndexBlocks, limits::INDEX_BLOCKS_OPEN_MAX) {
-            let oldest = self.by_place.iter().min_by_key(|(_, (used, _))| *used).map(|(place, _)| *place);
-            oldest.and_then(|place| self.by_place.remove(&place));
+        if self.by_key.len() >= probe::limit(Limit::OpenIndexBlocks, limits::INDEX_BLOCKS_OPEN_MAX) {
+            let oldest = self.by_key.iter().min_by_key(|(_, (used, _))| *used).map(|(place, _)| *place);
+            oldest.and_then(|place| self.by_key.remove(&place));
         }
-        self.by_place.insert(place, (self.uses, rows));
+        self.by_key.insert(place, (self.uses, rows));
     }
 }
 

@@ -22,7 +22,7 @@ const HEAD_GUESS: u64 = 128 << 10;
 impl Index {
     /// A segment's head. None if it is damaged.
     pub(super) async fn opened(&self, named: Named) -> Result<Option<Arc<Opened>>, RepoError> {
-        let is_shunned = !self.segments.last_resort && self.shuns(&named.name);
+        let is_shunned = !self.segments.last_resort && self.avoids(&named.name);
         if is_shunned || lock(&self.damaged).contains_key(&named.name) {
             return Ok(None);
         }
@@ -36,7 +36,7 @@ impl Index {
     async fn read_head(&self, named: &Named) -> Result<Arc<Opened>, RepoError> {
         let name = named.name;
         let cache_name = self.head_name(&name);
-        if self.context.distrust.spares_cached(&name)
+        if self.context.damaged.spares_cached(&name)
             && let Some(bytes) = self.context.cache.get(&cache_name).await
             && let Ok(segment) = self.open_head(named, &bytes)
         {
@@ -92,7 +92,7 @@ impl Index {
             return Ok(rows);
         }
         let cache_name = self.block_name::<R>(&opened.name, number);
-        let cached = match self.context.distrust.spares_cached(&opened.name) {
+        let cached = match self.context.damaged.spares_cached(&opened.name) {
             true => self.context.cache.get(&cache_name).await,
             false => None,
         };

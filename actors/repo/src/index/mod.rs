@@ -90,7 +90,7 @@ pub struct Index {
     /// Segments of which something could not be read, and why.
     damaged: Mutex<BTreeMap<ObjectName, RepoError>>,
     /// The objects known to be damaged or suspect when the job started.
-    shunned_first: BTreeSet<ObjectName>,
+    avoided_at_start: BTreeSet<ObjectName>,
     sample: Mutex<Sample>,
 }
 
@@ -104,10 +104,10 @@ impl Index {
         // The newest first: most lookups are for what was stored last.
         let own = segments.own.iter().rev().map(|name| Named::own(*name));
         let named = own.chain(segments.shared.iter().rev().map(Named::shared)).collect();
-        let distrusted = context.distrust.keys().into_iter().map(|key| key.name);
+        let distrusted = context.damaged.keys().into_iter().map(|key| key.name);
         let shunned_first = distrusted.chain(segments.doubted.iter().copied()).collect();
         Self {
-            shunned_first,
+            avoided_at_start: shunned_first,
             context,
             segments,
             named,
@@ -147,7 +147,7 @@ impl Index {
     }
 
     /// A chunk's locations according to the packs' own tables, which can be slow to read.
-    pub async fn homes_by_packs(&self, id: &ChunkId) -> Result<Vec<Home>, RepoError> {
+    pub async fn locations_from_packs(&self, id: &ChunkId) -> Result<Vec<Home>, RepoError> {
         let mut wanted = Wanted::new(std::slice::from_ref(id), true);
         self.ask_packs(&mut wanted).await?;
         Ok(self.homes_of(wanted.found))
@@ -157,7 +157,7 @@ impl Index {
         let mut seen = BTreeSet::new();
         let mut homes: Vec<Home> = found.into_iter().flatten().map(|(home, _)| home).collect();
         homes.retain(|home| seen.insert(*home));
-        homes.sort_by_key(|home| self.shuns(&home.pack.name));
+        homes.sort_by_key(|home| self.avoids(&home.pack.name));
         homes
     }
 
@@ -199,14 +199,14 @@ impl Index {
         if let std::collections::btree_map::Entry::Vacant(entry) = lock(&self.damaged).entry(name) {
             tracing::warn!(segment = %name, error = error.told(), "cannot use an index segment");
             entry.insert(error);
-            self.context.distrust.add(self.context.keys.segment(name));
+            self.context.damaged.add(self.context.keys.segment(name));
         }
         Ok(())
     }
 
     /// Whether a pack must not be relied upon.
-    pub fn shuns(&self, pack: &ObjectName) -> bool {
-        self.segments.doubted.contains(pack) || self.context.distrust.has(pack)
+    pub fn avoids(&self, pack: &ObjectName) -> bool {
+        self.segments.doubted.contains(pack) || self.context.damaged.has(pack)
     }
 
     /// Finds all locations of these chunks, or only the first of each.
@@ -328,7 +328,7 @@ impl Index {
         found.sort_by_key(|(_, row)| row.pack);
         for (number, row) in found {
             let Some(pack) = self.pack(opened, row.pack).await? else { continue };
-            if wanted.takes_anything || !self.shuns(&pack.name) {
+            if wanted.takes_anything || !self.avoids(&pack.name) {
                 wanted.found(number, Home { pack, offset: row.offset, len: row.len }, named.origin);
             }
         }

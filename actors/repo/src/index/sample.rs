@@ -57,7 +57,7 @@ impl Index {
         while let Some((sound, home)) = checks.next().await.transpose()? {
             if !sound {
                 let pack = self.context.keys.pack(home.pack.name);
-                self.context.distrust.add(pack);
+                self.context.damaged.add(pack);
                 failed = Some(pack);
             }
         }
@@ -76,8 +76,8 @@ impl Index {
     /// Fails if a pack was found missing or damaged during the job, which may already have reused its chunks.
     pub fn check_trust(&self) -> Result<(), RepoError> {
         let is_news =
-            |key: &ObjectKey| matches!(key.place, ObjectPrefix::Pack(_)) && !self.shunned_first.contains(&key.name);
-        match self.context.distrust.keys().into_iter().find(is_news) {
+            |key: &ObjectKey| matches!(key.place, ObjectPrefix::Pack(_)) && !self.avoided_at_start.contains(&key.name);
+        match self.context.damaged.keys().into_iter().find(is_news) {
             None => Ok(()),
             Some(pack) => Err(RepoError::new(
                 Kind::Poisoned,

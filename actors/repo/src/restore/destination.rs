@@ -43,7 +43,7 @@ impl Destination {
     /// The temporary name for this entry. It is deterministic, so that the next restore replaces the leftovers of a
     /// killed one.
     pub fn draft(&self) -> Self {
-        self.beside(draft_of(&self.path))
+        self.beside(temporary_path(&self.path))
     }
 
     /// The destination for a file that could be restored only in part.
@@ -52,7 +52,7 @@ impl Destination {
     }
 
     /// Returns the entry's metadata, or `None` if it does not exist.
-    pub fn look(&self) -> io::Result<Option<Metadata>> {
+    pub fn stat(&self) -> io::Result<Option<Metadata>> {
         match self.directory.look(self.name()?) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             found => found.map(Some),
@@ -142,7 +142,7 @@ impl Identity {
     }
 }
 
-fn draft_of(path: &Path) -> PathBuf {
+fn temporary_path(path: &Path) -> PathBuf {
     // Hash only the name: the directory may be mounted elsewhere when the restore is resumed.
     let name = path.file_name().unwrap_or_default();
     path.with_file_name(format!("{TEMP_PREFIX}{}", short_hash(Path::new(name))))
@@ -200,7 +200,7 @@ pub fn in_the_way(error: io::Error) -> io::Error {
 }
 
 /// Returns the metadata of a path relative to `directory`, without following symbolic links.
-pub fn look_below(mut directory: Arc<dyn Directory>, below: &Path) -> io::Result<Metadata> {
+pub fn stat_below(mut directory: Arc<dyn Directory>, below: &Path) -> io::Result<Metadata> {
     if let Some(way) = below.parent() {
         for name in way {
             directory = directory.directory(Name::new(name)?)?;
@@ -249,11 +249,11 @@ mod tests {
     fn names_beside_a_file_fit_the_file_system() {
         assert_eq!(damaged_of("/a/b".as_ref()), Path::new("/a/b.nuthatch-damaged"));
         let long = PathBuf::from(format!("/a/{}", "x".repeat(255)));
-        for path in [damaged_of(&long), draft_of(&long)] {
+        for path in [damaged_of(&long), temporary_path(&long)] {
             assert_eq!(path.parent(), Some(Path::new("/a")));
             assert!(path.file_name().unwrap().len() <= NAME_MAX);
         }
         assert!(damaged_of(&long).to_string_lossy().ends_with(DAMAGED));
-        assert_ne!(draft_of("/a/b".as_ref()), draft_of("/a/c".as_ref()));
+        assert_ne!(temporary_path("/a/b".as_ref()), temporary_path("/a/c".as_ref()));
     }
 }

@@ -38,7 +38,7 @@ pub struct PartWriter {
     pub outcome: RestoreOutcome,
     pub room: Arc<WriteFailures>,
     /// Files that the target refused during parallel writes. They are retried one at a time afterwards.
-    pub crowded: Vec<(PlannedPart, Writing)>,
+    pub retries: Vec<(PlannedPart, Writing)>,
     /// Locks that must wait until all hard links exist.
     pub locks: Vec<Lock>,
     /// Whether this is a retry, whose bytes the progress has counted already.
@@ -94,8 +94,8 @@ pub struct Writing {
 
 struct Failure {
     reason: String,
-    lack: Option<WriteRefusal>,
-    is_told: bool,
+    refusal: Option<WriteRefusal>,
+    is_reported: bool,
 }
 
 impl Writing {
@@ -121,12 +121,13 @@ impl Writing {
             made.map(|made| made.remove());
         }
         let reason = self.nothing_made(&error.to_string());
-        self.failed = Some(Failure { reason, lack: WriteRefusal::of(error, self.written + more), is_told: false });
+        self.failed =
+            Some(Failure { reason, refusal: WriteRefusal::of(error, self.written + more), is_reported: false });
     }
 
     /// The refusal, if the file failed because the target is full or read-only.
-    pub fn lack(&self) -> Option<WriteRefusal> {
-        self.failed.as_ref()?.lack
+    pub fn refusal(&self) -> Option<WriteRefusal> {
+        self.failed.as_ref()?.refusal
     }
 
     fn nothing_made(&self, reason: &str) -> String {
@@ -172,8 +173,8 @@ impl PartWriter {
             self.finish(&placed, &mut writing);
         }
         // Retry later: a larger file written in parallel may have used up the space, and frees it if it fails.
-        if placed.part.first && writing.lack().is_some() {
-            self.crowded.push((placed, writing));
+        if placed.part.first && writing.refusal().is_some() {
+            self.retries.push((placed, writing));
         } else {
             self.put_aside(writing, placed.part.last);
         }
@@ -182,13 +183,13 @@ impl PartWriter {
     /// Keeps an unfinished file for its next part, and reports its failure at most once.
     pub fn put_aside(&mut self, mut writing: Writing, is_last: bool) {
         let path = &writing.place.path;
-        if let Some(failed) = writing.failed.as_mut().filter(|failed| !failed.is_told) {
-            failed.is_told = true;
-            match failed.lack {
+        if let Some(failed) = writing.failed.as_mut().filter(|failed| !failed.is_reported) {
+            failed.is_reported = true;
+            match failed.refusal {
                 None => self.outcome.problems.add(path, &*failed.reason),
                 Some(lack) => {
                     self.outcome.refused(path, &*failed.reason, lack.reason);
-                    self.room.lacked(&writing.place, lack);
+                    self.room.record_refusal(&writing.place, lack);
                 }
             }
             if !is_last {

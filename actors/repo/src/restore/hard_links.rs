@@ -58,6 +58,7 @@ impl First {
 pub enum Relation {
     /// It has no other links, or they are not tracked.
     Alone,
+    /// This is the first name of the file.
     First(Arc<First>),
     /// It is a hard link to this earlier entry.
     Further(Arc<First>),

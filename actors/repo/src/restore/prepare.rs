@@ -242,7 +242,7 @@ fn open(files: &dyn Files, target: &Path) -> io::Result<Way> {
         return Err(io::Error::other("it is a symbolic link to a directory that does not exist"));
     }
     if files.may_set_owner() {
-        return toctou_guard::go(files, target);
+        return toctou_guard::resolve(files, target);
     }
     let opened = match (link, target.file_name()) {
         (Some(link), _) if link.uid != 0 && Some(link.uid) != files.own_user() => {

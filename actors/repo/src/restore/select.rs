@@ -81,7 +81,7 @@ impl Chooser {
 
     /// Returns the verdict for an entry, and whether the patterns include it, which its children inherit by default.
     /// `above` is that flag for its parent.
-    pub fn look(&self, path: &Path, is_dir: bool, above: bool) -> (Verdict, bool) {
+    pub fn evaluate(&self, path: &Path, is_dir: bool, above: bool) -> (Verdict, bool) {
         let is_excluded = self.decide(&self.exclude, path, is_dir).is_some_and(|pattern| !pattern.is_negated);
         if is_excluded || self.except.iter().any(|left| path.starts_with(left)) {
             return (Verdict::Out, false);
@@ -102,7 +102,7 @@ impl Chooser {
     pub fn check_single_file(&self) -> Result<(), RepoError> {
         let (Some(parent), Some(name)) = (self.start.parent(), self.start.file_name()) else { return Ok(()) };
         let in_parent = Self { start: parent.into(), paths: Vec::new(), except: Vec::new(), ..self.clone() };
-        if in_parent.look(name.as_ref(), false, false).0 == Verdict::In {
+        if in_parent.evaluate(name.as_ref(), false, false).0 == Verdict::In {
             return Ok(());
         }
         Err(RepoError::invalid(format!(
@@ -206,11 +206,11 @@ mod tests {
     }
 
     fn dir(chooser: &Chooser, path: &str) -> Verdict {
-        chooser.look(path.as_ref(), true, false).0
+        chooser.evaluate(path.as_ref(), true, false).0
     }
 
     fn file(chooser: &Chooser, path: &str) -> Verdict {
-        chooser.look(path.as_ref(), false, false).0
+        chooser.evaluate(path.as_ref(), false, false).0
     }
 
     #[test]
@@ -249,11 +249,11 @@ mod tests {
     #[test]
     fn children_of_included_directory_are_included_unless_excluded() {
         let chooser = chooser(&[], &["/etc", "!*.old"], &["cache/"]);
-        assert_eq!(chooser.look("etc".as_ref(), true, false), (Verdict::In, true));
-        assert_eq!(chooser.look("etc/passwd".as_ref(), false, true), (Verdict::In, true));
-        assert_eq!(chooser.look("etc/passwd.old".as_ref(), false, true).0, Verdict::Out);
-        assert_eq!(chooser.look("etc/cache".as_ref(), true, true).0, Verdict::Out);
-        assert_eq!(chooser.look("etc/cache".as_ref(), false, true).0, Verdict::In);
+        assert_eq!(chooser.evaluate("etc".as_ref(), true, false), (Verdict::In, true));
+        assert_eq!(chooser.evaluate("etc/passwd".as_ref(), false, true), (Verdict::In, true));
+        assert_eq!(chooser.evaluate("etc/passwd.old".as_ref(), false, true).0, Verdict::Out);
+        assert_eq!(chooser.evaluate("etc/cache".as_ref(), true, true).0, Verdict::Out);
+        assert_eq!(chooser.evaluate("etc/cache".as_ref(), false, true).0, Verdict::In);
         assert_eq!(dir(&chooser, "var"), Verdict::Way, "the pattern !*.old has no place");
     }
 

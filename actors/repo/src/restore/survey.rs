@@ -164,7 +164,7 @@ impl Survey {
         self.dry.is_some()
     }
 
-    fn look(&mut self, path: &Path, first: Option<&First>) -> io::Result<Spot> {
+    fn inspect(&mut self, path: &Path, first: Option<&First>) -> io::Result<Spot> {
         let place = |directory: &Arc<dyn Directory>| Destination { directory: directory.clone(), path: path.into() };
         let place = match self.levels.last().map(|level| &level.way) {
             None | Some(Way::Blocked) => return Ok(Spot::Blocked),
@@ -172,7 +172,7 @@ impl Survey {
             Some(Way::Made(directory)) => return Ok(Spot::Free(Some(place(directory)))),
             Some(Way::Found(directory)) => place(directory),
         };
-        let Some(found) = place.look()? else { return Ok(Spot::Free(Some(place))) };
+        let Some(found) = place.stat()? else { return Ok(Spot::Free(Some(place))) };
         if self.protected.find(&found).is_some() {
             self.outcome.skipped_data_dirs.push(path.into());
             return Ok(Spot::Blocked);
@@ -213,7 +213,7 @@ impl Survey {
     /// Opens or creates a directory. Returns its state, any attributes that it keeps, and the swap risk of its entries.
     fn directory(&mut self, path: &Path, wanted: &Attributes) -> io::Result<(Way, Option<Kept>, Within)> {
         let mut deed = RestoreAction::Made;
-        let place = match self.look(path, None)? {
+        let place = match self.inspect(path, None)? {
             Spot::Blocked => return Ok((Way::Blocked, None, Within::SEVERAL)),
             Spot::Taken(place, found) if found.kind == Kind::Directory => return self.found(&place, wanted),
             Spot::Taken(_, found) if self.overwrite.keeps(&found, wanted) => {
@@ -291,7 +291,7 @@ impl Survey {
             Some(Way::Made(directory) | Way::Found(directory)) if self.dry.is_none() => {
                 return Some(After::HardLink(Destination { directory: directory.clone(), path }, link));
             }
-            _ => self.look(&path, None),
+            _ => self.inspect(&path, None),
         };
         let deed = match spot {
             Ok(Spot::Blocked) => return None,
@@ -318,7 +318,7 @@ impl Survey {
 
     /// Makes a link, pipe, socket or device.
     fn make(&mut self, path: &Path, what: &What, wanted: &Attributes, first: Option<&First>) -> io::Result<()> {
-        let (place, found) = match self.look(path, first)? {
+        let (place, found) = match self.inspect(path, first)? {
             Spot::Blocked => return Ok(()),
             Spot::Free(place) => (place, None),
             Spot::Taken(place, found) => {
@@ -395,7 +395,7 @@ impl Survey {
 
     /// Returns a file's destination and its state, or `None` if nothing needs to be written.
     fn target_state(&mut self, path: &Path, part: &Part) -> io::Result<Option<(Destination, TargetState)>> {
-        match self.look(path, part.first_name.as_deref())? {
+        match self.inspect(path, part.first_name.as_deref())? {
             Spot::Blocked => Ok(None),
             Spot::Taken(place, found) => {
                 let target_state = self.target_state_of(&place, part, found)?;

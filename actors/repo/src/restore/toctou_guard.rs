@@ -246,7 +246,7 @@ pub struct Way {
 }
 
 /// Resolves an absolute path one component at a time, refusing untrusted symbolic links.
-pub fn go(files: &dyn Files, path: &Path) -> io::Result<Way> {
+pub fn resolve(files: &dyn Files, path: &Path) -> io::Result<Way> {
     let mut above: Vec<(Arc<dyn Directory>, SwapRisk, Within)> = Vec::new();
     let mut names = split(path);
     let (mut links, mut at) = (0, PathBuf::new());

@@ -167,7 +167,7 @@ impl WaveReader {
             Event::Other(path, entry) => {
                 let above = self.levels.last().is_some_and(|level| level.chosen);
                 let below = path.strip_prefix(&self.target).unwrap_or(&path);
-                if self.chooser.look(below, false, above).0 == Verdict::In {
+                if self.chooser.evaluate(below, false, above).0 == Verdict::In {
                     self.order(filling);
                     self.other(filling, path, entry).await;
                 }
@@ -179,7 +179,7 @@ impl WaveReader {
         self.owners.adapt(&mut entry);
         let above = self.levels.last().is_some_and(|level| level.chosen);
         let below = path.strip_prefix(&self.target).unwrap_or(&path);
-        let (verdict, chosen) = self.chooser.look(below, true, above);
+        let (verdict, chosen) = self.chooser.evaluate(below, true, above);
         if verdict == Verdict::Out {
             if let Start::Directory(walk, _) = &mut self.start {
                 walk.skip();
@@ -243,7 +243,7 @@ impl WaveReader {
         }
         let Some(target) = self.directory.clone() else { return false };
         let below = path.strip_prefix(&self.target).unwrap_or(path).to_path_buf();
-        let found = self.context.run(move || destination::look_below(target, &below)).await;
+        let found = self.context.run(move || destination::stat_below(target, &below)).await;
         found.is_ok_and(|found| self.overwrite.keeps(&found, attributes))
     }
 

@@ -71,7 +71,7 @@ impl Target {
         after.into_iter().for_each(|step| self.after(step));
         writer.is_again = false;
         begins.into_iter().for_each(|placed| writer.part(placed));
-        let failed = std::mem::take(&mut writer.crowded);
+        let failed = std::mem::take(&mut writer.retries);
         failed.into_iter().for_each(|(placed, writing)| writer.put_aside(writing, placed.part.last));
         self.outcome.merge(writer.outcome);
         self.locks.extend(writer.locks);
@@ -109,7 +109,7 @@ impl Target {
 
     /// Creates a hard link, or a copy if the file system refuses the link.
     fn link(&mut self, place: &Destination, link: &HardLink) -> io::Result<()> {
-        let found = place.look()?;
+        let found = place.stat()?;
         if found.as_ref().is_some_and(|found| self.overwrite.keeps(found, &link.attributes)) {
             self.outcome.kept += 1;
             return Ok(());
@@ -168,7 +168,7 @@ pub async fn write(
         open,
         outcome: RestoreOutcome::default(),
         room: room.clone(),
-        crowded: Vec::new(),
+        retries: Vec::new(),
         locks: Vec::new(),
         is_again,
     };
@@ -192,7 +192,7 @@ pub async fn write(
     for (number, writer) in futures_util::future::join_all(jobs).await.into_iter().enumerate() {
         target.outcome.merge(writer.outcome);
         target.locks.extend(writer.locks);
-        crowded.extend(writer.crowded);
+        crowded.extend(writer.retries);
         if number + 1 == shares_count {
             target.open = writer.open;
         }

@@ -30,7 +30,7 @@ pub struct WriteFailures {
 #[derive(Default)]
 struct Known {
     /// The smallest refused write in each scope.
-    lacks: BTreeMap<Scope, WriteRefusal>,
+    refusals: BTreeMap<Scope, WriteRefusal>,
     /// An abandoned file whose remaining parts need not be fetched.
     given_up: Option<PathBuf>,
 }
@@ -83,11 +83,11 @@ impl WriteFailures {
     }
 
     /// Records a refused write.
-    pub fn lacked(&self, place: &Destination, lack: WriteRefusal) {
+    pub fn record_refusal(&self, place: &Destination, lack: WriteRefusal) {
         // If stat fails, writes to the directory will report their own errors.
         let Ok(found) = place.directory.metadata() else { return };
         let mut known = self.known();
-        let least = known.lacks.entry(self.scope(lack, &found)).or_insert(lack);
+        let least = known.refusals.entry(self.scope(lack, &found)).or_insert(lack);
         if lack.bytes < least.bytes {
             *least = lack;
         }
@@ -95,12 +95,12 @@ impl WriteFailures {
 
     /// Forgets quota refusals after a file was replaced, because the remaining quota is then unknown.
     pub fn freed(&self) {
-        self.known().lacks.retain(|_, lack| lack.reason != io::ErrorKind::QuotaExceeded);
+        self.known().refusals.retain(|_, lack| lack.reason != io::ErrorKind::QuotaExceeded);
     }
 
     /// Whether any refusal is recorded.
     pub fn is_short(&self) -> bool {
-        !self.known().lacks.is_empty()
+        !self.known().refusals.is_empty()
     }
 
     /// Marks an unfinished file as abandoned.
@@ -136,7 +136,7 @@ impl WriteFailures {
     fn refuses(&self, place: &Destination, needed: u64) -> Option<io::ErrorKind> {
         // If stat fails, writes to the directory will report their own errors.
         let found = place.directory.metadata().ok()?;
-        let lacks = [None, Some(found.inode)].map(|within| self.known().lacks.get(&(found.device, within)).copied());
+        let lacks = [None, Some(found.inode)].map(|within| self.known().refusals.get(&(found.device, within)).copied());
         let mut lacks = lacks.into_iter().flatten().filter(|lack| needed >= lack.bytes);
         let has_room = || place.directory.room().is_ok_and(|room| needed <= room);
         lacks.find(|lack| lack.reason != io::ErrorKind::StorageFull || !has_room()).map(|lack| lack.reason)

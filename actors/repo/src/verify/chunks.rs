@@ -139,7 +139,7 @@ impl Verifier {
                     let key = context.keys.pack(pack.name);
                     if cost == Cost::Files {
                         // This makes the index return other copies of its chunks.
-                        context.distrust.add(key);
+                        context.damaged.add(key);
                         self.damage(&Thing::Object(key), &error, Cost::Nothing, None);
                         self.unread.insert(pack.name, error);
                         let lost = chunks.into_iter().map(|(_, chunk)| Wanted { lost_in: Some(pack.name), ..chunk });

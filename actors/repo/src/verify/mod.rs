@@ -102,10 +102,10 @@ pub async fn verify(context: Context, job: VerifyJob, progress: Arc<Progress>) -
 }
 
 async fn run(context: Context, job: VerifyJob, progress: Arc<Progress>) -> Result<VerifyReport, RepoError> {
-    let found = context.distrust.clone();
+    let found = context.damaged.clone();
     // Start with an empty set, so that objects found damaged earlier are checked too.
-    let distrust = Arc::new(DamagedObjects::telling(found.clone()));
-    let context = Context { cache: Arc::new(Bypass), distrust, ..context };
+    let distrust = Arc::new(DamagedObjects::with_listener(found.clone()));
+    let context = Context { cache: Arc::new(Bypass), damaged: distrust, ..context };
     let view = View::new(context.clone(), job.segments.clone());
     let mut verifier = Verifier {
         fetcher: view.fetcher(job.downloads),

@@ -149,7 +149,7 @@ impl Fetcher {
                     let was_once = unread.is_none() && again.as_ref().is_some_and(|(_, home)| *home == pack);
                     if reply.damaged.is_empty() && !was_once {
                         tracing::warn!(%key, error = damaged.told(), "a pack is damaged");
-                        self.context.distrust.add(key);
+                        self.context.damaged.add(key);
                         reply.damaged.push((pack, damaged.clone()));
                     }
                     again.map(|(plain, _)| plain).ok_or(damaged)
@@ -181,7 +181,7 @@ impl Fetcher {
         if let Some(found) = self.first_whole(reference, &homes).await? {
             return Ok(Some(found));
         }
-        let mut more = self.index.homes_by_packs(&reference.id).await?;
+        let mut more = self.index.locations_from_packs(&reference.id).await?;
         more.retain(|other| *other != home && !homes.contains(other));
         self.first_whole(reference, &more).await
     }

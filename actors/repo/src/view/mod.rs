@@ -66,7 +66,7 @@ impl View {
     pub async fn snapshot(&self, commit: ObjectName) -> Result<Snapshot, RepoError> {
         snapshot::show(&self.context, commit).await.inspect_err(|error| {
             if matches!(error.kind, Kind::NotFound | Kind::Corrupt) {
-                self.context.distrust.add(self.context.keys.commit(commit));
+                self.context.damaged.add(self.context.keys.commit(commit));
             }
         })
     }

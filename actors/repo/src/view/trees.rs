@@ -109,7 +109,7 @@ impl TreeReader {
         for asks_packs in [false, true] {
             let homes = match asks_packs {
                 false => self.index.homes(id).await?,
-                true => self.index.homes_by_packs(id).await?,
+                true => self.index.locations_from_packs(id).await?,
             };
             for home in homes {
                 if tried.contains(&home) {
@@ -142,7 +142,7 @@ impl TreeReader {
         match opened {
             Ok(opened) => Ok(Ok(opened)),
             Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {
-                self.context.distrust.add(pack);
+                self.context.damaged.add(pack);
                 let named = RepoError::corrupt(format!("{pack} is damaged at tree chunk {id}"));
                 Ok(Err(named.because(error)))
             }
@@ -176,7 +176,7 @@ impl TreeReader {
                 // Later backups must not reuse a pack that cannot be read completely.
                 let bytes = got.inspect_err(|error| {
                     if error.kind == Kind::Corrupt {
-                        self.context.distrust.add(key);
+                        self.context.damaged.add(key);
                     }
                 })?;
                 self.packs().keep(name, bytes.clone());

@@ -120,7 +120,7 @@ impl Machine {
     pub async fn back_up(&mut self, part_bytes: u64, ending: Ending) -> bool {
         if self.checkpoint.is_none() {
             // A new process remembers nothing of the objects that the last one found damaged.
-            self.world.context.distrust = Arc::default();
+            self.world.context.damaged = Arc::default();
         }
         let (world, lease) = (&self.world, self.cluster.grant(self.world.lease()));
         let (left, journal) = (self.journal.0.lock().unwrap().clone(), self.journal.clone());
@@ -200,7 +200,7 @@ impl Machine {
     /// Restores on another machine, which has nothing in its cache.
     async fn restore(&self, kept: &Kept) -> Result<Tree, String> {
         let (files, cache) = (Arc::new(MemoryFiles::new()), Arc::new(MemoryCache::default()));
-        let context = Context { files: files.clone(), cache, distrust: Arc::default(), ..self.world.context.clone() };
+        let context = Context { files: files.clone(), cache, damaged: Arc::default(), ..self.world.context.clone() };
         let job = RestoreJob {
             snapshot: kept.parent.object,
             segments: Segments::of_view(&self.cluster.view()),

@@ -507,7 +507,7 @@ impl MemoryFiles {
         self.make(path, Kind::Symlink, target.to_os_string()).map(drop)
     }
     /// From now on so many bytes can be written.
-    pub fn limit_room(&self, bytes: usize) {
+    pub fn limit_free_space(&self, bytes: usize) {
         self.tree.lock().unwrap().room = bytes;
     }
     /// Makes the next `files` files fail with a full disk when they are finished.

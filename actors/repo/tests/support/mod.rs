@@ -267,7 +267,7 @@ impl World {
             blocking: Arc::new(Inline),
             objects: objects.clone(),
             keys: Arc::new(keys(domain(chunker))),
-            distrust: Arc::default(),
+            damaged: Arc::default(),
         };
         Self { files, objects, cache, clock, context, history: Vec::new() }
     }
@@ -377,11 +377,11 @@ impl World {
     }
 
     pub async fn verify(&self, read_data: bool) -> VerifyReport {
-        self.verify_telling(read_data).await.0
+        self.verify_with_suspects(read_data).await.0
     }
 
     /// Verifies, and tells which objects no later backup may rely upon.
-    pub async fn verify_telling(&self, read_data: bool) -> (VerifyReport, Vec<String>) {
+    pub async fn verify_with_suspects(&self, read_data: bool) -> (VerifyReport, Vec<String>) {
         let job = VerifyJob {
             snapshots: self.history.iter().map(|outcome| outcome.facts.object).collect(),
             segments: self.segments(),
@@ -390,8 +390,8 @@ impl World {
             downloads: 4,
             cancel: CancellationToken::new(),
         };
-        let context = Context { distrust: Arc::default(), ..self.context.clone() };
-        let found = context.distrust.clone();
+        let context = Context { damaged: Arc::default(), ..self.context.clone() };
+        let found = context.damaged.clone();
         let report = repo::verify(context, job, Arc::new(Progress::default())).await.unwrap();
         (report, found.keys().iter().map(ToString::to_string).collect())
     }

@@ -34,7 +34,7 @@ use crate::{
 /// Time allowed for the after-backup hooks at shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 /// The jitter after a fleet-wide event, such as a configuration change or the loss of an orchestrator.
-const SPREAD: Duration = Duration::from_secs(2);
+const JITTER: Duration = Duration::from_secs(2);
 
 /// The agent's settings.
 #[derive(Clone)]
@@ -42,7 +42,7 @@ pub struct AgentSettings {
     /// The polling interval when `Watch` is unavailable.
     pub refresh: Duration,
     /// The work that the agent does.
-    pub duty: AgentDuties,
+    pub duties: AgentDuties,
     /// The directory below which orders may restore files. Without one, such orders are refused.
     pub restore_dir: Option<PathBuf>,
     /// The registry for metrics about its runs.
@@ -110,8 +110,8 @@ impl Actor for Agent {
         let scheduler = Scheduler::new(env.clone(), link.clone(), news, stop.clone(), settings.restore_dir.clone());
         let working = stopped.clone().drop_guard();
         let (is_scheduled, end, has_ended) =
-            (matches!(settings.duty, AgentDuties::Schedule(_)), stop.clone(), stopped.clone());
-        match settings.duty {
+            (matches!(settings.duties, AgentDuties::Schedule(_)), stop.clone(), stopped.clone());
+        match settings.duties {
             AgentDuties::None => {}
             AgentDuties::Schedule(upgrader) => {
                 tasks.spawn(async move {
@@ -128,7 +128,7 @@ impl Actor for Agent {
         }
         tasks.spawn(async move {
             tokio::select! {
-                () = attend(env, client, settings.refresh, &told) => end.cancel(),
+                () = follow_configuration(env, client, settings.refresh, &told) => end.cancel(),
                 () = has_ended.cancelled(), if is_scheduled => {}
             }
             has_ended.cancelled().await;
@@ -152,7 +152,7 @@ impl Actor for Agent {
 }
 
 /// Alternates between fetching the configuration and watching it, until this machine's keys are replaced.
-async fn attend(env: Env, mut client: Client, refresh: Duration, told: &PolicySender) {
+async fn follow_configuration(env: Env, mut client: Client, refresh: Duration, told: &PolicySender) {
     let mut reached = true;
     while !client.is_replaced() {
         let refreshed = client.refresh().await;
@@ -179,11 +179,11 @@ async fn deposit(client: &mut Client, told: &PolicySender) -> Option<(u64, Optio
     let done = client.deposit().await;
     told.send_replace(client.followed());
     done.inspect_err(|failure| tracing::debug!(%failure, "cannot deposit the key ring with the orchestrators")).ok()?;
-    Some(about_keys(client))
+    Some(key_record_versions(client))
 }
 
 /// The versions of the keyset and domain records, which determine a client's secrets and escrow key.
-fn about_keys(client: &Client) -> (u64, Option<Version>) {
+fn key_record_versions(client: &Client) -> (u64, Option<Version>) {
     let domain = Subject::Domain(client.enrollment().domain);
     (client.link().trust().keyset_floor, client.works_by().get(&domain).copied())
 }
@@ -205,19 +205,19 @@ async fn follow(env: &Env, client: &mut Client, refresh: Duration, told: &Policy
                 tracing::info!("applied a new configuration from the orchestrators");
                 told.send_replace(client.followed());
                 // Wait, because the orchestrator is still notifying the other clients.
-                env.clock.sleep(SPREAD / 2 + env.rng.part_of(SPREAD / 2)).await;
-                if deposited != Some(about_keys(client)) {
+                env.clock.sleep(JITTER / 2 + env.rng.part_of(JITTER / 2)).await;
+                if deposited != Some(key_record_versions(client)) {
                     deposited = deposit(client, told).await;
                 }
             }
             // Watch timeouts are already staggered. Avoid a busy loop if the orchestrator answers immediately.
-            Ok(false) if now - asked < SPREAD => env.clock.sleep(SPREAD).await,
+            Ok(false) if now - asked < JITTER => env.clock.sleep(JITTER).await,
             Ok(false) => {}
             Err(_) if client.is_replaced() => return Duration::ZERO,
             Err(failure) => {
                 tracing::debug!(%failure, "cannot watch for configuration changes");
-                let again = failure.code == Code::Retry && now - began > SPREAD;
-                return if again { env.rng.part_of(SPREAD.min(refresh)) } else { refresh };
+                let again = failure.code == Code::Retry && now - began > JITTER;
+                return if again { env.rng.part_of(JITTER.min(refresh)) } else { refresh };
             }
         }
     }

@@ -107,7 +107,7 @@ impl Client {
         let copy = subdirectory.join(path.file_name().unwrap_or_default());
         let target = if is_directory { copy.clone() } else { subdirectory };
         let (options, means) = (Default::default(), JobLimits::default());
-        let request = RestoreRequest { snapshot, path: Some(path), target, options, means };
+        let request = RestoreRequest { snapshot, path: Some(path), target, options, limits: means };
         let outcome = self.restore(request, Arc::default(), cancel.clone()).await?;
         finished.run.files = outcome.files + outcome.others;
         finished.add_problems(&outcome.problems);

@@ -45,8 +45,8 @@ use crate::{
 /// The interval between checks of the clock, the machine's state and the run log.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Retry delays after a run could not be started, and after its result could not be saved.
-const HINDERED: Duration = Duration::from_secs(30);
-const UNREMEMBERED: Duration = Duration::from_secs(3600);
+const RETRY_DELAY: Duration = Duration::from_secs(30);
+const SAVE_FAILED_DELAY: Duration = Duration::from_secs(3600);
 /// The lock that a running scheduler holds.
 pub const LOCK: &str = "scheduler";
 
@@ -58,7 +58,7 @@ pub struct Scheduler {
     env: Env,
     /// Shared with the agent.
     link: Link,
-    news: News,
+    policy: News,
     stop: CancellationToken,
     /// Signals that the status report may have changed.
     changed: Notify,
@@ -89,7 +89,7 @@ impl std::fmt::Debug for Work<'_> {
 
 impl Scheduler {
     pub fn new(env: Env, link: Link, news: News, stop: CancellationToken, restore_dir: Option<PathBuf>) -> Self {
-        Self { env, link, news, stop, changed: Notify::new(), attempts: AtomicU32::new(0), restore_dir }
+        Self { env, link, policy: news, stop, changed: Notify::new(), attempts: AtomicU32::new(0), restore_dir }
     }
 
     /// Runs until it is stopped and the after-backup hooks have finished.
@@ -103,7 +103,7 @@ impl Scheduler {
             }
         };
         let run = Run { at: self.env.clock.now(), failed: Some(Cause::INTERRUPTED), ..Run::default() };
-        self.note(|log| {
+        self.update_run_log(|log| {
             for order in log.unanswered.clone() {
                 probe::sometimes("an order was interrupted by a restart");
                 log.answer(OrderAnswer { order, run, details: None });
@@ -112,14 +112,14 @@ impl Scheduler {
         .await;
         tokio::select! {
             () = Box::pin(self.run_what_is_due(upgrader.as_ref())) => {}
-            () = self.attend() => {}
+            () = self.report_status() => {}
         }
     }
 
     /// Waits for the policy, then sends a status report, retrying until it is accepted.
     pub async fn report_once(&self) {
         loop {
-            let followed = self.news.borrow().clone();
+            let followed = self.policy.borrow().clone();
             if let Some(followed) = followed {
                 match self
                     .link
@@ -135,7 +135,7 @@ impl Scheduler {
     }
 
     async fn run_what_is_due(&self, upgrader: Option<&Upgrader>) {
-        let (mut news, mut may_settle) = (self.news.clone(), true);
+        let (mut news, mut may_settle) = (self.policy.clone(), true);
         while !self.stop.is_cancelled() {
             let followed = news.borrow_and_update().clone();
             // Pending after-backup hooks must not be delayed: they may have to restart a database.
@@ -148,7 +148,7 @@ impl Scheduler {
             };
             tokio::select! {
                 () = self.env.clock.sleep(pause) => {}
-                Ok(()) = news.changed(), if pause < UNREMEMBERED => {}
+                Ok(()) = news.changed(), if pause < SAVE_FAILED_DELAY => {}
                 () = self.stop.cancelled() => {}
             }
         }
@@ -161,10 +161,10 @@ impl Scheduler {
         // A newer keyset may change the release key. A downgrade is never held back, because the agent may have been
         // paused precisely because this version is bad.
         let is_current = self.is_connected() && followed.keyset >= self.link.trust().keyset_floor;
-        if !is_current || !attempt.undoes() && self.hindrance(followed).await.is_some() {
+        if !is_current || !attempt.is_downgrade() && self.blocked_by(followed).await.is_some() {
             return false;
         }
-        let mut news = self.news.clone();
+        let mut news = self.policy.clone();
         let is_called_off = |now: &Option<Arc<Followed>>| {
             now.as_ref().is_some_and(|now| {
                 now.release_key != followed.release_key
@@ -195,14 +195,14 @@ impl Scheduler {
         let ordered = open_orders(followed, &log, now).find_map(|(order, _)| Some((order, work_of(order)?)));
         // An order that cannot be recorded, as on a full disk, must not block scheduled runs.
         if let Some((order, work)) = ordered.filter(|_| self.is_connected())
-            && self.note(|log| log.begin(order)).await == Some(true)
+            && self.update_run_log(|log| log.begin(order)).await == Some(true)
         {
-            return self.carry_out(order, work).await;
+            return self.execute_order(order, work).await;
         }
         let due = backups.due(&log.backups, now);
         let is_due = due.is_some_and(|due| due <= now);
         let waits = if is_due {
-            self.hindrance(followed).await.or((!self.is_connected()).then_some(Cause::UNREACHABLE))
+            self.blocked_by(followed).await.or((!self.is_connected()).then_some(Cause::UNREACHABLE))
         } else {
             None
         };
@@ -219,42 +219,42 @@ impl Scheduler {
             waits.iter().for_each(|cause| {
                 tracing::info!("a backup is due but is waiting, because {}", health::words(*cause).0)
             });
-            self.note(|log| log.outlook = outlook).await;
+            self.update_run_log(|log| log.outlook = outlook).await;
         }
         if is_due && waits.is_none() {
-            return self.perform(Work::Backup, true).await.map_or(HINDERED, |(_, pause)| pause);
+            return self.perform(Work::Backup, true).await.map_or(RETRY_DELAY, |(_, pause)| pause);
         }
         if !is_due && verifications.due(&log.verifications, now).is_some_and(|due| due <= now) {
             let mut retry = None;
             // Skip the first verification: a backup checks what it has stored.
             if !log.verifications.is_new() {
-                if !self.is_connected() || self.hindrance(followed).await.is_some() {
+                if !self.is_connected() || self.blocked_by(followed).await.is_some() {
                     return POLL_INTERVAL;
                 }
                 let Some((checked, _)) = self.perform(Work::Check(Check::Verify(values.verify_read)), true).await
                 else {
-                    return HINDERED;
+                    return RETRY_DELAY;
                 };
                 match checked.run.failed {
-                    Some(Cause::INTERRUPTED) => return HINDERED,
+                    Some(Cause::INTERRUPTED) => return RETRY_DELAY,
                     None | Some(Cause::DAMAGED | Cause::NO_SNAPSHOT) => {}
                     Some(_) => retry = Some(values.retry),
                 }
             }
             let span = (now, self.env.clock.now());
             return self
-                .note(|log| verifications.note(&mut log.verifications, span, retry))
+                .update_run_log(|log| verifications.note(&mut log.verifications, span, retry))
                 .await
-                .map_or(UNREMEMBERED, |_| POLL_INTERVAL);
+                .map_or(SAVE_FAILED_DELAY, |_| POLL_INTERVAL);
         }
         due.filter(|_| !is_due).map_or(POLL_INTERVAL, |due| POLL_INTERVAL.min(Duration::from_millis(due.since(now))))
     }
 
-    async fn carry_out(&self, order: &Order, work: Work<'_>) -> Duration {
+    async fn execute_order(&self, order: &Order, work: Work<'_>) -> Duration {
         tracing::info!(order = order.id.short(), "executing an order");
         let performed = self.perform(work, false).await;
-        let pause = if performed.is_some() { Duration::ZERO } else { HINDERED };
-        self.note(|log| match performed {
+        let pause = if performed.is_some() { Duration::ZERO } else { RETRY_DELAY };
+        self.update_run_log(|log| match performed {
             Some((finished, _)) => log.answer(OrderAnswer { order: order.id, run: finished.run, details: None }),
             None => log.give_back(&order.id),
         })
@@ -270,13 +270,13 @@ impl Scheduler {
         let hindered = async {
             loop {
                 self.env.clock.sleep(POLL_INTERVAL).await;
-                let (log, followed) = (RunLog::load(&self.env), self.news.borrow().clone());
+                let (log, followed) = (RunLog::load(&self.env), self.policy.borrow().clone());
                 let is_due = log.outlook.next_run.is_some_and(|due| due <= self.env.clock.now());
                 if is_due && matches!(work, Work::Check(_)) && log.outlook.waits.is_none() {
-                    self.note(|log| log.outlook.waits = Some(Cause::CHECKING)).await;
+                    self.update_run_log(|log| log.outlook.waits = Some(Cause::CHECKING)).await;
                 }
                 let cause = match followed.filter(|_| is_scheduled) {
-                    Some(followed) => self.hindrance(&followed).await,
+                    Some(followed) => self.blocked_by(&followed).await,
                     None => (log.paused != paused && log.is_paused(self.env.clock.now())).then_some(Cause::PAUSED),
                 };
                 if let Some(cause) = cause {
@@ -300,7 +300,7 @@ impl Scheduler {
             Ok(performed) => Some(performed),
             Err(error) => {
                 tracing::warn!(error = error.told(), "cannot start a run; will retry");
-                self.note(|log| log.outlook.waits = Some(cause(&error))).await;
+                self.update_run_log(|log| log.outlook.waits = Some(cause(&error))).await;
                 None
             }
         }
@@ -315,7 +315,7 @@ impl Scheduler {
         let performed = match work {
             Work::Backup => {
                 let mut request = BackupRequest::by_policy(self.env.host.name());
-                request.stamina.me = "the agent".into();
+                request.retry_policy.me = "the agent".into();
                 client.appear(&request.host).await;
                 Box::pin(client.run(request, Arc::default(), cancel)).await.map(|ran| {
                     let is_stopped = ran.finished.run.failed == Some(Cause::INTERRUPTED);
@@ -324,7 +324,7 @@ impl Scheduler {
                     } else if is_stopped {
                         POLL_INTERVAL
                     } else {
-                        UNREMEMBERED
+                        SAVE_FAILED_DELAY
                     };
                     (ran.finished, pause)
                 })
@@ -339,7 +339,7 @@ impl Scheduler {
                     _ => !is_damaged,
                 };
                 if is_news {
-                    self.note(|log| log.check = Some(checked.clone())).await;
+                    self.update_run_log(|log| log.check = Some(checked.clone())).await;
                 }
                 Ok((checked, Duration::ZERO))
             }
@@ -358,7 +358,7 @@ impl Scheduler {
     }
 
     /// The reason, if any, why scheduled runs are not allowed now.
-    async fn hindrance(&self, followed: &Followed) -> Option<Cause> {
+    async fn blocked_by(&self, followed: &Followed) -> Option<Cause> {
         let (values, host, now): (Values, _, _) =
             (followed.layers.resolve().values(), &self.env.host, self.env.clock.now());
         if RunLog::load(&self.env).is_paused(now) {
@@ -377,7 +377,7 @@ impl Scheduler {
     }
 
     /// Updates the run log and triggers a report. Returns `None` if the write fails.
-    async fn note<T>(&self, change: impl FnOnce(&mut RunLog) -> T) -> Option<T> {
+    async fn update_run_log<T>(&self, change: impl FnOnce(&mut RunLog) -> T) -> Option<T> {
         let noted = RunLog::change(&self.env, change).await;
         // Notify only on success, or the woken task would retry in a busy loop.
         noted.iter().for_each(|_| self.changed.notify_one());
@@ -385,8 +385,8 @@ impl Scheduler {
     }
 
     /// Executes instant orders and reports status changes, concurrently with long-running jobs.
-    async fn attend(&self) {
-        let (mut news, mut told, mut has_changed) = (self.news.clone(), None, false);
+    async fn report_status(&self) {
+        let (mut news, mut told, mut has_changed) = (self.policy.clone(), None, false);
         let mut look = self.env.clock.monotonic() + self.env.rng.part_of(POLL_INTERVAL);
         loop {
             let (followed, now) = (news.borrow_and_update().clone(), self.env.clock.monotonic());
@@ -396,7 +396,7 @@ impl Scheduler {
                 look = now + POLL_INTERVAL;
             }
             if let Some(followed) = followed {
-                self.carry_out_at_once(&followed).await;
+                self.execute_instant_orders(&followed).await;
                 let state = (
                     RunLog::report(&self.env, Some(&followed)),
                     self.link.report().failovers,
@@ -408,7 +408,7 @@ impl Scheduler {
                     let done = done.inspect_err(
                         |failure| tracing::debug!(%failure, "cannot send the status report to the orchestrators"),
                     );
-                    told = Some((state, now + if done.is_ok() { health::REPORT_INTERVAL } else { HINDERED }));
+                    told = Some((state, now + if done.is_ok() { health::REPORT_INTERVAL } else { RETRY_DELAY }));
                 }
             }
             has_changed = tokio::select! {
@@ -419,11 +419,11 @@ impl Scheduler {
         }
     }
 
-    async fn carry_out_at_once(&self, followed: &Followed) {
+    async fn execute_instant_orders(&self, followed: &Followed) {
         let (log, now) = (RunLog::load(&self.env), self.env.clock.now());
         for (order, author) in open_orders(followed, &log, now).filter(|(order, _)| work_of(order).is_none()) {
             let details = (order.task == Task::Diagnose).then(|| self.diagnose(&log, author)).flatten();
-            self.note(|log| {
+            self.update_run_log(|log| {
                 let pause = match order.task {
                     Task::Pause(until) => Some(Some(until.min(now.plus_secs(limits::ORDER_SECS_MAX)))),
                     task => (task == Task::Resume).then_some(None),

@@ -98,7 +98,7 @@ impl Client {
                 .map_err(|error| RepoError::internal("cannot create a temporary directory").because(error))?;
             let copy = target.join(path.file_name().unwrap_or_default());
             let (snapshot, options, means) = (snapshot.clone(), Default::default(), JobLimits::default());
-            let request = RestoreRequest { snapshot, path: Some(path.clone()), target, options, means };
+            let request = RestoreRequest { snapshot, path: Some(path.clone()), target, options, limits: means };
             let restored = self.restore(request, Arc::default(), cancel.clone()).await;
             let (files, original) = (env.files.clone(), path.clone());
             let is_same = run_blocking(&*env.blocking, move || is_same(&*files, &copy, &original, &entry)).await;

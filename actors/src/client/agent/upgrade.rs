@@ -94,7 +94,7 @@ impl Upgrader {
 
 impl Attempt<'_> {
     /// Whether this is a downgrade.
-    pub fn undoes(&self) -> bool {
+    pub fn is_downgrade(&self) -> bool {
         *self.wanted < self.own
     }
 

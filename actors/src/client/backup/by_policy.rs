@@ -60,19 +60,19 @@ impl Client {
         cancel: CancellationToken,
     ) -> Result<PolicyRun, RepoError> {
         let _turn = self.take_turn(&request, &progress, &cancel).await?;
-        let configuration = self.configure_with_retries(&request.stamina, &progress, &cancel).await?;
+        let configuration = self.configure_with_retries(&request.retry_policy, &progress, &cancel).await?;
         let (env, values) = (self.env.clone(), configuration.followed.with(&request.overrides).resolve().values());
         let is_plain = request.overrides.is_empty() && request.rules == repo::Rules::default();
         let mut finished = Finished::at(env.clock.now());
         env.host.be_nice(values.nice);
-        act_after(&env, &RunLog::load(&env).owed, None, &mut Finished::default()).await;
+        run_after_hooks(&env, &RunLog::load(&env).owed, None, &mut Finished::default()).await;
         let made = match self.may_begin(&configuration, &values, &cancel).await {
             Err(refusal) => Err(refusal),
             Ok(()) => {
                 let made =
                     Box::pin(self.act_and_back_up(&configuration, request, &mut finished, progress.clone(), cancel))
                         .await;
-                act_after(&env, &owed(&values), made.as_ref().ok(), &mut finished).await;
+                run_after_hooks(&env, &owed(&values), made.as_ref().ok(), &mut finished).await;
                 made
             }
         };
@@ -115,7 +115,7 @@ impl Client {
         progress: Arc<Progress>,
         cancel: CancellationToken,
     ) -> Result<(DryRunOutcome, Vec<String>), RepoError> {
-        let configuration = self.configure_with_retries(&request.stamina, &progress, &cancel).await?;
+        let configuration = self.configure_with_retries(&request.retry_policy, &progress, &cancel).await?;
         let mut missing = Vec::new();
         let mut fails_on_errors = false;
         if request.sources.is_empty() {
@@ -152,11 +152,11 @@ impl Client {
             }
             is_protected
         };
-        if RunLog::change(&self.env, record).await? { Ok(()) } else { self.tell_runs().await }
+        if RunLog::change(&self.env, record).await? { Ok(()) } else { self.record_runs().await }
     }
 
     /// Reports the run log to the orchestrators.
-    pub async fn tell_runs(&self) -> Result<(), Failure> {
+    pub async fn record_runs(&self) -> Result<(), Failure> {
         self.link.call(wire::RecordRuns { report: Box::new(RunLog::report(&self.env, self.followed.as_deref())) }).await
     }
 
@@ -245,7 +245,7 @@ pub(in crate::client) async fn settle(env: &Env) -> bool {
         return true;
     }
     let Ok(Some(_turn)) = lock::try_take(env, "the agent") else { return true };
-    act_after(env, &RunLog::load(env).owed, None, &mut Finished::default()).await;
+    run_after_hooks(env, &RunLog::load(env).owed, None, &mut Finished::default()).await;
     RunLog::load(env).owed.actions.is_empty()
 }
 
@@ -254,7 +254,7 @@ fn owed(values: &Values) -> Owed {
 }
 
 /// Runs every `after` hook, even if some fail.
-async fn act_after(env: &Env, owed: &Owed, made: Option<&Outcome>, finished: &mut Finished) {
+async fn run_after_hooks(env: &Env, owed: &Owed, made: Option<&Outcome>, finished: &mut Finished) {
     let mut variables = vec![("NUTHATCH_RESULT", if made.is_some() { "stored" } else { "failed" }.to_owned())];
     variables.extend(made.map(|made| ("NUTHATCH_SNAPSHOT", made.snapshot.to_string())));
     for name in &owed.actions {

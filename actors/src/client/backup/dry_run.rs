@@ -45,7 +45,7 @@ impl Client {
         }
         if configuration.storage.needs_new_clients() {
             // The orchestrators know this program's version only from a report.
-            self.tell_runs().await?;
+            self.record_runs().await?;
         }
         match self.link.call(wish).await {
             Ok(lease) => Ok(self.link.call(wire::Close { lease: lease.id }).await?),

@@ -69,7 +69,7 @@ pub struct Run<'a> {
 impl Run<'_> {
     /// Goes on from lease to lease until all is committed.
     pub async fn whole(&self) -> Result<Outcome, RepoError> {
-        let RetryPolicy { part_after, part_bytes, .. } = self.request.stamina;
+        let RetryPolicy { part_after, part_bytes, .. } = self.request.retry_policy;
         let mut parts = Parts::new(part_after, part_bytes);
         let mut checkpoint = None;
         let mut last = None;
@@ -95,7 +95,7 @@ impl Run<'_> {
                 // The orchestrators know this program's version only from a report.
                 Err(error) if error.kind == Kind::Denied && may_seem_old => {
                     may_seem_old = false;
-                    self.client.tell_runs().await?;
+                    self.client.record_runs().await?;
                     continue;
                 }
                 lease => lease?,
@@ -153,7 +153,7 @@ impl Run<'_> {
     /// Returns whether the backup is waiting. Fails once the wait, across leases, exceeds the timeout.
     fn bears(&self, standstill: &mut Standstill) -> Result<bool, RepoError> {
         let (now, moved) = (self.client.env.clock.monotonic(), self.progress.bytes_moved.get());
-        standstill.check(self.progress.waiting(), now, moved, self.request.stamina.timeout)
+        standstill.check(self.progress.waiting(), now, moved, self.request.retry_policy.timeout)
     }
 
     /// Reports the newly found missing, damaged or forged objects.
@@ -194,7 +194,9 @@ impl Run<'_> {
         let wish = self.client.wish(&self.configuration, &self.request, last)?;
         let lease = async {
             match last {
-                None if self.request.stamina.contention != Contention::Wait => Ok(self.client.link.call(wish).await?),
+                None if self.request.retry_policy.contention != Contention::Wait => {
+                    Ok(self.client.link.call(wish).await?)
+                }
                 _ => self.persist(wish).await,
             }
         };
@@ -256,13 +258,13 @@ impl Run<'_> {
         let Self { client, request, progress, .. } = self;
         let writing = Writing {
             lease: lease.id,
-            timeout: request.stamina.timeout,
+            timeout: request.retry_policy.timeout,
             progress: progress.clone(),
             throttle: self.throttle.clone(),
         };
         let whose = (&client.enrollment.client, &lease.repository);
         let mut context = client.context(&self.configuration, whose, Some(writing))?;
-        context.distrust = self.distrust.clone();
+        context.damaged = self.distrust.clone();
         // What is published after a rotation is under another key, and a stream cannot begin anew.
         if checkpoint.is_some()
             && let Ok((_, _, Some(later))) = client.fetch_configuration(Need::Storage).await
@@ -281,8 +283,8 @@ impl Run<'_> {
             tags: request.tags.clone(),
             program: AGENT.into(),
             started: self.started,
-            memory_bytes: request.means.memory_bytes,
-            uploads: request.means.transfers,
+            memory_bytes: request.limits.memory_bytes,
+            uploads: request.limits.transfers,
             left: self.journal.left(lease).await,
             journal: Arc::new(self.journal.clone()),
             wind_up: wind_up.clone(),
@@ -385,7 +387,7 @@ impl Run<'_> {
         A: Future<Output = Result<T, Failure>>,
     {
         let clock = &self.client.env.clock;
-        let give_up = clock.monotonic() + self.request.stamina.timeout;
+        let give_up = clock.monotonic() + self.request.retry_policy.timeout;
         loop {
             match call().await {
                 Err(failure)

@@ -45,9 +45,9 @@ pub struct BackupRequest {
     /// The snapshot's tags.
     pub tags: Vec<String>,
     /// Resource limits.
-    pub means: JobLimits,
+    pub limits: JobLimits,
     /// Timeouts and part sizes.
-    pub stamina: RetryPolicy,
+    pub retry_policy: RetryPolicy,
     /// Policy overrides for this run.
     pub overrides: Layer,
 }
@@ -56,7 +56,7 @@ impl BackupRequest {
     /// A request with only the host name set, for `Client::run`.
     pub fn by_policy(host: String) -> Self {
         let (sources, rules, stream, description, tags, means, stamina, overrides) = Default::default();
-        Self { sources, rules, stream, host, description, tags, means, stamina, overrides }
+        Self { sources, rules, stream, host, description, tags, limits: means, retry_policy: stamina, overrides }
     }
 
     /// The origin of the snapshot, if this is an import.
@@ -123,10 +123,10 @@ impl Client {
         progress: &Progress,
         cancel: &CancellationToken,
     ) -> Result<Box<dyn Guard>, RepoError> {
-        if let Some(lock) = lock::try_take(&self.env, &request.stamina.me)? {
+        if let Some(lock) = lock::try_take(&self.env, &request.retry_policy.me)? {
             return Ok(lock);
         }
-        match request.stamina.contention {
+        match request.retry_policy.contention {
             Contention::Refuse => return Err(lock::taken(&self.env)),
             Contention::Wait => {}
             Contention::TakeOver => {
@@ -136,7 +136,7 @@ impl Client {
                 self.link.call(self.wish(&configuration, request, None)?).await?;
             }
         }
-        lock::take(&self.env, &request.stamina.me, progress, cancel).await
+        lock::take(&self.env, &request.retry_policy.me, progress, cancel).await
     }
 
     pub(in crate::client) async fn back_up_in_turn(
@@ -145,7 +145,7 @@ impl Client {
         progress: Arc<Progress>,
         cancel: CancellationToken,
     ) -> Result<Outcome, RepoError> {
-        let (env, stamina) = (self.env.clone(), request.stamina.clone());
+        let (env, stamina) = (self.env.clone(), request.retry_policy.clone());
         let started = env.clock.now();
         let is_import = request.import_origin().is_some();
         if is_import {
@@ -166,7 +166,7 @@ impl Client {
             let (progress, cancel) = (progress.clone(), cancel.clone());
             let can_begin_anew = request.stream.is_none() && moves < MOVES_MAX;
             let distrust = Arc::<DamagedObjects>::default();
-            damage::warn_of(&env, configuration.storage.repository, &distrust);
+            damage::load_unconfirmed(&env, configuration.storage.repository, &distrust);
             let run =
                 Run { client: self, configuration, request, throttle, journal, progress, started, distrust, cancel };
             let done = tokio::select! {
@@ -214,7 +214,7 @@ impl Client {
         let values = resolved.values();
         if values.least_version.is_some() {
             // Orchestrators need this program's version before they grant a lease.
-            self.tell_runs().await?;
+            self.record_runs().await?;
             values.check_version(Some(AGENT))?;
         }
         if request.rules.places.is_empty() && request.import_origin().is_none() {
@@ -224,7 +224,7 @@ impl Client {
         request.rules.places.iter_mut().for_each(|(_, rules)| rules.overriding.extend(overriding.clone()));
         request.rules.protected = ProtectedDirs::new(self.env.disk.path(), &configuration.storage);
         if resolved.items("transfers").iter().any(|item| item.origin != Origin::Default) {
-            request.means.transfers = values.transfers.into();
+            request.limits.transfers = values.transfers.into();
         }
         Ok((request, throttle::of(&self.env, &values)))
     }

@@ -38,10 +38,10 @@ const LOCK_TRIES: u32 = 20;
 const LOCK_PAUSE: Duration = Duration::from_millis(50);
 /// The maximum number of reports per object. The interval doubles each time, for six weeks in all, because
 /// orchestrators cannot scrub while the storage refuses them.
-const ASKED_MAX: u8 = 11;
-const ASKED_PAUSE_MS: u64 = 3600 * 1000;
+const REPORTS_MAX: u8 = 11;
+const REPORT_INTERVAL_MS: u64 = 3600 * 1000;
 /// The time for which backups avoid an unconfirmed pack: enough for monthly backups to store its chunks again.
-const SHUNNED_MS: u64 = 40 * 24 * 3600 * 1000;
+const AVOIDED_MS: u64 = 40 * 24 * 3600 * 1000;
 /// The approximate interval at which orchestrators publish index segments.
 const PUBLISHED_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of polls for new index segments before a chunk is considered lost.
@@ -66,24 +66,24 @@ impl Finding {
     /// Whether it was reported within the last hour. Repeats in that hour count as one report, because a busy
     /// orchestrator may have refused them.
     fn is_asked_now(&self, now: UnixMillis) -> bool {
-        self.asked > 0 && now.0.abs_diff(self.last.0) < ASKED_PAUSE_MS
+        self.asked > 0 && now.0.abs_diff(self.last.0) < REPORT_INTERVAL_MS
     }
 
     /// Whether it should be reported now.
     fn is_due(&self, now: UnixMillis) -> bool {
-        let pause = ASKED_PAUSE_MS << self.asked.saturating_sub(1).min(ASKED_MAX);
-        self.asked < ASKED_MAX && (self.is_asked_now(now) || self.asked == 0 || now.0.abs_diff(self.last.0) >= pause)
+        let pause = REPORT_INTERVAL_MS << self.asked.saturating_sub(1).min(REPORTS_MAX);
+        self.asked < REPORTS_MAX && (self.is_asked_now(now) || self.asked == 0 || now.0.abs_diff(self.last.0) >= pause)
     }
 
     /// Whether this finding must still be kept.
     fn is_of_use(&self, place: ObjectPrefix, now: UnixMillis) -> bool {
-        self.asked < ASKED_MAX || is_shunned(place) && now.0.saturating_sub(self.found.0) < SHUNNED_MS
+        self.asked < REPORTS_MAX || is_avoided(place) && now.0.saturating_sub(self.found.0) < AVOIDED_MS
     }
 }
 
 /// Whether backups avoid such an object even if its damage is unconfirmed. They avoid packs: an orchestrator can check
 /// a pack's hash but not the encryption of its chunks, and backups reuse packs without reading them.
-fn is_shunned(place: ObjectPrefix) -> bool {
+fn is_avoided(place: ObjectPrefix) -> bool {
     matches!(place, ObjectPrefix::Pack(_))
 }
 
@@ -158,10 +158,10 @@ impl Unconfirmed {
 }
 
 /// Passes the unconfirmed damage from earlier jobs to a backup.
-pub(super) fn warn_of(env: &Env, repository: RepositoryId, distrust: &DamagedObjects) {
+pub(super) fn load_unconfirmed(env: &Env, repository: RepositoryId, distrust: &DamagedObjects) {
     for key in Unconfirmed::load(env, repository).objects.into_keys() {
         match key.place {
-            place if is_shunned(place) => distrust.tell(key),
+            place if is_avoided(place) => distrust.tell(key),
             // Bypass the cache: if only this machine can still read the segment, nobody notices that its packs are
             // unindexed.
             ObjectPrefix::Index(_) => distrust.reread(key.name),
@@ -171,8 +171,8 @@ pub(super) fn warn_of(env: &Env, repository: RepositoryId, distrust: &DamagedObj
 }
 
 /// The packs that readers avoid although their damage is unconfirmed.
-pub(super) fn shunned(env: &Env, repository: RepositoryId) -> impl Iterator<Item = ObjectKey> {
-    Unconfirmed::load(env, repository).objects.into_keys().filter(|key| is_shunned(key.place))
+pub(super) fn avoided_packs(env: &Env, repository: RepositoryId) -> impl Iterator<Item = ObjectKey> {
+    Unconfirmed::load(env, repository).objects.into_keys().filter(|key| is_avoided(key.place))
 }
 
 impl Client {
@@ -319,7 +319,7 @@ mod tests {
         let mut unconfirmed = Unconfirmed { repository: RepositoryId([0; 16]), objects: BTreeMap::new() };
         unconfirmed.add([key(1), key(2), key(3)], UnixMillis(0));
         let mut ask = |keys: &[ObjectKey], hours: u64| {
-            let now = UnixMillis(hours * ASKED_PAUSE_MS);
+            let now = UnixMillis(hours * REPORT_INTERVAL_MS);
             unconfirmed.ask(keys, now);
             unconfirmed.unanswered(now)
         };
@@ -332,12 +332,12 @@ mod tests {
             "after twice as long"
         );
         unconfirmed.confirm(&[key(3).name]);
-        let later = |times: u8| UnixMillis(ASKED_PAUSE_MS << (4 + times));
-        for times in 1..ASKED_MAX {
+        let later = |times: u8| UnixMillis(REPORT_INTERVAL_MS << (4 + times));
+        for times in 1..REPORTS_MAX {
             assert!(unconfirmed.unanswered(later(times)).contains(&key(2)), "{times}");
             unconfirmed.ask(&[key(1), key(2)], later(times));
         }
-        let end = later(ASKED_MAX);
+        let end = later(REPORTS_MAX);
         assert!(unconfirmed.unanswered(end).is_empty() && unconfirmed.objects.len() == 2);
         // A later job finds it again.
         unconfirmed.add([key(2), key(4)], end);
@@ -349,8 +349,8 @@ mod tests {
         let (pack, segment) = (key(1).place, ObjectPrefix::Index(DomainId([0; 16])));
         let (found, last) = (UnixMillis(5), UnixMillis(0));
         let is_of_use = |place, now, asked| Finding { found, asked, last }.is_of_use(place, UnixMillis(now));
-        assert!(is_of_use(pack, 4 + SHUNNED_MS, ASKED_MAX) && !is_of_use(pack, 5 + SHUNNED_MS, ASKED_MAX));
-        assert!(is_of_use(pack, 0, ASKED_MAX), "a clock was set back");
-        assert!(is_of_use(segment, 5, ASKED_MAX - 1) && !is_of_use(segment, 5, ASKED_MAX));
+        assert!(is_of_use(pack, 4 + AVOIDED_MS, REPORTS_MAX) && !is_of_use(pack, 5 + AVOIDED_MS, REPORTS_MAX));
+        assert!(is_of_use(pack, 0, REPORTS_MAX), "a clock was set back");
+        assert!(is_of_use(segment, 5, REPORTS_MAX - 1) && !is_of_use(segment, 5, REPORTS_MAX));
     }
 }

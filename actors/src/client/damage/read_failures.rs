@@ -24,7 +24,7 @@ pub struct ReadFailures {
 }
 
 /// The time before a given-up object is tried again. A failing disk can take a minute for each range of it.
-const LEFT_ALONE: Duration = Duration::from_secs(600);
+const GIVEN_UP_DELAY: Duration = Duration::from_secs(600);
 
 impl ReadFailures {
     fn with<R>(&self, look: impl FnOnce(&mut [Option<ObjectKey>; 2]) -> R) -> R {
@@ -39,7 +39,7 @@ impl ReadFailures {
     /// Returns an error if the object has been given up and should not be tried now.
     pub fn given_up(&self, key: &ObjectKey, now: Duration) -> Option<RepoError> {
         let tried = self.unread.tried(key)?;
-        let is_given_up = tried.left().is_none() && now.saturating_sub(tried.last) < LEFT_ALONE;
+        let is_given_up = tried.left().is_none() && now.saturating_sub(tried.last) < GIVEN_UP_DELAY;
         is_given_up.then(|| alone().because(RepoError::new(Kind::Retry, "retries failed for several minutes")))
     }
 
@@ -95,7 +95,7 @@ impl ReadFailures {
     }
 
     /// Records the result of a retry that was made while other objects were readable.
-    pub fn judged<T>(&self, key: &ObjectKey, read: Result<T, StoreError>, now: Duration) -> Result<T, RepoError> {
+    pub fn record_retry<T>(&self, key: &ObjectKey, read: Result<T, StoreError>, now: Duration) -> Result<T, RepoError> {
         match read {
             Ok(read) => {
                 self.note(key);

@@ -60,7 +60,7 @@ impl Memory {
     }
 
     /// Resets the marks after this machine got new keys. Keeps the leases, so that its snapshots remain its own.
-    pub async fn begin_anew(env: &Env) {
+    pub async fn reset_marks(env: &Env) {
         let _ = Self::change(env, |memory| (memory.last, memory.next) = (None, None)).await;
         let _ = env.disk.remove(SHARED);
     }

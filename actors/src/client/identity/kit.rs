@@ -107,7 +107,7 @@ impl Client {
         let (profile, ..) = Profile::enrolled(&*self.env.disk)?;
         Ok(Custody {
             kit_kept: profile.present().is_kit_kept() && profile.present().is_same(self.profile.present()),
-            escrow: profile.consent.seals_to(configuration.escrow()),
+            escrow: profile.consent.effective_key(configuration.escrow()),
             ownership: profile.consent.ownership,
             generation: self.welcome.generation(),
         })

@@ -43,7 +43,7 @@ pub struct Recovery {
 impl Recovery {
     /// Looks up a kit's client, at these addresses and at those in the local profile.
     pub async fn find(env: &Env, words: &KitWords, addresses: &[String]) -> Result<Self, Failure> {
-        let known = Self::vacancy(env, words)?.map(|profile| profile.trust());
+        let known = Self::local_profile(env, words)?.map(|profile| profile.trust());
         let all = addresses.iter().chain(known.iter().flat_map(|known| &known.addresses));
         let all: Vec<String> = all.flat_map(|address| addresses::each(address)).map(str::to_owned).collect();
         let identity = Identity::of_client(env.rng.array(), env.rng.array());
@@ -61,7 +61,7 @@ impl Recovery {
                 break Err(refusal.clone());
             }
             if env.clock.monotonic() >= give_up || all.is_empty() {
-                break Err(nobody(&failures));
+                break Err(unreachable_error(&failures));
             }
             env.clock.sleep(PAUSE).await;
         };
@@ -70,7 +70,7 @@ impl Recovery {
     }
 
     /// The local profile, if it belongs to the kit's client. Fails if another client is enrolled here.
-    fn vacancy(env: &Env, words: &KitWords) -> Result<Option<Profile>, Failure> {
+    fn local_profile(env: &Env, words: &KitWords) -> Result<Option<Profile>, Failure> {
         let Some(profile) = Profile::load(&*env.disk)? else { return Ok(None) };
         match (&profile.enrollment, &profile.welcome) {
             _ if profile.client().0.starts_with(&words.beginning()) => Ok(Some(profile)),
@@ -127,9 +127,9 @@ impl Recovery {
 
     /// Gives the client new keys on this machine, and with `new_kit` a new recovery kit. `me` names the holder of the
     /// backup lock.
-    pub async fn succeed(&self, env: &Env, new_kit: bool, me: &str) -> Result<Enrollment, Failure> {
-        let _locks = (turn(env, me)?, Profile::lock_soon(env).await?);
-        let (mut ring, known) = (self.ring.clone(), Self::vacancy(env, &self.words)?);
+    pub async fn replace_keys(&self, env: &Env, new_kit: bool, me: &str) -> Result<Enrollment, Failure> {
+        let _locks = (take_backup_lock(env, me)?, Profile::lock_soon(env).await?);
+        let (mut ring, known) = (self.ring.clone(), Self::local_profile(env, &self.words)?);
         if let Some(profile) = &known {
             // Local secrets take precedence over the deposited ring, because backups were encrypted with them.
             let told = ring.clone();
@@ -160,7 +160,7 @@ impl Recovery {
         if !Profile::load(&*env.disk)?.as_ref().is_some_and(is_begun) {
             return Ok(None);
         }
-        let _locks = (turn(env, me)?, Profile::lock_soon(env).await?);
+        let _locks = (take_backup_lock(env, me)?, Profile::lock_soon(env).await?);
         let Some(profile) = Profile::load(&*env.disk)? else { return Ok(None) };
         match finish(env, profile).await {
             Err(failure) if matches!(failure.code, Code::Superseded | Code::Denied) => Ok(None),
@@ -183,15 +183,15 @@ async fn finish(env: &Env, mut profile: Profile) -> Result<Option<Enrollment>, F
     let enrollment = decided?;
     profile.learn(link.trust());
     profile.replace(enrollment.clone(), &*env.disk)?;
-    Memory::begin_anew(env).await;
+    Memory::reset_marks(env).await;
     Ok(Some(enrollment))
 }
 
-fn turn(env: &Env, me: &str) -> Result<impl Sized + use<>, Failure> {
+fn take_backup_lock(env: &Env, me: &str) -> Result<impl Sized + use<>, Failure> {
     lock::try_take(env, me)?.ok_or_else(|| Failure::retry("a backup of this machine is running: wait for it to finish"))
 }
 
-fn nobody(failures: &[Failure]) -> Failure {
+fn unreachable_error(failures: &[Failure]) -> Failure {
     let each: Vec<&str> = failures.iter().map(|failure| failure.message.as_str()).collect();
     match each.is_empty() {
         true => Failure::invalid(

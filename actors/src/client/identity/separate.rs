@@ -53,7 +53,7 @@ impl Client {
         let enrollment = self.link.call_twice(wire::Separate { separation }).await?;
         profile.replace(enrollment.clone(), &*disk)?;
         self.profile = profile;
-        Memory::begin_anew(&self.env).await;
+        Memory::reset_marks(&self.env).await;
         Ok(enrollment)
     }
 }

@@ -81,7 +81,7 @@ impl Reader for Guest {
     }
 
     async fn reading(&mut self, _: &SnapshotRecord) -> Result<Context, RepoError> {
-        Ok(Context { distrust: Arc::default(), ..self.context.clone() })
+        Ok(Context { damaged: Arc::default(), ..self.context.clone() })
     }
 
     async fn segments(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError> {

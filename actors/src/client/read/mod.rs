@@ -47,7 +47,7 @@ pub struct RestoreRequest {
     /// The restore options.
     pub options: RestoreOptions,
     /// Resource limits.
-    pub means: JobLimits,
+    pub limits: JobLimits,
 }
 
 /// A callback for each path and its entry. It returns false to stop.
@@ -182,7 +182,7 @@ pub trait Reader: Send + Sync {
         let (mut segments, mut repeats) = (self.segments(any).await?, VERIFY_REPEATS_MAX);
         loop {
             let context = self.reading(last).await?;
-            let distrust = context.distrust.clone();
+            let distrust = context.damaged.clone();
             let job = VerifyJob {
                 snapshots: snapshots.iter().map(|snapshot| snapshot.commit.object).collect(),
                 segments: segments.clone(),
@@ -245,7 +245,7 @@ impl Reader for Client {
     }
 
     fn damaged(&self, repository: RepositoryId) -> Vec<ObjectKey> {
-        damage::shunned(&self.env, repository).collect()
+        damage::avoided_packs(&self.env, repository).collect()
     }
 
     async fn report(&self, repository: RepositoryId, found: &[ObjectKey], cancel: &CancellationToken) {

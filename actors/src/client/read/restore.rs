@@ -23,15 +23,15 @@ impl PreparedRestore {
         cancel: CancellationToken,
     ) -> Result<Self, RepoError> {
         let context = reader.reading(&request.snapshot).await?;
-        reader.damaged(request.snapshot.repository).into_iter().for_each(|key| context.distrust.tell(key));
+        reader.damaged(request.snapshot.repository).into_iter().for_each(|key| context.damaged.tell(key));
         let job = RestoreJob {
             segments: reader.segments(&request.snapshot).await?,
             snapshot: request.snapshot.commit.object,
             path: request.path,
             target: request.target,
             options: request.options,
-            memory_bytes: request.means.memory_bytes,
-            downloads: request.means.transfers,
+            memory_bytes: request.limits.memory_bytes,
+            downloads: request.limits.transfers,
             cancel,
         };
         Ok(Self { context, job })
@@ -42,7 +42,7 @@ impl PreparedRestore {
         let Self { mut context, job } = self;
         let (objects, clock) = (context.objects.clone(), context.clock.clone());
         context.objects = Arc::new(RetryingObjects { objects, clock, progress: progress.clone() });
-        let (distrust, cancel) = (context.distrust.clone(), job.cancel.clone());
+        let (distrust, cancel) = (context.damaged.clone(), job.cancel.clone());
         let done = tokio::select! {
             done = repo::restore(context, job, progress) => done,
             () = cancel.cancelled() => Err(RepoError::cancelled()),

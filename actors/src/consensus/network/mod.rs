@@ -123,7 +123,7 @@ impl Route {
         bytes.extend(clocks.majority().unwrap_or_default().0.to_be_bytes());
         bytes.extend(codec::encode(message));
         let call = wire::Raft { to: self.target, message: bytes };
-        memory.meet(peers, self.member.node).await.map_err(|failure| unreachable(&failure))?;
+        memory.consult(peers, self.member.node).await.map_err(|failure| unreachable(&failure))?;
         let answer = peers.call(self.member.node, call, timeout).await;
         let bytes = answer.map_err(|failure| unreachable(&failure))?;
         let (clock, reply) = split_time(&bytes).map_err(|failure| unreachable(&failure))?;
@@ -217,7 +217,7 @@ impl RaftNetwork<TypeConfig> for Voter {
             biased;
             closed = pin!(cancel) => return Err(closed.into()),
             sent = self.route.send_raft_snapshot(vote, meta, &snapshot) => sent,
-            never = self.route.keep_known(vote) => match never {},
+            never = self.route.send_heartbeats(vote) => match never {},
         };
         sent.map_err(|error| match error {
             RPCError::Timeout(error) => error.into(),
@@ -297,7 +297,7 @@ pub async fn take(
             return Err(Failure::invalid("the log entries and the commit index in this message are inconsistent"));
         }
     }
-    network.memory.meet(&network.peers, from).await?;
+    network.memory.consult(&network.peers, from).await?;
     // `meet` may have opened the first connection to that node, which may lead to a different process.
     network.peers.admit(from, process).await?;
     // A message is also a promise by its sender: a candidate has voted for itself, and a leader has its own entries.

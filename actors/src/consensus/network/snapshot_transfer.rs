@@ -44,7 +44,7 @@ const LISTED_MAX: usize = 8 << 10;
 const PARTS_MAX: u64 = 16 << 20;
 const PART_BYTES_MAX: usize = 64 << 20;
 /// The number of parts compared between yields to the runtime.
-const LOOKED_AT_MAX: usize = 256;
+const PARTS_PER_YIELD: usize = 256;
 /// The time allowed for a voter to hash or save a large ledger, and the polling interval meanwhile.
 const WORK_TIMEOUT: Duration = Duration::from_secs(600);
 const WORK_PAUSE: Duration = Duration::from_millis(200);
@@ -121,7 +121,7 @@ impl Route {
             if let Some(change) = change {
                 bytes.extend_from_slice(&codec::encode(&change));
             }
-            if count % LOOKED_AT_MAX == 0 {
+            if count % PARTS_PER_YIELD == 0 {
                 tokio::task::yield_now().await;
             }
             while bytes.len() >= PIECE_BYTES || (changes.peek().is_none() && !bytes.is_empty()) {
@@ -166,7 +166,7 @@ impl Route {
     }
 
     /// Sends heartbeats until the future is dropped.
-    pub async fn keep_known(&self, vote: Vote) -> std::convert::Infallible {
+    pub async fn send_heartbeats(&self, vote: Vote) -> std::convert::Infallible {
         loop {
             let heartbeat = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
             // Ignore errors: the concurrent transfer notices them.
@@ -304,7 +304,7 @@ impl Arrivals {
                 }
                 Some(Err(_)) => Err(TransferError::Raft(Fatal::Panicked)),
             },
-            Work::Lists(_) | Work::Takes(_) if !begun.changes.are_whole() => Ok(Answer::Lost),
+            Work::Lists(_) | Work::Takes(_) if !begun.changes.are_complete() => Ok(Answer::Lost),
             Work::Lists(_) | Work::Takes(_) => {
                 let (changes, base) = (std::mem::take(&mut begun.changes), begun.base.clone());
                 let (empty, blocking, raft) = (self.images.empty(), self.blocking.clone(), raft.clone());

@@ -152,7 +152,7 @@ impl Link {
     /// confirm with the same tags, because those select the client's policies.
     pub(crate) async fn call_twice<C: Call<Reply = Enrollment> + Sync>(&self, call: C) -> Result<Enrollment, Failure> {
         let first = self.call(call.clone()).await?;
-        self.look_elsewhere(&self.report()).await;
+        self.fail_over(&self.report()).await;
         let second = self.call(call).await?;
         match first.tags == second.tags {
             true => Ok(second),
@@ -216,7 +216,7 @@ impl Link {
                     Err(failure) if failure.code == Code::Retry => *lock(&last) = failure,
                     done => return Some(done),
                 }
-                self.look_where_told();
+                self.reload_addresses();
                 let now = self.0.env.clock.monotonic();
                 if !lock(&self.0.report).ever && now >= hopeless || now.saturating_sub(began) >= tries_for {
                     return None;
@@ -226,12 +226,12 @@ impl Link {
         };
         let done = tokio::select! {
             done = tokio::time::timeout(timeout, attempts) => done.ok().flatten(),
-            never = self.tell_waiting(began, timeout.min(tries_for), &last) => match never {},
+            never = self.warn_while_waiting(began, timeout.min(tries_for), &last) => match never {},
         };
         match done {
             Some(done) => done,
             None => {
-                let reach = self.reach().await;
+                let reach = self.reachability().await;
                 Err(reach.explain(lock(&last).clone(), self.0.remedy.text))
             }
         }
@@ -253,7 +253,7 @@ impl Link {
     }
 
     /// Periodically warns the user that a call is still waiting, and why.
-    async fn tell_waiting(&self, began: Duration, timeout: Duration, last: &Mutex<Failure>) -> Infallible {
+    async fn warn_while_waiting(&self, began: Duration, timeout: Duration, last: &Mutex<Failure>) -> Infallible {
         let mut pause = NOTICE;
         loop {
             self.0.env.clock.sleep(pause).await;
@@ -262,7 +262,7 @@ impl Link {
             if matches!(self.0.pace, Pace::Idle) {
                 continue;
             }
-            let reach = self.reach().await;
+            let reach = self.reachability().await;
             let timeout = if lock(&self.0.report).ever { timeout } else { FIRST_RETRY_BUDGET };
             let left = (began + timeout).saturating_sub(self.0.env.clock.monotonic());
             tracing::warn!("{}; retrying for another {} s", reach.waits_for(&lock(last)), left.as_secs());
@@ -270,7 +270,7 @@ impl Link {
     }
 
     /// Probes all orchestrators concurrently.
-    async fn reach(&self) -> Reachability {
+    async fn reachability(&self) -> Reachability {
         let addresses: Vec<String> = lock(&self.0.candidates).addresses().map(str::to_owned).collect();
         let looks = addresses.into_iter().map(|address| async move {
             let reached = self.introduce(&address).await.map(|(peer, _)| peer.close());
@@ -356,7 +356,7 @@ impl Link {
     }
 
     /// Makes the next call use another orchestrator, unless a failover has happened since the report `since`.
-    pub(crate) async fn look_elsewhere(&self, since: &LinkReport) {
+    pub(crate) async fn fail_over(&self, since: &LinkReport) {
         if self.report().failovers == since.failovers {
             let connected = self.0.current.lock().await.clone();
             if let Some(connected) = connected {
@@ -405,7 +405,7 @@ impl Link {
         // connection.
         let welcome = peer.call(Hello { agent: AGENT.into() }, DIAL_TIMEOUT).await?;
         let Some(keyset) = welcome.keyset else { return Err(why_idle(&peer, address).await) };
-        let keyset = self.believe(keyset)?;
+        let keyset = self.verify_keyset(keyset)?;
         let orchestrator = keyset.orchestrators.iter().find(|orchestrator| orchestrator.key == *peer.key());
         let orchestrator = orchestrator.cloned().ok_or_else(|| {
             Failure::retry(format!("the node at {address} is not an orchestrator of this cluster and is ignored"))

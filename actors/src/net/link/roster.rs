@@ -12,37 +12,37 @@ use super::{Link, Trust, lock};
 
 impl Link {
     /// Replaces the orchestrator addresses.
-    pub fn look_at(&self, addresses: Vec<String>) {
+    pub fn set_addresses(&self, addresses: Vec<String>) {
         lock(&self.0.candidates).replace(&addresses);
         lock(&self.0.trust).addresses = addresses;
     }
 
     /// Picks up addresses that another command has saved meanwhile, since this process may wait for hours.
-    pub(super) fn look_where_told(&self) {
+    pub(super) fn reload_addresses(&self) {
         let told = (self.0.remedy.told)(&*self.0.env.disk);
         let Some(Trust { addresses, .. }) = told.filter(|told| told.keyset_floor >= self.trust().keyset_floor) else {
             return;
         };
-        if self.note_told(&addresses) {
-            self.look_at(addresses);
+        if self.note_saved(&addresses) {
+            self.set_addresses(addresses);
         }
     }
 
     /// Records the addresses that are saved on disk. Returns whether they changed.
-    pub(crate) fn note_told(&self, addresses: &[String]) -> bool {
+    pub(crate) fn note_saved(&self, addresses: &[String]) -> bool {
         std::mem::replace(&mut *lock(&self.0.told), addresses.to_vec()) != addresses
     }
 
     /// Verifies and applies a keyset that the caller obtained elsewhere.
     pub(crate) fn learn_keyset(&self, keyset: SignedRecord) -> Result<(), Failure> {
-        self.note_keyset(&self.believe(keyset)?);
+        self.note_keyset(&self.verify_keyset(keyset)?);
         Ok(())
     }
 
     /// Like `learn_keyset`, and also applies the address records of orchestrators that have moved.
     pub(crate) fn learn(&self, records: &RecordSet) -> Result<(), Failure> {
         let Some(keyset) = records.keyset_record() else { return Ok(()) };
-        self.believe_opened(keyset)?;
+        self.verify_keyset_record(keyset)?;
         self.note_roster(&records.roster());
         Ok(())
     }
@@ -57,16 +57,16 @@ impl Link {
         let reached = reached.as_ref().map(|(key, at)| (key, at.as_str()));
         let addresses = addresses::of_roster(roster, reached);
         if addresses != lock(&self.0.trust).addresses {
-            self.look_at(addresses);
+            self.set_addresses(addresses);
         }
     }
 
     /// Checks a keyset, and remembers its number.
-    pub(super) fn believe(&self, keyset: SignedRecord) -> Result<Keyset, Failure> {
-        self.believe_opened(&Record::open(keyset, &self.0.cluster)?)
+    pub(super) fn verify_keyset(&self, keyset: SignedRecord) -> Result<Keyset, Failure> {
+        self.verify_keyset_record(&Record::open(keyset, &self.0.cluster)?)
     }
 
-    fn believe_opened(&self, record: &Record) -> Result<Keyset, Failure> {
+    fn verify_keyset_record(&self, record: &Record) -> Result<Keyset, Failure> {
         let mut trust = lock(&self.0.trust);
         let Payload::Keyset(keyset) = record.payload() else {
             return Err(Failure::retry("the orchestrator sent a record that is not a keyset"));

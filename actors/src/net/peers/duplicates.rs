@@ -104,7 +104,7 @@ impl Peers {
                 idle.address()
             )));
         };
-        self.tell_moved(&peer);
+        self.notify_moved(&peer);
         self.with_slot(node, |slot| {
             slot.at = Some(caller.address);
             slot.dial.send_replace(Dial::Ready(peer));

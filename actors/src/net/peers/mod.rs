@@ -131,7 +131,7 @@ impl Peers {
     }
 
     /// Calls all peers, and returns the successful replies that arrive within `PASS_ON_TIMEOUT`.
-    pub async fn tell_all<C: Call + Sync>(&self, call: C) -> Vec<C::Reply> {
+    pub async fn broadcast<C: Call + Sync>(&self, call: C) -> Vec<C::Reply> {
         let calls = self.others().into_iter().map(|other| {
             let call = call.clone();
             async move { self.call(other.id(), call, PASS_ON_TIMEOUT).await.ok() }
@@ -242,14 +242,14 @@ impl Peers {
             reached => return reached,
         };
         let Some(from) = self.0.callers.from(&other.key) else { return Err(refused) };
-        let Ok(peer) = dial(&addresses::around(from, &other.address)).await else { return Err(refused) };
+        let Ok(peer) = dial(&addresses::candidates_from(from, &other.address)).await else { return Err(refused) };
         probe::sometimes("an orchestrator that moved is found where it calls from");
-        self.tell_moved(&peer);
+        self.notify_moved(&peer);
         Ok(peer)
     }
 
     /// Tells a node at which address it was reached.
-    fn tell_moved(&self, peer: &Peer) {
+    fn notify_moved(&self, peer: &Peer) {
         let told = peer.clone();
         self.0.tasks.spawn(async move {
             // If this is lost, the next dial repeats it.

@@ -27,7 +27,7 @@ pub enum Found {
 
 /// Probes a storage's recorded location with each credential. `is_marked` means that a marker has confirmed the given
 /// location's repository.
-pub async fn look(
+pub async fn probe(
     env: &Env,
     known: &Storage,
     named: &Storage,

@@ -236,7 +236,7 @@ impl Remains {
         let known = &self.new_ca.clone().unwrap_or_else(|| known.clone());
         if !location::is_same(known, named) {
             let credentials: Vec<&StorageCredential> = [credential].into_iter().chain(&lost).collect();
-            match location::look(env, known, named, &credentials, !self.is_unmarked).await {
+            match location::probe(env, known, named, &credentials, !self.is_unmarked).await {
                 Found::There(store, credential) => {
                     self.secrets.insert(secret, committed(&credential));
                     return Some(store);

@@ -150,7 +150,7 @@ impl DomainStore {
 
     /// The original client of a clone. All its clones share one limit of suspect objects.
     pub fn eldest(&self, client: &ClientId) -> ClientId {
-        self.log().ledger().read().eldest(client)
+        self.log().ledger().read().original_client(client)
     }
 
     /// The suspect objects, with reasons.
@@ -274,7 +274,7 @@ impl DomainStore {
     }
 
     /// Scrubs an object that is reported as bad.
-    pub async fn look(&self, key: ObjectKey) -> Verdict {
+    pub async fn scrub(&self, key: ObjectKey) -> Verdict {
         let mut others = self.others();
         others.retain(|other| *other != key);
         self.context.scrubber.scrub(&self.env, &*self.objects, &key, &self.index, &others).await
@@ -293,7 +293,7 @@ impl DomainStore {
 
     /// Scrubs an object, and returns the finding if it is bad.
     pub async fn judge(&self, key: ObjectKey) -> Result<Option<(Suspect, String)>, Failure> {
-        match self.look(key).await {
+        match self.scrub(key).await {
             Verdict::Sound => Ok(None),
             Verdict::Bad { doubt, reason } => Ok(Some((doubt, reason))),
             Verdict::Unknown { reason, .. } => Err(Failure::retry(reason)),

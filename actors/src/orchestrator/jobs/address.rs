@@ -18,7 +18,7 @@ use protocol::{
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
 
 use crate::{
-    orchestrator::{address::tell_address, context::Context, rounds},
+    orchestrator::{address::announce_address, context::Context, rounds},
     tasks::Tasks,
 };
 
@@ -30,7 +30,7 @@ const ROUNDS_BETWEEN_LOOKUPS: u32 = 20;
 /// Rounds before a failed write is retried.
 const ROUNDS_AFTER_TROUBLE: u32 = 20;
 /// The number of address records read per peer.
-const WORDS: usize = 8;
+const RECORDS_PER_PEER: usize = 8;
 /// The timeout of storage requests and name resolution.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -81,8 +81,8 @@ impl Work {
         let looks = self.alone >= ROUNDS_ALONE
             && (self.alone < ROUNDS_BETWEEN_LOOKUPS || self.alone.is_multiple_of(ROUNDS_BETWEEN_LOOKUPS));
         let own = if looks { self.own_address().await } else { None };
-        tell_address(&self.context, own.as_deref()).await?;
-        self.leave_word().await;
+        announce_address(&self.context, own.as_deref()).await?;
+        self.store_address().await;
         if looks {
             self.look_for_others().await?;
         }
@@ -114,7 +114,7 @@ impl Work {
     }
 
     /// Writes this node's address record, if it has one, to each storage that lacks it.
-    async fn leave_word(&mut self) {
+    async fn store_address(&mut self) {
         self.pause = self.pause.saturating_sub(1);
         let record = {
             let records = self.context.records.set().read();
@@ -164,7 +164,7 @@ impl Work {
 /// An orchestrator's newest address records in a storage. They are unverified: any writer could have put them there.
 async fn newest(store: &dyn ObjectStore, node: &NodeId) -> Result<Vec<SignedRecord>, StoreError> {
     let mut found = Vec::new();
-    for (path, _) in store.list(&address::place(node)).await?.iter().rev().take(WORDS) {
+    for (path, _) in store.list(&address::place(node)).await?.iter().rev().take(RECORDS_PER_PEER) {
         match store.get(path, address::LEN_MAX).await {
             Ok(bytes) => found.extend(address::decode(&bytes).ok()),
             Err(error) => tracing::debug!(%error, "cannot read an address record in the storage"),

@@ -119,7 +119,7 @@ impl Actor for Attests {
         state.tasks.spawn(async move {
             let next = match next {
                 Some(whose) => {
-                    let look = tokio::time::timeout(TIMEOUT, work.look(&whose.0, &whose.1)).await;
+                    let look = tokio::time::timeout(TIMEOUT, work.attest(&whose.0, &whose.1)).await;
                     let done = look.unwrap_or_else(|_| Err(Failure::retry("the check timed out")));
                     Message::Done(whose, clock.monotonic().saturating_sub(now), done)
                 }
@@ -140,14 +140,14 @@ struct Work {
 
 impl Work {
     /// Attests a client's pending snapshots, and commits the result.
-    async fn look(&self, client: &ClientId, repository: &RepositoryId) -> Result<(), Failure> {
+    async fn attest(&self, client: &ClientId, repository: &RepositoryId) -> Result<(), Failure> {
         let due = self.context.log.ledger().read().to_attest(client, repository);
         let Some(Unattested { domain, keepers, mut found, base, fresh, again }) = due else {
             return Ok(());
         };
         let clock = &self.context.env.clock;
         let began = clock.monotonic();
-        inventory::in_order(&self.context, repository).await?;
+        inventory::require_marker(&self.context, repository).await?;
         let store = DomainStore::open(&self.context, *repository, domain)?;
         let indexed =
             || (store.doubted(), store.published(|_| true).into_iter().map(|(name, _)| name).collect::<Vec<_>>());

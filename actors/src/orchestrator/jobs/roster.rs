@@ -37,7 +37,7 @@ pub async fn follow_roster(context: &Context) -> Result<(), Failure> {
         // Ask directly, because gossip may not know a new node yet.
         let alive = answering(context).await;
         match context.log.follow_roster(&roster, &alive).await? {
-            Some(step) => tracing::info!(step = said(&step), "updating the Raft voters to match the keyset"),
+            Some(step) => tracing::info!(step = describe_step(&step), "updating the Raft voters to match the keyset"),
             None => return Ok(()),
         }
     }
@@ -47,13 +47,13 @@ pub async fn follow_roster(context: &Context) -> Result<(), Failure> {
 /// The nodes of the roster that respond and support the cluster version, including this one.
 async fn answering(context: &Context) -> BTreeSet<NodeId> {
     let level = context.log.ledger().read().level();
-    let speeches = speeches(context).await;
+    let speeches = peer_versions(context).await;
     let fit = speeches.iter().filter(|(_, speech)| speech.levels.speaks(level));
     fit.map(|(node, _)| *node).chain([context.me]).collect()
 }
 
 /// The supported versions of the peers that respond.
-async fn speeches(context: &Context) -> Vec<(NodeId, wire::SupportedVersions)> {
+async fn peer_versions(context: &Context) -> Vec<(NodeId, wire::SupportedVersions)> {
     let calls = context.peers.others().into_iter().map(|other| async move {
         let answer = context.peers.call(other.id(), wire::GetVersions {}, PASS_ON_TIMEOUT).await;
         answer.ok().map(|speech| (other.id(), speech))
@@ -63,7 +63,7 @@ async fn speeches(context: &Context) -> Vec<(NodeId, wire::SupportedVersions)> {
 
 /// Raises the cluster version to the highest that the whole roster supports. For the leader.
 pub async fn raise_cluster_version(context: &Context) -> Result<(), Failure> {
-    for _ in context.levels.first..context.levels.last {
+    for _ in context.cluster_versions.first..context.cluster_versions.last {
         raise_once(context).await?;
     }
     Ok(())
@@ -76,10 +76,10 @@ async fn raise_once(context: &Context) -> Result<(), Failure> {
         (ledger.level().saturating_add(1), members(keyset))
     };
     // A voter that is not in the roster has not been asked, and may still be needed.
-    if !context.levels.speaks(level) || !context.log.follows(&roster) {
+    if !context.cluster_versions.speaks(level) || !context.log.follows(&roster) {
         return Ok(());
     }
-    let speeches = speeches(context).await;
+    let speeches = peer_versions(context).await;
     let speaking = speeches.into_iter().filter(|(_, speech)| speech.levels.speaks(level));
     let mut statements: BTreeMap<NodeId, Signed> =
         speaking.filter_map(|(node, speech)| Some((node, speech.statement?))).collect();
@@ -121,19 +121,19 @@ pub async fn wrap_for_newcomers(context: &Context) -> Result<(), Failure> {
     let sealed: Vec<Record> = {
         let records = context.records.set().read();
         let Some((_, keyset)) = records.keyset() else { return Ok(()) };
-        records.secrets().filter_map(|id| seal_again(context, &records, keyset, id)).collect()
+        records.secrets().filter_map(|id| rewrap(context, &records, keyset, id)).collect()
     };
     if sealed.is_empty() {
         return Ok(());
     }
     let push = wire::Push { records: sealed.iter().map(|record| record.signed().clone()).collect() };
     context.records.insert(sealed).await?;
-    let _ = context.peers.tell_all(push).await;
+    let _ = context.peers.broadcast(push).await;
     Ok(())
 }
 
 /// Encrypts one secret to the whole roster, if that is needed and it is this node's turn.
-fn seal_again(context: &Context, records: &RecordSet, keyset: &Keyset, id: SecretId) -> Option<Record> {
+fn rewrap(context: &Context, records: &RecordSet, keyset: &Keyset, id: SecretId) -> Option<Record> {
     let wanted = records.commitment(&id)?;
     let has_box = |record: &Record, member: &Orchestrator| box_for(record, member.sealing).is_some();
     let covers = |record: &&Record| keyset.orchestrators.iter().all(|member| has_box(record, member));
@@ -173,7 +173,7 @@ fn members(keyset: &Keyset) -> BTreeMap<u64, NodeId> {
     keyset.orchestrators.iter().map(|member| (member.voter, member.id())).collect()
 }
 
-fn said(step: &Step) -> String {
+fn describe_step(step: &Step) -> String {
     match step {
         Step::Learn(_, node) => format!("added {node} as a learner"),
         Step::Vote(voters) => format!("set {} voter(s)", voters.len()),

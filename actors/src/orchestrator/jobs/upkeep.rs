@@ -67,7 +67,7 @@ impl Actor for Upkeep {
             while changes.changed().await.is_ok() {
                 context.connections.review(&*service);
                 context.configurations.update(&context.records.set().read());
-                context.tell_fleet();
+                context.notify_fleet();
             }
         });
         // A separate task that delivers committed changes to clients, whichever node proposed them.
@@ -75,8 +75,8 @@ impl Actor for Upkeep {
         state.tasks.spawn(async move {
             loop {
                 // The next round retries on failure.
-                let _ = context.serve_decided().await;
-                context.tell_fleet();
+                let _ = context.serve_committed().await;
+                context.notify_fleet();
                 rounds::wait(&*context.env.clock, INTERVAL).await;
             }
         });

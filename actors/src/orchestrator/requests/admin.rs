@@ -56,7 +56,7 @@ pub async fn submit(context: &Context, naming: &tokio::sync::Mutex<()>, call: wi
     // Whoever acts on a fresh record next may ask any orchestrator: those that are
     // alive have it when this returns, the others pull it when they are back.
     let (told, ()) =
-        tokio::join!(context.peers.tell_all(push), context.acts.enter_soon(&context.log, context.records.set()));
+        tokio::join!(context.peers.broadcast(push), context.acts.try_flush(&context.log, context.records.set()));
     let kept = told.len() + 1;
     // The next keyset is made from this one, so it must not be lost with one disk.
     let voters = context.log.status().voters.len();
@@ -228,7 +228,7 @@ pub async fn examine(context: &Context) -> wire::NodeDiagnostics {
 
 /// Asks a storage for its marker. What went wrong, for a person.
 async fn reach(context: &Context, repository: &RepositoryId) -> Result<(), String> {
-    let store = context.secrets.marked(repository).map_err(|failure| failure.message)?;
+    let store = context.secrets.verified_store(repository).map_err(|failure| failure.message)?;
     store.request_expiry_check();
     match tokio::time::timeout(STORAGE_TIMEOUT, store.marker()).await {
         Ok(Ok(Marker::Missing)) => {
@@ -306,7 +306,7 @@ pub fn status(context: &Context) -> wire::NodeStatus {
         clients_connected: clients.len() as u64,
         client_bytes_received: context.client_bytes.closed() + clients.iter().sum::<u64>(),
         leases_overdue: now.map_or(0, |now| ledger.overdue_leases(now).count() as u64),
-        clients_shared: ledger.shared_clients().filter(|client| !records.client_revoked(client)).count() as u64,
+        clients_shared: ledger.cloned_clients().filter(|client| !records.client_revoked(client)).count() as u64,
         time_ahead: now.and_then(|now| ledger.misdated(now)),
         tokens_overused: ledger.refused_redemptions().filter(|(token, _)| !records.token_revoked(token)).count() as u64,
         segments_waiting: stored().map(|(_, reuse)| reuse.own().len() as u64).sum(),

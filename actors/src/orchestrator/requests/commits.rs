@@ -60,7 +60,7 @@ pub async fn commit(
         context.log.sync().await?;
         if !is_open(context, &call) {
             // An ended lease never reopens, so the ledger already has the answer.
-            let snapshot = context.log.ledger().read().came_of(&client, &call.commit)?;
+            let snapshot = context.log.ledger().read().late_commit_outcome(&client, &call.commit)?;
             // A retried commit must not succeed if its object has been lost since.
             let store = context.secrets.store(&call.repository)?;
             // A power loss may have left an empty object.

@@ -77,7 +77,7 @@ pub async fn check_storage(
     let client = caller.client()?;
     check_repository(context, &client, &repository)?;
     let prefetch = Box::pin(async { Ok(looks.prefetcher.run(context, repository, client).await) });
-    let ((), early) = try_join(inventory::in_order(context, &repository), prefetch).await?;
+    let ((), early) = try_join(inventory::require_marker(context, &repository), prefetch).await?;
     context.log.sync().await?;
     let domain = context.log.ledger().read().enrollment(&client).map(|enrollment| enrollment.domain);
     let domain = domain.ok_or_else(not_here_yet)?;
@@ -95,7 +95,7 @@ pub async fn check_storage(
         drop(compared);
         if checked.is_ok() {
             // Checking one client's own segments must not block other clients.
-            let eldest = checking.log.ledger().read().eldest(&client);
+            let eldest = checking.log.ledger().read().original_client(&client);
             let believe = |objects: &[ObjectName]| lock(&charged).charge(&eldest, objects);
             let mut own = own.lock().await;
             if answer.is_closed() {
@@ -106,7 +106,7 @@ pub async fn check_storage(
         let _ = answer.send(checked);
     });
     answered.await.map_err(|_| Failure::retry("this orchestrator is shutting down"))??;
-    let view = context.log.ledger().read().survey(&client, &repository);
+    let view = context.log.ledger().read().current_view(&client, &repository);
     view.map(|view| wire::SuspectSummary::of(&view)).ok_or_else(not_here_yet)
 }
 
@@ -114,13 +114,13 @@ pub async fn check_storage(
 pub async fn survey(context: &Context, caller: &Caller<'_>, call: &wire::GetView) -> Result<View, Failure> {
     let client = caller.reads_as()?;
     check_repository(context, &client, &call.repository)?;
-    match inventory::in_order(context, &call.repository).await {
+    match inventory::require_marker(context, &call.repository).await {
         // The client may reach the storage though this orchestrator does not.
         Err(failure) if failure.code == Code::Unavailable => return Err(failure),
         _ => {}
     }
     context.log.sync().await?;
-    context.log.ledger().read().reading(&client, &call.repository).ok_or_else(not_here_yet)
+    context.log.ledger().read().read_view(&client, &call.repository).ok_or_else(not_here_yet)
 }
 
 /// Scrubs the objects that a client reports, and returns those confirmed as bad.
@@ -193,7 +193,7 @@ impl ReportScrub {
                 continue;
             }
             let _turn = self.turns.acquire().await.map_err(|_| Failure::retry("this orchestrator is shutting down"))?;
-            match store.look(*key).await {
+            match store.scrub(*key).await {
                 Verdict::Sound => {
                     tracing::info!(%key, client = client.short(), "an object that was reported as damaged is intact")
                 }

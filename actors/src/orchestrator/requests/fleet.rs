@@ -33,7 +33,7 @@ const NAMED_MAX: usize = 50;
 pub async fn policies(context: &Context) -> Result<wire::PolicyBase, Failure> {
     let synced = tokio::time::timeout(MAJORITY_TIMEOUT, context.log.sync()).await;
     synced.map_err(|_| Failure::retry("this orchestrator cannot reach a quorum"))??;
-    let decided = context.serve_decided().await?.map(|index| index.hash());
+    let decided = context.serve_committed().await?.map(|index| index.hash());
     let index = context.records.set().read().winner(&Subject::Policies).map(|record| record.signed().clone());
     Ok(wire::PolicyBase { decided, index })
 }
@@ -43,8 +43,8 @@ pub async fn amend(context: &Context, call: wire::AmendPolicies) -> Result<(), F
     // Its author may have become an admin just now.
     context.log.admit_newest(context.records.set()).await?;
     decide(context, Command::AmendPolicies { after: call.after, index: call.index }).await?;
-    let records = context.serve_decided().await?.into_iter().collect();
-    context.peers.tell_all(wire::Push { records }).await;
+    let records = context.serve_committed().await?.into_iter().collect();
+    context.peers.broadcast(wire::Push { records }).await;
     Ok(())
 }
 
@@ -84,7 +84,7 @@ pub async fn put_order(context: &Context, caller: &Caller<'_>, call: wire::PutOr
         context.records.set().read().winner(&Subject::Person(caller.incoming.caller)).map(|word| word.signed().clone());
     context.log.admit_newest(context.records.set()).await?;
     decide(context, Command::AddOrder { order: call.order, person }).await?;
-    context.tell_fleet();
+    context.notify_fleet();
     Ok(())
 }
 

@@ -92,7 +92,7 @@ pub async fn acknowledge(context: &Context, caller: &Caller<'_>, token: TokenId)
 }
 
 /// Stores an enrollment secret. One from an admin is copied to a majority, so that every quorum can release it.
-pub async fn put_release(
+pub async fn put_enrollment_secret(
     context: &Context,
     caller: &Caller<'_>,
     call: wire::PutEnrollmentSecret,
@@ -106,7 +106,7 @@ pub async fn put_release(
         };
     }
     context.enrollment_secrets.put(call.clone()).await?;
-    let (roster, kept) = (context.peers.others().len() + 1, context.peers.tell_all(call).await.len() + 1);
+    let (roster, kept) = (context.peers.others().len() + 1, context.peers.broadcast(call).await.len() + 1);
     if kept > roster / 2 {
         return Ok(());
     }
@@ -119,7 +119,7 @@ pub async fn put_release(
 /// Asks the others for the record of a subject that has not arrived here. Whether all
 /// of them answered.
 async fn fetch(context: &Context, subject: &Subject) -> bool {
-    let found = context.peers.tell_all(wire::GetRecords::about(vec![*subject])).await;
+    let found = context.peers.broadcast(wire::GetRecords::about(vec![*subject])).await;
     let all_answered = found.len() == context.peers.others().len();
     for page in found {
         // Records that do not verify are left out: their sender is of no use to us.

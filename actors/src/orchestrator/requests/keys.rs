@@ -21,7 +21,7 @@ use crate::{
 
 /// Keeps the caller's key ring.
 pub async fn deposit(context: &Context, caller: &Caller<'_>, call: wire::DepositKeyRing) -> Result<(), Failure> {
-    let news = context.log.ledger().read().news_in(&call.deposition)?;
+    let news = context.log.ledger().read().check_deposition(&call.deposition)?;
     match news {
         None => Ok(()),
         Some(news) if news.client != caller.client()? => {
@@ -86,7 +86,7 @@ pub async fn succeed(context: &Context, caller: &Caller<'_>, call: wire::Replace
     context.log.sync().await?;
     let (keys, enrollment) = {
         let ledger = context.log.ledger().read();
-        let (succession, _, enrollment) = ledger.judge_succession(&call.succession)?;
+        let (succession, _, enrollment) = ledger.check_succession(&call.succession)?;
         (succession.keys, enrollment.clone())
     };
     if keys.tls != caller.incoming.caller {

@@ -110,7 +110,7 @@ impl Requests {
             }
             Request::Submit(call) => admin::submit(context, &self.naming, call).await.map(Reply::Submitted),
             Request::PutEnrollmentSecret(call) => {
-                joining::put_release(context, &caller, call).await.map(Reply::EnrollmentSecretStored)
+                joining::put_enrollment_secret(context, &caller, call).await.map(Reply::EnrollmentSecretStored)
             }
             Request::Status(_) => Ok(Reply::StatusIs(admin::status(context))),
             Request::Inspect(_) => {
@@ -146,7 +146,7 @@ impl Requests {
             Request::ListUsage(call) => retention::list_usage(context, &call).await.map(Reply::Usages),
             Request::GetUsageHistory(call) => retention::usage_history(context, &call).await.map(Reply::UsageHistory),
             Request::Raft(call) => peers::take_raft(context, &caller, &call).await.map(Reply::RaftResponse),
-            Request::GetPromise(call) => Ok(Reply::Recalled(context.log.recall(call.voter))),
+            Request::GetPromise(call) => Ok(Reply::Recalled(context.log.promise_of(call.voter))),
             Request::Propose(call) => context.log.take_proposals(call.commands).await.map(Reply::Proposed),
             Request::ReadIndex(_) => context.log.read_index().await.map(Reply::ReadIndexIs),
             Request::Push(call) => context.records.take(call.records).await.map(Reply::Pushed),
@@ -160,7 +160,7 @@ impl Requests {
 impl Requests {
     /// Refuses a client that exceeds its rate limit on proposals.
     fn check_budget(&self, standing: &Standing, request: &Request) -> Result<(), Failure> {
-        let Some(client) = standing.client().filter(|_| is_decided(request)) else { return Ok(()) };
+        let Some(client) = standing.client().filter(|_| is_replicated(request)) else { return Ok(()) };
         let now = self.context.env.clock.monotonic();
         let taken = self.budgets.lock().unwrap_or_else(PoisonError::into_inner).take(&client, now);
         taken.map_err(|wait| {
@@ -171,7 +171,7 @@ impl Requests {
 }
 
 /// Whether a client's request causes a log proposal.
-fn is_decided(request: &Request) -> bool {
+fn is_replicated(request: &Request) -> bool {
     matches!(
         request,
         Request::Redeem(_)
@@ -277,7 +277,7 @@ pub async fn decide(context: &Context, command: Command) -> Result<Applied, Fail
 /// Catches up, and fails unless the cluster has reached this version.
 pub async fn await_cluster_version(context: &Context, level: u8) -> Result<(), Failure> {
     for _ in 0..VERSION_POLLS {
-        if context.log.ledger().read().level() >= level || !context.levels.speaks(level) {
+        if context.log.ledger().read().level() >= level || !context.cluster_versions.speaks(level) {
             break;
         }
         context.env.clock.sleep(VERSION_POLL_INTERVAL).await;

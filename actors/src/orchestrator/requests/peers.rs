@@ -3,7 +3,7 @@
 use control::Standing;
 use protocol::{failure::Failure, record::is_address, wire};
 
-use crate::orchestrator::{address::tell_address, context::Context, requests::Caller};
+use crate::orchestrator::{address::announce_address, context::Context, requests::Caller};
 
 pub async fn take_raft(context: &Context, caller: &Caller<'_>, call: &wire::Raft) -> Result<Vec<u8>, Failure> {
     let Standing::Orchestrator(from) = caller.standing else {
@@ -24,7 +24,7 @@ pub async fn moved(context: &Context, caller: &Caller<'_>, call: wire::Moved) ->
     }
     let is_agreed = context.address.note(by, &call.to, context.peers.others().len());
     if is_agreed || context.peers.is_there(&call.to, context.identity.key()).await {
-        tell_address(context, Some(&call.to)).await?;
+        announce_address(context, Some(&call.to)).await?;
     }
     Ok(())
 }

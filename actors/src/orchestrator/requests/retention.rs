@@ -27,7 +27,7 @@ pub async fn review(context: &Context, call: wire::ReviewSnapshots) -> Result<wi
     context.log.sync().await?;
     let (mut rules, mut hold, mut reasons) = (Vec::new(), None, BTreeMap::new());
     if let Some(overrides) = &call.retention {
-        context.serve_decided().await?;
+        context.serve_committed().await?;
         let history = measured_history(context, &call.client, overrides, MEASURE_TIMEOUT).await?;
         reasons = history.reasons(&judged_dates(context, &history).await?);
         (rules, hold) = (history.keep.texts(), history.pause);

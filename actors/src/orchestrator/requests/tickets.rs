@@ -17,7 +17,7 @@ pub async fn mint_puts(
     checked(context, || tickets::may_put(&context.log.ledger().read(), &client, call)).await?;
     // A call without objects only asks whether the lease is open.
     if !call.objects.is_empty() {
-        context.secrets.marked(&call.repository)?.check_uploads().await?;
+        context.secrets.verified_store(&call.repository)?.check_uploads().await?;
     }
     let store = context.secrets.store(&call.repository)?;
     let now = context.env.clock.now();

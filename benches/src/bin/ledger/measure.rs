@@ -34,7 +34,7 @@ const BACKUPS_EACH: u64 = 70;
 /// Time for background work to finish and unused memory to be released.
 const SETTLE: Duration = Duration::from_secs(15);
 /// The polling interval.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The timeout of each step in the small cluster.
 const SMALL: Duration = Duration::from_secs(60);
 /// The number of backups made in the small cluster.
@@ -198,7 +198,7 @@ async fn back_up(
     let machines: Vec<String> = (0..count.div_ceil(BACKUPS_EACH)).map(|number| format!("client-{number}")).collect();
     let uses = machines.len().to_string();
     let made = operator.run(&words(&["token", "create", "--domain", "fleet", "--uses", &uses]), timeout).await?;
-    let token = benches::node::write(work, "token", made.said["token"].as_str().unwrap_or_default())?;
+    let token = benches::node::write(work, "token", made.output["token"].as_str().unwrap_or_default())?;
     for machine in &machines {
         let enroll = words(&["enroll", "--name", machine, "--token-file", &token.display().to_string()]);
         operator.run_client(machine, &enroll, timeout).await?;
@@ -221,7 +221,7 @@ async fn back_up(
 /// The highest log index that an orchestrator has applied.
 async fn applied(operator: &Operator, timeout: Duration) -> Result<u64, BenchError> {
     let done = operator.run(&words(&["cluster", "status"]), timeout).await?;
-    let nodes = done.said["orchestrators"].as_array().cloned().unwrap_or_default();
+    let nodes = done.output["orchestrators"].as_array().cloned().unwrap_or_default();
     Ok(nodes.iter().filter_map(|node| node["applied"].as_u64()).max().unwrap_or_default())
 }
 
@@ -245,7 +245,7 @@ impl Stage {
                     return Ok((head, fleet));
                 }
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Err(BenchError(format!("the small cluster has not backed up its ledger within {} s", SMALL.as_secs())))
     }
@@ -255,8 +255,8 @@ impl Stage {
         rebuild.extend(place(&self.nodes, work));
         rebuild.extend(self.operator.root().into_iter().chain(orchestrators(&self.nodes)));
         let done = self.operator.run(&rebuild, self.timeout).await?;
-        if (&done.said["clients"], &done.said["snapshots"]) != (&json!(fleet.clients), &json!(fleet.snapshots)) {
-            return Err(BenchError(format!("the cluster began again with something else: {}", done.said)));
+        if (&done.output["clients"], &done.output["snapshots"]) != (&json!(fleet.clients), &json!(fleet.snapshots)) {
+            return Err(BenchError(format!("the cluster began again with something else: {}", done.output)));
         }
         Ok(Step { took: done.took, peak: done.peak, bytes: 0 })
     }
@@ -271,7 +271,7 @@ impl Stage {
             {
                 return Ok(Step { took: began.elapsed(), peak: 0, bytes });
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Err(BenchError("the rebuilt cluster does not back up its ledger".into()))
     }
@@ -289,19 +289,19 @@ impl Stage {
     /// Times `cluster status`, and returns the leader's name.
     async fn status(&self) -> Result<(Step, String), BenchError> {
         let done = self.operator.run(&words(&["cluster", "status"]), self.timeout).await?;
-        let nodes = done.said["orchestrators"].as_array().cloned().unwrap_or_default();
+        let nodes = done.output["orchestrators"].as_array().cloned().unwrap_or_default();
         let leader = nodes.iter().find(|node| node["leader"] == true).and_then(|node| node["name"].as_str());
-        let leader = leader.ok_or_else(|| BenchError(format!("nobody leads: {}", done.said)))?.to_owned();
-        Ok((Step { took: done.took, peak: done.peak, bytes: done.said_bytes as u64 }, leader))
+        let leader = leader.ok_or_else(|| BenchError(format!("nobody leads: {}", done.output)))?.to_owned();
+        Ok((Step { took: done.took, peak: done.peak, bytes: done.output_bytes as u64 }, leader))
     }
 
     async fn list(&self, clients: u64) -> Result<Step, BenchError> {
         let done = self.operator.run(&words(&["client", "list"]), self.timeout).await?;
-        let listed = done.said["clients"].as_array().map_or(0, Vec::len) as u64;
+        let listed = done.output["clients"].as_array().map_or(0, Vec::len) as u64;
         if listed != clients {
             return Err(BenchError(format!("{listed} of {clients} clients are listed")));
         }
-        Ok(Step { took: done.took, peak: done.peak, bytes: done.said_bytes as u64 })
+        Ok(Step { took: done.took, peak: done.peak, bytes: done.output_bytes as u64 })
     }
 
     /// Polls until all orchestrators are healthy and have caught up.
@@ -309,13 +309,13 @@ impl Stage {
         let began = Instant::now();
         loop {
             let (done, well) = self.operator.attempt(&words(&["cluster", "status"]), self.timeout).await?;
-            if well && is_whole(&done.said) {
+            if well && is_whole(&done.output) {
                 return Ok(());
             }
             if began.elapsed() > self.timeout {
-                return Err(BenchError(format!("the cluster is not whole again: {}", done.said)));
+                return Err(BenchError(format!("the cluster is not whole again: {}", done.output)));
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -15,7 +15,7 @@ use serde_json::Value;
 
 const PASSPHRASE: &str = "correct horse battery staple";
 /// The polling interval.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The limit on the error output that is shown, in bytes.
 const SAID_MAX: u64 = 2000;
 
@@ -29,9 +29,9 @@ pub struct Operator {
 /// A finished command.
 pub struct Done {
     /// The last JSON object that it printed.
-    pub said: Value,
+    pub output: Value,
     /// The length of its output.
-    pub said_bytes: usize,
+    pub output_bytes: usize,
     pub took: Duration,
     /// Its peak resident memory in bytes, as last sampled.
     pub peak: u64,
@@ -74,7 +74,7 @@ impl Operator {
     pub async fn run(&self, words: &[String], timeout: Duration) -> Result<Done, BenchError> {
         let (done, went_well) = self.attempt(words, timeout).await?;
         if !went_well {
-            return Err(BenchError(format!("`nuthatch {}` failed: {}", words.join(" "), done.said)));
+            return Err(BenchError(format!("`nuthatch {}` failed: {}", words.join(" "), done.output)));
         }
         Ok(done)
     }
@@ -83,7 +83,7 @@ impl Operator {
     pub async fn run_client(&self, name: &str, words: &[String], timeout: Duration) -> Result<Done, BenchError> {
         let (done, went_well) = self.attempt_in(words, ("--data-dir", self.work.join(name)), timeout).await?;
         if !went_well {
-            return Err(BenchError(format!("`nuthatch {}` failed: {}", words.join(" "), done.said)));
+            return Err(BenchError(format!("`nuthatch {}` failed: {}", words.join(" "), done.output)));
         }
         Ok(done)
     }
@@ -117,7 +117,7 @@ impl Operator {
             if began.elapsed() > timeout {
                 return Err(BenchError(format!("`nuthatch {shown}` did not end within {} s", timeout.as_secs())));
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         };
         let took = began.elapsed();
         let text = fs::read_to_string(&said).map_err(|error| BenchError::about("read", &said, &error))?;
@@ -125,7 +125,7 @@ impl Operator {
         let Some(object) = object else {
             return Err(BenchError(format!("`nuthatch {shown}` ended ({status}): {}", beginning(&trouble))));
         };
-        Ok((Done { said: object, said_bytes: text.len(), took, peak }, status.success()))
+        Ok((Done { output: object, output_bytes: text.len(), took, peak }, status.success()))
     }
 }
 

@@ -30,7 +30,7 @@ use crate::{
 /// Longer than any run, so that changes reach the clients only through `Watch`.
 const REFRESH: Duration = Duration::from_secs(3600);
 /// The polling interval.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The time allowed for a client to get its first configuration, or a change.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -159,7 +159,7 @@ impl Fleet {
                     &env,
                     AgentSettings {
                         refresh: REFRESH,
-                        duty: AgentDuties::None,
+                        duties: AgentDuties::None,
                         restore_dir: None,
                         metrics: Default::default(),
                     },
@@ -171,7 +171,7 @@ impl Fleet {
                     if began.elapsed() > TIMEOUT {
                         return Err(BenchError(format!("live client {number} was not configured in {TIMEOUT:?}")));
                     }
-                    tokio::time::sleep(LOOK).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
                 Ok(system)
             });
@@ -204,7 +204,7 @@ impl Fleet {
                 let had = drives.iter().filter_map(written).count();
                 return Err(BenchError(format!("after {TIMEOUT:?} only {had} of {} have the change", drives.len())));
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             done += drives[done..].iter().map_while(written).count();
             for drive in drives[took.len()..].iter().filter(|_| done == drives.len()) {
                 let (profile, ..) = Profile::enrolled(drive)?;

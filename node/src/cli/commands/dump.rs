@@ -101,7 +101,7 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
 async fn select_and_dump(args: &Args, session: &mut ReaderSession, output: Output) -> Result<Exit, CliError> {
     let record = session.resolve(args.address.clone(), output).await?;
     let context = session.reader.reading(&record).await?;
-    let damaged = context.distrust.clone();
+    let damaged = context.damaged.clone();
     session.reader.damaged(record.repository).into_iter().for_each(|key| damaged.tell(key));
     let view = Arc::new(View::new(context, session.reader.segments(&record).await?));
     let done = Box::pin(dump(args, view, &record, output)).await;

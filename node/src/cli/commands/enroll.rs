@@ -139,7 +139,7 @@ async fn finish(
     let asked = client.escrow_asked().await.map_err(again)?;
     let consent = Consent { ownership, escrow: if is_new { asked } else { client.profile().consent.escrow } };
     client.consent(consent).await?;
-    let escrow = consent.seals_to(asked);
+    let escrow = consent.effective_key(asked);
     custody::deposit(client, output).await;
     let may_start = is_new && !args.no_start && path == Path::new(SERVICE_DATA);
     let (enrollment, started) = (client.enrollment(), may_start && start_service(env).await);

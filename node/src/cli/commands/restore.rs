@@ -181,7 +181,7 @@ async fn restore(session: &mut ReaderSession, args: &Args, target: &Path, output
     };
     output.status(&format!("Snapshot {} from {}", id.short(), human::time(snapshot.taken_at())));
     let (path, options) = (args.source.path.clone(), options(args, output));
-    let request = RestoreRequest { snapshot, path, target: target.into(), options, means: JobLimits::default() };
+    let request = RestoreRequest { snapshot, path, target: target.into(), options, limits: JobLimits::default() };
     let deletion = match args.delete {
         true => Some(Deletion::plan(&mut *session.reader, &request, output).await?),
         false => None,

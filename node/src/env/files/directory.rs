@@ -289,7 +289,7 @@ impl Directory for HostDirectory {
     fn file(&self, name: Name<'_>) -> io::Result<Box<dyn SourceFile>> {
         let at = self.0.descriptor()?;
         let flags = OFlags::NONBLOCK | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let file = match open_path::patiently(|| open_path::quietly(at.fd(), name.as_os(), flags)) {
+        let file = match open_path::retry_while_leased(|| open_path::quietly(at.fd(), name.as_os(), flags)) {
             // The errors for a symlink and for a socket.
             Err(Errno::LOOP | Errno::NXIO) => return Err(not_regular()),
             opened => opened?,

@@ -57,7 +57,7 @@ pub fn open(at: BorrowedFd<'_>, path: &OsStr, extra: OFlags) -> rustix::io::Resu
 }
 
 /// Retries an open while another process, such as a file server, holds a lease. The attempt starts a lease break.
-pub fn patiently(open: impl Fn() -> rustix::io::Result<OwnedFd>) -> rustix::io::Result<OwnedFd> {
+pub fn retry_while_leased(open: impl Fn() -> rustix::io::Result<OwnedFd>) -> rustix::io::Result<OwnedFd> {
     let mut waited = Duration::ZERO;
     loop {
         match open() {

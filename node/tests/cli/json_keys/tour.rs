@@ -153,7 +153,7 @@ impl Tour {
     }
 
     fn agent(&mut self) {
-        let resident = self.fleet.resident("a");
+        let resident = self.fleet.start_agent("a");
         self.keep("order", "order", "order back-up client:a --wait 2m");
         self.run_each(&[
             "order show {order}",

@@ -18,7 +18,7 @@ use database::{Change, Copy, Database, place, read_at};
 use crate::kernel::{Life, fault::Moment, lock, rng::Stream};
 
 /// The capacity that a disk reports.
-const ROOM_BYTES: u64 = 1 << 40;
+const CAPACITY_BYTES: u64 = 1 << 40;
 
 /// The contents of a machine's data directory, which persist across reboots.
 #[derive(Debug)]
@@ -189,7 +189,7 @@ impl Contents {
 }
 
 /// Fails while the disk is full.
-fn check_room(life: &Life) -> io::Result<()> {
+fn check_space(life: &Life) -> io::Result<()> {
     let full = life.kernel().machine(life.node(), |machine| machine.disk_full);
     if full == Some(true) { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
 }
@@ -214,7 +214,7 @@ impl env::Disk for SimDisk {
     }
 
     fn replace(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        check_room(&self.life)?;
+        check_space(&self.life)?;
         self.commit(name, |contents| {
             contents.small.insert(name.to_owned(), bytes.to_vec());
         })
@@ -241,8 +241,8 @@ impl env::Disk for SimDisk {
 
     fn room(&self) -> io::Result<env::disk::DiskSpace> {
         self.life.check()?;
-        let free = if check_room(&self.life).is_ok() { ROOM_BYTES } else { 0 };
-        Ok(env::disk::DiskSpace { free, total: ROOM_BYTES })
+        let free = if check_space(&self.life).is_ok() { CAPACITY_BYTES } else { 0 };
+        Ok(env::disk::DiskSpace { free, total: CAPACITY_BYTES })
     }
 
     fn place(&self) -> String {
@@ -324,7 +324,7 @@ impl redb::StorageBackend for Backend {
         let length = place(len, 0)?.start;
         let grows = self.with(|database| Ok(length > database.seen.len()))?;
         if grows {
-            check_room(&self.disk.life)?;
+            check_space(&self.disk.life)?;
         }
         self.with(|database| {
             database.change(Change::Length(length));
@@ -344,7 +344,7 @@ impl redb::StorageBackend for Backend {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), io::Error> {
-        check_room(&self.disk.life)?;
+        check_space(&self.disk.life)?;
         let place = place(offset, data.len())?;
         self.with(|database| {
             database.change(Change::Write { offset: place.start, bytes: data.to_vec() });

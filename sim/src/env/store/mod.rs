@@ -178,7 +178,7 @@ impl TicketedStore for SimTicketedStore {
         let host = address(&self.storage, "");
         let host = host.split('/').next().unwrap_or_default();
         let target = format!("{host}{}", ticket.path);
-        check_place(&self.storage, target.split('?').next().unwrap_or_default())?;
+        check_prefix(&self.storage, target.split('?').next().unwrap_or_default())?;
         let request =
             Request { method: Method::Put, target, query: None, headers: ticket.headers.clone(), body, range: None };
         judge(&ticket.path, self.line.ask(request).await).map(drop)
@@ -196,7 +196,7 @@ impl TicketedStore for SimTicketedStore {
     async fn get(&self, ticket: &ReadTicket, range: Option<Range<u64>>) -> Result<Bytes, StoreError> {
         let (target, query) = ticket::parse_url(&ticket.url)
             .ok_or_else(|| StoreError::Invalid { reason: "a read ticket is not a signed URL".to_owned() })?;
-        check_place(&self.storage, &target)?;
+        check_prefix(&self.storage, &target)?;
         let what = target.clone();
         let request =
             Request { method: Method::Get, target, query: Some(query), headers: Vec::new(), body: Bytes::new(), range };
@@ -205,7 +205,7 @@ impl TicketedStore for SimTicketedStore {
 }
 
 /// Whether a ticket leads into this repository.
-fn check_place(storage: &Storage, target: &str) -> Result<(), StoreError> {
+fn check_prefix(storage: &Storage, target: &str) -> Result<(), StoreError> {
     let root = format!("{}/", address(storage, ""));
     match target.strip_prefix(&root).is_some_and(is_path) {
         true => Ok(()),

@@ -57,7 +57,7 @@ struct Script {
     /// The reported packs that really are unreadable or missing.
     bad: Option<BTreeSet<ObjectName>>,
     /// Whether the orchestrators list all of those as suspect.
-    is_told: bool,
+    is_marked_suspect: bool,
 }
 
 fn options(seed: u64) -> Options {
@@ -95,7 +95,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     stage.wait("backups that do without what cannot be read", |script| script.mended == CLIENTS)?;
     let bad = bad_packs(&stage);
     stage.script().bad = Some(bad);
-    stage.wait("doubts about what was found damaged", |script| script.is_told)
+    stage.wait("doubts about what was found damaged", |script| script.is_marked_suspect)
 }
 
 /// The packs that a client reported as damaged, and that really are unreadable or missing.

@@ -21,7 +21,7 @@ use crate::scenario::stage::{
 /// Backups before the disk fails.
 const BACKUPS: usize = 3;
 /// The maximum number of verify passes. Several may be needed, because a hanging object hides the objects below it.
-const LOOKS_MAX: u32 = 12;
+const VERIFY_PASSES_MAX: u32 = 12;
 /// The pause between attempts. An error that may be transient does not count as damage at once.
 const BETWEEN: Duration = Duration::from_secs(60);
 /// The number of times that a client polls the suspect set for the damage it reported.
@@ -56,13 +56,13 @@ pub async fn work(me: Player<Script>) -> anyhow::Result<()> {
     me.until(|script| script.is_broken).await;
     for looks in 1.. {
         // Back up only after a completed verify: otherwise the backup may reuse objects that vanished unnoticed (I15).
-        let done = match look(&me, &mut client).await {
+        let done = match find_damage(&me, &mut client).await {
             Ok(()) => person::back_up_and_restore(&me, &mut client).await,
             Err(error) => Err(error),
         };
         match done {
             Ok(()) => break,
-            Err(error) if looks == LOOKS_MAX => return Err(error).context("I15: after many looks"),
+            Err(error) if looks == VERIFY_PASSES_MAX => return Err(error).context("I15: after many looks"),
             Err(error) => me.note(format_args!("{error:#}")),
         }
         me.env.clock.sleep(BETWEEN).await;
@@ -73,29 +73,29 @@ pub async fn work(me: Player<Script>) -> anyhow::Result<()> {
     for later in 0.. {
         if later > 0 {
             me.env.clock.sleep(LATER).await;
-            let _ = look(&me, &mut client).await;
+            let _ = find_damage(&me, &mut client).await;
         }
-        let missed = not_told(&me, &client, repository, &bad).await?;
+        let missed = unmarked_packs(&me, &client, repository, &bad).await?;
         if missed.is_empty() {
             break;
         }
         ensure!(later < LATER_MAX, "I15: what this machine found damaged, others still rely on: {missed:?}");
     }
-    me.script().is_told = true;
+    me.script().is_marked_suspect = true;
     client.close().await?;
     Ok(())
 }
 
 /// Verifies all snapshots, and records the damaged objects in the script.
-async fn look(me: &Player<Script>, client: &mut Client) -> anyhow::Result<()> {
-    let damages = person::look(client).await.context("not verified")?;
+async fn find_damage(me: &Player<Script>, client: &mut Client) -> anyhow::Result<()> {
+    let damages = person::find_damage(client).await.context("not verified")?;
     me.note(format_args!("{} objects are damaged", damages.len()));
     me.script().found.extend(damages.iter().filter_map(|damage| damage.object.parse::<ObjectKey>().ok()));
     Ok(())
 }
 
 /// Waits for the orchestrators to mark these packs as suspect. Returns those that stay unmarked.
-async fn not_told(
+async fn unmarked_packs(
     me: &Player<Script>,
     client: &Client,
     repository: RepositoryId,
@@ -103,7 +103,7 @@ async fn not_told(
 ) -> anyhow::Result<BTreeSet<ObjectName>> {
     let mut missed = packs.clone();
     for _ in 0..ASKS {
-        let view = me.persist(|| client.link().call(wire::GetView { repository })).await?;
+        let view = me.retry(|| client.link().call(wire::GetView { repository })).await?;
         view.doubted.iter().for_each(|doubted| _ = missed.remove(&doubted.name));
         if missed.is_empty() {
             break;

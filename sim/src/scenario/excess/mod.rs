@@ -34,9 +34,9 @@ const DEADLINE: Duration = Duration::from_secs(600);
 /// The probability that the dishonest member uploads invalid packs instead of listing nonexistent ones.
 const STORED_PPM: u32 = 300_000;
 /// Each leader accepts `SUSPECTS_OWN_MAX` suspects from one member, and a run may have two leaders in turn.
-const BELIEVED_MAX: usize = 2 * limits::SUSPECTS_OWN_MAX;
+const ACCEPTED_SUSPECTS_MAX: usize = 2 * limits::SUSPECTS_OWN_MAX;
 /// The number of false packs.
-const PACKS: usize = BELIEVED_MAX + 200;
+const PACKS: usize = ACCEPTED_SUSPECTS_MAX + 200;
 
 /// The state that the machines and the checker share.
 #[derive(Debug, Default)]
@@ -73,6 +73,6 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     stage.world.boot_all();
     stage.wait("publication", |script| script.doubted.is_some())?;
     let doubted = stage.script().doubted.unwrap_or_default();
-    ensure!(doubted <= BELIEVED_MAX, "I16: {doubted} objects are in doubt on the word of one member");
+    ensure!(doubted <= ACCEPTED_SUSPECTS_MAX, "I16: {doubted} objects are in doubt on the word of one member");
     stage.wait("restored snapshot", |script| script.restored)
 }

@@ -44,7 +44,7 @@ pub async fn exceed(me: Player<Script>) -> anyhow::Result<()> {
     let token = me.told(|script| script.token.clone()).await;
     let token: Token = token.parse()?;
     // Bypass `person::join`, so that the checks after the scenario do not use this client.
-    me.persist(|| enroll(&me.env, &token, "greedy")).await.context("enroll")?;
+    me.retry(|| enroll(&me.env, &token, "greedy")).await.context("enroll")?;
     let hand = Hand::open(&me.env).await?;
     let repository = hand.storage.repository;
     let attempt = AttemptId(me.env.rng.array());
@@ -114,7 +114,7 @@ pub async fn work(me: Player<Script>) -> anyhow::Result<()> {
     for _ in 0..BACKUPS {
         person::back_up_until(&me, &mut client, &mut rounds, |_, _| true).await?;
         loop {
-            let view = me.persist(|| client.link().call(wire::GetView { repository })).await.context("survey")?;
+            let view = me.retry(|| client.link().call(wire::GetView { repository })).await.context("survey")?;
             if view.own.is_empty() {
                 ensure!(!view.shared.is_empty(), "nothing is published");
                 me.script().doubted = Some(view.doubted.len());
@@ -123,7 +123,7 @@ pub async fn work(me: Player<Script>) -> anyhow::Result<()> {
             me.pause().await;
         }
     }
-    let snapshots = me.persist(|| client.snapshots()).await?;
+    let snapshots = me.retry(|| client.snapshots()).await?;
     person::verify(&mut client, &snapshots, ReadData::All).await?;
     person::back_up_and_restore(&me, &mut client).await?;
     client.close().await?;

@@ -91,20 +91,20 @@ struct Script {
     /// The number of orders attempted, including those with an unclear outcome.
     orders: usize,
     /// The hooks that have run, in order.
-    actions: Untold<Vec<(Node, String)>>,
+    hooks: Untold<Vec<(Node, String)>>,
     /// The orchestrator that is currently sending the alert.
     sending: Option<Node>,
     /// The orchestrator that drops its alerts but reports them as delivered.
     mute: Option<Node>,
     /// The delivered alerts about clients: each one's id, and whether it was resolved.
-    heard: Vec<(String, bool)>,
+    delivered: Vec<(String, bool)>,
     /// Whether the last delivered `orchestrator_down` alert was resolved, or `None` before the first.
     alone: Option<bool>,
 }
 
 impl Script {
     fn ran(&self, node: Node, action: &str) -> usize {
-        self.actions.iter().filter(|(who, name)| *who == node && name == action).count()
+        self.hooks.iter().filter(|(who, name)| *who == node && name == action).count()
     }
 }
 
@@ -160,7 +160,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     go_on(&mut stage, Step::Lying)?;
     stage.wait("alert", |script| script.sending.is_some())?;
     let sender = stage.script().sending.take().context("somebody sends")?;
-    let has_arrived = |script: &Script| script.heard.iter().any(|(_, is_over)| !is_over);
+    let has_arrived = |script: &Script| script.delivered.iter().any(|(_, is_over)| !is_over);
     if stage.world.stream("fleet sender").chance(500_000) {
         stage.restart(sender);
         let is_told = stage.reach(stage.world.now() + BEFORE_REMINDERS, has_arrived)?;
@@ -172,7 +172,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     stage.script().mute = None;
     go_on(&mut stage, Step::Honest)?;
     stage.wait("end of the alert", |script| {
-        script.heard.iter().all(|(id, _)| script.heard.contains(&(id.clone(), true)))
+        script.delivered.iter().all(|(id, _)| script.delivered.contains(&(id.clone(), true)))
     })?;
     if stage.world.stream("fleet survivor").chance(250_000) {
         survive(&mut stage, sender)?;

@@ -38,7 +38,7 @@ pub async fn rule(me: Player<Script>) -> anyhow::Result<()> {
     let (operator, all) = (&founded.operator, Selector::Cluster);
     let first = ["sources=/data", "schedule=manual", "retry=2s", "before+=before", "after+=after", "overdue=never"];
     me.decide(|| set_policy(operator, &all, &first)).await.context("policy set")?;
-    let token = me.persist(|| founded.token(&me, "all", 2)).await?;
+    let token = me.retry(|| founded.token(&me, "all", 2)).await?;
     *me.script().token = Some(token);
     let [scheduled, ordered] =
         [SCHEDULED, ORDERED].map(|node| me.told(move |script| script.clients.get(&node).copied()));
@@ -54,7 +54,7 @@ pub async fn rule(me: Player<Script>) -> anyhow::Result<()> {
         me.script().made[0] = round;
     }
 
-    let (_, policies) = me.persist(|| operator.policies()).await?;
+    let (_, policies) = me.retry(|| operator.policies()).await?;
     let said = control::policy::Layers { layers: policies.clone().into_iter().collect(), ..Default::default() }
         .resolve()
         .texts("exclude");
@@ -79,7 +79,7 @@ pub async fn rule(me: Player<Script>) -> anyhow::Result<()> {
         matcher,
         more: Default::default(),
     };
-    me.persist(|| operator.submit(vec![Payload::Target(target.clone())])).await?;
+    me.retry(|| operator.submit(vec![Payload::Target(target.clone())])).await?;
     for step in [Step::Lying, Step::Honest, Step::Restoring] {
         me.until(|script| script.step >= step).await;
         me.script().ruled = Some(step);
@@ -96,7 +96,7 @@ async fn withhold(me: &Player<Script>, operator: &Operator, client: &Selector) -
     let policies = [(Selector::Cluster, policy.hash()), (client.clone(), Hash(me.env.rng.array()))].into();
     let records =
         vec![Payload::Policy(policy), Payload::Policies(PolicyIndex { number: 1000, policies, ..Default::default() })];
-    Ok(me.persist(|| operator.submit(records.clone())).await?)
+    Ok(me.retry(|| operator.submit(records.clone())).await?)
 }
 
 /// The second admin changes the policies at the same moments.
@@ -130,12 +130,12 @@ async fn add(me: &Player<Script>, operator: &Operator, item: String) -> anyhow::
 }
 
 /// Starts the agent of an enrolled machine.
-pub async fn resident(me: &Player<Script>) -> anyhow::Result<System> {
+pub async fn start_agent(me: &Player<Script>) -> anyhow::Result<System> {
     let (_, role) = agent(
         &me.env,
         AgentSettings {
             refresh: REFRESH,
-            duty: AgentDuties::Schedule(None),
+            duties: AgentDuties::Schedule(None),
             restore_dir: None,
             metrics: Default::default(),
         },
@@ -154,17 +154,17 @@ pub async fn join(me: &mut Player<Script>) -> anyhow::Result<()> {
 
 pub async fn reside(mut me: Player<Script>) -> anyhow::Result<()> {
     join(&mut me).await?;
-    let system = resident(&me).await?;
+    let system = start_agent(&me).await?;
     me.until(|script| script.step >= Step::Lying && me.info.node == SCHEDULED).await;
     system.stop().await;
     let client = person::open(&me).await?;
     while me.script().step == Step::Lying {
         let report =
             ClientReport { backup: Some(Run { at: me.env.clock.now(), ..Run::default() }), ..ClientReport::default() };
-        me.persist(|| client.link().call(wire::RecordRuns { report: Box::new(report.clone()) })).await?;
+        me.retry(|| client.link().call(wire::RecordRuns { report: Box::new(report.clone()) })).await?;
         me.env.clock.sleep(Duration::from_secs(5)).await;
     }
-    let system = resident(&me).await?;
+    let system = start_agent(&me).await?;
     me.until(|script| script.step == Step::Restoring).await;
     system.stop().await;
     restore_newest(&me).await
@@ -173,13 +173,13 @@ pub async fn reside(mut me: Player<Script>) -> anyhow::Result<()> {
 /// Restores the newest scheduled backup.
 pub async fn restore_newest(me: &Player<Script>) -> anyhow::Result<()> {
     let mut client = person::open(me).await?;
-    let snapshot = me.persist(|| client.snapshots()).await?.pop().context("I14: the schedule has made no snapshot")?;
+    let snapshot = me.retry(|| client.snapshots()).await?.pop().context("I14: the schedule has made no snapshot")?;
     let request = RestoreRequest {
         snapshot,
         path: None,
         target: tree::TARGET.into(),
         options: Default::default(),
-        means: Default::default(),
+        limits: Default::default(),
     };
     let restored = client.restore(request, Default::default(), Default::default()).await?;
     ensure!(restored.problems.count == 0, "I15: {:?}", restored.problems);

@@ -44,7 +44,7 @@ impl Host for Scripted {
     }
     fn be_nice(&self, _: u8) {}
     async fn run(&self, action: Hook<'_>) -> Result<(), String> {
-        lock(&self.script).actions.push((self.node, action.name.into()));
+        lock(&self.script).hooks.push((self.node, action.name.into()));
         self.clock.sleep(TAKES).await;
         Ok(())
     }
@@ -64,7 +64,7 @@ impl Notifier for Scripted {
         let is_mute = script.mute == Some(self.node);
         for alert in notice.alerts.iter().filter(|_| !is_mute) {
             match alert.condition.client {
-                Some(_) => script.heard.push((alert.id(), alert.over.is_some())),
+                Some(_) => script.delivered.push((alert.id(), alert.over.is_some())),
                 None if alert.condition.concern.kind == "orchestrator_down" => {
                     script.alone = Some(alert.over.is_some())
                 }

@@ -49,7 +49,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     let mut mornings = 0;
     for day in (0..7).filter(|day| !AWAY.contains(day)) {
         stage.pass_until(midnight + (24 * day + 8) * HOUR)?;
-        let heard = stage.script().heard.len();
+        let heard = stage.script().delivered.len();
         ensure!((heard > 0) == (day >= AWAY.end), "day {day}: {:?}", stage.script());
         stage.world.strike(Fault::Boot(LAPTOP));
         stage.pass_until(stage.world.now() + 10 * HOUR)?;
@@ -58,7 +58,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
         ensure!(runs == 1 + mornings, "day {day}: {runs} runs on {mornings} mornings");
         stage.world.strike(Fault::PowerLoss(LAPTOP));
     }
-    let mut heard = stage.script().heard.clone();
+    let mut heard = stage.script().delivered.clone();
     ensure!(heard.len() <= ORCHESTRATORS as usize + 1, "each orchestrator tells once, and one of the end: {heard:?}");
     heard.dedup();
     ensure!(matches!(&heard[..], [(late, false), (over, true)] if late == over), "{heard:?}");
@@ -91,6 +91,6 @@ async fn work(mut me: Player<Script>) -> anyhow::Result<()> {
     if me.script().step == Step::Restoring {
         return roles::restore_newest(&me).await;
     }
-    roles::resident(&me).await?.ended().await;
+    roles::start_agent(&me).await?.ended().await;
     Ok(())
 }

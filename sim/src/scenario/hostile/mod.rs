@@ -96,7 +96,7 @@ fn plan(seed: u64) -> Vec<Planned> {
 
 fn play(world: &mut World) -> anyhow::Result<()> {
     let mut stage = Stage::<Script>::set(world, &SCENARIO, DEADLINE);
-    stage.unforgiven(|_| true);
+    stage.fatal_errors(|_| true);
     for _ in 0..ORCHESTRATORS {
         stage.orchestrator(roles::orchestrate);
     }

@@ -82,7 +82,7 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     me.until(|script| script.attacked).await;
     founded.token(&me, "one", 1).await.context("after the attack")?;
     let operator = founded.operator;
-    let clients = me.persist(|| operator.clients()).await.context("client list")?;
+    let clients = me.retry(|| operator.clients()).await.context("client list")?;
     ensure!(clients.iter().any(|status| status.enrollment.name == "client"), "the client is gone");
     see_each_other(&me, &operator).await?;
     me.script().decided = true;

@@ -83,7 +83,7 @@ async fn back_up_once(me: &Player<Script>) -> Result<Outcome, RepoError> {
     let chance = |below: u8| me.env.rng.array::<1>()[0] % below;
     let part_bytes = [u64::MAX, 1 << 20, 3 << 20, 6 << 20][usize::from(chance(4))];
     let mut client = Client::open(&me.env, Pace::Busy)?;
-    let backup = person::back_up(me, &mut client, stamina(part_bytes, Contention::Refuse));
+    let backup = person::back_up(me, &mut client, retry_policy(part_bytes, Contention::Refuse));
     if chance(3) > 0 {
         let done = backup.await;
         client.close().await?;
@@ -93,7 +93,7 @@ async fn back_up_once(me: &Player<Script>) -> Result<Outcome, RepoError> {
     let second = async {
         me.env.clock.sleep(Duration::from_millis(u64::from(chance(200)) * 20)).await;
         let mut second = Client::open(&me.env, Pace::Busy)?;
-        let done = person::back_up(me, &mut second, stamina(part_bytes, contention)).await;
+        let done = person::back_up(me, &mut second, retry_policy(part_bytes, contention)).await;
         second.close().await?;
         done
     };
@@ -121,7 +121,7 @@ async fn back_up_once(me: &Player<Script>) -> Result<Outcome, RepoError> {
     second
 }
 
-fn stamina(part_bytes: u64, contention: Contention) -> RetryPolicy {
+fn retry_policy(part_bytes: u64, contention: Contention) -> RetryPolicy {
     RetryPolicy {
         me: "someone".into(),
         contention,

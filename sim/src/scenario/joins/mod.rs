@@ -149,7 +149,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     let mut stage = Stage::<Script>::set(world, &SCENARIO, deadline);
     stage.script().has_tardy = has_tardy;
     // An orchestrator may fail to start while its disk is full.
-    stage.unforgiven(|error| error.contains(roles::AGAIN));
+    stage.fatal_errors(|error| error.contains(roles::AGAIN));
     for _ in 0..ORCHESTRATORS {
         stage.orchestrator(roles::orchestrate);
     }

@@ -120,7 +120,7 @@ pub async fn join(me: Player<Script>) -> anyhow::Result<()> {
         sometimes("joins: a client loses its power in the middle of a redemption");
     }
     let name = format!("client {}", me.info.node);
-    let asked = me.persist(|| enroll(&me.env, &token, &name));
+    let asked = me.retry(|| enroll(&me.env, &token, &name));
     let enrolled = person::recorded_join(&me, &person::name_of(&me), &token, asked).await;
     me.script().redeeming.remove(&me.info.node);
     let enrollment = match enrolled {
@@ -152,7 +152,7 @@ pub async fn come_late(me: Player<Script>) -> anyhow::Result<()> {
     let brief: Token = me.told(|script| script.brief.clone()).await.parse()?;
     me.env.clock.sleep(Duration::from_secs(TARDY_SECS)).await;
     me.info.recorder.note(What::Void { token: brief.id().to_string(), outcome: Outcome::Done });
-    let asked = me.persist(|| enroll(&me.env, &brief, "tardy"));
+    let asked = me.retry(|| enroll(&me.env, &brief, "tardy"));
     match person::recorded_join(&me, "tardy", &brief, asked).await {
         Err(Failure { code: Code::Denied, message }) if message.contains("has expired") => {}
         other => bail!("I4: a token that had ended was answered with {other:?}"),
@@ -166,7 +166,7 @@ async fn use_lease(me: &Player<Script>, client: &Client) -> anyhow::Result<()> {
     let repository = person::repository(me, client).await?;
     let attempt = AttemptId(me.env.rng.array());
     let grant = wire::Grant { repository, lineage: LineageId([7; 16]), attempt, after: None };
-    let lease: Lease = me.persist(|| client.link().call(grant.clone())).await.context("grant")?;
+    let lease: Lease = me.retry(|| client.link().call(grant.clone())).await.context("grant")?;
     let is_first = me.script().leased.is_none();
     if is_first {
         me.script().leased = Some(lease.clone());
@@ -175,9 +175,9 @@ async fn use_lease(me: &Player<Script>, client: &Client) -> anyhow::Result<()> {
     let key = ObjectPrefix::Pack(lease.domain).object(ObjectName { lease: lease.id, hash: Sha256([1; 32]) });
     let objects = vec![wire::PutRequest { key, len: 1 }];
     let mint = wire::MintPuts { lease: lease.id, repository, objects };
-    me.persist(|| client.link().call(mint.clone())).await.context("I3: using the lease")?;
+    me.retry(|| client.link().call(mint.clone())).await.context("I3: using the lease")?;
     let close = wire::Close { lease: lease.id };
-    me.persist(|| client.link().call(close.clone())).await.context("close")?;
+    me.retry(|| client.link().call(close.clone())).await.context("close")?;
     Ok(())
 }
 
@@ -187,7 +187,7 @@ async fn stay(me: &Player<Script>, id: ClientId) -> anyhow::Result<()> {
     let endpoint = Endpoint::bind(&me.env, &profile.identity(), (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
     let mut peers = Vec::new();
     for number in 0..ORCHESTRATORS {
-        peers.push(me.persist(|| knock(&endpoint, number)).await.context("connect")?);
+        peers.push(me.retry(|| knock(&endpoint, number)).await.context("connect")?);
     }
     me.script().connected.insert(id);
     if me.told(|script| script.revoked).await != id {
@@ -205,7 +205,7 @@ async fn stay(me: &Player<Script>, id: ClientId) -> anyhow::Result<()> {
         used(me, id, knock(&endpoint, number)).await.ok();
     }
     for number in 0..ORCHESTRATORS {
-        match me.persist(|| knock(&endpoint, number)).await {
+        match me.retry(|| knock(&endpoint, number)).await {
             Err(Failure { code: Code::Denied, .. }) => {}
             other => bail!("a revoked client came back: {other:?}"),
         }
@@ -218,7 +218,7 @@ async fn stay(me: &Player<Script>, id: ClientId) -> anyhow::Result<()> {
 async fn remove_admin(me: &Player<Script>, operator: &Operator, root: &Signer) -> anyhow::Result<()> {
     let identity = Identity::of_operator(me.env.rng.array());
     let admin = Admin::new("second", identity.key());
-    me.persist(|| operator.add_admin(admin.clone(), root)).await.context("admin add")?;
+    me.retry(|| operator.add_admin(admin.clone(), root)).await.context("admin add")?;
     let endpoint = Endpoint::bind(&me.env, &identity, (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
     let mut peers = Vec::new();
     for number in 0..ORCHESTRATORS {
@@ -233,7 +233,7 @@ async fn remove_admin(me: &Player<Script>, operator: &Operator, root: &Signer) -
     let domain = misuse_key(me, operator, &identity.signer(), &peers[0]).await?;
     let except = [domain.subject()].into();
     let remove = || async { operator.leaving(&admin).await?.remove(&except, root).await };
-    me.persist(remove).await.context("admin remove")?;
+    me.retry(remove).await.context("admin remove")?;
     let removed_at = me.env.clock.monotonic();
     for peer in &peers {
         peer.connection().closed().await;
@@ -241,14 +241,14 @@ async fn remove_admin(me: &Player<Script>, operator: &Operator, root: &Signer) -
     let took = me.env.clock.monotonic() - removed_at;
     ensure!(took < CUT, "an admin that was removed was connected for {took:?}");
     for number in 0..ORCHESTRATORS {
-        match me.persist(|| administer(&endpoint, number)).await {
+        match me.retry(|| administer(&endpoint, number)).await {
             Err(Failure { code: Code::Denied, .. }) => {}
             other => bail!("an admin that was removed came back: {other:?}"),
         }
     }
     endpoint.close().await;
     // Clients may have seen the thief's maximum counter, so the replacement needs an even higher version.
-    let after = me.persist(|| operator.records(vec![domain.subject()])).await?;
+    let after = me.retry(|| operator.records(vec![domain.subject()])).await?;
     let after = after.first().context("I1: the domain is gone with the admin who had changed it")?;
     ensure!(after.payload() == domain.payload(), "I1: what a thief signed is in force: {after:?}");
     let last = Version { keyset: operator.trust().keyset_floor - 1, counter: u64::MAX };
@@ -258,7 +258,7 @@ async fn remove_admin(me: &Player<Script>, operator: &Operator, root: &Signer) -
 
 /// Uses a stolen admin key to sign an altered domain with the maximum version counter. Returns the original record.
 async fn misuse_key(me: &Player<Script>, operator: &Operator, key: &Signer, peer: &Peer) -> anyhow::Result<Record> {
-    let records = me.persist(|| operator.records(Vec::new())).await?;
+    let records = me.retry(|| operator.records(Vec::new())).await?;
     let before = records.into_iter().find(|record| matches!(record.payload(), Payload::Domain(_)));
     let before = before.context("there is a domain")?;
     let Payload::Domain(domain) = before.payload().clone() else { bail!("it was looked for") };
@@ -266,7 +266,7 @@ async fn misuse_key(me: &Player<Script>, operator: &Operator, key: &Signer, peer
     let changed = Payload::Domain(Domain { name: "mine".into(), codec: Codec::Raw, ..domain });
     let record = Record::sign(key, ClusterId::of_root(&operator.trust().root), last, changed);
     let submit = wire::Submit { records: vec![record.signed().clone()] };
-    me.persist(|| peer.call(submit.clone(), TIMEOUT)).await.context("a record of a thief")?;
+    me.retry(|| peer.call(submit.clone(), TIMEOUT)).await.context("a record of a thief")?;
     Ok(before)
 }
 
@@ -279,7 +279,7 @@ async fn used<T>(
     let what = |outcome| What::Use { client: client.to_string(), outcome };
     let asking = me.info.recorder.ask(what(Outcome::Unclear));
     let answer = asked.await;
-    asking.came_of(what(person::outcome(&answer)));
+    asking.finish(what(person::outcome(&answer)));
     answer
 }
 

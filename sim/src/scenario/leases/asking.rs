@@ -24,7 +24,7 @@ impl Client {
         };
         let asking = self.me.info.recorder.ask(what(Outcome::Unclear, None));
         let answer = self.hand.ask(grant.clone()).await;
-        asking.came_of(what(outcome(&answer), answer.as_ref().ok()));
+        asking.finish(what(outcome(&answer), answer.as_ref().ok()));
         answer
     }
 
@@ -33,7 +33,7 @@ impl Client {
         let what = |outcome| What::Close { client: self.name(), lease: lease.id.to_string(), outcome };
         let asking = self.me.info.recorder.ask(what(Outcome::Unclear));
         let answer = self.hand.ask(wire::Close { lease: lease.id }).await;
-        asking.came_of(what(outcome(&answer)));
+        asking.finish(what(outcome(&answer)));
         answer.map(drop)
     }
 
@@ -44,7 +44,7 @@ impl Client {
             |outcome| What::Commit { client: self.name(), lease: lease.clone(), snapshot: snapshot.clone(), outcome };
         let asking = self.me.info.recorder.ask(what(Outcome::Unclear));
         let answer = self.hand.ask(call).await;
-        asking.came_of(what(outcome(&answer)));
+        asking.finish(what(outcome(&answer)));
         answer
     }
 

@@ -37,7 +37,7 @@ impl Model {
         let newest = self.all().map(|held| held.lease.id).max();
         ensure!(newest < Some(lease.id), "lease {} is not above {newest:?}", lease.id);
         self.invariant_lease_follows_the_snapshots(&lease)?;
-        self.invariant_view_names_what_is_doubted(&lease)?;
+        self.invariant_view_lists_suspects(&lease)?;
         self.end();
         self.open = Some(Held { lease, grant });
         Ok(())
@@ -62,7 +62,7 @@ impl Model {
     }
 
     /// I12: a lease's view lists every object that was suspect before the request, at an epoch no later than its own.
-    fn invariant_view_names_what_is_doubted(&self, lease: &Lease) -> anyhow::Result<()> {
+    fn invariant_view_lists_suspects(&self, lease: &Lease) -> anyhow::Result<()> {
         let (granted, seen) = (lease.view.epoch, self.epoch);
         ensure!(seen <= granted, "I12: lease {} is granted at epoch {granted}, after a view of epoch {seen}", lease.id);
         for name in &self.doubted {

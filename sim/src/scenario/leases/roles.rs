@@ -74,7 +74,7 @@ pub async fn steal(me: Player<Script>) -> anyhow::Result<()> {
     }
     let void: Token = me.told(|script| script.void.clone()).await.parse()?;
     me.until(|script| script.steps > 0).await;
-    let asked = me.persist(|| enroll(&me.env, &void, "thief"));
+    let asked = me.retry(|| enroll(&me.env, &void, "thief"));
     match person::recorded_join(&me, "thief", &void, asked).await {
         Err(Failure { code: Code::Denied, .. }) => _ = me.script().done.insert(me.info.node),
         other => bail!("I4: a token that was revoked was answered with {other:?}"),

@@ -48,17 +48,17 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     me.until(|script| script.step == Step::Apart).await;
     founded.token(&me, "while apart", 1).await?;
     let nobody = ClientId([9; 16]);
-    me.persist(|| founded.operator.revoke_client(nobody, "while apart")).await?;
+    me.retry(|| founded.operator.revoke_client(nobody, "while apart")).await?;
     act(&me, Subject::ClientRevocation(nobody), Version::first(1));
     // Make only one change: either reveals that the minority is stale, which would mask the check of the other.
     if rekeyed {
         let (root, admin) = (Signer::from_seed(&founded.root_seed), Signer::from_seed(&[7; 32]).public());
         let admin = Admin::new("another", admin);
-        me.persist(|| founded.operator.add_admin(admin.clone(), &root)).await.context("admin add")?;
+        me.retry(|| founded.operator.add_admin(admin.clone(), &root)).await.context("admin add")?;
     } else {
         let domain = Domain { name: "the same, renamed".into(), ..founded.domain.clone() };
-        me.persist(|| founded.operator.submit(vec![Payload::Domain(domain.clone())])).await?;
-        let kept = me.persist(|| founded.operator.records(vec![Subject::Domain(domain.id)])).await?;
+        me.retry(|| founded.operator.submit(vec![Payload::Domain(domain.clone())])).await?;
+        let kept = me.retry(|| founded.operator.records(vec![Subject::Domain(domain.id)])).await?;
         act(&me, Subject::Domain(domain.id), kept.first().context("the domain is kept")?.version());
     }
     me.script().ruled = true;
@@ -69,7 +69,7 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     let told = me.script().told.clone();
     for (client, snapshots) in told {
         let from_ms = me.info.recorder.now_ms();
-        let decided = me.persist(|| founded.operator.snapshots(client)).await?;
+        let decided = me.retry(|| founded.operator.snapshots(client)).await?;
         person::record_snapshots(&me, from_ms, client, &decided);
         let decided: Vec<SnapshotId> = decided.iter().map(|snapshot| snapshot.id).collect();
         // Backups continue, so one more may be committed but not yet acknowledged.
@@ -127,7 +127,7 @@ async fn rule_alone(me: &Player<Script>) -> anyhow::Result<()> {
     let (admin_seed, trust) = me.script().admin.clone().context("there is an admin")?;
     let operator = Operator::new(&me.env, admin_seed, trust)?;
     let nobody = ClientId([8; 16]);
-    me.persist(|| operator.revoke_client(nobody, "alone")).await.context("a record for a minority")?;
+    me.retry(|| operator.revoke_client(nobody, "alone")).await.context("a record for a minority")?;
     act(me, Subject::ClientRevocation(nobody), Version::first(1));
     me.script().ruled_alone = true;
     operator.close().await;
@@ -153,7 +153,7 @@ pub async fn commute(me: Player<Script>) -> anyhow::Result<()> {
         }
         me.env.clock.sleep(BETWEEN).await;
     }
-    me.persist(|| client.link().call(wire::Configure {})).await.context("after all")?;
+    me.retry(|| client.link().call(wire::Configure {})).await.context("after all")?;
     client.close().await?;
     Ok(())
 }
@@ -172,7 +172,7 @@ async fn dial(me: &Player<Script>) -> anyhow::Result<Peer> {
     let (profile, ..) = Profile::enrolled(&*me.env.disk)?;
     let endpoint = Endpoint::bind(&me.env, &profile.identity(), (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
     let address = candidate(alone).address;
-    Ok(me.persist(|| endpoint.dial(&address, None, Pace::Idle, TIMEOUT)).await?)
+    Ok(me.retry(|| endpoint.dial(&address, None, Pace::Idle, TIMEOUT)).await?)
 }
 
 /// Fetches the client's repository id from the isolated orchestrator.

@@ -127,7 +127,7 @@ async fn back_up(me: &Player<Script>, client: &mut Client) -> anyhow::Result<Sna
 }
 
 async fn restore(me: &Player<Script>, client: &mut Client, id: SnapshotId) -> anyhow::Result<()> {
-    let snapshots = me.persist(|| client.snapshots()).await?;
+    let snapshots = me.retry(|| client.snapshots()).await?;
     let snapshot = snapshots.iter().find(|it| it.id == id).context("a snapshot that is not forgotten is listed")?;
     loop {
         match person::restore(me, client, snapshot, &format!("/during/{id}")).await {

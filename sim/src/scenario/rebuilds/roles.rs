@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// The incarnation of a ledger that was never lost.
-const FIRST_LIFE: u32 = 1;
+const FIRST_INCARNATION: u32 = 1;
 
 /// The operator. After a reboot it resumes at the script's current step.
 pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
@@ -59,7 +59,7 @@ async fn prepare(me: &Player<Script>) -> anyhow::Result<()> {
     let token = founded.token(me, "all", CLIENTS + 1).await?;
     let home = founded.home();
     let operator = &founded.operator;
-    let records = me.persist(|| operator.records(Vec::new())).await?;
+    let records = me.retry(|| operator.records(Vec::new())).await?;
     let storage = records.iter().find_map(|record| match record.payload() {
         Payload::Storage(storage) => Some(storage.clone()),
         _ => None,
@@ -70,7 +70,7 @@ async fn prepare(me: &Player<Script>) -> anyhow::Result<()> {
     // A client that joins after the last backup of the ledger is lost with it.
     me.until(|_| !me.info.copies.is_invitation_open()).await;
     let stolen = me.told(|script| script.stolen).await;
-    me.persist(|| operator.revoke_client(stolen, "it was stolen")).await.context("client revoke")?;
+    me.retry(|| operator.revoke_client(stolen, "it was stolen")).await.context("client revoke")?;
     me.info.recorder.note(What::Revoke { client: stolen.to_string(), outcome: Outcome::Done });
     // Clocks differ by less than a second here. The token created afterwards triggers another ledger backup.
     let revoked = me.env.clock.now().plus_secs(1);
@@ -88,7 +88,7 @@ async fn prepare(me: &Player<Script>) -> anyhow::Result<()> {
 
 /// The last backup of the ledger.
 pub async fn backed_up<S>(me: &Player<S>, operator: &Operator) -> anyhow::Result<Option<wire::BackupStatus>> {
-    let roster = me.persist(|| operator.roster()).await?;
+    let roster = me.retry(|| operator.roster()).await?;
     let seen = operator.ask_each(&roster, wire::Inspect {}).await.into_iter().flatten();
     Ok(seen.filter_map(|seen| seen.backup).max_by_key(|backup| backup.at))
 }
@@ -124,12 +124,12 @@ async fn rebuild<S>(me: &Player<S>, home: &Home, storage: &Storage) -> Result<Re
 /// I3: all acknowledged snapshots are listed, and the ledger has a new incarnation and a backup.
 async fn check(me: &Player<Script>, operator: &Operator) -> anyhow::Result<()> {
     let told = me.script().told.clone();
-    founding::invariant_told_is_listed(me, operator, &told).await?;
-    let roster = me.persist(|| operator.roster()).await?;
+    founding::invariant_acknowledged_snapshots_are_listed(me, operator, &told).await?;
+    let roster = me.retry(|| operator.roster()).await?;
     let each =
         || async { operator.ask_each(&roster, wire::Inspect {}).await.into_iter().collect::<Result<Vec<_>, _>>() };
-    for seen in me.persist(each).await? {
-        ensure!(seen.incarnation > FIRST_LIFE && !seen.importing, "it is not in another life: {seen:?}");
+    for seen in me.retry(each).await? {
+        ensure!(seen.incarnation > FIRST_INCARNATION && !seen.importing, "it is not in another life: {seen:?}");
     }
     while backed_up(me, operator).await?.is_none_or(|backup| backup.clients <= u64::from(CLIENTS)) {
         me.pause().await;
@@ -144,7 +144,7 @@ pub async fn steal(me: Player<Script>) -> anyhow::Result<()> {
     me.script().stolen = Some(enrollment.client);
     me.until(|script| script.step >= Step::Rebuilt).await;
     let client = Client::open(&me.env, Pace::Busy)?;
-    match me.persist(|| client.link().call(wire::Configure {})).await {
+    match me.retry(|| client.link().call(wire::Configure {})).await {
         Err(Failure { code: Code::Denied, .. }) => {}
         other => bail!("I17: a client that was revoked before the loss was answered with {other:?}"),
     }

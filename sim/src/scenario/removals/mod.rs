@@ -110,7 +110,7 @@ fn plan(seed: u64) -> Vec<Planned> {
 
 fn play(world: &mut World) -> anyhow::Result<()> {
     let mut stage = Stage::<Script>::set(world, &SCENARIO, DEADLINE);
-    stage.unforgiven(|_| true);
+    stage.fatal_errors(|_| true);
     stage.orchestrators();
     let operator = stage.person("operator", roles::operate);
     let admin = stage.person("admin", roles::leave);

@@ -62,7 +62,7 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
 async fn check(me: &Player<Script>, operator: &Operator, domain: &Domain) -> anyhow::Result<()> {
     let client = me.script().client.context("a client has joined")?;
     let subjects = [Subject::Domain(domain.id), Subject::ClientRevocation(client), Subject::ClientRevocation(FORMER)];
-    let records = me.persist(|| operator.records(subjects.to_vec())).await?;
+    let records = me.retry(|| operator.records(subjects.to_vec())).await?;
     let authors = records.iter().all(|record| *record.author() == operator.key());
     ensure!(authors, "I1: who was removed has the last word: {records:?}");
     let about = |subject| records.iter().find(|record| record.subject() == subject);
@@ -86,24 +86,24 @@ pub async fn leave(me: Player<Script>) -> anyhow::Result<()> {
     let former = Payload::ClientRevocation(Revocation::new(FORMER, "left"));
     // If the operator will be partitioned too, submit to every orchestrator, so that both sides have the record.
     for number in (0..ORCHESTRATORS).filter(|_| !is_reached) {
-        me.persist(|| admin.say(number, 1, former.clone())).await.context("honest work")?;
+        me.retry(|| admin.say(number, 1, former.clone())).await.context("honest work")?;
     }
     me.script().worked = true;
     let alone = me.told(|script| script.alone).await;
     if is_reached {
-        me.persist(|| admin.say(alone, 1, former.clone())).await.context("honest work at one of them")?;
+        me.retry(|| admin.say(alone, 1, former.clone())).await.context("honest work at one of them")?;
         sometimes("removals: one orchestrator alone knows whom an admin has revoked");
         me.script().said = true;
         me.until(|script| script.agreed).await;
         return admin.is_refused(&former).await;
     }
     let stolen = Payload::Domain(Domain { name: STOLEN.into(), ..domain });
-    me.persist(|| admin.say(alone, u64::MAX, stolen.clone())).await.context("a domain")?;
+    me.retry(|| admin.say(alone, u64::MAX, stolen.clone())).await.context("a domain")?;
     me.script().said = true;
     me.until(|script| script.listened).await;
     let client = me.told(|script| script.client).await;
     let revoked = Payload::ClientRevocation(Revocation::new(client, STOLEN));
-    match me.persist(|| admin.say(alone, u64::MAX, revoked.clone())).await {
+    match me.retry(|| admin.say(alone, u64::MAX, revoked.clone())).await {
         // That orchestrator was down until the partition healed, and has heard of the removal first.
         Err(failure) if failure.code == Code::Denied && me.script().healed => {}
         said => said.context("a revocation")?,
@@ -139,7 +139,7 @@ impl Leaver {
     /// Checks that every orchestrator refuses this admin's records.
     async fn is_refused(&self, payload: &Payload) -> anyhow::Result<()> {
         for number in 0..ORCHESTRATORS {
-            let answer = self.me.persist(|| self.say(number, u64::MAX, payload.clone())).await;
+            let answer = self.me.retry(|| self.say(number, u64::MAX, payload.clone())).await;
             ensure!(answer.is_err(), "I1: o{number} takes what a removed admin signs");
         }
         self.me.script().refused = true;

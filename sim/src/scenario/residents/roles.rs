@@ -31,8 +31,8 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     for change in 1_u8.. {
         me.until(|script| script.wanted >= u64::from(change)).await;
         let domain = Domain { codec: Codec::Zstd(1 + i32::from(change % 19)), ..founded.domain.clone() };
-        me.persist(|| founded.operator.submit(vec![Payload::Domain(domain.clone())])).await.context("domain")?;
-        let kept = me.persist(|| founded.operator.records(vec![subject])).await?;
+        me.retry(|| founded.operator.submit(vec![Payload::Domain(domain.clone())])).await.context("domain")?;
+        let kept = me.retry(|| founded.operator.records(vec![subject])).await?;
         let version = kept.first().context("the domain is kept")?.version();
         let mut script = me.script();
         // The previous change may exist only on an offline orchestrator. Both changes then have the same version, and
@@ -51,7 +51,7 @@ pub async fn reside(me: Player<Script>) -> anyhow::Result<()> {
     person::join(&me, &token.to_text(), &format!("resident {}", me.info.node)).await?;
     let (_, role) = agent(
         &me.env,
-        AgentSettings { refresh: REFRESH, duty: AgentDuties::None, restore_dir: None, metrics: Default::default() },
+        AgentSettings { refresh: REFRESH, duties: AgentDuties::None, restore_dir: None, metrics: Default::default() },
     )?;
     let _system = System::start(&me.env, vec![role]).await?;
     let domain = me.told(|script| script.domain.clone()).await;
@@ -59,14 +59,14 @@ pub async fn reside(me: Player<Script>) -> anyhow::Result<()> {
     loop {
         let (profile, ..) = Profile::enrolled(&*me.env.disk)?;
         if let Some(version) = profile.works_by().get(&subject).copied() {
-            look(&me, version)?;
+            check_version(&me, version)?;
         }
         me.pause().await;
     }
 }
 
 /// I1: the version that a client follows never decreases, even across reboots.
-fn look(me: &Player<Script>, version: Version) -> anyhow::Result<()> {
+fn check_version(me: &Player<Script>, version: Version) -> anyhow::Result<()> {
     let mut script = me.script();
     let before = script.goes_by.insert(me.info.node, version);
     if before == Some(version) {

@@ -75,7 +75,7 @@ async fn back_up(me: &Player<Script>, client: &mut Client) -> anyhow::Result<()>
 }
 
 async fn snapshots(me: &Player<Script>, client: &Client) -> anyhow::Result<Vec<SnapshotRecord>> {
-    me.persist(|| client.snapshots()).await.context("snapshot list")
+    me.retry(|| client.snapshots()).await.context("snapshot list")
 }
 
 /// Restores over the existing files, and returns the reported problems.
@@ -86,7 +86,7 @@ async fn restore(me: &Player<Script>, client: &mut Client, snapshot: &SnapshotRe
             path: None,
             target: PathBuf::from(TARGET),
             options: RestoreOptions { overwrite: Overwrite::Always, ..RestoreOptions::default() },
-            means: JobLimits { memory_bytes: 32 << 20, transfers: 4 },
+            limits: JobLimits { memory_bytes: 32 << 20, transfers: 4 },
         };
         match client.restore(request, Arc::new(Progress::default()), CancellationToken::new()).await {
             Err(error) if error.may_retry() => me.pause().await,

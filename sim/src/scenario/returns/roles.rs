@@ -56,7 +56,7 @@ pub async fn operate(me: Player<Script>, lost: Node) -> anyhow::Result<()> {
             }
         };
         me.note(format_args!("keyset {} gives {} its place", given.keyset, newcomer.name));
-        me.persist(|| operator.settled()).await.context("orchestrator add --replace")?;
+        me.retry(|| operator.settled()).await.context("orchestrator add --replace")?;
     }
     agree_at_work(&me, &operator).await?;
     let took = me.env.clock.monotonic() - began;
@@ -76,7 +76,7 @@ async fn recognise(me: &Player<Script>, operator: &Operator, lost: Node) -> anyh
     let give_up = me.env.clock.monotonic() + RECOGNISED_WITHIN;
     let name = candidate(lost.0).name;
     loop {
-        let status = me.persist(|| operator.status()).await?;
+        let status = me.retry(|| operator.status()).await?;
         let (_, said) = status.iter().find(|(node, _)| node.name == name).context("it is in the roster")?;
         if let Err(failure) = said
             && failure.message.contains("empty data directory")
@@ -92,7 +92,7 @@ async fn recognise(me: &Player<Script>, operator: &Operator, lost: Node) -> anyh
 async fn agree_at_work(me: &Player<Script>, operator: &Operator) -> anyhow::Result<()> {
     let give_up = me.env.clock.monotonic() + WHOLE_WITHIN;
     loop {
-        let status = me.persist(|| operator.status()).await?;
+        let status = me.retry(|| operator.status()).await?;
         let applied: Vec<u64> = status.iter().filter_map(|(_, status)| Some(status.as_ref().ok()?.applied)).collect();
         if applied.len() == status.len() && applied.iter().max() <= applied.iter().min().map(|low| low + 8).as_ref() {
             return Ok(());
@@ -104,13 +104,13 @@ async fn agree_at_work(me: &Player<Script>, operator: &Operator) -> anyhow::Resu
 
 /// I3: all acknowledged enrollments and snapshots are listed.
 async fn check(me: &Player<Script>, operator: &Operator) -> anyhow::Result<()> {
-    let clients = me.persist(|| operator.clients()).await?;
+    let clients = me.retry(|| operator.clients()).await?;
     let told = me.script().told.clone();
     for (client, snapshots) in told {
         let known = clients.iter().any(|status| status.enrollment.client == client);
         ensure!(known, "I3: the enrollment of {client} was acknowledged and is gone");
         let from_ms = me.info.recorder.now_ms();
-        let decided: Vec<SnapshotRecord> = me.persist(|| operator.snapshots(client)).await?;
+        let decided: Vec<SnapshotRecord> = me.retry(|| operator.snapshots(client)).await?;
         person::record_snapshots(me, from_ms, client, &decided);
         let decided: Vec<SnapshotId> = decided.iter().map(|snapshot| snapshot.id).collect();
         // One last backup may be committed but not yet acknowledged.

@@ -111,7 +111,7 @@ async fn recorded(
     let what = |number, outcome| What::Roster { number, members: members.clone(), outcome };
     let asking = me.info.recorder.ask(what(0, Outcome::Unclear));
     let answer = changed.await;
-    asking.came_of(match &answer {
+    asking.finish(match &answer {
         Ok(changed) => what(changed.keyset, Outcome::Done),
         Err(_) => what(0, Outcome::Unclear),
     });
@@ -160,7 +160,7 @@ async fn use_each(me: &Player<Script>, client: &Client) -> anyhow::Result<()> {
             peer.close();
             minted
         };
-        let tickets = me.persist(get).await.with_context(|| format!("a ticket of {node}"))?;
+        let tickets = me.retry(get).await.with_context(|| format!("a ticket of {node}"))?;
         ensure!(tickets.len() == 1, "{node} gave {} tickets", tickets.len());
     }
     endpoint.close().await;

@@ -80,7 +80,7 @@ pub async fn assist(me: Player<Script>) -> anyhow::Result<()> {
     let work = async |_| {
         let ((home, domain), [seed, ..]) = (known(&me).await, *me.script().seeds);
         let operator = Operator::new(&me.env, seed, home.trust)?;
-        me.persist(|| operator.keyset()).await?;
+        me.retry(|| operator.keyset()).await?;
         me.after(Step::LeaverRevoked).await;
         rotate(&me, &operator, &domain).await?;
         operator.close().await;
@@ -113,7 +113,7 @@ async fn renew_all(me: &Player<Script>, operator: &Operator, home: &Home, domain
     let leaver = me.script().clients[&LEAVER];
     let revoke = async {
         me.info.recorder.note(What::Revoke { client: leaver.to_string(), outcome: Outcome::Unclear });
-        me.persist(|| operator.revoke_client(leaver, "has left")).await?;
+        me.retry(|| operator.revoke_client(leaver, "has left")).await?;
         // A rotation excludes only the revocations that its orchestrator knows, so wait until all know this one.
         while agree(me, operator).await.is_err() {
             me.pause().await;
@@ -132,7 +132,7 @@ async fn renew_all(me: &Player<Script>, operator: &Operator, home: &Home, domain
     me.once(Step::RootRotated, rotate_root).await?;
     let (storage, credential) = (founding::storage(domain.repository), next_credential());
     let renew = async {
-        me.persist(|| operator.add_storage(storage.clone(), &credential, Expect::Itself)).await?;
+        me.retry(|| operator.add_storage(storage.clone(), &credential, Expect::Itself)).await?;
         Ok(())
     };
     me.once(Step::CredentialRenewed, renew).await
@@ -167,19 +167,19 @@ async fn check(me: &Player<Script>, operator: &Operator, domain: &Domain) -> any
     };
     let escrow = Keys::of(me).escrow;
     let in_escrow = async |client| {
-        let rings = me.persist(|| operator.tenures(client)).await?.into_iter().filter_map(|tenure| tenure.ring);
+        let rings = me.retry(|| operator.tenures(client)).await?.into_iter().filter_map(|tenure| tenure.ring);
         anyhow::Ok(rings.filter_map(|ring| OpenRing::of(ring, &escrow)).collect::<Result<Vec<_>, _>>()?)
     };
     ensure!(in_escrow(laptop).await?.is_empty(), "I5: escrow opens a person's backups, and nobody has agreed to that");
     for (client, opener) in [(laptop, RingOpener::Kit(kit)), (away, RingOpener::Escrow(in_escrow(away).await?))] {
         let (storage, credential) = (founding::storage(domain.repository), next_credential());
-        let mut reader = me.persist(|| StorageReader::of_rings(&me.env, &storage, &credential, &opener)).await?;
-        let (decided, shown) = (me.persist(|| operator.snapshots(client)).await?, reader.snapshots().await?);
+        let mut reader = me.retry(|| StorageReader::of_rings(&me.env, &storage, &credential, &opener)).await?;
+        let (decided, shown) = (me.retry(|| operator.snapshots(client)).await?, reader.snapshots().await?);
         let shut = decided.iter().find(|snapshot| shown.iter().all(|other| other.id != snapshot.id));
         ensure!(shut.is_none(), "I8: neither a kit nor escrow opens {shut:?}");
         restore_all(me, client, &mut reader, |id| decided.iter().any(|snapshot| snapshot.id == *id)).await?;
     }
-    let guest = me.persist(|| async { Guest::open(&me.env, &share(me)?).await.map_err(anyhow::Error::from) }).await;
+    let guest = me.retry(|| async { Guest::open(&me.env, &share(me)?).await.map_err(anyhow::Error::from) }).await;
     ensure!(guest.is_err_and(|error| !error.may_retry()), "I4: what a stolen machine has shared can still be read");
     agree(me, operator).await
 }
@@ -196,7 +196,7 @@ pub async fn restore_all(
     reader: &mut impl Reader,
     is_wanted: impl Fn(&SnapshotId) -> bool,
 ) -> anyhow::Result<()> {
-    let snapshots = me.persist(|| reader.snapshots()).await?;
+    let snapshots = me.retry(|| reader.snapshots()).await?;
     for snapshot in snapshots.iter().filter(|snapshot| snapshot.commit.complete && is_wanted(&snapshot.id)) {
         let digest = loop {
             match comeback::restore_one(&me.env, &me.info, reader, snapshot).await {

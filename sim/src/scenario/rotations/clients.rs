@@ -84,7 +84,7 @@ pub async fn be_stolen(me: Player<Script>) -> anyhow::Result<()> {
                 }
                 back_up_under_newest(&me, &mut client).await?;
                 let (token, own) = (share(&me)?, client.enrollment().client);
-                let mut guest = me.persist(|| Guest::open(&me.env, &token)).await.context("a guest")?;
+                let mut guest = me.retry(|| Guest::open(&me.env, &token)).await.context("a guest")?;
                 restore_all(&me, own, &mut guest, |_| true).await?;
                 Box::new(guest).close().await?;
             }
@@ -111,7 +111,7 @@ async fn keep_kit_and_share(me: &Player<Script>, client: &mut Client) -> anyhow:
         *me.script().kit = Some(words.clone());
         kit::check(&me.env, &[words]).await?;
     }
-    let snapshot = me.persist(|| client.snapshots()).await?.pop().context("it has backed up")?;
+    let snapshot = me.retry(|| client.snapshots()).await?.pop().context("it has backed up")?;
     let expires = me.env.clock.now().plus_secs(4 * BETWEEN.as_secs());
     let new = NewShare { snapshot, path: tree::SOURCE.into(), follows: true, expires };
     let token = loop {
@@ -132,7 +132,7 @@ async fn spoil(me: &Player<Script>, client: &Client) -> anyhow::Result<()> {
     let custody = Custody { generation: secrets.generation().saturating_sub(1), ..Custody::default() };
     let deposition = Deposition { client: enrollment.client, ring, custody, more: Default::default() };
     let deposition = Signed::new(&author.signer, sign::DEPOSITION, codec::encode(&deposition));
-    me.persist(|| client.link().call(wire::DepositKeyRing { deposition: deposition.clone() })).await?;
+    me.retry(|| client.link().call(wire::DepositKeyRing { deposition: deposition.clone() })).await?;
 
     let domain = me.script().domain.0.clone().context("there is a domain")?;
     let (generations, index) = (secrets.generations.clone(), secrets.index.clone());
@@ -150,7 +150,7 @@ async fn spoil(me: &Player<Script>, client: &Client) -> anyhow::Result<()> {
         let peer = endpoint.dial(&candidate(0).address, None, Pace::Busy, TIMEOUT).await?;
         peer.call(wire::ReplaceKeys { succession: succession.clone() }, TIMEOUT).await
     };
-    ensure!(me.persist(ask).await.is_err(), "I4: a thief has given a client new keys");
+    ensure!(me.retry(ask).await.is_err(), "I4: a thief has given a client new keys");
     Ok(())
 }
 
@@ -184,7 +184,7 @@ async fn hold(me: &Player<Script>, authority: u64) -> anyhow::Result<()> {
         client.close().await?;
         let env = Env { cache: Arc::<MemoryCache>::default(), ..me.env.clone() };
         let mut client = Client::open(&env, Pace::Busy)?;
-        for snapshot in me.persist(|| client.snapshots()).await? {
+        for snapshot in me.retry(|| client.snapshots()).await? {
             while let Err(error) = person::restore(me, &mut client, &snapshot, &format!("/{}", snapshot.id)).await {
                 ensure!(error.may_retry(), "I8: {error:#}");
                 me.pause().await;

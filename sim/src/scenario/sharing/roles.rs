@@ -135,9 +135,9 @@ async fn back_up(me: &Player<Script>, client: &mut Client) -> anyhow::Result<Out
 }
 
 async fn survey(me: &Player<Script>, client: &Client) -> anyhow::Result<View> {
-    let snapshots = me.persist(|| client.snapshots()).await.context("snapshot list")?;
+    let snapshots = me.retry(|| client.snapshots()).await.context("snapshot list")?;
     let repository = snapshots.first().context("a snapshot")?.repository;
-    me.persist(|| client.link().call(wire::GetView { repository })).await.context("survey")
+    me.retry(|| client.link().call(wire::GetView { repository })).await.context("survey")
 }
 
 /// Restores the newest snapshot, and verifies all of them.

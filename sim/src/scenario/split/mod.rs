@@ -95,7 +95,7 @@ fn plan(seed: u64) -> Vec<Planned> {
 
 fn play(world: &mut World) -> anyhow::Result<()> {
     let mut stage = Stage::<Script>::set(world, &SCENARIO, DEADLINE);
-    stage.unforgiven(|_| true);
+    stage.fatal_errors(|_| true);
     stage.orchestrators();
     stage.person("founder", roles::found_and_compare);
     for side in 0..ADMINS.len() {

@@ -232,7 +232,7 @@ async fn live_on(me: Player<Script>) -> anyhow::Result<()> {
         while !me.script().is_over {
             tree::add(&*me.env.files, rounds.next().context("a round")?)?;
             // Verify and back up, as a worried user would. Both may fail during the accident.
-            let _ = person::look(&mut client).await;
+            let _ = person::find_damage(&mut client).await;
             let _ = person::back_up(&me, &mut client, RetryPolicy::default()).await;
             me.pause().await;
         }
@@ -259,7 +259,7 @@ async fn live_on(me: Player<Script>) -> anyhow::Result<()> {
         let is_spoiled = me.script().is_spoiled;
         ensure!(is_spoiled, "{error:#}");
         // Verifying reports the destroyed objects, so that the next backup uploads their data again.
-        let _ = person::look(&mut client).await;
+        let _ = person::find_damage(&mut client).await;
         me.pause().await;
     }
     client.close().await?;
@@ -282,7 +282,7 @@ fn take_up(me: &Player<Script>, lie: Option<&[u8]>) -> anyhow::Result<()> {
 async fn restore_earliest(me: &Player<Script>) -> anyhow::Result<()> {
     let env = Env { cache: Arc::<MemoryCache>::default(), ..me.env.clone() };
     let mut client = Client::open(&env, Pace::Busy)?;
-    let snapshots = me.persist(|| client.snapshots()).await?;
+    let snapshots = me.retry(|| client.snapshots()).await?;
     let own = client.enrollment().client;
     let made = me.script().made.clone();
     let mut made = snapshots.iter().filter(|snapshot| made.contains(&snapshot.id.to_string()));
@@ -300,7 +300,7 @@ async fn rely_again(me: &Player<Script>, client: &Client, storage: &Storage) -> 
     let store = me.env.storages.store(storage, &founding::credential())?;
     let give_up = me.env.clock.monotonic() + RELIED_WITHIN;
     loop {
-        let view = me.persist(|| client.link().call(wire::GetView { repository: storage.repository })).await?;
+        let view = me.retry(|| client.link().call(wire::GetView { repository: storage.repository })).await?;
         let Ok(there) = store.list("domain").await else {
             me.pause().await;
             continue;
@@ -326,7 +326,7 @@ async fn rely_again(me: &Player<Script>, client: &Client, storage: &Storage) -> 
 async fn restore_elsewhere(me: &Player<Script>) -> anyhow::Result<()> {
     let env = Env { cache: Arc::<MemoryCache>::default(), ..me.env.clone() };
     let mut client = Client::open(&env, Pace::Busy)?;
-    let snapshots = me.persist(|| client.snapshots()).await?;
+    let snapshots = me.retry(|| client.snapshots()).await?;
     let own = client.enrollment().client;
     let newest = snapshots.iter().rfind(|snapshot| snapshot.client == own).context("there is no snapshot")?;
     while let Err(error) = person::restore(me, &mut client, newest, "/elsewhere").await {
@@ -344,6 +344,6 @@ async fn start_over(me: &Player<Script>, cluster: &ClusterId, storage: &Storage)
     me.until(|script| script.is_over).await;
     let credential = founding::credential();
     let mark = || operator::mark(&me.env, cluster, storage, &credential, Expect::ItselfOrNothing);
-    me.persist(mark).await?;
+    me.retry(mark).await?;
     Ok(())
 }

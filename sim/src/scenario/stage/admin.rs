@@ -42,7 +42,7 @@ pub async fn forget_now<S>(
     client: ClientId,
     mut choose: impl FnMut(&ReviewedSnapshot) -> bool,
 ) -> Result<(), Failure> {
-    let review = me.persist(|| operator.review_snapshots(client, None)).await?;
+    let review = me.retry(|| operator.review_snapshots(client, None)).await?;
     let mut chosen: Vec<SnapshotId> = Vec::new();
     for snapshot in &review.snapshots.items {
         if !snapshot.mark.is_some_and(|mark| mark.is_purged()) && choose(snapshot) {
@@ -61,7 +61,7 @@ pub async fn await_pruning<S>(
 ) -> anyhow::Result<DomainPruning> {
     loop {
         me.env.clock.sleep(POLL).await;
-        let status = me.persist(|| operator.pruning()).await?;
+        let status = me.retry(|| operator.pruning()).await?;
         let domain = status.storages.into_iter().flat_map(|storage| storage.domains).next();
         if let Some(domain) = domain.filter(is_reached) {
             me.note(format_args!("pruning: {:?} {:?}", domain.wait, domain.last));

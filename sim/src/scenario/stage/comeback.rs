@@ -207,7 +207,7 @@ pub async fn restore_one(
         path: None,
         target,
         options: RestoreOptions::default(),
-        means: JobLimits::default(),
+        limits: JobLimits::default(),
     };
     let done = reader.restore(request, Arc::new(Progress::default()), CancellationToken::new()).await?;
     ensure!(done.problems.count == 0, "{:?}", done.problems);

@@ -157,7 +157,7 @@ async fn part(me: &Player<Script>, client: &mut Client) -> anyhow::Result<()> {
 
 /// Restores the newest snapshot of this machine, which must be the one that it has just made.
 async fn restore(me: &Player<Script>, client: &mut Client, made: SnapshotId) -> anyhow::Result<()> {
-    let snapshots = me.persist(|| client.snapshots()).await?;
+    let snapshots = me.retry(|| client.snapshots()).await?;
     let newest = snapshots.iter().rfind(|snapshot| client.made(snapshot)).context("it has no snapshot")?;
     ensure!(newest.id == made, "its newest snapshot is {}, and it has made {made} after that", newest.id);
     loop {

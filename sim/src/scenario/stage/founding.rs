@@ -34,7 +34,7 @@ const TOKEN_SECS: u64 = 90 * 86_400;
 /// The chance, out of 256, that a domain uses ChaCha20-Poly1305.
 const HALF: u8 = 128;
 /// The chance, out of 256, that a domain is untrusting.
-const STRANGERS: u8 = 90;
+const UNTRUSTING_CHANCE: u8 = 90;
 /// The pause before a failed setup command is retried.
 const INIT_AGAIN: Duration = Duration::from_secs(1);
 /// The time in which running orchestrators must converge.
@@ -223,7 +223,7 @@ pub async fn found_with(env: &Env, wanted_trust: Option<Trust>) -> anyhow::Resul
     };
     let [cipher, trust] = env.rng.array();
     let cipher = if cipher < HALF { Cipher::ChaCha20Poly1305 } else { Cipher::Aes256Gcm };
-    let trust = wanted_trust.unwrap_or(if trust < STRANGERS { Trust::Untrusting } else { Trust::Trusting });
+    let trust = wanted_trust.unwrap_or(if trust < UNTRUSTING_CHANCE { Trust::Untrusting } else { Trust::Trusting });
     let secrets = operator.make_secrets(cipher);
     let domain = operator.add_domain("home", &storage, trust, &secrets).await.context("domain create")?;
     Ok(Founded { operator, domain, secrets, root_seed, admin_seed })
@@ -243,13 +243,13 @@ pub async fn found_with_token<S>(me: &Player<S>) -> anyhow::Result<String> {
 }
 
 /// I3: all acknowledged snapshots are listed.
-pub async fn invariant_told_is_listed<S>(
+pub async fn invariant_acknowledged_snapshots_are_listed<S>(
     me: &Player<S>,
     operator: &Operator,
     told: &BTreeMap<ClientId, Vec<SnapshotId>>,
 ) -> anyhow::Result<()> {
     for (client, snapshots) in told {
-        let decided = me.persist(|| operator.snapshots(*client)).await?;
+        let decided = me.retry(|| operator.snapshots(*client)).await?;
         let decided: Vec<SnapshotId> = decided.iter().map(|snapshot| snapshot.id).collect();
         let lost = snapshots.iter().find(|snapshot| !decided.contains(snapshot));
         ensure!(lost.is_none(), "I3: {client} was told of {lost:?}, which is gone");
@@ -279,7 +279,7 @@ pub async fn agree<S>(me: &Player<S>, operator: &Operator) -> anyhow::Result<()>
 /// Records all clients, as the cluster lists them now.
 pub async fn record_clients<S>(me: &Player<S>, operator: &Operator) -> anyhow::Result<()> {
     let from_ms = me.info.recorder.now_ms();
-    let clients = me.persist(|| operator.clients()).await.context("client list")?;
+    let clients = me.retry(|| operator.clients()).await.context("client list")?;
     let clients = clients.iter().map(|status| status.enrollment.client.to_string()).collect();
     me.info.recorder.note_since(from_ms, What::Clients { clients });
     Ok(())
@@ -289,7 +289,7 @@ pub async fn record_clients<S>(me: &Player<S>, operator: &Operator) -> anyhow::R
 /// the actions of its last few seconds.
 pub async fn record_audit<S>(me: &Player<S>, operator: &Operator) -> anyhow::Result<()> {
     let from_ms = me.info.recorder.now_ms();
-    let trail = me.persist(|| operator.audit()).await.context("audit")?;
+    let trail = me.retry(|| operator.audit()).await.context("audit")?;
     let signed = trail.into_iter().filter_map(|entry| match entry.act {
         Act::Signed { subject, version, .. } => Some((format!("{subject:?}"), version)),
         _ => None,

@@ -65,14 +65,14 @@ impl<'w, S: Default + fmt::Debug + Send + 'static> Stage<'w, S> {
         // Some credentials permit deletes even if the scenario needs none.
         let may_delete = world.stream("credential").chance(MAY_DELETE_PPM);
         world.store().allow(&founding::credential(), may_delete);
-        let rules = Rules { orchestrators: 0, unforgiven: |_| false, panics: scenario.panics, seen: (0, 0) };
+        let rules = Rules { orchestrators: 0, fatal_errors: |_| false, panics: scenario.panics, seen: (0, 0) };
         Self { world, script: Shared::default(), deadline, people: 0, rules }
     }
 
     /// Selects the orchestrator errors that fail the run. By default none does, because an orchestrator may exit on a
     /// full disk and is then restarted.
-    pub fn unforgiven(&mut self, unforgiven: fn(&str) -> bool) {
-        self.rules.unforgiven = unforgiven;
+    pub fn fatal_errors(&mut self, unforgiven: fn(&str) -> bool) {
+        self.rules.fatal_errors = unforgiven;
     }
 
     /// Adds an orchestrator named `o0`, `o1` and so on. Call this before `person`.
@@ -168,7 +168,7 @@ impl<'w, S: Default + fmt::Debug + Send + 'static> Stage<'w, S> {
 struct Rules {
     orchestrators: u32,
     /// Selects the orchestrator errors that fail the run.
-    unforgiven: fn(&str) -> bool,
+    fatal_errors: fn(&str) -> bool,
     /// Substrings of expected panic messages.
     panics: &'static [&'static str],
     /// The numbers of exits and panics already checked, kept because the check runs after every event.
@@ -183,7 +183,7 @@ impl Rules {
         let (exits, panics) = (&world.exits()[self.seen.0..], &world.panics()[self.seen.1..]);
         self.seen = (world.exits().len(), world.panics().len());
         let failed = exits.iter().filter_map(|exit| Some((exit.node, exit.error.as_ref()?)));
-        let mut counted = failed.filter(|(node, error)| node.0 >= self.orchestrators || (self.unforgiven)(error));
+        let mut counted = failed.filter(|(node, error)| node.0 >= self.orchestrators || (self.fatal_errors)(error));
         let failed = counted.next().map(|(node, error)| format!("{node} failed: {error}"));
         let mut unexpected = panics.iter().filter(|panic| !self.panics.iter().any(|part| panic.contains(part)));
         failed.or_else(|| unexpected.next().map(|panic| format!("a panic: {panic}")))

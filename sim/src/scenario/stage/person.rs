@@ -35,7 +35,7 @@ const BETWEEN: Duration = Duration::from_secs(2);
 /// Enrolls with a token, retrying transient errors.
 pub async fn join<S>(me: &Player<S>, token: &str, name: &str) -> anyhow::Result<(Token, Enrollment)> {
     let token: Token = token.parse()?;
-    let asked = me.persist(|| enroll(&me.env, &token, name));
+    let asked = me.retry(|| enroll(&me.env, &token, name));
     let enrollment = recorded_join(me, &name_of(me), &token, asked).await.context("enroll")?;
     Ok((token, enrollment))
 }
@@ -52,7 +52,7 @@ pub async fn recorded_join<S>(
     let asking = me.info.recorder.ask(what(Done::Unclear, None));
     let answer = asked.await;
     let client = answer.as_ref().ok().map(|enrollment| enrollment.client.to_string());
-    asking.came_of(what(outcome(&answer), client));
+    asking.finish(what(outcome(&answer), client));
     let enrollment = answer?;
     keep_keys(me, &enrollment.client).map_err(|error| Failure::internal(error.to_string()))?;
     Ok(enrollment)
@@ -74,9 +74,9 @@ pub async fn take_over<S>(me: &Player<S>, words: &KitWords, authority: u64) -> a
         if Profile::enrolled(&*me.env.disk).is_ok_and(|(_, enrollment, _)| enrollment.authority >= authority) {
             return Ok(());
         }
-        Recovery::find(&me.env, words, &addresses).await?.succeed(&me.env, false, "person").await.map(drop)
+        Recovery::find(&me.env, words, &addresses).await?.replace_keys(&me.env, false, "person").await.map(drop)
     };
-    me.persist(attempt).await.context("recover")?;
+    me.retry(attempt).await.context("recover")?;
     let client = Profile::enrolled(&*me.env.disk)?.1.client.to_string();
     me.info.copies.renew(&client, KeyCopy { node: me.info.node, keys: me.env.disk.read("client")? });
     Ok(())
@@ -121,12 +121,12 @@ pub async fn back_up<S>(me: &Player<S>, client: &mut Client, stamina: RetryPolic
         host: "client".into(),
         description: String::new(),
         tags: Vec::new(),
-        means: JobLimits { memory_bytes: 32 << 20, transfers: 4 },
-        stamina,
+        limits: JobLimits { memory_bytes: 32 << 20, transfers: 4 },
+        retry_policy: stamina,
         overrides: Default::default(),
     };
     let done = client.backup(request, Arc::new(Progress::default()), CancellationToken::new()).await;
-    asking.came_of(match &done {
+    asking.finish(match &done {
         Ok(outcome) => what(Done::Done, Some(outcome.snapshot.to_string())),
         Err(_) => what(Done::Unclear, None),
     });
@@ -176,12 +176,12 @@ pub async fn restore<S>(
     let root = PathBuf::from(format!("{target}{}", tree::SOURCE));
     let options = RestoreOptions { overwrite: repo::Overwrite::Always, ..RestoreOptions::default() };
     let (snapshot, target) = (snapshot.clone(), PathBuf::from(target));
-    let request = RestoreRequest { snapshot, path: None, target, options, means: JobLimits::default() };
+    let request = RestoreRequest { snapshot, path: None, target, options, limits: JobLimits::default() };
     let restored = client.restore(request, Arc::new(Progress::default()), CancellationToken::new()).await?;
     ensure!(restored.problems.count == 0, "restore: {:?}", restored.problems);
     if let Some(asking) = asking {
         let digest = me.info.recorder.digest(&*me.env.files, &root).context("a restored tree")?;
-        asking.came_of(what(Done::Done, digest));
+        asking.finish(what(Done::Done, digest));
     }
     Ok(())
 }
@@ -203,7 +203,7 @@ pub async fn verify(client: &mut Client, snapshots: &[SnapshotRecord], read: Rea
 
 /// Fetches the repository id of the client's domain from the orchestrators.
 pub async fn repository<S>(me: &Player<S>, client: &Client) -> anyhow::Result<RepositoryId> {
-    let signed: Vec<_> = me.persist(|| client.link().call(wire::Configure {})).await?;
+    let signed: Vec<_> = me.retry(|| client.link().call(wire::Configure {})).await?;
     let cluster = ClusterId::of_root(&client.link().trust().root);
     let records = signed.into_iter().map(|signed| Record::open(signed, &cluster));
     let records: Vec<Record> = records.collect::<Result<_, _>>()?;
@@ -224,7 +224,7 @@ pub async fn back_up_and_restore<S>(me: &Player<S>, client: &mut Client) -> anyh
     };
     ensure!(outcome.problems.count == 0, "backup: {:?}", outcome.problems);
     loop {
-        let snapshots = me.persist(|| client.snapshots()).await?;
+        let snapshots = me.retry(|| client.snapshots()).await?;
         let newest = snapshots.iter().find(|snapshot| snapshot.id == outcome.snapshot);
         // Use a separate target, because the restore of a damaged file leaves a partial file behind.
         let target = format!("/after/{}", outcome.snapshot);
@@ -236,7 +236,7 @@ pub async fn back_up_and_restore<S>(me: &Player<S>, client: &mut Client) -> anyh
 }
 
 /// Verifies all snapshots, which reports damage to the orchestrators. Returns the damage.
-pub async fn look(client: &mut Client) -> anyhow::Result<Vec<Damage>> {
+pub async fn find_damage(client: &mut Client) -> anyhow::Result<Vec<Damage>> {
     let snapshots = client.snapshots().await?;
     let (means, progress) = (JobLimits::default(), Arc::new(Progress::default()));
     Ok(client.verify(&snapshots, ReadData::All, means, progress, CancellationToken::new()).await?.damages)

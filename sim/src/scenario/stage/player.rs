@@ -64,7 +64,7 @@ impl<S> Player<S> {
     }
 
     /// Repeats `attempt` until it succeeds or fails with an error that is not retryable.
-    pub async fn persist<T, E, A>(&self, mut attempt: impl FnMut() -> A) -> Result<T, E>
+    pub async fn retry<T, E, A>(&self, mut attempt: impl FnMut() -> A) -> Result<T, E>
     where
         E: MayRetry,
         A: Future<Output = Result<T, E>>,
@@ -83,7 +83,7 @@ impl<S> Player<S> {
         A: Future<Output = Result<T, Failure>>,
     {
         loop {
-            match self.persist(&mut attempt).await {
+            match self.retry(&mut attempt).await {
                 Err(failure) if failure.message.contains("no quorum") || failure.message.contains("not a quorum") => {
                     sometimes("a change finds no majority, and is tried again");
                     self.pause().await;

@@ -122,7 +122,7 @@ async fn back_up(me: Player<Script>) -> anyhow::Result<()> {
         std::mem::replace(&mut is_last, script.is_over)
     })
     .await?;
-    let listed = me.persist(|| client.snapshots()).await?;
+    let listed = me.retry(|| client.snapshots()).await?;
     let lost = made.iter().find(|made| listed.iter().all(|snapshot| snapshot.id != **made));
     ensure!(lost.is_none(), "I3: {lost:?} was acknowledged, and is not listed");
     client.close().await?;

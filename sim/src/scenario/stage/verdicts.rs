@@ -130,7 +130,7 @@ async fn check(me: Player<Script>) -> anyhow::Result<()> {
     let mut client = Client::open(&env, Pace::Busy)?;
     let (own, is_intact) = (client.enrollment().client, me.script().is_intact);
     let mut results = Vec::new();
-    let snapshots = me.persist(|| client.snapshots()).await?;
+    let snapshots = me.retry(|| client.snapshots()).await?;
     let newest = snapshots.last().map(|snapshot| snapshot.id);
     for snapshot in snapshots {
         // Unacknowledged complete snapshots may come from `Hand`, and hold no files.
@@ -144,7 +144,7 @@ async fn check(me: Player<Script>) -> anyhow::Result<()> {
     for round in 1.. {
         let attests = client.attests().await;
         // Retention may have hidden a snapshot since, and a forgotten one gets no verdict.
-        let listed = me.persist(|| client.snapshots()).await?;
+        let listed = me.retry(|| client.snapshots()).await?;
         results.retain(|(_, snapshot): &(_, SnapshotRecord)| listed.iter().any(|it| it.id == snapshot.id));
         let mut all_fit = true;
         for (result, snapshot) in &mut results {

@@ -54,7 +54,7 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     me.script().token = Some(token);
     let operator = founded.operator;
     let news = say_more(&me, &operator).await?;
-    me.persist(|| ask_more(&me)).await?;
+    me.retry(|| ask_more(&me)).await?;
     for updated in 0..=ORCHESTRATORS as usize {
         me.until(|script| script.updated() == updated).await;
         if updated < ORCHESTRATORS as usize {
@@ -69,13 +69,13 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     me.script().turned_away = true;
     me.until(|script| script.done && script.ended == CLIENTS).await;
     agreed(&me, &operator).await?;
-    let kept = me.persist(|| operator.records(news.iter().map(Payload::subject).collect())).await?;
+    let kept = me.retry(|| operator.records(news.iter().map(Payload::subject).collect())).await?;
     ensure!(
         kept.len() == news.len() && kept.iter().all(|record| news.contains(record.payload())),
         "programs that did not know what was said have not kept it: {kept:?}"
     );
     let told = me.script().told.clone();
-    founding::invariant_told_is_listed(&me, &operator, &told).await?;
+    founding::invariant_acknowledged_snapshots_are_listed(&me, &operator, &told).await?;
     operator.close().await;
     me.script().checked = true;
     Ok(())
@@ -89,13 +89,13 @@ async fn say_more(me: &Player<Script>, operator: &Operator) -> anyhow::Result<Ve
     let id = SubjectId::new(b"later").context("an id is short")?;
     let mut news = vec![Payload::Unknown(Subject::Unknown { kind: LATER.0, id }, Blob(b"what comes later".to_vec()))];
     let more: Extensions = codec::decode("extensions", &codec::encode(&[(LATER.1, Blob(vec![7]))].to_vec()))?;
-    let domains = me.persist(|| operator.records(Vec::new())).await?.into_iter().filter_map(|record| {
+    let domains = me.retry(|| operator.records(Vec::new())).await?.into_iter().filter_map(|record| {
         let Payload::Domain(domain) = record.payload() else { return None };
         Some(Payload::Domain(Domain { more: more.clone(), ..domain.clone() }))
     });
     news.extend(domains);
     ensure!(news.len() == 2, "there is one domain: {news:?}");
-    me.persist(|| operator.submit(news.clone())).await?;
+    me.retry(|| operator.submit(news.clone())).await?;
     Ok(news)
 }
 
@@ -124,8 +124,8 @@ async fn ask_more(me: &Player<Script>) -> Result<(), Failure> {
 }
 
 /// Each orchestrator's active and highest supported cluster version, or `None` unless all answer.
-async fn levels(me: &Player<Script>, operator: &Operator) -> anyhow::Result<Option<Vec<(u8, u8)>>> {
-    let roster: Roster = me.persist(|| operator.roster()).await?;
+async fn cluster_versions(me: &Player<Script>, operator: &Operator) -> anyhow::Result<Option<Vec<(u8, u8)>>> {
+    let roster: Roster = me.retry(|| operator.roster()).await?;
     let speeches = operator.ask_each(&roster, wire::GetVersions {}).await;
     let each =
         speeches.into_iter().map(|speech| speech.ok().and_then(|speech| Some((speech.active?, speech.levels.last))));
@@ -136,7 +136,7 @@ async fn levels(me: &Player<Script>, operator: &Operator) -> anyhow::Result<Opti
 async fn stays(me: &Player<Script>, operator: &Operator, updated: usize) -> anyhow::Result<()> {
     let mut since = None;
     loop {
-        if let Some(levels) = levels(me, operator).await? {
+        if let Some(levels) = cluster_versions(me, operator).await? {
             ensure!(levels.iter().all(|(active, _)| *active == NEXT - 1), "the log rose too early: {levels:?}");
             if levels.iter().filter(|(_, last)| *last == NEXT).count() == updated {
                 let now = me.env.clock.monotonic();
@@ -151,10 +151,11 @@ async fn stays(me: &Player<Script>, operator: &Operator, updated: usize) -> anyh
 
 /// Waits for the cluster version to rise, and checks that the audit trail records that once.
 async fn rises(me: &Player<Script>, operator: &Operator) -> anyhow::Result<()> {
-    while !levels(me, operator).await?.is_some_and(|levels| levels.iter().all(|(active, _)| *active == NEXT)) {
+    while !cluster_versions(me, operator).await?.is_some_and(|levels| levels.iter().all(|(active, _)| *active == NEXT))
+    {
         me.pause().await;
     }
-    let trail = me.persist(|| operator.audit()).await?;
+    let trail = me.retry(|| operator.audit()).await?;
     let raised = trail.iter().filter(|entry| entry.act == Act::ClusterVersion(NEXT)).count();
     ensure!(raised == 1, "the trail says {raised} times that the log was raised");
     Ok(())
@@ -162,7 +163,7 @@ async fn rises(me: &Player<Script>, operator: &Operator) -> anyhow::Result<()> {
 
 /// Checks that a node with the old program is refused before a new keyset is signed.
 async fn turn_away(me: &Player<Script>, operator: &Operator, root: &Signer) -> anyhow::Result<()> {
-    let (newcomer, before) = (candidate(NEWCOMER.0), me.persist(|| operator.roster()).await?.record.version().keyset);
+    let (newcomer, before) = (candidate(NEWCOMER.0), me.retry(|| operator.roster()).await?.record.version().keyset);
     loop {
         match operator.add_orchestrator(&newcomer, None, root).await {
             Err(failure) if failure.may_retry() => me.pause().await,
@@ -174,7 +175,7 @@ async fn turn_away(me: &Player<Script>, operator: &Operator, root: &Signer) -> a
             other => bail!("a newcomer with the old program was answered with {other:?}"),
         }
     }
-    let after = me.persist(|| operator.roster()).await?.record.version().keyset;
+    let after = me.retry(|| operator.roster()).await?.record.version().keyset;
     ensure!(after == before, "keyset {after} was signed for a newcomer that was turned away");
     Ok(())
 }
@@ -182,7 +183,7 @@ async fn turn_away(me: &Player<Script>, operator: &Operator, root: &Signer) -> a
 /// I2: checks that the orchestrators agree, once the downgraded one has restarted with the new program.
 async fn agreed(me: &Player<Script>, operator: &Operator) -> anyhow::Result<()> {
     let back = |levels: &Vec<(u8, u8)>| levels.iter().all(|level| *level == (NEXT, NEXT));
-    while !levels(me, operator).await?.as_ref().is_some_and(back) {
+    while !cluster_versions(me, operator).await?.as_ref().is_some_and(back) {
         me.pause().await;
     }
     agree(me, operator).await

@@ -102,7 +102,7 @@ impl Standing {
     }
 
     /// Completes "your key is ..." in an error message.
-    const fn said(&self) -> &'static str {
+    const fn description(&self) -> &'static str {
         match self {
             Self::Orchestrator(_) => "an orchestrator's",
             Self::Client(_) => "an enrolled client's",
@@ -216,7 +216,7 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
     if allowed {
         return Ok(());
     }
-    Err(Failure::denied(format!("{} is only for {whom}, and your key is {}", request.name(), standing.said())))
+    Err(Failure::denied(format!("{} is only for {whom}, and your key is {}", request.name(), standing.description())))
 }
 
 fn may_list(standing: &Standing, list: &ListSnapshots) -> bool {

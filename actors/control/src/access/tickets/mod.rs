@@ -37,7 +37,7 @@ pub fn may_get(ledger: &Ledger, client: &ClientId, request: &MintGets) -> Result
     check_count(request.objects.len())?;
     let enrollment = enrollment(ledger, client)?;
     let was_own = |key: &ObjectKey| match key.place {
-        ObjectPrefix::Snapshot(whose) => ledger.was_once(client, &whose, &key.name),
+        ObjectPrefix::Snapshot(whose) => ledger.inherits_object(client, &whose, &key.name),
         _ => false,
     };
     match request.objects.iter().find(|key| !is_own(enrollment, key.place) && !was_own(key)) {

@@ -194,13 +194,13 @@ proptest! {
                 prop_assert!(steps < 10, "the work does not end");
             }
         }
-        let view = ledger.survey(&client(0), &repository(1)).unwrap();
+        let view = ledger.current_view(&client(0), &repository(1)).unwrap();
         prop_assert!(view.own.is_empty());
         let classes = class(rows * commits as u64) as usize + 1;
         let most = limits::RUNS_PER_CLASS_MAX * classes;
         prop_assert!(view.shared.len() <= most, "{} segments in {classes} classes", view.shared.len());
         let total: u64 = reuse(&ledger).published().values().map(|segment| segment.rows).sum();
         prop_assert_eq!(total, rows * commits as u64, "rows were lost");
-        prop_assert!(ledger.survey(&OTHER, &repository(1)).is_none(), "a stranger reads nothing");
+        prop_assert!(ledger.current_view(&OTHER, &repository(1)).is_none(), "a stranger reads nothing");
     }
 }

@@ -530,9 +530,9 @@ fn a_view_is_bounded_and_keeps_the_newest_segments() {
         object(LeaseId { incarnation: u32::MAX, index: u64::MAX - limits::VIEW_SEGMENTS_MAX as u64 + index }, 1)
     };
     let names: Vec<_> = (0..=limits::VIEW_SEGMENTS_MAX as u64).map(name).collect();
-    reuse.wrote(&client(0), &names);
-    reuse.wrote(&client(1), &[object(LeaseId { incarnation: 0, index: 0 }, 1)]);
-    let view = ledger.survey(&client(0), &repository(1)).unwrap();
+    reuse.queue_segments(&client(0), &names);
+    reuse.queue_segments(&client(1), &[object(LeaseId { incarnation: 0, index: 0 }, 1)]);
+    let view = ledger.current_view(&client(0), &repository(1)).unwrap();
     assert_eq!(view.own, names[1..]);
     let shared = protocol::replicated::SharedSegment { name: names[0], first: u32::MAX, last: u32::MAX, private: true };
     let doubted = protocol::replicated::SuspectObject { name: names[0], epoch: u64::from(u32::MAX), is_segment: true };

@@ -184,7 +184,7 @@ fn separated_clone_keeps_read_access_to_earlier_snapshots() {
     for turn in [0, 1, 0, 1] {
         appear(&mut ledger, &mut disks[turn], &mut marks, 0);
     }
-    assert_eq!((ledger.machines(&client(0)).len(), ledger.shared_clients().count()), (2, 1));
+    assert_eq!((ledger.machines(&client(0)).len(), ledger.cloned_clients().count()), (2, 1));
     let before = snapshot(&mut ledger, 0);
 
     let wish = separation(0, 5, disks[1].last);
@@ -197,7 +197,7 @@ fn separated_clone_keeps_read_access_to_earlier_snapshots() {
     let missed = snapshot(&mut ledger, 0);
     let again = apply(&mut ledger, 1, wish.clone()).unwrap();
     assert!(matches!(&again, Applied::Separated(again) if again.keys == enrollment.keys), "{again:?}");
-    assert_eq!((ledger.machines(&client(0)).len(), ledger.shared_clients().count()), (0, 0));
+    assert_eq!((ledger.machines(&client(0)).len(), ledger.cloned_clients().count()), (0, 0));
     assert!(!appear(&mut ledger, &mut disks[0], &mut marks, 0).at_work);
 
     let after = snapshot(&mut ledger, 0);

@@ -206,7 +206,7 @@ impl Model {
         let Some(reuse) = ledger.reuse(&repository(1), &DOMAIN) else { return };
         for number in 0..CLIENTS {
             let client = client(number);
-            let view = ledger.survey(&client, &repository(1)).unwrap();
+            let view = ledger.current_view(&client, &repository(1)).unwrap();
             let own: BTreeSet<_> = view.own.iter().map(|name| (client, *name)).collect();
             assert!(own.is_subset(&self.committed), "a view names what was never committed");
             assert!(view.own.is_sorted(), "own segments are named the oldest first");
@@ -324,7 +324,7 @@ fn segment_reindexed_without_packs_is_used_when_it_returns() {
     publish(&mut ledger, vec![], vec![], vec![(client(0), lease.id)]);
     let objects = objects.into_iter().map(|name| ObjectPrefix::Index(DOMAIN).object(name)).collect();
     apply(&mut ledger, 1, Command::ClearSuspect { repository: repository(1), domain: DOMAIN, objects }).unwrap();
-    let view = ledger.survey(&client(1), &repository(1)).unwrap();
+    let view = ledger.current_view(&client(1), &repository(1)).unwrap();
     assert!(view.shared.iter().any(|shared| shared.name == published.name), "the other member finds nothing of it");
 }
 
@@ -365,7 +365,7 @@ fn private_suspects_are_exempt_from_the_limit_and_only_in_their_clients_view() {
     grant(&mut ledger, 0, 1);
     let names: Vec<ObjectName> =
         (0..=limits::SUSPECT_OBJECTS_MAX as u64).map(|index| object(LeaseId { incarnation: 0, index }, 1)).collect();
-    ledger.reuse.get_mut(&(repository(1), DOMAIN)).unwrap().wrote(&client(0), &names);
+    ledger.reuse.get_mut(&(repository(1), DOMAIN)).unwrap().queue_segments(&client(0), &names);
     let mut doubt = |objects: Vec<Suspect>| {
         apply(&mut ledger, 1, Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects })
     };
@@ -375,7 +375,7 @@ fn private_suspects_are_exempt_from_the_limit_and_only_in_their_clients_view() {
     let keys = alone(ObjectPrefix::Snapshot(client(0)), 2).chain(alone(ObjectPrefix::Snapshot(client(0)), 3));
     assert_eq!(doubt(keys.map(|key| Suspect { key, is_missing: true }).collect()), Ok(Applied::SuspectMarked(2)));
     assert_eq!(doubt(vec![missing(names[0])]), Ok(Applied::SuspectMarked(3)));
-    let told = |number| ledger.survey(&client(number), &repository(1)).unwrap().doubted;
+    let told = |number| ledger.current_view(&client(number), &repository(1)).unwrap().doubted;
     assert_eq!(told(1).len(), 1);
     assert_eq!(told(0).len(), limits::SUSPECT_SEGMENTS_MAX + limits::SUSPECTS_PRIVATE_MAX + 1);
     // Some suspects were evicted, so the view says that the extent of the loss is unknown.

@@ -64,7 +64,7 @@ pub fn keep_known(roster: &[Orchestrator], known: &[String]) -> Vec<Orchestrator
 
 /// Candidate addresses for an unreachable node that has connected from `from`. Its known ports are tried on that host
 /// as well, because NAT may have changed the source port.
-pub fn around(from: SocketAddr, known: &str) -> String {
+pub fn candidates_from(from: SocketAddr, known: &str) -> String {
     let host = match from {
         SocketAddr::V4(from) => from.ip().to_string(),
         SocketAddr::V6(from) => format!("[{}]", from.ip()),
@@ -81,7 +81,7 @@ pub fn is_agreed(sightings: &BTreeMap<NodeId, String>, at: &str, others: usize) 
 
 /// The address record that an orchestrator should announce, if it differs from its last one (`said`). `named` comes
 /// from its configuration, and `seen` is a newly observed address.
-pub fn news(
+pub fn announcement(
     own: &Orchestrator,
     said: Option<&NodeAddress>,
     named: Option<&str>,

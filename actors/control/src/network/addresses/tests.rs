@@ -59,8 +59,8 @@ fn working_address_survives_a_roster_update() {
 #[test]
 fn one_that_moved_is_looked_for_where_it_calls_from() {
     let from: SocketAddr = "192.0.2.9:41000".parse().unwrap();
-    assert_eq!(around(from, "one.example.org:7300,127.0.0.1:7300"), format!("{NEW},192.0.2.9:41000"));
-    assert_eq!(around("[2001:db8::1]:7300".parse().unwrap(), "[::1]:7300"), "[2001:db8::1]:7300");
+    assert_eq!(candidates_from(from, "one.example.org:7300,127.0.0.1:7300"), format!("{NEW},192.0.2.9:41000"));
+    assert_eq!(candidates_from("[2001:db8::1]:7300".parse().unwrap(), "[::1]:7300"), "[2001:db8::1]:7300");
 }
 
 #[test]
@@ -79,14 +79,14 @@ fn new_address_needs_a_majority_of_sightings() {
 fn address_is_announced_only_when_it_changes() {
     let own = &roster()[0];
     let at_home = own.address.as_str();
-    assert_eq!(news(own, None, None, None), None);
-    assert_eq!(news(own, None, Some(at_home), Some(at_home)), None);
-    let moved = news(own, None, None, Some(NEW)).unwrap();
+    assert_eq!(announcement(own, None, None, None), None);
+    assert_eq!(announcement(own, None, Some(at_home), Some(at_home)), None);
+    let moved = announcement(own, None, None, Some(NEW)).unwrap();
     assert_eq!(moved, said(own, None, Some(NEW)));
-    assert_eq!(news(own, Some(&moved), None, Some(NEW)), None);
-    assert_eq!(news(own, Some(&moved), None, None), None, "nobody has seen it anew");
-    let named = news(own, Some(&moved), Some("one.example.org:7300"), None).unwrap();
+    assert_eq!(announcement(own, Some(&moved), None, Some(NEW)), None);
+    assert_eq!(announcement(own, Some(&moved), None, None), None, "nobody has seen it anew");
+    let named = announcement(own, Some(&moved), Some("one.example.org:7300"), None).unwrap();
     assert_eq!(named, said(own, Some("one.example.org:7300"), Some(NEW)));
-    let back = news(own, Some(&named), None, Some(at_home)).unwrap();
+    let back = announcement(own, Some(&named), None, Some(at_home)).unwrap();
     assert_eq!(back, said(own, None, None));
 }

@@ -38,7 +38,7 @@ pub struct Slot<T> {
     /// Its number, never given again.
     pub number: u64,
     /// The holder that was evicted, if no slot was free.
-    pub instead_of: Option<T>,
+    pub evicted: Option<T>,
 }
 
 /// A peer's source, at the granularity of an organization (`network`) and of one subscriber (`address`).
@@ -82,11 +82,11 @@ impl<T> Slots<T> {
     /// Grants a slot to a peer. Returns `None` if all are occupied and no holder can be evicted.
     pub fn take(&mut self, by: T, address: IpAddr, now: Duration) -> Option<Slot<T>> {
         let from = Origin::of(address);
-        let instead_of = if self.is_full() { self.give_back(self.greediest(from, now)?) } else { None };
+        let instead_of = if self.is_full() { self.give_back(self.eviction_victim(from, now)?) } else { None };
         let number = self.next;
         self.next += 1;
         self.taken.insert(number, Taken { by, from, since: now });
-        Some(Slot { number, instead_of })
+        Some(Slot { number, evicted: instead_of })
     }
 
     /// Frees a slot, and returns its holder if it had one.
@@ -100,7 +100,7 @@ impl<T> Slots<T> {
     }
 
     /// The slot to evict for a newcomer: the oldest eligible one from the origin that holds the most.
-    fn greediest(&self, newcomer: Origin, now: Duration) -> Option<u64> {
+    fn eviction_victim(&self, newcomer: Origin, now: Duration) -> Option<u64> {
         let (mut networks, mut addresses) = (BTreeMap::new(), BTreeMap::new());
         for from in self.taken.values().map(|taken| taken.from).chain([newcomer]) {
             *networks.entry(from.network).or_insert(0_usize) += 1;

@@ -14,7 +14,7 @@ fn v4(network: u8, host: u8) -> IpAddr {
 fn full(max: usize, addresses: &[IpAddr]) -> Slots<usize> {
     let mut places = Slots::new(max);
     for (number, address) in addresses.iter().cycle().take(max).enumerate() {
-        assert_eq!(places.take(number, *address, NOW).unwrap().instead_of, None);
+        assert_eq!(places.take(number, *address, NOW).unwrap().evicted, None);
     }
     places
 }
@@ -22,24 +22,24 @@ fn full(max: usize, addresses: &[IpAddr]) -> Slots<usize> {
 #[test]
 fn new_network_evicts_the_oldest_slot_of_the_largest_holder() {
     let mut places = full(8, &[v4(1, 1), v4(1, 2), v4(2, 1), v4(1, 1)]);
-    assert_eq!(places.take(99, v4(3, 1), NOW).unwrap().instead_of, Some(0));
+    assert_eq!(places.take(99, v4(3, 1), NOW).unwrap().evicted, Some(0));
     assert_eq!(places.taken(), 8);
 }
 
 #[test]
 fn new_address_in_the_same_network_gets_a_slot_at_once() {
     let mut places = full(8, &[v4(1, 1)]);
-    assert_eq!(places.take(99, v4(1, 2), NOW).unwrap().instead_of, Some(0));
+    assert_eq!(places.take(99, v4(1, 2), NOW).unwrap().evicted, Some(0));
 }
 
 #[test]
 fn largest_holder_waits_for_its_oldest_slot_to_expire() {
     let mut places = full(8, &[v4(1, 1)]);
     places.give_back(3);
-    assert_eq!(places.take(99, v4(2, 1), NOW).unwrap().instead_of, None);
+    assert_eq!(places.take(99, v4(2, 1), NOW).unwrap().evicted, None);
     assert_eq!(places.take(99, v4(1, 1), NOW + TERM / 2), None);
     // It evicts its own connection, although another network's is equally old.
-    assert_eq!(places.take(99, v4(1, 1), NOW + TERM).unwrap().instead_of, Some(0));
+    assert_eq!(places.take(99, v4(1, 1), NOW + TERM).unwrap().evicted, Some(0));
 }
 
 #[test]
@@ -65,7 +65,7 @@ proptest! {
         for (number, (network, host, after_ms)) in crowd.into_iter().enumerate() {
             now += Duration::from_millis(after_ms);
             if let Some(place) = places.take(number, v4(network, host), now) {
-                there.retain(|other| Some(*other) != place.instead_of);
+                there.retain(|other| Some(*other) != place.evicted);
                 there.push(number);
             }
             prop_assert_eq!(places.taken(), there.len());

@@ -49,7 +49,7 @@ impl Session {
     pub fn new(ranges: impl IntoIterator<Item = Prefix>, direction: Direction) -> Self {
         let mut session =
             Self { direction, differing: Vec::new(), asked: Vec::new(), calls_left: limits::RECONCILE_CALLS_MAX };
-        session.look_at(ranges.into_iter().collect());
+        session.push_ranges(ranges.into_iter().collect());
         session
     }
 
@@ -99,12 +99,12 @@ impl Session {
                 }
             }
         }
-        self.look_at(smaller);
+        self.push_ranges(smaller);
         Ok(found)
     }
 
     /// Queues these ranges to be visited next.
-    fn look_at(&mut self, mut ranges: Vec<Prefix>) {
+    fn push_ranges(&mut self, mut ranges: Vec<Prefix>) {
         if self.direction == Direction::Up {
             ranges.reverse();
         }

@@ -104,7 +104,7 @@ impl Owners {
 pub struct Assembly {
     arguments: AssemblyArguments,
     sealed_buffers: Arc<Buffers>,
-    sealer: ChunkEncryptor,
+    encryptor: ChunkEncryptor,
     directories: Vec<Directory>,
     /// The pieces of the current file.
     file: ListBuilder<Piece>,
@@ -141,7 +141,7 @@ struct Linked {
 impl Assembly {
     pub fn new(arguments: AssemblyArguments, sealed_buffers: Arc<Buffers>) -> Result<Self, RepoError> {
         Ok(Self {
-            sealer: ChunkEncryptor::new(arguments.keys.domain.codec)?,
+            encryptor: ChunkEncryptor::new(arguments.keys.domain.codec)?,
             arguments,
             sealed_buffers,
             directories: vec![Directory::default()],
@@ -335,7 +335,7 @@ impl Assembly {
         if let Some(known) = self.arguments.known_trees.get(&key) {
             return Ok(known.reference);
         }
-        let (reference, sealed) = self.sealer.encrypt_node(keys, key, &node);
+        let (reference, sealed) = self.encryptor.encrypt_node(keys, key, &node);
         if !self.arguments.left_trees.contains(&reference.id) && self.pending.insert(reference.id) {
             self.trees.writer.push(reference.id, &sealed);
             self.count_new(&reference);

@@ -290,7 +290,7 @@ impl Scanner {
     pub(super) fn cut(&mut self, open: &mut Open, last: bool) {
         while open.uncut < self.filled {
             let Some(len) = self.cutter.cut(&self.filling.data[open.uncut..self.filled], last) else { return };
-            if self.keys.seals_privately(open.metadata.len) {
+            if self.keys.encrypts_privately(open.metadata.len) {
                 self.filling.private.insert(self.filling.chunks.len());
             }
             self.filling.chunks.push(open.uncut..open.uncut + len);

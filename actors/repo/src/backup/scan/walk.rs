@@ -156,7 +156,7 @@ impl Scanner {
     }
 
     /// Reports names that are still listed but cannot be looked up, and counts the rest as vanished.
-    fn tell_unfound(&mut self) {
+    fn report_unfound(&mut self) {
         let unfound = self.stack.last_mut().map(|frame| std::mem::take(&mut frame.unfound)).unwrap_or_default();
         if unfound.is_empty() {
             return;
@@ -183,7 +183,7 @@ impl Scanner {
 
     /// Closes the directory being walked.
     fn leave(&mut self) {
-        self.tell_unfound();
+        self.report_unfound();
         if let Some(omissions) = self.stack.pop().and_then(|frame| frame.omitted.finish()) {
             let len = if let Omissions::Names(digests) = &omissions { size_of_val(&digests[..]) } else { 0 };
             self.item(Item::Omitted(omissions), len);

@@ -305,7 +305,7 @@ impl Examiner {
         // The cached attributes do not touch a mount that hangs.
         let cached = frame.directory.look_cached(valid_name)?;
         let is_dir = cached.kind == Kind::Directory;
-        let (verdict, is_chosen) = self.scope.chooser.look(&relative, is_dir, above.is_chosen);
+        let (verdict, is_chosen) = self.scope.chooser.evaluate(&relative, is_dir, above.is_chosen);
         if verdict == Verdict::Out || entry.is_some() && !is_dir {
             return Ok(Decision::Ignore);
         }

@@ -121,7 +121,7 @@ impl Profile {
 
     /// Merges trust anchors, version floors and domain secrets into the profile on disk, whose keys and consent stay.
     /// Does nothing if another process holds the lock or has replaced the keys.
-    pub fn keep(&mut self, disk: &dyn Disk) -> Result<(), Failure> {
+    pub fn merge_and_save(&mut self, disk: &dyn Disk) -> Result<(), Failure> {
         let Ok(_guard) = disk.lock(LOCK) else { return Ok(()) };
         if let Some(mut kept) = Self::load(disk)? {
             if !kept.keys.is_same(&self.keys) {

@@ -223,7 +223,7 @@ impl Reader for StorageReader {
     }
 
     async fn reading(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError> {
-        Ok(Context { distrust: Arc::default(), ..self.context(snapshot)?.clone() })
+        Ok(Context { damaged: Arc::default(), ..self.context(snapshot)?.clone() })
     }
 
     fn reads_alike(&self, one: &SnapshotRecord, other: &SnapshotRecord) -> bool {

@@ -134,7 +134,7 @@ impl Objects for StoredObjects {
         }
         // The storage may have just recovered, so read once more.
         let read = self.read_now(&path, range).await;
-        self.readable.judged(key, read, self.env.clock.monotonic())
+        self.readable.record_retry(key, read, self.env.clock.monotonic())
     }
 }
 

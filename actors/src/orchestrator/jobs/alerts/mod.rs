@@ -166,7 +166,7 @@ impl Watch {
         match context.log.time() {
             Some(now) => {
                 let is_heard =
-                    |records: &RecordSet, it: &Condition| records.targets().any(|(to, _)| alerts::hears(to, it));
+                    |records: &RecordSet, it: &Condition| records.targets().any(|(to, _)| alerts::is_routed_to(to, it));
                 self.each_client(now, |records, case, health| {
                     let conditions = health.concerns.into_iter().map(|concern| case.condition(records, concern));
                     holding

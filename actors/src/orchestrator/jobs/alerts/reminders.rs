@@ -63,7 +63,7 @@ impl Watch {
         if let Some(time) = time {
             let (holding, took) = self.critical(&mut state.sightings, time).await;
             state.of_clients.note(holding, rank, (began, time));
-            state.of_clients.name_as(&context.log.ledger().read());
+            state.of_clients.adopt_ids(&context.log.ledger().read());
             self.send_reminders(&mut state.of_clients, |it| !context.records.set().read().holds_back(it, time)).await;
             rest = rest.max(took * REST_FACTOR);
         }
@@ -73,7 +73,7 @@ impl Watch {
     /// Ends reminders on a leader, which is not isolated and sends the regular alerts.
     pub(super) async fn end_reminders(&self, state: &mut State) {
         state.of_itself.note(Vec::new(), 0, (self.context.env.clock.monotonic(), self.context.now()));
-        state.of_clients.end_told(self.context.now());
+        state.of_clients.resolve_sent(self.context.now());
         for reminders in [&mut state.of_itself, &mut state.of_clients] {
             self.send_reminders(reminders, |alert| alert.over.is_some()).await;
         }

@@ -43,9 +43,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The retry delay for a failed storage while no storage has a backup, and for a missing secret.
 const AFTER_TROUBLE: Duration = Duration::from_secs(10);
 /// The retry delay for a failed storage once a backup exists.
-const AWAY: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_secs(60);
 /// A failure is reported only after this time, because secrets are missing for a few seconds after a roster change.
-const TOLD_AFTER: Duration = Duration::from_secs(30);
+const REPORT_AFTER: Duration = Duration::from_secs(30);
 
 /// The status of the ledger backups. `None` unless this node is the leader.
 pub type Report = watch::Receiver<Option<BackupStatus>>;
@@ -199,8 +199,10 @@ impl Work {
             let id = done.as_ref().map_or_else(|error| error.id(), |(id, _)| *id);
             let Some(storage) = self.busy.remove(&id) else { continue };
             match done {
-                Ok((_, (place, done))) => self.take_back(storage, place, done),
-                Err(error) => self.take_back(storage, BackupTarget::default(), Done::Failed(error.to_string().into())),
+                Ok((_, (place, done))) => self.handle_result(storage, place, done),
+                Err(error) => {
+                    self.handle_result(storage, BackupTarget::default(), Done::Failed(error.to_string().into()))
+                }
             }
         }
     }
@@ -236,13 +238,13 @@ impl Work {
     }
 
     /// Handles the result of a storage's task.
-    fn take_back(&mut self, storage: RepositoryId, mut place: BackupTarget, done: Done) {
+    fn handle_result(&mut self, storage: RepositoryId, mut place: BackupTarget, done: Done) {
         let now = self.context.env.clock.monotonic();
         match done {
             Done::Tidied => {}
             Done::Failed(Failed { why, bytes }) => {
                 // Retry sooner while there is no backup at all.
-                let rest = if self.newest.is_empty() { AFTER_TROUBLE } else { AWAY };
+                let rest = if self.newest.is_empty() { AFTER_TROUBLE } else { RETRY_DELAY };
                 place.rests_until = now + rest.max(time_for(bytes));
                 self.trouble(Some(storage), Some(why), now);
             }
@@ -272,7 +274,7 @@ impl Work {
 
     /// Publishes the status: the newest backup that all healthy storages have reached, and any lasting failures.
     fn tell(&mut self, now: Duration) {
-        let lasts = |(since, _): &(Duration, Reason)| now.saturating_sub(*since) >= TOLD_AFTER;
+        let lasts = |(since, _): &(Duration, Reason)| now.saturating_sub(*since) >= REPORT_AFTER;
         let is_well = |storage: &RepositoryId| !self.troubles.get(&Some(*storage)).is_some_and(lasts);
         let (said, full, newest) = {
             let records = self.context.records.set().read();
@@ -350,7 +352,7 @@ impl Work {
         let (secrets, missing) = self.secrets(&records);
         self.trouble(None, missing.clone().map(Reason::from), now);
         // A secret that stays missing may be lost, so back up the rest without it.
-        let lasts = self.troubles.get(&None).is_some_and(|(since, _)| now.saturating_sub(*since) >= TOLD_AFTER);
+        let lasts = self.troubles.get(&None).is_some_and(|(since, _)| now.saturating_sub(*since) >= REPORT_AFTER);
         if missing.is_some() && !lasts {
             return None;
         }

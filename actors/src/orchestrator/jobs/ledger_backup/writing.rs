@@ -34,7 +34,7 @@ const LINE_BYTES_PER_SEC: usize = 16 << 10;
 const PUTS_MAX: u32 = 5;
 const PAUSE: Duration = Duration::from_secs(1);
 /// The interval between checks that the earlier volumes still exist.
-const SEEN_EACH: Duration = Duration::from_secs(600);
+const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 const CHECKS_AT_ONCE: usize = 16;
 /// The number of attempts for a check whose outcome is unclear.
 const CHECK_ATTEMPTS_MAX: usize = 3;
@@ -211,7 +211,7 @@ pub async fn write(
             Some((name, len)) => has(env, store, VOLUMES, name, *len).await.ok_or_else(|| NO_ANSWER.to_owned())?,
             None => false,
         };
-        if is_there && now.saturating_sub(seen.0) >= SEEN_EACH {
+        if is_there && now.saturating_sub(seen.0) >= CHECK_INTERVAL {
             seen = (now, seen.1 + 1);
             is_there = before.is_there(env, store).await;
         }

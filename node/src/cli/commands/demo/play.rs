@@ -260,7 +260,7 @@ impl Player {
             path: None,
             target: target.into(),
             options: RestoreOptions::default(),
-            means: JobLimits::default(),
+            limits: JobLimits::default(),
         };
         let started = clock.monotonic();
         let shown = Shown { verb: "restoring", moved: "fetched", bytes_total: None };
@@ -287,8 +287,8 @@ fn request(sources: &[PathBuf], description: &str) -> BackupRequest {
         host: "demo-client".into(),
         description: description.into(),
         tags: Vec::new(),
-        means: JobLimits::default(),
-        stamina: client::RetryPolicy::default(),
+        limits: JobLimits::default(),
+        retry_policy: client::RetryPolicy::default(),
         overrides: Default::default(),
     }
 }

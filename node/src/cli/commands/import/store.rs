@@ -44,7 +44,7 @@ pub async fn store(
         stream: Some(Stream::import(origin, entries)),
         description,
         tags,
-        stamina: RetryPolicy { me, contention: Contention::Wait, ..RetryPolicy::default() },
+        retry_policy: RetryPolicy { me, contention: Contention::Wait, ..RetryPolicy::default() },
         ..BackupRequest::by_policy(host)
     };
     let progress = Arc::new(Progress::new(!output.is_json()));

@@ -71,7 +71,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         if !choose::confirmed(output, args.yes, &would, Report::Preview { client: profile.client().to_string() }) {
             return Ok(false);
         }
-        recovery.succeed(env, args.new_kit, &lock_holder()).await.map_err(again).map(|_| true)
+        recovery.replace_keys(env, args.new_kit, &lock_holder()).await.map_err(again).map(|_| true)
     };
     let rotated: Result<bool, CliError> = Box::pin(rotated).await;
     if !matches!(rotated, Ok(true)) {

@@ -67,7 +67,7 @@ pub struct Files<'a> {
 impl Files<'_> {
     fn request(&self, snapshot: SnapshotRecord, selection: Selection) -> RestoreRequest {
         let options = RestoreOptions { selection, ..self.options.clone() };
-        RestoreRequest { snapshot, path: None, target: self.target.into(), options, means: JobLimits::default() }
+        RestoreRequest { snapshot, path: None, target: self.target.into(), options, limits: JobLimits::default() }
     }
 
     /// Fails if any of the snapshots has a file that exists in the target.

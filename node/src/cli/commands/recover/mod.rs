@@ -196,7 +196,7 @@ async fn take_over(
         return Ok(false);
     }
     if let Some(recovery) = recovery {
-        recovery.succeed(env, args.new_kit, &lock_holder()).await.map_err(again)?;
+        recovery.replace_keys(env, args.new_kit, &lock_holder()).await.map_err(again)?;
         advise(&recovery, args, output);
     }
     Ok(true)

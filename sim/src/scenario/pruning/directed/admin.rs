@@ -67,7 +67,7 @@ impl Director<'_> {
     /// Returns all snapshots of a client with their marks.
     pub fn review(&mut self, member: Member) -> anyhow::Result<SnapshotReview> {
         self.admin("snapshot list --forgotten", move |it| async move {
-            Ok(it.me.persist(|| it.operator.review_snapshots(member.id, None)).await?)
+            Ok(it.me.retry(|| it.operator.review_snapshots(member.id, None)).await?)
         })
     }
 

@@ -105,7 +105,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
 fn leader(director: &mut Director<'_>) -> anyhow::Result<Node> {
     director.admin("cluster status", |it| async move {
         loop {
-            let all = it.me.persist(|| it.operator.status()).await?;
+            let all = it.me.retry(|| it.operator.status()).await?;
             let leading =
                 all.iter().find(|(node, status)| status.as_ref().is_ok_and(|it| it.leader == Some(node.voter)));
             let number = (0..ORCHESTRATORS).find(|it| leading.is_some_and(|(node, _)| node.name == format!("o{it}")));

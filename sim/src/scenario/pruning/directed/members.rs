@@ -163,8 +163,8 @@ impl Director<'_> {
         let job = self.start(member.node, "taking a lease", move |me| async move {
             let (client, attempt) = (person::open(&me).await?, AttemptId(me.env.rng.array()));
             let grant = wire::Grant { repository, lineage: LineageId([1; 16]), attempt, after: None };
-            let lease: Lease = me.persist(|| client.link().call(grant.clone())).await?;
-            me.persist(|| client.link().call(wire::Close { lease: lease.id })).await?;
+            let lease: Lease = me.retry(|| client.link().call(grant.clone())).await?;
+            me.retry(|| client.link().call(wire::Close { lease: lease.id })).await?;
             client.close().await?;
             Ok(lease)
         });
@@ -196,7 +196,7 @@ async fn back_up(me: &Player<Script>, repository: RepositoryId, part_bytes: u64)
         }
     };
     ensure!(outcome.problems.count == 0, "{:?}", outcome.problems);
-    while !me.persist(|| client.link().call(wire::GetView { repository })).await?.own.is_empty() {
+    while !me.retry(|| client.link().call(wire::GetView { repository })).await?.own.is_empty() {
         me.pause().await;
     }
     client.close().await?;
@@ -207,7 +207,7 @@ async fn back_up(me: &Player<Script>, repository: RepositoryId, part_bytes: u64)
 async fn close_leases(me: &Player<Script>) -> anyhow::Result<Infallible> {
     loop {
         let (lease, client) = (me.told(|script| script.close).await, Client::open(&me.env, Pace::Busy)?);
-        me.persist(|| client.link().call(wire::Close { lease })).await?;
+        me.retry(|| client.link().call(wire::Close { lease })).await?;
         client.close().await?;
         me.script().close = None;
     }
@@ -219,7 +219,7 @@ fn open_without_cache(me: &Player<Script>) -> anyhow::Result<Client> {
 
 async fn restore(me: Player<Script>, id: SnapshotId) -> anyhow::Result<()> {
     let mut client = open_without_cache(&me)?;
-    let snapshots = me.persist(|| client.snapshots()).await?;
+    let snapshots = me.retry(|| client.snapshots()).await?;
     let snapshot = snapshots.iter().find(|it| it.id == id).with_context(|| format!("{id} is not listed"))?;
     while let Err(error) = person::restore(&me, &mut client, snapshot, &format!("/{}/{id}", me.info.life)).await {
         ensure!(error.may_retry(), "{error:#}");
@@ -230,12 +230,12 @@ async fn restore(me: Player<Script>, id: SnapshotId) -> anyhow::Result<()> {
 
 async fn verify(me: Player<Script>, repository: RepositoryId, deleted: BTreeSet<ObjectName>) -> anyhow::Result<()> {
     let mut client = open_without_cache(&me)?;
-    let snapshots = me.persist(|| client.snapshots()).await?;
+    let snapshots = me.retry(|| client.snapshots()).await?;
     while let Err(error) = person::verify(&mut client, &snapshots, ReadData::All).await {
         ensure!(error.may_retry(), "I15: {error:#}");
         me.pause().await;
     }
-    let view = me.persist(|| client.link().call(wire::GetView { repository })).await?;
+    let view = me.retry(|| client.link().call(wire::GetView { repository })).await?;
     let suspect = view.doubted.iter().find(|object| deleted.contains(&object.name));
     ensure!(suspect.is_none(), "I16: an object that a prune has deleted counts as damage: {suspect:?}");
     Ok(client.close().await?)

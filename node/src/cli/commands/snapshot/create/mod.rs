@@ -169,8 +169,8 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         host: host_name(),
         description: args.description,
         tags: args.tags,
-        means: JobLimits::default(),
-        stamina: stamina(&args.retry),
+        limits: JobLimits::default(),
+        retry_policy: stamina(&args.retry),
         overrides,
     };
     let (is_by_policy, overridden) = (request.sources.is_empty(), policy_text::lines(&request.overrides));
@@ -195,7 +195,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         }
         let ran = Box::pin(session.client.run(request, progress.clone(), cancel.clone())).await?;
         if ran.is_noted
-            && let Err(failure) = session.client.tell_runs().await
+            && let Err(failure) = session.client.record_runs().await
         {
             tracing::debug!(%failure, "the run could not be reported to the orchestrators");
         }

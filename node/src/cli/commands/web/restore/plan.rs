@@ -69,7 +69,7 @@ impl Plan {
                 .option("--overwrite", if options.overwrite == Overwrite::Always { "always" } else { "if-changed" });
         }
         let snapshot = item.snapshot.clone();
-        let request = RestoreRequest { snapshot, path: Some(source), target, options, means: JobLimits::default() };
+        let request = RestoreRequest { snapshot, path: Some(source), target, options, limits: JobLimits::default() };
         Ok(Self { request, destination, unwritable, command })
     }
 }
