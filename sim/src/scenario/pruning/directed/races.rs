@@ -64,11 +64,16 @@ fn fence_covers_a_run_of_several_segments(director: &mut Director<'_>, member: M
     director.forget_except(member, &[kept.id])?;
     let rows = probe::limit(Limit::PublishedSegmentRows, usize::MAX);
     limit_segment_rows(2);
+    let segments = |director: &Director<'_>| director.objects(|key, _| matches!(key.place, ObjectPrefix::Index(_)));
+    let earlier = segments(director);
     // This publishes all packs as one run.
     director.order(PruneAction::Reindex)?;
     director.await_pruning(is_idle)?;
+    let run: Vec<String> = segments(director).into_iter().filter(|it| !earlier.contains(it)).collect();
     director.prune()?;
     limit_segment_rows(rows);
+    let left = segments(director);
+    ensure!(!run.iter().all(|it| left.contains(it)), "I13: an index run that names deleted packs was not replaced");
     let made = director.back_up(member, &garbage)?;
     director.restore(member, made.id)?;
     director.restore(member, kept.id)
