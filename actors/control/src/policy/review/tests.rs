@@ -173,7 +173,7 @@ fn fields_added_after_the_first_release_name_their_version() {
         action_timeout verify verify_read overdue notify least_version wanted_version upgrade upgrade_from \
         upgrade_timeout tags";
     // Only orchestrators apply retention and quotas, so a client's version does not matter for them.
-    for field in FIELDS.iter().filter(|it| !crate::retention::is_field(it.name) && !crate::quota::is_field(it.name)) {
+    for field in FIELDS.iter().filter(|it| !crate::retention::depends_on(it.name) && !crate::quota::is_field(it.name)) {
         match &field.since {
             Some(since) => _ = Version::parse(since.version).unwrap(),
             None => assert!(released.split(' ').any(|name| name == field.name), "{} needs `since`", field.name),
