@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_as_the_same() {
+    fn policy_text_round_trips() {
         let odd = "nice = 5\nwindows.only = []\nfixed = ['nice']\n[path.'/a \"b\"']\nexclude = { add = ['\\#x'], remove = ['y'] }";
         for text in PRESETS.map(|(_, text)| text).into_iter().chain([odd]) {
             let layer = read(text).unwrap();

@@ -29,8 +29,7 @@ use super::{
 };
 use crate::proxy::Proxy;
 
-/// How long an unused connection is kept: shorter than servers keep theirs, so
-/// that a request seldom meets one that is being closed.
+/// The idle timeout. It is shorter than that of servers, so that a request seldom gets a closing connection.
 const IDLE: Duration = Duration::from_secs(20);
 /// Unused connections that a client keeps.
 pub const CLIENT_POOL_MAX: usize = 8;
@@ -40,17 +39,15 @@ pub const ORCHESTRATOR_POOL_MAX: usize = 24;
 const CONNECT: Duration = Duration::from_secs(10);
 /// Longest wait for a byte.
 const STALL: Duration = Duration::from_secs(STORE_STALL_SECS_MAX);
-/// What HTTP, TLS and the kernel take of a body before any of it arrives.
+/// The bytes of a body that HTTP, TLS and the kernel may buffer before any reach the server.
 const BUFFERED_BYTES_MAX: usize = 1 << 20;
 
 /// The longest `Retry-After` that is obeyed. A request waits for it with its ticket in hand, which must not expire.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(120);
 
-/// The way to one storage.
+/// The connection pool for one storage.
 pub struct StorageConnection {
-    /// Where it is.
     pub place: Arc<BucketLocation>,
-    /// What requests are made of.
     pub http: Client,
     clock: Arc<dyn Clock>,
     /// The time before which the storage wants no request, by the monotonic clock.
@@ -130,7 +127,7 @@ impl StorageConnection {
         self.expiring.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// What comes of waiting for a byte, unless that takes too long.
+    /// Awaits `wait`, with a timeout of `STALL`.
     pub async fn soon<T>(&self, what: &str, wait: impl Future<Output = T>) -> Result<T, StoreError> {
         match select(pin!(wait), self.clock.sleep(STALL)).await {
             Either::Left((done, _)) => Ok(done),
@@ -138,7 +135,7 @@ impl StorageConnection {
         }
     }
 
-    /// What it means that a request got no answer.
+    /// Converts a transport error.
     pub fn broken(&self, what: &str, error: &(dyn std::error::Error + 'static)) -> StoreError {
         match certificate_errors::reason(&self.place, error) {
             Some(reason) => StoreError::Invalid { reason },
@@ -146,8 +143,8 @@ impl StorageConnection {
         }
     }
 
-    /// Returns when `progress`, which ends at `len`, has not moved for `STALL`. What was taken last waits in
-    /// buffers, and has the time that it needs on a slow line.
+    /// Returns when `progress`, which ends at `len`, has not moved for `STALL`. The last buffered bytes get extra time
+    /// to drain over a slow link.
     pub async fn stalled(&self, progress: &AtomicUsize, len: usize) {
         let mut seen = progress.load(Relaxed);
         loop {
@@ -176,7 +173,7 @@ fn retry_after(value: &str, now_ms: u64) -> Option<Duration> {
     })
 }
 
-/// Nothing came for too long.
+/// The error for a stalled transfer.
 pub fn silent(what: &str) -> StoreError {
     let reason = format!("no data was transferred for {STORE_STALL_SECS_MAX} seconds");
     StoreError::Unclear { what: what.to_string(), reason }
@@ -186,7 +183,7 @@ fn client(place: &BucketLocation, roots: TlsRootStore, proxy: &Proxy, pool_max: 
     let builder = proxy
         .apply(Client::builder(&place.origin))
         .client_name("nuthatch")
-        // After a broken PUT the caller looks before it tries again.
+        // After a failed PUT, the caller checks whether the object exists before it retries.
         .retry_policy(RetryPolicy::disabled())
         .redirect_policy(RedirectPolicy::none())
         .default_status_policy(StatusPolicy::Response)
@@ -198,7 +195,7 @@ fn client(place: &BucketLocation, roots: TlsRootStore, proxy: &Proxy, pool_max: 
     place.authorities.iter().fold(builder, |builder, authority| builder.tls_root_ca_der(authority.clone())).build()
 }
 
-/// How long a transfer of this many bytes may take in all.
+/// The total timeout for a transfer of `len` bytes.
 pub fn time_for(len: u64) -> Duration {
     STALL + Duration::from_secs(len / STORE_BYTES_PER_SEC_MIN)
 }

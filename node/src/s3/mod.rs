@@ -121,9 +121,8 @@ impl S3Storages {
         Box::pin(upload_form::detect(self, storage, credential)).await.is_ok_and(|form| form != UploadForm::of(storage))
     }
 
-    /// Tries what a storage really enforces, with the credential that is to be used.
-    /// `random` makes the names of what it writes, and deletes again, fresh. An error
-    /// means that the storage cannot be used at all.
+    /// Tests which guarantees a storage enforces with this credential. `random` makes the names of the temporary
+    /// objects unique. An error means that the storage is unusable.
     pub async fn probe(
         &self,
         storage: &Storage,

@@ -43,11 +43,11 @@ use super::{
     ticketed_store::S3TicketedStore,
 };
 
-/// Objects asked for on one page of a listing: what every S3 grants.
+/// The page size of a listing, which every S3 server allows.
 pub(super) const PAGE_KEYS: u32 = 1000;
 /// Pages in a row with nothing on them.
 pub(super) const EMPTY_PAGES_MAX: u32 = 10_000;
-/// How long a request of one's own is good for: as far as clocks may be apart.
+/// The validity of this store's own pre-signed requests. It covers the permitted clock skew.
 const OWN_REQUEST: Duration = Duration::from_secs(PUT_TICKET_SECS);
 
 /// The time for which a store that retries repeats one request, and its first pause. Each pause is twice the one before.
@@ -55,7 +55,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const RETRIES_MAX: u32 = 6;
 
-/// The orchestrator's half of one storage.
+/// Access to one storage with its credential.
 pub struct S3ObjectStore {
     pub(super) line: Arc<StorageConnection>,
     pub(super) signer: TicketSigner,
@@ -68,7 +68,7 @@ pub struct S3ObjectStore {
 }
 
 impl S3ObjectStore {
-    /// Connects when there is something to ask.
+    /// Creates a store that connects on first use.
     pub fn new(
         place: Arc<BucketLocation>,
         credential: &StorageCredential,
@@ -124,8 +124,7 @@ impl S3ObjectStore {
         }
     }
 
-    /// Makes one request of a key, or with an empty one of the bucket itself. The
-    /// answer has at most `len` bytes.
+    /// Sends a request for a key, or for the bucket if the key is empty. The response has at most `len` bytes.
     pub(super) async fn ask(
         &self,
         what: &str,
@@ -138,7 +137,7 @@ impl S3ObjectStore {
         self.send(what, || self.line.http.request(method.clone(), url.clone()), len).await
     }
 
-    /// Writes over an object, if the credential may; whether it may.
+    /// Tries to overwrite an object, and returns whether that was allowed.
     pub(super) async fn overwrite(&self, path: &str, body: Bytes) -> Result<bool, StoreError> {
         // A bucket that demands a checksum would refuse a pre-signed upload for that reason alone.
         let mut place = BucketLocation::clone(&self.line.place);
@@ -227,7 +226,7 @@ impl S3ObjectStore {
     }
 }
 
-/// What signs requests for this storage.
+/// Builds the client that pre-signs requests.
 fn signer(place: &BucketLocation, credential: &StorageCredential) -> Result<s3::Client, StoreError> {
     let unusable = |error: s3::Error| failure_of(&place.endpoint, &error);
     let style = if place.virtual_host { s3::AddressingStyle::VirtualHosted } else { s3::AddressingStyle::Path };
@@ -293,7 +292,7 @@ impl ObjectStore for S3ObjectStore {
     }
 
     async fn put_hashed(&self, path: &str, body: Bytes, hash: &Sha256) -> Result<(), StoreError> {
-        // By a ticket of its own: the s3 crate's put cannot say that nothing may exist there.
+        // Use a ticket, because the s3 crate's put cannot send `If-None-Match`.
         let ticket = self.signer.put(path, body.len() as u64, hash, self.clock.now())?;
         let is_repeated = AtomicBool::new(false);
         let put = || async {

@@ -12,8 +12,7 @@ pub const BODY_LIMIT: &str = "The server, or a reverse proxy before it, limits t
 const USAGE_LIMIT: &str = "The provider limits downloads or requests. Raise that limit, or wait until it is reset. \
     Deleting backups does not help";
 
-/// What one answer means that is not a success. `code` and `message` are those of
-/// S3's error document, as far as there is one.
+/// Classifies an error response. `code` and `message` come from S3's error document, if there is one.
 pub fn failure(what: &str, status: u16, code: Option<&str>, message: Option<&str>) -> StoreError {
     let what = what.to_string();
     let answer = text(status, code, message);
@@ -72,14 +71,14 @@ pub fn is_transient(status: u16) -> bool {
     matches!(failure("", status, None, None), StoreError::Unclear { .. }) && status >= 400
 }
 
-/// What an error document that stands in an answer's body means.
+/// Classifies a response by the error document in its body.
 pub fn failure_in(what: &str, status: u16, body: &[u8]) -> StoreError {
     let body = String::from_utf8_lossy(body);
     let (code, message) = (element(&body, "Code"), element(&body, "Message"));
     failure(what, status, code.as_deref(), message.as_deref())
 }
 
-/// What a failure of the `s3` crate means.
+/// Converts an error of the `s3` crate.
 pub fn failure_of(what: &str, error: &s3::Error) -> StoreError {
     match error {
         s3::Error::Api { status, code, message, .. } | s3::Error::RateLimited { status, code, message, .. } => {
@@ -92,7 +91,7 @@ pub fn failure_of(what: &str, error: &s3::Error) -> StoreError {
     }
 }
 
-/// The answer did not come, or not whole.
+/// The error for a missing or truncated response.
 pub fn unclear(what: &str, error: &dyn std::error::Error) -> StoreError {
     let mut reason = error.to_string();
     let mut source = error.source();
@@ -106,8 +105,7 @@ pub fn unclear(what: &str, error: &dyn std::error::Error) -> StoreError {
     StoreError::Unclear { what: what.to_string(), reason: clean(&without_paths(&reason)) }
 }
 
-/// Addresses down to the host: the path stands in the error already, and the query of a
-/// read ticket is a signature.
+/// Cuts URLs after the host: the error already has the path, and a read ticket's query is a signature.
 fn without_paths(text: &str) -> String {
     let words = text.split(' ').map(|word| match word.split_once("://") {
         Some((scheme @ ("http" | "https"), rest)) => {
@@ -144,7 +142,7 @@ fn text(status: u16, code: Option<&str>, message: Option<&str>) -> String {
     }
 }
 
-/// What to do about an answer, where that is known.
+/// The remedy for an error response, if one is known.
 fn advice(status: u16, code: &str) -> Option<&'static str> {
     Some(match (status, code) {
         (_, "InvalidAccessKeyId" | "NotSignedUp") => {
@@ -184,7 +182,7 @@ fn advice(status: u16, code: &str) -> Option<&'static str> {
     })
 }
 
-/// A server's words, fit for a terminal and a log.
+/// Truncates a server's message and replaces its control characters.
 pub fn clean(words: &str) -> String {
     words.chars().map(|c| if c.is_control() { ' ' } else { c }).take(TEXT_CHARS_MAX).collect()
 }
@@ -261,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_be_done_is_said() {
+    fn errors_include_advice() {
         for (status, code, words) in [
             (403, "InvalidAccessKeyId", "access key"),
             (403, "SignatureDoesNotMatch", "secret key"),

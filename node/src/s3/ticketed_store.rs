@@ -28,7 +28,7 @@ use super::{
     response::{failure_in, unclear, upload_failure},
 };
 
-/// The client's half of one storage.
+/// A client's access to one storage, by tickets.
 pub struct S3TicketedStore(pub Arc<StorageConnection>);
 
 impl S3TicketedStore {

@@ -64,7 +64,7 @@ impl Clock for Late {
     }
 }
 
-/// What a server does with every connection.
+/// The mock server's behaviour on each connection.
 #[derive(Clone, Copy)]
 enum Says {
     /// Answers, then closes it.
@@ -73,7 +73,7 @@ enum Says {
     InTurn(&'static [&'static str]),
     /// Answers, and keeps it open.
     Part(&'static str),
-    /// Listens.
+    /// Never answers.
     Nothing,
 }
 
@@ -133,7 +133,7 @@ impl Server {
         self.ticketed.get(&self.store.mint_get("a", now()).unwrap(), range).await
     }
 
-    /// How each kind of request fails, by client and orchestrator.
+    /// The error of each kind of client and orchestrator request.
     async fn all(&self) -> Vec<(&'static str, StoreError)> {
         vec![
             ("put", self.put().await),
@@ -232,7 +232,7 @@ async fn a_body_that_does_not_go_on_is_given_up() {
             "{error:?}"
         );
     }
-    // A refusal counts although its words never come.
+    // A refusal counts even if its body never arrives.
     let says = Says::Part("HTTP/1.1 403 No\r\ncontent-length: 100\r\n\r\n<Err");
     let error = server(says, late()).await.get(None).await.unwrap_err();
     assert!(matches!(error, StoreError::Refused { .. }), "{error:?}");
@@ -246,7 +246,7 @@ async fn a_redirect_is_a_refusal_and_is_not_followed() {
 }
 
 #[tokio::test]
-async fn what_is_short_long_or_elsewhere_is_noticed() {
+async fn truncated_oversized_and_wrong_range_responses_fail() {
     let cut = saying("HTTP/1.1 200 OK\r\ncontent-length: 10\r\n\r\n0123").await;
     assert!(matches!(cut.get(None).await, Err(StoreError::Unclear { .. })));
     let endless = saying("HTTP/1.1 200 OK\r\ncontent-length: 99999999999\r\n\r\n0123").await;
@@ -281,7 +281,7 @@ async fn a_listing_that_does_not_go_on_is_not_followed_for_ever() {
 
 #[tokio::test]
 async fn a_listing_goes_on_behind_an_empty_page() {
-    // Where much was deleted, a storage looks at so many names, finds none that is left, and says so.
+    // After many deletions, a storage may return an empty page that is not the last.
     let pages = [
         ("true", "<NextContinuationToken>t</NextContinuationToken>"),
         ("true", "<NextContinuationToken>u</NextContinuationToken>"),

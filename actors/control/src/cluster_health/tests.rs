@@ -48,7 +48,7 @@ fn orchestrator(number: u8) -> Orchestrator {
     }
 }
 
-/// Three that are well.
+/// Three healthy orchestrators.
 fn well() -> Roster {
     let orchestrators: Vec<Orchestrator> = (1..=3).map(orchestrator).collect();
     let root = Signer::from_seed(&[99; 32]);
@@ -104,7 +104,7 @@ fn change(change: impl Fn(usize, &mut NodeStatus)) -> Findings {
     look(&roster, &answers(&roster), UnixMillis(NOW))
 }
 
-/// Nobody has heard these for a while.
+/// Takes these orchestrators offline.
 fn silence(roster: &mut Roster, silent: &[usize]) {
     for (place, (_, status)) in roster.nodes.iter_mut().enumerate() {
         match status {
@@ -120,7 +120,7 @@ fn without(silent: &[usize]) -> Findings {
     look(&roster, &answers(&roster), UnixMillis(NOW))
 }
 
-/// What all who answer say of themselves, if they are well.
+/// Healthy answers from every reachable orchestrator.
 fn answers(roster: &Roster) -> Answers {
     let disk = DiskSpaceReport { place: "/var/lib/nuthatch".into(), free: 20 << 30, total: 40 << 30 };
     let examination = NodeDiagnostics { disk: Some(disk), unreachable: vec![] };
@@ -131,7 +131,7 @@ fn answers(roster: &Roster) -> Answers {
     }
 }
 
-/// What is found if these examinations say otherwise.
+/// The findings after `change` has edited each node's diagnostics.
 fn examine(change: impl Fn(usize, &mut NodeDiagnostics)) -> Findings {
     let roster = well();
     let mut answers = answers(&roster);
@@ -198,13 +198,13 @@ fn inspections(roster: &Roster) -> Vec<Result<Inspection, Failure>> {
     roster.nodes.iter().map(inspect).collect()
 }
 
-/// All who answer speak the level of the log, and no more.
+/// Every reachable orchestrator supports the active cluster version and no later one.
 fn speeches(roster: &Roster) -> Vec<Result<SupportedVersions, Failure>> {
     let speech = SupportedVersions { levels: ClusterVersions { first: 1, last: 2 }, active: Some(2), statement: None };
     roster.nodes.iter().map(|(_, status)| status.clone().map(|_| speech.clone())).collect()
 }
 
-/// What is found if the log is at a level, and the programs speak up to these; 0 is silent.
+/// The findings at cluster version `active`, given each node's highest supported version (0 for no answer).
 fn speaking(active: u8, last: [u8; 3]) -> Findings {
     let roster = well();
     let speech = |last| match last {
@@ -217,7 +217,7 @@ fn speaking(active: u8, last: [u8; 3]) -> Findings {
 }
 
 #[test]
-fn who_holds_an_upgrade_back_is_named() {
+fn orchestrator_that_blocks_an_upgrade_is_named() {
     assert_eq!(speaking(1, [1, 1, 1]), Findings::default());
     assert_eq!(speaking(1, [2, 2, 2]), Findings::default(), "it is about to rise");
     assert_eq!(speaking(2, [2, 2, 0]), Findings::default(), "nothing waits for the silent one");
@@ -226,7 +226,7 @@ fn who_holds_an_upgrade_back_is_named() {
     warns(&speaking(2, [2, 2, 1]), &["o3 cannot take part", "version is 2", "supports 1 to 1", "Upgrade"]);
 }
 
-/// What is found if one gives no status, and says this of itself; or the first, if none.
+/// The findings if `silent` nodes return no status. `change` edits the inspection of the first of them, or node 0.
 fn inspect(silent: &[usize], change: impl Fn(&mut Inspection)) -> Findings {
     let mut roster = well();
     let mut answers = answers(&roster);
@@ -236,7 +236,7 @@ fn inspect(silent: &[usize], change: impl Fn(&mut Inspection)) -> Findings {
 }
 
 #[test]
-fn what_a_node_finds_wrong_with_itself_is_said() {
+fn self_reported_issues_become_findings() {
     let unfit = inspect(&[2], |seen| {
         (seen.readiness, seen.why) =
             (Readiness::Unfit, "its files are copies: add it again with --replace NAME".into());
@@ -268,7 +268,7 @@ fn warns(findings: &Findings, words: &[&str]) {
 }
 
 #[test]
-fn what_the_others_hear_is_not_to_be_replaced() {
+fn replacement_is_not_advised_if_peers_reach_the_node() {
     let mut roster = well();
     roster.nodes[1].1 = Err(Failure::retry("cannot reach it: no answer"));
     let findings = look(&roster, &answers(&roster), UnixMillis(NOW));
@@ -300,7 +300,7 @@ fn without_a_leader_nothing_is_decided() {
 }
 
 #[test]
-fn what_differs_is_said() {
+fn status_anomalies_cause_warnings() {
     warns(&change(|place, status| status.clock.0 += 90_000 * (place == 2) as u64), &["o3's", "90 s ahead", "NTP"]);
     let years = |place: usize| YEAR * 10 * (place == 0) as u64;
     warns(&change(|place, status| status.clock.0 -= years(place)), &["o1's clock is 315360000 s behind", "redirects"]);

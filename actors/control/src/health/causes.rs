@@ -5,7 +5,7 @@ use protocol::replicated::Cause;
 const DIAGNOSE: &str =
     "For details, run `nuthatch order diagnose CLIENT`, or `nuthatch schedule status` on the machine.";
 
-/// What happened, and what to do. `CLIENT` stands for its name.
+/// The description and advice for a cause. `CLIENT` is a placeholder for the client's name.
 pub fn words(cause: Cause) -> (&'static str, &'static str) {
     match cause {
         Cause::UNREACHABLE => (

@@ -13,12 +13,12 @@ fn concern(kind: &str, severity: Severity, text: String, advice: String) -> Heal
     HealthIssue { kind: kind.into(), severity, text, advice }
 }
 
-/// Something about the cluster, of which `cluster status` knows more.
+/// A cluster issue whose advice refers to `cluster status`.
 pub fn of_cluster(kind: &str, severity: Severity, text: &str) -> HealthIssue {
     concern(kind, severity, text.into(), "For details and next steps, run `nuthatch cluster status`.".into())
 }
 
-/// The ledger says of a client's backups what the storage or the clocks do not bear out.
+/// The storage or the clocks contradict the ledger's record of a client's newest snapshot.
 pub fn unfounded() -> HealthIssue {
     let text = "The client's newest snapshot in the ledger has no matching signed commit in the storage, or is dated \
                 in the future.";
@@ -39,7 +39,7 @@ pub fn unseen(overdue: Duration) -> HealthIssue {
     concern("late", Severity::Critical, text, advice.into())
 }
 
-/// The leader of this name, if it is in the roster still, has handed over a ledger with so many contradictions.
+/// A leader sent a ledger with `count` contradictions. `by` is its name, if it is still in the roster.
 pub fn forged(by: Option<&str>, at: UnixMillis, first: &str, count: u64) -> HealthIssue {
     let (by, at) = (by.unwrap_or("a former orchestrator"), at.utc());
     let more = if count > 1 { format!(", and {} more", count - 1) } else { String::new() };
@@ -60,7 +60,7 @@ pub fn copied_orchestrator(name: &str, at: &SocketAddr) -> HealthIssue {
     concern("copied", Severity::Warning, text, advice.into())
 }
 
-/// Alerts do not arrive at the target of this name. Why they do not may tell where it is, which is for admins.
+/// Alert delivery to a target fails. The error is omitted: it may reveal the address, which only admins may see.
 pub fn unreached(target: &str) -> HealthIssue {
     let text = format!("Alerts cannot be delivered to {target:?}. Delivery is being retried.");
     concern(

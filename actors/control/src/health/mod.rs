@@ -1,7 +1,7 @@
 //! Client health checks. They are evaluated only here, so that the command line, metrics and alerts agree.
 //!
-//! Invariant: whether a client is late follows from the ledger and its policy alone. What it reports can add a concern
-//! or a reason, and takes none away; and a failure that it has reported is over with the next snapshot that shows so.
+//! Invariant: lateness depends only on the ledger and the policy. A client's report can add a health issue or a reason,
+//! but never remove one. A reported failure ends with the next snapshot that shows recovery.
 
 mod causes;
 pub mod issues;
@@ -30,7 +30,7 @@ use crate::{
     units::duration_text,
 };
 
-/// The kinds of concerns about clients, and then those about the cluster.
+/// The kinds of health issues: first those of clients, then those of the cluster.
 pub const KINDS: [&str; 27] = [
     "late",
     "damaged",
@@ -60,15 +60,15 @@ pub const KINDS: [&str; 27] = [
     "archived",
     "lifecycle",
 ];
-/// How long a client may be without a recovery kit before somebody should look.
+/// The time after which a missing recovery kit needs attention.
 const KIT_SECS: u64 = 24 * 3600;
 /// The time for which admins are warned that an owner has forgotten snapshots.
 const OWNER_ALERT_SECS: u64 = 24 * 3600;
 
-/// After so long a resident client tells the same again: orchestrators may have lost it, and know by it that it is there.
+/// An agent repeats an unchanged report at this interval, as a heartbeat and in case orchestrators have lost it.
 pub const REPORT_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 
-/// What a client's policies come to.
+/// A client's effective policy.
 #[derive(Debug)]
 pub struct Terms {
     /// All fields.
@@ -78,25 +78,25 @@ pub struct Terms {
     central: Vec<semver::Version>,
 }
 
-/// Judges clients. Few of them have policies of their own, so what these come to is kept.
+/// Evaluates client health. Effective policies are cached, because most clients share theirs.
 #[derive(Debug, Default)]
 pub struct Judge(BTreeMap<Vec<Hash>, Arc<Terms>>);
 
-/// What is known of one client.
+/// The inputs of one client's health checks.
 struct Case<'a> {
     name: &'a str,
     enrollment: &'a Enrollment,
     terms: &'a Terms,
     protection: Protection,
-    /// What it has said last.
+    /// Its latest report.
     report: Option<&'a ClientReport>,
-    /// When it has said that.
+    /// The time of that report.
     heard: Option<UnixMillis>,
-    /// When its last snapshot by policy was made, if several others were since: one may not have been told of yet.
+    /// The time of its last snapshot by policy, if several followed it. A single one may not be reported yet.
     by_policy: Option<UnixMillis>,
-    /// Whether it has made a snapshot since it told of its last backup, and that shows that what it told is over.
+    /// Whether a snapshot made after the last reported backup shows that the reported failure is over.
     has_recovered: bool,
-    /// Since when its backups by policy fail.
+    /// The time since which its backups by policy have failed.
     failing: Option<UnixMillis>,
     joined: UnixMillis,
     is_at_work: bool,
@@ -104,7 +104,7 @@ struct Case<'a> {
 }
 
 impl Judge {
-    /// How a client is, and by which terms. None if it was revoked for good: nobody expects backups of it.
+    /// A client's health and effective policy. None if it is permanently revoked, so that no backups are expected.
     pub fn health(
         &mut self,
         records: &RecordSet,
@@ -218,7 +218,7 @@ impl Judge {
         terms.clone()
     }
 
-    /// Forgets what policies come to, if that has become much.
+    /// Clears the policy cache if it has grown too large.
     pub fn tidy(&mut self) {
         if self.0.len() > 4096 {
             self.0.clear();
@@ -232,7 +232,7 @@ fn is_of_policy(report: &ClientReport) -> bool {
     report.next_run.is_some() && report.backup.and_then(|run| run.failed).is_some_and(|cause| own.contains(&cause))
 }
 
-/// When a snapshot was made, if several complete ones were after it.
+/// The time of a snapshot, if several complete ones followed it.
 fn overtaken(ledger: &Ledger, client: &ClientId, id: SnapshotId) -> Option<UnixMillis> {
     ledger.snapshot_newest(client).filter(|newest| newest.id != id)?;
     let complete =
@@ -240,7 +240,7 @@ fn overtaken(ledger: &Ledger, client: &ClientId, id: SnapshotId) -> Option<UnixM
     complete.skip(2).find(|snapshot| snapshot.id == id).map(|snapshot| ledger.corrected(snapshot.at))
 }
 
-/// One word for how a client is.
+/// Summarizes a client's health in one word.
 pub fn verdict(health: &Health) -> &str {
     match health.concerns.first().filter(|worst| worst.severity > Severity::Info) {
         Some(worst) => &worst.kind,
@@ -252,7 +252,7 @@ pub fn verdict(health: &Health) -> &str {
 impl Case<'_> {
     fn concern(&self, kind: &str, severity: Severity, text: &str, advice: &str) -> HealthIssue {
         let name = self.name;
-        // It is in commands that people copy, and a client says itself what it is called.
+        // The client chooses its own name, which appears in commands that people copy.
         let is_plain =
             name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte)) && !name.starts_with('-');
         let name = if is_plain { name.to_owned() } else { self.enrollment.client.short() };
@@ -299,7 +299,7 @@ impl Case<'_> {
         Some(self.concern("late", Severity::Critical, &(text + &reason), advice))
     }
 
-    /// Snapshots that are made by hand, of whatever, keep it from being late.
+    /// Detects overdue scheduled backups, which manual snapshots of any path would hide from the lateness check.
     fn unscheduled(&self) -> Option<HealthIssue> {
         let overdue = self.terms.overdue.filter(|_| !self.terms.values.schedule.is_manual())?;
         let at = self.by_policy.filter(|at| at.plus_secs(overdue.as_secs()) < self.now)?;
@@ -364,7 +364,7 @@ impl Case<'_> {
         Some(self.concern(kind, severity, &text, "Upgrade nuthatch on the machine."))
     }
 
-    /// What only the client can know.
+    /// The health issues that come from the client's own report.
     fn reported(&self) -> Vec<HealthIssue> {
         let Some(report) = self.report else { return Vec::new() };
         let mut concerns = Vec::new();

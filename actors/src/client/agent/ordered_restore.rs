@@ -141,7 +141,7 @@ impl Client {
     }
 }
 
-/// Creates a directory that only this process can enter, and the restore directory above it if that is missing.
+/// Creates a directory that only its owner can enter, and the restore directory above it if that is missing.
 fn create_private(files: &dyn Files, path: &Path) -> io::Result<Arc<dyn Directory>> {
     let base = path.parent().unwrap_or(path);
     let parent = match files.directory(base) {

@@ -22,7 +22,7 @@ use super::{INCARNATIONS_LATER_MAX, Remains, objects};
 /// Reads a backup, unless its keyset is older than `keyset_floor` or its author is in `behind`, the orchestrators known
 /// to have only outdated backups. Unreadable volumes are remembered, and backups that need them are skipped.
 ///
-/// Fails with `Denied` if this program is too old for it: then it must not begin from an older one, either.
+/// Fails with `Denied` if this program is too old or the root key was replaced. No older backup may be used then.
 pub async fn read(
     store: &dyn ObjectStore,
     path: &str,

@@ -282,7 +282,7 @@ impl Remains {
     }
 }
 
-/// The error for an unreachable storage other than the given one.
+/// The error for a storage that cannot be read, with the advice to exclude it.
 fn lost_too(other: &Storage, failure: &Failure) -> Failure {
     let name = &other.name;
     Failure::new(

@@ -1,4 +1,4 @@
-//! The attestation job: checks, without any client's key, that the storage has every chunk of a snapshot, and commits
+//! The attestation job: checks, with only keeper keys, that the storage has every chunk of a snapshot, and commits
 //! the result.
 //!
 //! It runs on the leader. Pending work is in the ledger, so the next leader resumes it.
@@ -38,7 +38,7 @@ const REST: Duration = Duration::from_secs(60);
 const TIMEOUT: Duration = Duration::from_secs(3600);
 /// After this time, results are committed and the remaining snapshots wait for another turn.
 const TURN: Duration = Duration::from_secs(600);
-/// Rechecking stops after this many snapshots that still have missing chunks.
+/// Rechecking stops after this many snapshots that still have missing chunks, unless one has become complete.
 const AGAIN_IN_VAIN: u32 = 2;
 
 pub async fn start(context: Context, supervisor: &ActorCell) -> Result<(), ractor::SpawnErr> {
@@ -215,7 +215,7 @@ impl Work {
         }
     }
 
-    /// Returns a snapshot's missing chunks, if any, and the nodes of its root directory.
+    /// Returns a snapshot's missing chunks, if any, and the result of `nodes`.
     async fn missing(
         &self,
         store: &DomainStore,
@@ -230,7 +230,7 @@ impl Work {
         Ok(((missing.chunks > 0).then_some(missing), nodes))
     }
 
-    /// The nodes of a snapshot's root directory. None if its commit is not there, or damaged.
+    /// The nodes of a snapshot's root directory, and its `held` nodes. None if its commit is missing or damaged.
     async fn nodes(&self, store: &DomainStore, snapshot: &SnapshotRecord) -> Result<Option<Vec<ChunkId>>, Failure> {
         let key = ObjectPrefix::Snapshot(snapshot.client).object(snapshot.commit.object);
         // One unreadable commit must not keep the client's other snapshots from being attested.

@@ -190,7 +190,7 @@ impl VerifiedStore {
     {
         self.marked().await?;
         match put().await {
-            // That it has something of this name is to be seen.
+            // Verify the storage's claim that the object exists.
             Err(StoreError::Exists { what }) => match self.store.head(path).await {
                 Ok(found) if found == len => return Err(StoreError::Exists { what }),
                 Ok(_) | Err(StoreError::NotFound { .. }) => {

@@ -31,9 +31,9 @@ use crate::{
     },
 };
 
-/// How long a storage may take to tell of its marker: less than whoever asks waits.
+/// The timeout for reading a storage's marker. It is shorter than the caller's.
 const STORAGE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Storages that are looked at together.
+/// The number of storages checked concurrently.
 const STORAGES_AT_A_TIME: usize = 16;
 /// Targets that a status names as not reached.
 const UNREACHED_MAX: usize = 16;
@@ -53,8 +53,7 @@ pub async fn submit(context: &Context, naming: &tokio::sync::Mutex<()>, call: wi
     context.records.insert(records).await?;
     drop(turn);
     context.acts.note(acts);
-    // Whoever acts on a fresh record next may ask any orchestrator: those that are
-    // alive have it when this returns, the others pull it when they are back.
+    // The next request may go to any orchestrator, so push to all reachable ones first. The others pull later.
     let (told, ()) =
         tokio::join!(context.peers.broadcast(push), context.acts.try_flush(&context.log, context.records.set()));
     let kept = told.len() + 1;
@@ -77,11 +76,11 @@ fn check_names(context: &Context, records: &[Record]) -> Result<(), Failure> {
     records.iter().try_for_each(|record| set.check_name_is_free(record))
 }
 
-/// What would not be kept is not taken: its sender should hear that now.
+/// Rejects records that would be dropped because of their author, so that the sender gets an error.
 fn check_authors(context: &Context, records: &[Record]) -> Result<(), Failure> {
     let set = context.records.set().read();
     let (number, keyset) = set.keyset().ok_or_else(not_here_yet)?;
-    // An admin passes on where orchestrators are, which say so themselves. One may have left since.
+    // Admins relay the address records that orchestrators sign themselves. The author may have been removed since.
     let is_own =
         |record: &Record| matches!(record.subject(), Subject::Address(node) if NodeId::of_key(record.author()) == node);
     let acts: Vec<Record> = records.iter().filter(|record| !is_own(record)).cloned().collect();
@@ -208,7 +207,7 @@ pub async fn with_full_storages(context: &Context, mut inspection: wire::Inspect
     inspection
 }
 
-/// Looks at this node's disk, and at every storage's marker. Whether they take anything the next backup of the ledger shows.
+/// Checks this node's disk and every storage's marker, and requests a ledger backup, which tests writing.
 pub async fn examine(context: &Context) -> wire::NodeDiagnostics {
     context.backups_asked.store(true, Ordering::Relaxed);
     let disk = context.env.disk.clone();
@@ -226,7 +225,7 @@ pub async fn examine(context: &Context) -> wire::NodeDiagnostics {
     }
 }
 
-/// Asks a storage for its marker. What went wrong, for a person.
+/// Reads a storage's marker. The error is a message for the user.
 async fn reach(context: &Context, repository: &RepositoryId) -> Result<(), String> {
     let store = context.secrets.verified_store(repository).map_err(|failure| failure.message)?;
     store.request_expiry_check();
@@ -242,8 +241,7 @@ async fn reach(context: &Context, repository: &RepositoryId) -> Result<(), Strin
     }
 }
 
-/// How the ledger's backups are, if this node leads: what it has found itself, and until
-/// it has written one what the log remembers.
+/// The ledger backup's status, if this node leads. Until it has written a backup, the log's record is used.
 fn backup_status(context: &Context, ledger: &Ledger) -> Option<wire::BackupStatus> {
     let told = context.backups.borrow().clone();
     let noted = ledger.backup().filter(|_| context.log.leads());
@@ -318,7 +316,7 @@ pub fn status(context: &Context) -> wire::NodeStatus {
     .with_records_backed_up(*context.records_backed_up.read())
 }
 
-/// Has the log begin a lost ledger again, or go on with it.
+/// Commits a command that starts or continues a rebuild.
 pub async fn decide_import(context: &Context, command: Command) -> Result<u64, Failure> {
     match context.log.propose(command).await? {
         Applied::Imported(count) => Ok(count),

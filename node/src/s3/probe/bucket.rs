@@ -14,18 +14,18 @@ use crate::s3::{
     response::{element, is_transient},
 };
 
-/// Clocks that are further apart make people wonder.
+/// A larger clock skew is reported.
 const APART_NOTED: Duration = Duration::from_secs(60);
 
-/// What a bucket says of itself.
+/// The findings about a bucket's settings.
 pub struct Settings {
-    /// How far its clock is from ours.
+    /// The skew between its clock and ours.
     pub clock: Finding,
     /// Whether it keeps what is overwritten or deleted.
     pub versioning: Finding,
-    /// Whether it keeps everything for a while.
+    /// Its Object Lock configuration.
     pub lock: Finding,
-    /// The same as `versioning`.
+    /// Whether versioning is enabled.
     pub keeps_versions: bool,
     /// Whether it is the built-in storage, without a reverse proxy before it.
     pub is_built_in: bool,
@@ -33,7 +33,7 @@ pub struct Settings {
     pub has_trash: bool,
 }
 
-/// Asks for them.
+/// Reads the bucket's settings.
 pub async fn settings(probe: &Probe<'_>) -> Result<Settings, StoreError> {
     let before = probe.clock.now();
     let (status, headers, versioning) = setting(probe.store, "versioning").await?;
@@ -106,8 +106,7 @@ pub async fn setting(store: &S3ObjectStore, name: &str) -> Result<(u16, HeaderMa
     Ok((status, headers, String::from_utf8_lossy(&document).into_owned()))
 }
 
-/// What the difference of two clocks means. `before` and `after` the question, in
-/// milliseconds since 1970, by ours.
+/// Rates the clock skew. `before` and `after` are our Unix times around the request, in milliseconds.
 fn clock(date: Option<&str>, before: u64, after: u64) -> Finding {
     const CHECK: &str = "clock";
     let Some(date) = date.and_then(|date| httpdate::parse_http_date(date).ok()) else {
@@ -132,7 +131,7 @@ fn clock(date: Option<&str>, before: u64, after: u64) -> Finding {
     }
 }
 
-/// That only who has a ticket reads.
+/// Checks that anonymous reads are denied.
 pub async fn private(probe: &Probe<'_>) -> Result<Finding, StoreError> {
     let (path, _) = probe.write("private").await?;
     Ok(match anyone_reads(probe, &path).await? {
@@ -146,7 +145,7 @@ pub async fn private(probe: &Probe<'_>) -> Result<Finding, StoreError> {
     })
 }
 
-/// Whether an object can be read by someone who has nothing.
+/// Whether an object can be read anonymously.
 pub async fn anyone_reads(probe: &Probe<'_>, path: &str) -> Result<bool, StoreError> {
     let line = &probe.store.line;
     let path = line.place.request_path(&line.place.key(path)?);

@@ -2,14 +2,14 @@
 
 use std::fmt;
 
-/// What a person should make of a finding.
+/// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verdict {
-    /// As it should be.
+    /// The check passed.
     Good,
     /// Worth knowing, and no danger.
     Note,
-    /// A danger that something else could avert.
+    /// A risk that can be mitigated.
     Warning,
     /// The storage should not be used like this.
     Bad,
@@ -26,36 +26,36 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// One thing that was tried.
+/// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// What was tried: a stable name, for scripts.
+    /// The check's stable name, for scripts.
     pub check: &'static str,
-    /// What to make of it.
+    /// The severity.
     pub verdict: Verdict,
-    /// What happened.
+    /// The observed behaviour.
     pub found: String,
-    /// What follows from it and what to do, in a sentence or two; empty if all is as it should be.
+    /// The consequence and the remedy, in a sentence or two. Empty if the check passed.
     pub follows: String,
 }
 
 impl Finding {
-    /// As it should be.
+    /// A passed check.
     pub fn good(check: &'static str, found: impl Into<String>) -> Self {
         Self { check, verdict: Verdict::Good, found: found.into(), follows: String::new() }
     }
 
-    /// Something to know.
+    /// An informational finding.
     pub fn note(check: &'static str, found: impl Into<String>, follows: &str) -> Self {
         Self { check, verdict: Verdict::Note, found: found.into(), follows: follows.into() }
     }
 
-    /// A danger.
+    /// A risk that can be mitigated.
     pub fn warning(check: &'static str, found: impl Into<String>, follows: &str) -> Self {
         Self { check, verdict: Verdict::Warning, found: found.into(), follows: follows.into() }
     }
 
-    /// Not to be used like this.
+    /// A finding that makes the storage unsafe to use.
     pub fn bad(check: &'static str, found: impl Into<String>, follows: &str) -> Self {
         Self { check, verdict: Verdict::Bad, found: found.into(), follows: follows.into() }
     }

@@ -39,7 +39,7 @@ fn or_untested(check: &'static str, tested: Result<Finding, StoreError>) -> Resu
     }
 }
 
-/// One look at one storage.
+/// One run of the checks against a storage.
 pub struct Probe<'a> {
     store: &'a S3ObjectStore,
     clock: &'a dyn Clock,
@@ -49,7 +49,7 @@ pub struct Probe<'a> {
 }
 
 impl<'a> Probe<'a> {
-    /// `random` makes the names of what is written fresh.
+    /// `random` makes the test objects' names unique.
     pub fn new(store: &'a S3ObjectStore, clock: &'a dyn Clock, random: [u8; 16]) -> Self {
         let below = format!("{}/{}", deletion::PROBES, HEXLOWER.encode(&random));
         Self { store, clock, below, made: AtomicU32::new(0), written: Mutex::default() }
@@ -92,7 +92,7 @@ impl<'a> Probe<'a> {
         Ok(findings)
     }
 
-    /// A path that nothing lies at.
+    /// An unused path.
     fn path(&self) -> String {
         let number = self.made.fetch_add(1, Relaxed);
         let path = format!("{}/{number}", self.below);
@@ -109,14 +109,14 @@ impl<'a> Probe<'a> {
         self.store.signer.put(path, body.len() as u64, &Sha256::of(body), self.clock.now())
     }
 
-    /// Writes an object, for others to try themselves on.
+    /// Writes a test object.
     async fn write(&self, word: &str) -> Result<(String, Bytes), StoreError> {
         let (path, body) = (self.path(), self.body(word));
         self.store.put_new(&path, body.clone()).await?;
         Ok((path, body))
     }
 
-    /// What lies at a path now, if anything.
+    /// Reads an object, if it exists.
     async fn found(&self, path: &str, len: usize) -> Result<Option<Bytes>, StoreError> {
         match self.store.get(path, len.max(1) * 4).await {
             Ok(body) => Ok(Some(body)),

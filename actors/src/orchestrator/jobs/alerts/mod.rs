@@ -1,7 +1,7 @@
 //! The leader's alert job: detects health issues and delivers alerts. The other orchestrators send `reminders`.
 //!
-//! Invariant: the log hears that a target was told after the target has said so. A leader that is lost in between costs a
-//! message too many, with the same ids.
+//! Invariant: a delivery is committed only after the target has acknowledged it. Losing the leader in between causes a
+//! duplicate message with the same ids.
 
 mod reminders;
 
@@ -33,11 +33,11 @@ use crate::{
 /// The pause between two rounds: about this long, or this many times as long as a round took if that is longer.
 const INTERVAL: Duration = Duration::from_secs(3);
 const REST_FACTOR: u32 = 20;
-/// Clients that are judged without letting the log go on.
+/// The number of clients evaluated under one lock of the ledger.
 const AT_ONCE: usize = 500;
-/// How long an orchestrator may be gone: it may be restarting.
+/// The time for which an orchestrator may be offline without an alert, to allow for a restart.
 const DOWN: Duration = Duration::from_secs(60);
-/// How long a target may take, and how long one that fails is left alone at first and at most.
+/// The delivery timeout, and the initial and maximum backoff for a failing target.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE_FIRST: Duration = Duration::from_secs(5);
 const PAUSE_MAX: Duration = Duration::from_secs(300);
@@ -46,11 +46,10 @@ const TAGS_MAX: usize = 16;
 /// Alerts in one message: a fleet that fails as one is a few messages.
 const NOTICE_MAX: usize = 1000;
 
-/// What this node has seen of clients, and told. It outlives the job: a leader that can make that fail begins no wait anew.
+/// This node's observations and sent reminders. They outlive the job, so a leader cannot reset timers by crashing it.
 #[derive(Clone, Default)]
 pub struct Seen(Arc<Mutex<reminders::State>>);
 
-/// Starts it.
 pub async fn start(context: Context, seen: Seen, supervisor: &ActorCell) -> Result<(), ractor::SpawnErr> {
     Actor::spawn_linked(None, Alerts, (context, seen), supervisor.clone()).await.map(|_| ())
 }
@@ -94,7 +93,7 @@ impl Actor for Alerts {
     }
 }
 
-/// Has the actor fail if its task does: nobody would notice that alerts do not come.
+/// Fails the actor when its task ends, because missing alerts would go unnoticed.
 struct Ended(ActorRef<()>);
 
 impl Drop for Ended {
@@ -106,9 +105,9 @@ impl Drop for Ended {
 struct Watch {
     context: Context,
     judge: Judge,
-    /// Since when an orchestrator is not heard of.
+    /// The time since which each orchestrator has been offline.
     gone: BTreeMap<NodeId, Duration>,
-    /// Until when a target is left alone, and for how long after its next failure.
+    /// The end of each target's backoff, and the length of its next one.
     rests: BTreeMap<String, (Duration, Duration)>,
 }
 
@@ -130,13 +129,13 @@ impl Case<'_> {
     }
 }
 
-/// What is about no client.
+/// A condition that belongs to no client.
 fn unowned(about: String, concern: HealthIssue) -> Condition {
     Condition { client: None, about, tags: Vec::new(), notify: Vec::new(), concern }
 }
 
 impl Watch {
-    /// How long to rest after it.
+    /// Runs one round, and returns the pause before the next.
     async fn round(&mut self, seen: &mut reminders::State) -> Result<Duration, Failure> {
         let context = self.context.clone();
         let (began, alive) = (context.env.clock.monotonic(), context.gossip.alive());
@@ -150,10 +149,10 @@ impl Watch {
                 && !ledger.is_importing()
                 && !context.is_rebuilt_later(&ledger)
         };
-        // Whatever the ledger says: that is what is in question.
+        // These alerts question the ledger, so they must not depend on it.
         self.tell_of_forgery(seen).await;
         self.report_audit(seen).await;
-        // Who led when all others were lost believes that it still does.
+        // A leader that has lost all peers still considers itself the leader.
         if !is_wanted || !context.log.leads() || context.log.sync().await.is_err() {
             context.unreached.write(Vec::clear);
             if is_wanted {
@@ -216,7 +215,7 @@ impl Watch {
         }
     }
 
-    /// What is wrong with the cluster, and of which kinds this node cannot tell.
+    /// The cluster's health issues, and the kinds that this node cannot evaluate.
     fn of_cluster(&self) -> (Vec<Condition>, Vec<&'static str>) {
         let (context, mut holding, mut unknown) = (&self.context, Vec::new(), Vec::new());
         let (cluster, now) = (self.cluster(), context.env.clock.monotonic());
@@ -276,7 +275,7 @@ impl Watch {
         Ok(())
     }
 
-    /// Tells each target what it has not heard, all at the same time.
+    /// Delivers pending alerts to all targets concurrently.
     async fn deliver(&mut self) {
         let now = self.context.env.clock.monotonic();
         let targets = self.targets();

@@ -1,7 +1,7 @@
 //! Compares what was restored with what was backed up: every byte and attribute.
 //!
-//! Invariant: nothing is passed over in silence. What changed since the backup
-//! began, or could not be read then, is named, and kept out of the verdict.
+//! Invariant: files that changed since the backup began, or that it could not read, are reported as excluded and do not
+//! affect the verdict. Nothing is skipped silently.
 
 use std::{
     collections::BTreeMap,
@@ -22,7 +22,6 @@ const BLOCK_BYTES: usize = 1 << 20;
 /// Differences and exclusions that are named; all are counted.
 const NAMED_MAX: usize = 100;
 
-/// What a comparison came to.
 #[derive(Debug, Default)]
 pub struct Comparison {
     /// Files, directories and everything else that was compared.
@@ -31,16 +30,14 @@ pub struct Comparison {
     pub files: u64,
     /// Bytes of them.
     pub bytes: u64,
-    /// What differs.
     pub differences: Names,
-    /// What was left out, and why.
+    /// The entries that were not compared.
     pub excluded: Names,
 }
 
 /// Paths with a reason: the count is exact, the list is cut.
 #[derive(Debug, Default)]
 pub struct Names {
-    /// How many.
     pub count: u64,
     /// The first of them.
     pub named: Vec<(String, String)>,
@@ -58,9 +55,7 @@ impl Names {
 /// Two trees that should be the same.
 #[derive(Debug, Clone)]
 pub struct Pair {
-    /// What was backed up.
     pub source: PathBuf,
-    /// What was restored.
     pub restored: PathBuf,
 }
 
@@ -70,15 +65,14 @@ struct Comparer<'a> {
     problems: BTreeMap<&'a str, &'a str>,
     since: FileTime,
     done: Comparison,
-    /// Which restored file each source file of several names is, and the other way.
+    /// Maps hard-linked source inodes to restored inodes, and back.
     links: [BTreeMap<(u64, u64), (u64, u64)>; 2],
-    /// What is still to be compared.
+    /// The pairs still to compare.
     stack: Vec<Pair>,
     buffers: [Vec<u8>; 2],
 }
 
-/// Compares trees. `problems` are what the backup could not read, `began` is when
-/// it began. Blocks.
+/// Compares trees with blocking I/O. `problems` and `began` are the backup's file errors and start time.
 pub fn compare(files: &dyn Files, pairs: Vec<Pair>, problems: &Problems, began: UnixMillis) -> Comparison {
     let since = FileTime {
         secs: i64::try_from(began.0 / 1000).unwrap_or(i64::MAX),
@@ -143,7 +137,7 @@ impl Comparer<'_> {
         }
     }
 
-    /// What is different, if anything. Pushes what is below a directory.
+    /// Describes a pair's difference, if any, and queues a directory's children.
     fn differences(&mut self, pair: &Pair, source: &Metadata) -> io::Result<Option<String>> {
         let restored = match self.files.look(&pair.restored) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Some("is missing".into())),
@@ -153,7 +147,7 @@ impl Comparer<'_> {
         if source.kind != restored.kind {
             return Ok(Some(format!("was a {:?} and is a {:?}", source.kind, restored.kind)));
         }
-        // Whatever is the matter with a directory, what is in it is compared.
+        // Compare a directory's children even if its attributes differ.
         let names = if source.kind == Kind::Directory { self.directory(pair)? } else { None };
         if let Some(difference) = self.attributes(source, &restored) {
             return Ok(Some(difference));
@@ -350,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn what_changed_since_is_named_and_not_judged() {
+    fn files_changed_since_the_backup_are_listed_as_excluded() {
         let work = tempfile::tempdir().unwrap();
         let pair = Pair { source: work.path().join("a"), restored: work.path().join("b") };
         tree(&pair.source);

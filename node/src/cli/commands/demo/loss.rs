@@ -28,19 +28,19 @@ use tokio::sync::{Mutex, oneshot};
 use super::stage::Stage;
 use crate::error::CliError;
 
-/// How long the client may be between two orchestrators when it is to lose one.
+/// Bounds the wait for the client to be connected to an orchestrator that can be killed.
 const ATTEMPTS_MAX: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Tells when the moment has come; goes on when the answer is dropped.
+/// Requests the kill. Uploads resume when the inner sender is dropped.
 type Ask = oneshot::Sender<oneshot::Sender<()>>;
 
 /// Bytes stored before the loss: four packs, or less of a small source.
 const BYTES_STORED: u64 = 64 << 20;
-/// Of a small source: what it comes to in the storage is often half of it, so this is the middle.
+/// The divisor for a small source. Data often compresses to half, so a fifth is near the middle of the backup.
 const SOURCE_SHARE: u64 = 5;
 
-/// When an orchestrator is lost.
+/// The trigger for the kill.
 pub struct Moment {
     bytes_min: u64,
     stored: AtomicU64,
@@ -48,7 +48,7 @@ pub struct Moment {
 }
 
 impl Moment {
-    /// Somewhere in the backup of a source of this many bytes. The receiver hears of it.
+    /// Creates a trigger for a source of this size, and the receiver that it notifies.
     pub fn new(bytes_source: u64) -> (Arc<Self>, oneshot::Receiver<oneshot::Sender<()>>) {
         let (ask, asked) = oneshot::channel();
         let bytes_min = BYTES_STORED.min(bytes_source / SOURCE_SHARE);
@@ -66,7 +66,7 @@ impl Moment {
         if let Some(ask) = ask.take() {
             let (done, wait) = oneshot::channel();
             if ask.send(done).is_ok() {
-                // Dropped by whoever was asked is as good as an answer.
+                // A dropped sender counts as a reply.
                 let _ = wait.await;
             }
         }
@@ -78,11 +78,9 @@ impl Moment {
     }
 }
 
-/// Storages whose uploads tell the moment.
+/// Storages whose uploads trigger the kill.
 pub struct WatchedStorages {
-    /// The real ones.
     pub inner: Arc<dyn Storages>,
-    /// What is told.
     pub moment: Arc<Moment>,
 }
 
@@ -123,7 +121,7 @@ pub struct Loss {
     pub name: String,
     /// Its address.
     pub address: String,
-    /// When, by the monotonic clock.
+    /// The time of the kill, by the monotonic clock.
     pub at: Duration,
     /// Bytes that the backup had stored by then.
     pub bytes_stored: u64,

@@ -1,7 +1,7 @@
 //! `nuthatch demo`: a backup and a restore on a temporary local cluster, during which an orchestrator is killed.
 //!
-//! Invariant: what it says was measured, and what it could not do it says. However
-//! it ends, no process and no temporary file of it stays, unless `--keep`.
+//! Invariant: the demo reports only measured results, and every failed step. Without `--keep`, it leaves no process or
+//! temporary file behind, however it ends.
 
 mod compare;
 mod loss;
@@ -74,7 +74,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let played = played.unwrap_or_else(|| Err(CliError::cancelled("the demo was interrupted and has cleaned up")));
     let keep = args.keep && played.is_ok();
     let ended = stage.end(keep).await;
-    // What went wrong first is what matters.
+    // Report the earlier error first.
     let report = played?;
     let kept = ended?;
     output.result(report.json(kept.as_ref()), || {

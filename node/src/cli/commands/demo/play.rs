@@ -45,12 +45,12 @@ use crate::{
 /// The domain of the demo's clients.
 pub const DOMAIN: &str = "demo";
 const STEPS: u32 = 8;
-/// After which time a file that was changed is taken to have stopped changing, and a little more.
+/// Slightly more than the age at which a backup considers a modified file stable.
 const SETTLES: Duration = Duration::from_millis(2200);
 /// Long enough for the longest demo.
 pub const TOKEN_LASTS: Duration = Duration::from_secs(3600);
 
-/// Plays it.
+/// Runs all steps.
 pub async fn play(args: &Args, output: Output, stage: &mut Stage) -> Result<Report, CliError> {
     let mut number = 0;
     let mut step = |text: &str| {
@@ -150,7 +150,7 @@ fn source_directory(dir: &Path, stage: &Stage) -> Result<PathBuf, CliError> {
     Ok(source)
 }
 
-/// Where a whole snapshot puts a path.
+/// The path of `source` after a whole snapshot is restored to `target`.
 fn below(target: &Path, source: &Path) -> PathBuf {
     target.join(source.strip_prefix("/").unwrap_or(source))
 }
@@ -178,7 +178,7 @@ pub async fn set_up<T>(
     session.close(made).await
 }
 
-/// Tries the token with other keys. Returns what it was told, if it was refused.
+/// Tries to enroll a second client with the token. Returns the error message if that is refused.
 async fn second_key(stage: &Stage, token: &Token) -> Result<Option<String>, CliError> {
     let real = client_env(&stage.path("second-client")).await?;
     let joined = client::enroll(real.env(), token, "second-client").await;
@@ -293,8 +293,7 @@ fn request(sources: &[PathBuf], description: &str) -> BackupRequest {
     }
 }
 
-/// Length of all files below a path. What cannot be looked at counts for nothing:
-/// this only says where the middle of the backup is.
+/// The total size of the files below a path. Errors are ignored, since this only estimates the backup's midpoint.
 fn bytes_below(files: &dyn env::Files, root: &Path) -> u64 {
     let Ok((directory, name)) = files.place(root) else { return 0 };
     let mut stack = vec![(directory, name.as_os().to_owned())];

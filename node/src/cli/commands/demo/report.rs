@@ -20,37 +20,32 @@ const SHOWN_MAX: usize = 10;
 
 /// One backup.
 pub struct Backup {
-    /// What it came to.
     pub stats: Stats,
-    /// What it could not read.
+    /// The files that it could not read.
     pub problems: Problems,
-    /// How long it took.
     pub took: Duration,
 }
 
 /// Everything that was measured.
 pub struct Report {
-    /// What was backed up, for people.
+    /// A description of the source.
     pub source: String,
     /// The first backup, during which an orchestrator was lost.
     pub first: Backup,
     /// The second, after a small change.
     pub second: Backup,
-    /// What was lost.
+    /// The killed orchestrator.
     pub loss: Option<Loss>,
     /// From the kill to the first answer of another orchestrator.
     pub failover: Option<Duration>,
     /// The orchestrator that the client ended with.
     pub went_on_with: Option<String>,
-    /// What came back.
     pub restored: RestoreOutcome,
-    /// How long that took.
     pub restore_took: Duration,
-    /// Whether it is the same.
     pub comparison: Comparison,
-    /// What the second key was told, if it was refused.
+    /// The error message, if the spent token was refused.
     pub token_refusal: Option<String>,
-    /// What a look at every byte in the storage found.
+    /// The result of verifying all stored data.
     pub verified: VerifyReport,
     /// Bytes that the client sent to orchestrators in all of this, on the wire.
     pub bytes_via_orchestrators: u64,

@@ -12,7 +12,7 @@ use env::{
     files::{Attributes, FileTime, Kind, Name},
 };
 
-/// How much there is of everything.
+/// The number of files of each kind.
 #[derive(Debug, Clone, Copy)]
 pub struct Size {
     /// Small files that read like text.
@@ -25,7 +25,7 @@ pub struct Size {
 
 /// About 100 MB.
 pub const WHOLE: Size = Size { documents: 3000, logs: 8, media: 3 };
-/// Beside a tree of the person's own.
+/// Used together with a directory that the user gave.
 pub const SMALL: Size = Size { documents: 24, logs: 0, media: 0 };
 
 const LOG_BYTES: usize = 4 << 20;
@@ -89,7 +89,7 @@ struct Maker<'a> {
 }
 
 impl Maker<'_> {
-    /// What is hard to keep: names, kinds, modes and times that programs get wrong.
+    /// Creates names, file types, modes and times that backup programs often get wrong.
     fn oddities(&self, root: &Path) -> io::Result<()> {
         self.directory(root)?;
         self.file(&root.join("empty"), b"", 0o644, 5)?;
@@ -144,7 +144,7 @@ impl Maker<'_> {
         above.create_dir(name).map(drop)
     }
 
-    /// With those above it.
+    /// Creates a directory and its missing parents.
     fn directories(&self, path: &Path) -> io::Result<()> {
         if let (Some(above), true) = (path.parent(), self.files.directory(path).is_err()) {
             self.directories(above)?;
@@ -200,7 +200,6 @@ fn noise(number: u32, len: usize) -> Vec<u8> {
     bytes
 }
 
-/// Words.
 fn prose(number: u32, len: usize) -> Vec<u8> {
     let words: Vec<&str> = WORDS.split_whitespace().collect();
     let mut text = Vec::with_capacity(len + 16);
@@ -236,7 +235,7 @@ fn log(number: u32) -> Vec<u8> {
     text
 }
 
-/// Where the demo's own tree lies, by what it is.
+/// The path of the sample tree. `alone` means that it is the only source.
 pub fn place(work: &Path, alone: bool) -> PathBuf {
     work.join(if alone { "sample" } else { "beside" })
 }

@@ -32,7 +32,7 @@ const BUCKET: &str = "demo";
 /// The demo's directory and processes.
 pub struct Stage {
     work: PathBuf,
-    /// Whether the directory goes, or only what is in it.
+    /// Whether the demo created the directory. If not, cleanup only empties it.
     made: bool,
     disk: DataDir,
     keep: bool,
@@ -137,7 +137,7 @@ impl Stage {
             let (process, [listens, code]) = Process::start(name, &path, self.keep, ["listening on ", "code "]).await?;
             let code =
                 code.parse().map_err(|error| CliError::new("internal", format!("orchestrator {name}: {error}")))?;
-            // Should it start again, it must be where the others look for it.
+            // Pin the port, so that a restart keeps the address.
             self.write(&format!("{file}.toml"), &config(&listens))?;
             candidates.push(Candidate { name: name.into(), address: listens.clone(), code });
             self.orchestrators.push(Orchestrator { process, address: address(&listens)?, lost: false });
@@ -150,7 +150,7 @@ impl Stage {
         self.elsewhere.as_ref().map(|access| &access.storage)
     }
 
-    /// From here on something is stored.
+    /// Records that the storage needs cleaning up.
     pub fn stores(&mut self) {
         self.stored = true;
     }
@@ -173,7 +173,7 @@ impl Stage {
         };
         let path = self.write("storage.toml", &config("127.0.0.1:0"))?;
         let (process, [endpoint]) = Process::start("storage", &path, self.keep, ["serving "]).await?;
-        // Should a person start it again, it must be where the cluster looks for it.
+        // Pin the port, so that a restart keeps the address.
         self.write("storage.toml", &config(endpoint.trim_start_matches("http://")))?;
         self.storage = Some(process);
         Ok(StorageAccess { storage: storage(endpoint, BUCKET, "repository".into()), credential })
@@ -200,8 +200,7 @@ impl Stage {
         Ok(Some((orchestrator.process.name.clone(), orchestrator.address)))
     }
 
-    /// Ends everything and removes it. Or, with `keep`, starts again what was killed,
-    /// and says how to talk to it and how to end it.
+    /// Stops and removes everything. With `keep`, restarts the killed orchestrator and describes the cluster instead.
     pub async fn end(mut self, keep: bool) -> Result<Option<Kept>, CliError> {
         if keep {
             return self.leave().await.map(Some);
@@ -252,7 +251,7 @@ impl Stage {
     }
 }
 
-/// A directory that the person chose: made, or empty.
+/// Creates the user's working directory, or checks that it is empty.
 fn given(path: &Path) -> Result<(PathBuf, bool), CliError> {
     match fs::read_dir(path) {
         Ok(mut entries) => match entries.next() {
@@ -272,7 +271,7 @@ fn given(path: &Path) -> Result<(PathBuf, bool), CliError> {
     })
 }
 
-/// A path as TOML writes it: as JSON does.
+/// Quotes a path for TOML, which accepts JSON strings.
 fn quoted(path: &Path) -> String {
     serde_json::Value::from(path.to_string_lossy()).to_string()
 }

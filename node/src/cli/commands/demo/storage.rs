@@ -44,14 +44,13 @@ pub struct StorageArgs {
 /// The demo's storage and its credential.
 #[derive(Clone)]
 pub struct StorageAccess {
-    /// Where.
     pub storage: Storage,
     /// Its credential.
     pub credential: StorageCredential,
 }
 
 impl StorageAccess {
-    /// The S3 that a person named, if they did: a part of it that nobody has used.
+    /// A fresh prefix on the server of `--s3`, if that is given.
     pub async fn named(args: &StorageArgs) -> Result<Option<Self>, CliError> {
         let Some(address) = &args.s3 else { return Ok(None) };
         let options = BucketArgs {
@@ -92,7 +91,7 @@ pub fn storage(endpoint: String, bucket: &str, prefix: String) -> Storage {
     Bucket { endpoint, name: bucket.into(), prefix, virtual_host: false }.storage("demo")
 }
 
-/// Up to 64 digits that nobody guesses.
+/// Up to 64 random hexadecimal digits.
 pub fn random(len: usize) -> String {
     HEXLOWER.encode(&(&OsRandom as &dyn Rng).array::<32>())[..len].to_owned()
 }

@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_command_prints_ends_well_only_if_the_command_does() {
+    fn reading_output_fails_if_the_command_fails() {
         let mut well = shell("printf 'all of it'");
         assert_eq!(read(&mut *well).unwrap(), b"all of it");
         assert_eq!(well.metadata().unwrap().len, 9);
