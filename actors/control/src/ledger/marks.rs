@@ -230,8 +230,6 @@ impl Ledger {
                 let by = if let ForgottenBy::Policy(_) = it.by { ForgottenBy::Policy(policy) } else { it.by };
                 *it = Forgotten { at, by, purged: Some(position) };
                 count += 1;
-                // Holds compare only the size of a purged snapshot.
-                chain.extents.entry(*sequence).and_modify(|extent| extent.coverage = Default::default());
             }
         }
         Ok(count)

@@ -93,6 +93,7 @@ impl Holds {
         for (_, series) in all.iter().filter(|((repository, _), _)| !records.is_storage_removed(repository)) {
             holds.add_shrunk(series, released);
             holds.add_lost_disks(series, released);
+            holds.add_replaced_disks(series, released);
         }
         holds
     }
@@ -111,6 +112,23 @@ impl Holds {
         };
         let held = series.iter().enumerate().filter(|(_, it)| it.is_judged).filter(is_held);
         self.held.extend(held.take(limits::HOLDS_MAX).map(|(_, it)| (it.record.id, Reason::BeforeShrinking)));
+    }
+
+    /// A disk that returns may be a blank replacement, so its hold lasts until half of the lost size is back too.
+    fn add_replaced_disks(&mut self, series: &[Measured<'_>], released: Option<LeaseId>) {
+        let is_held = |index: &usize| {
+            let [before, after, later @ ..] = &series[*index..] else { return false };
+            let (had, has) = (&before.extent.coverage, &after.extent.coverage);
+            let (bytes, left) = (before.extent.size.bytes, after.extent.size.bytes);
+            before.is_judged
+                && bytes.saturating_sub(left) >= TINY.bytes
+                && Some(after.record.commit.lease) > released
+                && (had.mounted.iter().any(|it| !has.mounted.contains(it))
+                    || has.emptied.iter().any(|it| !had.emptied.contains(it)))
+                && !later.iter().any(|it| it.is_good && it.extent.size.bytes >= bytes.midpoint(left))
+        };
+        let held = (0..series.len()).filter(is_held).take(limits::HOLDS_MAX);
+        self.held.extend(held.map(|index| (series[index].record.id, Reason::BeforeMissingSource)));
     }
 
     /// Beyond the limit, disks that are missing now come first, and then those that the most snapshots have.

@@ -160,6 +160,17 @@ fn a_snapshot_without_a_disk_displaces_none_that_has_it() {
 }
 
 #[test]
+fn a_blank_replacement_disk_does_not_end_the_hold() {
+    let mounted = |size| Extent { size: megabytes(size).size, ..disks(&[7], &[]) };
+    let mut machine = Machine::new();
+    assert_eq!(
+        (machine.back_up([mounted(100), megabytes(80), mounted(81)]), machine.is_reported()),
+        (vec![1, 3], true)
+    );
+    assert_eq!((machine.back_up([mounted(99)]), machine.is_reported()), (vec![4], false));
+}
+
+#[test]
 fn an_unmeasured_snapshot_does_not_displace_its_predecessor() {
     let mut machine = Machine::new();
     machine.back_up([100, 100].map(megabytes));

@@ -35,7 +35,11 @@ pub async fn review(
     };
     let preview = session.operator.review_snapshots(client, Some(vec![(HOLDS_FIELD.into(), "false".into())])).await?;
     if !is_confirmed {
-        let next = format!("To release {holds}, run: {} --yes", command(client));
+        let next = format!(
+            "A released snapshot expires as soon as no rule keeps it, with the files that only it has.\n\
+             To release {holds}, run: {} --yes",
+            command(client)
+        );
         return Ok((preview, format!("This is a preview without holds, and changed nothing.\n{next}")));
     }
     session.operator.release_holds(client, through).await?;
