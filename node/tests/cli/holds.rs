@@ -53,10 +53,11 @@ fn a_small_source_that_is_empty_is_held_until_it_is_back() {
     plant(&fleet.path("source"), 1, 1);
     fs::create_dir(fleet.path("disk")).unwrap();
     put(&fleet.path("disk/file"), "precious");
-    fleet.client("a", &["backup"]).well();
+    let good = fleet.client("a", &["backup"]).well()["snapshot"].as_str().unwrap().to_owned();
     fs::remove_file(fleet.path("disk/file")).unwrap();
     (0..2).for_each(|_| assert_eq!(fleet.client("a", &["backup"]).json()["problems"], 1));
     assert_eq!((kept(&fleet, ""), is_reported(&fleet)), (vec![true, false, true], true));
+    assert!(admin(&fleet, &format!("snapshot forget --client a {good}")).well().to_string().contains("is held"));
     put(&fleet.path("disk/file"), "precious");
     fleet.client("a", &["backup"]).well();
     assert_eq!((kept(&fleet, ""), is_reported(&fleet)), (vec![false, false, false, true], false));

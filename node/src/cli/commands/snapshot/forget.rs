@@ -1,5 +1,7 @@
 //! The `snapshot forget` command.
 
+use std::time::Duration;
+
 use clap::ArgGroup;
 use control::snapshots::{ForgetSelection, leaves_no_complete_snapshot};
 use protocol::{
@@ -12,6 +14,7 @@ use serde::Serialize;
 
 use super::{
     describe::RecordInfo,
+    release_holds::is_held,
     review::{ClientArgs, client, find},
 };
 use crate::{
@@ -22,6 +25,8 @@ use crate::{
 
 /// Snapshots that the preview lists. The rest are counted.
 const LISTED_MAX: usize = 50;
+/// Finding the holds needs the storage. Forgetting does not, so it goes on without them after this time.
+const HOLDS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The next steps for an admin who needs space today, if no snapshot has expired.
 const NOTHING_EXPIRED: &str = "\nTo free space, use --forgotten instead of --expired for snapshots that were forgotten \
     by hand, tighten the retention policy, or forget snapshots by their ids.";
@@ -98,7 +103,13 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         };
         let mut choices = Vec::new();
         for client in clients {
-            let review = session.operator.review_snapshots(client.client, args.expired.then(Vec::new)).await?;
+            let mut review = session.operator.review_snapshots(client.client, args.expired.then(Vec::new)).await?;
+            if !args.expired && !args.snapshots.is_empty() {
+                let evaluated = session.operator.review_snapshots(client.client, Some(Vec::new()));
+                if let Ok(Ok(evaluated)) = tokio::time::timeout(HOLDS_TIMEOUT, evaluated).await {
+                    review = SnapshotReview { hold: None, ..evaluated };
+                }
+            }
             let chosen = choose(&args, &client, &review)?;
             choices.push(Choice { client, review, chosen });
         }
@@ -145,6 +156,9 @@ fn warnings(args: &Args, Choice { client, review, chosen }: &Choice) -> Vec<Stri
     }
     if chosen.is_empty() {
         return warnings;
+    }
+    for held in all.iter().filter(|it| is_held(it) && chosen.contains(&it.record)) {
+        warnings.push(format!("Snapshot {} is held: it has files that later backups lack.", held.record.id.short()));
     }
     if leaves_no_complete_snapshot(all, chosen) {
         warnings.push(format!("No complete snapshot of {name:?} is left after this."));

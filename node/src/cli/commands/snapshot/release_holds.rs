@@ -1,14 +1,21 @@
 //! The part of `snapshot retention` that releases holds.
 
 use control::retention::{HOLDS_FIELD, Reason};
-use protocol::{ids::ClientId, wire::SnapshotReview};
+use protocol::{
+    ids::ClientId,
+    wire::{ReviewedSnapshot, SnapshotReview},
+};
 
 use crate::{cli::session::OperatorSession, error::CliError, terminal::human};
 
+/// Whether a review gives a hold as a reason for keeping this snapshot.
+pub fn is_held(snapshot: &ReviewedSnapshot) -> bool {
+    Reason::BeforeShrinking.keeps(snapshot) || Reason::BeforeMissingSource.keeps(snapshot)
+}
+
 /// The held snapshots of a review in words, if there are any.
 fn held(review: &SnapshotReview) -> Option<String> {
-    let all = review.snapshots.items.iter();
-    let count = all.filter(|it| Reason::BeforeShrinking.keeps(it) || Reason::BeforeMissingSource.keeps(it)).count();
+    let count = review.snapshots.items.iter().filter(|it| is_held(it)).count();
     (count > 0).then(|| human::counted(count as u64, "hold"))
 }
 
