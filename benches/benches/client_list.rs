@@ -57,7 +57,7 @@ fn client_list(criterion: &mut Criterion) {
         let clients: Vec<_> = (0..count).map(client).collect();
         group.throughput(Throughput::Elements(count));
         group.bench_function(BenchmarkId::from_parameter(count), |bencher| {
-            bencher.iter(|| node::cli::commands::client::list_text(black_box(&clients), NOW));
+            bencher.iter(|| node_admin::client::list_text(black_box(&clients), NOW));
         });
     }
     group.finish();
@@ -69,7 +69,7 @@ fn fleet_page(criterion: &mut Criterion) {
     let clients: Vec<_> = (0..10_000).map(client).collect();
     for (name, search) in [("all", ""), ("search", "sales 77")] {
         group.bench_function(BenchmarkId::new(name, clients.len()), |bencher| {
-            bencher.iter(|| node::cli::commands::web::fleet_html(black_box(&clients), search, NOW));
+            bencher.iter(|| node_web::fleet_html(black_box(&clients), search, NOW));
         });
     }
     group.finish();

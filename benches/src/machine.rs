@@ -11,8 +11,9 @@ use std::{
 };
 
 use ::env::{Env, Net, Rng};
-use ::node::env::{CacheSettings, EnvSettings, RealEnv};
 use async_trait::async_trait;
+use node_host::CacheSettings;
+use node_session::real_env::{EnvSettings, RealEnv};
 use quinn::{
     AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller,
     udp::{RecvMeta, Transmit},

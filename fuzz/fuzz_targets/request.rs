@@ -16,7 +16,7 @@ fuzz_target!(|data: &[u8]| {
             }
         }
         if let Ok(request) = request.body(()) {
-            let _ = node::s3_server::check_request(&request.into_parts().0);
+            let _ = node_s3::server::check_request(&request.into_parts().0);
         }
     });
 });

@@ -6,9 +6,9 @@ use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {
     bounded(data, || {
-        let _ = node::s3::listing_page(data);
+        let _ = node_s3::client::listing_page(data);
         for status in [400, 403, 404, 412, 500, 503] {
-            let told = node::s3::failure_in("an object", status, data).to_string();
+            let told = node_s3::client::failure_in("an object", status, data).to_string();
             assert!(told.len() < 4096, "no storage fills a log");
             assert!(!told.contains(|c: char| c.is_control()), "no storage writes to a terminal");
         }

@@ -3,7 +3,7 @@
 
 use fuzz::bounded;
 use libfuzzer_sys::fuzz_target;
-use node::settings::Settings;
+use node_session::settings::Settings;
 
 fuzz_target!(|data: &[u8]| {
     let Ok(text) = std::str::from_utf8(data) else { return };

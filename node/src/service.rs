@@ -26,19 +26,19 @@ use actors::{
 };
 use control::upgrade::Start;
 use futures_util::FutureExt as _;
+use node_host::{CacheSettings, DataDir, REPORTED, SystemClock, ThisProgram, Unwritten, client_cache};
+use node_s3::server::{Access, StorageActor, StorageArguments, StorageMessage, StorageSettings, recognise};
+use node_session::{
+    error::CliError,
+    real_env::{EnvSettings, RealEnv},
+    settings::{LogFormat, LogLevel, RoleName, Settings, StorageRole},
+    terminal::{output::line, signals::StopSignals},
+};
 use protocol::{failure::Failure, record::StorageCredential};
 use ractor::Actor as _;
 use repo::CancellationToken;
 use tokio::net::TcpListener;
 use tracing_subscriber::EnvFilter;
-
-use crate::{
-    env::{CacheSettings, DataDir, EnvSettings, REPORTED, RealEnv, SystemClock, ThisProgram, Unwritten, client_cache},
-    error::CliError,
-    s3_server::{Access, StorageActor, StorageArguments, StorageMessage, StorageSettings, recognise},
-    settings::{LogFormat, LogLevel, RoleName, Settings, StorageRole},
-    terminal::{output::line, signals::StopSignals},
-};
 
 /// Default log directives for libraries.
 const QUIET: &str = "openraft=off,foyer=off,foyer_storage=off,foyer_memory=off,chitchat=warn,quinn=warn,s3s=off";
@@ -311,7 +311,7 @@ fn storage_role(env: &Env, role: &StorageRole) -> Result<Role, CliError> {
 }
 
 fn secret(path: &Path) -> Result<String, CliError> {
-    crate::terminal::input::read_secret(path).map(|secret| secret.to_string())
+    node_session::terminal::input::read_secret(path).map(|secret| secret.to_string())
 }
 
 fn follow_parent() -> Result<(), CliError> {
@@ -340,7 +340,7 @@ fn start_log(settings: &Settings) -> Result<(), CliError> {
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).log_internal_errors(false);
     let ansi = std::io::IsTerminal::is_terminal(&std::io::stderr());
     match settings.log_format {
-        LogFormat::Text => log.with_ansi(ansi).fmt_fields(crate::terminal::text::SafeFields).init(),
+        LogFormat::Text => log.with_ansi(ansi).fmt_fields(node_host::text::SafeFields).init(),
         LogFormat::Json => log.json().init(),
     }
     warning.inspect(|warning| tracing::warn!("{warning}"));

@@ -1,48 +1,20 @@
 //! The command line. `commands` has one module for each command, and the other modules are shared between commands.
 
-mod args;
-mod cause;
-mod choose;
-mod clients;
-mod clones;
 pub mod commands;
-mod custody;
-mod domain;
-mod job_result;
-mod json_lines;
-mod kit;
-mod new_cluster;
-mod new_keys;
-mod patterns;
-mod policy_text;
 mod program;
-mod protection;
-mod reader;
-mod restore_delete;
-mod restore_summary;
-mod restore_target;
-mod root;
-mod selection;
-mod selectors;
-mod session;
-mod since;
-mod storage;
-mod tokens;
-mod trash;
-mod value_parsers;
 
 use std::{ffi::OsString, process::ExitCode};
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser};
-
-pub use self::program::run;
-use crate::{
+use node_session::{
     error::{CliError, Exit},
     terminal::{
-        json_help,
-        output::{self, Output, say},
+        json_help, output,
+        output::{Output, say},
     },
 };
+
+pub use self::program::run;
 
 const AFTER_HELP: &str = "\
 Try it, with nothing to configure:

@@ -2,17 +2,14 @@
 
 use std::process::ExitCode;
 
+use node_host::human;
+use node_session::{error::CliError, settings::LogLevel, terminal::output::Output};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing_subscriber::EnvFilter;
 
 use super::{
     Cli,
     commands::{Command, node},
-};
-use crate::{
-    error::CliError,
-    settings::LogLevel,
-    terminal::{human, output::Output},
 };
 
 /// Runs a parsed command line.
@@ -64,7 +61,7 @@ fn log_warnings() {
     tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
-        .fmt_fields(crate::terminal::text::SafeFields)
+        .fmt_fields(node_host::text::SafeFields)
         .with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()))
         // Where in the program a warning was written is of use to those who ask for more.
         .with_target(asked.is_some())

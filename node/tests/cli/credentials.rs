@@ -13,10 +13,8 @@ use std::{
 
 use actors::client::Profile;
 use env::{ObjectStore, Storages as _};
-use node::{
-    env::{DataDir, SystemClock, ThreadPool},
-    s3::S3Storages,
-};
+use node_host::{DataDir, SystemClock, ThreadPool};
+use node_s3::client::S3Storages;
 use protocol::{
     codec::{self, blob::Blob},
     crypto::sign::Signer,

@@ -6,7 +6,8 @@ use std::{
     process::Command,
 };
 
-use node::{cli, settings::Settings};
+use node::cli;
+use node_session::settings::Settings;
 
 use super::fleet::{nuthatch, put, run};
 

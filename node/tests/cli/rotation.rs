@@ -3,7 +3,7 @@
 use std::fs;
 
 use actors::client::Profile;
-use node::env::DataDir;
+use node_host::DataDir;
 use serde_json::json;
 
 use super::{

@@ -13,10 +13,8 @@ use env::{
     ObjectStore, Storages as _,
     store::{Deletion, StoreError},
 };
-use node::{
-    env::{SystemClock, ThreadPool},
-    s3::S3Storages,
-};
+use node_host::{SystemClock, ThreadPool};
+use node_s3::client::S3Storages;
 use protocol::{
     ids::{DomainId, LeaseId, RepositoryId, Sha256},
     names::{ObjectName, ObjectPrefix},

@@ -24,7 +24,7 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use env::Clock;
-use node::env::HostFiles;
+use node_host::HostFiles;
 use protocol::{
     names::ObjectKey,
     time::{FileTime, UnixMillis},

@@ -2,11 +2,10 @@
 
 use std::{io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
+use conformance::{Raw as _, body, hash, with_header};
 use env::{Storages as _, store::StoreError};
-use node::{
-    env::SystemClock,
-    s3_server::{StorageActor, StorageArguments, StorageMessage, StorageSettings},
-};
+use node_host::SystemClock;
+use node_s3::server::{StorageActor, StorageArguments, StorageMessage, StorageSettings};
 use protocol::record::{Storage, StorageCredential};
 use ractor::{Actor as _, ActorRef, SpawnErr};
 use rustix::fs::{CWD, FileType, Mode};
@@ -16,8 +15,6 @@ use tokio::{
     net::{TcpSocket, TcpStream},
     task::JoinHandle,
 };
-
-use conformance::{Raw as _, body, hash, with_header};
 
 use crate::{
     raw::HttpRaw,

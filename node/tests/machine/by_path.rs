@@ -6,7 +6,7 @@ use env::{
     Files as _,
     files::{Attributes, Kind, Metadata, Names, SourceFile, TargetFile, Xattr},
 };
-use node::env::HostFiles;
+use node_host::HostFiles;
 
 /// This machine's files.
 pub struct ByPath(HostFiles);

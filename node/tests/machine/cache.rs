@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use env::Cache as _;
-use node::env::{CacheSettings, PageCache};
+use node_host::{CacheSettings, PageCache};
 use tempfile::TempDir;
 
 fn settings(directory: Option<&std::path::Path>) -> CacheSettings {

@@ -7,7 +7,7 @@ use std::{
 };
 
 use env::Disk;
-use node::env::DataDir;
+use node_host::DataDir;
 use redb::{Database, ReadableDatabase as _, TableDefinition};
 use tempfile::TempDir;
 

@@ -7,7 +7,7 @@ use env::{
     store::{Deletion, StoreError},
 };
 use futures_util::{StreamExt as _, stream};
-use node::s3::{UndeleteError, UndeleteStats, Verdict};
+use node_s3::client::{UndeleteError, UndeleteStats, Verdict};
 use protocol::{record::StorageCredential, time::UnixMillis};
 use tempfile::TempDir;
 use tokio::{
@@ -27,7 +27,7 @@ async fn built_in_storage_delays_deletion() {
     let store = storages().store(&running.storage, &credential()).unwrap();
     assert_eq!(store.deletion().await, Ok(Deletion::Delayed));
     assert_eq!(store.list("").await.unwrap(), []);
-    assert_eq!(node::s3_server::trash::empty(directory.path(), true).unwrap().objects, 1);
+    assert_eq!(node_s3::server::trash::empty(directory.path(), true).unwrap().objects, 1);
     let undeleted = storages().undelete(&running.storage, &credential(), UnixMillis(0), false).await;
     assert!(matches!(undeleted, Err(UndeleteError::BuiltIn)), "{undeleted:?}");
     running.stop().await;

@@ -8,10 +8,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::by_path::ByPath;
 use env::files::{Attributes, BEGUN, BEGUN_DIRECTORY, FileTime, Kind};
 use rustix::fs::{CWD, FileType, Mode};
 use tempfile::TempDir;
+
+use crate::by_path::ByPath;
 
 fn tree() -> (TempDir, PathBuf, ByPath) {
     let directory = TempDir::new().unwrap();
@@ -130,7 +131,7 @@ fn only_regular_files_are_opened() {
 #[test]
 fn virtual_file_systems_are_detected() {
     let (_directory, root, _) = tree();
-    let files = node::env::HostFiles::new();
+    let files = node_host::HostFiles::new();
     let is_virtual = |path: &Path| env::Files::directory(&files, path).unwrap().is_virtual().unwrap();
     assert!(is_virtual("/proc/self".as_ref()) && is_virtual("/sys/kernel".as_ref()));
     assert!(!is_virtual(&root) && !is_virtual("/dev".as_ref()));

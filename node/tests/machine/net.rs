@@ -3,7 +3,7 @@
 use std::{io::IoSliceMut, net::SocketAddr, sync::Arc, task::Poll};
 
 use env::Net as _;
-use node::env::UdpNet;
+use node_host::UdpNet;
 use quinn::{AsyncUdpSocket, udp};
 
 const ANY: &str = "127.0.0.1:0";

@@ -7,7 +7,7 @@ use std::{
 };
 
 use env::{Blocking, run_blocking};
-use node::env::ThreadPool;
+use node_host::ThreadPool;
 
 #[tokio::test]
 async fn jobs_run_beside_each_other_on_few_threads() {

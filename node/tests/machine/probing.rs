@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use env::Storages as _;
-use node::s3::{Finding, Verdict};
+use node_s3::client::{Finding, Verdict};
 use protocol::record::{Storage, StorageCredential};
 use tempfile::TempDir;
 

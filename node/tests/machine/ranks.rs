@@ -11,7 +11,8 @@ use actors::{
     net::{Connections, Endpoint, Handshakes, Incoming, Pace, Peer, Rank, Ranks, Service},
 };
 use async_trait::async_trait;
-use node::env::{CacheSettings, EnvSettings, RealEnv};
+use node_host::CacheSettings;
+use node_session::real_env::{EnvSettings, RealEnv};
 use protocol::{
     failure::{Code, Failure},
     ids::PublicKey,

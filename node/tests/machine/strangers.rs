@@ -15,7 +15,8 @@ use actors::{
     net::{Connections, Endpoint, Handshakes, Pace, server},
 };
 use env::Env;
-use node::env::{CacheSettings, EnvSettings, RealEnv};
+use node_host::CacheSettings;
+use node_session::real_env::{EnvSettings, RealEnv};
 use tokio::{net::UdpSocket, sync::watch, task::JoinSet};
 
 use super::ranks::Desk;

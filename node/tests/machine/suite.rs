@@ -9,10 +9,8 @@ use std::sync::Arc;
 use conformance::Subject;
 use env::{Clock as _, ObjectStore, Rng, Storages as _, store::StoreError};
 use hyper::Method;
-use node::{
-    env::{OsRandom, SystemClock, ThreadPool},
-    s3::S3Storages,
-};
+use node_host::{OsRandom, SystemClock, ThreadPool};
+use node_s3::client::S3Storages;
 use protocol::{
     ids::RepositoryId,
     record::{Storage, StorageCredential},
@@ -105,7 +103,7 @@ impl Other {
             return None;
         };
         let pem = std::fs::read(variable("S3_CA_FILE")).unwrap();
-        let authorities = node::s3::certificates(&pem).unwrap();
+        let authorities = node_s3::client::certificates(&pem).unwrap();
         Some(Storage { endpoint, authorities, prefix: prefix.into(), ..self.storage.clone() })
     }
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use conformance::body;
 use env::{Storages as _, store::StoreError};
-use node::s3_server::TlsFiles;
+use node_s3::server::TlsFiles;
 use protocol::record::Storage;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SanType, date_time_ymd};
 use tempfile::TempDir;

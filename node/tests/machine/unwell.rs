@@ -10,19 +10,16 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use conformance::{body, hash};
 use env::{Clock, ObjectStore, Storages as _, TicketedStore, store::StoreError};
-use node::{
-    env::{SystemClock, ThreadPool},
-    s3::S3Storages,
-};
+use node_host::{SystemClock, ThreadPool};
+use node_s3::client::S3Storages;
 use protocol::{record::StorageCredential, time::UnixMillis};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpListener,
     task::JoinSet,
 };
-
-use conformance::{body, hash};
 
 use crate::suite::{now, storage};
 

@@ -14,10 +14,8 @@ use std::{
 
 use benches::error::BenchError;
 use env::Storages as _;
-use node::{
-    env::{SystemClock, ThreadPool},
-    s3::S3Storages,
-};
+use node_host::{SystemClock, ThreadPool};
+use node_s3::client::S3Storages;
 use protocol::{
     ids::RepositoryId,
     record::{Storage, StorageCredential},

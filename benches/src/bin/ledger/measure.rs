@@ -14,7 +14,8 @@ use benches::{
     machine::{Machine, Seeded},
     process::{Reading, read, read_all},
 };
-use node::{env::DataDir, home::Home, passphrase::Passphrase};
+use node_host::{DataDir, passphrase::Passphrase};
+use node_session::home::Home;
 use protocol::{
     format::ledger::Head,
     ids::{ClusterId, RepositoryId},

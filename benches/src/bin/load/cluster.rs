@@ -16,7 +16,7 @@ use benches::{
 };
 use control::policy::Change;
 use env::Env;
-use node::home::Home;
+use node_session::home::Home;
 use protocol::{
     crypto::{aead::Cipher, sign::Signer},
     ids::RepositoryId,

@@ -15,7 +15,8 @@ use std::{
 use async_trait::async_trait;
 use benches::error::BenchError;
 use bytes::Bytes;
-use node::env::{EnvSettings, RealEnv, client_cache};
+use node_host::client_cache;
+use node_session::real_env::{EnvSettings, RealEnv};
 use protocol::names::{ObjectKey, ObjectName, ObjectPrefix};
 use repo::{Context, ExpectedObject, Objects, RepoError};
 use tempfile::TempDir;

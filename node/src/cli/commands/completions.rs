@@ -4,12 +4,12 @@ use std::io::{self, Write as _};
 
 use clap::CommandFactory as _;
 use clap_complete::Shell;
-
-use crate::{
-    cli::Cli,
+use node_session::{
     error::{CliError, Exit},
     terminal::output::Output,
 };
+
+use crate::cli::Cli;
 
 /// Print a shell completion script.
 #[derive(Debug, clap::Args)]

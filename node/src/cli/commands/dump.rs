@@ -9,6 +9,15 @@ use std::{
 };
 
 use control::snapshots::SnapshotAddress;
+use node_formats::archive::{Export, Format};
+use node_host::{human, text::safe_path};
+use node_session::{
+    error::{CliError, Exit},
+    reader::{ReadArgs, ReaderSession},
+    render::{job_result, job_result::FileError},
+    selection,
+    terminal::{json_help, output, output::Output, signals::StopSignals},
+};
 use protocol::{
     format::tree::{Entry, What},
     replicated::SnapshotRecord,
@@ -16,22 +25,6 @@ use protocol::{
 use repo::{CancellationToken, RepoError, View};
 use schemars::JsonSchema;
 use serde::Serialize;
-
-use crate::{
-    archive::{Export, Format},
-    cli::{
-        job_result::{self, FileError},
-        reader::{ReadArgs, ReaderSession},
-        selection,
-    },
-    error::{CliError, Exit},
-    terminal::{
-        human, json_help,
-        output::{self, Output},
-        signals::StopSignals,
-        text::safe_path,
-    },
-};
 
 /// The longest file that is shown on a terminal. It is read whole, to check that it is text.
 const TERMINAL_BYTES_MAX: u64 = 4 << 20;

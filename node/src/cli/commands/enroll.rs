@@ -10,26 +10,20 @@ use std::{
 use actors::client::{Client, Profile, identity::enroll::join_cluster, is_scheduled};
 use control::escrow::Consent;
 use env::Env;
+use node_host::{host_name, human, text::word, text_file};
+use node_session::{
+    error::{CliError, Exit},
+    keys::{custody, custody::Owner, kit},
+    options::{args::DataArgs, value_parsers::label},
+    session::{ClientSession, again, client_env},
+    terminal::{input, json_help, output::Output},
+};
 use protocol::{
     replicated::Ownership,
     token::{self, Token},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
-
-use crate::{
-    cli::{
-        args::DataArgs,
-        custody::{self, Owner},
-        kit,
-        session::{ClientSession, again, client_env},
-        value_parsers::label,
-    },
-    env::host_name,
-    error::{CliError, Exit},
-    terminal::{human, input, json_help, output::Output, text::word},
-    text_file,
-};
 
 /// The agent's systemd unit, and the data directory that the unit uses.
 const SERVICE: &str = "nuthatch-client";

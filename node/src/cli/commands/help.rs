@@ -1,12 +1,12 @@
 //! `nuthatch help`, and the top-level help page, which groups the commands by their users.
 
 use clap::CommandFactory as _;
-
-use crate::{
-    cli::Cli,
+use node_session::{
     error::{CliError, Exit},
-    terminal::output::{self, Output},
+    terminal::{output, output::Output},
 };
+
+use crate::cli::Cli;
 
 /// The headings of the top-level help, and the commands under each.
 const GROUPS: &[(&str, &[&str])] = &[

@@ -7,14 +7,16 @@ use std::{
 };
 
 use clap::CommandFactory as _;
+use node_host::human;
+use node_session::{
+    error::{CliError, Exit},
+    session::absolute,
+    terminal::{json_help, output::Output},
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::{
-    cli::{Cli, session::absolute},
-    error::{CliError, Exit},
-    terminal::{human, json_help, output::Output},
-};
+use crate::cli::Cli;
 
 /// Write a manual page for each command.
 #[derive(Debug, clap::Args)]

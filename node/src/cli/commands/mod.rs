@@ -1,16 +1,9 @@
 //! The commands. Each module holds a command's arguments, its handler and the type of its JSON output.
 
-pub mod admin;
-pub mod alert;
-pub mod audit;
-pub mod client;
-pub mod cluster;
 pub mod completions;
 pub mod demo;
-pub mod domain;
 pub mod dump;
 pub mod enroll;
-pub mod escrow;
 pub mod find;
 pub mod help;
 pub mod import;
@@ -18,29 +11,23 @@ pub mod key;
 pub mod man;
 pub mod mount;
 pub mod node;
-pub mod orchestrator;
-pub mod order;
-pub mod person;
-pub mod policy;
 pub mod reconnect;
 pub mod recover;
-pub mod release;
 pub mod restore;
 pub mod schedule;
 pub mod separate;
 pub mod setup;
 pub mod share;
 pub mod snapshot;
-pub mod storage;
-pub mod token;
 pub mod verify;
 pub mod version;
 pub mod versions;
-pub mod web;
 
 use clap::Subcommand;
-
-use crate::{
+use node_admin::{
+    admin, alert, audit, client, cluster, domain, escrow, orchestrator, order, person, policy, release, storage, token,
+};
+use node_session::{
     error::{CliError, Exit},
     terminal::output::Output,
 };
@@ -52,7 +39,7 @@ pub enum Command {
     Demo(demo::Args),
     Setup(Box<setup::Args>),
     Enroll(enroll::Args),
-    Web(web::Args),
+    Web(node_web::Args),
     #[command(about = "Back up now. Short for `snapshot create`")]
     Backup(snapshot::create::Args),
     #[command(about = "List this machine's snapshots. Short for `snapshot list`")]
@@ -126,7 +113,7 @@ impl Command {
             Self::Demo(args) => Box::pin(demo::run(args, output)).await,
             Self::Setup(args) => Box::pin(setup::run(*args, output)).await,
             Self::Enroll(args) => Box::pin(enroll::run(args, output)).await,
-            Self::Web(args) => Box::pin(web::run(args, output)).await,
+            Self::Web(args) => Box::pin(node_web::run(args, output)).await,
             Self::Backup(args) => Box::pin(snapshot::create::run(args, output)).await,
             Self::Snapshots(args) => Box::pin(snapshot::list::run(args, output)).await,
             Self::Ls(args) => Box::pin(snapshot::ls::run(args, output)).await,

@@ -5,22 +5,16 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use node_host::{human, text::safe_path, text_file};
+use node_mount::Mount;
+use node_session::{
+    error::{CliError, Exit},
+    reader::{CatalogSession, ReadArgs},
+    terminal::{json_help, output, output::Output, signals::StopSignals},
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-
-use crate::{
-    cli::reader::{CatalogSession, ReadArgs},
-    error::{CliError, Exit},
-    mount::{self, Mount},
-    terminal::{
-        human, json_help,
-        output::{self, Output},
-        signals::StopSignals,
-        text::safe_path,
-    },
-    text_file,
-};
 
 /// `/proc/self/status` has about 1.5 KB.
 const STATUS_BYTES_MAX: u64 = 1 << 20;
@@ -61,7 +55,7 @@ struct Report {
 
 /// Runs `mount`.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
-    let directory = mount::check_mount_point(&args.directory)?;
+    let directory = node_mount::check_mount_point(&args.directory)?;
     let session = Box::pin(args.read.open_without_disk_cache(output)).await?;
     let session = Box::pin(session.into_catalog()).await?;
     let served = Box::pin(serve(&session, &directory, args.allow_other, output)).await;

@@ -1,14 +1,14 @@
 //! `nuthatch reconnect`: gives a client the new address of an orchestrator after all of them have moved.
 
 use actors::client::Client;
+use node_host::text;
+use node_session::{
+    error::{CliError, Exit},
+    options::{args::DataArgs, value_parsers::address},
+    terminal::{json_help, output::Output},
+};
 use schemars::JsonSchema;
 use serde::Serialize;
-
-use crate::{
-    cli::{args::DataArgs, value_parsers::address},
-    error::{CliError, Exit},
-    terminal::{json_help, output::Output, text},
-};
 
 /// Reconnect this machine after all orchestrators have moved.
 ///

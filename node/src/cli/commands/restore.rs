@@ -7,6 +7,33 @@ use std::{
 
 use actors::client::{JobLimits, RestoreRequest};
 use control::snapshots::{SnapshotAddress, SnapshotRef, newest_of_other_lineages};
+use node_host::{
+    human,
+    text::{safe, safe_path},
+};
+use node_session::{
+    error::{CliError, Exit},
+    options::patterns,
+    reader::{ReadArgs, ReaderSession},
+    render::{
+        job_result::{JobFailure, finish, note_never_saved, stopped},
+        json_lines::json_line,
+    },
+    restore::{
+        delete::{Deletion, DeletionReport},
+        summary,
+        summary::RestoreStats,
+        target,
+        target::OverwriteMode,
+    },
+    selection::{address_parser, require_absolute, unreadable},
+    session::absolute,
+    terminal::{
+        json_help,
+        output::{Output, line},
+        progress::{Shown, follow},
+    },
+};
 use protocol::replicated::SnapshotRecord;
 use repo::{
     CancellationToken, Kind, Listing, Overwrite, Progress, RestoreAction, RestoreOptions, RestoreOutcome, Selection,
@@ -14,27 +41,7 @@ use repo::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::{
-    allocator,
-    cli::{
-        job_result::{JobFailure, finish, note_never_saved, stopped},
-        json_lines::json_line,
-        patterns,
-        reader::{ReadArgs, ReaderSession},
-        restore_delete::{Deletion, DeletionReport},
-        restore_summary::{self, RestoreStats},
-        restore_target::{self, OverwriteMode},
-        selection::{address_parser, require_absolute, unreadable},
-        session::absolute,
-    },
-    error::{CliError, Exit},
-    terminal::{
-        human, json_help,
-        output::{Output, line},
-        progress::{Shown, follow},
-        text::{safe, safe_path},
-    },
-};
+use crate::allocator;
 
 /// The most snapshots of other source paths that a restore of `latest` mentions.
 const OTHERS_LISTED_MAX: usize = 5;
@@ -197,7 +204,7 @@ async fn restore(session: &mut ReaderSession, args: &Args, target: &Path, output
     let report = Report {
         snapshot: id.to_string(),
         complete,
-        stats: restore_summary::json(&outcome, seconds),
+        stats: summary::json(&outcome, seconds),
         deletion: deletion.as_ref(),
         failure,
     };
@@ -207,12 +214,12 @@ async fn restore(session: &mut ReaderSession, args: &Args, target: &Path, output
             (false, true) => "Would restore",
             (false, false) => "Restored",
         };
-        let stats = restore_summary::text(&outcome, seconds);
+        let stats = summary::text(&outcome, seconds);
         let deleted = deletion.as_ref().map(|deletion| format!("\n{}", deletion.text())).unwrap_or_default();
         format!("{verdict} snapshot {} to {}\n{stats}{deleted}", id.short(), safe_path(target))
     });
     progress.warnings().iter().for_each(|warning| output.note(&format!("Warning: {}", safe(warning))));
-    restore_summary::left(&outcome, output);
+    summary::left(&outcome, output);
     note_absent_files(&outcome, &others, output);
     let exit = finish(&outcome.problems, "could not be restored completely", output);
     if outcome.no_room > 0 {
@@ -253,8 +260,8 @@ async fn run_job(
         // The restore itself waits for a storage that is offline.
         Err(_) => None,
     };
-    if args.overwrite.is_none() && restore_target::is_occupied(&env, &request.target).await {
-        restore_target::refuse_collisions(&env, &mut *session.reader, request.clone(), output).await?;
+    if args.overwrite.is_none() && target::is_occupied(&env, &request.target).await {
+        target::refuse_collisions(&env, &mut *session.reader, request.clone(), output).await?;
         request.options.overwrite = Overwrite::Never;
     }
     let (progress, cancel, started) = (Arc::new(Progress::default()), CancellationToken::new(), env.clock.monotonic());
@@ -284,7 +291,7 @@ fn options(args: &Args, output: Output) -> RestoreOptions {
             exclude: args.exclude.clone(),
         },
         numeric_owners: args.numeric_owners,
-        data_dirs: restore_target::data_dirs(&args.read.data),
+        data_dirs: target::data_dirs(&args.read.data),
         trust_directories: args.trust_directories,
         dry_run: args.dry_run.then(|| Listing::new(move |action, path| print_planned(action, path, output))),
     }

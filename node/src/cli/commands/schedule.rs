@@ -11,17 +11,17 @@ use actors::client::{
 };
 use clap::Subcommand;
 use env::Env;
+use node_host::{human, text};
+use node_session::{
+    error::{CliError, Exit},
+    options::args::DataArgs,
+    render::cause::CauseText,
+    settings::units::lifetime,
+    terminal::{json_help, output::Output},
+};
 use protocol::time::UnixMillis;
 use schemars::JsonSchema;
 use serde::Serialize;
-
-use crate::{
-    cli::args::DataArgs,
-    cli::cause::CauseText,
-    error::{CliError, Exit},
-    settings::units::lifetime,
-    terminal::{human, json_help, output::Output, text},
-};
 
 /// Show or pause this machine's scheduled backups.
 #[derive(Debug, Subcommand)]

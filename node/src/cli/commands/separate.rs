@@ -1,15 +1,16 @@
 //! `nuthatch separate`: turns a cloned machine into a client of its own.
 
 use actors::client::{Client, Reader as _};
+use node_host::{host_name, human, text};
+use node_session::{
+    error::{CliError, Exit},
+    keys::new_keys::lock_holder,
+    lookup::choose,
+    options::{args::DataArgs, value_parsers::label},
+    terminal::{json_help, output::Output},
+};
 use schemars::JsonSchema;
 use serde::Serialize;
-
-use crate::{
-    cli::{args::DataArgs, choose, new_keys::lock_holder, value_parsers::label},
-    env::host_name,
-    error::{CliError, Exit},
-    terminal::{human, json_help, output::Output, text},
-};
 
 /// Make a cloned machine a separate client.
 ///

@@ -4,20 +4,21 @@ use std::{path::PathBuf, time::Duration};
 
 use actors::client::{Client, NewShare, OwnShare};
 use control::snapshots::SnapshotAddress;
+use node_host::{human, text::safe_path};
+use node_session::{
+    error::{CliError, Exit},
+    lookup::choose,
+    options::args::DataArgs,
+    selection,
+    settings::units,
+    terminal::{
+        json_help,
+        output::{Output, line, write_new},
+    },
+};
 use protocol::{ids::SnapshotId, limits::READ_TICKET_SECS, time::UnixMillis};
 use schemars::JsonSchema;
 use serde::Serialize;
-
-use crate::{
-    cli::{args::DataArgs, choose, selection},
-    error::{CliError, Exit},
-    settings::units,
-    terminal::{
-        human, json_help,
-        output::{Output, line, write_new},
-        text::safe_path,
-    },
-};
 
 /// Let others read a snapshot, or one path in it.
 #[derive(Debug, clap::Subcommand)]

@@ -4,24 +4,21 @@ use std::sync::Arc;
 
 use actors::client::JobLimits;
 use control::snapshots::{NoMatch, SnapshotRef, partition_current};
+use node_host::{human, text::safe_path};
+use node_session::{
+    error::{CliError, Exit},
+    reader::{ReadArgs, ReaderSession},
+    render::job_result::{JobFailure, stopped},
+    terminal::{
+        json_help,
+        output::Output,
+        progress::{Shown, follow},
+    },
+};
 use protocol::replicated::SnapshotRecord;
 use repo::{CancellationToken, Cost, Damage, Progress, ReadData, VerifyReport};
 use schemars::JsonSchema;
 use serde::Serialize;
-
-use crate::{
-    cli::{
-        job_result::{JobFailure, stopped},
-        reader::{ReadArgs, ReaderSession},
-    },
-    error::{CliError, Exit},
-    terminal::{
-        human, json_help,
-        output::Output,
-        progress::{Shown, follow},
-        text::safe_path,
-    },
-};
 
 /// The number of damaged objects that are printed as text.
 const DAMAGES_PRINTED_MAX: usize = 20;

@@ -1,12 +1,11 @@
 //! `nuthatch version`.
 
-use schemars::JsonSchema;
-use serde::Serialize;
-
-use crate::{
+use node_session::{
     error::{CliError, Exit},
     terminal::{json_help, output::Output},
 };
+use schemars::JsonSchema;
+use serde::Serialize;
 
 /// Show the version of this program.
 #[derive(Debug, clap::Args)]

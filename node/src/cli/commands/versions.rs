@@ -3,6 +3,16 @@
 use std::path::{Path, PathBuf};
 
 use actors::snapshots::{self, Findings, ListedSnapshot};
+use node_host::{
+    human,
+    text::{safe_path, word},
+};
+use node_session::{
+    error::{CliError, Exit},
+    reader::ReadArgs,
+    session::absolute,
+    terminal::{json_help, output::Output},
+};
 use protocol::format::tree::What;
 use repo::{CancellationToken, Version};
 use schemars::JsonSchema;
@@ -11,15 +21,6 @@ use serde::Serialize;
 use super::{
     find::report::{self, Searched, VersionInfo},
     snapshot::describe::{escaped, kind},
-};
-use crate::{
-    cli::{reader::ReadArgs, session::absolute},
-    error::{CliError, Exit},
-    terminal::{
-        human, json_help,
-        output::Output,
-        text::{safe_path, word},
-    },
 };
 
 /// List the distinct versions of a file, newest first.

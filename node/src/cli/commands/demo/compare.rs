@@ -245,8 +245,9 @@ mod tests {
         time::{Duration, SystemTime},
     };
 
+    use node_host::HostFiles;
+
     use super::*;
-    use crate::env::HostFiles;
 
     fn tree(root: &Path) {
         fs::create_dir_all(root.join("d")).unwrap();

@@ -19,6 +19,7 @@ use actors::net::Link;
 use async_trait::async_trait;
 use bytes::Bytes;
 use env::{Clock, ObjectStore, Storages, TicketedStore, store::StoreError};
+use node_session::error::CliError;
 use protocol::{
     record::{Storage, StorageCredential},
     wire::{PutTicket, ReadTicket},
@@ -26,7 +27,6 @@ use protocol::{
 use tokio::sync::{Mutex, oneshot};
 
 use super::stage::Stage;
-use crate::error::CliError;
 
 /// Bounds the wait for the client to be connected to an orchestrator that can be killed.
 const ATTEMPTS_MAX: u32 = 100;

@@ -14,11 +14,12 @@ mod web;
 
 use std::path::PathBuf;
 
-use self::{report::JsonReport, storage::StorageArgs};
-use crate::{
+use node_session::{
     error::{CliError, Exit},
     terminal::{json_help, output::Output, signals::StopSignals},
 };
+
+use self::{report::JsonReport, storage::StorageArgs};
 
 /// Try a backup and a restore on a temporary local cluster.
 ///

@@ -16,6 +16,17 @@ use env::{
     files::{Kind, Name},
     run_blocking,
 };
+use node_host::passphrase::Passphrase;
+use node_session::{
+    create::{new_cluster::NewCluster, tokens::NewToken},
+    error::CliError,
+    session::{OperatorSession, client_env},
+    storage::NewStorage,
+    terminal::{
+        output::{Output, line},
+        progress::{Shown, watch},
+    },
+};
 use protocol::{crypto::aead::Cipher, failure::Code, record::Trust, token::Token};
 use repo::{CancellationToken, Outcome, Progress, ReadData, RestoreOptions};
 
@@ -26,20 +37,6 @@ use super::{
     report::{Backup, Report},
     sample,
     stage::Stage,
-};
-use crate::{
-    cli::{
-        new_cluster::NewCluster,
-        session::{OperatorSession, client_env},
-        storage::NewStorage,
-        tokens::NewToken,
-    },
-    error::CliError,
-    passphrase::Passphrase,
-    terminal::{
-        output::{Output, line},
-        progress::{Shown, watch},
-    },
 };
 
 /// The domain of the demo's clients.

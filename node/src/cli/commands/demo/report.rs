@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use node_host::human;
 use protocol::format::manifest::Stats;
 use repo::{Problems, RestoreOutcome, VerifyReport};
 use schemars::JsonSchema;
@@ -12,7 +13,6 @@ use super::{
     loss::Loss,
     stage::Kept,
 };
-use crate::terminal::human;
 
 const WRONG: &str = "The demo failed at least one check; the report has the details.";
 /// Names that the table shows.

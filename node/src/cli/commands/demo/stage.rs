@@ -9,6 +9,12 @@ use std::{
 
 use actors::operator::Candidate;
 use env::Disk as _;
+use node_host::DataDir;
+use node_session::{
+    child::{Process, address},
+    error::CliError,
+    terminal::output::say,
+};
 use protocol::record::{Storage, StorageCredential};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -16,12 +22,6 @@ use serde::Serialize;
 use super::{
     Args,
     storage::{StorageAccess, random, storage},
-};
-use crate::{
-    child::{Process, address},
-    env::DataDir,
-    error::CliError,
-    terminal::output::say,
 };
 
 /// Orchestrators: the fewest that survive the loss of one.

@@ -4,17 +4,16 @@ use std::path::PathBuf;
 
 use data_encoding::HEXLOWER;
 use env::{Rng, Storages as _, store::StoreError};
-use protocol::record::{Storage, StorageCredential};
-
-use crate::{
-    cli::storage::{
+use node_host::OsRandom;
+use node_s3::client::{Bucket, S3Storages};
+use node_session::{
+    error::CliError,
+    storage::{
         args::{BucketArgs, CredentialArgs},
         location::read_place,
     },
-    env::OsRandom,
-    error::CliError,
-    s3::{Bucket, S3Storages},
 };
+use protocol::record::{Storage, StorageCredential};
 
 /// The options for an S3 server. The demo stores below a fresh prefix, and deletes that if the credential allows it.
 #[derive(Debug, clap::Args)]

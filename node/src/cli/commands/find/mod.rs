@@ -5,21 +5,23 @@ pub(super) mod report;
 use std::path::{Path, PathBuf};
 
 use actors::snapshots::{self, Findings};
+use node_host::{human, text::safe_path};
+use node_session::{
+    error::{CliError, Exit},
+    reader::ReadArgs,
+    render::json_lines::json_line,
+    session::absolute,
+    terminal::{
+        json_help,
+        output::{Output, line},
+    },
+};
 use repo::{CancellationToken, FoundPath, NamePattern, Version};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use self::report::{Searched, VersionInfo};
 use super::snapshot::describe::kind;
-use crate::{
-    cli::{json_lines::json_line, reader::ReadArgs, session::absolute},
-    error::{CliError, Exit},
-    terminal::{
-        human, json_help,
-        output::{Output, line},
-        text::safe_path,
-    },
-};
 
 /// The number of paths that a search holds in memory without `--limit`. Each takes about 500 bytes.
 const PATHS_MAX: usize = 1_000_000;

@@ -4,23 +4,21 @@ use std::{os::unix::ffi::OsStrExt as _, path::Path};
 
 use actors::snapshots::Findings;
 use control::snapshots::NoMatch;
+use node_host::{
+    human,
+    text::{safe, safe_path, word},
+};
+use node_session::{
+    error::{CliError, Exit},
+    reader::ReadArgs,
+    terminal::output::Output,
+};
 use protocol::format::tree::What;
 use repo::Version;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::{
-    cli::{
-        commands::snapshot::describe::{EntryInfo, escaped, labels, size},
-        reader::ReadArgs,
-    },
-    error::{CliError, Exit},
-    terminal::{
-        human,
-        output::Output,
-        text::{safe, safe_path, word},
-    },
-};
+use crate::cli::commands::snapshot::describe::{EntryInfo, escaped, labels, size};
 
 /// The number of unreadable directories that are printed. JSON output has more.
 const UNREADABLE_PRINTED_MAX: usize = 10;

@@ -11,18 +11,22 @@ use std::{
 
 use async_trait::async_trait;
 use env::Env;
+use node_formats::{
+    dates::without_dates,
+    tar_reader::{Archive, problem},
+};
+use node_session::{
+    error::{CliError, Exit},
+    terminal::{json_help, output::Output},
+};
 use repo::EntrySource;
 use serde::Deserialize;
 
 use super::{
-    archive::{Archive, problem},
-    dates::without_dates,
-    history::{self, History, HistoryArgs, OldSnapshot, Report},
-    program::{self, ProgramArgs},
-};
-use crate::{
-    error::{CliError, Exit},
-    terminal::{json_help, output::Output},
+    history,
+    history::{History, HistoryArgs, OldSnapshot, Report},
+    program,
+    program::ProgramArgs,
 };
 
 /// An archive with more sources was made from a list of files. Their common parent is recorded instead.

@@ -15,18 +15,21 @@ use std::{
 use async_trait::async_trait;
 use env::Env;
 use jiff::Timestamp;
+use node_formats::tar_reader::{Archive, problem};
+use node_host::text::safe;
+use node_session::{
+    error::{CliError, Exit},
+    terminal::{json_help, output::Output},
+};
 use protocol::time::FileTime;
 use repo::{EntrySource, ImportEntry, ImportKind, ImportMetadata};
 use serde::Deserialize;
 
 use super::{
-    archive::{Archive, problem},
-    history::{self, History, HistoryArgs, OldSnapshot, Report},
-    program::{self, ProgramArgs},
-};
-use crate::{
-    error::{CliError, Exit},
-    terminal::{json_help, output::Output, text::safe},
+    history,
+    history::{History, HistoryArgs, OldSnapshot, Report},
+    program,
+    program::ProgramArgs,
 };
 
 /// Import the snapshots of a Kopia repository.

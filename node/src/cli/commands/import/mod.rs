@@ -1,8 +1,6 @@
 //! `nuthatch import`: turns tar archives and the backups of other programs into snapshots.
 
-mod archive;
 mod borg;
-mod dates;
 mod history;
 mod kopia;
 mod nuthatch_v1;
@@ -11,7 +9,7 @@ mod restic;
 mod store;
 mod tar_file;
 
-use crate::{
+use node_session::{
     error::{CliError, Exit},
     terminal::output::Output,
 };

@@ -9,20 +9,19 @@ use std::{
 
 use async_trait::async_trait;
 use env::{Env, Storages as _};
+use node_formats::format1::{Chunks, Entries, Keys, Snapshot, Snapshots, Storage};
+use node_host::{SystemClock, text_file};
+use node_s3::client::S3Storages;
+use node_session::{
+    error::{CliError, Exit},
+    storage::{args::BucketArgs, location::read_source},
+    terminal::{json_help, output::Output},
+};
 use protocol::time::UnixMillis;
 use repo::EntrySource;
 use tokio::{runtime::Handle, sync::OnceCell};
 
 use super::history::{self, History, HistoryArgs, OldSnapshot, Report};
-use crate::{
-    cli::storage::{args::BucketArgs, location::read_source},
-    env::SystemClock,
-    error::{CliError, Exit},
-    format1::{Chunks, Entries, Keys, Snapshot, Snapshots, Storage},
-    s3::S3Storages,
-    terminal::{json_help, output::Output},
-    text_file,
-};
 
 /// A key file has less than a kilobyte. The limit only stops a wrong file from filling the memory.
 const KEY_FILE_BYTES_MAX: u64 = 1 << 20;

@@ -13,10 +13,10 @@ use std::{
 
 use env::{Env, run_blocking};
 use jiff::Timestamp;
+use node_host::text::safe_path;
+use node_session::error::CliError;
 use protocol::time::UnixMillis;
 use serde::de::DeserializeOwned;
-
-use crate::{error::CliError, terminal::text::safe_path};
 
 /// The longest list of snapshots that is read. It is enough for about a million.
 const LIST_BYTES_MAX: u64 = 1 << 30;

@@ -10,17 +10,19 @@ use std::{
 
 use async_trait::async_trait;
 use env::Env;
+use node_formats::tar_reader::Archive;
+use node_session::{
+    error::{CliError, Exit},
+    terminal::{json_help, output::Output},
+};
 use repo::EntrySource;
 use serde::Deserialize;
 
 use super::{
-    archive::Archive,
-    history::{self, EarlierImport, History, HistoryArgs, OldSnapshot, Report},
-    program::{self, ProgramArgs},
-};
-use crate::{
-    error::{CliError, Exit},
-    terminal::{json_help, output::Output},
+    history,
+    history::{EarlierImport, History, HistoryArgs, OldSnapshot, Report},
+    program,
+    program::ProgramArgs,
 };
 
 /// Import the snapshots of a restic repository.

@@ -4,17 +4,16 @@ use std::{path::PathBuf, pin::pin, sync::Arc};
 
 use actors::client::{BackupRequest, Client, Contention, RetryPolicy};
 use env::Clock;
-use repo::{CancellationToken, EntrySource, ImportOrigin, Outcome, Progress, Stream};
-
-use crate::{
-    cli::job_result::stopped,
+use node_session::{
     error::CliError,
+    render::job_result::stopped,
     terminal::{
         output::Output,
         progress::{Shown, watch},
         signals::StopSignals,
     },
 };
+use repo::{CancellationToken, EntrySource, ImportOrigin, Outcome, Progress, Stream};
 
 /// A snapshot that is ready to be read.
 pub struct Import {

@@ -9,27 +9,23 @@ use std::{
     time::UNIX_EPOCH,
 };
 
+use node_formats::tar_reader::{Archive, decompressor};
+use node_host::{host_name, human, text::safe_path};
+use node_session::{
+    error::{CliError, Exit},
+    options::{args::DataArgs, since::Since, value_parsers::label},
+    render::job_result::{FileError, finish},
+    session::absolute,
+    terminal::{json_help, output::Output},
+};
 use protocol::time::UnixMillis;
 use repo::{CancellationToken, ImportOrigin};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
-    archive::{Archive, decompressor},
     program::Running,
     store::{Import, store, until_stopped},
-};
-use crate::{
-    cli::{
-        args::DataArgs,
-        job_result::{FileError, finish},
-        session::absolute,
-        since::Since,
-        value_parsers::label,
-    },
-    env::host_name,
-    error::{CliError, Exit},
-    terminal::{human, json_help, output::Output, text::safe_path},
 };
 
 /// Store a tar archive as a snapshot.

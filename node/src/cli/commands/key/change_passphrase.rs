@@ -7,15 +7,15 @@ use std::{
 
 use ::env::Disk as _;
 use actors::client::Profile;
+use node_host::{DataDir, text};
+use node_session::{
+    error::CliError,
+    options::args::DataArgs,
+    session::absolute,
+    terminal::{input, json_help, output::Output},
+};
 use schemars::JsonSchema;
 use serde::Serialize;
-
-use crate::{
-    cli::{args::DataArgs, session::absolute},
-    env::DataDir,
-    error::CliError,
-    terminal::{input, json_help, output::Output, text},
-};
 
 /// Every process that uses the keys of a client, a node or an operator holds one of these locks.
 const LOCKS: [&str; 5] = ["node", "backup", "profile", "enroll", "lock"];

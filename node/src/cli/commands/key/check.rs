@@ -2,15 +2,16 @@
 
 use std::path::Path;
 
+use node_host::text;
+use node_session::{
+    error::CliError,
+    keys::{custody, kit},
+    options::args::DataArgs,
+    terminal::{json_help, output::Output},
+};
 use protocol::failure::Code;
 use schemars::JsonSchema;
 use serde::Serialize;
-
-use crate::{
-    cli::{args::DataArgs, custody, kit},
-    error::CliError,
-    terminal::{json_help, output::Output, text},
-};
 
 /// Verify your copy of the recovery kit.
 ///

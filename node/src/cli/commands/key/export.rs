@@ -2,23 +2,20 @@
 
 use std::path::PathBuf;
 
-use protocol::kit_words::KitWords;
-use schemars::JsonSchema;
-use serde::Serialize;
-
-use crate::{
-    cli::{
-        args::DataArgs,
-        kit::{self, Sheet},
-        storage,
-    },
+use node_host::text;
+use node_session::{
     error::CliError,
+    keys::{kit, kit::Sheet},
+    options::args::DataArgs,
+    storage,
     terminal::{
         json_help,
         output::{Output, write_new},
-        text,
     },
 };
+use protocol::kit_words::KitWords;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 /// Show or print this machine's recovery kit.
 ///

@@ -5,7 +5,7 @@ mod check;
 mod export;
 mod rotate;
 
-use crate::{
+use node_session::{
     error::{CliError, Exit},
     terminal::output::Output,
 };

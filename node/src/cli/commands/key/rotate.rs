@@ -3,19 +3,19 @@
 use std::path::PathBuf;
 
 use actors::client::{Profile, Recovery};
-use schemars::JsonSchema;
-use serde::Serialize;
-
-use crate::{
-    cli::{
-        args::DataArgs,
-        choose, kit,
-        new_keys::{self, NewKeysReport, lock_holder},
-        session::{ClientSession, again},
-    },
+use node_session::{
     error::CliError,
+    keys::{
+        kit, new_keys,
+        new_keys::{NewKeysReport, lock_holder},
+    },
+    lookup::choose,
+    options::args::DataArgs,
+    session::{ClientSession, again},
     terminal::{json_help, output::Output},
 };
+use schemars::JsonSchema;
+use serde::Serialize;
 
 /// Replace this machine's keys.
 ///

@@ -4,7 +4,7 @@ mod run;
 mod trash;
 mod vouch;
 
-use crate::{
+use node_session::{
     error::{CliError, Exit},
     terminal::output::Output,
 };

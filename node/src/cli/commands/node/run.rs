@@ -2,10 +2,9 @@
 
 use std::path::PathBuf;
 
-use crate::{
-    error::CliError,
-    service::{self, RunOptions},
-};
+use node_session::error::CliError;
+
+use crate::{service, service::RunOptions};
 
 /// Run a node in the foreground until Ctrl-C or SIGTERM.
 ///

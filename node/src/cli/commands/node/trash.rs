@@ -8,21 +8,21 @@ use std::{
 
 use env::Clock as _;
 use nix::unistd::{Gid, Uid, setgid, setgroups, setuid};
+use node_host::{SystemClock, human};
+use node_s3::server::{
+    trash,
+    trash::{RestoreStats, TrashStats},
+};
+use node_session::{
+    error::CliError,
+    lookup::choose,
+    options::since::SinceArgs,
+    render::trash::{amount, reindex_advice},
+    settings::Settings,
+    terminal::{json_help, output::Output},
+};
 use schemars::JsonSchema;
 use serde::Serialize;
-
-use crate::{
-    cli::{
-        choose,
-        since::SinceArgs,
-        trash::{amount, reindex_advice},
-    },
-    env::SystemClock,
-    error::CliError,
-    s3_server::trash::{self, RestoreStats, TrashStats},
-    settings::Settings,
-    terminal::{human, json_help, output::Output},
-};
 
 /// Permanently remove the objects in the built-in storage's trash.
 ///

@@ -2,15 +2,15 @@
 
 use std::path::{Path, PathBuf};
 
-use schemars::JsonSchema;
-use serde::Serialize;
-
-use crate::{
+use node_session::{
     error::CliError,
-    service,
     settings::Settings,
     terminal::{json_help, output::Output},
 };
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::service;
 
 /// Confirm that an orchestrator's data directory was moved intact.
 ///

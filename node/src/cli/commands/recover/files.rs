@@ -9,25 +9,20 @@ use std::{
 use actors::client::{Client, JobLimits, Reader as _, RestoreRequest};
 use control::snapshots::in_time_order;
 use env::Env;
+use node_host::{human, text::safe_path};
+use node_session::{
+    error::{CliError, Exit},
+    render::job_result::{finish, stopped},
+    restore::{summary, summary::RestoreStats, target},
+    terminal::{
+        output::Output,
+        progress::{Shown, follow},
+    },
+};
 use protocol::replicated::SnapshotRecord;
 use repo::{CancellationToken, Kind, Progress, RestoreOptions, RestoreOutcome, Selection};
 use schemars::JsonSchema;
 use serde::Serialize;
-
-use crate::{
-    cli::{
-        job_result::{finish, stopped},
-        restore_summary::{self, RestoreStats},
-        restore_target,
-    },
-    error::{CliError, Exit},
-    terminal::{
-        human,
-        output::Output,
-        progress::{Shown, follow},
-        text::safe_path,
-    },
-};
 
 /// The restore of one snapshot, in JSON output.
 #[derive(Serialize, JsonSchema)]
@@ -74,7 +69,7 @@ impl Files<'_> {
     pub async fn refuse_collisions(&mut self) -> Result<(), CliError> {
         for snapshot in self.snapshots.clone() {
             let request = self.request(snapshot, Selection::default());
-            restore_target::refuse_collisions(self.env, self.client, request, self.output).await.map_err(|error| {
+            target::refuse_collisions(self.env, self.client, request, self.output).await.map_err(|error| {
                 error.hint(
                     "This machine has taken over the client, but no file was restored. Run this again with another \
                      --to, or add --overwrite if-changed to replace files that differ or --overwrite never to keep \
@@ -125,14 +120,13 @@ impl Files<'_> {
                 "Snapshot {} from {}: {}",
                 id.short(),
                 human::time(at),
-                restore_summary::text(&outcome, seconds)
+                summary::text(&outcome, seconds)
             ));
-            restore_summary::left(&outcome, self.output);
+            summary::left(&outcome, self.output);
             if finish(&outcome.problems, "could not be restored completely", self.output) != Exit::Success {
                 exit = Exit::FileErrors;
             }
-            restored
-                .push(RestoredSnapshot { snapshot: id.to_string(), outcome: restore_summary::json(&outcome, seconds) });
+            restored.push(RestoredSnapshot { snapshot: id.to_string(), outcome: summary::json(&outcome, seconds) });
         }
         Ok((restored, exit))
     }

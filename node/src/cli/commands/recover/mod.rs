@@ -7,30 +7,29 @@ use std::path::{Path, PathBuf};
 use actors::client::Recovery;
 use control::escrow::Consent;
 use env::Env;
+use node_host::{
+    human,
+    text::{safe, safe_path},
+};
+use node_session::{
+    error::{CliError, Exit},
+    keys::{
+        custody::Owner,
+        kit, new_keys,
+        new_keys::{NewKeysReport, lock_holder},
+    },
+    lookup::choose,
+    options::{args::DataArgs, value_parsers::address},
+    restore::{target, target::OverwriteMode},
+    session::{ClientSession, absolute, again, client_env},
+    terminal::{json_help, output::Output},
+};
 use protocol::{kit_words::KitWords, replicated::Ownership};
 use repo::{Overwrite, RestoreOptions};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use self::files::{Files, RestoredSnapshot, newest};
-use crate::{
-    cli::{
-        args::DataArgs,
-        choose,
-        custody::Owner,
-        kit,
-        new_keys::{self, NewKeysReport, lock_holder},
-        restore_target::{self, OverwriteMode},
-        session::{ClientSession, absolute, again, client_env},
-        value_parsers::address,
-    },
-    error::{CliError, Exit},
-    terminal::{
-        human, json_help,
-        output::Output,
-        text::{safe, safe_path},
-    },
-};
 
 /// Replace a lost machine, using its recovery kit.
 ///
@@ -140,12 +139,12 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         let seconds = || (env.clock.monotonic() - began).as_secs_f64();
         let options = RestoreOptions {
             overwrite: args.overwrite.map_or(Overwrite::IfChanged, Into::into),
-            data_dirs: restore_target::data_dirs(&args.data),
+            data_dirs: target::data_dirs(&args.data),
             trust_directories: args.trust_directories,
             ..RestoreOptions::default()
         };
         let mut files = Files { env: &env, snapshots: newest(client).await?, client, target, options, output };
-        if args.overwrite.is_none() && restore_target::is_occupied(&env, target).await {
+        if args.overwrite.is_none() && target::is_occupied(&env, target).await {
             files.refuse_collisions().await?;
             files.options.overwrite = Overwrite::Never;
         }
@@ -174,7 +173,7 @@ async fn take_over(
     output: Output,
 ) -> Result<bool, CliError> {
     if let Some(target) = target {
-        restore_target::refuse_data_dir(env, &args.data, target).await?;
+        target::refuse_data_dir(env, &args.data, target).await?;
     }
     Recovery::resume(env, &lock_holder()).await.map_err(again)?;
     let mut recovery = None;

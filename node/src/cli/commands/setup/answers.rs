@@ -9,6 +9,15 @@ use actors::orchestrator;
 use control::policy::{self, Change};
 use env::Rng;
 use nix::net::if_::InterfaceFlags;
+use node_host::{DataDir, OsRandom, passphrase::Passphrase};
+use node_session::{
+    error::CliError,
+    home::Home,
+    render::policy_text,
+    settings::is_host,
+    storage::location::Keys,
+    terminal::{input, output::Output},
+};
 use protocol::{
     ids::RepositoryId,
     record::{Layer, Selector, Storage},
@@ -19,15 +28,6 @@ use super::{
     prompt::{Rejected, until_valid},
     state::{Choices, Stage, State},
     storage, systemd,
-};
-use crate::{
-    cli::{policy_text, storage::location::Keys},
-    env::{DataDir, OsRandom},
-    error::CliError,
-    home::Home,
-    passphrase::Passphrase,
-    settings::is_host,
-    terminal::{input, output::Output},
 };
 
 const PORT: u16 = 7300;

@@ -8,6 +8,22 @@ use actors::{
 };
 use control::policy::Policies;
 use env::Clock as _;
+use node_host::{DataDir, SystemClock, host_name};
+use node_s3::{
+    client::{Bucket, PLAIN_HTTP_RISK},
+    server::Access,
+};
+use node_session::{
+    create::{new_cluster::NewCluster, tokens::NewToken},
+    error::CliError,
+    keys::root,
+    lookup::domain::domains,
+    session::OperatorSession,
+    storage::{
+        NewStorage, args::CredentialArgs, location::Keys, probe::dangers, read_authorities, read_credential, storages,
+    },
+    terminal::output::Output,
+};
 use protocol::{
     crypto::aead::Cipher,
     failure::Code,
@@ -20,24 +36,6 @@ use super::{
     answers::Answers,
     state::{Stage, State},
     storage::{STORAGE, location},
-};
-use crate::{
-    cli::{
-        domain::domains,
-        new_cluster::NewCluster,
-        root,
-        session::OperatorSession,
-        storage::{
-            NewStorage, args::CredentialArgs, location::Keys, probe::dangers, read_authorities, read_credential,
-            storages,
-        },
-        tokens::NewToken,
-    },
-    env::{DataDir, SystemClock, host_name},
-    error::CliError,
-    s3::{Bucket, PLAIN_HTTP_RISK},
-    s3_server::Access,
-    terminal::output::Output,
 };
 
 /// The bucket and prefix in the built-in storage.

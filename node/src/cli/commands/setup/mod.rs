@@ -13,6 +13,16 @@ mod systemd;
 
 use std::path::{Path, PathBuf};
 
+use node_host::{human, text::word};
+use node_session::{
+    error::{CliError, Exit},
+    options::{
+        args::{HomeArgs, RootKeyArgs},
+        value_parsers::label,
+    },
+    storage::args::{BucketArgs, ProvisionArgs},
+    terminal::{json_help, output::Output, signals::StopSignals},
+};
 use protocol::{limits::TOKEN_USES_MAX, time::UnixMillis};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -21,15 +31,6 @@ use self::{
     cluster::Outcome,
     server::Server,
     state::{Stage, State},
-};
-use crate::{
-    cli::{
-        args::{HomeArgs, RootKeyArgs},
-        storage::args::{BucketArgs, ProvisionArgs},
-        value_parsers::label,
-    },
-    error::{CliError, Exit},
-    terminal::{human, json_help, output::Output, signals::StopSignals, text::word},
 };
 
 /// Set up this machine as a backup server.

@@ -1,6 +1,6 @@
 //! Repetition of a question until its answer is usable.
 
-use crate::{error::CliError, terminal::output::say};
+use node_session::{error::CliError, terminal::output::say};
 
 /// The failure of one attempt to get an answer.
 pub enum Rejected {

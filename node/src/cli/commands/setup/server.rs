@@ -3,9 +3,10 @@
 use std::{io, path::Path};
 
 use env::Disk as _;
+use node_host::DataDir;
+use node_session::{child::Process, error::CliError};
 
 use super::{state::State, systemd};
-use crate::{child::Process, env::DataDir, error::CliError};
 
 /// A running server. It has a child process only if this command has started one.
 pub struct Server(Option<Process>);
@@ -80,7 +81,7 @@ pub fn write_config(state: &State, path: &Path, text: &str) -> Result<(), CliErr
         file.as_file().set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o644))?;
         file.as_file().sync_all()?;
         file.persist(path)?;
-        crate::env::sync_dir(directory)
+        node_host::sync_dir(directory)
     };
     write().map_err(|error| CliError::file("write", path, &error))
 }

@@ -7,9 +7,9 @@ use std::{
 };
 
 use env::Disk as _;
+use node_host::DataDir;
+use node_session::error::CliError;
 use serde::{Deserialize, Serialize};
-
-use crate::{env::DataDir, error::CliError};
 
 const FILE: &str = "setup.json";
 

@@ -3,6 +3,13 @@
 use std::{net::TcpListener, os::unix::fs::MetadataExt as _, path::Path};
 
 use env::{Storages as _, store::StoreError};
+use node_s3::client::{Address, S3Storages};
+use node_session::{
+    error::CliError,
+    session::absolute,
+    storage::{location, location::Keys},
+    terminal::{input, output::Output},
+};
 use protocol::record::{Storage, StorageCredential};
 
 use super::{
@@ -11,15 +18,6 @@ use super::{
     prompt::{Rejected, until_valid},
     state::{Stage, State},
     systemd,
-};
-use crate::{
-    cli::{
-        session::absolute,
-        storage::location::{self, Keys},
-    },
-    error::CliError,
-    s3::{Address, S3Storages},
-    terminal::{input, output::Output},
 };
 
 /// The name of the storage.
@@ -93,7 +91,7 @@ fn claim(args: &Args, state: &mut State, path: &Path, output: Output) -> Result<
     })
     .map_err(Rejected::Fatal)?;
     let made =
-        std::fs::create_dir_all(&path).and_then(|()| crate::env::private_dir(&own)).and_then(|()| own.canonicalize());
+        std::fs::create_dir_all(&path).and_then(|()| node_host::private_dir(&own)).and_then(|()| own.canonicalize());
     let own = made.map_err(|error| CliError::file("create", &own, &error))?;
     if own.to_str().is_none() {
         return Err(

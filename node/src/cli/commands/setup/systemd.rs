@@ -7,6 +7,7 @@ use std::{
 };
 
 use nix::unistd::{Uid, User};
+use node_session::{error::CliError, settings::Settings};
 use tokio::process::Command;
 
 use super::{
@@ -14,7 +15,6 @@ use super::{
     server::{HEADING, quoted, storage_section, write_config},
     state::{Stage, State},
 };
-use crate::{error::CliError, settings::Settings};
 
 pub const ORCHESTRATOR_CONFIG: &str = "/etc/nuthatch/orchestrator.toml";
 const ORCHESTRATOR_DATA: &str = "/var/lib/nuthatch-orchestrator";

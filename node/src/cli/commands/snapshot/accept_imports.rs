@@ -1,9 +1,9 @@
 //! The part of `snapshot retention` that lets the retention policy apply to imported snapshots.
 
 use control::retention::{ACCEPT_IMPORTS, Reason};
+use node_host::human;
+use node_session::{error::CliError, session::OperatorSession};
 use protocol::{ids::ClientId, wire::SnapshotReview};
-
-use crate::{cli::session::OperatorSession, error::CliError, terminal::human};
 
 /// The options that accept imported snapshots.
 #[derive(Debug, clap::Args)]

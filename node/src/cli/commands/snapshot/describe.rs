@@ -2,6 +2,7 @@
 
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _};
 
+use node_host::{human, text::safe_path};
 use protocol::{
     codec::blob::Blob,
     format::{
@@ -13,8 +14,6 @@ use protocol::{
 use repo::{RepoError, Snapshot};
 use schemars::JsonSchema;
 use serde::Serialize;
-
-use crate::terminal::{human, text::safe_path};
 
 /// The width of the source paths in a list. A snapshot can have thousands, which `snapshot show` prints in full.
 const PATHS_CHARS_MAX: usize = 60;

@@ -3,20 +3,21 @@
 use std::path::PathBuf;
 
 use control::snapshots::SnapshotRef;
+use node_host::{human, text::safe_path};
+use node_session::{
+    error::{CliError, Exit},
+    reader::ReadArgs,
+    render::json_lines::json_line,
+    terminal::{
+        json_help,
+        output::{Output, line},
+    },
+};
 use repo::{Change, DiffSummary, Difference};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::describe::{kind, size};
-use crate::{
-    cli::{json_lines::json_line, reader::ReadArgs},
-    error::{CliError, Exit},
-    terminal::{
-        human, json_help,
-        output::{Output, line},
-        text::safe_path,
-    },
-};
 
 /// Show the differences between two snapshots.
 ///

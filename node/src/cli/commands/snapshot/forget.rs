@@ -4,6 +4,12 @@ use std::time::Duration;
 
 use clap::ArgGroup;
 use control::snapshots::{ForgetSelection, leaves_no_complete_snapshot};
+use node_host::human;
+use node_session::{
+    error::{CliError, Exit},
+    session::OperatorSession,
+    terminal::{json_help, output::Output},
+};
 use protocol::{
     ids::SnapshotId,
     replicated::{Enrollment, Mark, MarkAction, SnapshotRecord},
@@ -16,11 +22,6 @@ use super::{
     describe::RecordInfo,
     release_holds::is_held,
     review::{ClientArgs, client, find},
-};
-use crate::{
-    cli::session::OperatorSession,
-    error::{CliError, Exit},
-    terminal::{human, json_help, output::Output},
 };
 
 /// Snapshots that the preview lists. The rest are counted.

@@ -4,17 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use actors::snapshots::{self, ListedSnapshot};
 use control::snapshots::DataState;
+use node_host::human;
+use node_session::{
+    error::{CliError, Exit},
+    keys::clones,
+    reader::ReadArgs,
+    terminal::{json_help, output::Output},
+};
 use protocol::replicated::{Forgotten, Machine, SnapshotRecord};
 use repo::Snapshot;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::describe::{RecordInfo, SnapshotInfo, abbreviate, forgotten_text, labels, paths_text};
-use crate::{
-    cli::{clones, reader::ReadArgs},
-    error::{CliError, Exit},
-    terminal::{human, json_help, output::Output},
-};
 
 /// The width of the tags in the table. `snapshot show` prints all of them.
 const TAGS_CHARS_MAX: usize = 30;

@@ -3,20 +3,22 @@
 use std::path::{Path, PathBuf};
 
 use control::snapshots::SnapshotAddress;
+use node_host::{human, text::safe_path};
+use node_session::{
+    error::{CliError, Exit},
+    reader::ReadArgs,
+    render::json_lines::json_line,
+    selection,
+    terminal::{
+        json_help,
+        output::{Output, line},
+    },
+};
 use protocol::format::tree::{Entry, What};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::describe::{EntryInfo, escaped, kind, size};
-use crate::{
-    cli::{json_lines::json_line, reader::ReadArgs, selection},
-    error::{CliError, Exit},
-    terminal::{
-        human, json_help,
-        output::{Output, line},
-        text::safe_path,
-    },
-};
 
 /// List the files in a snapshot.
 #[derive(Debug, clap::Args)]

@@ -1,5 +1,11 @@
 //! The `snapshot undelete`, `snapshot pin` and `snapshot unpin` commands.
 
+use node_host::human;
+use node_session::{
+    error::{CliError, Exit},
+    session::OperatorSession,
+    terminal::{json_help, output::Output},
+};
 use protocol::{
     ids::SnapshotId,
     replicated::{Mark, MarkAction},
@@ -9,11 +15,6 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::review::{ClientArgs, client, find};
-use crate::{
-    cli::session::OperatorSession,
-    error::{CliError, Exit},
-    terminal::{human, json_help, output::Output},
-};
 
 /// The arguments of all three commands. Their help text is on the variants of `snapshot::Command`.
 #[derive(Debug, clap::Args)]

@@ -13,12 +13,11 @@ mod retention;
 mod review;
 mod show;
 
-use protocol::replicated::MarkAction;
-
-use crate::{
+use node_session::{
     error::{CliError, Exit},
     terminal::output::Output,
 };
+use protocol::replicated::MarkAction;
 
 /// Create, list, inspect and forget snapshots.
 #[derive(Debug, clap::Subcommand)]

@@ -1,12 +1,12 @@
 //! The part of `snapshot retention` that releases holds.
 
 use control::retention::{HOLDS_FIELD, Reason};
+use node_host::human;
+use node_session::{error::CliError, session::OperatorSession};
 use protocol::{
     ids::ClientId,
     wire::{ReviewedSnapshot, SnapshotReview},
 };
-
-use crate::{cli::session::OperatorSession, error::CliError, terminal::human};
 
 /// Whether a review gives a hold as a reason for keeping this snapshot.
 pub fn is_held(snapshot: &ReviewedSnapshot) -> bool {

@@ -3,6 +3,12 @@
 use std::collections::BTreeMap;
 
 use control::snapshots::RetentionState;
+use node_host::human;
+use node_session::{
+    error::{CliError, Exit},
+    session::OperatorSession,
+    terminal::{json_help, output::Output},
+};
 use protocol::{
     replicated::{Forgotten, Mark},
     wire::{ReviewedSnapshot, SnapshotReview},
@@ -15,11 +21,6 @@ use super::{
     describe::{RecordInfo, forgotten_text},
     release_holds,
     review::{ClientArgs, client},
-};
-use crate::{
-    cli::session::OperatorSession,
-    error::{CliError, Exit},
-    terminal::{human, json_help, output::Output},
 };
 
 /// Show which snapshots the retention policy keeps, and why.

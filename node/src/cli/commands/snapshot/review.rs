@@ -2,19 +2,16 @@
 
 use actors::client::Profile;
 use control::snapshots::{NoMatch, find_reviewed};
+use node_session::{
+    error::CliError,
+    lookup::clients,
+    options::args::{DataArgs, HomeArgs},
+    session::{OperatorSession, reader_env},
+};
 use protocol::{
     ids::ClientId,
     replicated::Enrollment,
     wire::{ReviewedSnapshot, SnapshotReview},
-};
-
-use crate::{
-    cli::{
-        args::{DataArgs, HomeArgs},
-        clients,
-        session::{OperatorSession, reader_env},
-    },
-    error::CliError,
 };
 
 /// The options that select a client, and the keys that act on it.

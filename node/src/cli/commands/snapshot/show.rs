@@ -1,17 +1,19 @@
 //! The `snapshot show` command.
 
 use control::snapshots::SnapshotRef;
+use node_host::human;
+use node_session::{
+    error::{CliError, Exit},
+    reader::ReadArgs,
+    render::job_result::FileError,
+    terminal::{json_help, output::Output},
+};
 use protocol::replicated::SnapshotRecord;
 use repo::Snapshot;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::describe::{DetailedStats, SnapshotInfo, contents_text, escaped};
-use crate::{
-    cli::{job_result::FileError, reader::ReadArgs},
-    error::{CliError, Exit},
-    terminal::{human, json_help, output::Output},
-};
 
 /// Show the details of a snapshot.
 #[derive(Debug, clap::Args)]

@@ -12,20 +12,18 @@ use std::{
     time::Duration,
 };
 
+use node_session::{
+    create::tokens::NewToken,
+    error::CliError,
+    terminal::{output::Output, signals::StopSignals},
+};
+use node_web::{Options, Server, serve};
 use tokio::{io::AsyncWriteExt as _, process::Command, time::Instant};
 
 use self::machines::{Change, LATE, MACHINES, Machine, OWN};
 use super::{
     play::{DOMAIN, TOKEN_LASTS, set_up},
     stage::Stage,
-};
-use crate::{
-    cli::{
-        commands::web::{Options, Server, serve},
-        tokens::NewToken,
-    },
-    error::CliError,
-    terminal::{output::Output, signals::StopSignals},
 };
 
 /// The age at which the late machine's backup is overdue. It is so short that nobody has to wait for it.

@@ -12,21 +12,19 @@ use std::{io, path::PathBuf, time::Duration};
 use actors::client::{Client, Reader as _};
 use async_trait::async_trait;
 use env::{Env, disk::Guard};
+use node_host::{human, text::safe};
+use node_session::{
+    error::{CliError, Exit},
+    options::args::DataArgs,
+    render::job_result::finish,
+    terminal::output::{Output, say},
+};
 use protocol::{limits, replicated::cluster_version, time::UnixMillis};
 use repo::{CancellationToken, EntrySource, ImportOrigin, Outcome};
 
 use self::plan::{Item, State};
 pub use self::{plan::EarlierImport, report::Report};
 use super::store::{Import, store, until_stopped};
-use crate::{
-    cli::{args::DataArgs, job_result::finish},
-    error::{CliError, Exit},
-    terminal::{
-        human,
-        output::{Output, say},
-        text::safe,
-    },
-};
 
 /// The import stops after this many failures in a row, because the cause is then probably not in the snapshots.
 const FAILURES_IN_A_ROW_MAX: u32 = 3;

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use actors::client::{Client, Reader as _};
+use node_host::text::safe;
+use node_session::error::CliError;
 use protocol::{format::manifest::Stats, ids::SnapshotId, limits, replicated::SnapshotRecord, time::UnixMillis};
 use repo::{ImportOrigin, Kind, Outcome};
 
 use super::{HistoryArgs, OldSnapshot};
-use crate::{error::CliError, terminal::text::safe};
 
 /// An import leaves this many of a day's snapshots to the client's backups: enough for one every 15 minutes.
 pub const BACKUPS_RESERVED: usize = 100;

@@ -1,20 +1,20 @@
 //! The result of importing a history, as a table or as JSON.
 
+use node_host::{
+    human,
+    text::{safe, safe_path},
+};
+use node_session::{
+    error::{CliError, Exit},
+    render::job_result::JobFailure,
+    terminal::output::Output,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
     History,
     plan::{Item, State},
-};
-use crate::{
-    cli::job_result::JobFailure,
-    error::{CliError, Exit},
-    terminal::{
-        human,
-        output::Output,
-        text::{safe, safe_path},
-    },
 };
 
 /// The JSON output of an import of a history.

@@ -4,22 +4,21 @@ use std::sync::Arc;
 
 use actors::client::{BackupRequest, Client};
 use env::Clock;
-use repo::{CancellationToken, DryRunOutcome, Finding, FindingListener, Progress};
-use schemars::JsonSchema;
-use serde::Serialize;
-
-use crate::{
-    cli::{
+use node_host::{
+    human,
+    text::{safe, safe_path},
+};
+use node_session::{
+    error::{CliError, Exit},
+    render::{
         job_result::{FileError, JobFailure, finish, stopped},
         json_lines::json_line,
     },
-    error::{CliError, Exit},
-    terminal::{
-        human,
-        output::{Output, line},
-        text::{safe, safe_path},
-    },
+    terminal::output::{Output, line},
 };
+use repo::{CancellationToken, DryRunOutcome, Finding, FindingListener, Progress};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 /// One line of a dry run.
 #[derive(Serialize, JsonSchema)]

@@ -7,7 +7,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{error::CliError, terminal::text::safe_path, text_file};
+use node_host::{text::safe_path, text_file};
+use node_session::error::CliError;
 
 /// The longest list. A snapshot cannot name more sources than fit in it.
 const LIST_BYTES_MAX: u64 = 16 << 20;

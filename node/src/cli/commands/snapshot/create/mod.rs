@@ -13,6 +13,22 @@ use actors::client::{
 };
 use control::policy::{Change, Resolved};
 use env::Clock;
+use node_host::{host_name, human, text};
+use node_session::{
+    error::{CliError, Exit},
+    keys::clones,
+    options::{args::DataArgs, patterns, value_parsers::label},
+    render::{
+        job_result::{FileError, JobFailure, finish, stopped},
+        policy_text,
+    },
+    settings::units::{duration, size},
+    terminal::{
+        json_help,
+        output::Output,
+        progress::{Shown, follow},
+    },
+};
 use protocol::record::{Layer, Selector};
 use repo::{CancellationToken, Outcome, Progress, Rules};
 use schemars::JsonSchema;
@@ -20,24 +36,6 @@ use serde::Serialize;
 
 use self::sources::{SourceArgs, sources};
 use super::describe::{DetailedStats, contents_text};
-use crate::{
-    cli::{
-        args::DataArgs,
-        clones,
-        job_result::{FileError, JobFailure, finish, stopped},
-        patterns, policy_text,
-        value_parsers::label,
-    },
-    env::host_name,
-    error::{CliError, Exit},
-    settings::units::{duration, size},
-    terminal::{
-        human, json_help,
-        output::Output,
-        progress::{Shown, follow},
-        text,
-    },
-};
 
 /// Back up files and directories.
 ///

@@ -14,18 +14,19 @@ use std::{
 
 use clap::builder::{NonEmptyStringValueParser, OsStringValueParser, TypedValueParser as _};
 use env::Clock;
-use repo::{Rules, Stream};
-
-use super::{files_from::ListArgs, stream};
-use crate::{
-    cli::{patterns, session::absolute},
+use node_host::text::safe_path;
+use node_session::{
     error::CliError,
+    options::patterns,
+    session::absolute,
     terminal::{
         input::read_list,
         output::{Output, say},
-        text::safe_path,
     },
 };
+use repo::{Rules, Stream};
+
+use super::{files_from::ListArgs, stream};
 
 /// A source whose lookup takes longer than this is named on stderr.
 const STALL_AFTER: Duration = Duration::from_secs(10);

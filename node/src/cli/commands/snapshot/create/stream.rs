@@ -14,8 +14,8 @@ use env::{
     Clock,
     files::{FileTime, Kind, Metadata, SourceFile, Xattr},
 };
-
-use crate::{error::CliError, terminal::text};
+use node_host::text;
+use node_session::error::CliError;
 
 /// The permissions of the file that a stream becomes. They are private, because a stream has none of its own.
 const MODE: u32 = 0o600;
@@ -138,8 +138,9 @@ impl SourceFile for Stream {
 
 #[cfg(test)]
 mod tests {
+    use node_host::SystemClock;
+
     use super::*;
-    use crate::env::SystemClock;
 
     fn read(source: &mut dyn SourceFile) -> io::Result<Vec<u8>> {
         let (mut all, mut buffer) = (Vec::new(), [0; 64]);

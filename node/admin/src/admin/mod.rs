@@ -1,0 +1,193 @@
+//! The `admin` command: creating keys for admins, and adding and listing admins.
+
+mod recover;
+mod remove;
+
+use std::path::Path;
+
+use actors::net::Trust;
+use node_host::{human, text};
+use node_session::{
+    error::{CliError, Exit},
+    home::Home,
+    keys::root::root_key,
+    options::{
+        args::{HomeArgs, RootKeyArgs},
+        value_parsers,
+    },
+    session::{OperatorSession, again, operator_env},
+    terminal::{json_help, output::Output},
+};
+use protocol::{crypto::sign::Signer, ids::PublicKey, record::Admin};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// Add, remove and list administrators.
+#[derive(Debug, clap::Subcommand)]
+#[allow(missing_docs, reason = "each variant's arguments carry its help")]
+pub enum Command {
+    Create(CreateArgs),
+    Add(AddArgs),
+    Remove(remove::Args),
+    Recover(recover::Args),
+    List(ListArgs),
+}
+
+/// Runs an `admin` subcommand.
+pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
+    match command {
+        Command::Create(args) => create(args, output).await?,
+        Command::Add(args) => add(args, output).await?,
+        Command::Remove(args) => remove::run(args, output).await?,
+        Command::Recover(args) => recover::run(args, output).await?,
+        Command::List(args) => list(args, output).await?,
+    }
+    Ok(Exit::Success)
+}
+
+/// Create an operator's directory and a key for another person.
+///
+/// Run this on that person's machine. It prints a public key. The holder of the root key then makes the person an
+/// admin with `nuthatch admin add`, or any admin gives them a role with `nuthatch person add`.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Created<'_>>("\
+Example:
+  nuthatch admin create bob --root 4be1... --orchestrator 10.0.0.1:7300"))]
+pub struct CreateArgs {
+    /// The person's name.
+    #[arg(value_parser = value_parsers::label)]
+    name: String,
+    /// The cluster's public root key, as `nuthatch admin list` shows it.
+    #[arg(long, value_name = "KEY")]
+    root: PublicKey,
+    /// The address of an orchestrator. Can be repeated.
+    #[arg(long = "orchestrator", value_name = "HOST:PORT", required = true)]
+    orchestrators: Vec<String>,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Created<'a> {
+    name: &'a str,
+    key: String,
+    home: &'a Path,
+}
+
+async fn create(args: CreateArgs, output: Output) -> Result<(), CliError> {
+    let path = args.home.path()?;
+    let real = operator_env(&path).await?;
+    let create_key = || -> Result<PublicKey, CliError> {
+        let home = Home::of(real.env());
+        let _guard = home.lock()?;
+        home.check_vacant()?;
+        home.protect(&path)?;
+        let seed = home.create_admin_key(&args.name, &*real.env().rng)?;
+        home.save_cluster("cluster", &Trust::new(args.root, 0, args.orchestrators.clone()))?;
+        Ok(Signer::from_seed(&seed).public())
+    };
+    let created = create_key();
+    real.close().await;
+    let key = created?;
+    output.result(Created { name: &args.name, key: key.to_string(), home: &path }, || {
+        format!(
+            "Created a key for {} in {}.\n\
+             To make this person an admin, the holder of the root key runs: nuthatch admin add {word} {key}\n\
+             To give them a role instead, an admin runs: nuthatch person add {word} {key} --role viewer",
+            text::safe(&args.name),
+            path.display(),
+            word = text::word(&args.name)
+        )
+    });
+    Ok(())
+}
+
+/// Add an admin.
+///
+/// An admin can change policies, domains, storages and tokens, can revoke clients, and can decrypt the domains'
+/// secrets. This command needs the root key.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Added<'_>>("\
+Example:
+  nuthatch admin add bob 91d3..."))]
+pub struct AddArgs {
+    /// The admin's name.
+    #[arg(value_parser = value_parsers::label)]
+    name: String,
+    /// The public key that `nuthatch admin create` printed.
+    key: PublicKey,
+    #[command(flatten)]
+    root: RootKeyArgs,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Added<'a> {
+    name: &'a str,
+    key: String,
+    keyset: u64,
+}
+
+async fn add(args: AddArgs, output: Output) -> Result<(), CliError> {
+    let changed = OperatorSession::with(&args.home, async |session| {
+        let _guard = session.home.lock()?;
+        let root = root_key(session, args.root.passphrase_file.as_deref())?;
+        session.operator.add_admin(Admin::new(&args.name, args.key), &root).await.map_err(again)
+    })
+    .await?;
+    let (name, keyset) = (&changed.admin.name, changed.keyset);
+    output.result(Added { name, key: changed.admin.key.to_string(), keyset }, || {
+        format!("{} is now an admin (keyset {keyset}).", text::safe(name))
+    });
+    Ok(())
+}
+
+/// List the admins and show the public root key.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Listing<'_>>("\
+Example:
+  nuthatch admin list"))]
+pub struct ListArgs {
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Listing<'a> {
+    keyset: u64,
+    root: String,
+    later_root: Option<String>,
+    admins: Vec<Listed<'a>>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Listed<'a> {
+    name: &'a str,
+    key: String,
+    me: bool,
+}
+
+async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
+    let ((number, keyset), me, Trust { root, later_root, .. }) = OperatorSession::with(&args.home, async |session| {
+        Ok((session.operator.keyset().await?, session.operator.key(), session.operator.trust()))
+    })
+    .await?;
+    let admins = keyset.admins.iter().map(|it| Listed { name: &it.name, key: it.key.to_string(), me: it.key == me });
+    let listing = Listing {
+        keyset: number,
+        root: root.to_string(),
+        later_root: later_root.map(|key| key.to_string()),
+        admins: admins.collect(),
+    };
+    output.result(listing, || {
+        let mut rows = vec![["NAME", "KEY", ""].map(String::from).to_vec()];
+        rows.extend(keyset.admins.iter().map(|admin| {
+            let me = if admin.key == me { "this directory" } else { "" };
+            vec![admin.name.clone(), admin.key.to_string(), me.to_owned()]
+        }));
+        let later = later_root.map(|key| format!("\nThat key still identifies the cluster. It was replaced by: {key}"));
+        format!("{}\n\nRoot key: {root}{}", human::columns(&rows, &[]), later.unwrap_or_default())
+    });
+    Ok(())
+}

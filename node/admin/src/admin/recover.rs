@@ -1,0 +1,90 @@
+//! The `admin recover` command.
+
+use std::path::PathBuf;
+
+use node_host::text;
+use node_session::{
+    error::CliError,
+    home::Home,
+    keys::root::furnish,
+    options::{
+        args::{HomeArgs, RootKeyArgs},
+        value_parsers,
+    },
+    session::{OperatorSession, again, operator_env},
+    terminal::{input, json_help, output::Output},
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// Regain admin access with a copy of the root key.
+///
+/// Use this if the operator's machine is lost. It creates a new operator's directory and adds its key as an admin. The
+/// new admin can do everything that the old one could, because the cluster keeps the domains' secrets encrypted for the
+/// root key. Remove the old admin afterwards.
+///
+/// If the orchestrators are lost too, use `nuthatch cluster rebuild --root-key` instead.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report<'_>>("\
+Example:
+  nuthatch admin recover ann --root-key root.json \\
+    --orchestrator one.example.org:7300"))]
+pub struct Args {
+    /// The new admin's name, which must differ from the old one's.
+    #[arg(value_parser = value_parsers::label)]
+    name: String,
+    /// A copy of the file root.json from the operator's directory.
+    #[arg(long, value_name = "FILE")]
+    root_key: PathBuf,
+    /// The address of an orchestrator. Can be repeated.
+    #[arg(long = "orchestrator", value_name = "HOST:PORT", required = true, value_parser = value_parsers::address)]
+    orchestrators: Vec<String>,
+    #[command(flatten)]
+    root: RootKeyArgs,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report<'a> {
+    name: &'a str,
+    key: String,
+    keyset: u64,
+    others: &'a [&'a str],
+}
+
+pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
+    let path = args.home.path()?;
+    let passphrase = input::passphrase(args.root.passphrase_file.as_deref(), "the root key")?;
+    let real = operator_env(&path).await?;
+    let guard = Home::of(real.env()).lock().map_err(CliError::from);
+    let root = guard
+        .and_then(|_guard| furnish(real.env(), &path, (&args.root_key, &passphrase), &args.name, &args.orchestrators));
+    real.close().await;
+    let (root, encrypted) = root?;
+    let (changed, keyset) = OperatorSession::with(&args.home, async |session| {
+        let _guard = session.home.lock()?;
+        let changed = session.operator.regain(&args.name, &root).await.map_err(again)?;
+        session.home.put_root_key(&encrypted)?;
+        let (_, keyset) = session.operator.keyset().await?;
+        session.home.save_cluster(&keyset.name, &session.operator.trust())?;
+        Ok((changed, keyset))
+    })
+    .await?;
+    let admin = &changed.admin;
+    let others: Vec<&str> = keyset.admins.iter().filter(|it| it.key != admin.key).map(|it| &*it.name).collect();
+    let report = Report { name: &admin.name, key: admin.key.to_string(), keyset: changed.keyset, others: &others };
+    output.result(report, || {
+        format!(
+            "{} is now an admin of {:?} and all its domains. The keys are in {}.",
+            text::safe(&admin.name),
+            keyset.name,
+            path.display()
+        )
+    });
+    output.note(&format!(
+        "Other admins: {}. Remove the one whose machine is lost with `nuthatch admin remove NAME`.",
+        text::safe(&others.join(", "))
+    ));
+    Ok(())
+}

@@ -1,0 +1,187 @@
+//! The `admin remove` command.
+
+use std::collections::BTreeSet;
+
+use node_host::{human, text};
+use node_session::{
+    error::CliError,
+    keys::root::root_key,
+    lookup::{choose, choose::Preview},
+    options::args::{HomeArgs, RootKeyArgs},
+    session::{OperatorSession, again},
+    terminal::{json_help, output::Output},
+};
+use protocol::record::{Payload, Record, SecretId, Subject};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::person;
+
+/// The most records that the text lists one by one.
+const SHOWN_MAX: usize = 40;
+/// The digits of an id that the text shows.
+const SHORT: usize = 8;
+
+/// Remove an admin and stop trusting their key.
+///
+/// The admin's signatures become invalid. Their records that are still in force are first signed again with your key,
+/// so nothing changes for anyone else. This needs the root key. Without --yes it only lists those records.
+///
+/// If the admin's key may have been stolen, read that list, and use --except for anything that a thief may have signed.
+/// An earlier version of such a record, signed by another admin, then applies again.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Preview<Report<'_>>>("\
+Examples:
+  nuthatch admin remove bob
+  nuthatch admin remove bob --yes
+  nuthatch admin remove bob --except 3fa2c01b --yes"))]
+pub struct Args {
+    /// The admin's name, or a prefix of their key.
+    #[arg(value_name = "ADMIN")]
+    admin: String,
+    /// Do not sign the record with this id prefix again. Can be repeated.
+    #[arg(long, value_name = "ID")]
+    except: Vec<String>,
+    /// Make the change instead of showing a preview.
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    root: RootKeyArgs,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Plan<'a> {
+    name: &'a str,
+    key: String,
+    signed: Vec<Signed>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Signed {
+    id: String,
+    what: String,
+    again: bool,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report<'a> {
+    acted: bool,
+    #[serde(flatten)]
+    plan: Plan<'a>,
+    keyset: u64,
+    signed_again: usize,
+}
+
+pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
+    OperatorSession::with(&args.home, async |session| remove(session, &args, output).await).await
+}
+
+async fn remove(session: &OperatorSession, args: &Args, output: Output) -> Result<(), CliError> {
+    let _guard = session.home.lock()?;
+    let (_, keyset) = session.operator.keyset().await?;
+    let list = "nuthatch admin list";
+    let admin = choose::choose(&keyset.admins, &args.admin, "admin", list, |it| &it.name, |it| it.key.to_string())?;
+    let leaving = session.operator.leaving(admin).await?;
+    let signed: Vec<&Record> = leaving.signed().collect();
+    let except = chosen(&signed, &args.except)?;
+    let is_kept = |record: &Record| !except.contains(&record.subject());
+    let shown = signed.iter().map(|record| Signed { id: id(record), what: what(record), again: is_kept(record) });
+    let plan = Plan { name: &admin.name, key: admin.key.to_string(), signed: shown.collect() };
+    let (kept, dropped): (Vec<&Record>, Vec<&Record>) = signed.into_iter().partition(|record| is_kept(record));
+    let name = text::safe(&admin.name);
+    let mut would = vec![format!("remove the admin {name}, and stop trusting their past and future signatures")];
+    would.extend(dropped.iter().map(|record| {
+        let effect = if leaving.has_other(record.subject()) { "an earlier version applies" } else { "it is deleted" };
+        format!("leave out {}: {effect}", listed(record))
+    }));
+    would.extend(kept.iter().take(SHOWN_MAX).map(|record| format!("sign again with your key: {}", listed(record))));
+    if let Some(more) = kept.len().checked_sub(SHOWN_MAX).filter(|more| *more > 0) {
+        would.push(format!("sign {} again (--json lists all)", human::counted(more as u64, "other record")));
+    }
+    if !choose::decided(output, args.yes, &would, &plan) {
+        return Ok(());
+    }
+    // The admin may have signed more since the preview, so the result lists the records too.
+    let listed: String = kept.iter().take(SHOWN_MAX).map(|record| format!("\n  {}", listed(record))).collect();
+    let root = root_key(session, args.root.passphrase_file.as_deref())?;
+    let leaving = leaving.again().await?;
+    let changed = leaving.remove(&except, &root).await.map_err(again)?;
+    output.result(Report { acted: true, plan, keyset: changed.keyset, signed_again: changed.signed_again }, || {
+        let records = human::counted(changed.signed_again as u64, "record");
+        format!("Removed the admin {name}, and signed {records} again.{listed}")
+    });
+    output.note(
+        "The removed admin still knows the domains' secrets. If the key may be in other hands, run `nuthatch domain \
+         rotate` for each domain. Also replace each storage credential that was on that machine, with `nuthatch \
+         storage add --adopt`.",
+    );
+    Ok(())
+}
+
+/// The records that are not to be signed again.
+fn chosen(signed: &[&Record], except: &[String]) -> Result<BTreeSet<Subject>, CliError> {
+    let mut chosen = BTreeSet::new();
+    for wanted in except {
+        let wanted = wanted.to_lowercase();
+        let is_meant = |record: &&&Record| id(record) == wanted || wanted.len() >= 4 && id(record).starts_with(&wanted);
+        let meant: Vec<&&Record> = signed.iter().filter(is_meant).collect();
+        let ids: BTreeSet<String> = meant.iter().map(|record| id(record)).collect();
+        if ids.len() != 1 {
+            let count = if ids.is_empty() { "no record" } else { "more than one record" };
+            return Err(CliError::not_found(format!(
+                "{count} signed by this admin has the id prefix {wanted:?}: run without --except and --yes to list them"
+            )));
+        }
+        chosen.extend(meant.into_iter().map(|record| record.subject()));
+    }
+    Ok(chosen)
+}
+
+/// A record as the list shows it.
+fn listed(record: &Record) -> String {
+    format!("{} ({:.SHORT$})", what(record), id(record))
+}
+
+/// The id of a record's subject. A secret has the id of its storage or domain.
+fn id(record: &Record) -> String {
+    match record.subject() {
+        Subject::Secret(SecretId::StorageMinting(id)) => id.to_string(),
+        Subject::Secret(SecretId::DomainIndex(id)) => id.to_string(),
+        Subject::Policies => "policies".into(),
+        subject => format!("{:?}", subject.parts().1),
+    }
+}
+
+/// A short description of a record.
+fn what(record: &Record) -> String {
+    let because = |reason: &str| if reason.is_empty() { String::new() } else { format!(", {}", text::safe(reason)) };
+    match record.payload() {
+        Payload::Domain(domain) => format!("domain {}", text::safe(&domain.name)),
+        Payload::Storage(storage) => {
+            format!("storage {} at {}", text::safe(&storage.name), text::safe(&storage.endpoint))
+        }
+        Payload::Token(terms) => format!("token {}, for {} clients", text::safe(&terms.name), terms.uses),
+        Payload::ClientName(named) => format!("the name {} of a client", text::safe(&named.name)),
+        Payload::Silence(silence) => format!("the silence of the alerts about client {}", silence.client.short()),
+        Payload::AcceptedImports(it) => format!("retention for the imported snapshots of client {}", it.client.short()),
+        Payload::ReleasedHolds(it) => format!("the release of the holds of client {}", it.client.short()),
+        Payload::ClientRevocation(ended) => format!("the revocation of a client{}", because(&ended.reason)),
+        Payload::TokenRevocation(ended) => format!("the revocation of a token{}", because(&ended.reason)),
+        Payload::AdminSecrets(secrets) => format!("the secrets of a domain, up to generation {}", secrets.generation),
+        Payload::MemberSecrets(_) => "a domain's secrets for one member".into(),
+        Payload::Secret(secret) => match secret.id {
+            SecretId::StorageMinting(_) => "the credential of a storage".into(),
+            SecretId::DomainIndex(_) => "the index key of a domain".into(),
+        },
+        Payload::Policies(index) => {
+            format!("policy revision {}; see `nuthatch policy history`", index.number)
+        }
+        Payload::Target(target) => format!("the alert target {}", text::safe(&target.name)),
+        Payload::Person(it) => format!("{} as {}", text::safe(&it.name), person::role(it)),
+        Payload::Keyset(_) | Payload::Address(_) | Payload::Policy(_) | Payload::Order(_) | Payload::Unknown(..) => {
+            "another record".into()
+        }
+    }
+}

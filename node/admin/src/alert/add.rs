@@ -1,0 +1,155 @@
+//! `alert add`, which creates or replaces an alert target.
+
+use std::{path::PathBuf, time::Duration};
+
+use clap::ArgGroup;
+use control::health::KINDS;
+use node_host::{notify, notify::message, text};
+use node_session::{
+    error::CliError,
+    options::{
+        args::HomeArgs,
+        value_parsers::{keyword, label},
+    },
+    session::OperatorSession,
+    settings::units::lifetime,
+    terminal::{input, json_help, output::Output},
+};
+use protocol::{
+    record::{Channel, Matcher, Payload, Target},
+    replicated::Severity,
+};
+
+use super::targets::TargetReport;
+
+/// The largest template, because a target must fit in one record.
+const TEMPLATE_BYTES_MAX: usize = 16 << 10;
+
+/// Add an alert target, or replace the one with the same name.
+///
+/// The leader notifies a target at least once when a problem starts, and again when it is resolved. A cluster without
+/// a quorum sends no alerts. To detect that, add a heartbeat to a monitoring service that warns you when the
+/// heartbeats stop.
+#[derive(Debug, clap::Args)]
+#[command(group = ArgGroup::new("channel").required(true)
+    .args(["mail", "webhook", "webhook_file", "command", "heartbeat"]))]
+#[command(after_long_help = json_help::with_keys::<TargetReport>("\
+Examples:
+  nuthatch alert add ops --mail ops@example.org --from nuthatch@example.org \\
+    --smtp smtps://mail.example.org --user nuthatch --password-file password
+  nuthatch alert add phone --webhook https://ntfy.example.org/backups \\
+    --template ntfy --severity critical
+  nuthatch alert add chat --webhook-file url --template slack --tag web
+  nuthatch alert add pager --command page --kind late
+  nuthatch alert add alive --heartbeat https://status.example.org/ping/1234
+
+For Matrix, use --template matrix, a --header-file that contains
+`Authorization: Bearer TOKEN`, and the URL
+https://HOST/_matrix/client/v3/rooms/ROOM/send/m.room.message/{id}.
+
+Custom templates use Jinja, with the variables id, cluster, title, text,
+severity and alerts (as in `alert list --json`). A command receives the same
+values as JSON on its standard input."))]
+pub struct Args {
+    /// The target's name. Policies refer to it in the `notify` field.
+    #[arg(value_parser = label)]
+    name: String,
+    /// Send email to this address. Can be repeated.
+    #[arg(long, value_name = "ADDRESS", requires_all = ["smtp", "from"], help_heading = "Mail")]
+    mail: Vec<String>,
+    /// The sender's address.
+    #[arg(long, value_name = "ADDRESS", requires = "mail", help_heading = "Mail")]
+    from: Option<String>,
+    /// The mail server: `smtps://HOST[:PORT]` for TLS, or `smtp://HOST[:PORT]` for STARTTLS (unencrypted on localhost).
+    #[arg(long, value_name = "URL", requires = "mail", help_heading = "Mail")]
+    smtp: Option<String>,
+    /// The user name for the mail server.
+    #[arg(long, requires_all = ["mail", "password_file"], help_heading = "Mail")]
+    user: Option<String>,
+    /// Read the SMTP password from the first line of this file.
+    #[arg(long, value_name = "FILE", requires = "user", help_heading = "Mail")]
+    password_file: Option<PathBuf>,
+    /// POST alerts to this URL. If it contains {id}, that is replaced by the message id and PUT is used.
+    #[arg(long, value_name = "URL", help_heading = "Webhook")]
+    webhook: Option<String>,
+    /// Read the webhook URL from the first line of this file. Use this if the URL contains a secret.
+    #[arg(long, value_name = "FILE", help_heading = "Webhook")]
+    webhook_file: Option<PathBuf>,
+    /// The format of the request body: json, ntfy, gotify, slack, matrix, or the path of a template file.
+    #[arg(long, default_value = "json", help_heading = "Webhook")]
+    template: String,
+    /// Read extra HTTP headers from this file, one `Name: value` per line.
+    #[arg(long, value_name = "FILE", help_heading = "Webhook")]
+    header_file: Option<PathBuf>,
+    /// Run the hook with this name from /etc/nuthatch/actions on the leader.
+    #[arg(long, value_name = "HOOK", help_heading = "Command")]
+    command: Option<String>,
+    /// Request this URL periodically while the cluster is working, instead of sending alerts.
+    #[arg(long, value_name = "URL", help_heading = "Heartbeat")]
+    heartbeat: Option<String>,
+    /// The interval between heartbeats.
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = lifetime, help_heading = "Heartbeat")]
+    every: Duration,
+    /// Send only alerts of this kind. Can be repeated.
+    #[arg(long = "kind", value_name = "KIND", value_parser = keyword(KINDS), ignore_case = true)]
+    #[arg(help_heading = "Filters")]
+    kinds: Vec<String>,
+    /// Send only alerts of this severity or higher.
+    #[arg(long, default_value = "warning", ignore_case = true, help_heading = "Filters")]
+    #[arg(value_parser = keyword(["info", "warning", "critical"]))]
+    severity: String,
+    /// Send only alerts about clients with this tag. Can be repeated.
+    #[arg(long = "tag", value_name = "TAG", value_parser = label, help_heading = "Filters")]
+    tags: Vec<String>,
+    /// Send only alerts about clients whose policy lists this target in `notify`.
+    #[arg(long, help_heading = "Filters")]
+    only_named: bool,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
+    let channel = channel(&args)?;
+    let to = notify::describe(&channel).map_err(CliError::usage)?;
+    let severity = Severity::ALL.into_iter().find(|severity| severity.name() == args.severity).unwrap_or_default();
+    let matcher = Matcher { kinds: args.kinds, severity, tags: args.tags, only_named: args.only_named };
+    let target = Target { name: args.name, channel: Some(channel), matcher, more: Default::default() };
+    OperatorSession::with(&args.home, async |it| Ok(it.operator.submit(vec![Payload::Target(target.clone())]).await?))
+        .await?;
+    output.result(TargetReport::new(&target), || {
+        let (name, argument) = (text::safe(&target.name), text::word(&target.name));
+        format!("Saved the alert target {name}: {to}.\nTo test it, run: nuthatch alert test {argument}")
+    });
+    Ok(())
+}
+
+fn channel(args: &Args) -> Result<Channel, CliError> {
+    let secret = |path| input::read_secret(path).map(|secret| secret.to_string());
+    if let Some((server, from)) = args.smtp.clone().zip(args.from.clone()) {
+        let login = args.user.clone().zip(args.password_file.as_deref().map(secret).transpose()?);
+        return Ok(Channel::Mail { server, login, from, to: args.mail.clone() });
+    }
+    if let Some(url) = args.heartbeat.clone() {
+        return Ok(Channel::Heartbeat { url, every_secs: args.every.as_secs().try_into().unwrap_or(u32::MAX) });
+    }
+    let Some(url) = args.webhook_file.as_deref().map(secret).transpose()?.or(args.webhook.clone()) else {
+        return Ok(Channel::Command(args.command.clone().unwrap_or_default()));
+    };
+    let template = match message::TEMPLATES.iter().find(|(name, _)| *name == args.template) {
+        Some((_, template)) => (*template).to_owned(),
+        None => input::read_list(args.template.as_ref())
+            .map_err(|error| error.hint("The built-in templates are json, ntfy, gotify, slack and matrix."))?,
+    };
+    if template.len() > TEMPLATE_BYTES_MAX {
+        return Err(CliError::invalid(format!("the template exceeds the limit of {TEMPLATE_BYTES_MAX} bytes")));
+    }
+    let lines = args.header_file.as_deref().map(input::read_file).transpose()?.unwrap_or_default();
+    let header =
+        |line: &str| line.split_once(':').map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned()));
+    let headers: Option<Vec<_>> = lines.lines().filter(|line| !line.trim().is_empty()).map(header).collect();
+    Ok(Channel::Webhook {
+        url,
+        headers: headers.ok_or_else(|| CliError::invalid("each line of the header file must be `Name: value`"))?,
+        template,
+    })
+}

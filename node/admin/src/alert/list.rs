@@ -1,0 +1,62 @@
+//! `alert list`, which shows the current alerts.
+
+use std::cmp::Reverse;
+
+use node_host::{
+    human,
+    notify::{message, message::AlertJson},
+    text,
+};
+use node_session::{
+    error::CliError,
+    options::args::HomeArgs,
+    session::OperatorSession,
+    terminal::{json_help, output::Output},
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// List the current alerts and the targets that were notified.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Example:
+  nuthatch alert list"))]
+pub struct Args {
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    alerts: Vec<AlertReport>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct AlertReport {
+    #[serde(flatten)]
+    alert: AlertJson,
+    /// The targets that were notified.
+    told: Vec<String>,
+}
+
+pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
+    let mut alerts = OperatorSession::with(&args.home, async |session| Ok(session.operator.alerts().await?)).await?;
+    alerts.sort_by_key(|alert| (Reverse(alert.condition.concern.severity), alert.since));
+    let reports = alerts.iter().map(|alert| AlertReport { alert: AlertJson::new(alert), told: alert.told.clone() });
+    output.result(Report { alerts: reports.collect() }, || {
+        if alerts.is_empty() {
+            return "There are no alerts. Alerts are raised only if a target exists; `nuthatch client list` always \
+                    shows the health of the clients."
+                .into();
+        }
+        let mut rows = vec![["SINCE", "ABOUT", "KIND", "SEVERITY", "NOTIFIED", "MESSAGE"].map(String::from).to_vec()];
+        for alert in &alerts {
+            let (about, issue) = (&alert.condition.about, &alert.condition.concern);
+            let notified = if alert.told.is_empty() { "none".into() } else { alert.told.join(",") };
+            let cells = [&human::time(alert.since), about, &issue.kind, message::label(alert), &notified, &issue.text];
+            rows.push(cells.map(|cell| text::safe(cell).into()).to_vec());
+        }
+        human::columns(&rows, &[])
+    });
+    Ok(())
+}

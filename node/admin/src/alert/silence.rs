@@ -1,0 +1,127 @@
+//! `alert silence` and `alert unsilence`, which hold back the alerts about one client for a time.
+
+use std::time::Duration;
+
+use control::alerts::NEVER_SILENCED;
+use node_host::{human, text::word};
+use node_session::{
+    error::CliError,
+    lookup::clients,
+    options::args::HomeArgs,
+    session::OperatorSession,
+    settings::units::lifetime,
+    terminal::{json_help, output::Output},
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// The longest silence. A machine that is away for longer should be revoked, or get another policy.
+const SILENCE_MAX: Duration = Duration::from_secs(366 * 86_400);
+/// The reason is shown on one line, and is sent with every list of clients.
+const REASON_CHARS_MAX: usize = 200;
+
+/// Hold back the alerts about one client for a time.
+///
+/// The client still backs up when it can, and `client list` still shows its health. An issue that remains when the
+/// silence ends is sent then. Alerts about its stored snapshots (damaged, unfounded, forgotten and copied) are never
+/// held back.
+///
+/// Only admins may silence alerts. A new silence replaces an earlier one.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Example:
+  nuthatch alert silence laptop --for 2w --reason 'on holiday'"))]
+pub struct Args {
+    /// The client's name or id prefix.
+    #[arg(value_name = "CLIENT")]
+    client: String,
+    /// How long the silence lasts, such as 12h, 3d or 2w. The maximum is one year.
+    #[arg(long = "for", value_name = "DURATION", value_parser = length)]
+    lasts: Duration,
+    /// A note for the other admins, shown with the client's health.
+    #[arg(long, value_name = "TEXT", value_parser = reason)]
+    reason: Option<String>,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+/// End the silence of a client's alerts.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Example:
+  nuthatch alert unsilence laptop"))]
+pub struct EndArgs {
+    /// The client's name or id prefix.
+    #[arg(value_name = "CLIENT")]
+    client: String,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    client: String,
+    name: String,
+    silenced_until_ms: Option<u64>,
+}
+
+/// Accepts `client:NAME` too, as orders and policies do.
+fn name_of(client: &str) -> &str {
+    client.strip_prefix("client:").unwrap_or(client)
+}
+
+fn length(text: &str) -> Result<Duration, String> {
+    let length = lifetime(text)?;
+    if length > SILENCE_MAX { Err(format!("{text} is too long: the limit is one year")) } else { Ok(length) }
+}
+
+fn reason(text: &str) -> Result<String, String> {
+    if text.chars().count() > REASON_CHARS_MAX || text.contains(char::is_control) {
+        return Err(format!("the reason must be one line of at most {REASON_CHARS_MAX} characters"));
+    }
+    Ok(text.trim().into())
+}
+
+pub async fn begin(args: Args, output: Output) -> Result<(), CliError> {
+    let (client, until) = OperatorSession::with(&args.home, async |session| {
+        let client = clients::find(session, name_of(&args.client)).await?;
+        if client.is_ended() {
+            return Err(CliError::invalid(format!("{:?} is revoked, so it raises no alerts", client.enrollment.name)));
+        }
+        let until = session.env().clock.now().plus_secs(args.lasts.as_secs().max(1));
+        let reason = args.reason.as_deref().unwrap_or_default();
+        session.operator.silence(client.enrollment.client, Some(until), reason).await?;
+        Ok((client.enrollment, until))
+    })
+    .await?;
+    let report =
+        Report { client: client.client.to_string(), name: client.name.clone(), silenced_until_ms: Some(until.0) };
+    output.result(report, || {
+        format!(
+            "Alerts about {:?} are silenced until {}.\nThese kinds are still sent: {}.\nTo end the silence earlier, run: \
+             nuthatch alert unsilence {}",
+            client.name,
+            human::time(until),
+            NEVER_SILENCED.join(", "),
+            word(&client.name)
+        )
+    });
+    Ok(())
+}
+
+pub async fn end(args: EndArgs, output: Output) -> Result<(), CliError> {
+    let client = OperatorSession::with(&args.home, async |session| {
+        let client = clients::find(session, name_of(&args.client)).await?;
+        // Also if none is shown: this orchestrator may not have the record of a silence yet.
+        session.operator.silence(client.enrollment.client, None, "").await?;
+        Ok(client)
+    })
+    .await?;
+    let name = &client.enrollment.name;
+    let report = Report { client: client.enrollment.client.to_string(), name: name.clone(), silenced_until_ms: None };
+    output.result(report, || match client.health().and_then(|health| health.silence()) {
+        Some(_) => format!("Alerts about {name:?} are sent again."),
+        None => format!("Alerts about {name:?} were not silenced."),
+    });
+    Ok(())
+}

@@ -1,0 +1,171 @@
+//! `alert targets`, `alert remove` and `alert test`, which work on existing alert targets.
+
+use node_host::{human, notify, text};
+use node_session::{
+    error::{CliError, Exit},
+    lookup::choose,
+    options::args::HomeArgs,
+    session::OperatorSession,
+    terminal::{json_help, output::Output},
+};
+use protocol::record::{Channel, Matcher, Payload, Target};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// An alert target, without its secrets.
+#[derive(Serialize, JsonSchema)]
+pub struct TargetReport {
+    name: String,
+    channel: Option<&'static str>,
+    to: Option<String>,
+    kinds: Vec<String>,
+    severity: &'static str,
+    tags: Vec<String>,
+    only_named: bool,
+}
+
+impl TargetReport {
+    pub fn new(target: &Target) -> Self {
+        let Matcher { kinds, severity, tags, only_named } = target.matcher.clone();
+        Self {
+            name: target.name.clone(),
+            channel: target.channel.as_ref().map(Channel::kind),
+            to: target.channel.as_ref().and_then(|channel| notify::describe(channel).ok()),
+            kinds,
+            severity: severity.name(),
+            tags,
+            only_named,
+        }
+    }
+}
+
+/// List the alert targets.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<ListReport>("\
+Example:
+  nuthatch alert targets"))]
+pub struct ListArgs {
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ListReport {
+    targets: Vec<TargetReport>,
+}
+
+pub async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
+    let mut all = OperatorSession::with(&args.home, fetch).await?;
+    all.sort_by(|one, other| one.name.cmp(&other.name));
+    output.result(ListReport { targets: all.iter().map(TargetReport::new).collect() }, || {
+        if all.is_empty() {
+            return "There are no alert targets, so nobody is notified of failed or late backups.\n\
+                    To add one, see `nuthatch alert add --help`."
+                .into();
+        }
+        let mut rows = vec![["NAME", "CHANNEL", "DESTINATION", "FILTER"].map(String::from).to_vec()];
+        for Target { name, matcher, channel, .. } in &all {
+            let Some(channel) = channel else { continue };
+            let filter = if matches!(channel, Channel::Heartbeat { .. }) { "-".into() } else { filter_text(matcher) };
+            let to = notify::describe(channel).unwrap_or_else(|why| why);
+            rows.push([name, channel.kind(), &to, &filter].map(|cell| text::safe(cell).into()).to_vec());
+        }
+        human::columns(&rows, &[])
+    });
+    Ok(())
+}
+
+fn filter_text(matcher: &Matcher) -> String {
+    let mut parts = vec![format!("severity >= {}", matcher.severity.name())];
+    parts.extend(matcher.kinds.iter().cloned().chain(matcher.tags.iter().map(|tag| format!("tag:{tag}"))));
+    parts.extend(matcher.only_named.then(|| "only if listed in `notify`".into()));
+    parts.join(", ")
+}
+
+/// Remove an alert target.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<RemoveReport>("\
+Example:
+  nuthatch alert remove ops"))]
+pub struct RemoveArgs {
+    /// The target's name.
+    name: String,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct RemoveReport {
+    name: String,
+}
+
+pub async fn remove(args: RemoveArgs, output: Output) -> Result<(), CliError> {
+    OperatorSession::with(&args.home, async |session| {
+        let all = fetch(session).await?;
+        let target =
+            choose::choose(&all, &args.name, "target", "nuthatch alert targets", |it| &it.name, |_| String::new())?;
+        Ok(session.operator.submit(vec![Payload::Target(Target { channel: None, ..target.clone() })]).await?)
+    })
+    .await?;
+    let report = RemoveReport { name: args.name };
+    output.result(&report, || format!("Removed the alert target {}.", text::safe(&report.name)));
+    Ok(())
+}
+
+/// Send a test message to an alert target.
+///
+/// Every orchestrator sends one, because any of them can become the leader. The exit code is 1 if any of them fails.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<TestReport>("\
+Example:
+  nuthatch alert test ops"))]
+pub struct TestArgs {
+    /// The target's name.
+    name: String,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct TestReport {
+    /// The keys that every failed command prints, from the first failed delivery.
+    #[serde(flatten)]
+    #[schemars(skip)]
+    failure: Option<serde_json::Value>,
+    orchestrators: Vec<Delivery>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Delivery {
+    name: String,
+    sent: bool,
+    error: Option<String>,
+}
+
+pub async fn test(args: TestArgs, output: Output) -> Result<Exit, CliError> {
+    let results =
+        OperatorSession::with(&args.home, async |session| Ok(session.operator.test_alert(&args.name).await?)).await?;
+    let failure = results.iter().find_map(|(_, sent)| sent.clone().err());
+    let deliveries = results.into_iter().map(|(node, sent)| Delivery {
+        name: node.name,
+        sent: sent.is_ok(),
+        error: sent.err().map(|failure| failure.message),
+    });
+    let failure = failure.map(|failure| CliError::from(failure).json());
+    let report = TestReport { failure, orchestrators: deliveries.collect() };
+    output.result(&report, || {
+        let row = |Delivery { name, error, .. }: &Delivery| {
+            vec![text::safe(name).into(), text::safe(error.as_deref().unwrap_or("sent")).into()]
+        };
+        human::columns(&report.orchestrators.iter().map(row).collect::<Vec<_>>(), &[])
+    });
+    Ok(if report.failure.is_none() { Exit::Success } else { Exit::Failed })
+}
+
+/// Fetches the targets, which orchestrators send only to admins.
+async fn fetch(session: &OperatorSession) -> Result<Vec<Target>, CliError> {
+    match session.operator.keyset().await?.1.admins.iter().any(|admin| admin.key == session.operator.key()) {
+        true => Ok(session.operator.targets().await?),
+        false => Err(CliError::new("denied", "only admins can view alert targets")),
+    }
+}

@@ -1,0 +1,326 @@
+//! The `audit` command: the audit log of the cluster.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
+
+use node_host::human;
+use node_session::{
+    error::{CliError, Exit},
+    options::args::HomeArgs,
+    session::OperatorSession,
+    terminal::{json_help, output::Output},
+};
+use protocol::{
+    ids::{ClusterId, NodeId},
+    record::{Payload, Record, Subject},
+    replicated::{
+        MarkAction, PruneAction,
+        audit::{Act, AuditEntry},
+    },
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::person;
+
+/// Show who changed what in the cluster, and when.
+///
+/// The audit log lists every signed change, including those that were later replaced or revoked, and every change of
+/// the voting orchestrators. Times come from the cluster's log. This command verifies each signature that the cluster
+/// has kept.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report<'_>>("\
+Example:
+  nuthatch audit"))]
+pub struct Args {
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report<'a> {
+    entries: Vec<EntryJson<'a>>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct EntryJson<'a> {
+    number: u64,
+    at_ms: u64,
+    who: &'a str,
+    act: &'static str,
+    about: &'a str,
+    #[serde(flatten)]
+    signature: Option<Signature>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Signature {
+    key: String,
+    version: String,
+    hash: String,
+    verified: Option<bool>,
+}
+
+/// The audit log, with the names that its entries refer to.
+pub struct Log {
+    cluster: ClusterId,
+    names: BTreeMap<NodeId, String>,
+    entries: Vec<AuditEntry>,
+}
+
+impl Log {
+    pub async fn fetch(session: &OperatorSession) -> Result<Self, CliError> {
+        let cluster = ClusterId::of_root(&session.operator.trust().root);
+        let (keyset, entries) = (session.operator.keyset().await?.1, session.operator.audit().await?);
+        let names = keyset.orchestrators.iter().map(|node| (node.id(), node.name.clone())).collect();
+        Ok(Self { cluster, names, entries })
+    }
+
+    pub fn count(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Describes the entries in a range, and checks only their signatures.
+    fn describe(&self, range: Range<usize>) -> Vec<Entry<'_>> {
+        let subject = |entry: &AuditEntry| match &entry.act {
+            Act::Signed { subject, .. } => Some(*subject),
+            _ => None,
+        };
+        let mut seen = self.entries[..range.start].iter().filter_map(subject).collect();
+        self.entries[range].iter().map(|entry| Entry::of(entry, &self.cluster, &self.names, &mut seen)).collect()
+    }
+
+    /// The table's rows for a range of entries that is counted from the newest.
+    pub fn newest_rows(&self, range: Range<usize>) -> Vec<Vec<String>> {
+        self.describe(self.count() - range.end..self.count() - range.start).iter().rev().map(Entry::row).collect()
+    }
+}
+
+/// Runs `audit`.
+pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+    let log = OperatorSession::with(&args.home, Log::fetch).await?;
+    let entries = log.describe(0..log.count());
+    output.result(Report { entries: entries.iter().map(Entry::json).collect() }, || {
+        if entries.is_empty() {
+            return "The audit log is empty.".into();
+        }
+        let mut rows = vec![["TIME", "WHO", "ACTION", "DETAILS"].map(String::from).to_vec()];
+        rows.extend(entries.iter().map(Entry::row));
+        human::columns(&rows, &[])
+    });
+    Ok(Exit::Success)
+}
+
+/// An entry of the audit log with its description.
+struct Entry<'a> {
+    entry: &'a AuditEntry,
+    who: String,
+    act: &'static str,
+    about: String,
+    /// Whether the signature of the record was checked here. None if it is not kept.
+    verified: Option<bool>,
+}
+
+impl<'a> Entry<'a> {
+    /// `seen` holds the subjects of earlier entries.
+    fn of(
+        entry: &'a AuditEntry,
+        cluster: &ClusterId,
+        names: &BTreeMap<NodeId, String>,
+        seen: &mut BTreeSet<Subject>,
+    ) -> Self {
+        match &entry.act {
+            Act::Signed { name, subject, record, .. } => {
+                // What the orchestrators say of a record counts for nothing beside its bytes.
+                let opened = record.clone().map(|signed| Record::open(signed, cluster));
+                let verified = opened.as_ref().map(Result::is_ok);
+                let is_first = seen.insert(*subject);
+                let (act, about) = match opened {
+                    Some(Ok(record)) => described(&record, is_first),
+                    _ => subject_only(subject),
+                };
+                Self { entry, who: name.clone(), act, about, verified }
+            }
+            Act::Voters(voters) => {
+                let name = |node: &NodeId| names.get(node).cloned().unwrap_or_else(|| node.short());
+                let about = voters.iter().map(name).collect::<Vec<_>>().join(", ");
+                Self { entry, who: "the log".into(), act: "voters are", about, verified: None }
+            }
+            Act::ClusterVersion(level) => {
+                let about = format!("level {level}");
+                Self { entry, who: "the log".into(), act: "raised to", about, verified: None }
+            }
+            Act::TimeSet { from, to } => {
+                let about = format!("from {from} to {to}");
+                Self { entry, who: "root".into(), act: "time set back", about, verified: None }
+            }
+            Act::Separated { from, client, name } => {
+                let about = format!("{name} ({}) from {}", client.short(), from.short());
+                Self { entry, who: "a machine".into(), act: "client separated", about, verified: None }
+            }
+            Act::Succeeded { client, name, new_kit } => {
+                let about = format!("{name} ({}){}", client.short(), if *new_kit { ", and a new kit" } else { "" });
+                Self { entry, who: "a recovery kit".into(), act: "new keys", about, verified: None }
+            }
+            Act::Marked { by, client, name, action, snapshots } => {
+                let act = match action {
+                    MarkAction::Forget => "snapshots forgotten",
+                    MarkAction::ForgetNow => "snapshots forgotten now",
+                    MarkAction::Undelete => "snapshots undeleted",
+                    MarkAction::Pin => "snapshots pinned",
+                    MarkAction::Unpin => "snapshots unpinned",
+                };
+                let about = format!("{snapshots} of {name} ({})", client.short());
+                Self { entry, who: by.clone(), act, about, verified: None }
+            }
+            Act::Pruning { by, repository, action } => {
+                let act = match action {
+                    PruneAction::Enable(_) => "pruning enabled",
+                    PruneAction::Disable => "pruning disabled",
+                    PruneAction::Run(_) => "prune started",
+                    PruneAction::Measure(_) => "usage measured",
+                    PruneAction::Reindex => "index rebuilt",
+                };
+                Self {
+                    entry,
+                    who: by.clone(),
+                    act,
+                    about: format!("repository {}", repository.short()),
+                    verified: None,
+                }
+            }
+            Act::Rebuilt(incarnation) => {
+                let about = format!("incarnation {incarnation}");
+                Self { entry, who: "root".into(), act: "cluster rebuilt", about, verified: None }
+            }
+        }
+    }
+
+    fn json(&self) -> EntryJson<'_> {
+        let signature = match &self.entry.act {
+            Act::Signed { author, version, hash, .. } => Some(Signature {
+                key: author.to_string(),
+                version: version.to_string(),
+                hash: hash.to_string(),
+                verified: self.verified,
+            }),
+            _ => None,
+        };
+        let (number, at_ms) = (self.entry.number, self.entry.at.0);
+        EntryJson { number, at_ms, who: &self.who, act: self.act, about: &self.about, signature }
+    }
+
+    /// The table's row. Scripts match on the JSON values, so only the text has local times and the plainer labels.
+    fn row(&self) -> Vec<String> {
+        let act = match self.act {
+            "voters are" => "voters changed",
+            "raised to" => "cluster version raised",
+            "domain made" => "domain created",
+            "token made" => "token created",
+            "secrets sealed to admins" => "secrets encrypted for admins",
+            act => act,
+        };
+        let about = match &self.entry.act {
+            Act::TimeSet { from, to } => format!("from {} to {}", human::time(*from), human::time(*to)),
+            Act::ClusterVersion(version) => format!("to {version}"),
+            _ if self.verified == Some(false) => format!("{} (invalid signature)", self.about),
+            Act::Signed { subject: Subject::Policies, .. } => self.about.replacen("number", "revision", 1),
+            _ => self.about.clone(),
+        };
+        let who = match self.entry.act {
+            Act::Voters(_) | Act::ClusterVersion(_) => "the cluster",
+            _ => &self.who,
+        };
+        // The first voters are recorded before the cluster has agreed on a time.
+        let time = if self.entry.at.0 == 0 { "at setup".into() } else { human::time(self.entry.at) };
+        vec![time, who.into(), act.into(), about]
+    }
+}
+
+fn described(record: &Record, first: bool) -> (&'static str, String) {
+    let because = |reason: &str| if reason.is_empty() { String::new() } else { format!(": {reason}") };
+    match record.payload() {
+        Payload::Keyset(keyset) => {
+            let admins: Vec<&str> = keyset.admins.iter().map(|admin| admin.name.as_str()).collect();
+            let nodes: Vec<&str> = keyset.orchestrators.iter().map(|node| node.name.as_str()).collect();
+            let about = format!(
+                "keyset {}: admins {}; orchestrators {}",
+                record.version().keyset,
+                admins.join(", "),
+                nodes.join(", ")
+            );
+            let root = keyset.later_root().map(|root| format!("; root key {}", root.short())).unwrap_or_default();
+            ("keyset signed", about + &root)
+        }
+        Payload::Domain(domain) if first => ("domain made", domain.name.clone()),
+        Payload::Domain(domain) => ("domain changed", format!("{}, generation {}", domain.name, domain.generation)),
+        Payload::Storage(storage) => (
+            if first { "storage added" } else { "storage changed" },
+            format!("{} ({})", storage.name, storage.endpoint),
+        ),
+        Payload::Secret(_) | Payload::AdminSecrets(_) | Payload::MemberSecrets(_) => subject_only(&record.subject()),
+        Payload::Token(terms) => {
+            let what = format!(
+                "{} ({}), for {}",
+                terms.name,
+                terms.token.short(),
+                human::counted(terms.uses.into(), "client")
+            );
+            (if first { "token made" } else { "token changed" }, what)
+        }
+        Payload::TokenRevocation(ended) => ("token revoked", format!("{}{}", ended.id.short(), because(&ended.reason))),
+        Payload::ClientName(named) => ("client renamed", format!("{} to {}", named.client.short(), named.name)),
+        Payload::Silence(it) if it.until.0 == 0 => ("silence ended", it.client.short()),
+        Payload::Silence(it) => {
+            ("alerts silenced", format!("{} until {}{}", it.client.short(), it.until.utc(), because(&it.reason)))
+        }
+        Payload::AcceptedImports(it) => ("imports accepted", it.client.short()),
+        Payload::ReleasedHolds(it) => ("holds released", it.client.short()),
+        Payload::ClientRevocation(ended) => {
+            ("client revoked", format!("{}{}", ended.id.short(), because(&ended.reason)))
+        }
+        Payload::Policies(index) => ("policies changed", format!("number {}{}", index.number, because(&index.message))),
+        Payload::Target(target) if target.channel.is_none() => ("target removed", target.name.clone()),
+        Payload::Target(target) => ("target set", target.name.clone()),
+        Payload::Person(it) => ("role given", format!("{}: {}", it.name, person::role(it))),
+        Payload::Order(order) => match (&order.to, order.restore_source()) {
+            (protocol::record::Selector::Client(client), Some(source)) => {
+                let path = String::from_utf8_lossy(&source.path.0);
+                ("restore ordered", format!("{}:{path} on {}", source.snapshot, client.short()))
+            }
+            _ => subject_only(&record.subject()),
+        },
+        Payload::Address(_) | Payload::Policy(_) | Payload::Unknown(..) => subject_only(&record.subject()),
+    }
+}
+
+/// Describes a record that is not kept, or whose content is encrypted.
+fn subject_only(subject: &Subject) -> (&'static str, String) {
+    match subject {
+        Subject::Keyset => ("keyset signed", String::new()),
+        Subject::Domain(id) => ("domain signed", id.short()),
+        Subject::Storage(id) => ("storage signed", id.short()),
+        Subject::Secret(protocol::record::SecretId::StorageMinting(id)) => ("credential given", id.short()),
+        Subject::Secret(protocol::record::SecretId::DomainIndex(id)) => ("index key given", id.short()),
+        Subject::AdminSecrets(id) => ("secrets sealed to admins", id.short()),
+        Subject::MemberSecrets(id) => ("secrets sent", id.short()),
+        Subject::Token(id) => ("token signed", id.short()),
+        Subject::TokenRevocation(id) => ("token revoked", id.short()),
+        Subject::ClientName(id) => ("client renamed", id.short()),
+        Subject::Silence(id) => ("alerts silenced", id.short()),
+        Subject::AcceptedImports(id) => ("imports accepted", id.short()),
+        Subject::ReleasedHolds(id) => ("holds released", id.short()),
+        Subject::ClientRevocation(id) => ("client revoked", id.short()),
+        Subject::Address(node) => ("orchestrator moved", node.short()),
+        Subject::Policies => ("policies changed", String::new()),
+        Subject::Policy(id) => ("policy signed", id.short()),
+        Subject::Target(id) => ("target set", id.short()),
+        Subject::Person(key) => ("role given", key.short()),
+        Subject::Order(id) => ("order given", id.short()),
+        Subject::Unknown { kind, id } => {
+            ("signed", format!("a record that only newer versions understand ({kind}: {id:?})"))
+        }
+    }
+}

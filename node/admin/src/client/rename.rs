@@ -1,0 +1,62 @@
+//! The `client rename` command.
+
+use node_session::{
+    error::CliError,
+    lookup::clients,
+    options::args::HomeArgs,
+    session::OperatorSession,
+    terminal::{json_help, output::Output},
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// Rename a machine.
+///
+/// Commands, alerts and metrics use the new name from then on. The machine's id, snapshots and policies do not change.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report<'_>>("\
+Example:
+  nuthatch client rename 3fa2c1d0 web-2"))]
+pub struct Args {
+    /// The client's name or id prefix.
+    #[arg(value_name = "CLIENT")]
+    client: String,
+    /// The new name, which no other client may have.
+    #[arg(value_name = "NAME")]
+    name: String,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report<'a> {
+    client: String,
+    name: &'a str,
+    old_name: &'a str,
+}
+
+pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
+    let name = &args.name;
+    let (before, is_shown) = OperatorSession::with(&args.home, async |session| {
+        let all = session.operator.clients().await?;
+        let before = clients::among(&all, &args.client)?.enrollment.clone();
+        let others = all.iter().filter(|other| other.enrollment.client != before.client && !other.is_ended());
+        if let Some(other) = others.map(|other| &other.enrollment).find(|other| other.name == *name) {
+            return Err(CliError::invalid(format!("the client {} is already called {name:?}", other.client.short()))
+                .hint("Choose another name, or rename that client first."));
+        }
+        session.operator.rename_client(before.client, name).await?;
+        let is_shown = clients::find(session, &before.client.to_string()).await?.enrollment.name == *name;
+        Ok((before, is_shown))
+    })
+    .await?;
+    output.result(Report { client: before.client.to_string(), name, old_name: &before.name }, || {
+        format!("Renamed {:?} ({}) to {name:?}.", before.name, before.client.short())
+    });
+    if !is_shown {
+        output.note(
+            "Note: An orchestrator still shows the old name. Those of release 0.1.0 do so until they are upgraded.",
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,161 @@
+//! The `client revoke` command.
+
+use node_host::{human, text};
+use node_session::{
+    create::tokens,
+    error::CliError,
+    lookup::{choose, choose::Preview, clients},
+    options::{args::HomeArgs, value_parsers},
+    session::OperatorSession,
+    terminal::{json_help, output::Output},
+};
+use protocol::{
+    ids::ClientId,
+    limits::{PUT_TICKET_SECS, READ_TICKET_SECS},
+    wire::ClientStatus,
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// Revoke a machine's access permanently.
+///
+/// The machine is disconnected at once, and its keys are refused from then on. Its snapshots are kept. A revocation
+/// cannot be undone, but the machine can enroll again with a new token and a new data directory.
+///
+/// Without --yes this only shows a preview. In JSON, `token` is the machine's token if that has uses left.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Preview<Report<'_>>>("\
+Examples:
+  nuthatch client revoke laptop
+  nuthatch client revoke laptop --keys-only --yes --reason 'stolen'
+  nuthatch client revoke laptop --with-token --yes"))]
+pub struct Args {
+    /// The client's name or id prefix.
+    #[arg(value_name = "CLIENT")]
+    client: String,
+    /// Make the change instead of showing a preview.
+    #[arg(long)]
+    yes: bool,
+    /// Revoke only the current keys, so that the owner can continue on another machine with `nuthatch recover`.
+    #[arg(long)]
+    keys_only: bool,
+    /// Also revoke the token that the machine enrolled with, so that nobody can use it to enroll again.
+    #[arg(long)]
+    with_token: bool,
+    /// A reason to record in the audit log.
+    #[arg(long, default_value = "", hide_default_value = true, value_parser = value_parsers::reason)]
+    reason: String,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report<'a> {
+    acted: bool,
+    name: &'a str,
+    client: String,
+    snapshots: u64,
+    token: Option<String>,
+    token_left: u32,
+}
+
+pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
+    OperatorSession::with(&args.home, async |session| revoke(session, &args, output).await).await
+}
+
+async fn revoke(session: &OperatorSession, args: &Args, output: Output) -> Result<(), CliError> {
+    let client = clients::find(session, &args.client).await?;
+    let (id, called) = (client.enrollment.client, called(&client));
+    if client.is_ended() || client.revoked && args.keys_only {
+        return Err(CliError::invalid(format!("{called} is already revoked")));
+    }
+    let now = session.env().clock.now();
+    let token = session.operator.tokens().await?.into_iter().find(|token| token.token == client.enrollment.token);
+    let token = token.filter(|token| tokens::left(token, now) > 0);
+    let report = Report {
+        acted: true,
+        name: &client.enrollment.name,
+        client: id.to_string(),
+        snapshots: client.snapshots,
+        token: token.as_ref().map(|token| token.token.to_string()),
+        token_left: token.as_ref().map_or(0, |token| tokens::left(token, now)),
+    };
+    let uses_left = human::counted(report.token_left.into(), "more machine");
+    let mut would = vec![
+        match args.keys_only {
+            true => format!("revoke the keys of {called}; its recovery kit lets another machine take over"),
+            false => format!("revoke {called} permanently; no machine can take over (--keys-only allows that)"),
+        },
+        format!("keep its {}", human::counted(client.snapshots, "snapshot")),
+    ];
+    would.extend(token.as_ref().map(tokens::called).map(|token| match args.with_token {
+        true => format!("revoke its token {token}, which could enroll {uses_left}"),
+        false => format!("keep its token {token}, with which anyone can enroll again (--with-token revokes it)"),
+    }));
+    if !choose::decided(output, args.yes, &would, &report) {
+        return Ok(());
+    }
+    // Revoke the token first, so that nobody can enroll again between the two steps.
+    if let Some(token) = token.as_ref().filter(|_| args.with_token) {
+        session.operator.revoke_token(token.token, &args.reason).await?;
+    }
+    match args.keys_only {
+        true => session.operator.revoke_keys(&client.enrollment, &args.reason).await?,
+        false => session.operator.revoke_client(id, &args.reason).await?,
+    }
+    output.result(report, || format!("Revoked {}{called}.", if args.keys_only { "the keys of " } else { "" }));
+    if args.keys_only {
+        output.note(
+            "Its owner can continue on another machine with `nuthatch recover`. Unless `nuthatch key check` had \
+             removed the recovery kit from its disk, anyone with that disk can do the same. In that case, recover \
+             soon and use --new-kit.",
+        );
+    }
+    if let Some(token) = token.filter(|_| !args.with_token) {
+        output.note(&format!(
+            "Its token {} can enroll {uses_left}. If the token may be on the machine, run `nuthatch token revoke {} \
+             --yes`.",
+            tokens::called(&token),
+            token.token.short()
+        ));
+    }
+    warn_of_clones(&session.operator.clients().await?, id, output);
+    if client.snapshots > 0 {
+        output.note(
+            "Keep its recovery kit or its file `client`. With either, `nuthatch restore --from-storage` can still read \
+             its snapshots.",
+        );
+    }
+    output.note(&format!(
+        "Its upload tickets expire within {} minutes, and its download tickets within {}. It still knows its domain's \
+         secrets, so it can tell whether others have a chunk that it has, but it can decrypt no more than before. Run \
+         `nuthatch domain rotate` to prevent that for new data.",
+        PUT_TICKET_SECS / 60,
+        READ_TICKET_SECS / 60
+    ));
+    Ok(())
+}
+
+fn called(client: &ClientStatus) -> String {
+    format!("{} ({})", text::safe(&client.enrollment.name), client.enrollment.client.short())
+}
+
+/// Names the active clients that separated from the revoked one, directly or through other clones.
+fn warn_of_clones(all: &[ClientStatus], revoked: ClientId, output: Output) {
+    let former = |client: &ClientId| {
+        let client = all.iter().find(|one| one.enrollment.client == *client)?;
+        client.enrollment.former.map(|former| former.client)
+    };
+    let is_clone = |other: &ClientStatus| {
+        std::iter::successors(former(&other.enrollment.client), former).take(all.len()).any(|it| it == revoked)
+    };
+    for other in all.iter().filter(|other| !other.revoked && is_clone(other)) {
+        output.note(&format!(
+            "{} was a clone of it until {}, and is not revoked. If that machine is not yours, run `nuthatch client \
+             revoke {}`.",
+            called(other),
+            human::time(other.enrollment.at),
+            other.enrollment.client.short()
+        ));
+    }
+}

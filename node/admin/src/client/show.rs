@@ -1,0 +1,121 @@
+//! The `client show` command.
+
+use node_host::human;
+use node_session::{
+    error::CliError,
+    keys::custody,
+    lookup::{clients, domain::domains},
+    options::args::HomeArgs,
+    session::OperatorSession,
+    terminal::{json_help, output::Output},
+};
+use protocol::{replicated::SnapshotRecord, time::UnixMillis, wire::ClientStatus};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::summary::{self, Summary};
+
+/// Show one machine with its health issues and snapshots.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report<'_>>("\
+Example:
+  nuthatch client show laptop"))]
+pub struct Args {
+    /// The client's name or id prefix.
+    #[arg(value_name = "CLIENT")]
+    client: String,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report<'a> {
+    #[serde(flatten)]
+    summary: Summary,
+    key: String,
+    token: String,
+    domain_name: Option<&'a str>,
+    snapshot_list: Vec<Snapshot>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Snapshot {
+    id: String,
+    at_ms: u64,
+    taken_ms: u64,
+    complete: bool,
+    imported: bool,
+    bytes_stored: u64,
+}
+
+pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
+    let (client, snapshots, domain, now) = OperatorSession::with(&args.home, async |session| {
+        let client = clients::among(&session.operator.clients_anywhere().await?, &args.client)?.clone();
+        let snapshots = session.operator.snapshots(client.enrollment.client).await?;
+        let domain = domains(session).await?.into_iter().find(|domain| domain.id == client.enrollment.domain);
+        Ok((client, snapshots, domain.map(|domain| domain.name), session.env().clock.now()))
+    })
+    .await?;
+    let snapshot = |it: &SnapshotRecord| Snapshot {
+        id: it.id.to_string(),
+        at_ms: it.at.0,
+        taken_ms: it.taken_at().0,
+        imported: it.imported().is_some(),
+        complete: it.commit.complete,
+        bytes_stored: it.commit.bytes_stored,
+    };
+    let report = Report {
+        summary: Summary::of(&client),
+        key: client.enrollment.keys.tls.to_string(),
+        token: client.enrollment.token.to_string(),
+        domain_name: domain.as_deref(),
+        snapshot_list: snapshots.iter().map(snapshot).collect(),
+    };
+    output.result(report, || format!("{}\n{}", details(&client, domain.as_deref(), now), snapshot_table(&snapshots)));
+    Ok(())
+}
+
+fn details(client: &ClientStatus, domain: Option<&str>, now: UnixMillis) -> String {
+    let (enrollment, health) = (&client.enrollment, client.health().unwrap_or_default());
+    let [verdict, newest, next] = summary::health_cells(client, now);
+    let late_after = health.overdue_secs.map(|seconds| human::roughly(seconds.saturating_mul(1000)));
+    let report = health.report.as_ref();
+    let report = report.map(|(at, it)| format!("{}: {}, policy revision {}", human::time(*at), it.agent, it.policy));
+    let machines = client.machines.iter().map(|it| format!("{} (last seen at {})", it.host, human::time(it.seen)));
+    let mut rows: Vec<Vec<String>> = [
+        ("name", enrollment.name.clone()),
+        ("client", enrollment.client.to_string()),
+        ("health", verdict),
+        ("newest", newest),
+        ("late after", late_after.unwrap_or_default()),
+        ("next run", next),
+        ("last report", report.unwrap_or_default()),
+        ("state", summary::state(client).into()),
+        ("machines", machines.collect::<Vec<_>>().join(", ")),
+        ("domain", domain.map_or_else(|| enrollment.domain.short(), String::from)),
+        ("tags", summary::tags(client).join(", ")),
+        ("enrolled", format!("{} with token {}", human::time(enrollment.at), enrollment.token.short())),
+        ("owner", summary::owner(client).into()),
+        ("recovery", custody::recovery(client.custody()).into()),
+        ("snapshots", human::count(client.snapshots)),
+        ("separated from", enrollment.former.map(|former| former.client.to_string()).unwrap_or_default()),
+    ]
+    .map(|(label, value)| vec![label.to_owned(), value])
+    .to_vec();
+    rows.extend(health.concerns.iter().map(|it| vec![it.kind.clone(), format!("{} {}", it.text, it.advice)]));
+    rows.retain(|row| !row[1].is_empty());
+    human::columns(&rows, &[])
+}
+
+fn snapshot_table(snapshots: &[SnapshotRecord]) -> String {
+    if snapshots.is_empty() {
+        return String::new();
+    }
+    let mut rows = vec![["SNAPSHOT", "TIME", "STORED", ""].map(String::from).to_vec()];
+    rows.extend(control::snapshots::in_time_order(snapshots).into_iter().rev().map(|it| {
+        let notes = [it.imported().map(|_| "imported"), (!it.commit.complete).then_some("partial")];
+        let notes = notes.into_iter().flatten().collect::<Vec<_>>().join(", ");
+        vec![it.id.short(), human::time(it.taken_at()), human::bytes(it.commit.bytes_stored), notes]
+    }));
+    human::columns(&rows, &[2])
+}

@@ -1,0 +1,146 @@
+//! The description of a client that `client list` and `client show` share, as JSON and as table cells.
+
+use control::health::verdict;
+use node_host::human;
+use protocol::{
+    replicated::{HealthIssue, Machine, Ownership},
+    time::UnixMillis,
+    wire::{ClientStatus, Health},
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Summary {
+    name: String,
+    client: String,
+    domain: String,
+    tags: Vec<String>,
+    enrolled_ms: u64,
+    revoked: bool,
+    recoverable: bool,
+    has_kit: bool,
+    escrow: Option<String>,
+    owner: &'static str,
+    generation: u32,
+    connected: bool,
+    snapshots: u64,
+    newest_ms: Option<u64>,
+    lease: Option<String>,
+    machines: Vec<MachineJson>,
+    was: Option<String>,
+    health: Option<String>,
+    concerns: Vec<ConcernJson>,
+    sure: Option<&'static str>,
+    snapshots_lacking: Option<u64>,
+    overdue_secs: Option<u64>,
+    next_run_ms: Option<u64>,
+    reported_ms: Option<u64>,
+    policy: Option<u64>,
+    agent: Option<String>,
+    silenced_until_ms: Option<u64>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct MachineJson {
+    host: String,
+    since_ms: u64,
+    seen_ms: u64,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ConcernJson {
+    kind: String,
+    severity: &'static str,
+    text: String,
+    advice: String,
+}
+
+impl Summary {
+    pub(super) fn of(client: &ClientStatus) -> Self {
+        let (enrollment, custody, health) = (&client.enrollment, client.custody().unwrap_or_default(), client.health());
+        let health = health.as_ref();
+        let report = health.and_then(|health| health.report.as_ref());
+        let machine = |it: &Machine| MachineJson { host: it.host.clone(), since_ms: it.since.0, seen_ms: it.seen.0 };
+        let concern = |it: &HealthIssue| ConcernJson {
+            kind: it.kind.clone(),
+            severity: it.severity.name(),
+            text: it.text.clone(),
+            advice: it.advice.clone(),
+        };
+        Self {
+            name: enrollment.name.clone(),
+            client: enrollment.client.to_string(),
+            domain: enrollment.domain.to_string(),
+            tags: tags(client),
+            enrolled_ms: enrollment.at.0,
+            revoked: client.revoked,
+            recoverable: !client.is_ended(),
+            has_kit: custody.kit_kept,
+            escrow: custody.escrow.map(|key| key.to_string()),
+            owner: owner(client),
+            generation: custody.generation,
+            connected: client.connected,
+            snapshots: client.snapshots,
+            newest_ms: client.newest.map(|newest| newest.0),
+            lease: client.lease.map(|lease| lease.to_string()),
+            machines: client.machines.iter().map(machine).collect(),
+            was: enrollment.former.map(|former| former.client.to_string()),
+            health: health.map(|health| verdict(health).to_owned()),
+            concerns: health.iter().flat_map(|health| &health.concerns).map(concern).collect(),
+            sure: health.and_then(assurance),
+            snapshots_lacking: health.map(|health| health.lacking),
+            overdue_secs: health.and_then(|health| health.overdue_secs),
+            next_run_ms: health.and_then(next_run).map(|at| at.0),
+            reported_ms: report.map(|(at, _)| at.0),
+            policy: report.map(|(_, report)| report.policy),
+            agent: report.map(|(_, report)| report.agent.clone()),
+            silenced_until_ms: health.and_then(Health::silence).map(|silence| silence.until.0),
+        }
+    }
+}
+
+/// `present` if the newest snapshot was attested, and otherwise `stored`.
+fn assurance(health: &Health) -> Option<&'static str> {
+    health.newest.map(|_| if health.is_present { "present" } else { "stored" })
+}
+
+pub fn next_run(health: &Health) -> Option<UnixMillis> {
+    health.report.as_ref()?.1.next_run
+}
+
+/// The cells for the client's health, its newest snapshot and its next backup.
+pub(super) fn health_cells(client: &ClientStatus, now: UnixMillis) -> [String; 3] {
+    let Some(health) = client.health() else {
+        return ["-".into(), client.newest.map_or_else(|| "-".into(), human::time), "-".into()];
+    };
+    let newest = health.newest.zip(assurance(&health));
+    let newest = newest.map(|(at, assurance)| format!("{} ago, {assurance}", human::roughly(now.since(at))));
+    let next = next_run(&health)
+        .map(|at| if at > now { format!("in {}", human::roughly(at.since(now))) } else { "due".into() });
+    let silenced = if health.silence().is_some() { ", silenced" } else { "" };
+    [Some(format!("{}{silenced}", verdict(&health))), newest, next].map(|cell| cell.unwrap_or_else(|| "-".into()))
+}
+
+/// The client's tags, including the changes that its own policy makes.
+pub fn tags(client: &ClientStatus) -> Vec<String> {
+    client.health().map_or_else(|| client.enrollment.tags.clone(), |health| health.tags)
+}
+
+pub fn state(client: &ClientStatus) -> &'static str {
+    match (client.revoked, client.lease, client.connected) {
+        (true, ..) if client.is_ended() => "revoked",
+        (true, ..) => "keys revoked",
+        _ if !client.machines.is_empty() => "several machines",
+        (_, Some(_), _) => "backing up",
+        (.., true) => "connected",
+        _ => "offline",
+    }
+}
+
+pub fn owner(client: &ClientStatus) -> &'static str {
+    match client.custody().unwrap_or_default().ownership {
+        Ownership::Personal => "personal",
+        Ownership::Company => "company",
+    }
+}

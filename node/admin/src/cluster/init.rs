@@ -1,0 +1,118 @@
+//! The `cluster init` command.
+
+use std::path::{Path, PathBuf};
+
+use actors::operator::Candidate;
+use control::cluster_health::quorum;
+use node_host::human;
+use node_session::{
+    create::new_cluster::NewCluster,
+    error::CliError,
+    home::Home,
+    keys::root,
+    options::{args::HomeArgs, value_parsers},
+    session::operator_env,
+    terminal::{input, json_help, output::Output},
+};
+use protocol::{ids::ClusterId, record::Orchestrator};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// Create a cluster from nodes that are waiting to be adopted.
+///
+/// This creates the root key and an admin key in the operator's directory, signs the list of orchestrators, and
+/// sends it to them. The root key is encrypted with a passphrase. Keep a copy of its file, root.json, and of the
+/// passphrase: neither can be recovered.
+///
+/// Each node prints a code at startup. Give it after the `#`; the node and this command use it to authenticate each
+/// other.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report<'_>>("\
+Example:
+  nuthatch cluster init --name office \\
+    --orchestrator a=10.0.0.1:7300#k7qm-2xpa-nd4e-w6zt \\
+    --orchestrator b=10.0.0.2:7300#3vha-7mqe-cx2k-pr5w \\
+    --orchestrator c=10.0.0.3:7300#nn4t-yq6s-2bga-5ejz"))]
+pub struct Args {
+    /// The name of the cluster.
+    #[arg(long, value_parser = value_parsers::label)]
+    name: String,
+    /// A node to adopt as an orchestrator. Can be repeated: three tolerate one failure, and five tolerate two.
+    #[arg(long = "orchestrator", value_name = "[NAME=]HOST:PORT#CODE", required = true)]
+    #[arg(value_parser = value_parsers::candidate)]
+    orchestrators: Vec<Candidate>,
+    /// The name of the first admin. Default: your user name.
+    #[arg(long, value_name = "NAME", value_parser = value_parsers::label)]
+    admin: Option<String>,
+    /// Read the root key's passphrase from the first line of this file instead of prompting.
+    #[arg(long, value_name = "FILE")]
+    passphrase_file: Option<PathBuf>,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report<'a> {
+    name: &'a str,
+    cluster: String,
+    root: String,
+    admin: Option<String>,
+    home: &'a Path,
+    orchestrators: Vec<Node<'a>>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Node<'a> {
+    name: &'a str,
+    address: &'a str,
+    key: String,
+}
+
+impl<'a> Node<'a> {
+    fn of(node: &'a Orchestrator) -> Self {
+        Self { name: &node.name, address: &node.address, key: node.key.to_string() }
+    }
+}
+
+pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
+    let path = args.home.path()?;
+    for (index, candidate) in args.orchestrators.iter().enumerate() {
+        let is_same = |other: &Candidate| other.address == candidate.address || other.name == candidate.name;
+        if args.orchestrators[..index].iter().any(is_same) {
+            return Err(CliError::usage(format!("the orchestrator {} is named twice", candidate.name)));
+        }
+    }
+    // Fail before prompting for a passphrase.
+    if path.is_dir() {
+        let real = operator_env(&path).await?;
+        let vacant = Home::of(real.env()).check_vacant();
+        real.close().await;
+        vacant?;
+    }
+    let passphrase = input::new_passphrase(args.passphrase_file.as_deref(), "the root key")?;
+    let admin = args.admin.unwrap_or_else(root::user);
+    let new = NewCluster { name: &args.name, candidates: &args.orchestrators, admin: &admin, passphrase: &passphrase };
+    let (root, keyset) = new.make(&path).await?;
+    let report = Report {
+        name: &args.name,
+        cluster: ClusterId::of_root(&root).to_string(),
+        root: root.to_string(),
+        admin: keyset.admins.first().map(|admin| admin.key.to_string()),
+        home: &path,
+        orchestrators: keyset.orchestrators.iter().map(Node::of).collect(),
+    };
+    output.result(report, || {
+        format!(
+            "Created the cluster {:?} with {}.\n\
+             Its keys are in {}. Keep a copy of root.json and of its passphrase.\n\
+             Next: nuthatch storage add",
+            args.name,
+            human::counted(keyset.orchestrators.len() as u64, "orchestrator"),
+            path.display()
+        )
+    });
+    if quorum::tolerated_failures(keyset.orchestrators.len()) == 0 {
+        output.note("With fewer than three orchestrators, backups stop while any one of them is down.");
+    }
+    Ok(())
+}

@@ -1,0 +1,57 @@
+//! The `cluster` command: creating, checking and repairing a cluster.
+
+mod init;
+mod rebuild;
+mod reconnect;
+mod rotate_root;
+mod set_time;
+pub mod status;
+
+use actors::operator::Roster;
+use control::cluster_health::{ClusterView, Wording};
+use node_host::{human, text};
+use node_session::{
+    error::{CliError, Exit},
+    terminal::output::Output,
+};
+
+/// Create a cluster, check its health and repair it.
+#[derive(Debug, clap::Subcommand)]
+#[allow(missing_docs, reason = "each variant's arguments carry its help")]
+pub enum Command {
+    Init(init::Args),
+    Status(status::Args),
+    Reconnect(reconnect::Args),
+    Rebuild(Box<rebuild::Args>),
+    SetTime(set_time::Args),
+    RotateRoot(rotate_root::Args),
+}
+
+/// Runs a `cluster` subcommand.
+pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
+    match command {
+        Command::Init(args) => Box::pin(init::run(args, output)).await?,
+        Command::Status(args) => return Box::pin(status::run(args, output)).await,
+        Command::Reconnect(args) => reconnect::run(args, output).await?,
+        Command::Rebuild(args) => Box::pin(rebuild::run(*args, output)).await?,
+        Command::SetTime(args) => set_time::run(args, output).await?,
+        Command::RotateRoot(args) => rotate_root::run(args, output).await?,
+    }
+    Ok(Exit::Success)
+}
+
+fn view(roster: &Roster) -> ClusterView<'_> {
+    ClusterView::new(&roster.record, &roster.keyset, &roster.nodes, roster.voters())
+}
+
+/// The formats for messages.
+fn wording() -> Wording {
+    Wording {
+        time: human::time,
+        span: human::span,
+        bytes: human::bytes,
+        counted: human::counted,
+        shell_word: |name| text::word(name).into_owned(),
+        how_to_free_space: env::store::HOW_TO_FREE_SPACE,
+    }
+}

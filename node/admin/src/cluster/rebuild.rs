@@ -1,0 +1,286 @@
+//! The `cluster rebuild` command.
+
+use std::path::PathBuf;
+
+use actors::{
+    net::Trust,
+    operator::{self, Candidate, Remains, Without},
+};
+use env::Env;
+use node_host::{human, text};
+use node_session::{
+    error::CliError,
+    home::Home,
+    keys::root,
+    lookup::{choose, choose::Preview},
+    options::{
+        args::{HomeArgs, RootKeyArgs},
+        value_parsers,
+    },
+    real_env::RealEnv,
+    session::operator_env,
+    storage::{args::StoragePlaceArgs, read_place},
+    terminal::{input, json_help, output::Output},
+};
+use protocol::{names::ObjectName, record::Storage};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// Rebuild a cluster from its storage after all orchestrators are lost.
+///
+/// Orchestrators back up the ledger to every storage, encrypted for the root key. This command reads the newest ledger
+/// backup and the snapshots made after it, and adopts nodes with empty data directories as the new orchestrators.
+/// Clients continue if they find them at the old addresses. Unused tokens become invalid.
+///
+/// Give a new credential for the storage and disable the old one, because it is on the disks of the lost orchestrators.
+///
+/// Without --yes this only shows a preview. If it is interrupted, run it again to resume.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Preview<Report<'_>>>("\
+Example:
+  nuthatch cluster rebuild --endpoint https://s3.example.org \\
+    --bucket backups --prefix fleet --credentials-file new-credentials \\
+    --orchestrator a=10.0.0.1:7300#k7qm-2xpa-nd4e-w6zt \\
+    --orchestrator b=10.0.0.2:7300#3vha-7mqe-cx2k-pr5w \\
+    --orchestrator c=10.0.0.3:7300#nn4t-yq6s-2bga-5ejz"))]
+pub struct Args {
+    /// A node to adopt as an orchestrator. Can be repeated.
+    #[arg(long = "orchestrator", value_name = "[NAME=]HOST:PORT#CODE", required = true)]
+    #[arg(value_parser = value_parsers::candidate)]
+    orchestrators: Vec<Candidate>,
+    #[command(flatten)]
+    place: StoragePlaceArgs,
+    /// A copy of root.json. Use this to recreate the operator's directory if that is lost too.
+    #[arg(long, value_name = "FILE")]
+    root_key: Option<PathBuf>,
+    /// Leave out another storage that is also lost. Can be repeated.
+    #[arg(long, value_name = "NAME")]
+    without: Vec<String>,
+    /// Ignore the ledger backup with this name. Can be repeated.
+    #[arg(long, value_name = "NAME", value_parser = ledger_backup)]
+    skip_backup: Vec<ObjectName>,
+    /// Make the change instead of showing a preview.
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    root: RootKeyArgs,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+/// Parses the name of a ledger backup, with or without its prefix in the storage.
+fn ledger_backup(text: &str) -> Result<ObjectName, String> {
+    let name = text.rsplit('/').next().unwrap_or(text);
+    name.parse().map_err(|_| format!("{text:?} is not a backup's name: `nuthatch cluster rebuild` shows the names"))
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Plan<'a> {
+    backup_ms: u64,
+    backup: String,
+    backup_author: &'a str,
+    backup_keyset: u64,
+    known_keyset: u64,
+    incarnation: u32,
+    moved: Option<String>,
+    clients: usize,
+    snapshots: usize,
+    later: usize,
+    unknown: &'a [String],
+    succeeded: &'a [String],
+    damaged: &'a [String],
+    skipped: &'a [String],
+}
+
+impl<'a> Plan<'a> {
+    fn of(remains: &'a Remains, known_keyset: u64) -> Self {
+        Self {
+            backup_ms: remains.at.0,
+            backup: remains.backup.to_string(),
+            backup_author: &remains.author,
+            backup_keyset: remains.keyset.0,
+            known_keyset,
+            incarnation: remains.incarnation,
+            moved: remains.moved.as_ref().map(location),
+            clients: remains.clients(),
+            snapshots: remains.snapshots(),
+            later: remains.later,
+            unknown: &remains.unknown,
+            succeeded: &remains.succeeded,
+            damaged: &remains.damaged,
+            skipped: &remains.skipped,
+        }
+    }
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report<'a> {
+    acted: bool,
+    #[serde(flatten)]
+    plan: Plan<'a>,
+    keyset: u64,
+    voters: usize,
+}
+
+pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
+    let path = args.home.path()?;
+    let real = operator_env(&path).await?;
+    let done = rebuild(&real, &args, output).await;
+    real.close().await;
+    done
+}
+
+async fn rebuild(real: &RealEnv, args: &Args, output: Output) -> Result<(), CliError> {
+    let (env, home) = (real.env(), Home::of(real.env()));
+    let _guard = home.lock()?;
+    let (storage, credential) = read_place(&args.place.endpoint, &args.place.options, "the storage").await?;
+    if args.root_key.is_none() {
+        // Fail before prompting for a passphrase.
+        home.admin()?;
+    }
+    let passphrase = input::passphrase(args.root.passphrase_file.as_deref(), "the root key")?;
+    let (root, copy) = match &args.root_key {
+        Some(file) => root::furnish(env, &args.home.path()?, (file, &passphrase), &root::user(), &[])
+            .map(|(root, copy)| (root, Some(copy)))?,
+        None => (home.open_root_key(&passphrase)?, None),
+    };
+    let (admin_seed, cluster) = home.admin()?;
+    let trust = cluster.trust()?;
+    check_lost(env, *admin_seed, &trust).await?;
+    let without = Without { storages: args.without.clone(), backups: args.skip_backup.clone() };
+    let remains = Remains::read(env, &storage, &credential, &root, &without, &trust).await?;
+    if trust.addresses.is_empty() {
+        check_lost(env, *admin_seed, &Trust { addresses: remains.addresses(), ..trust.clone() }).await?;
+    }
+    let plan = Plan::of(&remains, trust.keyset_floor);
+    if !choose::decided(output, args.yes, &would(&remains, args), &plan) {
+        advise(&remains, trust.keyset_floor, output);
+        return Ok(());
+    }
+    let keys = (*admin_seed, home.admin_name()?);
+    let rebuilt = remains
+        .rebuild(env, &args.orchestrators, &root, (keys.0, &keys.1), &trust)
+        .await
+        .map_err(|failure| CliError::from(failure).hint("Run the same command again to resume."))?;
+    copy.iter().try_for_each(|copy| home.put_root_key(copy))?;
+    home.save_cluster(&remains.keyset.1.name, &rebuilt.trust)?;
+    let (keyset, voters) = (rebuilt.roster.record.version().keyset, rebuilt.roster.voters().len());
+    output.result(Report { acted: true, plan, keyset, voters }, || {
+        format!(
+            "Rebuilt the cluster {:?} as of {}, with {}, {} and {}.",
+            remains.keyset.1.name,
+            human::time(remains.at),
+            human::counted(voters as u64, "orchestrator"),
+            human::counted(remains.clients() as u64, "client"),
+            human::counted(remains.snapshots() as u64, "snapshot"),
+        )
+    });
+    advise(&remains, trust.keyset_floor, output);
+    Ok(())
+}
+
+async fn check_lost(env: &Env, admin_seed: [u8; 32], trust: &Trust) -> Result<(), CliError> {
+    let Some(address) = operator::survivor(env, admin_seed, trust).await? else { return Ok(()) };
+    Err(CliError::invalid(format!("the orchestrator at {address} is still running, so this cluster is not lost")).hint(
+        "Replace lost orchestrators with `nuthatch orchestrator add NAME=HOST:PORT#CODE --replace NAME`; if you are \
+         not an admin, run `nuthatch admin recover` first. If the remaining orchestrators can never regain a quorum, \
+         stop them and try again. If an interrupted rebuild started this one, the rebuild has finished: run `nuthatch \
+         cluster status`.",
+    ))
+}
+
+fn would(remains: &Remains, args: &Args) -> Vec<String> {
+    let names: Vec<&str> = args.orchestrators.iter().map(|candidate| candidate.name.as_str()).collect();
+    let mut would = vec![
+        format!(
+            "rebuild the cluster as of {}, with {} and {}, as incarnation {}",
+            human::time(remains.at),
+            human::counted(remains.clients() as u64, "client"),
+            human::counted(remains.snapshots() as u64, "snapshot"),
+            remains.incarnation
+        ),
+        format!("trust the ledger backup {}, written by {}", remains.backup, text::safe(&remains.author)),
+        format!("make these its only orchestrators: {}", text::safe(&names.join(", "))),
+        "invalidate all unused tokens".into(),
+    ];
+    if let Some(moved) = &remains.moved {
+        let (name, location) = (text::safe(&moved.name), location(moved));
+        would.push(format!("change the address of the storage {name} to {}", text::safe(&location)));
+    }
+    if let Some(storage) = &remains.new_ca {
+        let ca = if storage.authorities.is_empty() { "their system's CAs" } else { "the given CA" };
+        would.push(format!("make all machines trust {ca} for the storage {}", text::safe(&storage.name)));
+    }
+    if remains.later > 0 {
+        let later = human::counted(remains.later as u64, "snapshot");
+        would.push(format!("import {later} made after the ledger backup, as found in the storage"));
+    }
+    would
+}
+
+fn location(storage: &Storage) -> String {
+    format!("{}/{}/{}", storage.endpoint, storage.bucket, storage.prefix)
+}
+
+/// Prints what the operator must check or do after a rebuild.
+fn advise(remains: &Remains, known_keyset: u64, output: Output) {
+    let note = |note: &str| output.note(&format!("Note: {}", text::safe(note)));
+    let number = remains.keyset.0;
+    if number < known_keyset {
+        note(&format!(
+            "The ledger backup has keyset {number}, but this machine knows keyset {known_keyset}. Run `nuthatch admin \
+             list` to check that no removed admin is back."
+        ));
+    }
+    note(&format!(
+        "Clients that were revoked after {} are valid again, so revoke them again. Never restart the lost \
+         orchestrators, because they would form a second cluster. Disable the storage credential that they had.",
+        human::time(remains.at)
+    ));
+    if let Some(moved) = &remains.moved {
+        note(&format!(
+            "The storage {} has moved, and all machines now use {}. If that is another provider, run `nuthatch \
+             storage add` with --adopt to detect the upload headers that it needs.",
+            moved.name,
+            location(moved)
+        ));
+    }
+    if remains.is_unmarked {
+        note(
+            "The storage's marker is missing or damaged, so the storage counts as unavailable. Run `nuthatch storage \
+             add --adopt` to write it again, or to see what prevents that.",
+        );
+    }
+    for skipped in &remains.skipped {
+        note(&format!("A newer ledger backup cannot be used: {skipped}"));
+    }
+    if !remains.unknown.is_empty() {
+        note(&format!(
+            "{} enrolled after the ledger backup and must enroll again with a new data directory: {}. Keep the old \
+             directory, because it has the keys of the existing snapshots.",
+            human::counted(remains.unknown.len() as u64, "client"),
+            remains.unknown.join(", ")
+        ));
+    }
+    if !remains.succeeded.is_empty() {
+        note(&format!(
+            "These clients got new keys after the ledger backup and now have their old keys again: {}. Run `nuthatch \
+             recover` on each machine that had the new keys, then back it up. Snapshots made with the new keys can \
+             only be read by id, with `nuthatch restore --from-storage`.",
+            remains.succeeded.join(", ")
+        ));
+    }
+    if !remains.damaged.is_empty() {
+        note(&format!(
+            "Up to {} made after the ledger backup cannot be read from the storage: {}",
+            human::counted(remains.damaged.len() as u64, "snapshot"),
+            remains.damaged.join(", ")
+        ));
+    }
+    if remains.same_credential {
+        note(
+            "The lost orchestrators had this credential too. Create a new one at the storage, set it with `nuthatch \
+             storage add --adopt`, and disable the old one.",
+        );
+    }
+}

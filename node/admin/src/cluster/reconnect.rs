@@ -1,0 +1,63 @@
+//! The `cluster reconnect` command.
+
+use node_host::text;
+use node_session::{
+    error::CliError,
+    options::{args::HomeArgs, value_parsers},
+    session::OperatorSession,
+    terminal::{json_help, output::Output},
+};
+use protocol::record::Orchestrator;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// Find the cluster again after all orchestrators changed their addresses.
+///
+/// You do not need this when only some orchestrators move, because the others pass on their new addresses. If all of
+/// them moved at once, give the new address of any one. It is verified by its key and saved, and it supplies the
+/// other addresses.
+///
+/// Orchestrators find each other through the storage. If the storage has moved too, give the new addresses of all
+/// orchestrators, and this command introduces them to each other.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Example:
+  nuthatch cluster reconnect one.example.org:7300"))]
+pub struct Args {
+    /// The new address of an orchestrator.
+    #[arg(value_name = "HOST:PORT", required = true, value_parser = value_parsers::address)]
+    addresses: Vec<String>,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    orchestrators: Vec<Node>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Node {
+    name: String,
+    address: String,
+    node: String,
+}
+
+pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
+    let found =
+        OperatorSession::with(&args.home, async |session| Ok(session.operator.reconnect(&args.addresses).await?))
+            .await?;
+    let node =
+        |it: &Orchestrator| Node { name: it.name.clone(), address: it.address.clone(), node: it.id().to_string() };
+    output.result(Report { orchestrators: found.iter().map(node).collect() }, || {
+        let lines: Vec<String> =
+            found.iter().map(|node| format!("{} is at {}.", text::safe(&node.name), node.address)).collect();
+        format!(
+            "{}\nThe orchestrators find each other within a minute. To check: nuthatch cluster status\n\
+             If all of them moved at once, run this on each client: nuthatch reconnect {}",
+            lines.join("\n"),
+            args.addresses.first().map_or("HOST:PORT", String::as_str)
+        )
+    });
+    Ok(())
+}

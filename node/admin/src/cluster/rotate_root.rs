@@ -1,0 +1,97 @@
+//! The `cluster rotate-root` command.
+
+use std::path::PathBuf;
+
+use node_session::{
+    error::CliError,
+    keys::root::root_key,
+    lookup::{choose, choose::Preview},
+    options::args::{HomeArgs, RootKeyArgs},
+    session::{OperatorSession, again},
+    terminal::{input, json_help, output::Output},
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// Replace the root key with a new one.
+///
+/// Do this at once if root.json and its passphrase may have been stolen, or if someone who knew them has left: a thief
+/// could otherwise replace the key first. The old key signs the change, and each machine stops trusting the old key
+/// when it learns of the new one. Offline machines learn of it when they reconnect.
+///
+/// Without --yes this only shows a preview. If it is interrupted, run it again to resume.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Preview<Report>>("\
+Example:
+  nuthatch cluster rotate-root --yes"))]
+pub struct Args {
+    /// Read the new key's passphrase from the first line of this file instead of prompting.
+    #[arg(long, value_name = "FILE")]
+    new_passphrase_file: Option<PathBuf>,
+    /// Make the change instead of showing a preview.
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    root: RootKeyArgs,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Plan {
+    was: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    acted: bool,
+    #[serde(flatten)]
+    plan: Plan,
+    root: String,
+    keyset: u64,
+}
+
+pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
+    OperatorSession::with(&args.home, async |session| rotate(session, &args, output).await).await
+}
+
+async fn rotate(session: &OperatorSession, args: &Args, output: Output) -> Result<(), CliError> {
+    let _guard = session.home.lock()?;
+    let release_key = session.operator.keyset().await?.1.release_key();
+    let trust = session.operator.trust();
+    let mut would = vec![
+        format!("replace the root key {}; machines that learn of the new key reject it", trust.newest_root().short()),
+        "encrypt ledger backups and domain secrets for the new key, which makes copies of the old root.json useless"
+            .into(),
+        "lock out machines whose version is too old for root key rotation, until they are upgraded".into(),
+    ];
+    would.extend(
+        release_key
+            .map(|key| format!("drop the release key; if it is yours, run `nuthatch release trust {key}` again")),
+    );
+    let plan = Plan { was: trust.newest_root().to_string() };
+    if !choose::decided(output, args.yes, &would, &plan) {
+        return Ok(());
+    }
+    let root = root_key(session, args.root.passphrase_file.as_deref())?;
+    if !session.home.has_next_root_key() {
+        session.operator.check_root(&root)?;
+    }
+    let passphrase = input::new_passphrase(args.new_passphrase_file.as_deref(), "the new root key")?;
+    let next = session.home.next_root_key(trust.root, &passphrase, &*session.env().rng)?;
+    let keyset = session.operator.rotate_root(&root, &next).await.map_err(again)?;
+    session.home.advance_root_key()?;
+    output.result(Report { acted: true, plan, root: next.public().to_string(), keyset }, || {
+        format!(
+            "The root key is now {} (keyset {keyset}).\n\
+             It is in {}. Replace your copy of root.json now, and keep the new passphrase.",
+            next.public().short(),
+            session.home.place()
+        )
+    });
+    output.note(
+        "If the old key may have been stolen, run `nuthatch domain rotate` for each domain and give each storage a \
+         new credential. The old key decrypts earlier ledger backups, which contain both.",
+    );
+    Ok(())
+}

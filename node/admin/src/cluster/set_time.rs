@@ -1,0 +1,90 @@
+//! The `cluster set-time` command.
+
+use control::cluster_health::time;
+use node_session::{
+    error::CliError,
+    keys::root::root_key,
+    lookup::{choose, choose::Preview},
+    options::args::{HomeArgs, RootKeyArgs},
+    session::{OperatorSession, again},
+    terminal::{json_help, output::Output},
+};
+use protocol::{limits, wire::TimeAhead};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{view, wording};
+
+/// Set the cluster's time back after a clock was ahead.
+///
+/// The cluster's time never goes back by itself. If the clocks of most orchestrators were once ahead, it stays ahead:
+/// new tokens expire before they can be used, and snapshots get the wrong date.
+///
+/// Correct all clocks first. This command then sets the cluster's time to them and corrects the wrong dates. It needs
+/// the root key. Without --yes it only shows a preview.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Preview<Report>>("\
+Example:
+  nuthatch cluster set-time --yes"))]
+pub struct Args {
+    /// Make the change instead of showing a preview.
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    root: RootKeyArgs,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    acted: bool,
+    time_ms: u64,
+    /// Absent if the time was not ahead.
+    #[serde(flatten)]
+    correction: Option<Correction>,
+}
+
+#[derive(Clone, Copy, Serialize, JsonSchema)]
+struct Correction {
+    from_ms: u64,
+    clients: u64,
+    snapshots: u64,
+    leases: u64,
+}
+
+pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
+    OperatorSession::with(&args.home, async |session| set_time(session, &args, output).await).await
+}
+
+async fn set_time(session: &OperatorSession, args: &Args, output: Output) -> Result<(), CliError> {
+    let roster = session.operator.roster().await?;
+    let (view, wording, now) = (view(&roster), wording(), session.env().clock.now());
+    let (clock, show) = (time::reference_clock(&view, now), wording.time);
+    if clock.0.abs_diff(now.0) > limits::CLOCKS_APART_MS_MAX {
+        let message = format!("this machine's clock shows {}, but the orchestrators' shows {}", show(now), show(clock));
+        return Err(CliError::invalid(message).hint("Set all clocks with NTP, then run this command again."));
+    }
+    let Some((status, ahead)) = time::ahead(&view) else {
+        output.result(Report { acted: false, time_ms: clock.0, correction: None }, || {
+            "The cluster's time matches the clocks. Nothing was changed.".into()
+        });
+        return Ok(());
+    };
+    let TimeAhead { clients, snapshots, leases } = ahead;
+    let correction = Some(Correction { from_ms: status.decided.0, clients, snapshots, leases });
+    let misdated = time::misdated(&ahead, &wording);
+    let would = [
+        format!("set the cluster's time back from {} to {}", show(status.decided), show(clock)),
+        format!("correct the dates of {misdated}"),
+    ];
+    if !choose::decided(output, args.yes, &would, Report { acted: false, time_ms: clock.0, correction }) {
+        return Ok(());
+    }
+    let root = root_key(session, args.root.passphrase_file.as_deref())?;
+    let time = session.operator.set_time(&root).await.map_err(again)?;
+    output.result(Report { acted: true, time_ms: time.0, correction }, || {
+        format!("Set the cluster's time to {}, and corrected the dates of {misdated}.", show(time))
+    });
+    Ok(())
+}

@@ -1,0 +1,234 @@
+//! The JSON output of `cluster status`.
+
+use std::collections::BTreeMap;
+
+use actors::operator::Roster;
+use control::cluster_health::time;
+use node_session::{render::protection::Issue, storage};
+use protocol::{
+    record::Orchestrator,
+    wire::{BackupStatus, Inspection, NodeDiagnostics, NodeStatus, Readiness, TimeAhead},
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{Status, line, view};
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Report<'a> {
+    #[schemars(skip)]
+    ok: bool,
+    #[serde(flatten)]
+    error: Option<Error>,
+    name: &'a str,
+    cluster: String,
+    keyset: u64,
+    level: Option<u8>,
+    problems: Vec<String>,
+    warnings: Vec<String>,
+    clients: Option<&'a BTreeMap<String, u64>>,
+    concerns: Vec<String>,
+    may_lose_one: bool,
+    time: Time,
+    pruning: Option<storage::pruning::PruningJson>,
+    backup: Option<LedgerBackup<'a>>,
+    orchestrators: Vec<Node<'a>>,
+}
+
+/// The keys that every failed command prints.
+#[derive(Serialize, JsonSchema)]
+struct Error {
+    code: &'static str,
+    message: String,
+}
+
+impl<'a> Report<'a> {
+    pub(super) fn of(status: &'a Status) -> Self {
+        let problems: Vec<String> = status.findings.problems().map(line).collect();
+        Self {
+            ok: problems.is_empty(),
+            error: (!problems.is_empty()).then(|| Error { code: "retry", message: problems.join(" ") }),
+            // The operator's directory of an admin who was added later does not have the name.
+            name: &status.roster.keyset.name,
+            cluster: status.cluster.to_string(),
+            keyset: status.roster.record.version().keyset,
+            level: status.answers.cluster_version(),
+            problems,
+            warnings: status.findings.warnings().map(line).collect(),
+            clients: status.client_counts.as_ref(),
+            concerns: status.client_issues.iter().map(Issue::line).collect(),
+            may_lose_one: status.may_lose_one,
+            time: Time::of(&status.roster),
+            pruning: status.pruning.as_ref().map(storage::pruning::status_json),
+            backup: status.answers.ledger_backup().map(LedgerBackup::of),
+            orchestrators: nodes(status),
+        }
+    }
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Time {
+    at_ms: Option<u64>,
+    ahead: bool,
+    #[serde(flatten)]
+    misdated: Option<Misdated>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Misdated {
+    clients: u64,
+    snapshots: u64,
+    leases: u64,
+}
+
+impl Time {
+    fn of(roster: &Roster) -> Self {
+        let misdated = time::ahead(&view(roster)).map(|(_, TimeAhead { clients, snapshots, leases })| Misdated {
+            clients,
+            snapshots,
+            leases,
+        });
+        Self { at_ms: roster.statuses().map(|(_, status)| status.decided.0).max(), ahead: misdated.is_some(), misdated }
+    }
+}
+
+#[derive(Serialize, JsonSchema)]
+struct LedgerBackup<'a> {
+    at_ms: Option<u64>,
+    applied: u64,
+    clients: u64,
+    snapshots: u64,
+    trouble: Option<&'a str>,
+    full: &'a [String],
+}
+
+impl<'a> LedgerBackup<'a> {
+    fn of(backup: &'a BackupStatus) -> Self {
+        Self {
+            at_ms: backup.at.map(|at| at.0),
+            applied: backup.applied,
+            clients: backup.clients,
+            snapshots: backup.snapshots,
+            trouble: backup.trouble.as_deref(),
+            full: &backup.full,
+        }
+    }
+}
+
+/// One orchestrator. The keys of each call that it did not answer are absent.
+#[derive(Serialize, JsonSchema)]
+struct Node<'a> {
+    name: &'a str,
+    address: &'a str,
+    node: String,
+    reachable: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    levels: Option<[u8; 2]>,
+    #[serde(flatten)]
+    process: Option<Process<'a>>,
+    #[serde(flatten)]
+    resources: Option<Resources<'a>>,
+    #[serde(flatten)]
+    replica: Option<Replica>,
+}
+
+fn nodes(status: &Status) -> Vec<Node<'_>> {
+    let answers = &status.answers;
+    let answers = answers.inspections.iter().zip(&answers.speeches).zip(&answers.examinations);
+    let all = status.roster.nodes.iter().zip(answers);
+    all.map(|((node, status), ((inspection, speech), examination))| Node {
+        name: &node.name,
+        address: &node.address,
+        node: node.id().to_string(),
+        reachable: status.is_ok(),
+        error: status.as_ref().err().map(|failure| failure.message.as_str()),
+        levels: speech.as_ref().ok().map(|speech| [speech.levels.first, speech.levels.last]),
+        process: inspection.as_ref().ok().map(Process::of),
+        resources: examination.as_ref().ok().map(Resources::of),
+        replica: status.as_ref().ok().map(|status| Replica::of(node, status)),
+    })
+    .collect()
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Process<'a> {
+    agent: &'a str,
+    readiness: &'static str,
+    /// The earlier name of `readiness`.
+    seat: &'static str,
+    incarnation: u32,
+}
+
+impl<'a> Process<'a> {
+    fn of(inspection: &'a Inspection) -> Self {
+        let readiness = match inspection.readiness {
+            Readiness::Open => "open",
+            Readiness::Waiting => "waiting",
+            Readiness::Removed => "removed",
+            Readiness::Unfit => "unfit",
+        };
+        Self { agent: &inspection.agent, readiness, seat: readiness, incarnation: inspection.incarnation }
+    }
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Resources<'a> {
+    disk: Option<Disk>,
+    /// The error for each storage, by name.
+    storages_unreachable: BTreeMap<&'a str, &'a str>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Disk {
+    free: u64,
+    total: u64,
+}
+
+impl<'a> Resources<'a> {
+    fn of(examination: &'a NodeDiagnostics) -> Self {
+        Self {
+            disk: examination.disk.as_ref().map(|disk| Disk { free: disk.free, total: disk.total }),
+            storages_unreachable: examination.unreachable.iter().map(|it| (&*it.storage, &*it.why)).collect(),
+        }
+    }
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Replica {
+    leader: bool,
+    voter: bool,
+    keyset: u64,
+    term: u64,
+    applied: u64,
+    records_digest: String,
+    records: u64,
+    clients_connected: u64,
+    client_bytes_received: u64,
+    clock_ms: u64,
+    segments_waiting: u64,
+    objects_doubted: u64,
+    /// The earlier name of `objects_doubted`.
+    objects_condemned: u64,
+}
+
+impl Replica {
+    fn of(node: &Orchestrator, status: &NodeStatus) -> Self {
+        Self {
+            leader: status.leader == Some(node.voter),
+            voter: status.peers.iter().any(|peer| peer.node == node.id() && peer.voter),
+            keyset: status.keyset,
+            term: status.term,
+            applied: status.applied,
+            records_digest: status.records.to_string(),
+            records: status.records_count,
+            clients_connected: status.clients_connected,
+            client_bytes_received: status.client_bytes_received,
+            clock_ms: status.clock.0,
+            segments_waiting: status.segments_waiting,
+            objects_doubted: status.objects_doubted,
+            objects_condemned: status.objects_doubted,
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! The `cluster status` command: queries the orchestrators and prints what `control::cluster_health` finds.
+
+mod json;
+mod text;
+
+use std::{collections::BTreeMap, time::Duration};
+
+use actors::operator::Roster;
+use control::cluster_health::{self, Answers, Coverage, Finding, Findings, Kind, Wording, quorum};
+use node_host::text::safe;
+use node_session::{
+    error::{CliError, Exit},
+    lookup::domain,
+    options::args::HomeArgs,
+    render::{protection, protection::Issue},
+    session::OperatorSession,
+    storage,
+    terminal::{json_help, output::Output},
+};
+use protocol::{
+    ids::ClusterId,
+    wire::{self, PruningStatus},
+};
+
+use super::{view, wording};
+
+/// How often the checks run while a finding may be transient. With the pause, this outlasts an election.
+const ATTEMPTS: u32 = 6;
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// Show the health of the cluster and what needs attention.
+///
+/// The first line gives the overall health and the number of protected machines. A machine is protected if it has a
+/// complete snapshot and no critical health issue, such as a late backup. Each issue follows with its remedy, and then
+/// the list of orchestrators.
+///
+/// The exit code is 1 if a problem stops some or all backups, for example if there is no quorum or a storage is full
+/// or unreachable. With only warnings it is 0.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<json::Report<'_>>("\
+Examples:
+  nuthatch cluster status
+  nuthatch cluster status --verbose"))]
+pub struct Args {
+    /// Also show the keyset, the cluster version and the Raft state of each orchestrator.
+    #[arg(short, long)]
+    verbose: bool,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+/// Everything that the command reports.
+struct Status {
+    cluster: ClusterId,
+    roster: Roster,
+    answers: Answers,
+    findings: Findings,
+    may_lose_one: bool,
+    coverage: Option<Coverage>,
+    /// The number of clients with each verdict, if the clients could be listed.
+    client_counts: Option<BTreeMap<String, u64>>,
+    client_issues: Vec<Issue>,
+    pruning: Option<PruningStatus>,
+}
+
+/// Runs `cluster status`. It fails if some or all backups cannot be made now.
+pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+    let status = OperatorSession::with(&args.home, gather).await?;
+    output.result(json::Report::of(&status), || text::render(&status, args.verbose));
+    // The text already lists the issues.
+    if output.is_json() {
+        status.findings.problems().for_each(|problem| output.note(&format!("Problem: {}", line(problem))));
+        status.findings.warnings().for_each(|warning| output.note(&format!("Note: {}", line(warning))));
+        status.client_issues.iter().for_each(|issue| output.note(&issue.line()));
+    }
+    let works = status.findings.problems().next().is_none();
+    Ok(if works { Exit::Success } else { Exit::Failed })
+}
+
+/// A finding and its next step on one line, escaped.
+fn line(finding: &Finding) -> String {
+    safe(&finding.to_string()).into_owned()
+}
+
+/// Runs all health checks of the cluster, without those of its clients.
+pub async fn check_cluster(session: &OperatorSession) -> Result<(Roster, Answers, Findings), CliError> {
+    let (roster, answers, mut findings) = check_until_stable(session, &wording()).await?;
+    // The status is most needed when little answers, so a failure here is no reason to withhold it.
+    if let (Ok(domains), Ok(storages)) = tokio::join!(domain::domains(session), storage::storages(session)) {
+        findings.check_has_storage(&storages);
+        let warnings =
+            [domain::shared_names(&domains), storage::shared_names(&storages), storage::weaknesses(&storages)];
+        warnings.into_iter().flatten().for_each(|warning| findings.warn(Kind::Reported, warning, ""));
+    }
+    Ok((roster, answers, findings))
+}
+
+/// Says whether an orchestrator can be stopped now.
+pub fn maintenance_advice(roster: &Roster, findings: &Findings) -> &'static str {
+    if quorum::may_lose_one(&view(roster), findings) {
+        "Any one orchestrator can be stopped now, for example for an upgrade."
+    } else if quorum::tolerated_failures(roster.voters().len()) == 0 {
+        "If an orchestrator goes down, backups pause until it is back. A cluster of three would keep working."
+    } else {
+        "Avoid stopping an orchestrator now: the cluster has none to spare."
+    }
+}
+
+async fn gather(session: &OperatorSession) -> Result<Status, CliError> {
+    let (roster, answers, mut findings) = check_cluster(session).await?;
+    let (mut clients, mut pruning) = (None, None);
+    // Without a quorum, these calls would wait for one.
+    if findings.can_commit() {
+        match session.operator.clients().await {
+            Ok(all) => clients = Some(all),
+            Err(failure) => findings.warn(
+                Kind::Reported,
+                format!("The health of the clients is unknown ({failure})."),
+                "Run this command again.",
+            ),
+        }
+        // Older orchestrators do not know this call.
+        pruning = session.operator.pruning().await.ok();
+    }
+    let may_lose_one = quorum::may_lose_one(&view(&roster), &findings);
+    Ok(Status {
+        cluster: ClusterId::of_root(&session.operator.trust().root),
+        roster,
+        answers,
+        findings,
+        may_lose_one,
+        coverage: clients.as_deref().and_then(Coverage::of),
+        client_counts: clients.as_deref().map(protection::counts),
+        client_issues: clients.as_deref().map(protection::issues).unwrap_or_default(),
+        pruning,
+    })
+}
+
+/// Runs the health checks, and repeats them while a finding may be transient.
+async fn check_until_stable(
+    session: &OperatorSession,
+    wording: &Wording,
+) -> Result<(Roster, Answers, Findings), CliError> {
+    let mut attempt = 1;
+    loop {
+        let roster = session.operator.roster().await?;
+        let (inspections, speeches, examinations) = tokio::join!(
+            session.operator.ask_each(&roster, wire::Inspect {}),
+            session.operator.ask_each(&roster, wire::GetVersions {}),
+            session.operator.ask_each(&roster, wire::GetDiagnostics {}),
+        );
+        let answers = Answers { inspections, speeches, examinations };
+        let findings = cluster_health::check(&view(&roster), &answers, session.env().clock.now(), wording);
+        if !findings.is_transient() || attempt >= ATTEMPTS {
+            return Ok((roster, answers, findings));
+        }
+        attempt += 1;
+        session.env().clock.sleep(PAUSE).await;
+    }
+}

@@ -1,0 +1,151 @@
+//! The `domain explain` command: who can read or infer what in a domain.
+
+use node_host::{human, text};
+use node_session::{
+    error::CliError,
+    options::args::HomeArgs,
+    session::OperatorSession,
+    terminal::{json_help, output::Output},
+};
+use protocol::{
+    record::{Domain, Trust},
+    wire::ClientStatus,
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::trust_name;
+
+/// The most names that a sentence lists. The rest are counted.
+const NAMED_MAX: usize = 8;
+
+/// Explain who can read what in a domain, and what needs attention.
+///
+/// In JSON, `behind` lists the members that lack the newest secrets, and `exposed` the revoked clients that have them.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report<'_>>("\
+Example:
+  nuthatch domain explain laptops"))]
+pub struct Args {
+    /// The domain's name or id prefix.
+    name: String,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report<'a> {
+    name: &'a str,
+    trust: &'static str,
+    generation: u32,
+    escrow: Option<String>,
+    admins: Vec<&'a str>,
+    members: Vec<&'a str>,
+    in_escrow: Vec<&'a str>,
+    no_kit: Vec<&'a str>,
+    behind: Vec<&'a str>,
+    exposed: Vec<&'a str>,
+}
+
+pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
+    let (domain, keyset, mut clients, root) = OperatorSession::with(&args.home, async |session| {
+        let (domain, (_, keyset)) = (session.domain(&args.name).await?, session.operator.keyset().await?);
+        Ok((domain, keyset, session.operator.clients().await?, session.operator.trust().newest_root()))
+    })
+    .await?;
+    clients.retain(|client| client.enrollment.domain == domain.id);
+    clients.sort_by(|a, b| a.enrollment.name.cmp(&b.enrollment.name));
+    let has_newest = |client: &ClientStatus| client.custody().unwrap_or_default().generation >= domain.generation;
+    let report = Report {
+        name: &domain.name,
+        trust: trust_name(domain.trust),
+        generation: domain.generation,
+        escrow: domain.escrow(&root).map(|key| key.to_string()),
+        admins: keyset.admins.iter().map(|admin| admin.name.as_str()).collect(),
+        members: names(&clients, |client| !client.revoked),
+        in_escrow: names(&clients, |client| client.custody().is_some_and(|custody| custody.escrow.is_some())),
+        no_kit: names(&clients, |it| !it.revoked && it.custody().is_none_or(|it| !it.kit_kept && it.escrow.is_none())),
+        behind: names(&clients, |client| !client.revoked && !has_newest(client)),
+        exposed: names(&clients, |client| client.revoked && has_newest(client)),
+    };
+    output.result(&report, || [access(&report, &domain), advice(&report)].concat().join("\n\n"));
+    Ok(())
+}
+
+fn names(clients: &[ClientStatus], is_wanted: impl Fn(&ClientStatus) -> bool) -> Vec<&str> {
+    clients.iter().filter(|client| is_wanted(client)).map(|client| client.enrollment.name.as_str()).collect()
+}
+
+/// A paragraph for each party that has some access.
+fn access(report: &Report<'_>, domain: &Domain) -> Vec<String> {
+    let (name, members) = (text::safe(report.name), human::counted(report.members.len() as u64, "member"));
+    let trust = match domain.trust {
+        Trust::Trusting => "They trust each other's claims about what is stored.",
+        Trust::Untrusting => {
+            "They do not trust each other's claims about what is stored, and do not share files below 64 KiB."
+        }
+    };
+    vec![
+        format!("{name} has {members}. Its secrets are at generation {}.", report.generation),
+        "A machine's backups can be read by the machine itself and by anyone who has its recovery kit. Anyone who has \
+         a share can read the part that was shared."
+            .into(),
+        match &report.escrow {
+            Some(key) => {
+                format!("The holder of the escrow key {key} can read the backups of: {}.", listed(&report.in_escrow))
+            }
+            None => "The domain has no escrow key. An earlier one still decrypts what was encrypted for it.".into(),
+        },
+        format!(
+            "Members cannot read each other's files. They can tell whether another member has a file that they also \
+             have or can guess. {trust}"
+        ),
+        format!(
+            "The admins ({}) and the root key have the domain's secrets. With a storage credential they can test \
+             guesses as members can, but they cannot read files.",
+            text::safe(&report.admins.join(", "))
+        ),
+        "Orchestrators know who backed up when, how much, and which chunks machines have in common. The storage \
+         provider sees sizes and times. Neither sees file names or contents, or can test a guess."
+            .into(),
+        "A former member or admin who can read the storage can always test guesses about the data that was stored \
+         under the secrets that they knew."
+            .into(),
+    ]
+}
+
+/// A paragraph for each thing that needs attention.
+fn advice(report: &Report<'_>) -> Vec<String> {
+    let (word, mut advice) = (text::word(report.name), Vec::new());
+    if !report.exposed.is_empty() {
+        advice.push(format!(
+            "These revoked clients know the newest secrets: {}. Run `nuthatch domain rotate {word}` to protect new \
+             data from them.",
+            listed(&report.exposed)
+        ));
+    }
+    if !report.behind.is_empty() {
+        advice.push(format!(
+            "These members lack the newest secrets: {}. Offline members receive them when they reconnect. If a \
+             connected member still lacks them, run `nuthatch domain deliver {word}`.",
+            listed(&report.behind)
+        ));
+    }
+    if !report.no_kit.is_empty() {
+        advice.push(format!(
+            "These members have no recovery kit or escrow, so their backups would be lost with the machine: {}. Run \
+             `nuthatch key export` on each.",
+            listed(&report.no_kit)
+        ));
+    }
+    advice
+}
+
+fn listed(names: &[&str]) -> String {
+    let first = text::safe(&names[..names.len().min(NAMED_MAX)].join(", ")).into_owned();
+    match names.len() {
+        0 => "no machine yet".into(),
+        count if count > NAMED_MAX => format!("{first} and {} more", count - NAMED_MAX),
+        _ => first,
+    }
+}

@@ -1,0 +1,132 @@
+//! The `domain rotate` and `domain deliver` commands, which send a domain's new secrets to its members.
+
+use node_host::{human, text};
+use node_session::{
+    create::tokens,
+    error::CliError,
+    lookup::{choose, choose::Preview},
+    options::args::HomeArgs,
+    session::{OperatorSession, again},
+    terminal::{json_help, output::Output},
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// Replace a domain's secrets after a member or an admin has left.
+///
+/// A former member or admin can still test whether a file that they guess is stored under the secrets that they knew.
+/// Rotation prevents that for new data. Members receive the new secrets when they next connect, and existing snapshots
+/// stay readable. Tokens with uses left are revoked.
+///
+/// Without --yes this only shows a preview.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Preview<Rotated<'_>>>("\
+Example:
+  nuthatch domain rotate laptops --yes"))]
+pub struct RotateArgs {
+    /// The domain's name or id prefix.
+    name: String,
+    /// Make the change instead of showing a preview.
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Rotation<'a> {
+    name: &'a str,
+    generation: u32,
+    members: usize,
+    tokens_ended: Vec<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Rotated<'a> {
+    acted: bool,
+    #[serde(flatten)]
+    rotation: Rotation<'a>,
+    left_out: &'a [String],
+}
+
+pub(super) async fn rotate(args: RotateArgs, output: Output) -> Result<(), CliError> {
+    OperatorSession::with(&args.home, async |session| rotate_in(session, &args, output).await).await
+}
+
+async fn rotate_in(session: &OperatorSession, args: &RotateArgs, output: Output) -> Result<(), CliError> {
+    let _guard = session.home.lock()?;
+    let (domain, now) = (session.domain(&args.name).await?, session.env().clock.now());
+    let (name, members) = (text::safe(&domain.name), session.members(&domain).await?);
+    let (older, members) = (members.iter().filter(|member| member.custody().is_none()).count(), members.len());
+    let mut open = session.operator.tokens().await?;
+    open.retain(|token| token.domain == domain.id && tokens::left(token, now) > 0);
+    let counted = |members: usize| human::counted(members as u64, "member");
+    let mut would = vec![
+        format!("create new secrets for {name} and send them to its {}, but not to revoked clients", counted(members)),
+        "keep all stored data readable; the next change to a file uploads that whole file once".into(),
+    ];
+    if older > 0 {
+        would.push(format!("stop the backups of {} whose version may be too old, until upgraded", counted(older)));
+    }
+    would.extend(open.iter().map(|it| format!("revoke the token {}, which has the old secrets", tokens::called(it))));
+    let tokens_ended = open.iter().map(|token| token.token.to_string()).collect();
+    let plan = Rotation { name: &domain.name, generation: domain.generation, members, tokens_ended };
+    if !choose::decided(output, args.yes, &would, &plan) {
+        return Ok(());
+    }
+    session.secrets(&domain).await?;
+    // Revoke the tokens first, so that every machine that enrolls until then receives the new secrets.
+    for token in &open {
+        session.operator.revoke_token(token.token, "its domain has new secrets").await?;
+    }
+    let delivered = session.operator.rotate(&domain.id).await.map_err(again)?;
+    let rotation = Rotation { generation: delivered.generation, members: delivered.members, ..plan };
+    output.result(Rotated { acted: true, rotation, left_out: &delivered.left_out }, || {
+        format!("{name} has new secrets. {} will receive them on the next connection.", counted(delivered.members))
+    });
+    if !delivered.left_out.is_empty() {
+        output.note(&format!("These members were left out: {}.", text::safe(&delivered.left_out.join(", "))));
+    }
+    Ok(())
+}
+
+/// Send a domain's newest secrets to the members that lack them.
+///
+/// You need this only if a machine enrolled or got new keys while the domain was being rotated. Until it receives the
+/// newest secrets, it backs up with older ones and prints a warning.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Delivery<'_>>("\
+Example:
+  nuthatch domain deliver laptops"))]
+pub struct DeliverArgs {
+    /// The domain's name or id prefix.
+    name: String,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Delivery<'a> {
+    name: &'a str,
+    generation: u32,
+    members: usize,
+}
+
+pub(super) async fn deliver(args: DeliverArgs, output: Output) -> Result<(), CliError> {
+    let delivered = OperatorSession::with(&args.home, async |session| {
+        let _guard = session.home.lock()?;
+        let domain = session.domain(&args.name).await?;
+        session.secrets(&domain).await?;
+        session.operator.deliver(&domain.id).await.map_err(again)
+    })
+    .await?;
+    let (generation, members) = (delivered.generation, delivered.members);
+    output.result(Delivery { name: &args.name, generation, members }, || match members {
+        0 => format!("All members have the secrets of generation {generation}."),
+        count => format!(
+            "{} will receive the secrets of generation {generation} on the next connection.",
+            human::counted(count as u64, "member")
+        ),
+    });
+    Ok(())
+}

@@ -1,0 +1,177 @@
+//! `nuthatch escrow recover`: combines the parts of an escrow key, offline, to decrypt a client's key rings.
+//!
+//! Invariant: the whole key is never on a disk, unless it was made as one part.
+
+use std::path::{Path, PathBuf};
+
+use blahaj::{Share, Sharks};
+use node_host::{text, text_file};
+use node_session::{
+    error::CliError,
+    lookup::choose,
+    terminal::{
+        input, json_help,
+        output::{Output, write_new},
+    },
+};
+use protocol::{
+    crypto::encryption::DecryptionKey,
+    format::{
+        escrow::{ANSWER, EscrowKey, KeyPart, OpenRing, PART, REQUEST},
+        kit::{KeyCertificate, WrappedRing},
+    },
+    ids::ClientId,
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+use zeroize::Zeroizing;
+
+/// Decrypt a client's escrowed keys on the offline machine.
+///
+/// Writes a file that `restore --kit-file` accepts instead of the client's recovery kit. The file decrypts the backups
+/// of this one client, and reveals nothing about the escrow key.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report<'_>>("\
+Example:
+  nuthatch escrow recover request --part part-1 --part part-3 --output keys
+
+In JSON, `closed` counts the client's key rings that could not be decrypted."))]
+pub struct Args {
+    /// The file that `escrow request` wrote.
+    request: PathBuf,
+    /// A file with one part of the escrow key. Repeat this for each needed part.
+    #[arg(long = "part", value_name = "FILE", required = true)]
+    parts: Vec<PathBuf>,
+    /// The client's name or id, if the request covers several clients.
+    #[arg(long)]
+    client: Option<String>,
+    /// The file to write.
+    #[arg(long, value_name = "FILE")]
+    output: PathBuf,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report<'a> {
+    name: &'a str,
+    client: String,
+    output: &'a Path,
+    closed: usize,
+}
+
+pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
+    let requested = requested(&args.request)?;
+    let client = match (&args.client, &requested[..]) {
+        (None, [only]) => only,
+        (None, _) => {
+            return Err(CliError::usage(format!(
+                "the request covers {} clients: choose one with --client",
+                requested.len()
+            )));
+        }
+        (Some(wanted), _) => choose::choose(
+            &requested,
+            wanted,
+            "client",
+            "nuthatch client list",
+            |one| &one.name,
+            |one| one.client.to_string(),
+        )?,
+    };
+    let (secret, name) = (join(&args.parts)?, text::safe(&client.name));
+    let opened: Vec<_> = client.rings.iter().filter_map(|ring| OpenRing::of(ring.clone(), &secret)).collect();
+    if opened.is_empty() {
+        let keys = client.rings.iter().flat_map(|ring| &ring.escrow).map(|sealed| EscrowKey(sealed.to).to_string());
+        return Err(CliError::invalid(format!("the keys of {name} are encrypted for another escrow key"))
+            .hint(format!("Use the parts of this key: {}", keys.collect::<Vec<_>>().join(" or "))));
+    }
+    let rings: Vec<OpenRing> = opened.into_iter().flatten().collect();
+    if rings.is_empty() {
+        return Err(CliError::new(
+            "corrupt",
+            format!("the keys that {name} put in escrow do not decrypt its key rings"),
+        ));
+    }
+    let words: Vec<String> = rings.iter().map(|ring| ANSWER.write(1, ring)).collect();
+    let about =
+        format!("This file decrypts the backups of {name}, client {}: nuthatch restore --kit-file", client.client);
+    write_new(&args.output, &Zeroizing::new(format!("{about}\n\n{}\n", words.join("\n\n"))))?;
+    let closed = client.rings.len() - rings.len();
+    let report = Report { name: &client.name, client: client.client.to_string(), output: &args.output, closed };
+    output.result(report, || {
+        format!(
+            "Wrote {}. Anyone who has it can decrypt the backups of {name} ({}).\n\
+             Next, on a machine that can reach the storage: nuthatch restore --kit-file FILE --from-storage",
+            text::safe_path(&args.output),
+            client.client.short()
+        )
+    });
+    if closed > 0 {
+        output.note(&format!(
+            "Note: this escrow key cannot decrypt {closed} of the client's key rings, so some snapshots may be \
+             unreadable."
+        ));
+    }
+    Ok(())
+}
+
+/// The rings of one client in a request.
+struct Requested {
+    client: ClientId,
+    name: String,
+    rings: Vec<WrappedRing>,
+}
+
+/// Reads a request: in each line a ring, and its client's name.
+fn requested(path: &Path) -> Result<Vec<Requested>, CliError> {
+    let (text, mut all) = (input::read_long(path)?, Vec::<Requested>::new());
+    for line in text.lines().filter(|line| line.starts_with(REQUEST.prefix)) {
+        let (word, name) = line.split_once(' ').unwrap_or((line, ""));
+        let ring: WrappedRing = REQUEST.read(word).map_err(|error| CliError::invalid(error.to_string()))?;
+        // What a client has left may be anything.
+        let Ok(KeyCertificate { client, .. }) = KeyCertificate::open(&ring.authority) else { continue };
+        match all.last_mut().filter(|last| last.client == client) {
+            Some(last) => last.rings.push(ring),
+            None => all.push(Requested { client, name: name.trim().into(), rings: vec![ring] }),
+        }
+    }
+    match all.is_empty() {
+        false => Ok(all),
+        true => Err(CliError::invalid(format!("{} is not an escrow request", text::safe_path(path)))
+            .hint("An admin can create one: nuthatch escrow request")),
+    }
+}
+
+/// The private half of the key of which these files have parts.
+fn join(paths: &[PathBuf]) -> Result<DecryptionKey, CliError> {
+    let mut parts: Vec<KeyPart> = Vec::new();
+    for path in paths {
+        let text = input::read_file(path)?;
+        let part: Result<KeyPart, _> = PART.read(&text_file::word(PART, &text));
+        let part = part.map_err(|error| CliError::invalid(format!("{}: {error}", text::safe_path(path))))?;
+        if parts.first().is_some_and(|first| first.key != part.key) {
+            return Err(CliError::invalid(format!(
+                "{} belongs to another escrow key than the first part",
+                text::safe_path(path)
+            )));
+        }
+        if !parts.contains(&part) {
+            parts.push(part);
+        }
+    }
+    let (key, needed) = parts
+        .first()
+        .map(|first| (first.key, first.needed))
+        .ok_or_else(|| CliError::usage("give at least one --part"))?;
+    if parts.len() < needed.into() {
+        return Err(CliError::invalid(format!(
+            "this key needs {needed} different parts, but you gave only {}",
+            parts.len()
+        )));
+    }
+    let shares: Vec<Share> = parts.iter().filter_map(|part| Share::try_from(&part.share[..]).ok()).collect();
+    let seed = Sharks(needed).recover(&shares).ok().map(Zeroizing::new);
+    let secret = seed.and_then(|seed| Some(DecryptionKey::from_seed(seed.as_slice().try_into().ok()?)));
+    secret.filter(|secret| secret.public() == key.0).ok_or_else(|| {
+        CliError::new("corrupt", "the parts do not combine into their escrow key: at least one is damaged")
+    })
+}

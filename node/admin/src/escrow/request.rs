@@ -1,0 +1,81 @@
+//! `nuthatch escrow request`: exports encrypted key rings for the offline machine.
+
+use std::path::{Path, PathBuf};
+
+use node_host::{human, text};
+use node_session::{
+    error::CliError,
+    lookup::clients,
+    options::args::HomeArgs,
+    session::OperatorSession,
+    terminal::{
+        json_help,
+        output::{Output, write_new},
+    },
+};
+use protocol::format::escrow::REQUEST;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// Export a client's escrowed keys for `escrow recover`.
+///
+/// The file is encrypted for the escrow key; take it to the offline machine. Without CLIENT, it covers all clients.
+/// Keep such a file with the key's parts in case the cluster is lost, and export it again when a machine gets new keys.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report<'_>>("\
+Example:
+  nuthatch escrow request laptop --output request"))]
+pub struct Args {
+    /// The client's name, or a prefix of its id.
+    client: Option<String>,
+    /// The file to write.
+    #[arg(long, value_name = "FILE")]
+    output: PathBuf,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report<'a> {
+    clients: &'a [String],
+    output: &'a Path,
+}
+
+pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
+    let session = OperatorSession::open(&args.home.path()?).await?;
+    let found = async {
+        let clients = match &args.client {
+            Some(wanted) => vec![clients::find(&session, wanted).await?],
+            None => session.operator.clients().await?,
+        };
+        let (mut text, mut names) = (String::new(), Vec::new());
+        for enrollment in clients.into_iter().map(|client| client.enrollment) {
+            let tenures = session.operator.tenures(enrollment.client).await?;
+            let rings: Vec<_> = tenures.into_iter().filter_map(|tenure| tenure.ring).collect();
+            if rings.iter().any(|ring| !ring.escrow.is_empty()) {
+                text.extend(
+                    rings.iter().map(|ring| format!("{} {}\n", REQUEST.write(1, ring), text::safe(&enrollment.name))),
+                );
+                names.push(enrollment.name);
+            }
+        }
+        Ok((text, names))
+    };
+    let found = found.await;
+    let (text, names) = session.close(found).await?;
+    if names.is_empty() {
+        let who = args.client.map_or("no client has".into(), |name| format!("{} has never", text::safe(&name)));
+        return Err(CliError::not_found(format!("{who} put keys in escrow"))
+            .hint("`nuthatch client list` shows which clients use escrow."));
+    }
+    write_new(&args.output, &text)?;
+    output.result(Report { clients: &names, output: &args.output }, || {
+        format!(
+            "Wrote {} for {}. Only the escrow key can decrypt it.\n\
+             Next, on the machine with the key's parts: nuthatch escrow recover",
+            text::safe_path(&args.output),
+            human::counted(names.len() as u64, "client")
+        )
+    });
+    Ok(())
+}

@@ -1,0 +1,295 @@
+//! The `orchestrator` command: adding, removing and listing orchestrators.
+
+use actors::operator::{Candidate, Roster};
+use control::cluster_health::quorum;
+use node_host::{human, text};
+use node_session::{
+    error::{CliError, Exit},
+    keys::root::root_key,
+    lookup::{choose, choose::Preview},
+    options::{
+        args::{HomeArgs, RootKeyArgs},
+        value_parsers,
+    },
+    session::{OperatorSession, again},
+    terminal::{json_help, output::Output},
+};
+use protocol::{failure::Failure, record::Orchestrator, wire::NodeStatus};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// Add, remove and list orchestrators.
+#[derive(Debug, clap::Subcommand)]
+#[allow(missing_docs, reason = "each variant's arguments carry its help")]
+pub enum Command {
+    #[command(visible_alias = "invite", alias = "join")]
+    Add(AddArgs),
+    Remove(RemoveArgs),
+    List(ListArgs),
+}
+
+/// Runs an `orchestrator` subcommand.
+pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
+    match command {
+        Command::Add(args) => OperatorSession::with(&args.home, async |it| add(it, &args, output).await).await?,
+        Command::Remove(args) => OperatorSession::with(&args.home, async |it| remove(it, &args, output).await).await?,
+        Command::List(args) => list(args, output).await?,
+    }
+    Ok(Exit::Success)
+}
+
+/// Add an orchestrator, or replace a lost one.
+///
+/// First start the node with an empty data directory (`nuthatch node run`). It prints its address and a code, and
+/// waits. This command signs a new keyset with the root key and sends it to the node. The node then receives the
+/// encrypted storage credentials and the ledger from the other orchestrators, and starts to vote.
+///
+/// With --replace, the node replaces another orchestrator in one step; without --yes that only shows a preview. If the
+/// command is interrupted, run it again to resume.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Preview<Added<'_>>>("\
+Examples:
+  nuthatch orchestrator add four=10.0.0.4:7300#k7qm-2xpa-nd4e-w6zt
+  nuthatch orchestrator add three=10.0.0.9:7300#nn4t-yq6s-2bga-5ejz \\
+    --replace three --yes"))]
+pub struct AddArgs {
+    /// The new node, with the code that it printed at startup.
+    #[arg(value_name = "[NAME=]HOST:PORT#CODE", value_parser = value_parsers::candidate)]
+    candidate: Candidate,
+    /// The orchestrator that the new node replaces.
+    #[arg(long, value_name = "NAME", value_parser = value_parsers::label)]
+    replace: Option<String>,
+    /// Make the replacement instead of showing a preview.
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    root: RootKeyArgs,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct AddPlan<'a> {
+    name: &'a str,
+    address: &'a str,
+    replaced: Option<&'a str>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Added<'a> {
+    #[serde(flatten)]
+    plan: AddPlan<'a>,
+    node: String,
+    key: String,
+    keyset: u64,
+    voters: usize,
+}
+
+async fn add(session: &OperatorSession, args: &AddArgs, output: Output) -> Result<(), CliError> {
+    let _guard = session.home.lock()?;
+    let candidate = &args.candidate;
+    if let Some(name) = &args.replace {
+        let roster = session.operator.roster().await?;
+        // An interrupted attempt may have made the replacement already.
+        let newcomer = session.operator.identify(candidate).await?;
+        if !roster.keyset.orchestrators.iter().any(|node| node.key == newcomer.key) {
+            let leaving = find(&roster, name)?;
+            roster.check_leave(leaving, true)?;
+            let would = [
+                format!("remove {} ({}) from the cluster", text::safe(&leaving.name), leaving.address),
+                format!("add {} ({}) as its replacement", text::safe(&candidate.name), candidate.address),
+            ];
+            let plan = AddPlan { name: &candidate.name, address: &candidate.address, replaced: Some(&leaving.name) };
+            if !choose::decided(output, args.yes, &would, plan) {
+                return Ok(());
+            }
+        }
+    }
+    let root = root_key(session, args.root.passphrase_file.as_deref())?;
+    let changed = session.operator.add_orchestrator(candidate, args.replace.as_deref(), &root).await.map_err(again)?;
+    let (node, name) = (&changed.node, text::safe(&changed.node.name));
+    output.note(&format!("Signed keyset {}. Waiting for {name} to catch up and vote ...", changed.keyset));
+    let voters = session.operator.settled().await.map_err(again)?.voters().len();
+    let replaced = changed.replaced.as_ref().map(|node| node.name.as_str());
+    let report = Added {
+        plan: AddPlan { name: &node.name, address: &node.address, replaced },
+        node: node.id().to_string(),
+        key: node.key.to_string(),
+        keyset: changed.keyset,
+        voters,
+    };
+    output.result(report, || match replaced {
+        Some(replaced) => format!("Replaced {} with {name}. {}", text::safe(replaced), size(voters)),
+        None => format!("Added {name}. {}", size(voters)),
+    });
+    if voters == 2 {
+        output.note("Note: With two orchestrators, backups stop while either is down. Add a third.");
+    } else if voters > 2 && voters.is_multiple_of(2) {
+        output.note(&format!(
+            "Note: {voters} orchestrators tolerate {}, the same as {}. With {}, the cluster would tolerate {}.",
+            human::counted(quorum::tolerated_failures(voters) as u64, "failure"),
+            voters - 1,
+            voters + 1,
+            quorum::tolerated_failures(voters + 1)
+        ));
+    }
+    if let Some(removed) = &changed.replaced {
+        output.note(&credential_advice(removed));
+    }
+    Ok(())
+}
+
+/// Remove an orchestrator, whether it is running or not.
+///
+/// The command is refused if the remaining orchestrators would have no quorum, so remove dead orchestrators before
+/// live ones. A removed node stops serving clients; it can be added again with an empty data directory.
+///
+/// This needs the root key. Without --yes it only shows a preview.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Preview<Removed<'_>>>("\
+Examples:
+  nuthatch orchestrator remove three
+  nuthatch orchestrator remove three --yes"))]
+pub struct RemoveArgs {
+    /// The orchestrator's name, address or id prefix.
+    #[arg(value_name = "NAME")]
+    name: String,
+    /// Make the change instead of showing a preview.
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    root: RootKeyArgs,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Identity<'a> {
+    name: &'a str,
+    address: &'a str,
+    node: String,
+}
+
+impl<'a> Identity<'a> {
+    fn of(node: &'a Orchestrator) -> Self {
+        Self { name: &node.name, address: &node.address, node: node.id().to_string() }
+    }
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Removed<'a> {
+    acted: bool,
+    #[serde(flatten)]
+    identity: Identity<'a>,
+    keyset: u64,
+    voters: usize,
+}
+
+async fn remove(session: &OperatorSession, args: &RemoveArgs, output: Output) -> Result<(), CliError> {
+    let _guard = session.home.lock()?;
+    let roster = session.operator.roster().await?;
+    let leaving = find(&roster, &args.name)?;
+    roster.check_leave(leaving, false)?;
+    let others = roster.keyset.orchestrators.iter().filter(|node| node.key != leaving.key);
+    let (name, others) = (text::safe(&leaving.name), others.map(|node| node.name.as_str()).collect::<Vec<_>>());
+    let would = [
+        format!("remove {name} ({}) from the cluster, so that it stops serving clients", leaving.address),
+        format!("leave {}: {}", human::counted(others.len() as u64, "orchestrator"), text::safe(&others.join(", "))),
+    ];
+    if !choose::decided(output, args.yes, &would, Identity::of(leaving)) {
+        return Ok(());
+    }
+    let root = root_key(session, args.root.passphrase_file.as_deref())?;
+    let changed = session.operator.remove_orchestrator(&leaving.name, &root).await.map_err(again)?;
+    let voters = session.operator.settled().await.map_err(again)?.voters().len();
+    let report = Removed { acted: true, identity: Identity::of(&changed.node), keyset: changed.keyset, voters };
+    output.result(report, || format!("Removed {name}. {}", size(voters)));
+    output.note(&credential_advice(leaving));
+    if quorum::tolerated_failures(voters) == 0 {
+        output.note("Note: With fewer than three orchestrators, backups stop while any one of them is down.");
+    }
+    Ok(())
+}
+
+fn size(voters: usize) -> String {
+    format!("The cluster now has {}.", human::counted(voters as u64, "voting orchestrator"))
+}
+
+fn credential_advice(removed: &Orchestrator) -> String {
+    format!(
+        "{} still has the storage credentials. If its disk may be in other hands, create new credentials at the \
+         storage and set them with `nuthatch storage add --adopt`.",
+        text::safe(&removed.name)
+    )
+}
+
+fn find<'a>(roster: &'a Roster, name: &str) -> Result<&'a Orchestrator, CliError> {
+    roster.find(name).ok_or_else(|| {
+        CliError::not_found(format!("there is no orchestrator {name:?}"))
+            .hint("Run `nuthatch orchestrator list` to see them all.")
+    })
+}
+
+/// List the orchestrators and their state.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Listing<'_>>("\
+Example:
+  nuthatch orchestrator list"))]
+pub struct ListArgs {
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Listing<'a> {
+    keyset: u64,
+    orchestrators: Vec<Listed<'a>>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Listed<'a> {
+    #[serde(flatten)]
+    identity: Identity<'a>,
+    key: String,
+    reachable: bool,
+    voter: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    leader: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    applied: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<&'a str>,
+}
+
+async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
+    let roster = OperatorSession::with(&args.home, async |session| Ok(session.operator.roster().await?)).await?;
+    let voters = roster.voters();
+    let listed = roster.nodes.iter().map(|(node, status)| Listed {
+        identity: Identity::of(node),
+        key: node.key.to_string(),
+        reachable: status.is_ok(),
+        voter: voters.contains(&node.id()),
+        leader: status.as_ref().ok().map(|status| status.leader == Some(node.voter)),
+        applied: status.as_ref().ok().map(|status| status.applied),
+        error: status.as_ref().err().map(|failure| failure.message.as_str()),
+    });
+    output.result(Listing { keyset: roster.record.version().keyset, orchestrators: listed.collect() }, || {
+        let mut rows = vec![["NAME", "ADDRESS", "STATE", "KEY"].map(String::from).to_vec()];
+        rows.extend(roster.nodes.iter().map(|(node, status)| {
+            let state = state(node, status, voters.contains(&node.id()));
+            vec![node.name.clone(), node.address.clone(), state.into(), node.key.to_string()]
+        }));
+        human::columns(&rows, &[])
+    });
+    Ok(())
+}
+
+/// An orchestrator's state, for a table.
+pub fn state(node: &Orchestrator, status: &Result<NodeStatus, Failure>, votes: bool) -> &'static str {
+    match status {
+        Err(_) => "unreachable",
+        Ok(_) if !votes => "catching up",
+        Ok(status) if status.leader == Some(node.voter) => "leader",
+        Ok(_) => "follower",
+    }
+}

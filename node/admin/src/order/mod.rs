@@ -1,0 +1,368 @@
+//! `nuthatch order`: one-time instructions to clients, and their results.
+
+mod restore;
+
+use std::time::Duration;
+
+use clap::Subcommand;
+use control::policy::written_percent;
+use node_host::{human, text};
+use node_session::{
+    error::{CliError, Exit},
+    lookup::{choose, selectors::Names},
+    options::args::HomeArgs,
+    render::cause::CauseText,
+    session::OperatorSession,
+    settings::units::{duration, lifetime},
+    terminal::{json_help, output::Output},
+};
+use protocol::{
+    record::{Order, Selector, Task},
+    replicated::{OrderAnswer, Run},
+    wire::OrderStatus,
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// The first and the longest interval between two polls for the clients' results.
+const POLL_FIRST: Duration = Duration::from_millis(250);
+const POLL_MAX: Duration = Duration::from_secs(3);
+
+/// Tell clients to back up, pause, verify or restore files now.
+///
+/// Each client runs an order at most once. A client that is offline runs it when it reconnects, unless the order has
+/// expired.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Back up clients now, regardless of their schedule.
+    #[command(visible_alias = "backup", after_long_help = json_help::with_keys::<ResultReport>("\
+Examples:
+  nuthatch order backup client:ada --wait 1h
+  nuthatch order backup tag:web"))]
+    BackUp(OrderArgs),
+    /// Pause scheduled runs on clients, and stop any run in progress.
+    ///
+    /// A paused client is still reported as late when its backups are overdue.
+    #[command(after_long_help = json_help::with_keys::<ResultReport>("\
+Example:
+  nuthatch order pause cluster --for 4h"))]
+    Pause(PauseArgs),
+    /// Resume scheduled runs on paused clients.
+    #[command(alias = "unpause", after_long_help = json_help::with_keys::<ResultReport>("\
+Example:
+  nuthatch order resume cluster"))]
+    Resume(OrderArgs),
+    /// Verify the latest snapshot of each client.
+    #[command(alias = "check", after_long_help = json_help::with_keys::<ResultReport>("\
+Example:
+  nuthatch order verify tag:web --read 10%"))]
+    Verify(VerifyArgs),
+    /// Run a test restore on clients.
+    ///
+    /// Each client restores a sample of the files in its latest snapshot to a temporary directory, and compares them.
+    #[command(after_long_help = json_help::with_keys::<ResultReport>("\
+Example:
+  nuthatch order test-restore client:ada --wait 5m"))]
+    TestRestore(OrderArgs),
+    /// Have a client restore a file or directory on its own machine.
+    ///
+    /// The client restores into a new subdirectory of the `restore_dir` in its configuration, never in place, and
+    /// refuses the order without that setting. Only the owner of the restored path can open the subdirectory. You learn
+    /// the number of restored files, and nothing of their content.
+    ///
+    /// The order is recorded in the audit log with its path, which the orchestrators can read.
+    #[command(after_long_help = json_help::with_keys::<ResultReport>("\
+Examples:
+  nuthatch order restore ada /home/ada/report.odt --wait 5m
+  nuthatch order restore ada latest~1:/home/ada/Documents
+  nuthatch order restore ada 3fa9c2d1:/home/ada/report.odt"))]
+    Restore(restore::Args),
+    /// Fetch the details of one client's recent errors.
+    ///
+    /// The details include file names, so the client encrypts them to your key.
+    #[command(after_long_help = json_help::with_keys::<ResultReport>("\
+Example:
+  nuthatch order diagnose client:ada"))]
+    Diagnose(OrderArgs),
+    /// List recent orders.
+    ///
+    /// An order is listed until one week after it expires.
+    #[command(alias = "ls", after_long_help = json_help::with_keys::<ListReport>("\
+Example:
+  nuthatch order list"))]
+    List(HomeArgs),
+    /// Show the results of an order.
+    ///
+    /// At most 50 clients are listed. The exit code is 1 if the order failed on any client.
+    #[command(alias = "status", after_long_help = json_help::with_keys::<ResultReport>("\
+Example:
+  nuthatch order show 3fa9"))]
+    Show(ShowArgs),
+}
+
+/// The arguments that all orders share.
+#[derive(Debug, clap::Args)]
+pub struct OrderArgs {
+    /// The clients that receive the order: cluster, domain:NAME, tag:NAME or client:NAME.
+    #[arg(value_name = "WHO")]
+    who: String,
+    #[command(flatten)]
+    timing: Timing,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+/// The times for which an order is valid, and for which the command waits.
+#[derive(Debug, clap::Args)]
+struct Timing {
+    /// Clients that have not started the order within this time skip it. The maximum is 30d.
+    #[arg(long, value_name = "DURATION", default_value = "1d", value_parser = lifetime)]
+    expires: Duration,
+    /// How long this command waits for results. The order stays in effect afterwards, and a client that has not
+    /// answered yet does not cause a failing exit code.
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
+    wait: Duration,
+}
+
+/// The arguments of `order pause`.
+#[derive(Debug, clap::Args)]
+pub struct PauseArgs {
+    #[command(flatten)]
+    order: OrderArgs,
+    /// How long to pause.
+    #[arg(long = "for", value_name = "DURATION", default_value = "1d", value_parser = lifetime)]
+    lasts: Duration,
+}
+
+/// The arguments of `order verify`.
+#[derive(Debug, clap::Args)]
+pub struct VerifyArgs {
+    #[command(flatten)]
+    order: OrderArgs,
+    /// The percentage of the data to download and check.
+    #[arg(long, value_name = "PERCENT", default_value = "1%", value_parser = written_percent)]
+    read: u8,
+}
+
+/// The arguments of `order show`.
+#[derive(Debug, clap::Args)]
+pub struct ShowArgs {
+    /// The order's id, or its first digits.
+    order: String,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ListReport {
+    orders: Vec<OrderReport>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ResultReport {
+    /// False if the order failed on any client.
+    ok: bool,
+    #[serde(flatten)]
+    order: OrderReport,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct OrderReport {
+    order: String,
+    task: &'static str,
+    given_ms: u64,
+    expires_ms: u64,
+    done: u64,
+    failed: u64,
+    waiting: u64,
+    clients: Vec<ClientReport>,
+    /// The source and destination, for an order to restore.
+    restore: Option<restore::Report>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ClientReport {
+    name: String,
+    client: String,
+    state: &'static str,
+    why: Option<CauseText>,
+    files: Option<u64>,
+    problems: Option<u64>,
+    details: Option<String>,
+}
+
+impl OrderReport {
+    fn new(session: &OperatorSession, order: &Order, status: &OrderStatus) -> Self {
+        let clients = status.clients.iter().map(|(client, name, answer)| {
+            let (answer, run) = (answer.as_ref(), answer.as_ref().map(|answer| answer.run));
+            ClientReport {
+                name: name.clone(),
+                client: client.to_string(),
+                state: state(answer),
+                why: run.and_then(|run| run.failed).map(CauseText),
+                files: run.map(|run| run.files),
+                problems: run.map(|run| run.problems),
+                details: answer.and_then(|answer| session.operator.details(answer.details.as_ref()?)),
+            }
+        });
+        Self {
+            order: order.id.to_string(),
+            task: task_name(order.task),
+            given_ms: order.given.0,
+            expires_ms: order.expires.0,
+            done: status.done,
+            failed: status.failed,
+            waiting: status.waiting,
+            clients: clients.collect(),
+            restore: restore::Report::of(order),
+        }
+    }
+}
+
+/// Runs an `order` subcommand.
+pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
+    let (args, task, lasts) = match &command {
+        Command::List(home) => return OperatorSession::with(home, async |it| list(it, output).await).await,
+        Command::Show(args) => {
+            return OperatorSession::with(&args.home, async |it| show(it, args, output).await).await;
+        }
+        Command::Restore(args) => return restore::run(args, output).await,
+        Command::BackUp(args) => (args, Task::BackUp, None),
+        Command::Resume(args) => (args, Task::Resume, None),
+        Command::TestRestore(args) => (args, Task::TestRestore, None),
+        Command::Diagnose(args) => (args, Task::Diagnose, None),
+        Command::Verify(args) => (&args.order, Task::Verify(args.read), None),
+        Command::Pause(args) => (&args.order, Task::Resume, Some(args.lasts)),
+    };
+    OperatorSession::with(&args.home, async |session| {
+        let task = lasts.map_or(task, |lasts| Task::Pause(session.env().clock.now().plus_secs(lasts.as_secs())));
+        give(session, args, task, output).await
+    })
+    .await
+}
+
+async fn give(session: &OperatorSession, args: &OrderArgs, task: Task, output: Output) -> Result<Exit, CliError> {
+    // `order diagnose` takes only one client, so a bare name is unambiguous.
+    let who = if task == Task::Diagnose && !args.who.contains(':') {
+        format!("client:{}", args.who)
+    } else {
+        args.who.clone()
+    };
+    let to = Names::new(session).parse(&who).await?;
+    if task == Task::Diagnose && !matches!(to, Selector::Client(_)) {
+        return Err(CliError::usage("`order diagnose` works on one client at a time").hint("Write client:NAME."));
+    }
+    let order = session.operator.order(to, task, args.timing.expires).await?;
+    await_results(session, &order, &who, args.timing.wait, output).await
+}
+
+/// Waits until all clients have answered or `wait` is over, and prints the results.
+async fn await_results(
+    session: &OperatorSession,
+    order: &Order,
+    who: &str,
+    wait: Duration,
+    output: Output,
+) -> Result<Exit, CliError> {
+    let clock = &session.env().clock;
+    let (give_up, mut pause) = (clock.monotonic().saturating_add(wait), POLL_FIRST);
+    loop {
+        let found = session.operator.orders(Some(order.id)).await?.pop();
+        let (_, status) = found.ok_or_else(|| {
+            CliError::not_found("the order was issued, but it applies to no client that you may view")
+        })?;
+        if status.done + status.failed + status.waiting == 0 {
+            return Err(CliError::not_found(format!("no client matches {who:?}"))
+                .hint("`nuthatch client list` lists the clients and their tags."));
+        }
+        if status.waiting == 0 || clock.monotonic() >= give_up {
+            return Ok(print_results(session, order, &status, output));
+        }
+        clock.sleep(pause).await;
+        pause = POLL_MAX.min(pause * 3 / 2);
+    }
+}
+
+async fn show(session: &OperatorSession, args: &ShowArgs, output: Output) -> Result<Exit, CliError> {
+    let all = session.operator.orders(None).await?;
+    let (order, status) =
+        choose::choose(&all, &args.order, "order", "nuthatch order list", |_| "\n", |(order, _)| order.id.to_string())?;
+    Ok(print_results(session, order, status, output))
+}
+
+async fn list(session: &OperatorSession, output: Output) -> Result<Exit, CliError> {
+    let (all, names) = (session.operator.orders(None).await?, Names::new(session));
+    let mut rows = vec![["ORDER", "ISSUED", "TASK", "CLIENTS", "DONE", "FAILED", "WAITING"].map(String::from).to_vec()];
+    for (order, status) in &all {
+        let mut row = vec![
+            order.id.short(),
+            human::time(order.given),
+            task_name(order.task).into(),
+            text::safe(&names.show(&order.to).await).into(),
+        ];
+        row.extend([status.done, status.failed, status.waiting].map(human::count));
+        rows.push(row);
+    }
+    let orders = all.iter().map(|(order, status)| OrderReport::new(session, order, status)).collect();
+    output.result(ListReport { orders }, || {
+        if all.is_empty() { "There are no recent orders.".into() } else { human::columns(&rows, &[4, 5, 6]) }
+    });
+    Ok(Exit::Success)
+}
+
+pub fn task_name(task: Task) -> &'static str {
+    match task {
+        Task::BackUp => "back-up",
+        Task::Pause(_) => "pause",
+        Task::Resume => "resume",
+        Task::Verify(_) => "verify",
+        Task::TestRestore => "test-restore",
+        Task::Diagnose => "diagnose",
+        Task::Restore => "restore",
+    }
+}
+
+fn state(answer: Option<&OrderAnswer>) -> &'static str {
+    answer.map_or("waiting", |answer| if answer.run.failed.is_some() { "failed" } else { "done" })
+}
+
+/// Prints the results of one order, and returns the exit code.
+fn print_results(session: &OperatorSession, order: &Order, status: &OrderStatus, output: Output) -> Exit {
+    let id = order.id.short();
+    let report = ResultReport { ok: status.failed == 0, order: OrderReport::new(session, order, status) };
+    output.result(&report, || {
+        let OrderReport { task, done, failed, waiting, clients, restore, .. } = &report.order;
+        let rows = status.clients.iter().map(|(_, name, answer)| {
+            let outcome = answer.as_ref().map(|answer| outcome(answer.run)).unwrap_or_default();
+            vec![text::safe(name).into(), state(answer.as_ref()).into(), outcome]
+        });
+        let table = human::columns(&rows.collect::<Vec<_>>(), &[]);
+        let details = clients.iter().filter_map(|client| client.details.as_deref()).flat_map(str::lines);
+        let details: String = details.map(|line| format!("\n{}", text::safe(line))).collect();
+        let restore = restore.as_ref().map(|restore| restore.text(status)).unwrap_or_default();
+        format!("Order {id} ({task}): {done} done, {failed} failed, {waiting} waiting.\n{table}{details}{restore}")
+    });
+    if order.task == Task::Restore {
+        restore::advice(status).iter().for_each(|advice| output.note(advice));
+    }
+    if status.waiting > 0 && session.env().clock.now() < order.expires {
+        let expires = if output.is_json() { order.expires.to_string() } else { human::time(order.expires) };
+        output.note(&format!(
+            "Clients that are busy or offline can start this order until {expires}. To see their results, run: \
+             nuthatch order show {id}"
+        ));
+    }
+    if report.ok { Exit::Success } else { Exit::Failed }
+}
+
+/// Summarizes a run: the cause of its failure, or the number of files and errors.
+pub fn outcome(run: Run) -> String {
+    match run.failed {
+        Some(cause) => CauseText(cause).to_string(),
+        None if run.problems > 0 => {
+            format!("{}, {}", human::counted(run.files, "file"), human::counted(run.problems, "error"))
+        }
+        None if run.files > 0 => human::counted(run.files, "file"),
+        None => String::new(),
+    }
+}

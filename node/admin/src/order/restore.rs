@@ -1,0 +1,142 @@
+//! `order restore`, which has a client restore a path into the directory that its configuration names.
+
+use std::{ffi::OsString, os::unix::ffi::OsStrExt as _};
+
+use control::{
+    health::words,
+    orders::{check_restore_path, restore_directory_name},
+    snapshots::{SnapshotAddress, SnapshotRef},
+};
+use node_host::text;
+use node_session::{
+    error::{CliError, Exit},
+    lookup::clients,
+    options::args::HomeArgs,
+    session::OperatorSession,
+    terminal::output::Output,
+};
+use protocol::{
+    codec::blob::Blob,
+    record::{Order, RestoreSource},
+    wire::OrderStatus,
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{Timing, await_results};
+
+/// The digits of a whole snapshot id.
+const ID_DIGITS: usize = 64;
+
+/// The arguments of `order restore`.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// The client's name or id prefix.
+    #[arg(value_name = "CLIENT")]
+    client: String,
+    /// An absolute path on the client. The snapshot is `latest`, `latest~N` or an id prefix. Default: the latest
+    /// snapshot that contains the path.
+    #[arg(value_name = "[SNAPSHOT:]PATH")]
+    source: OsString,
+    #[command(flatten)]
+    timing: Timing,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+/// The source and destination of an order to restore.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "OrderedRestore")]
+pub(super) struct Report {
+    snapshot: String,
+    path: String,
+    /// The subdirectory of the client's `restore_dir`.
+    directory: String,
+}
+
+impl Report {
+    pub(super) fn of(order: &Order) -> Option<Self> {
+        let RestoreSource { snapshot, path } = order.restore_source()?;
+        let path = String::from_utf8_lossy(&path.0).into_owned();
+        Some(Self { snapshot, path, directory: restore_directory_name(order) })
+    }
+
+    /// The lines that follow the table of results.
+    pub(super) fn text(&self, status: &OrderStatus) -> String {
+        let source = format!("\nSource: {}:{}", text::safe(&self.snapshot), text::safe(&self.path));
+        let has_restored = status.clients.iter().any(|(.., answer)| answer.as_ref().is_some_and(|it| it.run.files > 0));
+        if status.failed > 0 && !has_restored {
+            return source;
+        }
+        format!("{source}\nDestination: {} in the machine's restore_dir", self.directory)
+    }
+}
+
+/// The next step, if the client has failed.
+pub(super) fn advice(status: &OrderStatus) -> Option<String> {
+    let (client, _, answer) = status.clients.first()?;
+    Some(words(answer.as_ref()?.run.failed?).1.replace("CLIENT", &client.short()))
+}
+
+pub(super) async fn run(args: &Args, output: Output) -> Result<Exit, CliError> {
+    let source = parse(&args.source)?;
+    // The other orders take `client:NAME`.
+    let name = args.client.strip_prefix("client:").unwrap_or(&args.client);
+    OperatorSession::with(&args.home, async |session| {
+        let client = clients::find(session, name).await?.enrollment.client;
+        let order = session.operator.order_restore(client, &source, args.timing.expires).await?;
+        await_results(session, &order, name, args.timing.wait, output).await
+    })
+    .await
+}
+
+/// Parses `[SNAPSHOT:]PATH`. A colon after a leading slash belongs to the path.
+fn parse(text: &std::ffi::OsStr) -> Result<RestoreSource, CliError> {
+    let address = match text.as_bytes().starts_with(b"/") {
+        true => SnapshotAddress { snapshot: SnapshotRef::Latest, path: Some(text.into()) },
+        false => SnapshotAddress::parse(text),
+    };
+    let example = "Write an absolute path on the client, such as /home/ada/report.odt or latest~1:/home/ada.";
+    let path = address.path.ok_or_else(|| CliError::usage(format!("{text:?} names no path")).hint(example))?;
+    check_restore_path(&path).map_err(CliError::usage)?;
+    let snapshot = match address.snapshot {
+        SnapshotRef::Latest => "latest".into(),
+        SnapshotRef::BeforeLatest(steps) => format!("latest~{steps}"),
+        SnapshotRef::IdPrefix(id)
+            if (1..=ID_DIGITS).contains(&id.len()) && id.bytes().all(|it| it.is_ascii_hexdigit()) =>
+        {
+            id
+        }
+        SnapshotRef::IdPrefix(other) => {
+            return Err(
+                CliError::usage(format!("{other:?} is not `latest`, `latest~N` or a snapshot id")).hint(example)
+            );
+        }
+    };
+    Ok(RestoreSource { snapshot, path: Blob(path.as_os_str().as_bytes().to_vec()) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parsed(text: &str) -> Option<String> {
+        let source = parse(text.as_ref()).ok()?;
+        Some(format!("{} {}", source.snapshot, String::from_utf8_lossy(&source.path.0)))
+    }
+
+    #[test]
+    fn source_defaults_to_the_latest_snapshot() {
+        assert_eq!(parsed("/home/a:b").as_deref(), Some("latest /home/a:b"));
+        assert_eq!(parsed("latest~2:/home").as_deref(), Some("latest~2 /home"));
+        assert_eq!(parsed("3FA9:/home").as_deref(), Some("3fa9 /home"));
+    }
+
+    #[test]
+    fn unusable_sources_are_refused() {
+        let long = format!("/{}", "a".repeat(2000));
+        for text in ["", "/", "latest", "home/ada", "latest:home", "/home/../etc", "yesterday:/home", ":/home", &long] {
+            assert_eq!(parsed(text), None, "{text}");
+        }
+    }
+}

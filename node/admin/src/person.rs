@@ -1,0 +1,186 @@
+//! The `person` command: roles for people who are not admins.
+
+use std::time::Duration;
+
+use node_host::{human, text};
+use node_session::{
+    error::{CliError, Exit},
+    lookup::{choose, clients},
+    options::{args::HomeArgs, value_parsers},
+    session::OperatorSession,
+    settings::units,
+    terminal::{json_help, output::Output},
+};
+use protocol::{
+    ids::PublicKey,
+    record::{Payload, Person, Role},
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// Give people limited roles, such as read-only access.
+#[derive(Debug, clap::Subcommand)]
+#[allow(missing_docs, reason = "each variant's arguments carry its help")]
+pub enum Command {
+    Add(AddArgs),
+    Remove(RemoveArgs),
+    List(ListArgs),
+}
+
+/// Runs a `person` subcommand.
+pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
+    match command {
+        Command::Add(args) => add(args, output).await?,
+        Command::Remove(args) => remove(args, output).await?,
+        Command::List(args) => list(args, output).await?,
+    }
+    Ok(Exit::Success)
+}
+
+/// Give a person a role for a limited time, or renew it.
+///
+/// A viewer can see the cluster, its clients, its policies and its alerts. An operator can also give orders, but
+/// cannot change any settings. An owner can see one machine and give it orders. No role has access to secrets.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Listed<'_>>("\
+Examples:
+  nuthatch person add helpdesk KEY --role operator --expires 90d
+  nuthatch person add ada KEY --role owner --client ada-laptop"))]
+pub struct AddArgs {
+    /// The person's name.
+    #[arg(value_parser = value_parsers::label)]
+    name: String,
+    /// The public key that `nuthatch admin create` printed on the person's machine.
+    key: PublicKey,
+    /// The role to give.
+    #[arg(long, value_parser = value_parsers::keyword(["viewer", "operator", "owner"]), ignore_case = true)]
+    role: String,
+    /// The machine that an owner owns.
+    #[arg(long, required_if_eq("role", "owner"))]
+    client: Option<String>,
+    /// The time after which the role expires.
+    #[arg(long, value_name = "DURATION", default_value = "365d", value_parser = units::lifetime)]
+    expires: Duration,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Listed<'a> {
+    name: &'a str,
+    key: String,
+    role: String,
+    client: Option<String>,
+    expires_ms: u64,
+}
+
+impl<'a> Listed<'a> {
+    fn of(person: &'a Person) -> Self {
+        let (role, client) = match person.role {
+            Some(Role::Owner(client)) => ("owner".into(), Some(client.to_string())),
+            _ => (role(person), None),
+        };
+        Self { name: &person.name, key: person.key.to_string(), role, client, expires_ms: person.expires.0 }
+    }
+}
+
+async fn add(args: AddArgs, output: Output) -> Result<(), CliError> {
+    let person = OperatorSession::with(&args.home, async |session| {
+        let role = match (args.role.as_str(), &args.client) {
+            ("viewer", None) => Role::Viewer,
+            ("operator", None) => Role::Operator,
+            ("owner", Some(client)) => Role::Owner(clients::find(session, client).await?.enrollment.client),
+            _ => return Err(CliError::usage("--client needs --role owner; the other roles cover all machines")),
+        };
+        let (_, keyset) = session.operator.keyset().await?;
+        let admins = keyset.admins.iter().map(|admin| admin.key);
+        if admins.chain(keyset.orchestrators.iter().map(|node| node.key)).any(|key| key == args.key) {
+            return Err(CliError::invalid("this key is an admin's or an orchestrator's, so a role would not limit it"));
+        }
+        if session.operator.people().await?.iter().any(|other| other.name == args.name && other.key != args.key) {
+            return Err(CliError::invalid(format!("a person with another key is already called {:?}", args.name))
+                .hint("Choose another name, or run `nuthatch person remove` first."));
+        }
+        let expires = session.env().clock.now().plus_secs(args.expires.as_secs());
+        let person =
+            Person { key: args.key, name: args.name.clone(), role: Some(role), expires, more: Default::default() };
+        session.operator.submit(vec![Payload::Person(person.clone())]).await?;
+        Ok(person)
+    })
+    .await?;
+    output.result(Listed::of(&person), || {
+        format!("{} has the role {} until {}.", text::safe(&person.name), role(&person), human::time(person.expires))
+    });
+    Ok(())
+}
+
+/// Take away a person's role.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Removed<'_>>("\
+Example:
+  nuthatch person remove ada"))]
+pub struct RemoveArgs {
+    /// The person's name, or a prefix of their key.
+    person: String,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Removed<'a> {
+    name: &'a str,
+    key: String,
+}
+
+async fn remove(args: RemoveArgs, output: Output) -> Result<(), CliError> {
+    let person = OperatorSession::with(&args.home, async |session| {
+        let (all, list) = (session.operator.people().await?, "nuthatch person list");
+        let person = choose::choose(&all, &args.person, "person", list, |it| &it.name, |it| it.key.to_string())?;
+        session.operator.submit(vec![Payload::Person(Person { role: None, ..person.clone() })]).await?;
+        Ok(person.clone())
+    })
+    .await?;
+    output.result(Removed { name: &person.name, key: person.key.to_string() }, || {
+        format!("Removed the role of {}. Their pending orders will not be carried out.", text::safe(&person.name))
+    });
+    Ok(())
+}
+
+/// List the people who have a role.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Listing<'_>>("\
+Example:
+  nuthatch person list"))]
+pub struct ListArgs {
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Listing<'a> {
+    people: Vec<Listed<'a>>,
+}
+
+async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
+    let mut all = OperatorSession::with(&args.home, async |session| Ok(session.operator.people().await?)).await?;
+    all.sort_by(|one, other| one.name.cmp(&other.name));
+    output.result(Listing { people: all.iter().map(Listed::of).collect() }, || {
+        if all.is_empty() {
+            return "Nobody has a role. To see the admins, run `nuthatch admin list`.".into();
+        }
+        let mut rows = vec![["NAME", "KEY", "ROLE", "EXPIRES"].map(String::from).to_vec()];
+        rows.extend(all.iter().map(|it| vec![it.name.clone(), it.key.short(), role(it), human::time(it.expires)]));
+        human::columns(&rows, &[])
+    });
+    Ok(())
+}
+
+/// A person's role in words.
+pub fn role(person: &Person) -> String {
+    match person.role {
+        Some(Role::Viewer) => "viewer".into(),
+        Some(Role::Operator) => "operator".into(),
+        Some(Role::Owner(client)) => format!("owner of {}", client.short()),
+        None => "without a role".into(),
+    }
+}

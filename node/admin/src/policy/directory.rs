@@ -1,0 +1,196 @@
+//! `policy apply` and `policy export`, which keep all policies in a directory, for example under version control.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use control::policy::{self, Policies};
+use node_host::human;
+use node_session::{
+    error::CliError,
+    lookup::{choose, choose::Preview, selectors::Names},
+    options::args::HomeArgs,
+    render::policy_text,
+    session::OperatorSession,
+    terminal::{input, json_help, output::Output},
+};
+use protocol::failure::Failure;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{
+    amendment::{AmendArgs, AmendReport, Amendment},
+    warnings,
+};
+
+/// Replace all policies with the files in a directory.
+///
+/// The directory holds cluster.toml, domain/NAME.toml, tag/NAME.toml and client/NAME.toml, as written by `policy
+/// export`. All files are applied as one revision. A policy that has no file is removed, which requires --yes.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<AmendReport>("\
+Example:
+  nuthatch policy apply policies --dry-run"))]
+pub struct ApplyArgs {
+    /// The directory to read.
+    dir: PathBuf,
+    /// Remove the policies that have no file in the directory.
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    amend: AmendArgs,
+}
+
+/// Write all policies to a directory, one TOML file each.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Preview<ExportReport>>("\
+Example:
+  nuthatch policy export policies"))]
+pub struct ExportArgs {
+    /// The directory to write.
+    dir: PathBuf,
+    /// Replace or remove existing policy files that differ from the cluster's policies.
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ExportReport {
+    acted: bool,
+    number: u64,
+    files: Vec<String>,
+}
+
+const KINDS: [&str; 3] = ["domain", "tag", "client"];
+
+/// The relative path of the file for the policy `who`.
+pub(super) fn file_of(who: &str) -> PathBuf {
+    let escaped = |name: &str| name.replace('%', "%25").replace('/', "%2F");
+    who.split_once(':')
+        .map_or_else(|| "cluster.toml".into(), |(kind, name)| format!("{kind}/{}.toml", escaped(name)).into())
+}
+
+/// Lists the policy files in a directory, each with its selector. A TOML file at any other path is an error.
+///
+/// A file that looks like a policy but is skipped because of its name is added to `skipped`.
+fn files_in(dir: &Path, skipped: &mut Vec<String>) -> Result<Vec<(PathBuf, String)>, CliError> {
+    let list = |dir: &Path| {
+        let paths: io::Result<Vec<PathBuf>> =
+            fs::read_dir(dir).and_then(|all| all.map(|entry| Ok(entry?.path())).collect());
+        paths.map_err(|error| CliError::file("read", dir, &error))
+    };
+    let (mut found, mut all) = (Vec::new(), list(dir)?);
+    let is_hidden = |path: &Path| path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
+    for below in all.clone().iter().filter(|path| path.is_dir() && !is_hidden(path)) {
+        all.extend(list(below)?);
+    }
+    all.sort();
+    for path in all {
+        let within = path.strip_prefix(dir).unwrap_or(&path).to_string_lossy().into_owned();
+        let Some((name, _)) = within.rsplit_once('.').filter(|(_, ending)| ending.eq_ignore_ascii_case("toml")) else {
+            let is_among_policies = within.split_once('/').is_some_and(|(kind, _)| KINDS.contains(&kind));
+            if !is_hidden(&path) && (is_among_policies || within.to_lowercase().contains(".toml")) {
+                skipped.push(format!("{} was skipped, because its name does not end in .toml.", path.display()));
+            }
+            continue;
+        };
+        if within.starts_with('.') {
+            continue;
+        }
+        let who = match name.split_once('/') {
+            None if name == "cluster" => name.to_owned(),
+            Some((kind, name)) if KINDS.contains(&kind) => {
+                format!("{kind}:{}", name.replace("%2F", "/").replace("%25", "%"))
+            }
+            _ => {
+                return Err(CliError::invalid(format!("{} is not a valid path for a policy file", path.display()))
+                    .hint("Use cluster.toml, domain/NAME.toml, tag/NAME.toml or client/NAME.toml."));
+            }
+        };
+        found.push((path, who));
+    }
+    Ok(found)
+}
+
+pub async fn apply(args: ApplyArgs, output: Output) -> Result<(), CliError> {
+    OperatorSession::with(&args.amend.home, async |session| apply_files(session, &args, output).await).await
+}
+
+async fn apply_files(session: &OperatorSession, args: &ApplyArgs, output: Output) -> Result<(), CliError> {
+    let mut skipped = Vec::new();
+    let (files, amendment) = (files_in(&args.dir, &mut skipped)?, Amendment::begin(session, &args.amend).await?);
+    warnings::report(&skipped, output);
+    // If the current policies cannot be read, they are lost, and applying the files repairs that.
+    let (mut policies, before) = (Policies::new(), session.operator.policies().await.unwrap_or_default().1);
+    for (path, who) in files {
+        let wrong = |why: String| CliError::invalid(format!("{}: {why}", path.display()));
+        let selector = amendment.names.parse(&who).await.map_err(|error| wrong(error.message))?;
+        let layer = policy_text::read(&input::read_list(&path)?).map_err(wrong)?;
+        policy::check(&selector, &layer, before.get(&selector)).map_err(wrong)?;
+        if policies.insert(selector, layer).is_some() {
+            return Err(wrong("another file defines the same policy".into()));
+        }
+    }
+    if args.yes || args.amend.dry_run {
+        return amendment.replace(policies, output).await;
+    }
+    let keeps_all = |now: &Policies| match now.keys().filter(|selector| !policies.contains_key(selector)).count() {
+        0 => Ok(policies.clone()),
+        count => Err(Failure::invalid(format!(
+            "{} has no file for {count} of the current policies, which would be removed: preview the change with \
+             --dry-run, then add --yes",
+            args.dir.display()
+        ))),
+    };
+    amendment.of_all(keeps_all, output).await
+}
+
+pub async fn export(args: ExportArgs, output: Output) -> Result<(), CliError> {
+    OperatorSession::with(&args.home, async |session| export_files(session, &args, output).await).await
+}
+
+async fn export_files(session: &OperatorSession, args: &ExportArgs, output: Output) -> Result<(), CliError> {
+    let ((number, policies), names) = (session.operator.policies().await?, Names::new(session));
+    let mut wanted = Vec::new();
+    for (selector, layer) in &policies {
+        wanted.push((args.dir.join(file_of(&names.show(selector).await)), layer));
+    }
+    let there = if args.dir.exists() { files_in(&args.dir, &mut Vec::new())? } else { Vec::new() };
+    let (mut stale, mut same) = (Vec::new(), Vec::new());
+    for (path, _) in there {
+        let layer = input::read_list(&path).ok().and_then(|text| policy_text::read(&text).ok());
+        // A file with the same settings is left alone, so that it keeps its comments.
+        if wanted.iter().any(|(file, now)| *file == path && Some(*now) == layer.as_ref()) {
+            same.push(path)
+        } else {
+            stale.push(path)
+        }
+    }
+    let files = wanted.iter().map(|(path, _)| path.to_string_lossy().into_owned()).collect();
+    let report = ExportReport { acted: true, number, files };
+    let verb = |path: &PathBuf| if wanted.iter().any(|(file, _)| file == path) { "replace" } else { "remove" };
+    let would: Vec<String> = stale.iter().map(|path| format!("{} {}", verb(path), path.display())).collect();
+    if !choose::decided(output, args.yes || stale.is_empty(), &would, &report) {
+        return Ok(());
+    }
+    for (path, layer) in wanted.iter().filter(|(path, _)| !same.contains(path)) {
+        replace(path, &policy_text::write(layer)).map_err(|error| CliError::file("write", path, &error))?;
+    }
+    for path in stale.iter().filter(|path| verb(path) == "remove") {
+        fs::remove_file(path).map_err(|error| CliError::file("remove", path, &error))?;
+    }
+    let files = human::counted(wanted.len() as u64, "file");
+    output.result(report, || format!("Exported policy revision {number} to {} ({files}).", args.dir.display()));
+    Ok(())
+}
+
+fn replace(path: &Path, text: &str) -> io::Result<()> {
+    let dir = path.parent().unwrap_or(path);
+    fs::create_dir_all(dir)?;
+    let mut temporary = tempfile::NamedTempFile::new_in(dir)?;
+    io::Write::write_all(&mut temporary, text.as_bytes())?;
+    Ok(temporary.persist(path).map(drop)?)
+}

@@ -1,0 +1,63 @@
+//! `policy edit`, which opens one policy in a text editor.
+
+use std::io::Write as _;
+
+use node_session::{
+    error::CliError,
+    render::policy_text,
+    session::OperatorSession,
+    terminal::{input, json_help, output::Output},
+};
+use protocol::{failure::Failure, record::Layer};
+
+use super::amendment::{AmendArgs, AmendReport, Amendment};
+
+/// The comment at the top of the file that is edited.
+const HEADER: &str = "# `nuthatch policy fields` lists the fields. For a list, write FIELD.add, FIELD.remove or \
+                      FIELD.only = [..].\n";
+
+/// Edit a policy in a text editor.
+///
+/// The editor is $VISUAL, $EDITOR or vi. If the change fails, your edits are kept in a temporary file.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<AmendReport>("\
+Example:
+  nuthatch policy edit tag:laptop"))]
+pub struct Args {
+    /// The policy to edit: cluster, domain:NAME, tag:NAME or client:NAME.
+    #[arg(value_name = "WHO")]
+    who: String,
+    #[command(flatten)]
+    amend: AmendArgs,
+}
+
+pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
+    OperatorSession::with(&args.amend.home, async |session| edit(session, &args, output).await).await
+}
+
+async fn edit(session: &OperatorSession, args: &Args, output: Output) -> Result<(), CliError> {
+    let amendment = Amendment::begin(session, &args.amend).await?;
+    let who = amendment.names.parse(&args.who).await?;
+    let shown = session.operator.policies().await?.1.remove(&who).unwrap_or_default();
+    let create_file = || {
+        let (mut file, path) = tempfile::Builder::new().prefix("policy-").suffix(".toml").tempfile()?.keep()?;
+        write!(file, "{HEADER}{}", policy_text::write(&shown)).map(|()| path)
+    };
+    let path = create_file().map_err(|error| CliError::file("create a file in", &std::env::temp_dir(), &error))?;
+    let done = async {
+        let mut editor = tokio::process::Command::new("sh");
+        let ended = editor.args(["-c", r#"exec ${VISUAL:-${EDITOR:-vi}} "$0""#]).arg(&path).status().await;
+        if !ended.is_ok_and(|ended| ended.success()) {
+            return Err(CliError::cancelled("the editor failed; nothing was changed"));
+        }
+        let written = policy_text::read(&input::read_list(&path)?).map_err(CliError::invalid)?;
+        let change = |layer: &mut Layer| match std::mem::replace(layer, written.clone()) {
+            now if now == shown || now == written => Ok(()),
+            _ => Err(Failure::invalid("someone else changed this policy while you edited it; nothing was changed")),
+        };
+        amendment.of_one(&who, change, output).await
+    };
+    done.await.map_err(|error| error.hint(format!("Your edits are saved in {}.", path.display())))?;
+    let _ = std::fs::remove_file(path);
+    Ok(())
+}

@@ -1,0 +1,56 @@
+//! `policy fields`, which lists the fields that a policy can set.
+
+use control::policy::{FIELDS, Field, Scope};
+use node_session::terminal::{json_help, output::Output};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// List the fields that a policy can set, with their defaults.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Example:
+  nuthatch policy fields"))]
+pub struct Args {}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    fields: Vec<FieldReport>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct FieldReport {
+    name: &'static str,
+    list: bool,
+    for_paths: bool,
+    default: &'static [&'static str],
+    about: &'static str,
+}
+
+pub fn run(output: Output) {
+    let fields = FIELDS.iter().map(|field| FieldReport {
+        name: field.name,
+        list: field.is_list,
+        for_paths: field.scope == Scope::Path,
+        default: field.default,
+        about: field.about(),
+    });
+    output.result(Report { fields: fields.collect() }, || FIELDS.iter().map(describe).collect());
+}
+
+fn describe(field: &Field) -> String {
+    let traits = match (field.is_list, field.scope == Scope::Path) {
+        (true, true) => " (list; can be set per path)",
+        (true, false) => " (list)",
+        (false, true) => " (can be set per path)",
+        (false, false) => "",
+    };
+    let mut text = format!("{}{traits}\n    {}\n", field.name, field.about());
+    let aliases = field.aliases();
+    if !aliases.is_empty() {
+        text += &format!("    Also accepted as: {}\n", aliases.join(", "));
+    }
+    if !field.default.is_empty() {
+        text += &format!("    Default: {}\n", field.default.join(" "));
+    }
+    text
+}

@@ -1,0 +1,156 @@
+//! `policy history`, `policy diff` and `policy rollback`, which work with past revisions of the policies.
+
+use control::policy::Policies;
+use node_host::{human, text};
+use node_session::{
+    error::CliError,
+    lookup::selectors::Names,
+    options::args::HomeArgs,
+    session::OperatorSession,
+    terminal::{json_help, output::Output},
+};
+use protocol::{ids::PublicKey, time::UnixMillis};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::amendment::{AmendArgs, AmendReport, Amendment, Difference, differences, differences_text};
+
+/// List the policy revisions, with their time, author and message.
+///
+/// The last 256 revisions are kept. The history starts again after `nuthatch cluster rebuild`.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<HistoryReport>("\
+Example:
+  nuthatch policy history"))]
+pub struct HistoryArgs {
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct HistoryReport {
+    changes: Vec<RevisionReport>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub struct RevisionReport {
+    pub number: u64,
+    pub at_ms: u64,
+    pub by: String,
+    pub message: String,
+}
+
+/// Lists the revisions, oldest first.
+pub async fn revisions(session: &OperatorSession) -> Result<Vec<RevisionReport>, CliError> {
+    let (amendments, (_, keyset)) = (session.operator.amendments().await?, session.operator.keyset().await?);
+    let author = |key: PublicKey| match keyset.admins.iter().find(|admin| admin.key == key) {
+        Some(admin) => admin.name.clone(),
+        None => format!("{} (no admin)", key.short()),
+    };
+    let changes = amendments.into_iter().map(|(amendment, index)| RevisionReport {
+        number: index.number,
+        at_ms: amendment.at.0,
+        by: author(amendment.index.head.author),
+        message: index.message,
+    });
+    Ok(changes.collect())
+}
+
+pub async fn history(args: HistoryArgs, output: Output) -> Result<(), CliError> {
+    let report = HistoryReport { changes: OperatorSession::with(&args.home, revisions).await? };
+    output.result(&report, || {
+        if report.changes.is_empty() {
+            return "No policy changes are recorded.".into();
+        }
+        let mut rows = vec![["REVISION", "TIME", "AUTHOR", "MESSAGE"].map(String::from).to_vec()];
+        rows.extend(report.changes.iter().map(|RevisionReport { number, at_ms, by, message }| {
+            vec![number.to_string(), human::time(UnixMillis(*at_ms)), text::safe(by).into(), text::safe(message).into()]
+        }));
+        human::columns(&rows, &[0])
+    });
+    Ok(())
+}
+
+/// Show the differences between two policy revisions.
+///
+/// Without arguments, this shows the most recent change.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<DiffReport>("\
+Examples:
+  nuthatch policy diff
+  nuthatch policy diff 3 7"))]
+pub struct DiffArgs {
+    /// The old revision, from `policy history`. Revision 0 has no policies. Default: the previous revision.
+    from: Option<u64>,
+    /// The new revision. Default: the current revision.
+    to: Option<u64>,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct DiffReport {
+    from: u64,
+    to: u64,
+    changes: Vec<Difference>,
+}
+
+pub async fn diff(args: DiffArgs, output: Output) -> Result<(), CliError> {
+    let report = OperatorSession::with(&args.home, async |session| {
+        let (to, after) = match args.to {
+            Some(to) => (to, revision(session, to).await?.0),
+            None => session.operator.policies().await?,
+        };
+        let from = args.from.unwrap_or(to.saturating_sub(1));
+        let changes = differences(&Names::new(session), &revision(session, from).await?.0, &after).await;
+        Ok(DiffReport { from, to, changes })
+    })
+    .await?;
+    let DiffReport { from, to, changes } = &report;
+    output.result(&report, || match changes.is_empty() {
+        true => format!("Revisions {from} and {to} are identical."),
+        false => format!("Changes from revision {from} to {to}:\n{}", differences_text(changes)),
+    });
+    Ok(())
+}
+
+/// Restore the policies of an earlier revision.
+///
+/// A rollback creates a new revision, so you can undo it with another rollback.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<AmendReport>("\
+Example:
+  nuthatch policy rollback 3 --dry-run"))]
+pub struct RollbackArgs {
+    /// The revision to restore, from `policy history`. Revision 0 has no policies.
+    #[arg(value_name = "REVISION")]
+    number: u64,
+    #[command(flatten)]
+    amend: AmendArgs,
+}
+
+pub async fn rollback(args: RollbackArgs, output: Output) -> Result<(), CliError> {
+    OperatorSession::with(&args.amend.home, async |session| {
+        let amendment = Amendment::begin(session, &args.amend).await?;
+        let (policies, author) = revision(session, args.number).await?;
+        let (_, keyset) = session.operator.keyset().await?;
+        // Without this check, an orchestrator could forge the policies that an admin is about to sign.
+        if author.is_some_and(|author| keyset.admins.iter().all(|admin| admin.key != author)) {
+            let message = format!("policy revision {} was not signed by a current admin", args.number);
+            return Err(CliError::invalid(message)
+                .hint("Review it with `nuthatch policy diff`, and repeat its settings with `nuthatch policy set`."));
+        }
+        amendment.replace(policies, output).await
+    })
+    .await
+}
+
+/// Returns the policies of a revision, and the key that signed them.
+pub async fn revision(session: &OperatorSession, number: u64) -> Result<(Policies, Option<PublicKey>), CliError> {
+    match session.operator.amendments().await?.iter().rfind(|(_, index)| index.number == number) {
+        Some((amendment, index)) => Ok((session.operator.policies_of(index).await?, Some(amendment.index.head.author))),
+        None if number == 0 => Ok((Policies::new(), None)),
+        None => Err(CliError::not_found(format!("policy revision {number} is not in the history"))
+            .hint("`nuthatch policy history` lists the available revisions.")),
+    }
+}

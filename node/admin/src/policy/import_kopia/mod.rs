@@ -1,0 +1,107 @@
+//! `policy import-kopia`, which converts the output of `kopia policy export` to policy files.
+
+#[cfg(test)]
+mod tests;
+
+use std::{fs, path::PathBuf};
+
+use control::policy;
+use node_formats::kopia_policy::{convert::Converted, export::Export, findings::Finding};
+use node_host::{human, text};
+use node_session::{
+    error::CliError,
+    render::policy_text,
+    terminal::{
+        input, json_help,
+        output::{Output, write_new},
+    },
+};
+use protocol::record::Selector;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::directory::file_of;
+
+/// Convert Kopia's policies to policy files.
+///
+/// FILE is the output of `kopia policy export`. The global policy becomes cluster.toml, and the policies of each host
+/// become client/HOST.toml. Settings that have no equivalent or that work differently are listed, and are repeated as
+/// comments in the files. The cluster is not changed until you run `policy apply`.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Example:
+  kopia policy export --to-file kopia.json
+  nuthatch policy import-kopia kopia.json --output policies
+  nuthatch policy apply policies --dry-run"))]
+pub struct Args {
+    /// Kopia's policies, in JSON.
+    file: PathBuf,
+    /// The directory to write. Existing files are never replaced.
+    #[arg(long, value_name = "DIR", default_value = "kopia-policies")]
+    output: PathBuf,
+    /// Write each host's policy as tag/HOST.toml, which can be applied before the machine has enrolled.
+    #[arg(long)]
+    as_tags: bool,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    /// The number of Kopia's policies.
+    policies: usize,
+    files: Vec<String>,
+    findings: Vec<Finding>,
+}
+
+pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
+    let export = Export::parse(&input::read_long(&args.file)?).map_err(|why| {
+        CliError::invalid(format!("{} is not an export of Kopia's policies: {why}", args.file.display()))
+            .hint("Create the file with `kopia policy export --to-file FILE`.")
+    })?;
+    let (mut files, mut findings) = (Vec::new(), Vec::new());
+    for converted in convert::convert(&export) {
+        let kind = if args.as_tags { "tag" } else { "client" };
+        let who = converted.host.as_ref().map_or_else(|| "cluster".into(), |host| format!("{kind}:{host}"));
+        let path = args.output.join(file_of(&who));
+        let toml = render(&converted).map_err(|why| CliError::invalid(format!("cannot convert {who}: {why}")))?;
+        if path.symlink_metadata().is_ok() {
+            return Err(CliError::invalid(format!("{} already exists", path.display()))
+                .hint("Choose another directory with --output."));
+        }
+        files.push((path, toml));
+        findings.extend(converted.findings.0);
+    }
+    for (path, toml) in &files {
+        let directory = path.parent().unwrap_or(&args.output);
+        fs::create_dir_all(directory).map_err(|error| CliError::file("create", directory, &error))?;
+        write_new(path, toml)?;
+    }
+    let files = files.iter().map(|(path, _)| path.to_string_lossy().into_owned()).collect();
+    let report = Report { policies: export.0.len(), files, findings };
+    output.result(&report, || summary(&report, args));
+    Ok(())
+}
+
+/// The text of a policy file, after the checks that `policy apply` makes.
+fn render(converted: &Converted) -> Result<String, String> {
+    let layer = policy::normalize(converted.layer.clone())?;
+    policy::check(&Selector::Cluster, &layer, None)?;
+    let comments = converted.findings.0.iter().map(|finding| {
+        format!("# {}\n", text::safe(&format!("{}, {}: {}", finding.target, finding.setting, finding.message)))
+    });
+    Ok(format!("# Converted from Kopia's policies.\n{}\n{}", comments.collect::<String>(), policy_text::write(&layer)))
+}
+
+fn summary(report: &Report, args: &Args) -> String {
+    let directory = &args.output;
+    let files = human::counted(report.files.len() as u64, "policy file");
+    let mut lines = vec![format!("Wrote {files} to {}. Review these differences:", text::safe_path(directory))];
+    for findings in report.findings.chunk_by(|one, next| one.target == next.target) {
+        lines.push(format!("\n{}", text::safe(&findings[0].target)));
+        lines.extend(findings.iter().map(|it| format!("  {}: {}", text::safe(&it.setting), text::safe(&it.message))));
+    }
+    lines.push(format!("\nNext: nuthatch policy apply {} --dry-run", text::word(&directory.to_string_lossy())));
+    if !args.as_tags && report.files.len() > 1 {
+        lines.push("That needs the machines enrolled under these names. If they are not yet, use --as-tags.".into());
+    }
+    lines.join("\n")
+}

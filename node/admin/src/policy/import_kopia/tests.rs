@@ -1,0 +1,212 @@
+//! The JSON in these tests was written to match the source code of Kopia 0.23. No real Kopia produced it.
+
+use std::path::Path;
+
+use control::policy::{Layers, Resolved};
+use node_formats::kopia_policy::{convert::convert, export::Export};
+use node_session::render::policy_text;
+use protocol::record::Selector;
+use repo::Rules;
+use serde_json::{Value, json};
+
+use super::render;
+
+/// The converted policies of the host `web`, read back from their files, and all findings.
+struct Outcome {
+    layers: Layers,
+    findings: Vec<String>,
+}
+
+impl Outcome {
+    fn of(export: &Value) -> Self {
+        let (mut layers, mut findings) = (Layers::default(), Vec::new());
+        for converted in convert(&Export::parse(&export.to_string()).unwrap()) {
+            let layer = policy_text::read(&render(&converted).unwrap()).unwrap();
+            match converted.host.as_deref() {
+                None => layers.layers.push((Selector::Cluster, layer)),
+                Some("web") => layers.layers.push((Selector::Tag("web".into()), layer)),
+                Some(_) => {}
+            }
+            findings
+                .extend(converted.findings.0.iter().map(|it| format!("{} {}: {}", it.target, it.setting, it.message)));
+        }
+        Self { layers, findings }
+    }
+
+    fn field(&self, name: &str) -> String {
+        self.layers.resolve().texts(name).join(",")
+    }
+
+    fn at(&self, path: &str) -> Resolved {
+        self.layers.resolve_at(Path::new(path))
+    }
+
+    /// Whether a backup of `source` leaves out the file at `path`.
+    fn excludes(&self, source: &str, path: &str) -> bool {
+        let rules =
+            |place: &Path| Rules { patterns: self.layers.resolve_at(place).values().exclude, ..Rules::default() };
+        let places = [Path::new("/").to_owned()].into_iter().chain(self.layers.paths());
+        let all = Rules { places: places.map(|place| (place.clone(), rules(&place))).collect(), ..Rules::default() };
+        all.pattern_on(Path::new(source), Path::new(path), false).unwrap().is_some_and(|(excludes, _)| excludes)
+    }
+
+    #[track_caller]
+    fn reports(&self, start: &str) {
+        assert!(self.findings.iter().any(|finding| finding.starts_with(start)), "{start}: {:#?}", self.findings);
+    }
+}
+
+#[test]
+fn the_policy_of_a_new_repository_converts_without_unsupported_settings() {
+    let outcome = Outcome::of(&json!({ "(global)": {
+        "retention": {
+            "keepLatest": 10, "keepHourly": 48, "keepDaily": 7, "keepWeekly": 4, "keepMonthly": 24, "keepAnnual": 3,
+            "ignoreIdenticalSnapshots": false
+        },
+        "files": { "ignoreDotFiles": [".kopiaignore"] },
+        "errorHandling": { "ignoreFileErrors": false, "ignoreDirectoryErrors": false, "ignoreUnknownTypes": true },
+        "scheduling": { "runMissed": true },
+        "compression": { "compressorName": "none" },
+        "metadataCompression": { "compressorName": "zstd-fastest" },
+        "splitter": {},
+        "actions": {},
+        "osSnapshots": { "volumeShadowCopy": { "enable": 0 } },
+        "logging": {
+            "directories": { "snapshotted": 5, "ignored": 5 },
+            "entries": { "snapshotted": 0, "ignored": 5, "cacheHit": 0, "cacheMiss": 0 }
+        },
+        "upload": { "maxParallelSnapshots": 1, "parallelUploadAboveSize": 2_147_483_648_u64 }
+    }}));
+    let fields = ["keep_last", "keep_hourly", "keep_yearly", "ignore_file_names", "file_errors", "schedule"];
+    assert_eq!(fields.map(|name| outcome.field(name)), ["10", "48", "3", ".kopiaignore", "fail", "daily"]);
+    assert_eq!(outcome.findings.len(), 2, "{:#?}", outcome.findings);
+    outcome.reports("(global) scheduling: There is no schedule");
+    outcome.reports("(global) sources");
+}
+
+#[test]
+fn a_host_keeps_at_least_what_each_of_its_policies_kept() {
+    let outcome = Outcome::of(&json!({
+        "(global)": { "retention": { "keepDaily": 14 } },
+        "root@web:/etc": { "retention": { "keepDaily": 2, "keepAnnual": 10 } },
+        "ada@web": { "retention": { "keepWeekly": 52 } },
+        "root@db:/srv": { "retention": { "keepDaily": 365 } },
+    }));
+    let fields = ["keep_daily", "keep_weekly", "keep_monthly", "keep_yearly"];
+    assert_eq!(fields.map(|name| outcome.field(name)), ["14", "52", "24", "10"]);
+    outcome.reports("root@web:/etc retention");
+}
+
+#[test]
+fn retention_without_any_count_keeps_everything() {
+    let zeros = json!({
+        "keepLatest": 0, "keepHourly": 0, "keepDaily": 0, "keepWeekly": 0, "keepMonthly": 0, "keepAnnual": 0
+    });
+    for policy in [json!({ "retention": zeros }), json!({ "noParent": true })] {
+        assert_eq!(Outcome::of(&json!({ "root@web:/etc": policy })).field("keep_last"), "unlimited");
+    }
+}
+
+#[test]
+fn the_schedules_of_a_host_are_combined() {
+    let outcome = Outcome::of(&json!({
+        "(global)": { "scheduling": { "timeOfDay": [{ "hour": 2, "min": 5 }] } },
+        "root@web:/etc": { "scheduling": { "intervalSeconds": 14_400 } },
+        "root@web:/srv": { "scheduling": { "cron": ["0 12 * * 1-5 # at noon", "0 0 L * *"] } },
+        "root@web:/dump": { "scheduling": { "manual": true } },
+    }));
+    assert_eq!(outcome.field("schedule"), "02:05; cron 0 12 * * 1-5; every 4h");
+    assert_eq!(outcome.field("sources"), "/etc,/srv");
+    outcome.reports("root@web:/srv scheduling: \"cron 0 0 L * *\" was left out");
+    outcome.reports("root@web:/dump scheduling.manual");
+    outcome.reports("@web sources: Only the paths");
+    let manual = Outcome::of(&json!({ "root@web:/etc": { "scheduling": { "manual": true } } }));
+    assert_eq!([manual.field("schedule"), manual.field("sources")], ["manual", "/etc"]);
+}
+
+#[test]
+fn ignore_rules_are_anchored_at_their_source_and_replace_inherited_ones() {
+    let outcome = Outcome::of(&json!({
+        "(global)": { "files": { "ignore": ["*.tmp", "/build"] } },
+        "root@web:/srv/a [1]": {},
+        "root@web:/home": { "files": { "ignore": ["*.iso", "!keep.iso", "ada/junk", "{a,b}", "#*"] } },
+        "root@web:/home/bob": { "files": { "ignore": ["bob", "/mail"], "maxFileSize": 1000 } },
+    }));
+    for (source, path, is_excluded) in [
+        ("/srv/a [1]", "/srv/a [1]/x/y.tmp", true),
+        ("/srv/a [1]", "/srv/a [1]/build/x", true),
+        ("/srv/a [1]", "/srv/a [1]/x/build/y", false),
+        ("/home", "/home/x.tmp", false),
+        ("/home", "/home/ada/x.iso", true),
+        ("/home", "/home/ada/keep.iso", false),
+        ("/home", "/home/ada/junk", true),
+        ("/home", "/home/x/ada/junk", false),
+        ("/home", "/home/ada/.cache/x", false),
+        ("/home", "/home/a", false),
+        ("/home", "/home/{a,b}", true),
+        ("/home", "/home/#draft#", true),
+        ("/home", "/home/bob/letter", false),
+        ("/home", "/home/bob/x/bob", true),
+        ("/home", "/home/bob/mail/x", true),
+        ("/home", "/home/bob/x.iso", true),
+    ] {
+        assert_eq!(outcome.excludes(source, path), is_excluded, "{path}");
+    }
+    assert_eq!(outcome.field("sources"), "/home,/home/bob,/srv/a [1]");
+    assert_eq!(["/home", "/home/bob"].map(|path| outcome.at(path).values().largest_file), [None, Some(1000)]);
+    outcome.reports("(global) files.ignore: The rule \"/build\" was left out");
+}
+
+#[test]
+fn exclusions_that_an_admin_adds_apply_to_converted_sources() {
+    let mut outcome = Outcome::of(&json!({
+        "(global)": { "files": { "ignore": ["*.tmp"] } },
+        "root@web:/": { "files": { "ignore": ["*.iso"] } },
+        "root@web:/srv": { "files": { "ignore": ["*.log"] }, "retention": { "keepDaily": 1 } },
+    }));
+    outcome.layers.layers.insert(0, (Selector::Cluster, policy_text::read("exclude.add = [\"/store\"]").unwrap()));
+    assert_eq!(outcome.at("/").texts("exclude"), ["/var/lib/nuthatch*", "/store", "*.iso"]);
+    assert_eq!(outcome.at("/srv").texts("exclude"), ["/var/lib/nuthatch*", "/store", "*.log"]);
+}
+
+#[test]
+fn an_exception_that_cannot_be_converted_excludes_nothing() {
+    let outcome = Outcome::of(&json!({ "(global)": { "files": { "ignore": ["*.db", "!/live.db", "*.tmp"] } } }));
+    assert!(!outcome.excludes("/srv", "/srv/live.db") && outcome.excludes("/srv", "/srv/x.tmp"));
+    outcome.reports("(global) files.ignore: The exception \"!/live.db\"");
+}
+
+#[test]
+fn users_with_different_rules_for_one_path_lose_no_file() {
+    let outcome = Outcome::of(&json!({
+        "ada@web:/srv": { "files": { "ignore": ["a"] } },
+        "bob@web:/srv": { "files": { "ignore": ["b"] } },
+    }));
+    assert!(!outcome.excludes("/srv", "/srv/a") && !outcome.excludes("/srv", "/srv/b"));
+    outcome.reports("bob@web:/srv files");
+}
+
+#[test]
+fn settings_without_an_equivalent_are_listed() {
+    let outcome = Outcome::of(&json!({
+        "root@web:/srv": {
+            "actions": { "beforeSnapshotRoot": { "script": "dump --password=secret\n", "mode": "essential" } },
+            "compression": { "compressorName": "s2-default" },
+            "files": { "laterSetting": "x\nschedule = 1" },
+            "laterSection": { "enabled": true },
+        },
+        "ada@pc:C:\\Users": {},
+    }));
+    for setting in ["actions.beforeSnapshotRoot", "compression.compressorName", "files.laterSetting", "laterSection"] {
+        outcome.reports(&format!("root@web:/srv {setting}"));
+    }
+    outcome.reports("ada@pc:C:\\Users policy: The policy was not converted");
+    assert!(!outcome.findings.concat().contains("secret"));
+}
+
+#[test]
+fn other_json_is_refused() {
+    for text in ["", "[]", "{}", r#"{"retention":{}}"#, r#"{"@web":{"retention":{"keepDaily":-1}}}"#, r#"{"@web":7}"#] {
+        assert!(Export::parse(text).is_err(), "{text}");
+    }
+}

@@ -1,0 +1,97 @@
+//! `policy list` and `policy get`, which print the stored policies.
+
+use node_host::{human, text};
+use node_session::{
+    error::CliError,
+    lookup::selectors::Names,
+    options::args::HomeArgs,
+    render::policy_text,
+    session::OperatorSession,
+    terminal::{json_help, output::Output},
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// List all policies and their settings.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<ListReport>("\
+Example:
+  nuthatch policy list"))]
+pub struct ListArgs {
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ListReport {
+    number: u64,
+    policies: Vec<PolicyReport>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct PolicyReport {
+    who: String,
+    settings: Vec<String>,
+}
+
+pub async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
+    let report = OperatorSession::with(&args.home, async |session| {
+        let ((number, stored), names) = (session.operator.policies().await?, Names::new(session));
+        let mut policies = Vec::new();
+        for (selector, layer) in &stored {
+            policies.push(PolicyReport { who: names.show(selector).await, settings: policy_text::lines(layer) });
+        }
+        Ok(ListReport { number, policies })
+    })
+    .await?;
+    output.result(&report, || {
+        if report.policies.is_empty() {
+            return "No policy is set, so clients back up daily with the defaults in `nuthatch policy fields`.\n\
+                    To set one, see `nuthatch policy set --help`."
+                .into();
+        }
+        let mut rows = vec![["POLICY", "SETTINGS"].map(String::from).to_vec()];
+        for PolicyReport { who, settings } in &report.policies {
+            let labels = [who.as_str()].into_iter().chain(std::iter::repeat(""));
+            rows.extend(labels.zip(settings).map(|(who, line)| vec![text::safe(who).into(), text::safe(line).into()]));
+        }
+        human::columns(&rows, &[])
+    });
+    Ok(())
+}
+
+/// Print one policy as TOML.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<GetReport<'_>>("\
+Example:
+  nuthatch policy get tag:laptop"))]
+pub struct GetArgs {
+    /// The policy to print: cluster, domain:NAME, tag:NAME or client:NAME.
+    #[arg(value_name = "WHO")]
+    who: String,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct GetReport<'a> {
+    who: &'a str,
+    number: u64,
+    toml: &'a str,
+    settings: Vec<String>,
+}
+
+pub async fn get(args: GetArgs, output: Output) -> Result<(), CliError> {
+    let (selector, (number, mut policies)) = OperatorSession::with(&args.home, async |session| {
+        Ok((Names::new(session).parse(&args.who).await?, session.operator.policies().await?))
+    })
+    .await?;
+    let layer = policies.remove(&selector).unwrap_or_default();
+    let toml = policy_text::write(&layer);
+    let report = GetReport { who: &args.who, number, toml: &toml, settings: policy_text::lines(&layer) };
+    output.result(report, || match layer.is_empty() {
+        true => "# This policy has no settings.".into(),
+        false => toml.lines().map(|line| format!("{}\n", text::safe(line))).collect(),
+    });
+    Ok(())
+}

@@ -1,0 +1,106 @@
+//! `release status`, which shows the progress of an upgrade across the fleet.
+
+use control::policy::{Layers, Policies, version_of};
+use node_host::{human, text};
+use node_session::{
+    error::CliError,
+    options::args::HomeArgs,
+    render::cause::CauseText,
+    session::OperatorSession,
+    terminal::{json_help, output::Output},
+};
+use protocol::{
+    replicated::{Cause, ClientReport},
+    wire::ClientStatus,
+};
+use schemars::JsonSchema;
+use semver::Version;
+use serde::Serialize;
+
+/// Show the release key and each client's upgrade progress.
+///
+/// The state of an upgrade is none (no version is set by policy), waiting, done, newer (the client already has a later
+/// version) or failed.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Example:
+  nuthatch release status"))]
+pub struct Args {
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    key: Option<String>,
+    clients: Vec<ClientUpgrade>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ClientUpgrade {
+    name: String,
+    client: String,
+    has: Option<String>,
+    wanted: Option<String>,
+    state: &'static str,
+    cause: Option<CauseText>,
+}
+
+impl ClientUpgrade {
+    fn new(client: &ClientStatus, policies: &Policies) -> Self {
+        let (enrollment, report) = (&client.enrollment, client.health().and_then(|health| Some(health.report?.1)));
+        let values = Layers::of(policies, enrollment).resolve().values();
+        let wanted = values.upgrade_of(&enrollment.client);
+        let (state, cause) = progress(report.as_ref(), wanted);
+        Self {
+            name: enrollment.name.clone(),
+            client: enrollment.client.to_string(),
+            has: report.and_then(|report| version_of(&report.agent)).map(|version| version.to_string()),
+            wanted: wanted.map(Version::to_string),
+            state,
+            cause: cause.map(CauseText),
+        }
+    }
+
+    fn row(&self) -> Vec<String> {
+        let [has, wanted] = [&self.has, &self.wanted].map(|version| version.as_deref().unwrap_or("-").to_owned());
+        let state = self.cause.map_or_else(|| self.state.into(), |cause| format!("{}: {cause}", self.state));
+        vec![text::safe(&self.name).into(), has, wanted, state]
+    }
+}
+
+/// Returns the state of a client's upgrade, and the cause if it failed.
+fn progress(report: Option<&ClientReport>, wanted: Option<&Version>) -> (&'static str, Option<Cause>) {
+    let Some(wanted) = wanted else { return ("none", None) };
+    let failed = report.and_then(ClientReport::failed_upgrade).filter(|failed| failed.version == wanted.to_string());
+    match (report.and_then(|report| version_of(&report.agent)), failed) {
+        (_, Some(failed)) => ("failed", Some(failed.cause)),
+        (Some(has), _) if has == *wanted => ("done", None),
+        (Some(has), _) if has > *wanted => ("newer", None),
+        _ => ("waiting", None),
+    }
+}
+
+pub async fn run(args: &Args, output: Output) -> Result<(), CliError> {
+    let (key, policies, mut clients) = OperatorSession::with(&args.home, async |session| {
+        let operator = &session.operator;
+        Ok((operator.keyset().await?.1.release_key(), operator.policies().await?.1, operator.clients().await?))
+    })
+    .await?;
+    clients.retain(|client| !client.is_ended());
+    clients.sort_by(|one, other| one.enrollment.name.cmp(&other.enrollment.name));
+    let report = Report {
+        key: key.map(|key| key.to_string()),
+        clients: clients.iter().map(|client| ClientUpgrade::new(client, &policies)).collect(),
+    };
+    output.result(&report, || {
+        let heading = match &report.key {
+            Some(key) => format!("Release key: {key}"),
+            None => "No release key is set. Create one with `nuthatch release key`.".into(),
+        };
+        let mut rows = vec![["NAME", "INSTALLED", "WANTED", "UPGRADE"].map(String::from).to_vec()];
+        rows.extend(report.clients.iter().map(ClientUpgrade::row));
+        format!("{heading}\n\n{}", human::columns(&rows, &[]))
+    });
+    Ok(())
+}

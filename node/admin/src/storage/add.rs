@@ -1,0 +1,173 @@
+//! `storage add`, which adds a bucket to the cluster or updates a known storage.
+
+use node_host::text::word;
+use node_s3::client::PLAIN_HTTP_RISK;
+use node_session::{
+    error::CliError,
+    lookup::choose,
+    options::{args::HomeArgs, value_parsers::label},
+    session::OperatorSession,
+    storage::{
+        Added, NewStorage,
+        args::{ProvisionArgs, StoragePlaceArgs},
+        location,
+        location::Keys,
+        name_taken,
+        probe::{FindingJson, dangers},
+        storages,
+    },
+    terminal::{json_help, output::Output},
+};
+use protocol::{
+    record::{Storage, StorageFlag},
+    replicated::PruneAction,
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// Add an S3 bucket, or a prefix in one, as a storage.
+///
+/// The storage and its credential are tested first, as by `nuthatch storage check`. The credential is then encrypted to
+/// the orchestrators' keys and sent to them.
+///
+/// The credential must allow put, get and list. Pruning also needs permission to delete, on a storage that delays
+/// deletion: a versioned bucket whose versions the credential cannot delete, or the built-in storage.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report<'_>>("\
+Examples:
+  nuthatch storage add main --endpoint https://s3.example.org \\
+    --bucket backups --prefix fleet --region us-east-1 \\
+    --access-key-file access-key --secret-key-file secret-key
+  nuthatch storage add main --endpoint s3://backups/fleet --profile backup
+  nuthatch storage add main --endpoint https://minio.example.org/backups \\
+    --admin-credentials-file admin
+  nuthatch storage add main --endpoint https://10.0.0.9:9300 \\
+    --ca-file ca.pem --bucket nuthatch --credentials-file credentials
+After the storage's disk has failed and been replaced with an empty one:
+  nuthatch storage add main --endpoint https://s3.example.org \\
+    --bucket backups --credentials-file ~/.aws/credentials \\
+    --start-over --yes"))]
+pub struct Args {
+    /// A name for the storage.
+    #[arg(value_parser = label)]
+    name: String,
+    #[command(flatten)]
+    place: StoragePlaceArgs,
+    #[command(flatten)]
+    provision: ProvisionArgs,
+    /// Do not report objects in an archive storage class as damaged.
+    ///
+    /// Archived objects must be thawed before a restore, and cannot be pruned, so this turns pruning off. --adopt keeps
+    /// this setting, unless you give --allow-archive=no.
+    #[arg(long, value_name = "yes|no", num_args = 0..=1, require_equals = true, default_missing_value = "yes",
+          value_parser = node_session::settings::units::switch)]
+    allow_archive: Option<bool>,
+    /// Use the repository that already exists in the bucket, or update a storage's credential, CA or address.
+    #[arg(long)]
+    adopt: bool,
+    /// Restart an existing storage as empty, after all of its data has been permanently lost.
+    ///
+    /// Its snapshots can no longer be restored. Clients stay enrolled, and upload everything again in their next
+    /// backup.
+    #[arg(long, conflicts_with = "adopt")]
+    start_over: bool,
+    /// Carry out --start-over instead of showing a preview.
+    #[arg(long, requires = "start_over")]
+    yes: bool,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report<'a> {
+    name: &'a str,
+    repository: String,
+    warnings: Vec<String>,
+    checks: Vec<FindingJson>,
+}
+
+/// The keys in the preview of `--start-over`.
+#[derive(Serialize)]
+struct StartOver<'a> {
+    name: &'a str,
+}
+
+pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
+    let mut storage = location::read_storage(&args.place.endpoint, &args.place.options, &args.name)?;
+    let keys = Keys::read(&args.place.options, &args.provision)?;
+    let would = [
+        format!("restart the storage {:?} as empty, at {}/{}", storage.name, storage.bucket, storage.prefix),
+        "make every client upload everything again in its next backup".into(),
+        "give up all earlier snapshots, whose data exists only on what is left of the old disk".into(),
+    ];
+    if args.start_over && !choose::decided(output, args.yes, &would, StartOver { name: &storage.name }) {
+        return Ok(());
+    }
+    let added = OperatorSession::with(&args.home, async |session| {
+        // No bucket or key is created for a storage that cannot be added.
+        let may_exist = args.adopt || args.start_over;
+        if let Some(same) = storages(session).await?.iter().find(|known| known.name == args.name && !may_exist) {
+            return Err(name_taken(same));
+        }
+        let credential = keys.prepare(&mut storage, &args.place.options, output).await?;
+        let (adopt, start_over, allow_archive) = (args.adopt, args.start_over, args.allow_archive);
+        let added = NewStorage { storage, credential, adopt, start_over, allow_archive }.add(session).await?;
+        let is_archive = added.is_known && added.storage.has(StorageFlag::Archive);
+        let was_pruned = is_archive
+            && end_pruning(session, &added.storage).await.map_err(|error| {
+                error.hint(
+                    "The storage was updated, but its pruning may still be on. Run `nuthatch storage prune --disable`.",
+                )
+            })?;
+        Ok((added, was_pruned))
+    });
+    let (Added { storage, is_known, findings }, was_pruned) = added.await?;
+    let report = Report {
+        name: &storage.name,
+        repository: storage.repository.to_string(),
+        warnings: dangers(&findings).collect(),
+        checks: findings.iter().map(FindingJson::new).collect(),
+    };
+    output.result(report, || {
+        if args.start_over {
+            return format!(
+                "The storage {:?} has started over and is empty.\nEvery client uploads everything again in its next \
+                 backup. Earlier snapshots can no longer be restored.",
+                storage.name
+            );
+        }
+        if is_known {
+            return format!(
+                "Updated the storage {:?}: repository {}.\nClients receive the change automatically. If you replaced \
+                 a credential, you can disable the old one now.",
+                storage.name, storage.repository
+            );
+        }
+        format!(
+            "Added the storage {:?}: repository {}.\nNext: nuthatch domain create NAME --storage {}",
+            storage.name,
+            storage.repository,
+            word(&storage.name)
+        )
+    });
+    for danger in dangers(&findings) {
+        output.note(&format!("Note: {danger}"));
+    }
+    if was_pruned {
+        output.note("Note: Pruning of this storage is now off, because archived packs cannot be pruned.");
+    }
+    if storage.has(StorageFlag::PlainHttp) {
+        output.note(&format!("Note: {PLAIN_HTTP_RISK} Clients need nuthatch 0.2.0 or later."));
+    }
+    Ok(())
+}
+
+/// Ends a storage's weekly runs and cancels its current one. Returns whether there were any.
+async fn end_pruning(session: &OperatorSession, storage: &Storage) -> Result<bool, CliError> {
+    let state = super::prune::named(session, Some(&storage.repository.to_string())).await?;
+    let is_pruned = state.schedule.is_some() || state.domains.iter().any(|domain| domain.is_pruning);
+    if is_pruned {
+        session.operator.order_prune(storage.repository, PruneAction::Disable).await?;
+    }
+    Ok(is_pruned)
+}

@@ -1,0 +1,102 @@
+//! `storage check`, which tests the guarantees that a storage enforces.
+
+use actors::operator;
+use node_host::human;
+use node_s3::client::{Finding, Verdict};
+use node_session::{
+    error::{CliError, Exit},
+    options::{args::HomeArgs, value_parsers::label},
+    session::OperatorSession,
+    storage::{
+        args::CredentialArgs,
+        chosen,
+        probe::{FindingJson, probe},
+        read_credential, storages,
+    },
+    terminal::{json_help, output::Output},
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// The width at which a finding's consequence is wrapped, so that the table fits a common terminal.
+const WIDTH: usize = 76;
+
+/// Test whether a storage is safe to use.
+///
+/// Some S3 servers accept options that they do not enforce, so each guarantee is tested with real requests: whether
+/// written objects can be read back, whether tickets are enforced, whether the credential can delete or overwrite
+/// objects, versioning, lifecycle rules, object locks and the server's clock. The test objects are written under
+/// cluster/probe, and are deleted afterwards if the credential allows it.
+///
+/// You must supply the credential, because the orchestrators keep theirs encrypted. You can also test a new credential
+/// before you give it to them.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Examples:
+  nuthatch storage check --credentials-file ~/.aws/credentials
+  nuthatch storage check main --access-key-file access \\
+    --secret-key-file secret
+
+Each check has the verdict good, note, warning or bad. The exit code is 1 if
+any is bad, which means that the storage should not be used."))]
+pub struct Args {
+    /// The storage. Default: the only one.
+    #[arg(value_parser = label)]
+    name: Option<String>,
+    #[command(flatten)]
+    credential: CredentialArgs,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    name: String,
+    repository: String,
+    usable: bool,
+    checks: Vec<FindingJson>,
+}
+
+pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+    let credential = read_credential(&args.credential)?;
+    let session = OperatorSession::open(&args.home.path()?).await?;
+    let checked = async {
+        let storage = chosen(&storages(&session).await?, args.name.as_deref())?;
+        operator::refuse_foreign(session.env(), &storage, &credential).await?;
+        let findings = probe(session.env(), &storage, &credential).await?;
+        Ok((storage, findings))
+    };
+    let checked = checked.await;
+    let (storage, findings) = session.close(checked).await?;
+    let usable = findings.iter().all(|finding| finding.verdict < Verdict::Bad);
+    let checks = findings.iter().map(FindingJson::new).collect();
+    let report = Report { name: storage.name, repository: storage.repository.to_string(), usable, checks };
+    output.result(report, || table(&findings));
+    Ok(if usable { Exit::Success } else { Exit::Failed })
+}
+
+/// Formats each finding, with its consequence below it.
+fn table(findings: &[Finding]) -> String {
+    let mut rows = vec![["", "CHECK", "RESULT"].map(String::from).to_vec()];
+    for finding in findings {
+        let check = finding.check.replace('_', " ");
+        rows.push(vec![finding.verdict.to_string(), check, finding.found.clone()]);
+        rows.extend(wrapped(&finding.follows).into_iter().map(|line| vec![String::new(), String::new(), line]));
+    }
+    human::columns(&rows, &[])
+}
+
+/// A text in lines of at most `WIDTH` characters, as far as its words allow.
+fn wrapped(text: &str) -> Vec<String> {
+    let mut lines: Vec<String> = Vec::new();
+    for word in text.split(' ').filter(|word| !word.is_empty()) {
+        match lines.last_mut() {
+            Some(line) if line.chars().count() + 1 + word.chars().count() <= WIDTH => {
+                line.push(' ');
+                line.push_str(word);
+            }
+            _ => lines.push(word.into()),
+        }
+    }
+    lines
+}

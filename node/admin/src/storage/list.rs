@@ -1,0 +1,52 @@
+//! `storage list`, which lists the cluster's storages.
+
+use node_host::human;
+use node_session::{
+    error::CliError,
+    options::args::HomeArgs,
+    session::OperatorSession,
+    storage::{StorageJson, object, shared_names, storages},
+    terminal::{json_help, output::Output},
+};
+use protocol::record::Storage;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// List the storages.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Example:
+  nuthatch storage list"))]
+pub struct Args {
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    storages: Vec<StorageJson>,
+}
+
+pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
+    let found = OperatorSession::with(&args.home, storages).await?;
+    output.result(Report { storages: found.iter().map(object).collect() }, || {
+        if found.is_empty() {
+            return "There is no storage yet. To add one, see `nuthatch storage add --help`.".into();
+        }
+        let mut rows = vec![["NAME", "ENDPOINT", "BUCKET", "PREFIX", "REPOSITORY"].map(String::from).to_vec()];
+        rows.extend(found.iter().map(row));
+        human::columns(&rows, &[])
+    });
+    shared_names(&found).iter().for_each(|warning| output.note(warning));
+    Ok(())
+}
+
+fn row(storage: &Storage) -> Vec<String> {
+    vec![
+        storage.name.clone(),
+        storage.endpoint.clone(),
+        storage.bucket.clone(),
+        storage.prefix.clone(),
+        storage.repository.short(),
+    ]
+}

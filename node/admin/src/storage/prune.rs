@@ -1,0 +1,297 @@
+//! `storage prune`, which asks the leader to prune a storage and follows its progress.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use control::policy::percent;
+use node_host::human;
+use node_session::{
+    error::{CliError, Exit},
+    lookup::choose::choose,
+    options::args::HomeArgs,
+    session::OperatorSession,
+    storage::pruning::{StorageUsageJson, activity},
+    terminal::{
+        json_help,
+        output::{Output, say},
+    },
+};
+use protocol::{
+    ids::{DomainId, RepositoryId},
+    replicated::{PruneAction, PruneOptions, PruneTotals},
+    wire::{DomainPruning, StoragePruning},
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::usage;
+
+/// The first and the longest interval between two requests for the progress.
+const POLL_FIRST: Duration = Duration::from_millis(50);
+const POLL_MAX: Duration = Duration::from_millis(500);
+/// The interval between two lines about the same activity.
+const REPEAT: Duration = Duration::from_secs(10);
+/// A backup that waits for space and a prune that waits for that backup would block each other until its lease ends. The
+/// leader resolves this only on the built-in storage, because no other reports that it is full.
+const STUCK_BACKUPS: &str = "  If the built-in storage is full, the prune interrupts these backups in a moment. If a \
+    provider's bucket is full, stop them yourself: press Ctrl-C, or run `nuthatch schedule pause --for 1h` on each machine.";
+
+/// Delete the data that no snapshot needs any more.
+///
+/// The leader does the work while backups and restores continue. A run purges the snapshots that were forgotten more
+/// than seven days ago, repacks mostly unused packs, and deletes the unneeded objects a day later, so that running
+/// restores can finish. You can interrupt this command at any time: the run continues without it.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Examples:
+  nuthatch storage prune --dry-run
+  nuthatch storage prune --enable
+  nuthatch storage prune main --now --max-unused 0
+
+With --dry-run, the JSON is that of `storage usage`. With --enable or
+--disable, it has only `storage` and `scheduled`."))]
+pub struct Args {
+    /// The storage. Default: the only one.
+    name: Option<String>,
+    /// Only show what a run would free.
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not wait a day before deleting, and give up the uploads of interrupted backups. Running backups are still
+    /// waited for.
+    #[arg(long)]
+    now: bool,
+    /// Repack until at most this share of the stored data is unused.
+    #[arg(long, value_name = "PERCENT", default_value = "10%", value_parser = max_unused)]
+    max_unused: u8,
+    /// Prune every week from now on.
+    #[arg(long, conflicts_with_all = ["dry_run", "now", "ignore_unknown", "reindex"])]
+    enable: bool,
+    /// Stop the weekly runs, and cancel a run that has not begun to delete.
+    #[arg(long, conflicts_with_all = ["enable", "dry_run", "now", "ignore_unknown", "irreversible", "max_unused"])]
+    disable: bool,
+    /// Also rebuild the index from the packs, after deleted objects were restored.
+    #[arg(long, requires = "disable")]
+    reindex: bool,
+    /// Prune although this storage does not keep deleted objects for a while. Then a mistake, or a compromised
+    /// orchestrator, cannot be undone.
+    #[arg(long)]
+    irreversible: bool,
+    /// Also delete the data of commits in the storage that the orchestrators have no record of.
+    #[arg(long)]
+    ignore_unknown: bool,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+fn max_unused(text: &str) -> Result<u8, String> {
+    percent(&format!("{}%", text.trim().trim_end_matches('%')))
+}
+
+/// The result of a prune.
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    #[serde(flatten)]
+    storage: StorageUsageJson,
+    snapshots_purged: u64,
+    objects_deleted: u64,
+    bytes_deleted: u64,
+    bytes_copied: u64,
+    bytes_freed: u64,
+    waiting_until_ms: Option<u64>,
+}
+
+/// The result of `--enable` and `--disable`.
+#[derive(Serialize, JsonSchema)]
+struct ScheduleReport {
+    storage: String,
+    scheduled: bool,
+}
+
+/// Returns the state of the named storage, or of the only one.
+pub async fn named(session: &OperatorSession, name: Option<&str>) -> Result<StoragePruning, CliError> {
+    let all = session.operator.pruning().await?.storages;
+    match (name, &all[..]) {
+        (Some(name), _) => {
+            choose(&all, name, "storage", "nuthatch storage list", |it| &it.name, |it| it.repository.to_string())
+                .cloned()
+        }
+        (None, [only]) => Ok(only.clone()),
+        (None, []) => Err(CliError::not_found("there is no storage yet").hint("Add one: nuthatch storage add")),
+        (None, _) => {
+            Err(CliError::usage("there are several storages, so name one").hint("`nuthatch storage list` shows them."))
+        }
+    }
+}
+
+/// Asks for the state until `is_busy` holds for no domain, and prints the progress meanwhile.
+pub(super) async fn follow(
+    session: &OperatorSession,
+    repository: RepositoryId,
+    output: Output,
+    is_busy: impl Fn(&DomainPruning) -> bool,
+) -> Result<StoragePruning, CliError> {
+    let (clock, mut said) = (&session.env().clock, BTreeMap::<DomainId, (String, Duration)>::new());
+    let mut pause = POLL_FIRST;
+    loop {
+        let storage = named(session, Some(&repository.to_string())).await?;
+        if !storage.domains.iter().any(&is_busy) {
+            return Ok(storage);
+        }
+        for domain in storage.domains.iter().filter(|domain| is_busy(domain) && !output.is_json()) {
+            let Some((activity, count)) = activity(domain) else { continue };
+            let now = clock.monotonic();
+            if said
+                .get(&domain.domain)
+                .is_none_or(|(last, at)| *last != activity || !count.is_empty() && now >= *at + REPEAT)
+            {
+                say(&format!("{}: {activity}{count}", domain.name));
+                if domain.wait.is_some_and(|wait| wait.until.is_none() && wait.backups > 0) {
+                    say(STUCK_BACKUPS);
+                }
+                said.insert(domain.domain, (activity, now));
+            }
+        }
+        clock.sleep(pause).await;
+        pause = POLL_MAX.min(pause * 9 / 8);
+    }
+}
+
+/// Runs `storage prune`.
+pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+    let Args { now, irreversible, ignore_unknown, max_unused, .. } = args;
+    let options = PruneOptions { now, irreversible, ignore_unknown, max_unused };
+    OperatorSession::with(&args.home, async |session| {
+        let before = named(session, args.name.as_deref()).await?;
+        if args.dry_run {
+            return usage::show(session, before, Some(options), output).await;
+        }
+        if args.enable || args.disable {
+            return schedule(session, &args, &before, options, output).await;
+        }
+        session.operator.order_prune(before.repository, PruneAction::Run(options)).await?;
+        let is_busy = |domain: &DomainPruning| {
+            let has_failed = domain.progress.as_ref().is_some_and(|progress| progress.error.is_some());
+            domain.is_pruning && !has_failed && domain.wait.is_none_or(|wait| wait.until.is_none())
+        };
+        report(&before, &follow(session, before.repository, output, is_busy).await?, options, output)
+    })
+    .await?;
+    Ok(Exit::Success)
+}
+
+async fn schedule(
+    session: &OperatorSession,
+    args: &Args,
+    storage: &StoragePruning,
+    options: PruneOptions,
+    output: Output,
+) -> Result<(), CliError> {
+    let (operator, name) = (&session.operator, &storage.name);
+    operator
+        .order_prune(storage.repository, if args.enable { PruneAction::Enable(options) } else { PruneAction::Disable })
+        .await?;
+    if args.reindex {
+        operator.order_prune(storage.repository, PruneAction::Reindex).await?;
+        follow(session, storage.repository, output, |domain| domain.is_reindexing).await?;
+    }
+    let has_retention = operator.pruning().await?.has_retention;
+    output.result(ScheduleReport { storage: name.clone(), scheduled: args.enable }, || {
+        match (args.enable, args.reindex) {
+            (true, _) => {
+                format!("{name:?} is pruned every week from now on. `nuthatch cluster status` shows the last run.")
+            }
+            (false, false) => format!("Pruning of {name:?} is off. A run that has not begun to delete is cancelled."),
+            (false, true) => format!("Pruning of {name:?} is off, and its index was rebuilt from the packs."),
+        }
+    });
+    if args.enable && !has_retention {
+        output.note(
+            "No retention is set, so only snapshots that you forget by hand will be deleted. To set one: nuthatch \
+             policy set cluster --preset retention",
+        );
+    }
+    Ok(())
+}
+
+/// Says what a run did, what it waits for, and what stays.
+fn report(
+    before: &StoragePruning,
+    after: &StoragePruning,
+    options: PruneOptions,
+    output: Output,
+) -> Result<(), CliError> {
+    let mut sum = PruneTotals::default();
+    let (mut lines, mut problems) = (Vec::new(), Vec::new());
+    for domain in &after.domains {
+        let earlier = before.domains.iter().find(|it| it.domain == domain.domain);
+        let done = domain.totals.since(&earlier.map(|it| it.totals).unwrap_or_default());
+        sum = PruneTotals {
+            snapshots: sum.snapshots + done.snapshots,
+            objects: sum.objects + done.objects,
+            bytes_deleted: sum.bytes_deleted + done.bytes_deleted,
+            bytes_copied: sum.bytes_copied + done.bytes_copied,
+        };
+        let error = domain.progress.as_ref().and_then(|progress| progress.error.as_ref());
+        let stopped = domain.last.as_ref().and_then(|last| last.problem.as_ref()).filter(|_| !domain.is_pruning);
+        problems.extend(
+            error.map(|error| format!("in the domain {:?} it keeps failing, and is retried: {error}", domain.name)),
+        );
+        problems.extend(stopped.map(|problem| format!("in the domain {:?} it stopped: {problem}", domain.name)));
+        lines.push(domain_text(domain, done));
+    }
+    if !problems.is_empty() {
+        let freed = format!("It has freed {} so far.", human::bytes(sum.bytes_freed()));
+        let error = CliError::invalid(format!("the prune did not finish: {}", problems.join("; ")));
+        return Err(if sum.objects > 0 { error.hint(freed) } else { error });
+    }
+    let waiting = after.domains.iter().filter_map(|domain| domain.wait?.until).max();
+    let report = Report {
+        storage: StorageUsageJson::new(after),
+        snapshots_purged: sum.snapshots,
+        objects_deleted: sum.objects,
+        bytes_deleted: sum.bytes_deleted,
+        bytes_copied: sum.bytes_copied,
+        bytes_freed: sum.bytes_freed(),
+        waiting_until_ms: waiting.map(|until| until.0),
+    };
+    output.result(report, || {
+        lines.extend(after.domains.is_empty().then(|| format!("Nothing is stored in {:?} yet.", after.name)));
+        lines.extend(
+            waiting.map(|_| "The leader continues automatically. It waits so that running restores can finish.".into()),
+        );
+        if sum.objects > 0 && !options.irreversible && !after.schedule.is_some_and(|it| it.irreversible) {
+            lines.push(
+                "The storage keeps deleted objects for a while, so that a prune can be undone, and frees their space \
+                 afterwards. If you cannot wait for the space, `nuthatch node empty-trash --config FILE` on the built-in \
+                 storage, or removing the old versions at your provider, makes all recent prunes final."
+                    .into(),
+            );
+        }
+        lines.join("\n")
+    });
+    Ok(())
+}
+
+fn domain_text(domain: &DomainPruning, done: PruneTotals) -> String {
+    let (name, purged) = (&domain.name, human::counted(done.snapshots, "snapshot"));
+    let mut text = match (domain.wait.and_then(|wait| wait.until), &domain.usage) {
+        (Some(until), usage) => {
+            let bytes = usage.as_ref().map_or(0, |usage| usage.freeable);
+            format!("{name}: purged {purged}. About {} will be freed at {}.", human::bytes(bytes), human::time(until))
+        }
+        (None, _) if done.objects == 0 => format!("{name}: purged {purged}. There is nothing to delete."),
+        (None, _) => format!(
+            "{name}: purged {purged} and freed {} ({} deleted, {} repacked).",
+            human::bytes(done.bytes_freed()),
+            human::bytes(done.bytes_deleted),
+            human::bytes(done.bytes_copied)
+        ),
+    };
+    if let Some(usage) = domain.usage.as_ref().filter(|_| !domain.is_pruning) {
+        text += &format!(" It stores {}.", human::bytes(usage.stored));
+        let freeable = (usage.freeable, "can be freed by another run".to_owned());
+        for (bytes, why) in usage::remaining(usage).into_iter().chain([freeable]).filter(|(bytes, _)| *bytes > 0) {
+            text += &format!("\n  {} {why}.", human::bytes(bytes));
+        }
+    }
+    text
+}

@@ -1,0 +1,65 @@
+//! `storage remove`, which removes an unused storage from the cluster.
+
+use node_session::{
+    error::CliError,
+    lookup::{choose, choose::Preview},
+    options::args::HomeArgs,
+    session::OperatorSession,
+    storage::{among, storages},
+    terminal::{json_help, output::Output},
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// Remove a storage from the cluster.
+///
+/// This is refused while a domain, a policy or a snapshot needs the storage. No object is deleted.
+/// Without --yes, this only shows what would happen.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Preview<Report>>("\
+Example:
+  nuthatch storage remove old --yes"))]
+pub struct Args {
+    /// The storage's name or id.
+    name: String,
+    /// Remove the storage instead of showing a preview.
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    acted: bool,
+    name: String,
+    repository: String,
+}
+
+pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
+    OperatorSession::with(&args.home, async |session| {
+        let known = storages(session).await?;
+        let storage = among(&known, &args.name)?;
+        session.operator.check_storage_unused(storage).await?;
+        let (name, location) = (&storage.name, format!("{}/{}/{}", storage.endpoint, storage.bucket, storage.prefix));
+        let report = Report { acted: true, name: name.clone(), repository: storage.repository.to_string() };
+        let mut would = vec![
+            format!("stop using the storage {name:?}, so that its forgotten snapshots can no longer be undeleted"),
+            format!("leave all objects at {location}"),
+        ];
+        would.extend(
+            (known.len() == 1).then(|| "leave the cluster without a storage for its ledger backups".to_owned()),
+        );
+        if choose::decided(output, args.yes, &would, &report) {
+            session.operator.remove_storage(storage.clone()).await?;
+            output.result(report, || {
+                format!(
+                    "Removed the storage {name:?}. Disable its credential, and delete {location} when you no longer \
+                     need it."
+                )
+            });
+        }
+        Ok(())
+    })
+    .await
+}

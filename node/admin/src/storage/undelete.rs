@@ -1,0 +1,126 @@
+//! `storage undelete`, which removes recent delete markers from a versioned bucket.
+
+use env::store::StoreError;
+use node_host::{human, text::word};
+use node_s3::client::{S3Storages, UndeleteError, UndeleteStats};
+use node_session::{
+    error::{CliError, Exit},
+    lookup::{choose, choose::Preview},
+    options::{args::HomeArgs, since::SinceArgs, value_parsers::label},
+    render::trash::{amount, reindex_advice},
+    session::OperatorSession,
+    storage::{args::CredentialArgs, chosen, read_credential, storages},
+    terminal::{json_help, output::Output},
+};
+use protocol::record::StorageCredential;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// Restore objects that were deleted from a versioned bucket.
+///
+/// Removes the delete markers below the repository's domain/ and client/ that were made
+/// since TIME. This needs the credential of the bucket's owner, which may list and delete
+/// versions. For the built-in storage, use `nuthatch node restore-trash`.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Preview<Report>>("\
+Examples:
+  nuthatch storage undelete main --since 3d --credentials-file owner
+  nuthatch storage undelete main --since 2026-01-31 \\
+    --credentials-file owner --yes
+
+Exit code 3 if the bucket no longer keeps a version of some deleted objects."))]
+pub struct Args {
+    /// The storage. Default: the only one.
+    #[arg(value_parser = label)]
+    name: Option<String>,
+    #[command(flatten)]
+    since: SinceArgs,
+    /// Remove the markers instead of showing a preview.
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    credential: CredentialArgs,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    name: String,
+    acted: bool,
+    since_ms: u64,
+    markers: u64,
+    objects: u64,
+    bytes: u64,
+    expired: u64,
+}
+
+pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+    let credential = read_credential(&args.credential)?;
+    let session = OperatorSession::open(&args.home.path()?).await?;
+    let done = undelete_in(&session, &args, &credential, output).await;
+    session.close(done).await
+}
+
+async fn undelete_in(
+    session: &OperatorSession,
+    args: &Args,
+    credential: &StorageCredential,
+    output: Output,
+) -> Result<Exit, CliError> {
+    let env = session.env();
+    let since = args.since.time.resolve(env.clock.now())?;
+    let storage = chosen(&storages(session).await?, args.name.as_deref())?;
+    let s3 = S3Storages::new(env.clock.clone(), env.blocking.clone());
+    let failed = |error| explain(error, &storage.name);
+    let report = |UndeleteStats { markers, objects, bytes, expired }| Report {
+        name: storage.name.clone(),
+        acted: args.yes,
+        since_ms: since.0,
+        markers,
+        objects,
+        bytes,
+        expired,
+    };
+    let since_text = if output.is_json() { since.to_string() } else { human::time(since) };
+    let restored = |stats: UndeleteStats| format!("{} deleted since {since_text}", amount(stats.objects, stats.bytes));
+
+    // The dry run also rejects an unsuitable storage or credential before anything is changed.
+    let preview = s3.undelete(&storage, credential, since, true).await.map_err(failed)?;
+    if preview.expired > 0 {
+        let expired = human::counted(preview.expired, "deleted object");
+        output.note(&format!("Warning: {expired} cannot be restored, because the bucket keeps no old version."));
+    }
+    let would = [
+        format!("remove {}", human::counted(preview.markers, "delete marker")),
+        format!("restore {}", restored(preview)),
+    ];
+    if !choose::decided(output, args.yes, &would, report(preview)) {
+        return Ok(Exit::Success);
+    }
+
+    let stats = s3.undelete(&storage, credential, since, false).await.map_err(failed)?;
+    output.result(report(stats), || format!("Restored {}.\n{}", restored(stats), reindex_advice(&word(&storage.name))));
+    Ok(if stats.expired == 0 { Exit::Success } else { Exit::FileErrors })
+}
+
+fn explain(error: UndeleteError, name: &str) -> CliError {
+    match error {
+        UndeleteError::BuiltIn => CliError::invalid(format!(
+            "{name:?} is the built-in storage, whose trash cannot be reached over the network"
+        ))
+        .hint("On the storage's machine, run: nuthatch node restore-trash --config FILE --since TIME"),
+        UndeleteError::NotVersioned => {
+            CliError::invalid(format!("the bucket of {name:?} is not versioned, so deleted objects cannot be restored"))
+                .hint("Turn on bucket versioning to be able to undo future deletes.")
+        }
+        UndeleteError::NoMarkers => {
+            CliError::invalid(format!("the bucket of {name:?} keeps deleted objects without delete markers"))
+                .hint(format!("Restore their old versions with the provider's tools. {}", reindex_advice(&word(name))))
+        }
+        UndeleteError::Store(error @ StoreError::Refused { .. }) => CliError::from(error).hint(
+            "Give the credential of the bucket's owner. It needs s3:ListBucketVersions and s3:DeleteObjectVersion.",
+        ),
+        UndeleteError::Store(error) => error.into(),
+    }
+}

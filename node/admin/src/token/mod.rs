@@ -1,0 +1,194 @@
+//! The `token` command: listing and revoking enrollment tokens.
+
+mod create;
+
+use node_host::human;
+use node_session::{
+    create::tokens::{called, left},
+    error::{CliError, Exit},
+    lookup::{choose, choose::Preview, domain::domains},
+    options::{args::HomeArgs, value_parsers},
+    session::OperatorSession,
+    terminal::{json_help, output::Output},
+};
+use protocol::{time::UnixMillis, wire::TokenStatus};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// Create, list and revoke enrollment tokens.
+#[derive(Debug, clap::Subcommand)]
+#[allow(missing_docs, reason = "each variant's arguments carry its help")]
+pub enum Command {
+    Create(create::Args),
+    List(ListArgs),
+    Revoke(RevokeArgs),
+}
+
+/// Runs a `token` subcommand.
+pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
+    match command {
+        Command::Create(args) => create::run(args, output).await?,
+        Command::List(args) => list(args, output).await?,
+        Command::Revoke(args) => OperatorSession::with(&args.home, async |it| revoke(it, &args, output).await).await?,
+    }
+    Ok(Exit::Success)
+}
+
+/// List the tokens and how often each was used.
+///
+/// A token's state is `good`, `spent` (no uses are left), `expired` or `revoked`. The column REFUSED counts the
+/// machines that tried to enroll with a spent token.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Listing<'_>>("\
+Example:
+  nuthatch token list"))]
+pub struct ListArgs {
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Listing<'a> {
+    tokens: Vec<Listed<'a>>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Listed<'a> {
+    name: &'a str,
+    id: String,
+    domain: String,
+    uses: u32,
+    used: u32,
+    left: u32,
+    expires_ms: u64,
+    state: &'static str,
+    refused: u64,
+    refused_last_ms: Option<u64>,
+    refused_last_name: Option<&'a str>,
+}
+
+async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
+    let (mut tokens, domains, now) = OperatorSession::with(&args.home, async |session| {
+        Ok((session.operator.tokens().await?, domains(session).await?, session.env().clock.now()))
+    })
+    .await?;
+    tokens.sort_by_key(|token| (token.expires, token.token));
+    let domain = |token: &TokenStatus| {
+        let domain = domains.iter().find(|domain| domain.id == token.domain);
+        domain.map_or_else(|| token.domain.short(), |domain| domain.name.clone())
+    };
+    let listed = tokens.iter().map(|token| Listed {
+        name: &token.name,
+        id: token.token.to_string(),
+        domain: domain(token),
+        uses: token.uses,
+        used: token.redeemed,
+        left: left(token, now),
+        expires_ms: token.expires.0,
+        state: state(token, now),
+        refused: token.refused.as_ref().map_or(0, |refused| refused.count),
+        refused_last_ms: token.refused.as_ref().map(|refused| refused.last_at.0),
+        refused_last_name: token.refused.as_ref().map(|refused| refused.last_name.as_str()),
+    });
+    output.result(Listing { tokens: listed.collect() }, || {
+        if tokens.is_empty() {
+            return "There are no tokens yet. Create one with `nuthatch token create`.".into();
+        }
+        let head = ["NAME", "TOKEN", "DOMAIN", "USED", "LEFT", "EXPIRES", "STATE", "REFUSED"];
+        let mut rows = vec![head.map(String::from).to_vec()];
+        rows.extend(tokens.iter().map(|token| {
+            vec![
+                token.name.clone(),
+                token.token.short(),
+                domain(token),
+                human::count(token.redeemed.into()),
+                human::count(left(token, now).into()),
+                human::time(token.expires),
+                state(token, now).into(),
+                token.refused.as_ref().map_or_else(|| "-".into(), |refused| human::count(refused.count)),
+            ]
+        }));
+        human::columns(&rows, &[3, 4, 7])
+    });
+    for token in tokens.iter().filter(|token| !token.revoked) {
+        let Some(refused) = &token.refused else { continue };
+        output.note(&format!(
+            "Note: {} was presented {} after it was spent, most recently at {} by a machine that called itself {:?}. \
+             If that machine is not yours, the token was stolen.",
+            called(token),
+            human::counted(refused.count, "time"),
+            human::time(refused.last_at),
+            refused.last_name
+        ));
+    }
+    Ok(())
+}
+
+/// Revoke a token, so that no more machines can enroll with it.
+///
+/// Machines that have already enrolled with it are not affected. Without --yes this only shows a preview.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Preview<Revoked<'_>>>("\
+Examples:
+  nuthatch token revoke laptops
+  nuthatch token revoke 4f02 --yes --reason 'was on the old disk'"))]
+pub struct RevokeArgs {
+    /// The token's name or id prefix.
+    #[arg(value_name = "TOKEN")]
+    token: String,
+    /// Make the change instead of showing a preview.
+    #[arg(long)]
+    yes: bool,
+    /// A reason to record in the audit log.
+    #[arg(long, default_value = "", hide_default_value = true, value_parser = value_parsers::reason)]
+    reason: String,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Revoked<'a> {
+    acted: bool,
+    name: &'a str,
+    id: String,
+    used: u32,
+    left: u32,
+}
+
+async fn revoke(session: &OperatorSession, args: &RevokeArgs, output: Output) -> Result<(), CliError> {
+    let now = session.env().clock.now();
+    let tokens = session.operator.tokens().await?;
+    // Several tokens may share a name. It then refers to those that are not revoked yet.
+    let active: Vec<TokenStatus> =
+        tokens.iter().filter(|token| token.name == args.token && !token.revoked).cloned().collect();
+    let among = if active.is_empty() { &tokens } else { &active };
+    let id = |token: &TokenStatus| token.token.to_string();
+    let token = choose::choose(among, &args.token, "token", "nuthatch token list", |token| &token.name, id)?;
+    let called = called(token);
+    if token.revoked {
+        return Err(CliError::invalid(format!("{called} is already revoked")));
+    }
+    let report =
+        Revoked { acted: true, name: &token.name, id: id(token), used: token.redeemed, left: left(token, now) };
+    let would = [
+        format!("revoke {called}, which is {}, so that no more machines can enroll with it", state(token, now)),
+        format!("keep the {} that enrolled with it", human::counted(token.redeemed.into(), "machine")),
+    ];
+    if choose::decided(output, args.yes, &would, &report) {
+        session.operator.revoke_token(token.token, &args.reason).await?;
+        output.result(report, || format!("Revoked {called}."));
+    }
+    Ok(())
+}
+
+pub fn state(token: &TokenStatus, now: UnixMillis) -> &'static str {
+    if token.revoked {
+        "revoked"
+    } else if token.redeemed >= token.uses {
+        "spent"
+    } else if token.expires <= now {
+        "expired"
+    } else {
+        "good"
+    }
+}

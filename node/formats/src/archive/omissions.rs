@@ -1,0 +1,35 @@
+//! Describes the files that an export lacks.
+
+use std::path::Path;
+
+use node_host::{human, text::safe};
+use repo::{Problem, Problems};
+
+use super::Summary;
+
+/// The name of the list of missing files in an archive that is downloaded.
+pub(super) const LIST_NAME: &str = "nuthatch-missing-files.txt";
+
+/// The errors of a backup at or below `path`. Its manifest names some of its `total` errors; the rest may be anywhere.
+pub(super) fn backup_errors(named: &[Problem], total: u64, path: &Path) -> Problems {
+    let (unnamed, path) = (total.saturating_sub(named.len() as u64), path.to_string_lossy());
+    let named: Vec<Problem> = named.iter().filter(|it| Path::new(&it.path).starts_with(&*path)).cloned().collect();
+    Problems { count: unnamed + named.len() as u64, named }
+}
+
+/// The text of the list of missing files. It is empty if nothing is missing.
+pub(super) fn list(summary: &Summary) -> String {
+    let mut text = String::new();
+    for (problems, heading) in [
+        (&summary.never_saved, "could not be read when the snapshot was made, and may be missing or inconsistent"),
+        (&summary.skipped, "could not be put into this archive; a tar archive also holds devices and named pipes"),
+    ] {
+        if problems.count > 0 {
+            text += &format!("{} {heading}.\n", human::counted(problems.count, "item"));
+        }
+        for problem in &problems.named {
+            text += &format!("  {}: {}\n", safe(&problem.path), safe(&problem.reason));
+        }
+    }
+    text
+}

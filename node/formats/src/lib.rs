@@ -1,0 +1,7 @@
+//! Readers and writers of foreign formats: tar, zip, Kopia's policies and storage format 1.
+
+pub mod archive;
+pub mod dates;
+pub mod format1;
+pub mod kopia_policy;
+pub mod tar_reader;

@@ -1,0 +1,219 @@
+//! Answers lookups, listings and reads from the snapshots. Every failure is logged and becomes `EIO`.
+
+use std::{
+    ffi::OsStr,
+    os::unix::ffi::OsStrExt as _,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use actors::{snapshots::Catalog, tasks::Tasks};
+use bytes::Bytes;
+use env::Clock;
+use fuser::Errno;
+use node_host::text::safe_path;
+use protocol::{codec::blob::Blob, format::tree::What};
+use repo::{ChunkCache, FileReader, RepoError, View};
+use tokio::sync::mpsc;
+
+use super::{
+    layout::Layout,
+    lock,
+    node::{Node, Role},
+    prefetch::{FileStarted, Prefetcher},
+    readers::{Readers, SharedReader},
+};
+
+/// Entries that an open directory reads at a time: about one tree node.
+const PAGE_ENTRIES: usize = 1024;
+/// Files that wait for the prefetcher. It misses further ones, and then starts again at the current file.
+const STARTED_FILES_MAX: usize = 256;
+/// Readers and walks are dropped after about this long without use.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
+
+pub struct Tree {
+    catalog: Arc<Catalog>,
+    layout: Layout,
+    cache: ChunkCache,
+    readers: Mutex<Readers>,
+    started_files: mpsc::Sender<FileStarted>,
+    failed_requests: AtomicU64,
+    /// The kernel retries a failed read page by page, which should not repeat the warning.
+    last_warning: Mutex<String>,
+    is_stopped: AtomicBool,
+}
+
+/// A part of a directory.
+pub struct Page {
+    pub nodes: Vec<Arc<Node>>,
+    pub has_more: bool,
+    pub is_damaged: bool,
+}
+
+impl Tree {
+    /// Creates the tree, and starts its background work in `tasks`.
+    pub fn start(catalog: Arc<Catalog>, clock: Arc<dyn Clock>, tasks: &Tasks) -> Arc<Self> {
+        let (started_files, started) = mpsc::channel(STARTED_FILES_MAX);
+        let tree = Arc::new(Self {
+            layout: Layout::new(catalog.clone(), clock.clone()),
+            catalog,
+            cache: ChunkCache::default(),
+            readers: Mutex::default(),
+            started_files,
+            failed_requests: AtomicU64::new(0),
+            last_warning: Mutex::default(),
+            is_stopped: AtomicBool::new(false),
+        });
+        tasks.spawn(tree.clone().run_background(clock, started));
+        tree
+    }
+
+    async fn run_background(self: Arc<Self>, clock: Arc<dyn Clock>, mut started: mpsc::Receiver<FileStarted>) {
+        let mut prefetcher: Option<Prefetcher> = None;
+        loop {
+            let (mut period, mut is_used) = (clock.sleep(IDLE_TIMEOUT), false);
+            loop {
+                let file = tokio::select! {
+                    Some(file) = started.recv() => file,
+                    () = &mut period => break,
+                };
+                is_used = true;
+                // The read that needs the data reports the error.
+                _ = prefetcher.get_or_insert_with(|| Prefetcher::new(self.cache.clone())).follow(file).await;
+            }
+            prefetcher = prefetcher.filter(|_| is_used);
+            lock(&self.readers).drop_idle();
+        }
+    }
+
+    pub fn top(&self) -> Arc<Node> {
+        self.layout.top()
+    }
+
+    /// Ends background work, and makes the requests of programs that still use the mount fail.
+    pub fn stop(&self) {
+        self.is_stopped.store(true, Ordering::Relaxed);
+        self.layout.stop();
+    }
+
+    pub fn is_stopped(&self) -> bool {
+        self.is_stopped.load(Ordering::Relaxed)
+    }
+
+    pub fn failed_requests(&self) -> u64 {
+        self.failed_requests.load(Ordering::Relaxed)
+    }
+
+    pub async fn lookup(&self, parent: &Arc<Node>, name: &OsStr) -> Result<Option<Arc<Node>>, Errno> {
+        match (&parent.role, &parent.entry.what) {
+            (Role::Stored(source), What::Directory { content }) => {
+                let (view, path) = (self.view(parent).await?, [Blob(name.as_bytes().to_vec())]);
+                let found = view.trees.find(content.clone(), &path).await;
+                Ok(found.map_err(|error| self.failed(parent, &error))?.map(|entry| Node::stored(parent, source, entry)))
+            }
+            (Role::Unreadable(error), _) => Err(self.failed(parent, error)),
+            (Role::Top | Role::Ids | Role::Times, _) => Ok(self.layout.lookup(parent, &name.to_string_lossy()).await),
+            _ => Err(Errno::ENOTDIR),
+        }
+    }
+
+    /// Returns the nodes of a directory whose names follow `after`.
+    pub async fn list(&self, parent: &Arc<Node>, after: Option<Blob>) -> Result<Page, Errno> {
+        match (&parent.role, &parent.entry.what) {
+            (Role::Stored(source), What::Directory { content }) => {
+                let view = self.view(parent).await?;
+                let page = view.list(content.clone(), after, PAGE_ENTRIES).await;
+                let page = page.map_err(|error| self.failed(parent, &error))?;
+                Ok(Page {
+                    is_damaged: page.damage.map(|error| self.failed(parent, &error)).is_some(),
+                    nodes: page.entries.into_iter().map(|entry| Node::stored(parent, source, entry)).collect(),
+                    has_more: page.has_more,
+                })
+            }
+            (Role::Unreadable(error), _) => Err(self.failed(parent, error)),
+            (Role::Top | Role::Ids | Role::Times, _) => {
+                Ok(Page { nodes: self.layout.list(parent).await, has_more: false, is_damaged: false })
+            }
+            _ => Err(Errno::ENOTDIR),
+        }
+    }
+
+    pub async fn read(&self, node: &Arc<Node>, offset: u64, len: usize) -> Result<Bytes, Errno> {
+        let reader = self.reader(node, offset == 0).await?;
+        let mut reader = reader.lock().await;
+        let bytes = reader.read_at(offset, len).await.map_err(|error| self.failed(node, &error))?;
+        if offset + bytes.len() as u64 >= reader.size() {
+            lock(&self.readers).remove(node.key);
+        }
+        Ok(bytes)
+    }
+
+    /// Implements `SEEK_HOLE` and `SEEK_DATA`.
+    pub async fn seek(&self, node: &Arc<Node>, offset: u64, wants_hole: bool) -> Result<u64, Errno> {
+        let known = lock(&self.readers).get(node.key);
+        let reader = match known {
+            Some(reader) => reader,
+            None => Arc::new(self.open(node, self.view(node).await?)?.into()),
+        };
+        let mut reader = reader.lock().await;
+        let found = match wants_hole {
+            _ if offset >= reader.size() => Ok(None),
+            true => reader.next_hole(offset).await.map(Some),
+            false => reader.next_data(offset).await,
+        };
+        found.map_err(|error| self.failed(node, &error))?.ok_or(Errno::ENXIO)
+    }
+
+    /// Reads the chunk lists of a large file to count its blocks. If that fails, the file appears without holes.
+    pub async fn count_blocks(&self, node: &Node) {
+        if node.allocated.get().is_none()
+            && let Role::Stored(source) = &node.role
+            && let What::File { content, .. } = &node.entry.what
+            && let Ok(view) = self.catalog.view(&source.record).await
+            && let Ok(bytes) = FileReader::new(view, self.cache.clone(), content.clone()).allocated_bytes().await
+        {
+            node.allocated.get_or_init(|| bytes);
+        }
+    }
+
+    async fn reader(&self, node: &Arc<Node>, is_start: bool) -> Result<SharedReader, Errno> {
+        let known = lock(&self.readers).get(node.key);
+        if let Some(reader) = known {
+            return Ok(reader);
+        }
+        let view = self.view(node).await?;
+        if is_start {
+            _ = self.started_files.try_send((node.clone(), view.clone()));
+        }
+        let reader = self.open(node, view)?;
+        Ok(lock(&self.readers).insert(node.key, reader))
+    }
+
+    fn open(&self, node: &Node, view: Arc<View>) -> Result<FileReader, Errno> {
+        let What::File { content, .. } = &node.entry.what else { return Err(Errno::EINVAL) };
+        node.entry.understood().map_err(|error| self.failed(node, &RepoError::invalid(error.to_string())))?;
+        Ok(FileReader::new(view, self.cache.clone(), content.clone()))
+    }
+
+    async fn view(&self, node: &Node) -> Result<Arc<View>, Errno> {
+        let Role::Stored(source) = &node.role else { return Err(Errno::EINVAL) };
+        self.catalog.view(&source.record).await.map_err(|error| self.failed(node, &error))
+    }
+
+    fn failed(&self, node: &Node, error: &RepoError) -> Errno {
+        self.failed_requests.fetch_add(1, Ordering::Relaxed);
+        let subject = match &node.role {
+            Role::Stored(source) => format!("{}:{}", source.record.id.short(), safe_path(&node.path())),
+            _ => format!("snapshot {}", safe_path(node.name())),
+        };
+        let (warning, mut last) = (format!("cannot read {subject}: {}", error.told()), lock(&self.last_warning));
+        if *last != warning {
+            tracing::warn!("{warning}");
+            *last = warning;
+        }
+        Errno::EIO
+    }
+}

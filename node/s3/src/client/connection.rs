@@ -1,0 +1,214 @@
+//! The HTTP client that this process uses for all requests to one storage.
+//!
+//! Invariant: each attempt is answered or given up within a time that follows from its length, and only a read is ever
+//! repeated here. Redirects are not followed. Over TLS, only the storage's own authorities are trusted, if it has any.
+
+use std::{
+    pin::pin,
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use ::env::{Clock, store::StoreError};
+use futures_util::future::{Either, select};
+use hyper::{HeaderMap, Method, StatusCode};
+use node_host::proxy::Proxy;
+use protocol::limits::{STORE_BYTES_PER_SEC_MIN, STORE_STALL_SECS_MAX};
+use reqx::{
+    RequestBuilder, ResponseStream, TlsRootStore, TransportErrorKind,
+    prelude::{Client, RedirectPolicy, RetryPolicy, StatusPolicy},
+};
+
+use super::{
+    certificate_errors,
+    lifecycle::EXPIRATION_HEADER,
+    location::{BucketLocation, invalid},
+    response::unclear,
+};
+
+/// The idle timeout. It is shorter than that of servers, so that a request seldom gets a closing connection.
+const IDLE: Duration = Duration::from_secs(20);
+/// Unused connections that a client keeps.
+pub const CLIENT_POOL_MAX: usize = 8;
+/// Unused connections that an orchestrator keeps, because the checks before and after a backup send many requests at
+/// once. The pools of nine orchestrators still fit into the built-in storage's `STORAGE_CONNECTIONS_MAX`.
+pub const ORCHESTRATOR_POOL_MAX: usize = 24;
+const CONNECT: Duration = Duration::from_secs(10);
+/// Longest wait for a byte.
+const STALL: Duration = Duration::from_secs(STORE_STALL_SECS_MAX);
+/// The bytes of a body that HTTP, TLS and the kernel may buffer before any reach the server.
+const BUFFERED_BYTES_MAX: usize = 1 << 20;
+
+/// The longest `Retry-After` that is obeyed. A request waits for it with its ticket in hand, which must not expire.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(120);
+
+/// The connection pool for one storage.
+pub struct StorageConnection {
+    pub place: Arc<BucketLocation>,
+    pub http: Client,
+    clock: Arc<dyn Clock>,
+    /// The time before which the storage wants no request, by the monotonic clock.
+    not_before: Mutex<Duration>,
+    expiring: Mutex<Option<String>>,
+}
+
+impl StorageConnection {
+    /// Connects when there is something to send, and keeps up to `pool_max` unused connections.
+    pub fn new(place: Arc<BucketLocation>, clock: Arc<dyn Clock>, pool_max: usize) -> Result<Self, StoreError> {
+        let proxy = Proxy::for_origin(&place.origin);
+        let client = |place, roots| client(place, roots, &proxy, pool_max);
+        let http = match place.tls && place.authorities.is_empty() {
+            // The machine's own roots know a company's CA. A machine without any
+            // gets those of Mozilla.
+            true => client(&place, TlsRootStore::System).or_else(|_| client(&place, TlsRootStore::WebPki)),
+            false if place.tls => client(&place, TlsRootStore::Specific),
+            false => client(&place, TlsRootStore::WebPki),
+        };
+        match http {
+            Ok(http) => Ok(Self { place, http, clock, not_before: Mutex::default(), expiring: Mutex::default() }),
+            Err(error) => invalid(format!("cannot create an HTTP client for {}: {error}", place.endpoint)),
+        }
+    }
+
+    /// Sends a request that has no body worth watching and whose answer has at most `len` bytes.
+    ///
+    /// A read is sent once more if its connection closes before the answer begins. A server may close a pooled connection
+    /// without notice, as MinIO does after it has refused to overwrite an object.
+    pub async fn send<'a>(
+        &self,
+        what: &str,
+        request: impl Fn() -> Result<RequestBuilder<'a>, StoreError>,
+        len: u64,
+    ) -> Result<ResponseStream, StoreError> {
+        let mut may_repeat = true;
+        loop {
+            let request = request()?.timeout(time_for(len)).total_timeout(time_for(len));
+            self.wait_for_turn().await;
+            match self.soon(what, request.send_response_stream()).await? {
+                Ok(response) => {
+                    self.note_retry_after(response.status(), response.headers());
+                    return Ok(response);
+                }
+                Err(error) if may_repeat && is_unanswered_read(&error) => may_repeat = false,
+                Err(error) => return Err(self.broken(what, &error)),
+            }
+        }
+    }
+
+    /// Waits until the time that the storage has named in `Retry-After`.
+    pub async fn wait_for_turn(&self) {
+        let not_before = *self.not_before.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(left) = not_before.checked_sub(self.clock.monotonic()) {
+            self.clock.sleep(left).await;
+        }
+    }
+
+    /// Holds back all requests to this storage, if an answer asks for that.
+    pub fn note_retry_after(&self, status: StatusCode, headers: &HeaderMap) {
+        let value = headers.get("retry-after").filter(|_| matches!(status.as_u16(), 429 | 503));
+        if let Some(pause) = value.and_then(|value| retry_after(value.to_str().ok()?, self.clock.now().0)) {
+            let mut not_before = self.not_before.lock().unwrap_or_else(PoisonError::into_inner);
+            *not_before = (self.clock.monotonic() + pause.min(RETRY_AFTER_MAX)).max(*not_before);
+        }
+    }
+
+    /// Remembers an object if the answer says that a lifecycle rule will delete it.
+    pub fn note_expiration(&self, path: &str, headers: &HeaderMap) {
+        if headers.contains_key(EXPIRATION_HEADER) {
+            *self.expiring.lock().unwrap_or_else(PoisonError::into_inner) = Some(path.into());
+        }
+    }
+
+    /// The path of the last such object. A rule may match packs and not the marker.
+    pub fn expiring(&self) -> Option<String> {
+        self.expiring.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Awaits `wait`, with a timeout of `STALL`.
+    pub async fn soon<T>(&self, what: &str, wait: impl Future<Output = T>) -> Result<T, StoreError> {
+        match select(pin!(wait), self.clock.sleep(STALL)).await {
+            Either::Left((done, _)) => Ok(done),
+            Either::Right(_) => Err(silent(what)),
+        }
+    }
+
+    /// Converts a transport error.
+    pub fn broken(&self, what: &str, error: &(dyn std::error::Error + 'static)) -> StoreError {
+        match certificate_errors::reason(&self.place, error) {
+            Some(reason) => StoreError::Invalid { reason },
+            None => unclear(what, error),
+        }
+    }
+
+    /// Returns when `progress`, which ends at `len`, has not moved for `STALL`. The last buffered bytes get extra time
+    /// to drain over a slow link.
+    pub async fn stalled(&self, progress: &AtomicUsize, len: usize) {
+        let mut seen = progress.load(Relaxed);
+        loop {
+            let is_taken = seen >= len;
+            self.clock.sleep(if is_taken { time_for(len.min(BUFFERED_BYTES_MAX) as u64) } else { STALL }).await;
+            let now = progress.load(Relaxed);
+            if now == seen {
+                return;
+            }
+            seen = now;
+        }
+    }
+}
+
+/// Whether a GET or HEAD request lost its connection before the answer began.
+fn is_unanswered_read(error: &reqx::Error) -> bool {
+    matches!(error, reqx::Error::Transport { kind: TransportErrorKind::Read, method, .. }
+        if *method == Method::GET || *method == Method::HEAD)
+}
+
+/// The pause that a `Retry-After` header asks for, in seconds or as a date.
+fn retry_after(value: &str, now_ms: u64) -> Option<Duration> {
+    value.trim().parse().map(Duration::from_secs).ok().or_else(|| {
+        let date = httpdate::parse_http_date(value).ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;
+        date.checked_sub(Duration::from_millis(now_ms))
+    })
+}
+
+/// The error for a stalled transfer.
+pub fn silent(what: &str) -> StoreError {
+    let reason = format!("no data was transferred for {STORE_STALL_SECS_MAX} seconds");
+    StoreError::Unclear { what: what.to_string(), reason }
+}
+
+fn client(place: &BucketLocation, roots: TlsRootStore, proxy: &Proxy, pool_max: usize) -> reqx::Result<Client> {
+    let builder = proxy
+        .apply(Client::builder(&place.origin))
+        .client_name("nuthatch")
+        // After a failed PUT, the caller checks whether the object exists before it retries.
+        .retry_policy(RetryPolicy::disabled())
+        .redirect_policy(RedirectPolicy::none())
+        .default_status_policy(StatusPolicy::Response)
+        .auto_accept_encoding(false)
+        .connect_timeout(CONNECT)
+        .pool_idle_timeout(IDLE)
+        .pool_max_idle_per_host(pool_max)
+        .tls_root_store(roots);
+    place.authorities.iter().fold(builder, |builder, authority| builder.tls_root_ca_der(authority.clone())).build()
+}
+
+/// The total timeout for a transfer of `len` bytes.
+pub fn time_for(len: u64) -> Duration {
+    STALL + Duration::from_secs(len / STORE_BYTES_PER_SEC_MIN)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retry_after_is_read_as_seconds_or_as_a_date() {
+        let (date, at_ms) = ("Thu, 01 Jan 2026 00:00:00 GMT", 1_767_225_600_000);
+        assert_eq!(retry_after("7", 0), Some(Duration::from_secs(7)));
+        assert_eq!(retry_after(date, at_ms - 3000), Some(Duration::from_secs(3)));
+        assert_eq!([retry_after(date, at_ms + 1), retry_after("soon", 0), retry_after("-1", 0)], [None; 3]);
+    }
+}

@@ -1,0 +1,260 @@
+//! A bucket's lifecycle rules, as far as they delete objects of the repository.
+//!
+//! The credential may not be allowed to read the rules. The header `x-amz-expiration` needs no permission, but shows
+//! only the rules that delete live objects.
+
+use ::env::store::StoreError;
+use hyper::Method;
+use protocol::names::MARKER;
+use serde::{Deserialize, de::IgnoredAny};
+
+use super::{
+    Finding, PROBES,
+    object_store::S3ObjectStore,
+    probe::bucket::setting,
+    response::{clean, failure_in, is_transient},
+};
+use crate::server::trash::RETENTION_DAYS;
+
+/// The header with which a storage announces that it will delete an object.
+pub const EXPIRATION_HEADER: &str = "x-amz-expiration";
+const CHECK: &str = "lifecycle";
+
+/// The enabled rules that can match objects of the repository.
+#[derive(Default, Deserialize)]
+pub struct Rules {
+    #[serde(rename = "Rule", default)]
+    rules: Vec<Rule>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Rule {
+    #[serde(rename = "ID", default)]
+    id: String,
+    /// It is required, so that rules in another format count as unreadable and not as harmless.
+    status: String,
+    prefix: Option<String>,
+    #[serde(default)]
+    filter: Filter,
+    #[serde(default)]
+    expiration: Expiration,
+    #[serde(default)]
+    noncurrent_version_expiration: Expiration,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct Filter {
+    prefix: Option<String>,
+    tag: Vec<Tag>,
+    and: Option<Box<Filter>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Tag {
+    key: Option<IgnoredAny>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct Expiration {
+    days: u64,
+    date: Option<String>,
+    noncurrent_days: Option<u64>,
+    newer_noncurrent_versions: u64,
+}
+
+impl Rule {
+    fn applies_to(&self, key_prefix: &str) -> bool {
+        let filter = self.filter.and.as_deref().unwrap_or(&self.filter);
+        let prefix = filter.prefix.as_deref().or(self.prefix.as_deref()).unwrap_or_default();
+        let overlaps = |directory: &str| {
+            let start = format!("{key_prefix}{directory}");
+            start.starts_with(prefix) || directory.ends_with('/') && prefix.starts_with(&start)
+        };
+        self.status == "Enabled"
+            // The repository's objects have no tags.
+            && filter.tag.iter().all(|tag| tag.key.is_none())
+            && [MARKER, "domain/", "client/", "cluster/"].into_iter().any(overlaps)
+            && !prefix.starts_with(&format!("{key_prefix}{PROBES}"))
+    }
+
+    fn deletes(&self, objects: &str, when: &str) -> String {
+        format!("The lifecycle rule {:?} deletes {objects} {}.", clean(&self.id), clean(when))
+    }
+}
+
+fn after(days: u64) -> String {
+    format!("after {days} {}", if days == 1 { "day" } else { "days" })
+}
+
+impl Rules {
+    /// Reads the rules. Returns None if the storage does not show them.
+    pub async fn read(store: &S3ObjectStore) -> Result<Option<Self>, StoreError> {
+        match setting(store, "lifecycle").await? {
+            (200, _, document) => Ok(Self::parse(&document, &store.line.place.key_prefix)),
+            (404, _, document) if document.contains("NoSuchLifecycle") => Ok(Some(Self::default())),
+            (status, _, document) if is_transient(status) => {
+                Err(failure_in("the bucket's lifecycle", status, document.as_bytes()))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    fn parse(document: &str, key_prefix: &str) -> Option<Self> {
+        let mut parsed: Self = quick_xml::de::from_str(document).ok()?;
+        parsed.rules.retain(|rule| rule.applies_to(key_prefix));
+        // A server that does not know the request may answer with a listing.
+        document.contains("LifecycleConfiguration").then_some(parsed)
+    }
+
+    /// Describes a rule that deletes live objects.
+    fn live_expiry(&self) -> Option<String> {
+        self.rules.iter().find_map(|rule| {
+            let Expiration { days, date, .. } = &rule.expiration;
+            let when = if *days > 0 { after(*days) } else { format!("from {} on", date.as_ref()?) };
+            Some(rule.deletes("live objects", &when))
+        })
+    }
+
+    /// The shortest time in days for which old versions are kept, and a description of its rule.
+    fn undo_period(&self) -> Option<(u64, String)> {
+        let period = |rule: &Rule| {
+            let expiration = &rule.noncurrent_version_expiration;
+            // A deleted object has one version, which a rule that spares the newest versions never removes.
+            let days = expiration.noncurrent_days.filter(|_| expiration.newer_noncurrent_versions == 0)?;
+            Some((days, rule.deletes("old versions", &after(days))))
+        };
+        self.rules.iter().filter_map(period).min()
+    }
+
+    /// Describes a rule that removes old versions too soon for deletion to count as delayed.
+    pub fn short_undo_period(&self) -> Option<String> {
+        self.undo_period().filter(|(days, _)| *days < RETENTION_DAYS).map(|(_, rule)| rule)
+    }
+}
+
+/// See `ObjectStore::expiry`.
+pub async fn expiry(store: &S3ObjectStore) -> Result<Option<String>, StoreError> {
+    let rules = Rules::read(store).await;
+    match expiry_under(store, rules.as_ref().ok().and_then(Option::as_ref)).await? {
+        None => rules.map(|_| None),
+        found => Ok(found),
+    }
+}
+
+/// Looks for an expiry in the rules, then on the marker, and then on the last object that was seen to have one.
+async fn expiry_under(store: &S3ObjectStore, rules: Option<&Rules>) -> Result<Option<String>, StoreError> {
+    if let Some(rule) = rules.and_then(Rules::live_expiry) {
+        return Ok(Some(rule));
+    }
+    // A test object stands in for the others only if the rules are unknown.
+    let seen = store.line.expiring().filter(|path| rules.is_none() || !path.starts_with(PROBES));
+    for path in [Some(MARKER), seen.as_deref()].into_iter().flatten() {
+        let response = store.ask(path, Method::HEAD, &store.line.place.key(path)?, &[], 0).await?;
+        if let Some(value) = response.headers().get(EXPIRATION_HEADER) {
+            let value = clean(&String::from_utf8_lossy(value.as_bytes()));
+            return Ok(Some(format!("A lifecycle rule deletes live objects ({value}).")));
+        }
+        if is_transient(response.status().as_u16()) {
+            store.well(path, response).await?;
+        }
+    }
+    Ok(None)
+}
+
+/// The result of `storage check` for the lifecycle rules.
+pub async fn finding(store: &S3ObjectStore, keeps_versions: bool, has_trash: bool) -> Result<Finding, StoreError> {
+    let rules = Rules::read(store).await?;
+    Ok(match (expiry_under(store, rules.as_ref()).await?, rules) {
+        (Some(rule), _) => Finding::bad(
+            CHECK,
+            rule,
+            "This destroys backups, even the newest, because they reuse old objects. Remove that expiration from the \
+             bucket, and let retention and pruning delete old snapshots.",
+        ),
+        (None, _) if has_trash => Finding::good(CHECK, "The built-in storage needs no lifecycle rules."),
+        (None, Some(rules)) if keeps_versions => old_versions(&rules),
+        (None, Some(_)) => Finding::good(CHECK, "No lifecycle rule deletes live objects."),
+        (None, None) => Finding::note(
+            CHECK,
+            "The lifecycle rules cannot be read.",
+            "Allow s3:GetLifecycleConfiguration, or check them yourself: none may expire live objects, and a versioned \
+             bucket needs one that expires old versions after at least 14 days.",
+        ),
+    })
+}
+
+fn old_versions(rules: &Rules) -> Finding {
+    match rules.undo_period() {
+        Some((RETENTION_DAYS.., rule)) => Finding::good(CHECK, rule),
+        Some((_, rule)) => Finding::warning(
+            CHECK,
+            rule,
+            "That is too soon to notice and undo a delete. Keep them for at least 14 days.",
+        ),
+        None => Finding::warning(
+            CHECK,
+            "No lifecycle rule expires old versions, so pruning frees no space.",
+            "Add a rule that expires old (noncurrent) versions after at least 14 days.",
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::Verdict;
+
+    fn parse(rule: &str, key_prefix: &str) -> Rules {
+        let disabled = "<Rule><Status>Disabled</Status><Expiration><Days>1</Days></Expiration></Rule>";
+        let rules = format!("{disabled}<Rule><ID>r</ID><Status>Enabled</Status>{rule}</Rule>");
+        Rules::parse(&format!("<LifecycleConfiguration>{rules}</LifecycleConfiguration>"), key_prefix).unwrap()
+    }
+
+    #[test]
+    fn a_rule_counts_if_it_can_match_an_object_of_the_repository() {
+        for (filter, key_prefix, applies) in [
+            ("<Filter/>", "home/", true),
+            ("<Prefix>ho</Prefix>", "home/", true),
+            ("<Filter><Prefix>home/domain/1/pack/</Prefix></Filter>", "home/", true),
+            ("<Filter><ObjectSizeGreaterThan>9</ObjectSizeGreaterThan></Filter>", "", true),
+            ("<Filter><And><Prefix>home2/</Prefix></And></Filter>", "home/", false),
+            ("<Filter><Tag><Key>a</Key><Value>b</Value></Tag></Filter>", "", false),
+            ("<Prefix>logs/</Prefix>", "", false),
+            ("<Prefix>cluster/probe/</Prefix>", "", false),
+        ] {
+            for when in ["<Days>30</Days>", "<Date>2030-01-01T00:00:00Z</Date>"] {
+                let rules = parse(&format!("{filter}<Expiration>{when}</Expiration>"), key_prefix);
+                assert_eq!(rules.live_expiry().is_some(), applies, "{filter} {when}");
+            }
+        }
+    }
+
+    #[test]
+    fn old_versions_must_expire_but_not_too_soon() {
+        let markers = "<Expiration><ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker></Expiration>";
+        for (days, spared, verdict, words) in [
+            (14, 0, Verdict::Good, "after 14 days"),
+            (1, 0, Verdict::Warning, "after 1 day."),
+            (14, 1, Verdict::Warning, "frees no space"),
+        ] {
+            let rule = format!(
+                "{markers}<NoncurrentVersionExpiration><NoncurrentDays>{days}</NoncurrentDays>\
+                 <NewerNoncurrentVersions>{spared}</NewerNoncurrentVersions></NoncurrentVersionExpiration>"
+            );
+            let rules = parse(&rule, "");
+            let finding = old_versions(&rules);
+            assert!(finding.verdict == verdict && finding.found.contains(words), "{finding:?}");
+            assert_eq!(rules.live_expiry(), None);
+        }
+    }
+
+    #[test]
+    fn other_documents_are_not_taken_for_an_absence_of_rules() {
+        let foreign = "<LifecycleConfiguration><Rule><Action><Delete/></Action></Rule></LifecycleConfiguration>";
+        assert!(["", "<ListBucketResult/>", foreign].iter().all(|document| Rules::parse(document, "").is_none()));
+    }
+}

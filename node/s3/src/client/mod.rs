@@ -1,0 +1,173 @@
+//! The client for S3-compatible object storage.
+//!
+//! Invariant: a `TicketedStore` holds no credential and sends nothing but what a ticket
+//! signed; only an `ObjectStore` holds one, and no error text ever contains it.
+
+mod address;
+mod body;
+pub(crate) mod built_in;
+mod ca;
+mod certificate_errors;
+mod connection;
+mod deletion;
+mod directory_store;
+mod lifecycle;
+mod listing;
+mod location;
+mod object_store;
+mod policy;
+mod probe;
+mod provision;
+pub(crate) mod region;
+mod response;
+mod ticket_signer;
+mod ticketed_store;
+mod undelete;
+mod upload_form;
+mod versions;
+
+use std::{fmt, sync::Arc};
+
+use ::env::{Blocking, Clock, ObjectStore, Storages, TicketedStore, store::StoreError};
+use protocol::{
+    record::{Storage, StorageCredential, StorageFlag},
+    time::UnixMillis,
+};
+
+pub use self::{
+    address::{Address, Bucket},
+    ca::certificates,
+    directory_store::directory_storage,
+    location::{PLAIN_HTTP_RISK, is_remote_http},
+    policy::{bucket_policy, user_policy},
+    probe::{Finding, Verdict},
+    provision::Provisioned,
+    undelete::{UndeleteError, UndeleteStats},
+};
+use self::{
+    connection::StorageConnection, directory_store::DirectoryStore, location::BucketLocation,
+    object_store::S3ObjectStore, ticketed_store::S3TicketedStore, upload_form::UploadForm,
+};
+pub(crate) use self::{deletion::PROBES, location::is_bucket};
+#[cfg(fuzzing)]
+pub use self::{listing::page as listing_page, response::failure_in};
+
+/// Connects to storages over HTTP.
+pub struct S3Storages {
+    clock: Arc<dyn Clock>,
+    blocking: Arc<dyn Blocking>,
+    /// Whether a `file://` endpoint is read from this machine. No record of a cluster can switch that on.
+    reads_directories: bool,
+}
+
+impl fmt::Debug for S3Storages {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("S3Storages")
+    }
+}
+
+impl S3Storages {
+    /// `clock` times transfers out; `blocking` hashes what a store writes itself.
+    pub fn new(clock: Arc<dyn Clock>, blocking: Arc<dyn Blocking>) -> Self {
+        Self { clock, blocking, reads_directories: false }
+    }
+
+    /// The same, which also reads the repository in a directory that [`directory_storage`] describes.
+    pub fn with_directories(self) -> Self {
+        Self { reads_directories: true, ..self }
+    }
+
+    /// The same for a command that has no `Env`.
+    pub fn standalone() -> Result<Self, StoreError> {
+        let pool = node_host::ThreadPool::new()
+            .or_else(|error| location::invalid(format!("cannot start threads: {error}")))?;
+        Ok(Self::new(Arc::new(node_host::SystemClock::new()), Arc::new(pool)))
+    }
+
+    /// Corrects a storage's region, and at AWS its endpoint, if the server names another. Any failure changes nothing.
+    pub async fn discover_region(&self, storage: &mut Storage, credential: &StorageCredential) {
+        let Ok(store) = self.s3_store(storage, credential) else { return };
+        if let Some(region) = Box::pin(region::ask(&store)).await {
+            region::apply(storage, region);
+        }
+    }
+
+    /// Creates a storage's bucket if it is missing, and with `with_key` a credential that is limited to the repository.
+    pub async fn provision(
+        &self,
+        storage: &Storage,
+        administrator: &StorageCredential,
+        with_key: bool,
+    ) -> Result<Provisioned, StoreError> {
+        Box::pin(provision::run(self, storage, administrator, with_key)).await
+    }
+
+    /// Finds out which upload headers a storage needs, probes it with those, and notes the results in its record.
+    pub async fn adapt(
+        &self,
+        storage: &mut Storage,
+        credential: &StorageCredential,
+        random: [u8; 16],
+    ) -> Result<Vec<Finding>, StoreError> {
+        Box::pin(upload_form::detect(self, storage, credential)).await?.write_to(storage);
+        let findings = self.probe(storage, credential, random).await?;
+        let is_obeyed = |it: &Finding| it.verdict == Verdict::Bad && it.found.contains(probe::writes::COPY_SOURCE);
+        storage.set(StorageFlag::CopiesUnsigned, findings.iter().any(is_obeyed));
+        Ok(findings)
+    }
+
+    /// Whether uploads with a storage's recorded headers are refused, although other headers work.
+    pub async fn needs_other_headers(&self, storage: &Storage, credential: &StorageCredential) -> bool {
+        Box::pin(upload_form::detect(self, storage, credential)).await.is_ok_and(|form| form != UploadForm::of(storage))
+    }
+
+    /// Tests which guarantees a storage enforces with this credential. `random` makes the names of the temporary
+    /// objects unique. An error means that the storage is unusable.
+    pub async fn probe(
+        &self,
+        storage: &Storage,
+        credential: &StorageCredential,
+        random: [u8; 16],
+    ) -> Result<Vec<Finding>, StoreError> {
+        let store = self.s3_store(storage, credential)?.retrying();
+        Box::pin(probe::Probe::new(&store, &*self.clock, random).run()).await
+    }
+
+    /// Removes the delete markers below the repository's `domain/` and `client/` that were made at or after `since`.
+    /// With `dry_run` it only counts them. An interrupted call can be repeated.
+    pub async fn undelete(
+        &self,
+        storage: &Storage,
+        credential: &StorageCredential,
+        since: UnixMillis,
+        dry_run: bool,
+    ) -> Result<UndeleteStats, UndeleteError> {
+        undelete::undelete(&self.s3_store(storage, credential)?.retrying(), since, dry_run).await
+    }
+
+    fn s3_store(&self, storage: &Storage, credential: &StorageCredential) -> Result<S3ObjectStore, StoreError> {
+        S3ObjectStore::new(
+            Arc::new(BucketLocation::of(storage)?),
+            credential,
+            self.clock.clone(),
+            self.blocking.clone(),
+        )
+    }
+}
+
+impl Storages for S3Storages {
+    fn ticketed(&self, storage: &Storage) -> Result<Arc<dyn TicketedStore>, StoreError> {
+        Ok(Arc::new(S3TicketedStore(Arc::new(StorageConnection::new(
+            Arc::new(BucketLocation::of(storage)?),
+            self.clock.clone(),
+            connection::CLIENT_POOL_MAX,
+        )?))))
+    }
+
+    fn store(&self, storage: &Storage, credential: &StorageCredential) -> Result<Arc<dyn ObjectStore>, StoreError> {
+        match storage.endpoint.strip_prefix(directory_store::SCHEME) {
+            Some(path) if self.reads_directories => Ok(Arc::new(DirectoryStore::open(path, self.blocking.clone())?)),
+            _ => Ok(Arc::new(self.s3_store(storage, credential)?)),
+        }
+    }
+}

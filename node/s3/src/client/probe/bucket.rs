@@ -1,0 +1,184 @@
+//! Probes of a bucket's versioning, Object Lock, clock and public access.
+
+use std::time::Duration;
+
+use ::env::store::StoreError;
+use hyper::{HeaderMap, Method};
+use protocol::limits::{PUT_TICKET_SECS, STORE_ERROR_BYTES_MAX, STORE_LIST_BYTES_MAX};
+
+use super::{Finding, Probe};
+use crate::client::{
+    body::{body_of, error_of},
+    built_in,
+    object_store::S3ObjectStore,
+    response::{element, is_transient},
+};
+
+/// A larger clock skew is reported.
+const APART_NOTED: Duration = Duration::from_secs(60);
+
+/// The findings about a bucket's settings.
+pub struct Settings {
+    /// The skew between its clock and ours.
+    pub clock: Finding,
+    /// Whether it keeps what is overwritten or deleted.
+    pub versioning: Finding,
+    /// Its Object Lock configuration.
+    pub lock: Finding,
+    /// Whether versioning is enabled.
+    pub keeps_versions: bool,
+    /// Whether it is the built-in storage, without a reverse proxy before it.
+    pub is_built_in: bool,
+    /// Whether it is the built-in storage, with or without a reverse proxy.
+    pub has_trash: bool,
+}
+
+/// Reads the bucket's settings.
+pub async fn settings(probe: &Probe<'_>) -> Result<Settings, StoreError> {
+    let before = probe.clock.now();
+    let (status, headers, versioning) = setting(probe.store, "versioning").await?;
+    let date = headers.get("date").and_then(|date| date.to_str().ok());
+    let clock = clock(date, before.0, probe.clock.now().0);
+    let enabled = element(&versioning, "Status").as_deref() == Some("Enabled");
+    let versioning = match (status, enabled) {
+        _ if headers.contains_key(built_in::TRASH_HEADER) => Finding::good(
+            "versioning",
+            "The built-in storage needs no versioning: it never overwrites, and keeps deleted objects in its trash.",
+        ),
+        (200, true) => Finding::note(
+            "versioning",
+            "On: deleted and overwritten objects are kept as old versions.",
+            "Pruning frees space only when a lifecycle rule expires old versions. Keep them for at least 14 days, so \
+             that a delete can be undone. Some servers ignore If-None-Match here.",
+        ),
+        (200, false) => Finding::note(
+            "versioning",
+            "Off: deleted and overwritten objects are lost.",
+            "Turn it on, with a lifecycle rule that expires old versions after at least 14 days. Pruning needs that, \
+             and it protects against a stolen credential.",
+        ),
+        (403, _) => unknown("versioning", "The credential may not read the versioning setting."),
+        (status, _) => Finding::note(
+            "versioning",
+            format!("The storage has no versioning (HTTP status {status})."),
+            "Deleted and overwritten objects are lost.",
+        ),
+    };
+    let (status, _, lock) = setting(probe.store, "object-lock").await?;
+    let lock = match (status, element(&lock, "Mode")) {
+        (200, Some(mode)) => {
+            let period = ["Days", "Years"].map(|unit| element(&lock, unit).map(|count| format!("{count} {unit}")));
+            let period = period.into_iter().flatten().next().unwrap_or_else(|| "a time".into()).to_lowercase();
+            Finding::note(
+                "object_lock",
+                format!("Every object is locked for {period} ({}).", mode.to_lowercase()),
+                "Nobody can destroy a younger object, and pruning frees its space only after that time.",
+            )
+        }
+        (200, None) => Finding::note(
+            "object_lock",
+            "Object Lock is available, but no default retention is set.",
+            "A default retention would keep even the bucket's owner from destroying recent objects.",
+        ),
+        (403, _) => unknown("object_lock", "The credential may not read the Object Lock setting."),
+        _ => Finding::note("object_lock", "Objects are not locked.", "Only the credentials' permissions protect them."),
+    };
+    let has_trash = headers.contains_key(built_in::TRASH_HEADER);
+    let is_built_in = has_trash && !headers.contains_key("server");
+    Ok(Settings { clock, versioning, lock, keeps_versions: enabled, is_built_in, has_trash })
+}
+
+fn unknown(check: &'static str, found: &str) -> Finding {
+    Finding::note(check, found, "Check this yourself with the credential of the bucket's owner.")
+}
+
+/// The status, headers and document of one of a bucket's settings.
+pub async fn setting(store: &S3ObjectStore, name: &str) -> Result<(u16, HeaderMap, String), StoreError> {
+    let what = format!("the bucket's {name}");
+    let response = store.ask(&what, Method::GET, "", &[(name, "")], STORE_ERROR_BYTES_MAX as u64).await?;
+    let status = response.status().as_u16();
+    let headers = response.headers().clone();
+    let document = match status {
+        // A bucket can have a thousand lifecycle rules.
+        200 => body_of(&store.line, &what, response, STORE_LIST_BYTES_MAX).await?,
+        _ => error_of(&store.line, &what, response).await,
+    };
+    Ok((status, headers, String::from_utf8_lossy(&document).into_owned()))
+}
+
+/// Rates the clock skew. `before` and `after` are our Unix times around the request, in milliseconds.
+fn clock(date: Option<&str>, before: u64, after: u64) -> Finding {
+    const CHECK: &str = "clock";
+    let Some(date) = date.and_then(|date| httpdate::parse_http_date(date).ok()) else {
+        return unknown(CHECK, "The storage does not report its time.");
+    };
+    let millis = date.duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_millis();
+    let theirs = u64::try_from(millis).unwrap_or(u64::MAX);
+    // A date is whole seconds, cut off.
+    let apart =
+        Duration::from_millis(before.saturating_sub(theirs.saturating_add(999)).max(theirs.saturating_sub(after)));
+    let found = format!("The storage's clock and this machine's are {} seconds apart.", apart.as_secs());
+    if apart >= Duration::from_secs(PUT_TICKET_SECS) {
+        Finding::bad(CHECK, found, "Tickets do not work. Correct the clock that is wrong.")
+    } else if apart > APART_NOTED {
+        Finding::warning(
+            CHECK,
+            found,
+            "Tickets stop working at a difference of 15 minutes. Correct the clock that is wrong.",
+        )
+    } else {
+        Finding::good(CHECK, "The storage's clock and this machine's agree.")
+    }
+}
+
+/// Checks that anonymous reads are denied.
+pub async fn private(probe: &Probe<'_>) -> Result<Finding, StoreError> {
+    let (path, _) = probe.write("private").await?;
+    Ok(match anyone_reads(probe, &path).await? {
+        false => Finding::good("private", "Nothing can be read without a ticket."),
+        true => Finding::warning(
+            "private",
+            "Anyone can read the bucket without a ticket.",
+            "All data is encrypted, but anyone can copy it and see object sizes and times. Turn off public access to \
+             the bucket.",
+        ),
+    })
+}
+
+/// Whether an object can be read anonymously.
+pub async fn anyone_reads(probe: &Probe<'_>, path: &str) -> Result<bool, StoreError> {
+    let line = &probe.store.line;
+    let path = line.place.request_path(&line.place.key(path)?);
+    let response =
+        probe.store.send("a test object", || line.http.get(path.clone()), STORE_ERROR_BYTES_MAX as u64).await?;
+    match response.status().as_u16() {
+        status if is_transient(status) => probe.store.well("a test object", response).await.map(|_| false),
+        status => Ok((200..300).contains(&status)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::probe::Verdict;
+
+    #[test]
+    fn clocks_are_compared_both_ways() {
+        // 2026-01-01T00:00:00Z
+        let (date, noon) = (Some("Thu, 01 Jan 2026 00:00:00 GMT"), 1_767_225_600_000_u64);
+        for (ours, verdict) in [
+            (noon, Verdict::Good),
+            (noon + 999, Verdict::Good),
+            (noon + 60_999, Verdict::Good),
+            (noon + 61_000, Verdict::Warning),
+            (noon - 61_000, Verdict::Warning),
+            (noon - 900_000, Verdict::Bad),
+            (noon + 3_600_000, Verdict::Bad),
+        ] {
+            let found = clock(date, ours, ours);
+            assert_eq!(found.verdict, verdict, "{found:?}");
+        }
+        assert_eq!(clock(None, noon, noon).verdict, Verdict::Note);
+        assert_eq!(clock(Some("yesterday"), noon, noon).verdict, Verdict::Note);
+    }
+}

@@ -1,0 +1,234 @@
+//! Probes of how a storage handles valid and invalid uploads.
+
+use ::env::{ObjectStore as _, TicketedStore as _, store::StoreError};
+use protocol::{ids::Sha256, limits::PUT_TICKET_SECS, time::UnixMillis, wire::PutTicket};
+
+use super::{Finding, Probe};
+use crate::client::{location::invalid, response::BODY_LIMIT};
+
+/// The header with which an upload becomes a copy of another object.
+pub const COPY_SOURCE: &str = "x-amz-copy-source";
+const COPY_REMEDY: &str = "A client can copy, and then read, any object that the cluster's key may read, also from other \
+    buckets. Use a key for this bucket alone, whose policy has a Deny statement for s3:PutObject with the condition \
+    \"Null\": {\"s3:x-amz-copy-source\": \"false\"}. `nuthatch storage policy` prints it. Then run `nuthatch storage add` \
+    again with --adopt.";
+/// The number of objects whose listing is checked.
+const LISTED_OBJECTS: usize = 4;
+/// The size of the large upload: a pack, with a last chunk that overfills it.
+const LARGE_BYTES: usize = protocol::limits::PACK_BYTES_TARGET + (4 << 20);
+
+/// That what was written is there at once, whole, and listed.
+pub async fn kept(probe: &Probe<'_>) -> Result<[Finding; 2], StoreError> {
+    const CHECK: &str = "read_after_write";
+    let (path, body) = probe.write("reading").await?;
+    let store = probe.store;
+    let whole = store.head(&path).await? == body.len() as u64 && store.get(&path, body.len()).await? == body;
+    let kept = match whole && store.get_range(&path, 3..9).await? == body.slice(3..9) {
+        true => Finding::good(CHECK, "A new object can be read immediately, whole and by byte range."),
+        false => Finding::bad(
+            CHECK,
+            "An object was read back with different contents.",
+            "This storage is unreliable: do not use it.",
+        ),
+    };
+    let mut paths = vec![path];
+    for _ in 1..LISTED_OBJECTS {
+        paths.push(probe.write("listing").await?.0);
+    }
+    let listed = store.list(&probe.below).await?;
+    let listed = match paths.iter().all(|path| listed.iter().any(|(listed, _)| listed == path)) {
+        true => Finding::good("listing", "A new object is listed immediately."),
+        false => Finding::warning(
+            "listing",
+            "A new object is not listed immediately.",
+            "No backup relies on listings, but rebuilding a lost ledger would miss the newest snapshots.",
+        ),
+    };
+    Ok([kept, listed])
+}
+
+/// Uploads an object as large as a pack. Reverse proxies often limit the size of requests.
+pub async fn large(probe: &Probe<'_>) -> Result<Finding, StoreError> {
+    const CHECK: &str = "large_upload";
+    let (path, mut body) = (probe.path(), vec![0; LARGE_BYTES]);
+    blake3::Hasher::new().update(path.as_bytes()).finalize_xof().fill(&mut body);
+    let size = format!("An object of {} MiB", LARGE_BYTES >> 20);
+    Ok(match probe.store.put_new(&path, body.into()).await {
+        Ok(()) if probe.store.head(&path).await? == LARGE_BYTES as u64 => {
+            Finding::good(CHECK, format!("{size}, the size of a pack, is stored."))
+        }
+        Err(error @ StoreError::Full { .. }) => {
+            Finding::warning(CHECK, format!("{size} does not fit: {error}."), "Backups wait until there is space.")
+        }
+        stored => {
+            let why = stored.err().map_or_else(|| "it was cut short".into(), |error| error.to_string());
+            // A proxy may close the connection instead of answering 413.
+            let advice =
+                if why.contains(BODY_LIMIT) { String::new() } else { format!(". If this persists: {BODY_LIMIT}") };
+            return invalid(format!("small uploads work, but one of {} MiB fails: {why}{advice}", LARGE_BYTES >> 20));
+        }
+    })
+}
+
+/// That a second ticket does not overwrite.
+pub async fn written_once(probe: &Probe<'_>) -> Result<Finding, StoreError> {
+    const CHECK: &str = "conditional_writes";
+    if !probe.store.line.place.form.conditional {
+        let follows = "An object's name fixes its contents, so a client can only upload the same bytes again, \
+                       and no backup is at risk.";
+        return Ok(Finding::note(CHECK, "If-None-Match is not supported: an object can be written twice.", follows));
+    }
+    let (path, first) = probe.write("first").await?;
+    let second = probe.body("second");
+    let ticket = probe.ticket(&path, &second)?;
+    let answer = probe.store.retry(|| probe.store.ticketed.put(&ticket, second.clone())).await;
+    let kept = probe.found(&path, first.len()).await?.is_some_and(|found| found == first);
+    Ok(match (answer, kept) {
+        (Err(StoreError::Exists { .. }), true) => {
+            Finding::good(CHECK, "If-None-Match is honoured: existing objects are not overwritten.")
+        }
+        (Ok(()), true) => Finding::note(
+            CHECK,
+            "If-None-Match is ignored, but the existing object is kept.",
+            "An object's name fixes its contents, so no backup is at risk.",
+        ),
+        (Ok(()), false) => Finding::note(
+            CHECK,
+            "If-None-Match is ignored: an object can be written twice.",
+            "An object's name fixes its contents, so a client can only upload the same bytes again, and no backup is \
+             at risk.",
+        ),
+        (Err(error), _) => Finding::warning(
+            CHECK,
+            format!("A repeated upload failed unexpectedly: {error}"),
+            "Uploads that are repeated after a broken connection may fail.",
+        ),
+    })
+}
+
+/// That a ticket stores no other body than its own.
+pub async fn hash(probe: &Probe<'_>) -> Result<Finding, StoreError> {
+    let (path, signed, other) = (probe.path(), probe.body("signed"), probe.body("other"));
+    let ticket = probe.ticket(&path, &signed)?;
+    let accepted = probe.store.is_accepted(&ticket, other.clone()).await?;
+    Ok(match (accepted, probe.found(&path, other.len()).await?) {
+        (false, None) => Finding::good("body_hash", "An upload that does not match its signed SHA-256 is refused."),
+        (true, None) => Finding::good("body_hash", "An upload that does not match its signed SHA-256 is not stored."),
+        (_, Some(_)) => Finding::warning(
+            "body_hash",
+            "An upload that does not match its signed SHA-256 is stored.",
+            "A client can store wrong data under one of its own object names, which readers detect. Use a stricter \
+             storage for domains whose clients do not trust each other.",
+        ),
+    })
+}
+
+/// That a signed header cannot be changed.
+pub async fn signed_headers(probe: &Probe<'_>) -> Result<Finding, StoreError> {
+    const CHECK: &str = "signed_headers";
+    let mut obeyed = Vec::new();
+    let other_hash = Sha256::of(&probe.body("another")).to_string();
+    for (name, value) in
+        [("x-amz-acl", Some("public-read")), ("if-none-match", None), ("x-amz-content-sha256", Some(&*other_hash))]
+    {
+        let (path, mut body) = (probe.path(), probe.body("changed"));
+        let mut ticket = probe.ticket(&path, &body)?;
+        if ticket.headers.iter().all(|(given, _)| given != name) {
+            continue;
+        }
+        if value == Some(&other_hash) {
+            body = probe.body("another");
+        }
+        ticket.headers.retain(|(given, _)| given != name);
+        ticket.headers.extend(value.map(|value| (name.to_owned(), value.to_owned())));
+        if probe.store.is_accepted(&ticket, body.clone()).await? || probe.found(&path, body.len()).await?.is_some() {
+            obeyed.push(name);
+        }
+    }
+    Ok(match obeyed.is_empty() {
+        true => Finding::good(CHECK, "A ticket whose signed headers were changed is refused."),
+        false => Finding::bad(
+            CHECK,
+            format!("Signed headers can be changed or left out: {}.", obeyed.join(", ")),
+            "The storage does not check signatures: anyone with a ticket can do more than it allows. Do not use it \
+             with clients that you do not trust.",
+        ),
+    })
+}
+
+/// That a header which was not signed changes nothing.
+pub async fn unsigned_headers(probe: &Probe<'_>) -> Result<Finding, StoreError> {
+    const CHECK: &str = super::UNSIGNED_HEADERS;
+    let (source, _) = probe.write("source").await?;
+    let source = probe.ticket(&source, b"x")?.path;
+    let mut refused = true;
+    for (name, value) in [
+        (COPY_SOURCE, source.as_str()),
+        ("x-amz-grant-read", "uri=\"http://acs.amazonaws.com/groups/global/AllUsers\""),
+    ] {
+        let (path, body) = (probe.path(), probe.body("unsigned"));
+        let mut ticket = probe.ticket(&path, &body)?;
+        ticket.headers.push((name.to_owned(), value.to_owned()));
+        refused &= !probe.store.is_accepted(&ticket, body.clone()).await?;
+        let obeyed = match probe.found(&path, body.len()).await? {
+            Some(found) if name == COPY_SOURCE => found != body,
+            Some(_) => super::bucket::anyone_reads(probe, &path).await?,
+            None => false,
+        };
+        if obeyed {
+            return Ok(Finding::bad(
+                CHECK,
+                format!("The header {name} is obeyed although it is not signed."),
+                match name {
+                    COPY_SOURCE => COPY_REMEDY,
+                    _ => {
+                        "A client could publish its encrypted objects. Do not use this storage with clients that you \
+                         do not trust."
+                    }
+                },
+            ));
+        }
+    }
+    let found = if refused { "refused" } else { "left alone" };
+    Ok(Finding::good(CHECK, format!("Unsigned headers are {found}.")))
+}
+
+/// That a ticket ends.
+pub async fn expired(probe: &Probe<'_>) -> Result<Finding, StoreError> {
+    let (path, body) = (probe.path(), probe.body("late"));
+    let now = probe.clock.now();
+    let late = UnixMillis(now.0.saturating_sub(4 * PUT_TICKET_SECS * 1000));
+    let ticket: PutTicket = probe.store.signer.put(&path, body.len() as u64, &Sha256::of(&body), late)?;
+    let accepted = probe.store.is_accepted(&ticket, body.clone()).await?;
+    Ok(match accepted || probe.found(&path, body.len()).await?.is_some() {
+        false => Finding::good("expired_tickets", "A ticket issued an hour ago is refused."),
+        true => Finding::note(
+            "expired_tickets",
+            "A ticket issued an hour ago is still accepted.",
+            "A ticket that leaks can be used for longer, but only to store the bytes that it names.",
+        ),
+    })
+}
+
+/// Whether the credential itself may overwrite, if it does not say If-None-Match.
+pub async fn overwriting(probe: &Probe<'_>, keeps_versions: bool) -> Result<Finding, StoreError> {
+    const CHECK: &str = "overwrite";
+    let (path, first) = probe.write("mine").await?;
+    let overwritten = probe.store.overwrite(&path, probe.body("thine")).await?;
+    let kept = probe.found(&path, first.len()).await?.is_some_and(|found| found == first);
+    Ok(match (kept, keeps_versions) {
+        (true, _) if overwritten => Finding::good(CHECK, "Overwriting succeeds, but changes nothing."),
+        (true, _) => Finding::good(CHECK, "The credential may not overwrite."),
+        (false, true) => Finding::note(
+            CHECK,
+            "The credential may overwrite, and the storage keeps the previous version.",
+            "If the credential is stolen, the old versions preserve all data, provided that it cannot delete them.",
+        ),
+        (false, false) => Finding::warning(
+            CHECK,
+            "The credential may overwrite.",
+            "One compromised orchestrator could destroy this repository. Turn on bucket versioning and keep old \
+             versions for a while, or use a storage whose access policies can deny overwrites.",
+        ),
+    })
+}

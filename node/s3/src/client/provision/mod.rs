@@ -1,0 +1,191 @@
+//! Provisioning of a bucket and a restricted key with an administrator's credential, which is not kept.
+//!
+//! Invariant: no setting of a bucket is changed unless this call has created the bucket.
+
+mod iam;
+mod minio;
+
+use std::time::Duration;
+
+use ::env::{ObjectStore as _, store::StoreError};
+use bytes::Bytes;
+use hyper::Method;
+use md5::{Digest as _, Md5};
+use protocol::{
+    limits::STORE_ERROR_BYTES_MAX,
+    record::{Storage, StorageCredential},
+};
+
+use super::{
+    S3Storages,
+    body::error_of,
+    lifecycle::Rules,
+    location::invalid,
+    object_store::S3ObjectStore,
+    policy::user_policy,
+    region,
+    response::{element, failure_in},
+};
+use crate::server::trash::RETENTION_DAYS;
+
+const XMLNS: &str = r#"xmlns="http://s3.amazonaws.com/doc/2006-03-01/""#;
+/// The number of seconds for which a new key may be unknown. AWS takes about ten to spread it.
+const KEY_DELAY_SECS: u32 = 60;
+
+/// The result of provisioning.
+#[derive(Debug)]
+pub struct Provisioned {
+    /// The new key, if one was asked for.
+    pub credential: Option<StorageCredential>,
+    /// A sentence for each thing that was created, or could not be.
+    pub notes: Vec<String>,
+}
+
+/// The API that creates keys.
+enum KeyApi {
+    Minio,
+    /// With its endpoint.
+    Iam(String),
+}
+
+/// See `S3Storages::provision`.
+pub async fn run(
+    storages: &S3Storages,
+    storage: &Storage,
+    credential: &StorageCredential,
+    with_key: bool,
+) -> Result<Provisioned, StoreError> {
+    let admin = Admin { store: storages.s3_store(storage, credential)?.retrying(), storages };
+    let (exists, is_minio) = admin.find_bucket().await?;
+    let api = if is_minio { Some(KeyApi::Minio) } else { iam::endpoint_for(storage).map(KeyApi::Iam) };
+    if with_key && api.is_none() {
+        return invalid(
+            "keys can be created only on MinIO and AWS. Create a key with the provider's tools, and give it beside the \
+             administrator's. `nuthatch storage policy` prints the rights that it needs"
+                .into(),
+        );
+    }
+    let mut notes = match exists {
+        true => vec![format!("The bucket {} exists already, so its settings were left as they are.", storage.bucket)],
+        false => admin.create_bucket(storage).await?,
+    };
+    // A key that was made elsewhere may not be allowed to read the rules.
+    if exists
+        && !with_key
+        && let Ok(Some(rules)) = Rules::read(&admin.store).await
+    {
+        notes.extend(rules.short_undo_period().map(|rule| format!("{rule} Keep them for at least 14 days.")));
+    }
+    // MinIO knows only the standard partition, whatever its region is called.
+    let partition = region::Partition::of(if is_minio { region::DEFAULT } else { &storage.region });
+    let policy = user_policy(partition.name, &storage.bucket, &storage.prefix);
+    let (key, owner) = match api.filter(|_| with_key) {
+        None => return Ok(Provisioned { credential: None, notes }),
+        Some(KeyApi::Minio) => (minio::create_key(&admin, credential, &policy).await?, "the administrator".into()),
+        Some(KeyApi::Iam(endpoint)) => iam::create_key(storages, (&endpoint, storage), credential, &policy).await?,
+    };
+    notes.push(format!("Created the access key {} of {owner}, limited to this repository.", key.access_key));
+    let store = storages.s3_store(storage, &key)?;
+    for _ in 0..KEY_DELAY_SECS {
+        match store.list(super::PROBES).await {
+            Err(StoreError::Refused { .. }) => storages.clock.sleep(Duration::from_secs(1)).await,
+            _ => break,
+        }
+    }
+    Ok(Provisioned { credential: Some(key), notes })
+}
+
+/// A server, with the administrator's credential.
+struct Admin<'a> {
+    store: S3ObjectStore,
+    storages: &'a S3Storages,
+}
+
+impl Admin<'_> {
+    /// Whether the bucket exists, and whether the server is MinIO.
+    async fn find_bucket(&self) -> Result<(bool, bool), StoreError> {
+        const WHAT: &str = "the bucket";
+        let query = [("list-type", "2"), ("max-keys", "1")];
+        let response = self.store.ask(WHAT, Method::GET, "", &query, STORE_ERROR_BYTES_MAX as u64).await?;
+        let (status, headers) = (response.status().as_u16(), response.headers().clone());
+        let body = error_of(&self.store.line, WHAT, response).await;
+        let exists = match (status, element(&String::from_utf8_lossy(&body), "Code").as_deref()) {
+            (200, _) => true,
+            (404, Some("NoSuchBucket")) => false,
+            _ => return Err(failure_in(WHAT, status, &body)),
+        };
+        // A reverse proxy may have replaced the `server` header.
+        let is_minio = headers.get("server").is_some_and(|server| server == "MinIO")
+            || self
+                .store
+                .line
+                .send(WHAT, || Ok(self.store.line.http.get(minio::HEALTH)), 0)
+                .await
+                .is_ok_and(|it| it.status() == 200);
+        Ok((exists, is_minio))
+    }
+
+    async fn create_bucket(&self, storage: &Storage) -> Result<Vec<String>, StoreError> {
+        let location = match &*storage.region {
+            region::DEFAULT => String::new(),
+            region => format!(
+                "<CreateBucketConfiguration \
+                 {XMLNS}><LocationConstraint>{region}</LocationConstraint></CreateBucketConfiguration>"
+            ),
+        };
+        self.put_setting("the new bucket", "", location).await?;
+        let versioning = format!("<VersioningConfiguration {XMLNS}><Status>Enabled</Status></VersioningConfiguration>");
+        let lifecycle = format!(
+            "<LifecycleConfiguration {XMLNS}><Rule><ID>nuthatch-expire-deleted</ID><Filter><Prefix></Prefix></Filter>\
+             <Status>Enabled</Status><Expiration><ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker></Expiration>\
+             <NoncurrentVersionExpiration><NoncurrentDays>{RETENTION_DAYS}</NoncurrentDays></NoncurrentVersionExpiration>\
+             </Rule></LifecycleConfiguration>"
+        );
+        let outcome = match self.put_setting("versioning", "?versioning", versioning).await {
+            Err(error) => format!("Versioning could not be turned on: {error}."),
+            Ok(()) => match self.put_setting("the lifecycle rule", "?lifecycle", lifecycle).await {
+                Ok(()) => format!("It is versioned, and keeps deleted objects for {RETENTION_DAYS} days."),
+                Err(error) => format!("It is versioned, but frees no space until you add a lifecycle rule: {error}."),
+            },
+        };
+        Ok(vec![format!("Created the bucket {}. {outcome}", storage.bucket)])
+    }
+
+    async fn put_setting(&self, what: &str, query: &str, document: String) -> Result<(), StoreError> {
+        let bucket = self.store.line.place.request_path("");
+        let bucket = bucket.strip_suffix('/').filter(|path| !path.is_empty()).unwrap_or("/");
+        let md5 = data_encoding::BASE64.encode(&Md5::digest(&document));
+        let request = (Method::PUT, &*format!("{bucket}{query}"));
+        self.send(what, "s3", request, &[("content-md5", &md5)], document.into()).await.map(drop)
+    }
+
+    /// Signs and sends a request with a body. Returns the body of a successful answer.
+    async fn send(
+        &self,
+        what: &str,
+        service: &str,
+        (method, path): (Method, &str),
+        headers: &[(&str, &str)],
+        body: Bytes,
+    ) -> Result<String, StoreError> {
+        let (store, url) = (&self.store, format!("{}{path}", self.store.line.place.origin));
+        let headers =
+            store.signer.authorize(service, (method.as_str(), &url), headers, &body, self.storages.clock.now())?;
+        let request = || {
+            let mut request = store.line.http.request(method.clone(), url.clone()).body(body.clone());
+            for (name, value) in &headers {
+                request = request.try_header(name, value).or_else(|error| invalid(error.to_string()))?;
+            }
+            Ok::<_, StoreError>(request)
+        };
+        let attempt = || async {
+            let response = store.line.send(what, &request, STORE_ERROR_BYTES_MAX as u64).await?;
+            let (status, answer) = (response.status(), error_of(&store.line, what, response).await);
+            match status.is_success() {
+                true => Ok(String::from_utf8_lossy(&answer).into_owned()),
+                false => Err(failure_in(what, status.as_u16(), &minio::as_xml(&answer))),
+            }
+        };
+        store.retry(|| Box::pin(attempt())).await
+    }
+}

@@ -1,0 +1,143 @@
+//! Discovery of a bucket's region, from the server's name or from its answer.
+
+use hyper::Method;
+use protocol::{limits::STORE_ERROR_BYTES_MAX, record::Storage};
+
+use super::{body::error_of, object_store::S3ObjectStore, response::element};
+
+/// The region that servers without regions expect.
+pub const DEFAULT: &str = "us-east-1";
+
+/// Providers whose endpoints are `s3.REGION.DOMAIN`.
+const DOMAINS: [&str; 5] = ["backblazeb2.com", "wasabisys.com", "scw.cloud", "io.cloud.ovh.net", "cloud.ovh.net"];
+/// Hetzner's endpoints are `REGION.DOMAIN`.
+const HETZNER: &str = "your-objectstorage.com";
+
+/// A group of AWS regions with its own accounts, ARNs and host names.
+#[derive(Debug, Clone, Copy)]
+pub struct Partition {
+    /// Its name in an ARN.
+    pub name: &'static str,
+    domain: &'static str,
+    /// The host of its IAM service.
+    pub iam_host: &'static str,
+    /// The region that IAM requests are signed for.
+    pub iam_region: &'static str,
+}
+
+impl Partition {
+    /// The partition of an AWS region.
+    pub fn of(region: &str) -> Self {
+        let (name, domain, iam_host, iam_region) = match region.split('-').collect::<Vec<_>>()[..] {
+            ["cn", ..] => ("aws-cn", "amazonaws.com.cn", "iam.cn-north-1.amazonaws.com.cn", "cn-north-1"),
+            ["us", "gov", ..] => ("aws-us-gov", "amazonaws.com", "iam.us-gov.amazonaws.com", "us-gov-west-1"),
+            ["eusc", ..] => ("aws-eusc", "amazonaws.eu", "iam.eusc-de-east-1.amazonaws.eu", "eusc-de-east-1"),
+            _ => ("aws", "amazonaws.com", "iam.amazonaws.com", DEFAULT),
+        };
+        Self { name, domain, iam_host, iam_region }
+    }
+}
+
+/// Whether a storage is at AWS.
+pub fn is_aws(storage: &Storage) -> bool {
+    storage.endpoint.ends_with(&format!(".{}", Partition::of(&storage.region).domain))
+}
+
+/// The region in the name of a known provider's endpoint.
+pub fn of_endpoint(endpoint: &str) -> Option<&str> {
+    match endpoint.strip_prefix("https://")?.split_once('.')? {
+        (region, HETZNER) => Some(region),
+        ("s3", rest) => {
+            let (region, domain) = rest.split_once('.')?;
+            (DOMAINS.contains(&domain) || domain == Partition::of(region).domain).then_some(region)
+        }
+        _ => None,
+    }
+}
+
+/// The region that the variables of the AWS tools name.
+pub fn of_environment() -> Option<String> {
+    ["AWS_REGION", "AWS_DEFAULT_REGION"]
+        .into_iter()
+        .filter_map(|name| std::env::var(name).ok())
+        .find(|it| is_region(it))
+}
+
+/// Sets the region of a new record: the one that the user gave, or the one in the host name, or the environment's.
+pub fn choose(storage: &mut Storage, given: Option<String>, inherited: Option<String>) {
+    match given.or(inherited.filter(|_| of_endpoint(&storage.endpoint).is_none())) {
+        Some(region) if storage.endpoint == super::address::AWS && is_region(&region) => apply(storage, region),
+        Some(region) => storage.region = region,
+        None => {}
+    }
+}
+
+fn is_region(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+}
+
+/// Makes one request, and returns the region that a refusal names.
+pub async fn ask(store: &S3ObjectStore) -> Option<String> {
+    const WHAT: &str = "the bucket's region";
+    let query = [("list-type", "2"), ("max-keys", "1"), ("prefix", &store.line.place.key_prefix)];
+    let response = store.ask(WHAT, Method::GET, "", &query, STORE_ERROR_BYTES_MAX as u64).await.ok()?;
+    if response.status().is_success() {
+        return None;
+    }
+    let header = response.headers().get("x-amz-bucket-region").and_then(|value| value.to_str().ok()).map(str::to_owned);
+    let body = error_of(&store.line, WHAT, response).await;
+    header.or_else(|| element(&String::from_utf8_lossy(&body), "Region")).filter(|it| is_region(it))
+}
+
+/// Sets a storage's region. AWS serves a bucket only at the endpoint of its region.
+pub fn apply(storage: &mut Storage, region: String) {
+    let is_regional = of_endpoint(&storage.endpoint).is_some() && is_aws(storage);
+    if region != storage.region && (is_regional || storage.endpoint == super::address::AWS) {
+        storage.endpoint = format!("https://s3.{region}.{}", Partition::of(&region).domain);
+    }
+    storage.region = region;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::Bucket;
+
+    #[test]
+    fn the_region_comes_from_the_names_of_known_providers_only() {
+        assert_eq!(of_endpoint("https://s3.us-west-004.backblazeb2.com"), Some("us-west-004"));
+        assert_eq!(of_endpoint("https://s3.eu-central-1.amazonaws.com"), Some("eu-central-1"));
+        for other in ["https://s3.amazonaws.com", "https://s3.home.example.org", "https://s3.example.org"] {
+            assert_eq!(of_endpoint(other), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn only_an_endpoint_of_aws_follows_the_region() {
+        for (endpoint, expected) in [
+            ("https://s3.amazonaws.com", "https://s3.eu-west-1.amazonaws.com"),
+            ("https://s3.us-east-2.amazonaws.com", "https://s3.eu-west-1.amazonaws.com"),
+            ("https://s3.example.org", "https://s3.example.org"),
+        ] {
+            let mut storage = Bucket { endpoint: endpoint.into(), ..Bucket::default() }.storage("main");
+            apply(&mut storage, "eu-west-1".into());
+            assert_eq!((&*storage.endpoint, &*storage.region), (expected, "eu-west-1"));
+        }
+    }
+
+    #[test]
+    fn the_option_wins_over_the_host_name_and_that_over_the_environment() {
+        for (host, given, expected) in [
+            ("fsn1.your-objectstorage.com", None, "fsn1.your-objectstorage.com fsn1"),
+            ("fsn1.your-objectstorage.com", Some("own"), "fsn1.your-objectstorage.com own"),
+            ("s3.cn-northwest-1.amazonaws.com.cn", None, "s3.cn-northwest-1.amazonaws.com.cn cn-northwest-1"),
+            ("s3.example.org", None, "s3.example.org cn-north-1"),
+            ("s3.amazonaws.com", None, "s3.cn-north-1.amazonaws.com.cn cn-north-1"),
+            ("s3.amazonaws.com", Some("us-gov-east-1"), "s3.us-gov-east-1.amazonaws.com us-gov-east-1"),
+        ] {
+            let mut storage = Bucket { endpoint: format!("https://{host}"), ..Bucket::default() }.storage("main");
+            choose(&mut storage, given.map(String::from), Some("cn-north-1".into()));
+            assert_eq!(format!("{} {}", storage.endpoint, storage.region), format!("https://{expected}"));
+        }
+    }
+}

@@ -1,0 +1,373 @@
+//! Buckets and objects as directories and files.
+//!
+//! Layout: `lock`, `drafts/<number>`, `trash/`, `buckets/<bucket>/<key>=`. The final `=`,
+//! which no key contains, tells the object `a` from the directory of `a/b`.
+//!
+//! Invariant: every name below `buckets` was checked by `Key` or `is_bucket`, so
+//! nothing leads out of the directory; and every file there is complete.
+
+use std::{
+    cmp::Reverse,
+    collections::BinaryHeap,
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use node_host::{FileLock, lock_file, private_dir, sync_dir};
+use protocol::{
+    limits::{OBJECT_PATH_BYTES_MAX, STORAGE_PATH_DEPTH_MAX},
+    names::is_path,
+};
+use rustix::fs::{Mode, OFlags};
+
+use super::{reserve::Reserve, temp_file::TempFile, trash::Trash};
+use crate::client::is_bucket;
+
+/// The directory of the buckets.
+pub const BUCKETS: &str = "buckets";
+/// Ends the name of every object's file.
+const OBJECT: &str = "=";
+/// Longest segment of a key, in bytes: what a file name holds beside the `=`.
+const SEGMENT_BYTES_MAX: usize = 254;
+
+/// The key of an object that this storage can hold.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Key(String);
+
+impl Key {
+    /// Checks a key; None if it cannot be kept here.
+    pub fn parse(text: &str) -> Option<Self> {
+        let fits = text.len() <= OBJECT_PATH_BYTES_MAX
+            && is_path(text)
+            && text.split('/').count() <= STORAGE_PATH_DEPTH_MAX
+            && text.split('/').all(|segment| segment.len() <= SEGMENT_BYTES_MAX);
+        fits.then(|| Self(text.to_string()))
+    }
+
+    /// The key as text.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// The object's file, below the directory of its bucket.
+    pub fn file_in(&self, bucket: &Path) -> PathBuf {
+        bucket.join(format!("{}{OBJECT}", self.0))
+    }
+}
+
+/// The latest date that S3 can represent. Some file systems allow later ones.
+const YEAR_9999: Duration = Duration::from_secs(253_402_300_799);
+
+/// An object's metadata.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Facts {
+    /// Its length in bytes.
+    pub len: u64,
+    /// Its modification time.
+    pub written: SystemTime,
+}
+
+impl Facts {
+    fn of(metadata: &fs::Metadata) -> io::Result<Self> {
+        Ok(Self { len: metadata.len(), written: metadata.modified()?.clamp(UNIX_EPOCH, UNIX_EPOCH + YEAR_9999) })
+    }
+
+    /// An ETag that distinguishes it from earlier objects with the same key.
+    pub fn tag(&self) -> String {
+        let written = self.written.duration_since(UNIX_EPOCH).unwrap_or_default();
+        format!("{:x}-{:x}", written.as_nanos(), self.len)
+    }
+}
+
+/// The parameters of a listing.
+#[derive(Debug, Clone, Default)]
+pub struct Query {
+    /// The required key prefix.
+    pub prefix: String,
+    /// Only keys that sort after this one are listed.
+    pub after: String,
+    /// The maximum number of keys.
+    pub max: usize,
+}
+
+impl Query {
+    /// Whether an object of this key is wanted, or, if it ends with a slash, perhaps one in
+    /// the directory.
+    fn may_list(&self, key: &str) -> bool {
+        let is_directory = key.ends_with('/');
+        let matches = key.starts_with(&self.prefix) || (is_directory && self.prefix.starts_with(key));
+        let behind = key > self.after.as_str() || (is_directory && self.after.starts_with(key));
+        matches && behind
+    }
+}
+
+/// One page of a listing, in the order of the keys' bytes.
+#[derive(Debug, Default)]
+pub struct Page {
+    /// Keys and facts.
+    pub objects: Vec<(String, Facts)>,
+    /// Whether there are more behind the last one.
+    pub more: bool,
+}
+
+/// The directory of one storage. All its functions block.
+#[derive(Debug)]
+pub struct Directory {
+    buckets: PathBuf,
+    drafts: PathBuf,
+    drafts_made: AtomicU64,
+    /// The free space that backups may not use.
+    pub reserve: Reserve,
+    // Opening the directory removes all temporary files, so access must be exclusive.
+    _lock: FileLock,
+}
+
+impl Directory {
+    /// Opens a directory and removes what a crash left unfinished. `WouldBlock` if
+    /// someone else has it open.
+    pub fn open(path: &Path) -> io::Result<Self> {
+        private_dir(path)?;
+        let lock = lock_file(&path.join("lock"))?;
+        let (buckets, drafts) = (path.join(BUCKETS), path.join("drafts"));
+        private_dir(&buckets)?;
+        private_dir(&drafts)?;
+        let mut next = 0;
+        for draft in fs::read_dir(&drafts)? {
+            let path = draft?.path();
+            // A leftover that cannot be removed must not prevent startup. New temporary files skip its number.
+            if let Err(error) = fs::remove_file(&path) {
+                tracing::warn!(target: "node::s3_server::directory", path = %path.display(), %error, "an unfinished object cannot be removed");
+                let number = path.file_name().and_then(|name| name.to_str()?.parse::<u64>().ok());
+                next = next.max(number.map_or(0, |number| number.saturating_add(1)));
+            }
+        }
+        Ok(Self { buckets, drafts, drafts_made: AtomicU64::new(next), reserve: Reserve::of(path), _lock: lock })
+    }
+
+    /// Makes a bucket; false if it exists.
+    pub fn create_bucket(&self, bucket: &str) -> io::Result<bool> {
+        let path = self.bucket(bucket)?;
+        if path.is_dir() {
+            return Ok(false);
+        }
+        private_dir(&path)?;
+        Ok(true)
+    }
+
+    /// Whether a bucket exists.
+    pub fn has_bucket(&self, bucket: &str) -> bool {
+        self.bucket(bucket).is_ok_and(|path| path.is_dir())
+    }
+
+    /// Creates the temporary file for an upload.
+    pub fn draft(&self) -> io::Result<TempFile> {
+        let number = self.drafts_made.fetch_add(1, Relaxed);
+        TempFile::create(self.drafts.join(number.to_string()))
+    }
+
+    /// Whether an object exists. If so, syncs its directory: the caller will treat it as durable, but its uploader may
+    /// not have synced yet.
+    pub fn has(&self, bucket: &str, key: &Key) -> io::Result<bool> {
+        match self.facts(bucket, key) {
+            Ok(_) => sync_dir(parent(&self.object(bucket, key)?)?).map(|()| true),
+            Err(error) if error.kind() == io::ErrorKind::NotFound && self.has_bucket(bucket) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Publishes a temporary file as an object. Fails with `AlreadyExists` instead of overwriting.
+    pub fn publish(&self, draft: TempFile, bucket: &str, key: &Key) -> io::Result<()> {
+        let path = self.object(bucket, key)?;
+        let directory = parent(&path)?;
+        draft.sync()?;
+        // Uploads that were admitted together may have used the reserve between them.
+        self.reserve.admit(key, 0)?;
+        match draft.link(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound && self.has_bucket(bucket) => {
+                private_dir(directory)?;
+                // A missing temporary file must not reach the client as `NoSuchKey`.
+                draft
+                    .link(&path)
+                    .map_err(|error| io::Error::other(format!("its temporary file cannot be linked: {error}")))?;
+            }
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                sync_dir(directory)?;
+                return Err(error);
+            }
+            linked => linked?,
+        }
+        sync_dir(directory)
+    }
+
+    /// An object's metadata, or `NotFound`.
+    pub fn facts(&self, bucket: &str, key: &Key) -> io::Result<Facts> {
+        Facts::of(&fs::symlink_metadata(self.object(bucket, key)?)?)
+    }
+
+    /// Opens an object for reading; `NotFound` if there is none.
+    pub fn open_object(&self, bucket: &str, key: &Key) -> io::Result<(File, Facts)> {
+        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let file = File::from(rustix::fs::open(self.object(bucket, key)?, flags, Mode::empty())?);
+        let facts = Facts::of(&file.metadata()?)?;
+        Ok((file, facts))
+    }
+
+    /// Moves an object to the trash, durably. It is no error if there is none.
+    pub fn delete(&self, bucket: &str, key: &Key, trash: &Trash) -> io::Result<()> {
+        let path = self.object(bucket, key)?;
+        if trash.take(&path, bucket, key)? { sync_dir(parent(&path)?) } else { Ok(()) }
+    }
+
+    /// Lists objects.
+    pub fn list(&self, bucket: &str, query: &Query) -> io::Result<Page> {
+        let mut page = Page::default();
+        walk(&self.bucket(bucket)?, "", query, &mut page)?;
+        Ok(page)
+    }
+
+    fn bucket(&self, bucket: &str) -> io::Result<PathBuf> {
+        if is_bucket(bucket) {
+            Ok(self.buckets.join(bucket))
+        } else {
+            Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{bucket:?} is not a bucket name")))
+        }
+    }
+
+    fn object(&self, bucket: &str, key: &Key) -> io::Result<PathBuf> {
+        Ok(key.file_in(&self.bucket(bucket)?))
+    }
+}
+
+/// The directory of a file.
+pub fn parent(path: &Path) -> io::Result<&Path> {
+    path.parent().ok_or_else(|| io::ErrorKind::InvalidInput.into())
+}
+
+/// Adds to `page` what stands in the directory `path`, whose keys start with `above`.
+fn walk(path: &Path, above: &str, query: &Query, page: &mut Page) -> io::Result<()> {
+    // With a slash behind each directory, the order of these is the order of the keys.
+    let mut entries: Vec<Reverse<String>> = Vec::new();
+    for entry in fs::read_dir(path)? {
+        let entry = entry?;
+        let Ok(name) = entry.file_name().into_string() else { continue };
+        let is_dir = match entry.file_type() {
+            // Some file systems need a `stat` for the type, and the entry has been deleted since.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            kind => kind?.is_dir(),
+        };
+        let key = match name.strip_suffix(OBJECT) {
+            _ if is_dir => format!("{above}{name}/"),
+            Some(name) => format!("{above}{name}"),
+            None => continue,
+        };
+        if query.may_list(&key) {
+            entries.push(Reverse(key));
+        }
+    }
+    // Each page rereads its directories and needs few of their entries, so a heap avoids a full sort.
+    let mut entries = BinaryHeap::from(entries);
+    while let Some(Reverse(entry)) = entries.pop()
+        && !page.more
+    {
+        let name = &entry[above.len()..];
+        if let Some(name) = name.strip_suffix('/') {
+            walk(&path.join(name), &entry, query, page)?;
+            continue;
+        }
+        if page.objects.len() == query.max {
+            page.more = true;
+            break;
+        }
+        match fs::symlink_metadata(path.join(format!("{name}{OBJECT}"))) {
+            Ok(metadata) => page.objects.push((entry, Facts::of(&metadata)?)),
+            // Deleted since its directory was read.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            // List an unreadable object as empty, so that it does not hide the others.
+            Err(error) => {
+                tracing::error!(target: "node::s3_server::directory", key = entry, %error, "cannot stat an object's file: check the disk");
+                page.objects.push((entry, Facts { len: 0, written: UNIX_EPOCH }));
+            }
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn put(directory: &Directory, key: &str) -> io::Result<()> {
+        let mut draft = directory.draft()?;
+        draft.write(&[bytes::Bytes::copy_from_slice(key.as_bytes())])?;
+        directory.publish(draft, "bucket", &Key::parse(key).unwrap())
+    }
+
+    #[test]
+    fn keys_lead_nowhere_else() {
+        let long = "a".repeat(SEGMENT_BYTES_MAX + 1);
+        let deep = "a/".repeat(STORAGE_PATH_DEPTH_MAX) + "a";
+        for key in [
+            "", "/", "a/", "/a", "a//b", ".", "..", "a/../b", "a/.", "a\0b", "a=", "a b", "ä", "a\\b", "a%2fb", &long,
+            &deep,
+        ] {
+            assert_eq!(Key::parse(key), None, "{key:?}");
+        }
+        assert!(Key::parse(".hidden/..two/three...").is_some());
+        let root = tempfile::TempDir::new().unwrap();
+        let directory = Directory::open(root.path()).unwrap();
+        for bucket in ["", "..", "../a", "a/b", "A", "ab", ".abc"] {
+            assert!(directory.create_bucket(bucket).is_err(), "{bucket:?}");
+            assert!(!directory.has_bucket(bucket));
+        }
+    }
+
+    #[test]
+    fn a_disk_that_is_exchanged_while_an_object_comes_is_trouble_of_the_storage() {
+        let root = tempfile::TempDir::new().unwrap();
+        let directory = Directory::open(root.path()).unwrap();
+        directory.create_bucket("bucket").unwrap();
+        let draft = directory.draft().unwrap();
+        fs::remove_file(directory.drafts.join("0")).unwrap();
+        let error = directory.publish(draft, "bucket", &Key::parse("a").unwrap()).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::Other, "{error}");
+    }
+
+    #[test]
+    fn every_page_size_lists_the_same_in_order() {
+        let root = tempfile::TempDir::new().unwrap();
+        let directory = Directory::open(root.path()).unwrap();
+        assert!(directory.create_bucket("bucket").unwrap());
+        let mut keys = ["a", "a-", "a/b", "a/b/c", "a/b0", "a0", "b/x/y/z", "b/x/y0", "c"];
+        for key in keys.iter().rev() {
+            put(&directory, key).unwrap();
+            assert_eq!(put(&directory, key).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
+        }
+        // Directories stay when what was in them is deleted, and are no reason to end a page.
+        for gone in ["a/a/b", "a/b/a/a", "b/w/z"] {
+            put(&directory, gone).unwrap();
+            fs::remove_file(directory.object("bucket", &Key::parse(gone).unwrap()).unwrap()).unwrap();
+        }
+        keys.sort_unstable();
+        for prefix in ["", "a", "a/", "a/b", "b/x", "b/x/y/", "z"] {
+            let expected: Vec<&str> = keys.iter().copied().filter(|key| key.starts_with(prefix)).collect();
+            for max in 1..=keys.len() {
+                let mut query = Query { prefix: prefix.into(), after: String::new(), max };
+                let mut listed = Vec::new();
+                loop {
+                    let page = directory.list("bucket", &query).unwrap();
+                    assert!(page.objects.len() <= max);
+                    listed.extend(page.objects.into_iter().map(|(key, _)| key));
+                    if !page.more {
+                        break;
+                    }
+                    query.after = listed.last().unwrap().clone();
+                }
+                assert_eq!(listed, expected, "{prefix:?} in pages of {max}");
+            }
+        }
+        assert_eq!(fs::read_dir(root.path().join("drafts")).unwrap().count(), 0);
+    }
+}

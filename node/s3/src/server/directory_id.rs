@@ -1,0 +1,52 @@
+//! The check that a directory is the one that this node served before.
+//!
+//! A disk that is not mounted leaves an empty directory at its mount point. Serving that directory would report every
+//! object as missing, and would accept new objects that are hidden once the disk is mounted.
+//!
+//! Invariant: a random id stands in the directory and, afterwards, in the node's own data.
+//! From then on only the directory with this id is served.
+
+use std::{io, path::Path};
+
+use ::env::{Disk, Rng};
+use data_encoding::HEXLOWER;
+use node_host::DataDir;
+
+const FILE: &str = "id";
+const REMEMBERED: &str = "storage-id";
+
+/// Checks a directory before anything in it is used or made.
+pub fn recognise(path: &Path, disk: &dyn Disk, rng: &dyn Rng) -> io::Result<()> {
+    let there = if path.is_dir() { absent(DataDir::open(path)?.read(FILE))? } else { None };
+    let remembered = absent(disk.read(REMEMBERED))?;
+    match (there, remembered) {
+        (Some(there), Some(remembered)) if there == remembered => Ok(()),
+        (Some(there), None) => disk.replace(REMEMBERED, &there),
+        (None, None) => {
+            let id = HEXLOWER.encode(&rng.array::<16>()).into_bytes();
+            DataDir::open(path)?.replace(FILE, &id)?;
+            disk.replace(REMEMBERED, &id)
+        }
+        (there, Some(_)) => {
+            let what =
+                if there.is_some() { "belongs to another storage than the one" } else { "is empty, or not the one" };
+            Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                format!(
+                    "{} {what} that this node served before: is its disk mounted? To begin a new storage there, remove \
+                     {}/{REMEMBERED} first",
+                    path.display(),
+                    disk.place()
+                ),
+            ))
+        }
+    }
+}
+
+fn absent(read: io::Result<Vec<u8>>) -> io::Result<Option<Vec<u8>>> {
+    match read {
+        Ok(bytes) => Ok(Some(bytes)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}

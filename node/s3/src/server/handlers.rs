@@ -1,0 +1,344 @@
+//! The S3 request handlers, which `s3s` calls after it has verified a request's signature.
+//!
+//! Invariant: memory per request is bounded by two buffers, whatever the object's
+//! length. The length and hash of an upload are checked by the stream that `s3s`
+//! hands over, which fails at its end; only then is the object published.
+
+use std::{io, pin::Pin, sync::Arc, time::Duration};
+
+use ::env::{Blocking, run_blocking};
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use hyper::{StatusCode, header::HeaderValue};
+use protocol::{
+    limits::{STORAGE_LIST_PAGE_MAX, STORE_STALL_SECS_MAX},
+    record::StorageCredential,
+};
+use s3s::{
+    S3, S3Error, S3ErrorCode, S3Request, S3Response, S3Result,
+    auth::SimpleAuth,
+    dto::{
+        CreateBucketInput, CreateBucketOutput, DeleteObjectInput, DeleteObjectOutput, ETag, GetObjectInput,
+        GetObjectOutput, HeadBucketInput, HeadBucketOutput, HeadObjectInput, HeadObjectOutput, ListObjectsV2Input,
+        ListObjectsV2Output, Object, PutObjectInput, PutObjectOutput, StreamingBlob,
+    },
+    s3_error,
+    service::{S3Service, S3ServiceBuilder},
+};
+use tokio::time::timeout;
+
+use super::{
+    directory::{Directory, Facts, Key, Query},
+    reading::{Reads, send},
+    temp_file::TempFile,
+    trash::Trash,
+};
+use crate::client::built_in::FULL_HEADER;
+
+/// Bytes gathered before they are written, and read at once: few enough hops
+/// between threads that their cost vanishes beside the disk.
+pub const BUFFER_BYTES: usize = 1 << 20;
+const STALL: Duration = Duration::from_secs(STORE_STALL_SECS_MAX);
+
+/// Builds the S3 service for a directory, authenticated by `credential`.
+pub fn service(
+    directory: Arc<Directory>,
+    trash: Arc<Trash>,
+    blocking: Arc<dyn Blocking>,
+    reading: Arc<dyn Blocking>,
+    credential: &StorageCredential,
+) -> S3Service {
+    let mut builder = S3ServiceBuilder::new(Handlers { directory, trash, blocking, reading, reads: Reads::default() });
+    builder.set_auth(SimpleAuth::from_single(&*credential.access_key, &*credential.secret_key));
+    builder.build()
+}
+
+struct Handlers {
+    directory: Arc<Directory>,
+    trash: Arc<Trash>,
+    blocking: Arc<dyn Blocking>,
+    /// The threads that read objects.
+    reading: Arc<dyn Blocking>,
+    reads: Reads,
+}
+
+type Pending<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+impl Handlers {
+    /// Starts work on the directory at once; the result can be awaited later.
+    fn start<T: Send + 'static>(&self, work: impl FnOnce(&Directory) -> T + Send + 'static) -> Pending<T> {
+        let directory = self.directory.clone();
+        run_blocking(&*self.blocking, move || work(&directory))
+    }
+
+    /// Does work on the directory; `bucket` is what it is about.
+    async fn with<T: Send + 'static>(
+        &self,
+        bucket: &str,
+        work: impl FnOnce(&Directory, &str) -> io::Result<T> + Send + 'static,
+    ) -> S3Result<T> {
+        self.with_on(&*self.blocking, bucket, work).await
+    }
+
+    /// Likewise, on these threads.
+    async fn with_on<T: Send + 'static>(
+        &self,
+        threads: &dyn Blocking,
+        bucket: &str,
+        work: impl FnOnce(&Directory, &str) -> io::Result<T> + Send + 'static,
+    ) -> S3Result<T> {
+        let (directory, bucket) = (self.directory.clone(), bucket.to_string());
+        run_blocking(threads, move || match work(&directory, &bucket) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound && !directory.has_bucket(&bucket) => {
+                Err(s3_error!(NoSuchBucket, "there is no bucket {bucket}"))
+            }
+            done => done.map_err(failure),
+        })
+        .await
+    }
+}
+
+#[async_trait]
+impl S3 for Handlers {
+    async fn create_bucket(&self, request: S3Request<CreateBucketInput>) -> S3Result<S3Response<CreateBucketOutput>> {
+        let created = self.with(&request.input.bucket, Directory::create_bucket).await?;
+        match created {
+            true => Ok(S3Response::new(CreateBucketOutput::default())),
+            false => Err(s3_error!(BucketAlreadyOwnedByYou)),
+        }
+    }
+
+    async fn head_bucket(&self, request: S3Request<HeadBucketInput>) -> S3Result<S3Response<HeadBucketOutput>> {
+        let exists = self.with(&request.input.bucket, |directory, bucket| Ok(directory.has_bucket(bucket))).await?;
+        match exists {
+            true => Ok(S3Response::new(HeadBucketOutput::default())),
+            false => Err(s3_error!(NoSuchBucket)),
+        }
+    }
+
+    async fn put_object(&self, request: S3Request<PutObjectInput>) -> S3Result<S3Response<PutObjectOutput>> {
+        let input = request.input;
+        let key = key_of(&input.key)?;
+        let body = input.body.ok_or_else(|| s3_error!(IncompleteBody))?;
+        // The answer comes before the body, so that it need not be sent.
+        let (early, len) = (key.clone(), input.content_length.and_then(|len| u64::try_from(len).ok()).unwrap_or(0));
+        let admit = move |directory: &Directory, bucket: &str| match directory.has(bucket, &early)? {
+            true => Err(io::ErrorKind::AlreadyExists.into()),
+            false => directory.reserve.admit(&early, len),
+        };
+        self.with(&input.bucket, admit).await?;
+        let draft = self.receive(body).await?;
+        self.with(&input.bucket, move |directory, bucket| directory.publish(draft, bucket, &key)).await?;
+        Ok(S3Response::new(PutObjectOutput::default()))
+    }
+
+    async fn get_object(&self, request: S3Request<GetObjectInput>) -> S3Result<S3Response<GetObjectOutput>> {
+        let input = request.input;
+        let conditions = [
+            input.if_match.is_some(),
+            input.if_none_match.is_some(),
+            input.if_modified_since.is_some(),
+            input.if_unmodified_since.is_some(),
+            input.part_number.is_some(),
+            input.version_id.is_some(),
+        ];
+        refuse_any(&conditions)?;
+        let key = key_of(&input.key)?;
+        let read = self.reads.begin(format!("{}/{}", input.bucket, input.key))?;
+        let opening = read.clone();
+        let open = move |directory: &Directory, bucket: &str| opening.during(|| directory.open_object(bucket, &key));
+        let (file, facts) = self.with_on(&*self.reading, &input.bucket, open).await?;
+        let range = match input.range {
+            None => 0..facts.len,
+            // An empty object has no valid range.
+            Some(_) if facts.len == 0 => return Err(s3_error!(InvalidRange)),
+            Some(range) => range.check(facts.len)?,
+        };
+        let content_range = input.range.map(|_| format!("bytes {}-{}/{}", range.start, range.end - 1, facts.len));
+        Ok(S3Response::new(GetObjectOutput {
+            accept_ranges: Some("bytes".into()),
+            content_length: Some(signed(range.end - range.start)),
+            content_range,
+            e_tag: Some(ETag::Strong(facts.tag())),
+            last_modified: Some(facts.written.into()),
+            body: Some(send(self.reading.clone(), read, file, range)),
+            ..Default::default()
+        }))
+    }
+
+    async fn head_object(&self, request: S3Request<HeadObjectInput>) -> S3Result<S3Response<HeadObjectOutput>> {
+        let input = request.input;
+        let conditions = [
+            input.if_match.is_some(),
+            input.if_none_match.is_some(),
+            input.if_modified_since.is_some(),
+            input.if_unmodified_since.is_some(),
+            input.part_number.is_some(),
+            input.range.is_some(),
+            input.version_id.is_some(),
+        ];
+        refuse_any(&conditions)?;
+        let key = key_of(&input.key)?;
+        let stat = move |directory: &Directory, bucket: &str| {
+            Ok((directory.facts(bucket, &key)?, directory.reserve.is_reached()))
+        };
+        let (facts, is_full) = self.with(&input.bucket, stat).await?;
+        let mut response = S3Response::new(HeadObjectOutput {
+            accept_ranges: Some("bytes".into()),
+            content_length: Some(signed(facts.len)),
+            e_tag: Some(ETag::Strong(facts.tag())),
+            last_modified: Some(facts.written.into()),
+            ..Default::default()
+        });
+        if is_full {
+            response.headers.insert(FULL_HEADER, HeaderValue::from_static("true"));
+        }
+        Ok(response)
+    }
+
+    async fn delete_object(&self, request: S3Request<DeleteObjectInput>) -> S3Result<S3Response<DeleteObjectOutput>> {
+        let input = request.input;
+        refuse_any(&[input.version_id.is_some(), input.if_match.is_some()])?;
+        let key = key_of(&input.key)?;
+        let trash = self.trash.clone();
+        self.with(&input.bucket, move |directory, bucket| directory.delete(bucket, &key, &trash)).await?;
+        Ok(S3Response::new(DeleteObjectOutput::default()))
+    }
+
+    async fn list_objects_v2(
+        &self,
+        request: S3Request<ListObjectsV2Input>,
+    ) -> S3Result<S3Response<ListObjectsV2Output>> {
+        let input = request.input;
+        refuse_any(&[input.delimiter.is_some()])?;
+        let max = input.max_keys.map_or(STORAGE_LIST_PAGE_MAX, |max| usize::try_from(max).unwrap_or(0));
+        let query = Query {
+            prefix: input.prefix.clone().unwrap_or_default(),
+            // A page goes on behind the last key of the one before, which is its token.
+            after: input.continuation_token.clone().or(input.start_after).unwrap_or_default(),
+            max: max.min(STORAGE_LIST_PAGE_MAX),
+        };
+        let max_keys = i32::try_from(query.max).ok();
+        let page = self.with(&input.bucket, move |directory, bucket| directory.list(bucket, &query)).await?;
+        let next = page.objects.last().filter(|_| page.more).map(|(key, _)| key.clone());
+        let contents: Vec<Object> = page.objects.into_iter().map(listed).collect();
+        Ok(S3Response::new(ListObjectsV2Output {
+            name: Some(input.bucket),
+            prefix: input.prefix,
+            max_keys,
+            key_count: i32::try_from(contents.len()).ok(),
+            continuation_token: input.continuation_token,
+            is_truncated: Some(next.is_some()),
+            next_continuation_token: next,
+            contents: Some(contents),
+            encoding_type: input.encoding_type,
+            ..Default::default()
+        }))
+    }
+}
+
+impl Handlers {
+    /// Writes a body to a temporary file, receiving the next bytes during each write.
+    async fn receive(&self, mut body: StreamingBlob) -> S3Result<TempFile> {
+        let mut writing: Pending<io::Result<TempFile>> = self.start(Directory::draft);
+        loop {
+            let pieces = gather(&mut body).await?;
+            let mut draft = writing.await.map_err(failure)?;
+            if pieces.is_empty() {
+                return Ok(draft);
+            }
+            writing = self.start(move |_| draft.write(&pieces).map(|()| draft));
+        }
+    }
+}
+
+/// The next pieces of a body, about `BUFFER_BYTES` in all; none at its end, which
+/// is reached only if length and hash are what was signed.
+async fn gather(body: &mut StreamingBlob) -> S3Result<Vec<Bytes>> {
+    let (mut pieces, mut len) = (Vec::new(), 0);
+    while len < BUFFER_BYTES {
+        match timeout(STALL, body.next()).await {
+            Ok(Some(Ok(piece))) => {
+                len += piece.len();
+                pieces.push(piece);
+            }
+            Ok(Some(Err(error))) => {
+                return Err(s3_error!(BadDigest, "the body does not match its signature: {error}"));
+            }
+            Ok(None) => break,
+            Err(_) => return Err(s3_error!(RequestTimeout, "no data was received for {STORE_STALL_SECS_MAX} seconds")),
+        }
+    }
+    Ok(pieces)
+}
+
+fn listed((key, facts): (String, Facts)) -> Object {
+    Object {
+        e_tag: Some(ETag::Strong(facts.tag())),
+        last_modified: Some(facts.written.into()),
+        size: Some(signed(facts.len)),
+        key: Some(key),
+        ..Default::default()
+    }
+}
+
+fn key_of(text: &str) -> S3Result<Key> {
+    Key::parse(text).ok_or_else(|| {
+        s3_error!(
+            InvalidArgument,
+            "an object key may contain only letters, digits, '-', '.', '_', '~', and single slashes between them"
+        )
+    })
+}
+
+fn refuse_any(asked: &[bool]) -> S3Result<()> {
+    match asked.contains(&true) {
+        true => Err(s3_error!(NotImplemented, "this storage does not support the request")),
+        false => Ok(()),
+    }
+}
+
+/// S3 writes lengths as signed numbers; no file is longer than those reach.
+fn signed(len: u64) -> i64 {
+    i64::try_from(len).unwrap_or(i64::MAX)
+}
+
+fn exists_already() -> S3Error {
+    s3_error!(PreconditionFailed, "the object already exists")
+}
+
+/// Converts a disk error to an S3 error without revealing paths.
+fn failure(error: io::Error) -> S3Error {
+    match error.kind() {
+        io::ErrorKind::NotFound => s3_error!(NoSuchKey, "the object does not exist"),
+        io::ErrorKind::AlreadyExists => exists_already(),
+        io::ErrorKind::InvalidInput => s3_error!(InvalidBucketName),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+            let code = S3ErrorCode::Custom("InsufficientStorage".into());
+            let mut full = S3Error::with_message(code, "the storage's disk is full");
+            full.set_status_code(StatusCode::INSUFFICIENT_STORAGE);
+            full
+        }
+        kind => {
+            tracing::error!(target: "node::s3_server::handlers", %error, "the storage's disk failed");
+            S3Error::with_message(S3ErrorCode::InternalError, format!("the storage's disk failed: {kind}"))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_disk_has_a_status_of_its_own() {
+        let error = failure(io::Error::from(rustix::io::Errno::NOSPC));
+        assert_eq!(error.status_code(), Some(StatusCode::INSUFFICIENT_STORAGE));
+        assert_eq!(
+            failure(io::Error::from(rustix::io::Errno::DQUOT)).status_code(),
+            Some(StatusCode::INSUFFICIENT_STORAGE)
+        );
+        assert_eq!(failure(io::Error::from(rustix::io::Errno::IO)).code().as_str(), "InternalError");
+    }
+}

@@ -1,0 +1,205 @@
+//! The built-in storage's TCP listener, which accepts and serves connections.
+//!
+//! Invariant: a bounded number of connections is open (`connections`), each of
+//! them ends if its peer is silent for long, and none outlives the listener.
+
+use std::{io, pin::pin, sync::Arc, time::Duration};
+
+use ::env::Clock;
+use hyper::{
+    Method, StatusCode,
+    body::Incoming,
+    header::{CONNECTION, HeaderValue},
+    server::conn::http1,
+    service::service_fn,
+};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use protocol::limits::STORE_STALL_SECS_MAX;
+use s3s::{HttpError, HttpResponse, service::S3Service};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
+    net::{TcpListener, TcpStream},
+    sync::watch,
+    task::JoinSet,
+    time::timeout,
+};
+use tokio_rustls::TlsAcceptor;
+
+use super::{
+    admission,
+    connections::{Connection, Connections},
+    trash,
+};
+use crate::client::built_in::TRASH_HEADER;
+
+/// The timeout for the next request's headers. It exceeds the clients' idle timeout, so that they close first.
+const IDLE: Duration = Duration::from_secs(120);
+/// The timeout for draining a refused body, so that the refusal reaches the client.
+const LINGER: Duration = Duration::from_secs(5);
+/// The TLS handshake timeout.
+const HANDSHAKE: Duration = Duration::from_secs(10);
+/// The pause after `accept` fails for lack of resources.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Owns the listening socket.
+pub struct Listener {
+    /// The socket.
+    pub listener: TcpListener,
+    /// `None` for plain HTTP.
+    pub tls: Option<TlsAcceptor>,
+    /// The request handlers.
+    pub service: S3Service,
+    /// For pauses.
+    pub clock: Arc<dyn Clock>,
+    /// Becomes true when the storage is to stop.
+    pub stopping: watch::Receiver<bool>,
+}
+
+impl Listener {
+    /// Serves until it is to stop, then lets the connections finish for `grace`.
+    pub async fn serve(self, grace: Duration) {
+        let Self { listener, tls, service, clock, mut stopping } = self;
+        let (all, mut connections) = (Connections::new(clock.clone()), JoinSet::new());
+        loop {
+            let accepted = tokio::select! {
+                _ = stopping.wait_for(|stop| *stop) => break,
+                accepted = async {
+                    all.wait_for_capacity().await;
+                    listener.accept().await
+                } => accepted,
+            };
+            while connections.try_join_next().is_some() {}
+            match accepted {
+                Ok((stream, from)) => {
+                    let Some(connection) = all.open(from.ip()) else { continue };
+                    let (tls, service, stopping) = (tls.clone(), service.clone(), stopping.clone());
+                    connections.spawn(async move {
+                        // It counts until its socket is closed.
+                        let connection = Arc::new(connection);
+                        tokio::select! {
+                            () = connection.leave.cancelled() => tracing::debug!(target: "node::s3_server::listener", "evicted a connection for a new one"),
+                            () = welcome(stream, tls, service, stopping, connection.clone()) => {}
+                        }
+                    });
+                }
+                Err(error) => {
+                    tracing::warn!(target: "node::s3_server::listener", %error, "a connection could not be accepted");
+                    clock.sleep(PAUSE).await;
+                }
+            }
+        }
+        // No new connections from here on.
+        drop(listener);
+        // Dropping the set aborts the remaining connections.
+        let _ = timeout(grace, async { while connections.join_next().await.is_some() {} }).await;
+    }
+}
+
+/// Prepares a connection, and serves it.
+async fn welcome(
+    stream: TcpStream,
+    tls: Option<TlsAcceptor>,
+    service: S3Service,
+    mut stopping: watch::Receiver<bool>,
+    connection: Arc<Connection>,
+) {
+    if let Err(error) = prepare(&stream) {
+        tracing::debug!(target: "node::s3_server::listener", %error, "cannot set the socket options of a connection");
+    }
+    let Some(tls) = tls else { return serve_one(stream, service, stopping, connection).await };
+    let shaken = tokio::select! {
+        _ = stopping.wait_for(|stop| *stop) => return,
+        shaken = timeout(HANDSHAKE, tls.accept(stream)) => shaken,
+    };
+    match shaken {
+        Ok(Ok(stream)) => serve_one(stream, service, stopping, connection).await,
+        Ok(Err(error)) => tracing::debug!(target: "node::s3_server::listener", %error, "a TLS handshake failed"),
+        Err(_) => tracing::debug!(target: "node::s3_server::listener", "a TLS handshake timed out"),
+    }
+}
+
+async fn serve_one<S>(stream: S, service: S3Service, mut stopping: watch::Receiver<bool>, connection: Arc<Connection>)
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let answer = service_fn(move |request| Box::pin(answer(service.clone(), request, connection.clone())));
+    let mut connection = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(IDLE)
+        .serve_connection(TokioIo::new(stream), answer);
+    let served = {
+        let mut stopped = pin!(stopping.wait_for(|stop| *stop));
+        let mut told = false;
+        std::future::poll_fn(|context| {
+            if !told && stopped.as_mut().poll(context).is_ready() {
+                told = true;
+                std::pin::Pin::new(&mut connection).graceful_shutdown();
+            }
+            connection.poll_without_shutdown(context)
+        })
+        .await
+    };
+    if let Err(error) = served {
+        tracing::debug!(target: "node::s3_server::listener", %error, "a connection ended early");
+        return;
+    }
+    let stream = connection.into_parts().io.into_inner();
+    // A storage that stops waits for nobody.
+    tokio::select! {
+        _ = stopping.wait_for(|stop| *stop) => {}
+        () = linger(stream) => {}
+    }
+}
+
+/// Sends small responses without delay, and times out a peer that stops receiving.
+fn prepare(stream: &TcpStream) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    let millis = u32::try_from(STORE_STALL_SECS_MAX * 1000).unwrap_or(u32::MAX);
+    Ok(rustix::net::sockopt::set_tcp_user_timeout(stream, millis)?)
+}
+
+async fn answer(
+    service: S3Service,
+    request: hyper::Request<Incoming>,
+    connection: Arc<Connection>,
+) -> Result<HttpResponse, HttpError> {
+    let (parts, body) = request.into_parts();
+    let uploads = parts.method == Method::PUT;
+    let mut response = match admission::check(&parts) {
+        Ok(()) => {
+            connection.begin();
+            let answered = service.call(hyper::Request::from_parts(parts, s3s::Body::from(body))).await;
+            // Only authorized callers get any other status.
+            let is_refused = |status| matches!(status, StatusCode::FORBIDDEN | StatusCode::BAD_REQUEST);
+            let is_authorized = answered.as_ref().is_ok_and(|response| !is_refused(response.status()));
+            connection.end(is_authorized);
+            let mut response = answered?;
+            if is_authorized {
+                response.headers_mut().insert(TRASH_HEADER, HeaderValue::from(trash::RETENTION_DAYS));
+            }
+            response
+        }
+        Err(refusal) => {
+            connection.begin();
+            connection.end(false);
+            refusal.to_http_response().map_err(|error| HttpError::new(Box::new(error)))?
+        }
+    };
+    if uploads && !response.status().is_success() {
+        // The body may not have been read, and then the connection is of no further use.
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    Ok(response)
+}
+
+/// Shuts down and drains the stream. Closing with unread bytes would reset it and discard the last response.
+async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
+    let rest = async {
+        stream.shutdown().await?;
+        let mut waste = vec![0; 64 << 10];
+        while stream.read(&mut waste).await? > 0 {}
+        io::Result::Ok(())
+    };
+    // How it ends is all the same: the connection is over.
+    let _ = timeout(LINGER, rest).await;
+}

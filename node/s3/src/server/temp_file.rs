@@ -1,0 +1,97 @@
+//! The temporary file of an upload in progress.
+//!
+//! Invariant: an upload is invisible until it is linked under its key. The temporary name is removed on drop.
+
+use std::{
+    fs::File,
+    io::{self, Write as _},
+    path::{Path, PathBuf},
+    sync::{Mutex, PoisonError},
+};
+
+use bytes::Bytes;
+use rustix::{
+    fs::{AtFlags, CWD, Mode, OFlags, RenameFlags},
+    io::Errno,
+};
+
+/// The temporary file of an upload in progress.
+#[derive(Debug)]
+pub struct TempFile {
+    file: File,
+    path: PathBuf,
+}
+
+impl TempFile {
+    /// Creates an empty temporary file.
+    pub fn create(path: PathBuf) -> io::Result<Self> {
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let file = File::from(rustix::fs::open(&path, flags, Mode::RUSR | Mode::WUSR)?);
+        Ok(Self { file, path })
+    }
+
+    /// Adds bytes at the end.
+    pub fn write(&mut self, pieces: &[Bytes]) -> io::Result<()> {
+        pieces.iter().try_for_each(|piece| self.file.write_all(piece))
+    }
+
+    /// Brings the bytes to the disk.
+    pub fn sync(&self) -> io::Result<()> {
+        self.file.sync_data()
+    }
+
+    /// Links it at `path`, or fails with `AlreadyExists`.
+    pub fn link(&self, path: &Path) -> io::Result<()> {
+        match rustix::fs::linkat(CWD, &self.path, CWD, path, AtFlags::empty()) {
+            // exFAT and many SMB shares have no hard links.
+            Err(Errno::PERM | Errno::OPNOTSUPP | Errno::NOSYS) => self.rename(path),
+            linked => Ok(linked?),
+        }
+    }
+
+    fn rename(&self, path: &Path) -> io::Result<()> {
+        match rustix::fs::renameat_with(CWD, &self.path, CWD, path, RenameFlags::NOREPLACE) {
+            // Some FUSE file systems lack that flag too. Only this process writes here, so a lock does the same.
+            Err(Errno::INVAL | Errno::NOSYS) => {
+                static RENAMING: Mutex<()> = Mutex::new(());
+                let _only_one = RENAMING.lock().unwrap_or_else(PoisonError::into_inner);
+                if path.try_exists()? {
+                    Err(io::ErrorKind::AlreadyExists.into())
+                } else {
+                    std::fs::rename(&self.path, path)
+                }
+            }
+            renamed => Ok(renamed?),
+        }
+    }
+}
+
+impl Drop for TempFile {
+    fn drop(&mut self) {
+        // What cannot be removed now is removed at the next start.
+        if let Err(error) = std::fs::remove_file(&self.path)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::warn!(target: "node::s3_server::temp_file", path = %self.path.display(), %error, "a partial upload stays until the next start");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn renaming_in_place_of_linking_never_overwrites() {
+        let root = tempfile::TempDir::new().unwrap();
+        let (object, draft) = (root.path().join("object"), |name: &'static str| {
+            let mut draft = TempFile::create(root.path().join(name)).unwrap();
+            draft.write(&[name.into()]).unwrap();
+            draft
+        });
+        draft("first").rename(&object).unwrap();
+        assert_eq!(draft("second").rename(&object).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
+        assert_eq!(std::fs::metadata(&object).unwrap().len(), 5);
+        assert_eq!(std::fs::read_dir(root.path()).unwrap().count(), 1);
+    }
+}

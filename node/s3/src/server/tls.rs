@@ -1,0 +1,58 @@
+//! The built-in storage's TLS certificate and private key.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use node_host::text_file;
+use rustls::{
+    ServerConfig,
+    crypto::ring,
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
+};
+use tokio_rustls::TlsAcceptor;
+
+/// The size limit of a PEM file.
+const PEM_BYTES_MAX: u64 = 64 << 10;
+
+/// The paths of the certificate and its key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TlsFiles {
+    /// The server's certificate and any intermediates, in PEM.
+    pub certificate: PathBuf,
+    /// Its private key, in PEM.
+    pub key: PathBuf,
+}
+
+impl TlsFiles {
+    /// Reads the files. The error says which cannot be used, and why.
+    pub fn acceptor(&self) -> io::Result<TlsAcceptor> {
+        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(&self.certificate)?).collect();
+        let chain = chain.map_err(|error| wrong(&self.certificate, &error.to_string()))?;
+        if chain.is_empty() {
+            return Err(wrong(&self.certificate, "it holds no certificate in PEM"));
+        }
+        let key = PrivateKeyDer::from_pem_slice(&read(&self.key)?)
+            .map_err(|error| wrong(&self.key, &format!("it holds no private key in PEM: {error}")))?;
+        let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .map_err(io::Error::other)?
+            .with_no_client_auth()
+            .with_single_cert(chain, key);
+        let mut config = config.map_err(|error| {
+            wrong(&self.certificate, &format!("it does not match the key {}: {error}", self.key.display()))
+        })?;
+        config.alpn_protocols = vec![b"http/1.1".to_vec()];
+        Ok(TlsAcceptor::from(Arc::new(config)))
+    }
+}
+
+fn read(path: &Path) -> io::Result<Vec<u8>> {
+    text_file::read_pem_or_der(path, PEM_BYTES_MAX).map_err(|error| wrong(path, &error.to_string()))
+}
+
+fn wrong(path: &Path, reason: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, format!("{} cannot be used: {reason}", path.display()))
+}

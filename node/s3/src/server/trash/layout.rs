@@ -1,0 +1,90 @@
+//! The names of the files in the trash: `trash/<batch>/<bucket>,<key>=<time of deletion>`.
+//!
+//! A batch is named after the running time, in seconds, at which it began. The time of deletion is in Unix
+//! milliseconds. The key's slashes become commas, so that a delete rarely needs space for a new directory. Only a
+//! name that is too long for one file is split into directories.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use protocol::time::UnixMillis;
+
+use crate::{client::is_bucket, server::directory::Key};
+
+/// The directory of the trash, in the storage's directory.
+pub const TRASH: &str = "trash";
+/// The length of one piece of a split name. With `=` and the time, it fits a file name of 255 bytes.
+const PIECE_BYTES: usize = 230;
+
+/// A deleted object.
+#[derive(Debug)]
+pub struct Entry {
+    /// Its file in the trash.
+    pub file: PathBuf,
+    /// The bucket that it was in.
+    pub bucket: String,
+    /// Its key there.
+    pub key: Key,
+    /// The time of its deletion, by the storage's wall clock.
+    pub deleted: UnixMillis,
+    /// Its size in bytes.
+    pub len: u64,
+}
+
+/// The file of a deleted object in a batch.
+pub fn entry_path(batch: &Path, bucket: &str, key: &Key, deleted: UnixMillis) -> PathBuf {
+    let name = format!("{bucket},{}", key.as_str().replace('/', ","));
+    let (mut path, mut rest) = (batch.to_path_buf(), name.as_str());
+    while let Some((piece, after)) = rest.split_at_checked(PIECE_BYTES) {
+        path.push(piece);
+        rest = after;
+    }
+    path.join(format!("{rest}={}", deleted.0))
+}
+
+fn parse_name(name: &str) -> Option<(String, Key, UnixMillis)> {
+    let (object, deleted) = name.split_once('=')?;
+    let (bucket, key) = object.split_once(',').filter(|(bucket, _)| is_bucket(bucket))?;
+    Some((bucket.to_owned(), Key::parse(&key.replace(',', "/"))?, UnixMillis(deleted.parse().ok()?)))
+}
+
+/// The batches with their start times, oldest first.
+pub fn batches(trash: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
+    let mut batches = Vec::new();
+    for found in if_found(fs::read_dir(trash))?.into_iter().flatten() {
+        let found = found?;
+        let start_secs = found.file_name().to_str().and_then(|name| name.parse::<u64>().ok());
+        batches.extend(start_secs.map(|start_secs| (start_secs, found.path())));
+    }
+    batches.sort();
+    Ok(batches)
+}
+
+/// Calls `visit` for each entry of a batch. It skips foreign files, and entries that expire meanwhile.
+pub fn for_each_entry(batch: &Path, visit: &mut dyn FnMut(Entry) -> io::Result<()>) -> io::Result<()> {
+    walk(batch, "", visit)
+}
+
+fn walk(directory: &Path, start: &str, visit: &mut dyn FnMut(Entry) -> io::Result<()>) -> io::Result<()> {
+    for found in if_found(fs::read_dir(directory))?.into_iter().flatten() {
+        let found = found?;
+        let Some(metadata) = if_found(found.metadata())? else { continue };
+        let name = format!("{start}{}", found.file_name().to_string_lossy());
+        if metadata.is_dir() {
+            walk(&found.path(), &name, visit)?;
+        } else if let Some((bucket, key, deleted)) = parse_name(&name) {
+            visit(Entry { file: found.path(), bucket, key, deleted, len: metadata.len() })?;
+        }
+    }
+    Ok(())
+}
+
+/// Turns `NotFound` into None: the running storage and local commands work on the trash without a common lock.
+pub fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}

@@ -1,0 +1,136 @@
+//! Operations that empty the trash or restore from it, for commands that run on the storage's machine.
+//!
+//! Every step is one atomic file operation, so the storage may be running, and an interrupted command can be repeated.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    io::{self, Read as _},
+    path::Path,
+};
+
+use node_host::{private_dir, sync_dir};
+use protocol::{ids::Sha256, limits::OBJECT_BYTES_MAX, names::ObjectName, time::UnixMillis};
+
+use super::layout::{Entry, TRASH, batches, for_each_entry, if_found};
+use crate::{
+    client::PROBES,
+    server::directory::{BUCKETS, Key, parent},
+};
+
+/// A number of objects and their total size.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct TrashStats {
+    /// The number of objects.
+    pub objects: u64,
+    /// Their size in bytes.
+    pub bytes: u64,
+}
+
+impl TrashStats {
+    fn add(&mut self, entry: &Entry) {
+        self.objects += 1;
+        self.bytes += entry.len;
+    }
+}
+
+/// The result of a restore, or of its dry run.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct RestoreStats {
+    /// The objects that are moved back.
+    pub restored: TrashStats,
+    /// The number of objects that stay in the trash because the storage has them again.
+    pub present: u64,
+}
+
+/// Whether a storage has ever served the directory `root`.
+pub fn is_storage(root: &Path) -> io::Result<bool> {
+    root.join(BUCKETS).try_exists()
+}
+
+/// Removes every object from the trash of the storage directory `root`. With `dry_run` it only counts them.
+pub fn empty(root: &Path, dry_run: bool) -> io::Result<TrashStats> {
+    let mut stats = TrashStats::default();
+    for (_, batch) in batches(&root.join(TRASH))? {
+        for_each_entry(&batch, &mut |entry| {
+            if dry_run || if_found(fs::remove_file(&entry.file))?.is_some() {
+                stats.add(&entry);
+            }
+            Ok(())
+        })?;
+        if !dry_run {
+            if_found(sync_dir(&batch))?;
+            // This fails if the storage has just added to the batch. The directory then expires as usual.
+            let _ = fs::remove_dir(&batch);
+        }
+    }
+    Ok(stats)
+}
+
+/// Moves back the objects that were deleted at or after `since`, except probe objects. With `dry_run` it only counts
+/// them.
+pub fn restore(root: &Path, since: UnixMillis, dry_run: bool) -> io::Result<RestoreStats> {
+    let mut stats = RestoreStats::default();
+    // An object that was deleted several times has several entries, and counts once.
+    let mut restored = BTreeSet::new();
+    for (_, batch) in batches(&root.join(TRASH))? {
+        for_each_entry(&batch, &mut |entry| {
+            if entry.deleted < since || is_probe(&entry.key) {
+                return Ok(());
+            }
+            let file = entry.key.file_in(&root.join(BUCKETS).join(&entry.bucket));
+            // A missing file means that the entry has just expired.
+            let Some(is_wanted) = if_found(restore_entry(&entry, &file, dry_run))? else { return Ok(()) };
+            if !is_wanted {
+                stats.present += u64::from(!restored.contains(&file));
+            } else if restored.insert(file) {
+                stats.restored.add(&entry);
+            }
+            Ok(())
+        })?;
+    }
+    Ok(stats)
+}
+
+/// Moves an entry back to `file`. Returns false if the object that is there already stays.
+fn restore_entry(entry: &Entry, file: &Path, dry_run: bool) -> io::Result<bool> {
+    let exists = file.try_exists()?;
+    // Someone with the credential can delete an object and then store other bytes under its name.
+    if exists && (!has_named_hash(&entry.file, &entry.key)? || has_named_hash(file, &entry.key)?) {
+        return Ok(false);
+    }
+    if dry_run {
+        return Ok(true);
+    }
+    private_dir(parent(file)?)?;
+    if exists {
+        fs::rename(&entry.file, file)?;
+    } else {
+        // Unlike a rename, a link does not replace an object that was stored a moment ago.
+        match fs::hard_link(&entry.file, file) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(false),
+            linked => linked?,
+        }
+    }
+    sync_dir(parent(file)?)?;
+    if_found(fs::remove_file(&entry.file))?;
+    Ok(true)
+}
+
+/// Whether the key ends in an object name, and the file has the SHA-256 that this name contains.
+fn has_named_hash(file: &Path, key: &Key) -> io::Result<bool> {
+    let name = key.as_str().rsplit('/').next().and_then(|name| name.parse::<ObjectName>().ok());
+    let Some(name) = name else { return Ok(false) };
+    let mut bytes = Vec::new();
+    fs::OpenOptions::new().read(true).open(file)?.take(OBJECT_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
+    Ok(Sha256::of(&bytes) == name.hash)
+}
+
+/// Whether a key is `<prefix>/cluster/probe/<id>`, with or without a number behind it.
+fn is_probe(key: &Key) -> bool {
+    let key = format!("/{}", key.as_str());
+    key.rsplit_once(&format!("/{PROBES}/")).is_some_and(|(_, rest)| {
+        let id = rest.split('/').next().unwrap_or(rest);
+        id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit())
+    })
+}

@@ -1,0 +1,143 @@
+//! The trash of the built-in storage, which keeps deleted objects for fourteen days of running time.
+//!
+//! Invariant: requests only add to the trash. Objects leave it by expiry or by a local command (`local`).
+//!
+//! Ages are measured on a clock of the trash's own, which follows the monotonic clock while the storage runs and is
+//! saved in `trash/clock`. A crash loses the time since the last save, which only keeps objects for longer. The wall
+//! clock merely labels each entry for `restore`.
+
+mod layout;
+mod local;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    fmt, fs, io,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use ::env::{Blocking, Clock, Disk as _, run_blocking};
+use node_host::{DataDir, private_dir, sync_dir};
+use tokio::sync::watch;
+
+use self::layout::{TRASH, batches, entry_path, if_found};
+pub use self::local::{RestoreStats, TrashStats, empty, is_storage, restore};
+use super::directory::{Key, parent};
+
+/// The days of running time for which a deleted object is kept.
+pub const RETENTION_DAYS: u64 = 14;
+/// The deletes of this period share a directory, the batch, and expire together.
+const BATCH_SECS: u64 = 3600;
+/// The interval at which the clock is saved and expired batches are removed.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
+/// The file with the running time in seconds.
+const CLOCK: &str = "clock";
+/// A delete is tried this often, because `empty` may remove the batch's directory under it.
+const TRIES_MAX: usize = 4;
+
+/// The trash of a running storage. All its functions block, except the asynchronous one.
+pub struct Trash {
+    path: PathBuf,
+    clock: Arc<dyn Clock>,
+    /// The running time in seconds when the trash was opened.
+    opened_secs: u64,
+    /// The monotonic clock at that moment.
+    opened_at: Duration,
+    /// Held from choosing an unused name until the rename, so that no entry replaces another.
+    naming: Mutex<()>,
+}
+
+impl fmt::Debug for Trash {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Trash").field("path", &self.path).finish_non_exhaustive()
+    }
+}
+
+impl Trash {
+    /// Opens the trash of the storage directory `root`. It writes nothing, because the disk may be full or read-only.
+    pub(super) fn open(root: &Path, clock: Arc<dyn Clock>) -> io::Result<Self> {
+        let path = root.join(TRASH);
+        let saved = fs::read_to_string(path.join(CLOCK)).ok().and_then(|text| text.trim().parse().ok());
+        // A batch is named after a time that the clock has reached, even if that time was never saved.
+        let newest = batches(&path)?.last().map(|(start_secs, _)| *start_secs);
+        let opened_secs = saved.max(newest).unwrap_or(0);
+        Ok(Self { path, opened_secs, opened_at: clock.monotonic(), clock, naming: Mutex::new(()) })
+    }
+
+    fn running_secs(&self) -> u64 {
+        self.opened_secs.saturating_add(self.clock.monotonic().saturating_sub(self.opened_at).as_secs())
+    }
+
+    /// Moves an object's file into the trash and makes its new name durable. Returns false if there is no such file.
+    pub(super) fn take(&self, file: &Path, bucket: &str, key: &Key) -> io::Result<bool> {
+        for _ in 0..TRIES_MAX {
+            if if_found(fs::symlink_metadata(file))?.is_none() {
+                return Ok(false);
+            }
+            if let Some(entry) = if_found(self.rename(file, bucket, key))? {
+                if_found(sync_dir(parent(&entry)?))?;
+                return Ok(true);
+            }
+        }
+        Err(io::Error::other("the trash directory keeps disappearing"))
+    }
+
+    fn rename(&self, file: &Path, bucket: &str, key: &Key) -> io::Result<PathBuf> {
+        let _naming = self.naming.lock().unwrap_or_else(PoisonError::into_inner);
+        let batch = self.path.join((self.running_secs() / BATCH_SECS * BATCH_SECS).to_string());
+        let mut deleted = self.clock.now();
+        while entry_path(&batch, bucket, key, deleted).try_exists()? {
+            deleted.0 += 1;
+        }
+        let entry = entry_path(&batch, bucket, key, deleted);
+        private_dir(parent(&entry)?)?;
+        fs::rename(file, &entry)?;
+        Ok(entry)
+    }
+
+    /// Saves the running time, unless nothing in the trash is ageing.
+    fn save_clock(&self) -> io::Result<()> {
+        if batches(&self.path)?.is_empty() {
+            return Ok(());
+        }
+        DataDir::open(&self.path)?.replace(CLOCK, format!("{}\n", self.running_secs()).as_bytes())
+    }
+
+    /// Removes each batch whose youngest possible entry has been kept long enough.
+    fn expire(&self) -> io::Result<()> {
+        let now_secs = self.running_secs();
+        let mut result = Ok(());
+        for (start_secs, batch) in batches(&self.path)? {
+            if now_secs.saturating_sub(start_secs) >= BATCH_SECS + RETENTION_DAYS * 86_400 {
+                // One batch that cannot be removed must not keep the later ones.
+                result = result.and(if_found(fs::remove_dir_all(batch)).map(drop));
+            }
+        }
+        result
+    }
+
+    /// Expires batches and saves the clock until the storage stops.
+    pub(super) async fn expire_until_stopped(
+        self: Arc<Self>,
+        blocking: Arc<dyn Blocking>,
+        mut stopping: watch::Receiver<bool>,
+    ) {
+        let mut stops = false;
+        while !stops {
+            let trash = self.clone();
+            if let Err(error) = run_blocking(&*blocking, move || trash.expire()).await {
+                tracing::warn!(target: "node::s3_server::trash", %error, "expired objects cannot be removed from the trash");
+            }
+            stops = tokio::select! {
+                _ = stopping.wait_for(|stop| *stop) => true,
+                () = self.clock.sleep(EXPIRY_INTERVAL) => false,
+            };
+            let trash = self.clone();
+            if let Err(error) = run_blocking(&*blocking, move || trash.save_clock()).await {
+                tracing::warn!(target: "node::s3_server::trash", %error, "the age of the trash cannot be saved; after a restart it is kept for longer");
+            }
+        }
+    }
+}

@@ -1,0 +1,174 @@
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use async_trait::async_trait;
+use protocol::{
+    ids::{LeaseId, Sha256},
+    names::ObjectName,
+    time::UnixMillis,
+};
+use tempfile::TempDir;
+
+use super::*;
+use crate::server::directory::Directory;
+
+const DAY_SECS: u64 = 86_400;
+
+/// A clock that moves only when a test moves it.
+#[derive(Default)]
+struct ManualClock {
+    wall_ms: AtomicU64,
+    monotonic_secs: AtomicU64,
+}
+
+#[async_trait]
+impl Clock for ManualClock {
+    fn now(&self) -> UnixMillis {
+        UnixMillis(self.wall_ms.load(Relaxed))
+    }
+    fn monotonic(&self) -> Duration {
+        Duration::from_secs(self.monotonic_secs.load(Relaxed))
+    }
+    async fn sleep(&self, _: Duration) {
+        std::future::pending().await
+    }
+}
+
+struct Storage {
+    directory: Directory,
+    trash: Trash,
+    clock: Arc<ManualClock>,
+    root: TempDir,
+}
+
+impl Storage {
+    fn new() -> Self {
+        let (root, clock) = (TempDir::new().unwrap(), Arc::new(ManualClock::default()));
+        let directory = Directory::open(root.path()).unwrap();
+        directory.create_bucket("bucket").unwrap();
+        Self { directory, trash: Trash::open(root.path(), clock.clone()).unwrap(), clock, root }
+    }
+
+    fn put(&self, key: &str, body: &'static str) {
+        let mut draft = self.directory.draft().unwrap();
+        draft.write(&[body.into()]).unwrap();
+        self.directory.publish(draft, "bucket", &Key::parse(key).unwrap()).unwrap();
+    }
+
+    fn put_and_delete(&self, key: &str, body: &'static str) {
+        self.put(key, body);
+        self.directory.delete("bucket", &Key::parse(key).unwrap(), &self.trash).unwrap();
+        assert_eq!(self.get(key), None);
+    }
+
+    fn get(&self, key: &str) -> Option<String> {
+        let (file, _) = self.directory.open_object("bucket", &Key::parse(key).unwrap()).ok()?;
+        Some(io::read_to_string(file).unwrap())
+    }
+
+    /// Lets running time pass, and returns the number of objects that remain in the trash.
+    fn run_for(&self, secs: u64) -> u64 {
+        self.clock.monotonic_secs.fetch_add(secs, Relaxed);
+        self.trash.expire().unwrap();
+        empty(self.root.path(), true).unwrap().objects
+    }
+
+    /// Reopens the trash a year later, without saving its clock.
+    fn crash(&mut self) {
+        self.clock.monotonic_secs.fetch_add(365 * DAY_SECS, Relaxed);
+        self.clock.wall_ms.fetch_add(365 * DAY_SECS * 1000, Relaxed);
+        self.trash = Trash::open(self.root.path(), self.clock.clone()).unwrap();
+    }
+}
+
+#[test]
+fn objects_expire_after_fourteen_days_and_not_before() {
+    let storage = Storage::new();
+    storage.run_for(BATCH_SECS - 1);
+    storage.put_and_delete("last-of-its-batch", "1");
+    storage.run_for(DAY_SECS);
+    storage.put_and_delete("a-day-later", "2");
+    assert_eq!(storage.run_for(13 * DAY_SECS), 2);
+    assert_eq!(storage.run_for(1), 1);
+    assert_eq!(storage.run_for(DAY_SECS), 0);
+}
+
+#[test]
+fn only_running_time_counts_across_restarts() {
+    let mut storage = Storage::new();
+    storage.put_and_delete("a", "1");
+    storage.run_for(10 * DAY_SECS);
+    storage.trash.save_clock().unwrap();
+    storage.crash();
+    assert_eq!(storage.run_for(4 * DAY_SECS), 1);
+    assert_eq!(storage.run_for(BATCH_SECS), 0);
+}
+
+#[test]
+fn damaged_clock_file_shortens_nothing() {
+    let mut storage = Storage::new();
+    storage.run_for(100 * DAY_SECS);
+    storage.put_and_delete("a", "1");
+    DataDir::open(&storage.trash.path).unwrap().replace(CLOCK, b"\0\0").unwrap();
+    storage.crash();
+    storage.put_and_delete("b", "2");
+    storage.crash();
+    assert_eq!(storage.run_for(14 * DAY_SECS), 2);
+    assert_eq!(storage.run_for(BATCH_SECS), 0);
+}
+
+#[test]
+fn keys_of_every_length_are_restored() {
+    let storage = Storage::new();
+    // The lengths around 223 put the end of the name, and its dots, at the boundary between two pieces.
+    let mut keys: Vec<String> = (218..228).map(|len| format!("{}..", "a".repeat(len))).collect();
+    keys.extend(["a".into(), "a/b".into(), vec!["b".repeat(254); 4].join("/")]);
+    keys.iter().for_each(|key| storage.put_and_delete(key, "body"));
+    let stats = restore(storage.root.path(), UnixMillis(0), false).unwrap();
+    assert_eq!(stats.restored, TrashStats { objects: 13, bytes: 52 });
+    assert!(keys.iter().all(|key| storage.get(key).as_deref() == Some("body")));
+    assert_eq!(storage.run_for(0), 0);
+}
+
+#[test]
+fn restore_skips_earlier_deletes_probes_and_present_objects() {
+    let storage = Storage::new();
+    storage.put_and_delete("earlier", "1");
+    storage.clock.wall_ms.store(5, Relaxed);
+    let probe = format!("fleet/{}/{}", crate::client::PROBES, "0".repeat(32));
+    for key in ["cluster/probe/domain/later", "present", &probe] {
+        storage.put_and_delete(key, "22");
+    }
+    storage.put("present", "333");
+    let expected = RestoreStats { restored: TrashStats { objects: 1, bytes: 2 }, present: 1 };
+    assert_eq!(restore(storage.root.path(), UnixMillis(5), true).unwrap(), expected);
+    assert_eq!(storage.run_for(0), 4, "a dry run changes nothing");
+    assert_eq!(restore(storage.root.path(), UnixMillis(5), false).unwrap(), expected);
+    let found = ["earlier", "cluster/probe/domain/later", "present", &probe].map(|key| storage.get(key));
+    assert_eq!(found, [None, Some("22".into()), Some("333".into()), None]);
+}
+
+#[test]
+fn restore_prefers_the_copy_that_matches_its_name() {
+    let key = ObjectName { lease: LeaseId { incarnation: 1, index: 1 }, hash: Sha256::of(b"original") }.to_string();
+    for name_is_taken in [false, true] {
+        // All these deletes happen in the same millisecond.
+        let storage = Storage::new();
+        ["other", "original", "other"].into_iter().for_each(|body| storage.put_and_delete(&key, body));
+        assert_eq!(storage.run_for(0), 3);
+        if name_is_taken {
+            storage.put(&key, "other");
+        }
+        assert_eq!(restore(storage.root.path(), UnixMillis(0), false).unwrap().restored.objects, 1);
+        assert_eq!(storage.get(&key).as_deref(), Some("original"));
+    }
+}
+
+#[test]
+fn deleting_continues_after_the_trash_is_emptied() {
+    let storage = Storage::new();
+    storage.put("kept", "1");
+    storage.put_and_delete("a", "22");
+    assert_eq!(empty(storage.root.path(), false).unwrap(), TrashStats { objects: 1, bytes: 2 });
+    storage.put_and_delete("b", "22");
+    assert_eq!((storage.run_for(0), storage.get("kept")), (1, Some("1".into())));
+}

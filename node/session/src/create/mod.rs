@@ -1,0 +1,4 @@
+//! Creation of clusters and tokens.
+
+pub mod new_cluster;
+pub mod tokens;

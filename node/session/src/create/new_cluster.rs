@@ -1,0 +1,56 @@
+//! Creation of a cluster, shared by `cluster init`, `setup` and `demo`.
+
+use std::path::Path;
+
+use actors::{
+    net::Trust,
+    operator::{self, Candidate},
+};
+use node_host::passphrase::Passphrase;
+use protocol::{
+    failure::Failure,
+    ids::PublicKey,
+    record::{Keyset, Payload},
+};
+
+use crate::{error::CliError, home::Home, session::operator_env};
+
+/// The settings of a new cluster.
+pub struct NewCluster<'a> {
+    /// The cluster's name.
+    pub name: &'a str,
+    /// The nodes that become its orchestrators.
+    pub candidates: &'a [Candidate],
+    /// The name of the first admin.
+    pub admin: &'a str,
+    /// The passphrase that encrypts the root key.
+    pub passphrase: &'a Passphrase,
+}
+
+impl NewCluster<'_> {
+    /// Creates the keys in `home` and adopts the nodes. After an interruption, it resumes with the same keys.
+    pub async fn make(&self, home: &Path) -> Result<(PublicKey, Keyset), CliError> {
+        let real = operator_env(home).await?;
+        let made = self.make_in(&real, home).await;
+        real.close().await;
+        made
+    }
+
+    async fn make_in(&self, real: &crate::real_env::RealEnv, path: &Path) -> Result<(PublicKey, Keyset), CliError> {
+        let env = real.env();
+        let home = Home::of(env);
+        let _guard = home.lock()?;
+        home.check_vacant()?;
+        home.protect(path)?;
+        let root = home.root_key(self.passphrase, &*env.rng)?;
+        let admin = home.create_admin_key(self.admin, &*env.rng)?;
+        let record = operator::init(env, self.name, self.candidates, &root, *admin, self.admin).await?;
+        let Payload::Keyset(keyset) = record.payload().clone() else {
+            return Err(Failure::internal("the cluster's first record is not a keyset").into());
+        };
+        let addresses = keyset.orchestrators.iter().map(|orchestrator| orchestrator.address.clone()).collect();
+        let trust = Trust::new(root.public(), record.version().keyset, addresses);
+        home.save_cluster(self.name, &trust)?;
+        Ok((root.public(), keyset))
+    }
+}

@@ -1,0 +1,63 @@
+//! Token creation and descriptions, shared by several commands.
+
+use std::time::Duration;
+
+use node_host::{human, text};
+use protocol::{
+    time::UnixMillis,
+    token::Token,
+    wire::{self, TokenStatus},
+};
+
+use crate::{error::CliError, session::OperatorSession};
+
+/// The settings of a new token.
+pub struct NewToken<'a> {
+    /// The domain that its clients join.
+    pub domain: &'a str,
+    /// How many clients may redeem it.
+    pub uses: u32,
+    /// How long it is valid.
+    pub lasts: Duration,
+    /// Tags that its clients get.
+    pub tags: &'a [String],
+    /// The token's name.
+    pub name: &'a str,
+}
+
+impl NewToken<'_> {
+    /// Creates the token. Also returns its expiry, in milliseconds since 1970.
+    pub async fn make(&self, session: &OperatorSession) -> Result<(Token, u64), CliError> {
+        let domain = session.domain(self.domain).await?;
+        let secrets = session.secrets(&domain).await?;
+        let now = session.env().clock.now();
+        let expires = UnixMillis(now.0.saturating_add(u64::try_from(self.lasts.as_millis()).unwrap_or(u64::MAX)));
+        let time = session.operator.call(wire::Status {}).await?.decided;
+        if expires <= time {
+            return Err(CliError::invalid(format!(
+                "the token would already be expired: this machine's clock shows {}, but the cluster's time is {}",
+                human::time(now),
+                human::time(time)
+            ))
+            .hint("Run `nuthatch cluster status` to see which clock is wrong."));
+        }
+        let new = actors::operator::NewToken {
+            name: self.name.into(),
+            uses: self.uses,
+            expires,
+            domain: domain.id,
+            tags: self.tags.to_vec(),
+        };
+        Ok((session.operator.add_token(new, &secrets).await?, expires.0))
+    }
+}
+
+/// A token's name, and the start of its id.
+pub fn called(token: &TokenStatus) -> String {
+    format!("{} ({})", text::safe(&token.name), token.token.short())
+}
+
+/// How many more machines may join with it.
+pub fn left(token: &TokenStatus, now: UnixMillis) -> u32 {
+    if token.revoked || token.expires <= now { 0 } else { token.uses.saturating_sub(token.redeemed) }
+}

@@ -1,0 +1,158 @@
+//! A key file that is encrypted with a passphrase.
+//!
+//! The file is JSON: a version, the public key, Argon2id's parameters and salt, and the encrypted seed. Each file has
+//! its own random salt, so each derived key encrypts only one message.
+
+use actors::net::Trust;
+use data_encoding::HEXLOWER;
+use env::Rng;
+use node_host::passphrase::{Kdf, Passphrase};
+use protocol::{
+    crypto::{encryption, sign::Signer},
+    failure::Failure,
+    ids::PublicKey,
+};
+use serde::{Deserialize, Serialize};
+use zeroize::Zeroizing;
+
+use super::VERSION;
+
+/// The purpose of a key. The kinds are not interchangeable.
+#[derive(Debug, Clone, Copy)]
+pub enum KeyKind {
+    /// It signs keysets.
+    Root,
+    /// It signs programs.
+    Release,
+}
+
+impl KeyKind {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Root => "root key",
+            Self::Release => "release key",
+        }
+    }
+}
+
+/// The JSON content of a key file.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct EncryptedKeyFile {
+    kind: String,
+    version: u32,
+    public: String,
+    /// The root key by which the cluster is named, if this is a later one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    first: Option<String>,
+    kdf: Kdf,
+    /// Seed and tag, ChaCha20-Poly1305, with the public key as associated data.
+    sealed: String,
+}
+
+impl EncryptedKeyFile {
+    /// Encrypts a seed. Takes a tenth of a second.
+    pub fn seal(
+        kind: KeyKind,
+        seed: &[u8; 32],
+        first: Option<PublicKey>,
+        passphrase: &Passphrase,
+        rng: &dyn Rng,
+    ) -> Result<Self, Failure> {
+        let kdf = Kdf::new(rng);
+        let public = Signer::from_seed(seed).public();
+        let mut buffer = seed.to_vec();
+        let key = kdf.derive(passphrase.as_str())?;
+        encryption::seal_in_place(&key, &encryption::nonce(0), &public.0, &mut buffer);
+        Ok(Self {
+            kind: format!("nuthatch {}", kind.name()),
+            version: VERSION,
+            public: public.to_string(),
+            first: first.map(|first| first.to_string()),
+            kdf,
+            sealed: HEXLOWER.encode(&buffer),
+        })
+    }
+
+    /// The public half.
+    pub fn public(&self) -> Result<PublicKey, Failure> {
+        self.public.parse().map_err(|_| damaged())
+    }
+
+    /// The trust anchors that follow from this file alone.
+    pub fn trust(&self, addresses: Vec<String>) -> Result<Trust, Failure> {
+        let first: Option<PublicKey> = self.first.as_deref().map(str::parse).transpose().map_err(|_| damaged())?;
+        let public = self.public()?;
+        Ok(Trust { later_root: first.map(|_| public), ..Trust::new(first.unwrap_or(public), 0, addresses) })
+    }
+
+    /// Decrypts the key.
+    pub fn open(&self, kind: KeyKind, passphrase: &Passphrase) -> Result<Signer, Failure> {
+        let name = kind.name();
+        if self.kind.strip_prefix("nuthatch ") != Some(name) {
+            return Err(Failure::invalid(format!("this file holds a {:?}, not a {name}", self.kind)));
+        }
+        if self.version != VERSION {
+            return Err(Failure::invalid(format!(
+                "this is a {name} of version {}, but this program knows version {VERSION}: update nuthatch",
+                self.version
+            )));
+        }
+        let public = self.public()?;
+        let encrypted = HEXLOWER.decode(self.sealed.as_bytes()).map_err(|_| damaged())?;
+        for spelling in passphrase.spellings() {
+            let (key, mut buffer) = (self.kdf.derive(spelling)?, Zeroizing::new(encrypted.clone()));
+            if encryption::open_in_place(name, &key, &encryption::nonce(0), &public.0, &mut buffer).is_ok() {
+                return Ok(Signer::from_seed(buffer.as_slice().try_into().map_err(|_| damaged())?));
+            }
+        }
+        Err(Failure::denied(format!("wrong passphrase for the {name}")))
+    }
+}
+
+fn damaged() -> Failure {
+    Failure::corrupt("the key file is damaged: restore it from a copy")
+}
+
+#[cfg(test)]
+mod tests {
+    use node_host::OsRandom;
+
+    use super::*;
+
+    #[test]
+    fn a_passphrase_opens_its_key_in_either_unicode_form() {
+        let [composed, decomposed] = ["caf\u{e9}", "cafe\u{301}"].map(Passphrase::new);
+        let mut file = EncryptedKeyFile::seal(KeyKind::Root, &[7; 32], None, &decomposed, &OsRandom).unwrap();
+        file.open(KeyKind::Root, &composed).unwrap();
+
+        // Release 0.1.0 derived the key from the bytes as they were typed.
+        let (key, mut buffer) = (file.kdf.derive("cafe\u{301}").unwrap(), vec![7; 32]);
+        encryption::seal_in_place(&key, &encryption::nonce(0), &file.public().unwrap().0, &mut buffer);
+        file.sealed = HEXLOWER.encode(&buffer);
+        file.open(KeyKind::Root, &decomposed).unwrap();
+        file.open(KeyKind::Root, &composed).unwrap();
+    }
+
+    #[test]
+    fn only_the_passphrase_opens_it() {
+        let seed = [7; 32];
+        let file =
+            EncryptedKeyFile::seal(KeyKind::Root, &seed, None, &Passphrase::new("correct horse"), &OsRandom).unwrap();
+        let text = serde_json::to_string(&file).unwrap();
+        assert!(!text.contains(&HEXLOWER.encode(&seed)));
+        let mut read: EncryptedKeyFile = serde_json::from_str(&text).unwrap();
+        assert_eq!(
+            read.open(KeyKind::Root, &Passphrase::new("correct horse")).unwrap().public(),
+            Signer::from_seed(&seed).public()
+        );
+        assert_eq!(
+            read.open(KeyKind::Root, &Passphrase::new("correct hors")).unwrap_err().code,
+            protocol::failure::Code::Denied
+        );
+        read.open(KeyKind::Release, &Passphrase::new("correct horse")).unwrap_err();
+        // The public half is bound to it.
+        read.public = Signer::from_seed(&[8; 32]).public().to_string();
+        read.open(KeyKind::Root, &Passphrase::new("correct horse")).unwrap_err();
+    }
+}

@@ -1,0 +1,274 @@
+//! The operator's directory: the keys of one cluster.
+//!
+//! | file | holds |
+//! |---|---|
+//! | `root.json` | the root key, encrypted with a passphrase |
+//! | `root-next.json`, `root-<key>.json` | the next root key during a rotation, and the previous ones |
+//! | `admin.json` | the admin key |
+//! | `cluster.json` | the cluster's name, its root's public key, its orchestrators' addresses |
+//! | `domain-<hash of the name>.json` | a domain's secrets, from earlier versions; now encrypted in the cluster |
+//!
+//! Invariant: a key is saved before it is shown to anyone, and is never lost by being overwritten with another.
+
+mod key_file;
+mod root;
+
+use std::{
+    io,
+    os::unix::fs::PermissionsExt as _,
+    path::{Path, PathBuf},
+};
+
+use actors::net::Trust;
+use data_encoding::HEXLOWER;
+use env::{Disk, Env, Rng, disk::Guard};
+use protocol::{
+    crypto::aead::Cipher,
+    failure::Failure,
+    format::keys::{Generation, IndexKey, IndexKeys},
+    ids::PublicKey,
+    token::Welcome,
+};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use zeroize::{Zeroize as _, Zeroizing};
+
+pub use self::key_file::{EncryptedKeyFile, KeyKind};
+
+const ADMIN: &str = "admin.json";
+const CLUSTER: &str = "cluster.json";
+const VERSION: u32 = 2;
+
+/// The operator's directory.
+pub struct Home {
+    disk: std::sync::Arc<dyn Disk>,
+}
+
+/// The content of `cluster.json`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ClusterFile {
+    version: u32,
+    /// The cluster's name, for people.
+    pub name: String,
+    root: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    later_root: Option<String>,
+    keyset_floor: u64,
+    orchestrators: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct AdminFile {
+    version: u32,
+    name: String,
+    seed: String,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct DomainFile {
+    version: u32,
+    name: String,
+    /// None until the cluster has taken the domain.
+    id: Option<String>,
+    generations: Vec<GenerationFile>,
+    index_keys: Vec<IndexKeyFile>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct IndexKeyFile {
+    number: u32,
+    secret: String,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct GenerationFile {
+    number: u32,
+    cipher: Cipher,
+    secret: String,
+}
+
+/// The default path of the operator's directory.
+pub fn default_path() -> Option<PathBuf> {
+    let config = std::env::var_os("XDG_CONFIG_HOME").filter(|path| Path::new(path).is_absolute());
+    let config = config.map(PathBuf::from).or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".config")));
+    config.map(|config| config.join("nuthatch"))
+}
+
+impl Home {
+    /// The directory whose disk `env` has.
+    pub fn of(env: &Env) -> Self {
+        Self::on(env.disk.clone())
+    }
+
+    /// The directory that is this disk.
+    pub fn on(disk: std::sync::Arc<dyn Disk>) -> Self {
+        Self { disk }
+    }
+
+    /// Its location, for messages.
+    pub fn place(&self) -> String {
+        self.disk.place()
+    }
+
+    /// Takes the exclusive lock for changes.
+    pub fn lock(&self) -> Result<Box<dyn Guard>, Failure> {
+        self.disk.lock("lock").map_err(|error| match error.kind() {
+            io::ErrorKind::WouldBlock => {
+                Failure::retry(format!("another nuthatch command is changing {}: wait for it to finish", self.place()))
+            }
+            _ => self.failure("lock", &error),
+        })
+    }
+
+    /// Makes it readable by its owner only.
+    pub fn protect(&self, path: &Path) -> Result<(), Failure> {
+        std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o700))
+            .map_err(|error| self.failure("protect", &error))
+    }
+
+    /// Refuses a directory that has a cluster.
+    pub fn check_vacant(&self) -> Result<(), Failure> {
+        match self.read::<ClusterFile>(CLUSTER)? {
+            None => Ok(()),
+            Some(cluster) => Err(Failure::invalid(format!(
+                "{} already holds the keys of the cluster {:?}: for another cluster, use another --home",
+                self.place(),
+                cluster.name
+            ))),
+        }
+    }
+
+    /// The admin key: made, or the one that is there.
+    pub fn create_admin_key(&self, name: &str, rng: &dyn Rng) -> Result<Zeroizing<[u8; 32]>, Failure> {
+        if let Some(file) = self.read::<AdminFile>(ADMIN)? {
+            return self.admin_seed(file);
+        }
+        let seed = Zeroizing::new(rng.array::<32>());
+        self.write(ADMIN, &AdminFile { version: VERSION, name: name.into(), seed: HEXLOWER.encode(&*seed) })?;
+        Ok(seed)
+    }
+
+    /// The admin key and the cluster that it is for.
+    pub fn admin(&self) -> Result<(Zeroizing<[u8; 32]>, ClusterFile), Failure> {
+        match (self.read::<AdminFile>(ADMIN)?, self.read::<ClusterFile>(CLUSTER)?) {
+            (Some(admin), Some(cluster)) => Ok((self.admin_seed(admin)?, cluster)),
+            _ => Err(Failure::not_found(format!(
+                "{} holds no cluster: give --home the directory with the cluster's keys, or a copy of it. If you \
+                 have only root.json, run `nuthatch admin recover`. To create a new, unrelated cluster, run \
+                 `nuthatch cluster init`",
+                self.place()
+            ))),
+        }
+    }
+
+    /// The name of the admin key's owner.
+    pub fn admin_name(&self) -> Result<String, Failure> {
+        Ok(self.read::<AdminFile>(ADMIN)?.map_or_else(|| "admin".to_owned(), |file| file.name.clone()))
+    }
+
+    /// Saves the cluster's name, trust anchors and orchestrator addresses.
+    pub fn save_cluster(&self, name: &str, trust: &Trust) -> Result<(), Failure> {
+        let file = ClusterFile {
+            version: VERSION,
+            name: name.into(),
+            root: trust.root.to_string(),
+            later_root: trust.later_root.map(|key| key.to_string()),
+            keyset_floor: trust.keyset_floor,
+            orchestrators: trust.addresses.clone(),
+        };
+        self.write(CLUSTER, &file)
+    }
+
+    /// The secrets of a domain, if an earlier program has made it here.
+    pub fn domain(&self, name: &str) -> Result<Option<Welcome>, Failure> {
+        self.read::<DomainFile>(&domain_file(name))?.map(|file| self.secrets(file)).transpose()
+    }
+
+    fn secrets(&self, file: DomainFile) -> Result<Welcome, Failure> {
+        let mut generations = Vec::new();
+        for GenerationFile { number, cipher, secret } in &file.generations {
+            let secret = *self.key(&domain_file(&file.name), secret)?;
+            generations.push(Generation { number: *number, cipher: *cipher, secret });
+        }
+        let mut index = Vec::new();
+        for IndexKeyFile { number, secret } in &file.index_keys {
+            index.push(IndexKey { number: *number, secret: *self.key(&domain_file(&file.name), secret)? });
+        }
+        let index = IndexKeys::of(index)
+            .ok_or_else(|| self.damaged(&domain_file(&file.name), "the domain has no index key"))?;
+        Ok(Welcome { generations, index, more: Default::default() })
+    }
+
+    fn admin_seed(&self, mut file: AdminFile) -> Result<Zeroizing<[u8; 32]>, Failure> {
+        let seed = self.key(ADMIN, &file.seed);
+        file.seed.zeroize();
+        seed
+    }
+
+    fn key(&self, name: &str, hex: &str) -> Result<Zeroizing<[u8; 32]>, Failure> {
+        let bytes = HEXLOWER.decode(hex.as_bytes()).map(Zeroizing::new).ok();
+        let key = bytes.and_then(|bytes| <[u8; 32]>::try_from(bytes.as_slice()).ok());
+        key.map(Zeroizing::new).ok_or_else(|| self.damaged(name, "a key must have 64 hexadecimal digits"))
+    }
+
+    fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, Failure> {
+        #[derive(Deserialize)]
+        struct Versioned {
+            version: u32,
+        }
+        let bytes = match self.disk.read(name) {
+            Ok(bytes) => Zeroizing::new(bytes),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(self.failure("read", &error)),
+        };
+        let damaged = |error: serde_json::Error| self.damaged(name, &error.to_string());
+        let found = serde_json::from_slice::<Versioned>(&bytes).map_err(damaged)?.version;
+        if found < VERSION {
+            return Err(Failure::invalid(format!(
+                "{}/{name} is in format 1, which predates the first release: set up a new cluster, and import each \
+                 client's snapshots with `nuthatch import nuthatch-v1`",
+                self.place()
+            )));
+        }
+        if found != VERSION {
+            return Err(Failure::invalid(format!(
+                "{}/{name} has version {found}, but this program knows {VERSION}: update nuthatch",
+                self.place()
+            )));
+        }
+        serde_json::from_slice(&bytes).map(Some).map_err(damaged)
+    }
+
+    fn write(&self, name: &str, value: &impl Serialize) -> Result<(), Failure> {
+        let text = serde_json::to_vec_pretty(value);
+        let text = text.map(Zeroizing::new).map_err(|error| Failure::internal(error.to_string()))?;
+        self.disk.replace(name, &text).map_err(|error| self.failure("write", &error))
+    }
+
+    fn failure(&self, verb: &str, error: &io::Error) -> Failure {
+        Failure::internal(format!("cannot {verb} the operator's directory {}: {error}", self.place()))
+    }
+
+    fn damaged(&self, name: &str, reason: &str) -> Failure {
+        Failure::corrupt(format!("{}/{name} is damaged ({reason}): restore it from a copy", self.place()))
+    }
+}
+
+impl ClusterFile {
+    /// The trust anchors and orchestrator addresses.
+    pub fn trust(&self) -> Result<Trust, Failure> {
+        let key =
+            |text: &str| text.parse::<PublicKey>().map_err(|error| Failure::corrupt(format!("{CLUSTER}: {error}")));
+        let later_root = self.later_root.as_deref().map(key).transpose()?;
+        Ok(Trust { later_root, ..Trust::new(key(&self.root)?, self.keyset_floor, self.orchestrators.clone()) })
+    }
+}
+
+/// Hashes the domain's name, which may not be a valid file name.
+fn domain_file(name: &str) -> String {
+    format!("domain-{}.json", &blake3::hash(name.as_bytes()).to_hex()[..16])
+}

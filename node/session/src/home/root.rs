@@ -1,0 +1,78 @@
+//! The root key in the operator's directory: its creation, its import from a copy, and its rotation.
+
+use env::Rng;
+use node_host::passphrase::Passphrase;
+use protocol::{crypto::sign::Signer, failure::Failure, ids::PublicKey};
+
+use super::{EncryptedKeyFile, Home, KeyKind};
+
+const ROOT: &str = "root.json";
+const NEXT: &str = "root-next.json";
+
+impl Home {
+    /// Creates and encrypts the root key, or decrypts the one that an interrupted attempt left.
+    pub fn root_key(&self, passphrase: &Passphrase, rng: &dyn Rng) -> Result<Signer, Failure> {
+        self.key_in(ROOT, None, passphrase, rng)
+    }
+
+    /// Creates or decrypts the next root key of the cluster whose first root key is `first`.
+    pub fn next_root_key(&self, first: PublicKey, passphrase: &Passphrase, rng: &dyn Rng) -> Result<Signer, Failure> {
+        self.key_in(NEXT, Some(first), passphrase, rng).map_err(|failure| match self.disk.exists(NEXT) {
+            Ok(true) => Failure::new(
+                failure.code,
+                format!(
+                    "{NEXT} is left from an interrupted rotation, and needs the passphrase chosen then: {failure}. \
+                         If you have forgotten it, and `admin list` still shows the old key, delete the file"
+                ),
+            ),
+            _ => failure,
+        })
+    }
+
+    /// Whether an interrupted rotation has left a next root key.
+    pub fn has_next_root_key(&self) -> bool {
+        self.disk.exists(NEXT).unwrap_or(false)
+    }
+
+    fn key_in(
+        &self,
+        name: &str,
+        first: Option<PublicKey>,
+        passphrase: &Passphrase,
+        rng: &dyn Rng,
+    ) -> Result<Signer, Failure> {
+        if let Some(sealed) = self.read::<EncryptedKeyFile>(name)? {
+            return sealed.open(KeyKind::Root, passphrase);
+        }
+        let seed = zeroize::Zeroizing::new(rng.array::<32>());
+        self.write(name, &EncryptedKeyFile::seal(KeyKind::Root, &seed, first, passphrase, rng)?)?;
+        Ok(Signer::from_seed(&seed))
+    }
+
+    /// Decrypts the existing root key.
+    pub fn open_root_key(&self, passphrase: &Passphrase) -> Result<Signer, Failure> {
+        let sealed = self.read::<EncryptedKeyFile>(ROOT)?.ok_or_else(|| {
+            Failure::not_found(format!(
+                "the root key is not in {}: run this where the cluster was created, or copy its {ROOT} there",
+                self.place()
+            ))
+        })?;
+        sealed.open(KeyKind::Root, passphrase)
+    }
+
+    /// Installs a root key, and keeps the previous one in a separate file.
+    pub fn put_root_key(&self, sealed: &EncryptedKeyFile) -> Result<(), Failure> {
+        if let Some(before) = self.read::<EncryptedKeyFile>(ROOT)?
+            && before.public()? != sealed.public()?
+        {
+            self.write(&format!("root-{}.json", before.public()?.short()), &before)?;
+        }
+        self.write(ROOT, sealed)
+    }
+
+    /// Completes a rotation by making the next root key current.
+    pub fn advance_root_key(&self) -> Result<(), Failure> {
+        self.read::<EncryptedKeyFile>(NEXT)?.iter().try_for_each(|next| self.put_root_key(next))?;
+        self.disk.remove(NEXT).map_err(|error| self.failure("write", &error))
+    }
+}

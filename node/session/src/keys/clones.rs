@@ -1,0 +1,54 @@
+//! Warnings about clones: several machines that use the keys of one client.
+
+use actors::client::Reader;
+use node_host::{host_name, human, text};
+use protocol::replicated::{Clones, Machine};
+
+/// Finds the other machines that use this client's keys, and logs a warning if there are any.
+pub async fn warn(reader: &dyn Reader) -> Clones {
+    let clones = reader.company(&host_name()).await;
+    if let Some(warning) = warning(&clones) {
+        tracing::warn!("{warning}");
+    }
+    clones
+}
+
+fn warning(clones: &Clones) -> Option<String> {
+    let others: Vec<String> = clones.others.iter().map(machine).collect();
+    let others = others.join(", ");
+    match (clones.others.is_empty(), clones.at_work) {
+        (true, _) => None,
+        (_, true) => Some(format!(
+            "this client's keys are also in use on {others}, so one machine is a clone of the other. Their snapshots \
+             are mixed, and a backup on one interrupts a backup on the other. On one of them, run: nuthatch separate"
+        )),
+        (_, false) => Some(format!(
+            "this machine's keys were copied, or restored to an earlier state: {others} has used them since. If that \
+             was this machine, no action is needed. If it is another machine that is still in use, run this here: \
+             nuthatch separate"
+        )),
+    }
+}
+
+fn machine(machine: &Machine) -> String {
+    format!("{} (last seen {})", text::safe(&machine.host), human::time(machine.seen))
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::time::UnixMillis;
+
+    use super::*;
+
+    #[test]
+    fn a_restored_copy_and_an_active_clone_get_different_warnings() {
+        let other = Machine { host: "attic".into(), since: UnixMillis(0), seen: UnixMillis(1_798_761_599_000) };
+        let seen = human::time(other.seen);
+        assert_eq!(warning(&Clones::default()), None);
+        for (at_work, words) in [(true, ["mixed", "also in use"]), (false, ["earlier state", "no action is needed"])] {
+            let text = warning(&Clones { others: vec![other.clone()], at_work }).unwrap();
+            let common = ["attic", seen.as_str(), "nuthatch separate"];
+            assert!(words.iter().chain(&common).all(|word| text.contains(word)), "{text}");
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! The reader of recovery kits, which takes them from a file with other text in it, from a pipe or from the terminal.
+
+use std::{
+    io::{self, BufRead as _, IsTerminal as _},
+    os::unix::fs::MetadataExt as _,
+    path::Path,
+};
+
+use actors::client::RingOpener;
+use node_host::text_file;
+use protocol::{
+    format::escrow::ANSWER,
+    kit_words::{self, KitWords, Typed, WORDS, WordsError},
+};
+use rustix::fs::{FileType, fstat};
+use zeroize::Zeroizing;
+
+use super::rows;
+use crate::{
+    error::CliError,
+    terminal::{input, output::say},
+};
+
+/// Reads the kits in a file, or with `-` from standard input. A machine that was another client before has several.
+pub fn read(path: &Path) -> Result<Vec<KitWords>, CliError> {
+    match text(path)? {
+        Some(text) => kits(&text),
+        None => Ok(vec![typed()?]),
+    }
+}
+
+/// Like [`read`], but also accepts the output of `escrow recover`.
+pub fn read_openers(path: &Path) -> Result<Vec<RingOpener>, CliError> {
+    let Some(text) = text(path)? else { return Ok(vec![RingOpener::Kit(typed()?)]) };
+    let rings: Result<Vec<_>, _> = text_file::words(ANSWER, &text).iter().map(|word| ANSWER.read(word)).collect();
+    match rings.map_err(|error| CliError::invalid(error.to_string()))? {
+        rings if rings.is_empty() => Ok(kits(&text)?.into_iter().map(RingOpener::Kit).collect()),
+        rings => Ok(vec![RingOpener::Escrow(rings)]),
+    }
+}
+
+/// What a file or a pipe has. None if somebody is to type.
+fn text(path: &Path) -> Result<Option<Zeroizing<String>>, CliError> {
+    match path == Path::new("-") {
+        true if io::stdin().is_terminal() => Ok(None),
+        true => input::read_stdin("").map(Some),
+        false => {
+            input::warn_if_open(path);
+            input::read_file(path).map(Some)
+        }
+    }
+}
+
+fn kits(text: &str) -> Result<Vec<KitWords>, CliError> {
+    if ANSWER.find(text).next().is_some() {
+        return Err(CliError::invalid("this is a key file from escrow, not a recovery kit: it can only read backups")
+            .hint("Restore with it: nuthatch restore --kit-file FILE --from-storage"));
+    }
+    found(text).map_err(|error| match error {
+        Some(error) => CliError::invalid(error.to_string()),
+        None => CliError::invalid(format!("the input contains no recovery kit; a kit consists of {WORDS} words"))
+            .hint("Give the words that `nuthatch key export` printed on the backed-up machine."),
+    })
+}
+
+/// The kits in a text: each a paragraph of its own, or any words that belong together. If there is none, what is wrong
+/// with what looks like one: nothing is quoted of a file that is another.
+fn found(text: &str) -> Result<Vec<KitWords>, Option<WordsError>> {
+    // A page that was saved and not printed is as good.
+    let plain = text.split('<').map(|part| part.split_once('>').map_or(part, |(_, after)| after));
+    let plain = Zeroizing::new(plain.collect::<Vec<_>>().join(" "));
+    let lines: Vec<&str> = plain.lines().collect();
+    let paragraphs = lines.split(|line| line.trim().is_empty()).map(|lines| Zeroizing::new(lines.join("\n")));
+    let paragraphs: Vec<Zeroizing<String>> = paragraphs.collect();
+    let kits: Vec<KitWords> = paragraphs.iter().filter_map(|text| text.parse().ok()).collect();
+    if !kits.is_empty() {
+        return Ok(kits);
+    }
+    let all: Vec<&str> = split(&plain).collect();
+    let mut runs = all.windows(WORDS).filter(|run| run.iter().all(|word| kit_words::known(word).is_some()));
+    if let Some(kit) = runs.find_map(|run| Zeroizing::new(run.join(" ")).parse().ok()) {
+        return Ok(vec![kit]);
+    }
+    let known = |text: &str| split(text).filter(|word| kit_words::known(word).is_some()).count();
+    let nearest = paragraphs.iter().map(|text| (known(text), text)).max_by_key(|(known, _)| *known);
+    let nearest = nearest.filter(|(known, _)| known * 2 > WORDS);
+    Err(nearest.and_then(|(_, text)| text.parse::<KitWords>().err()))
+}
+
+fn split(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|letter: char| !letter.is_alphabetic()).filter(|word| !word.is_empty())
+}
+
+/// Asks until there is a whole kit. Who mistypes a word has to repeat only that.
+fn typed() -> Result<KitWords, CliError> {
+    say(&format!("Type the {WORDS} words of the recovery kit, one or more per line. Four letters of each are enough."));
+    let mut typed = Typed::default();
+    loop {
+        let missing = match typed.whole() {
+            Ok(kit) => return Ok(kit),
+            Err(error @ WordsError::Missing(_)) => {
+                say(&format!("Word {}:", typed.next()));
+                error
+            }
+            Err(error) => {
+                say(&format!(
+                    "{}{error}.\nCompare them with your copy. To correct a word, type its number and the word:",
+                    rows(&typed.words())
+                ));
+                error
+            }
+        };
+        let mut line = Zeroizing::new(String::new());
+        let read = io::stdin().lock().read_line(&mut line);
+        if read.map_err(|error| CliError::invalid(format!("cannot read from the terminal: {error}")))? == 0 {
+            return Err(CliError::invalid(missing.to_string()));
+        }
+        if let Err(error) = typed.take(&line) {
+            say(&error.to_string());
+        }
+    }
+}
+
+/// Whether standard input is a file on the disk that this directory is on.
+pub fn is_stdin_on_disk_of(directory: &Path) -> bool {
+    let Ok(input) = fstat(io::stdin()) else { return false };
+    let is_file = FileType::from_raw_mode(input.st_mode) == FileType::RegularFile;
+    is_file && std::fs::metadata(directory).is_ok_and(|beside| beside.dev() == input.st_dev)
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::{format::kit::Kit, ids::ClientId};
+
+    use super::*;
+
+    #[test]
+    fn a_kit_is_found_among_whatever_else_a_file_says() {
+        let kit = KitWords::new(&Kit::new([3; 16]), &ClientId([4; 16])).unwrap();
+        let (words, table) = (kit.words(), rows(&kit.words()));
+        let items: String = words.iter().map(|word| format!("<li>{word}</li>\n")).collect();
+        for text in [
+            words.join("\n"),
+            format!("For the safe. 2026\r\n\r\n{table}\r\n\r\nDo not lose it.\r\n"),
+            format!("Recovery kit of desk:\n{table}"),
+            format!("Kit: {}", words.join(" ")),
+            format!("{{\"words\":[\"{}\"]}}", words.join("\",\"")),
+            format!("<style>\nol {{ columns: 3 }}\n</style>\n<p>Keep it.</p>\n<ol>\n{items}</ol>\n"),
+        ] {
+            assert_eq!(found(&text), Ok(vec![kit.clone()]), "{text}");
+        }
+        let other = KitWords::new(&Kit::new([5; 16]), &ClientId([6; 16])).unwrap();
+        let two = format!("Now:\n\n{table}\nBefore:\n\n{}\n", rows(&other.words()));
+        assert_eq!(found(&two), Ok(vec![kit, other]));
+    }
+
+    #[test]
+    fn a_typing_error_is_named_and_another_file_is_not_quoted() {
+        let kit = KitWords::new(&Kit::new([3; 16]), &ClientId([4; 16])).unwrap();
+        let mut words = kit.words();
+        words[6] = "abandno";
+        let text = format!("Whoever has these words can read the backups.\n\n{}\nThe end of it.\n", rows(&words));
+        assert!(matches!(found(&text), Err(Some(WordsError::Unknown { place: 7, .. }))), "{:?}", found(&text));
+        for other in ["", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY\n", "aws_access_key_id = ABC\n"] {
+            assert_eq!(found(other), Err(None));
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Recovery kits on the command line: showing them, printing them and reading them back.
+
+mod input;
+mod page;
+mod sheet;
+
+use std::{path::Path, time::Duration};
+
+use actors::client::{Client, Profile, identity::kit};
+use node_host::human;
+use protocol::kit_words::KitWords;
+
+pub use self::{
+    input::{is_stdin_on_disk_of, read, read_openers},
+    page::page,
+    sheet::Sheet,
+};
+use crate::{
+    error::CliError,
+    terminal::{
+        input::{agrees, can_ask},
+        output::Output,
+    },
+};
+
+/// The time that a kit's commands wait for an orchestrator. They also work without one.
+pub const ORCHESTRATOR_TIMEOUT: Duration = Duration::from_secs(5);
+/// The step that follows the export of a kit.
+pub const CHECK_NEXT: &str = "Next, verify your copy: nuthatch key check";
+/// The number of words in a printed row.
+const ROW: usize = 5;
+
+/// Offers to show the kit of a machine that has just enrolled.
+pub async fn offer(client: &mut Client, output: Output) -> Result<(), CliError> {
+    if can_ask(output)
+        && !client.profile().present().is_kit_kept()
+        && agrees("Show the recovery kit now, so that you can write it down?")
+    {
+        output.note(&Sheet::of(client, None, output).await?.text());
+        output.note(CHECK_NEXT);
+    }
+    Ok(())
+}
+
+/// Returns this machine's own kit: from `file`, from the data directory while it is still there, or from the terminal.
+pub fn own_kit(profile: &Profile, file: Option<&Path>, output: Output) -> Result<KitWords, CliError> {
+    let file = match (file, profile.present().kit()) {
+        (Some(file), _) => file,
+        (None, Some(kit)) => return Ok(kit),
+        (None, None) if can_ask(output) && profile.present().is_kit_kept() => Path::new("-"),
+        (None, None) => {
+            return Err(CliError::invalid("this machine's recovery kit is not on its disk").hint(
+                "Give your copy with --kit-file. If the kit is lost, `nuthatch separate` makes this machine a new \
+                 client with a new kit.",
+            ));
+        }
+    };
+    let words = read(file)?.swap_remove(0);
+    kit::recognize(profile, &words)?;
+    Ok(words)
+}
+
+/// Lays out the words of a kit in numbered rows.
+fn rows(words: &[&str]) -> String {
+    let cells: Vec<String> = words.iter().zip(1..).map(|(word, number)| format!("{number:>4} {word}")).collect();
+    human::columns(&cells.chunks(ROW).map(<[String]>::to_vec).collect::<Vec<_>>(), &[])
+}

@@ -1,0 +1,117 @@
+//! The recovery sheet: a kit's words, with the commands and addresses that a recovery needs.
+//!
+//! Every release reads a saved sheet as a kit. The words of each kit must therefore stay in a paragraph of their own.
+
+use std::path::Path;
+
+use actors::client::{Client, identity::profile::MachineKeys};
+use control::network::addresses;
+use node_host::text;
+use protocol::{failure::Failure, kit_words::KitWords, record::Storage, replicated::Enrollment};
+
+use super::{ORCHESTRATOR_TIMEOUT, own_kit, rows};
+use crate::{error::CliError, terminal::output::Output};
+
+pub(super) const ABOUT_RECOVER: &str = "To replace a lost machine, run this on the new machine and type the words:";
+pub(super) const ABOUT_RESTORE: &str =
+    "If the orchestrators are also lost, or you only need the files, run this on any machine:";
+pub(super) const ABOUT_DIRECTORY: &str =
+    "To read from the storage's disk or a copy of it, `--from-storage DIRECTORY` is the only storage option needed.";
+pub(super) const ABOUT_CREDENTIAL: &str =
+    "CREDENTIAL is a file with a credential that can read the storage. The storage's administrator can provide one.";
+pub(super) const ABOUT_LOCATION: &str =
+    "URL, BUCKET and PREFIX could not be determined. Look them up with `nuthatch storage list` and write them here.";
+pub(super) const ABOUT_CA: &str = "CA_FILE is a file with the following CA certificate, which verifies the storage:";
+
+/// Everything that the owner of a machine should keep.
+pub struct Sheet {
+    /// The client that the kit belongs to.
+    pub client: Enrollment,
+    /// The kit.
+    pub kit: KitWords,
+    /// The kits of the clients that this machine was before, newest first.
+    pub earlier: Vec<KitWords>,
+    /// The storage that holds the backups, if an orchestrator answered.
+    pub storage: Result<Storage, Failure>,
+    /// The addresses of the orchestrators.
+    orchestrators: Vec<String>,
+}
+
+impl Sheet {
+    /// Collects a client's sheet. `file` holds the kit if that is no longer on the client's disk.
+    pub async fn of(client: &mut Client, file: Option<&Path>, output: Output) -> Result<Self, CliError> {
+        let kit = own_kit(client.profile(), file, output)?;
+        client.link().try_for(ORCHESTRATOR_TIMEOUT);
+        let storage = client.storage().await;
+        let earlier = client.profile().all().rev().skip(1).filter_map(MachineKeys::kit).collect();
+        let known = client.link().trust().addresses;
+        let orchestrators = known.iter().filter_map(|all| addresses::each(all).next()).map(str::to_owned).collect();
+        Ok(Self { client: client.enrollment().clone(), kit, earlier, storage, orchestrators })
+    }
+
+    /// The sheet as plain text, for a terminal or a file.
+    pub fn text(&self) -> String {
+        let client = &self.client;
+        let mut text = format!(
+            "Recovery kit for {}, client {}:\n\n{}\nAnyone who has these words can decrypt this machine's backups.\n\n",
+            text::safe(&client.name),
+            client.client.short(),
+            rows(&self.kit.words()),
+        );
+        for kit in &self.earlier {
+            text.push_str(&format!("{}:\n\n{}\n", about_earlier(kit), rows(&kit.words())));
+        }
+        text.push_str(&format!(
+            "{ABOUT_RECOVER}\n\n{}\n\n{ABOUT_RESTORE}\n\n{}\n\n{ABOUT_CREDENTIAL}\n\n{ABOUT_DIRECTORY}\n",
+            self.recover_command(),
+            self.restore_command()
+        ));
+        if self.storage.is_err() {
+            text.push_str(&format!("\n{ABOUT_LOCATION}\n"));
+        }
+        let certificates = self.certificates();
+        if !certificates.is_empty() {
+            text.push_str(&format!("\n{ABOUT_CA}\n\n{}\n", certificates.join("\n")));
+        }
+        text
+    }
+
+    /// The command with which another machine replaces this one.
+    pub(super) fn recover_command(&self) -> String {
+        let each = self.orchestrators.iter().map(|address| format!("--orchestrator {}", text::word(address)));
+        ["  nuthatch recover --to DIRECTORY".to_owned()].into_iter().chain(each).collect::<Vec<_>>().join(" \\\n    ")
+    }
+
+    /// The command that restores without an orchestrator.
+    pub(super) fn restore_command(&self) -> String {
+        let mut lines = vec!["  nuthatch restore latest DIRECTORY --kit-file -".to_owned()];
+        match &self.storage {
+            Ok(storage) => {
+                lines.push(format!("--from-storage {}", text::word(&storage.endpoint)));
+                lines.push(format!("--bucket {}", text::word(&storage.bucket)));
+                let more = [("--prefix", &storage.prefix, ""), ("--region", &storage.region, "us-east-1")];
+                let said = more.iter().filter(|(_, value, usual)| value != usual);
+                lines.extend(said.map(|(option, value, _)| format!("{option} {}", text::word(value))));
+                lines.extend(storage.virtual_host.then(|| "--virtual-host".to_owned()));
+                lines.extend((!storage.authorities.is_empty()).then(|| "--ca-file CA_FILE".to_owned()));
+            }
+            Err(_) => lines.push("--from-storage URL --bucket BUCKET --prefix PREFIX".into()),
+        }
+        lines.push("--credentials-file CREDENTIAL".into());
+        lines.join(" \\\n    ")
+    }
+
+    /// The storage's CA certificates in PEM, for `--ca-file`.
+    pub(super) fn certificates(&self) -> Vec<String> {
+        let pem = |der: &Vec<u8>| {
+            let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
+            pem::encode_config(&pem::Pem::new("CERTIFICATE", der.clone()), config)
+        };
+        self.storage.iter().flat_map(|storage| &storage.authorities).map(pem).collect()
+    }
+}
+
+/// Introduces the kit of an earlier client.
+pub(super) fn about_earlier(kit: &KitWords) -> String {
+    format!("Backups that this machine made earlier, as client {}, need this other kit", kit.client())
+}

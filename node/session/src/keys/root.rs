@@ -1,0 +1,56 @@
+//! The root key: unlocking it, and recreating an operator's directory from a copy of it.
+
+use std::path::Path;
+
+use env::Env;
+use node_host::{passphrase::Passphrase, text};
+use protocol::crypto::sign::Signer;
+
+use crate::{
+    error::CliError,
+    home::{EncryptedKeyFile, Home, KeyKind},
+    session::OperatorSession,
+    terminal::input,
+};
+
+/// Decrypts the root key with the passphrase from `file`, or from the terminal.
+pub fn root_key(session: &OperatorSession, file: Option<&Path>) -> Result<Signer, CliError> {
+    let passphrase = input::passphrase(file, "the root key")?;
+    Ok(session.home.open_root_key(&passphrase)?)
+}
+
+/// The default name of an admin: the user's login name.
+pub fn user() -> String {
+    std::env::var("USER").ok().filter(|user| !user.is_empty()).unwrap_or_else(|| "admin".into())
+}
+
+/// Creates an operator's directory from a copy of the root key, or resumes doing so. Nothing is written unless the
+/// passphrase decrypts the key. The caller stores the key itself once the cluster has accepted it.
+pub fn furnish(
+    env: &Env,
+    path: &Path,
+    (file, passphrase): (&Path, &Passphrase),
+    name: &str,
+    addresses: &[String],
+) -> Result<(Signer, EncryptedKeyFile), CliError> {
+    let sealed: EncryptedKeyFile = serde_json::from_str(&input::read_file(file)?).map_err(|_| {
+        CliError::invalid(format!("{} is not a root key file", text::safe_path(file)))
+            .hint("Give a copy of the file root.json from the operator's directory.")
+    })?;
+    let (root, home, mut trust) =
+        (sealed.open(KeyKind::Root, passphrase)?, Home::of(env), sealed.trust(addresses.to_vec())?);
+    let mut cluster = "cluster".to_owned();
+    match home.admin() {
+        Ok((_, known)) if known.trust()?.root == trust.root => {
+            let before = known.trust()?;
+            (cluster, trust.keyset_floor) = (known.name, before.keyset_floor);
+            trust.later_root = before.later_root;
+            trust.addresses.extend(before.addresses.into_iter().filter(|address| !addresses.contains(address)));
+        }
+        _ => home.check_vacant()?,
+    }
+    home.protect(path)?;
+    home.create_admin_key(name, &*env.rng)?;
+    home.save_cluster(&cluster, &trust)?;
+    Ok((root, sealed))
+}

@@ -1,0 +1,18 @@
+//! The parts that commands and web pages share: sessions, settings, the terminal and the error type.
+
+pub mod child;
+pub mod create;
+pub mod error;
+pub mod home;
+pub mod keys;
+pub mod lookup;
+pub mod options;
+pub mod reader;
+pub mod real_env;
+pub mod render;
+pub mod restore;
+pub mod selection;
+pub mod session;
+pub mod settings;
+pub mod storage;
+pub mod terminal;

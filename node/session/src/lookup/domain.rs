@@ -1,0 +1,79 @@
+//! Lookup and creation of domains, shared by several commands.
+
+use protocol::{
+    crypto::aead::Cipher,
+    record::{Domain, Payload, Record, Trust},
+    token::Welcome,
+    wire::ClientStatus,
+};
+
+use super::choose;
+use crate::{error::CliError, session::OperatorSession, storage, storage::storages};
+
+impl OperatorSession {
+    /// Makes a domain on a storage.
+    pub async fn create_domain(
+        &self,
+        name: &str,
+        storage: &str,
+        trust: Trust,
+        cipher: Cipher,
+    ) -> Result<Domain, CliError> {
+        let _guard = self.home.lock()?;
+        let known = storages(self).await?;
+        let storage = storage::among(&known, storage)?;
+        if domains(self).await?.iter().any(|domain| domain.name == name) {
+            return Err(CliError::invalid(format!("the domain {name:?} already exists: choose another name")));
+        }
+        Ok(self.operator.add_domain(name, storage, trust, &self.operator.make_secrets(cipher)).await?)
+    }
+
+    /// The domain of this name or id.
+    pub async fn domain(&self, name: &str) -> Result<Domain, CliError> {
+        among(&domains(self).await?, name).cloned()
+    }
+
+    /// The domain's members, except those that were revoked for good.
+    pub async fn members(&self, domain: &Domain) -> Result<Vec<ClientStatus>, CliError> {
+        let all = self.operator.clients().await?.into_iter();
+        Ok(all.filter(|client| client.enrollment.domain == domain.id && !client.is_ended()).collect())
+    }
+
+    /// The domain's secrets. If an older version kept them only in this directory, they are first shared with the
+    /// other admins.
+    pub async fn secrets(&self, domain: &Domain) -> Result<Welcome, CliError> {
+        if let Some(secrets) = self.operator.secrets(domain).await? {
+            return Ok(secrets);
+        }
+        let secrets = self.home.domain(&domain.name)?.ok_or_else(|| {
+            let message = format!("only the admin who created the domain {:?} has its secrets", domain.name);
+            CliError::not_found(message).hint(
+                "Run this command once with that admin's directory, or a copy of it. If the directory is lost, create \
+                 another domain for new machines; the members of this one keep working.",
+            )
+        })?;
+        self.operator.share_secrets(domain.id, &secrets).await?;
+        Ok(secrets)
+    }
+}
+
+/// The domains of the cluster.
+pub async fn domains(session: &OperatorSession) -> Result<Vec<Domain>, CliError> {
+    let records = session.operator.records(Vec::new()).await?;
+    let domain = |record: &Record| match record.payload() {
+        Payload::Domain(domain) if !domain.is_removed() => Some(domain.clone()),
+        _ => None,
+    };
+    Ok(records.iter().filter_map(domain).collect())
+}
+
+/// Returns the one domain that a person means by a name or an id.
+pub fn among<'a>(domains: &'a [Domain], wanted: &str) -> Result<&'a Domain, CliError> {
+    choose::choose(domains, wanted, "domain", "nuthatch domain list", |it| &it.name, |it| it.id.to_string())
+}
+
+/// Returns a warning for each name that several domains have.
+pub fn shared_names(domains: &[Domain]) -> Vec<String> {
+    let named = domains.iter().map(|domain| (domain.name.as_str(), domain.id.to_string()));
+    choose::shared_names("domain", named, "Commands need the id in place of that name.")
+}

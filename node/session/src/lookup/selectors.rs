@@ -1,0 +1,69 @@
+//! Selectors such as `tag:NAME`, which name the clients that a policy or an order applies to.
+
+use protocol::{
+    failure::Failure,
+    record::{Domain, Selector},
+    wire::ClientStatus,
+};
+use tokio::sync::OnceCell;
+
+use super::{clients, domain, domain::domains};
+use crate::{error::CliError, session::OperatorSession};
+
+/// The names of domains and clients. They are fetched on first use, because listing clients needs a quorum.
+pub struct Names<'a> {
+    session: &'a OperatorSession,
+    domains: OnceCell<Vec<Domain>>,
+    /// A failure is kept, too: each takes long.
+    clients: OnceCell<Result<Vec<ClientStatus>, Failure>>,
+}
+
+impl<'a> Names<'a> {
+    pub fn new(session: &'a OperatorSession) -> Self {
+        Self { session, domains: OnceCell::new(), clients: OnceCell::new() }
+    }
+
+    /// Everyone who is enrolled.
+    pub async fn clients(&self) -> Result<&[ClientStatus], CliError> {
+        Ok(self.clients.get_or_init(|| self.session.operator.clients()).await.as_ref().map_err(Failure::clone)?)
+    }
+
+    async fn domains(&self) -> Result<&[Domain], CliError> {
+        Ok(self.domains.get_or_try_init(|| domains(self.session)).await?)
+    }
+
+    /// Parses `cluster`, `domain:NAME`, `tag:NAME` or `client:NAME`.
+    pub async fn parse(&self, text: &str) -> Result<Selector, CliError> {
+        match text.split_once(':') {
+            None if text == "cluster" => Ok(Selector::Cluster),
+            Some(("tag", tag)) if !tag.is_empty() => Ok(Selector::Tag(tag.into())),
+            Some(("client", name)) => {
+                Ok(Selector::Client(clients::among(self.clients().await?, name)?.enrollment.client))
+            }
+            Some(("domain", name)) => Ok(Selector::Domain(domain::among(self.domains().await?, name)?.id)),
+            _ => Err(CliError::usage(format!("{text:?} is not a valid selector"))
+                .hint("Write cluster, domain:NAME, tag:NAME or client:NAME.")),
+        }
+    }
+
+    /// Formats a selector as `parse` reads it, with an id if the name is ambiguous or unknown.
+    pub async fn show(&self, selector: &Selector) -> String {
+        match selector {
+            Selector::Cluster => "cluster".into(),
+            Selector::Tag(tag) => format!("tag:{tag}"),
+            Selector::Domain(id) => {
+                let all = self.domains().await.unwrap_or_default();
+                let domain = all.iter().find(|it| it.id == *id && domain::among(all, &it.name).is_ok());
+                format!("domain:{}", domain.map_or_else(|| id.to_string(), |domain| domain.name.clone()))
+            }
+            Selector::Client(id) => {
+                let all = self.clients().await.unwrap_or_default();
+                let name =
+                    all.iter().find(|client| client.enrollment.client == *id).map(|client| &client.enrollment.name);
+                let name =
+                    name.filter(|name| clients::among(all, name).is_ok_and(|meant| meant.enrollment.client == *id));
+                format!("client:{}", name.cloned().unwrap_or_else(|| id.to_string()))
+            }
+        }
+    }
+}

@@ -1,0 +1,6 @@
+//! The options and value parsers that several commands share.
+
+pub mod args;
+pub mod patterns;
+pub mod since;
+pub mod value_parsers;

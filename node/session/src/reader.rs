@@ -1,0 +1,390 @@
+//! Read access to a client's snapshots: through the orchestrators, directly from a storage, or through a share.
+
+use std::{
+    collections::BTreeSet,
+    ops::RangeInclusive,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use actors::{
+    client::{Guest, Reader, RingOpener, StorageReader},
+    snapshots::Catalog,
+};
+use control::snapshots::{SnapshotAddress, SnapshotFilter};
+use env::Env;
+use node_host::{human, text_file};
+use node_s3::client::S3Storages;
+use protocol::{
+    record::{Storage, StorageCredential},
+    replicated::SnapshotRecord,
+    share::{self, ShareToken},
+};
+use repo::{Cost, Damage, Kind, RepoError};
+use tempfile::TempDir;
+
+use crate::{
+    error::CliError,
+    keys::{clones, kit},
+    options::args::DataArgs,
+    real_env::RealEnv,
+    selection,
+    selection::FilterArgs,
+    session::{ClientSession, reader_env},
+    storage::{
+        args::{BucketArgs, CredentialArgs},
+        location::read_source,
+    },
+    terminal::{input, output::Output},
+};
+
+/// The most sequence numbers of missing snapshots that JSON output lists.
+const MISSING_LISTED_MAX: usize = 1000;
+
+/// The options that select whose snapshots are read, and from where.
+#[derive(Debug, clap::Args)]
+pub struct ReadArgs {
+    /// The client's data directory.
+    #[command(flatten)]
+    pub data: DataArgs,
+    /// Read a shared snapshot. FILE holds the output of `nuthatch share create`; `-` reads it from standard input.
+    #[arg(long, value_name = "FILE", conflicts_with = "endpoint", help_heading = "Location")]
+    share_file: Option<PathBuf>,
+    #[command(flatten)]
+    filter: FilterArgs,
+    #[command(flatten)]
+    storage: FromStorageArgs,
+}
+
+/// The options for reading directly from a storage.
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Reading without orchestrators")]
+struct FromStorageArgs {
+    /// Read directly from this storage: an address as for `storage add`, or a directory.
+    ///
+    /// This needs the client's keys (the file `client` in its data directory, or a copy) or its recovery kit, and a
+    /// credential that can get and list objects. A directory, which is that of the built-in storage or a copy of a
+    /// bucket, needs no credential. Nothing is written to the storage.
+    #[arg(long = "from-storage", alias = "endpoint", value_name = "URL|DIR")]
+    endpoint: Option<String>,
+    /// Use a recovery kit instead of a data directory. FILE holds the kit's fifteen words, possibly among other text,
+    /// or the output of `escrow recover`. With `-`, you type the words.
+    #[arg(long, value_name = "FILE", requires = "endpoint")]
+    kit_file: Option<PathBuf>,
+    /// The bucket, if the address does not include it.
+    #[arg(long, requires = "endpoint")]
+    bucket: Option<String>,
+    /// The prefix of all object names in the bucket.
+    #[arg(long, default_value = "", hide_default_value = true, requires = "endpoint")]
+    prefix: String,
+    /// The region for signing requests. Default: the region that the server reports, or us-east-1.
+    #[arg(long, requires = "endpoint")]
+    region: Option<String>,
+    /// Allow plain HTTP to another machine.
+    #[arg(long, requires = "endpoint")]
+    allow_http: bool,
+    #[command(flatten)]
+    credential: CredentialArgs,
+    /// Put the bucket in the host name instead of the path (virtual-hosted style).
+    #[arg(long, requires = "endpoint")]
+    virtual_host: bool,
+    /// The certificate of the CA that signed the server's certificate, in PEM or DER format.
+    #[arg(long, value_name = "FILE", requires = "endpoint")]
+    ca_file: Option<PathBuf>,
+}
+
+/// An open reader of a client's snapshots.
+pub struct ReaderSession {
+    real: RealEnv,
+    /// The reader.
+    pub reader: Box<dyn Reader>,
+    filter: SnapshotFilter,
+    gaps: ChainGaps,
+    /// An empty stand-in for the data directory, when reading with a kit or a share.
+    _scratch: Option<TempDir>,
+}
+
+/// An open catalog of a client's snapshots.
+pub struct CatalogSession {
+    real: RealEnv,
+    /// The snapshots that match the options.
+    pub catalog: Arc<Catalog>,
+    _scratch: Option<TempDir>,
+}
+
+/// Irregularities in a client's chain of commits. They are visible only when reading directly from a storage.
+#[derive(Debug, Default)]
+struct ChainGaps {
+    uncommitted: Vec<SnapshotRecord>,
+    missing: Vec<RangeInclusive<u64>>,
+    damaged: Vec<(String, CliError)>,
+}
+
+impl ReadArgs {
+    /// Whether the snapshots are read directly from a storage.
+    pub fn is_from_storage(&self) -> bool {
+        self.storage.endpoint.is_some()
+    }
+
+    /// Whether the snapshot is read through a share.
+    pub fn is_share(&self) -> bool {
+        self.share_file.is_some()
+    }
+
+    /// Whether an option narrows the snapshots.
+    pub fn is_filtered(&self) -> bool {
+        self.filter.resolve().is_ok_and(|filter| !filter.is_empty())
+    }
+
+    /// Opens the reader that the options select, and lists the snapshots that match them.
+    pub async fn open_catalog(&self, output: Output) -> Result<CatalogSession, CliError> {
+        Box::pin(self.open(output)).await?.into_catalog().await
+    }
+
+    /// Opens the reader that the options select.
+    pub async fn open(&self, output: Output) -> Result<ReaderSession, CliError> {
+        Box::pin(self.open_with(true, output)).await
+    }
+
+    /// Like [`Self::open`], for a command that runs for hours. It leaves the cache directory to backups.
+    pub async fn open_without_disk_cache(&self, output: Output) -> Result<ReaderSession, CliError> {
+        Box::pin(self.open_with(false, output)).await
+    }
+
+    async fn open_with(&self, uses_disk_cache: bool, output: Output) -> Result<ReaderSession, CliError> {
+        let filter = self.filter.resolve()?;
+        let (location, share) = (self.storage.location()?, self.share_file.as_deref().map(read_share).transpose()?);
+        if location.is_none() && share.is_none() {
+            let path = self.data.path()?;
+            let (real, client) = match uses_disk_cache || !path.is_dir() {
+                true => ClientSession::open(&path).await?.into_parts(),
+                false => ClientSession::of(reader_env(&path).await?)?.into_parts(),
+            };
+            return Ok(ReaderSession {
+                real,
+                reader: Box::new(client),
+                filter,
+                gaps: ChainGaps::default(),
+                _scratch: None,
+            });
+        }
+        let source = match location {
+            Some((address, options)) => Some(read_source(address, &options).await?),
+            None => None,
+        };
+        let openers = self.storage.kit_file.as_deref().map(kit::read_openers).transpose()?;
+        let scratch = (openers.is_some() || share.is_some()).then(tempfile::tempdir).transpose();
+        let scratch =
+            scratch.map_err(|error| CliError::file("create a directory in", &std::env::temp_dir(), &error))?;
+        let real = match &scratch {
+            Some(directory) => reader_env(directory.path()).await?,
+            None => reader_env(&self.data.path()?).await?,
+        };
+        let storages = S3Storages::new(real.env().clock.clone(), real.env().blocking.clone()).with_directories();
+        let env = &Env { storages: Arc::new(storages), ..real.env().clone() };
+        let stored = |reader: StorageReader| (ChainGaps::of(&reader), Box::new(reader) as Box<dyn Reader>);
+        let opened = match (&share, &source, &openers) {
+            (Some(share), ..) => {
+                Guest::open(real.env(), share).await.map(|guest| (ChainGaps::default(), Box::new(guest) as _))
+            }
+            (_, Some((storage, credential)), Some(openers)) => {
+                open_with_kit(env, storage, credential, openers, output).await.map(stored)
+            }
+            (_, Some((storage, credential)), None) => StorageReader::open(env, storage, credential).await.map(stored),
+            (None, None, _) => Err(RepoError::internal("there is nothing to read from")),
+        };
+        match opened {
+            Ok((gaps, reader)) => {
+                gaps.report(output);
+                Ok(ReaderSession { real, reader, filter, gaps, _scratch: scratch })
+            }
+            Err(error) => {
+                real.close().await;
+                Err(error.into())
+            }
+        }
+    }
+}
+
+/// Reads a share from a file that may hold other text too, or from standard input if the path is `-`.
+fn read_share(path: &Path) -> Result<ShareToken, CliError> {
+    let text = if path.as_os_str() == "-" { input::read_stdin("Share: ")? } else { input::read_file(path)? };
+    text_file::word(share::TEXT, &text).parse().map_err(|error| CliError::invalid(format!("{error}")))
+}
+
+/// Opens the storage with the first kit whose client has snapshots there. A machine that has separated has one kit for
+/// each client that it has been.
+async fn open_with_kit(
+    env: &Env,
+    storage: &Storage,
+    credential: &StorageCredential,
+    kits: &[RingOpener],
+    output: Output,
+) -> Result<StorageReader, RepoError> {
+    let mut failed = None;
+    for (kit, remaining) in kits.iter().zip((0..kits.len()).rev()) {
+        match StorageReader::of_rings(env, storage, credential, kit).await {
+            Ok(reader) => {
+                if remaining > 0 {
+                    output.note(&format!(
+                        "Note: these are the snapshots of client {}. The file has another recovery kit, for earlier \
+                         snapshots. To read those, put that kit in a separate file.",
+                        kit.client()
+                    ));
+                }
+                return Ok(reader);
+            }
+            // The newest kit may have no snapshot yet. If no kit has any, the error is about the newest.
+            Err(error) if error.kind == Kind::NotFound => failed = failed.or(Some(error)),
+            Err(error) => return Err(error),
+        }
+    }
+    Err(failed.unwrap_or_else(|| RepoError::invalid("there is no recovery kit")))
+}
+
+impl FromStorageArgs {
+    /// The address and options of the storage, or `None` if the orchestrators are used.
+    fn location(&self) -> Result<Option<(&str, BucketArgs)>, CliError> {
+        let Some(endpoint) = &self.endpoint else {
+            return match self.credential.is_given() {
+                false => Ok(None),
+                true => Err(CliError::usage("a credential is only used with --from-storage")),
+            };
+        };
+        let options = BucketArgs {
+            bucket: self.bucket.clone(),
+            allow_http: self.allow_http,
+            prefix: self.prefix.clone(),
+            region: self.region.clone(),
+            credential: self.credential.clone(),
+            virtual_host: self.virtual_host,
+            ca_file: self.ca_file.clone(),
+        };
+        Ok(Some((endpoint, options)))
+    }
+}
+
+impl ReaderSession {
+    /// The environment.
+    pub fn env(&self) -> &Env {
+        self.real.env()
+    }
+
+    /// Selects the snapshot that `SNAPSHOT` or `SNAPSHOT[:PATH]` names.
+    pub async fn resolve(
+        &mut self,
+        address: impl Into<SnapshotAddress>,
+        output: Output,
+    ) -> Result<SnapshotRecord, CliError> {
+        selection::resolve(&mut *self.reader, &self.gaps.uncommitted, &address.into(), &self.filter, output).await
+    }
+
+    /// The conditions that the options put on snapshots.
+    pub fn filter(&self) -> &SnapshotFilter {
+        &self.filter
+    }
+
+    /// Those of `snapshots` that meet these conditions, or that may meet them and cannot be read.
+    pub async fn narrow(&mut self, mut snapshots: Vec<SnapshotRecord>) -> Result<Vec<SnapshotRecord>, CliError> {
+        if !self.filter.is_empty() {
+            let listed = actors::snapshots::list(&mut *self.reader, &snapshots, &[], &self.filter).await?;
+            let ids: BTreeSet<_> = listed.iter().map(|it| it.record.id).collect();
+            snapshots.retain(|snapshot| ids.contains(&snapshot.id));
+        }
+        Ok(snapshots)
+    }
+
+    /// Hands the reader to a catalog, and lists the snapshots. On an error, the session is closed.
+    pub async fn into_catalog(self) -> Result<CatalogSession, CliError> {
+        let Self { real, reader, filter, gaps, _scratch } = self;
+        clones::warn(&*reader).await;
+        let catalog = Arc::new(Catalog::new(reader, gaps.uncommitted, filter, real.env().clock.clone()));
+        let session = CatalogSession { real, catalog, _scratch };
+        let listed = session.catalog.refresh().await;
+        match listed {
+            Ok(_) => Ok(session),
+            Err(error) => session.close(Err(error.into())).await,
+        }
+    }
+
+    /// Commits that reached the storage and that the orchestrators never accepted.
+    pub fn uncommitted(&self) -> &[SnapshotRecord] {
+        &self.gaps.uncommitted
+    }
+
+    /// The first sequence numbers of the snapshots that are missing from the storage.
+    pub fn missing(&self) -> Vec<u64> {
+        self.gaps.missing.iter().cloned().flatten().take(MISSING_LISTED_MAX).collect()
+    }
+
+    /// The commit objects in the storage that cannot be read, each with the reason.
+    pub fn damaged(&self) -> impl Iterator<Item = (&str, &CliError)> {
+        self.gaps.damaged.iter().map(|(object, error)| (&**object, error))
+    }
+
+    /// The missing and the damaged snapshots, as findings of a verification.
+    pub fn lost(&self) -> impl Iterator<Item = Damage> {
+        let damage = |object, reason| Damage { object, reason, cost: Cost::Snapshot, files: Vec::new() };
+        // The sequence number of a damaged commit is unknown, so it also counts as missing.
+        let missing = self.gaps.missing_text().filter(|(count, _)| *count > self.gaps.damaged.len() as u64);
+        let missing = missing
+            .map(|(_, numbers)| damage(format!("snapshot number {numbers}"), "it is missing from the storage".into()));
+        self.damaged().map(move |(object, error)| damage(object.to_owned(), error.message.clone())).chain(missing)
+    }
+
+    /// Closes the session and returns `done`. An error in `done` takes precedence over an error in closing.
+    pub async fn close<T>(self, done: Result<T, CliError>) -> Result<T, CliError> {
+        let closed = self.reader.close().await;
+        self.real.close().await;
+        let done = done?;
+        closed?;
+        Ok(done)
+    }
+}
+
+impl CatalogSession {
+    /// The environment.
+    pub fn env(&self) -> &Env {
+        self.real.env()
+    }
+
+    /// Closes the session and returns `done`. An error in `done` takes precedence over an error in closing.
+    pub async fn close<T>(self, done: Result<T, CliError>) -> Result<T, CliError> {
+        let closed = self.catalog.close().await;
+        self.real.close().await;
+        let done = done?;
+        closed?;
+        Ok(done)
+    }
+}
+
+impl ChainGaps {
+    fn of(reader: &StorageReader) -> Self {
+        let chain = reader.chain();
+        let damaged = reader.damaged().iter().map(|(key, error)| (key.to_string(), CliError::from(error.clone())));
+        Self { uncommitted: chain.undecided.clone(), missing: chain.missing.clone(), damaged: damaged.collect() }
+    }
+
+    fn report(&self, output: Output) {
+        for (object, error) in &self.damaged {
+            output.note(&format!("Note: a snapshot cannot be read: {object}: {}", error.message));
+        }
+        if let Some((count, numbers)) = self.missing_text() {
+            output.note(&format!(
+                "Note: {} {} missing from the storage: number {numbers}.",
+                human::counted(count, "snapshot"),
+                if count == 1 { "is" } else { "are" },
+            ));
+        }
+    }
+
+    /// The count and the sequence numbers of the missing snapshots, if there are any.
+    fn missing_text(&self) -> Option<(u64, String)> {
+        let count: u64 = self.missing.iter().map(|range| range.end() - range.start() + 1).sum();
+        let ranges = self.missing.iter().map(|range| match (range.start(), range.end()) {
+            (start, end) if start == end => start.to_string(),
+            (start, end) => format!("{start} to {end}"),
+        });
+        (count > 0).then(|| (count, ranges.collect::<Vec<_>>().join(", ")))
+    }
+}

@@ -1,0 +1,83 @@
+//! Reporting that backup, restore and verification share: cancellation, file errors and failed results.
+
+use node_host::{human, text::safe};
+use protocol::{format::manifest::Problem, limits::PROBLEMS_NAMED_MAX};
+use repo::{Kind, Problems, RepoError};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::{
+    error::{CliError, Exit},
+    terminal::output::Output,
+};
+
+/// The number of file errors that are printed as text. The rest are counted.
+const PROBLEMS_PRINTED_MAX: usize = 20;
+
+/// A file that could not be backed up or restored.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct FileError {
+    path: String,
+    reason: String,
+}
+
+impl FileError {
+    /// The JSON form of a job's file errors.
+    pub fn list(problems: &[Problem]) -> Vec<Self> {
+        problems.iter().map(|problem| Self { path: problem.path.clone(), reason: problem.reason.clone() }).collect()
+    }
+}
+
+/// The keys that a result gains when its job ran to the end and still counts as failed.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct JobFailure {
+    ok: bool,
+    code: &'static str,
+    message: String,
+}
+
+impl JobFailure {
+    /// A failure with a stable code for scripts.
+    pub fn new(code: &'static str, message: impl Into<String>) -> Self {
+        Self { ok: false, code, message: message.into() }
+    }
+}
+
+/// Converts a job's error. If the user interrupted the job, `hint` says how to continue.
+pub fn stopped(job: &'static str, hint: impl Into<String>) -> impl FnOnce(RepoError) -> CliError {
+    move |error| match error.kind {
+        Kind::Cancelled => CliError::cancelled(format!("the {job} was stopped")).hint(hint),
+        _ => error.into(),
+    }
+}
+
+/// Lists the file errors under the heading "N files `what`", and returns the exit code.
+pub fn finish(problems: &Problems, what: &str, output: Output) -> Exit {
+    if problems.count == 0 {
+        return Exit::Success;
+    }
+    output.note(&format!("\n{} {what}:", human::counted(problems.count, "file")));
+    for problem in problems.named.iter().take(PROBLEMS_PRINTED_MAX) {
+        output.note(&safe(&format!("  {}: {}", problem.path, problem.reason)));
+    }
+    if problems.count > PROBLEMS_PRINTED_MAX as u64 {
+        output.note(&format!(
+            "  and {} more; --json lists up to {}",
+            human::count(problems.count - PROBLEMS_PRINTED_MAX as u64),
+            human::count(PROBLEMS_NAMED_MAX as u64)
+        ));
+    }
+    Exit::FileErrors
+}
+
+/// Notes that the backup could not read `count` items, if there were any.
+pub fn note_never_saved(count: u64, output: Output) {
+    if count > 0 {
+        output.note(&format!(
+            "Note: {} could not be read when this snapshot was made, and may be missing or inconsistent in it. A \
+             directory counts as one item with all its contents. `nuthatch snapshot list` shows older snapshots to \
+             try.",
+            human::counted(count, "item")
+        ));
+    }
+}

@@ -1,0 +1,8 @@
+//! The text and JSON forms that several commands share.
+
+pub mod cause;
+pub mod job_result;
+pub mod json_lines;
+pub mod policy_text;
+pub mod protection;
+pub mod trash;

@@ -1,0 +1,65 @@
+//! Text for the health of clients. The orchestrators judge it; this module only formats it.
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use control::health::verdict;
+use node_host::{human, text};
+use protocol::{
+    replicated::{HealthIssue, Severity},
+    wire::ClientStatus,
+};
+
+/// The most health issues that are listed for all clients together.
+const LISTED_MAX: usize = 20;
+
+/// A health issue of one client, escaped for a terminal.
+pub struct Issue {
+    /// The client's name and the issue.
+    pub text: String,
+    /// The remedy, which may be empty.
+    pub next_step: String,
+}
+
+impl Issue {
+    /// The issue and its remedy on one line.
+    pub fn line(&self) -> String {
+        format!("{} {}", self.text, self.next_step).trim_end().into()
+    }
+}
+
+/// The health issues that need attention, the worst first, and then the silences, so that none is forgotten. If there
+/// are many, the last item counts the rest.
+pub fn issues(clients: &[ClientStatus]) -> Vec<Issue> {
+    let mut all: Vec<(&str, HealthIssue)> = Vec::new();
+    for (client, health) in clients.iter().filter_map(|client| Some((client, client.health()?))) {
+        let serious = health.concerns.into_iter().filter(|it| it.severity > Severity::Info || it.kind == "silenced");
+        all.extend(serious.map(|concern| (client.enrollment.name.as_str(), concern)));
+    }
+    all.sort_by_key(|(_, concern)| Reverse(concern.severity));
+    let more = all.len().saturating_sub(LISTED_MAX);
+    let more = (more > 0).then(|| Issue {
+        text: format!("{} not shown.", human::counted(more as u64, "more issue")),
+        next_step: "Run `nuthatch client show NAME` to see all issues of a client.".into(),
+    });
+    let issue = |(name, concern): (&str, HealthIssue)| Issue {
+        text: text::safe(&format!("{name}: {}", concern.text)).into(),
+        next_step: text::safe(&concern.advice).into(),
+    };
+    all.into_iter().take(LISTED_MAX).map(issue).chain(more).collect()
+}
+
+/// The number of clients with each verdict.
+pub fn counts(clients: &[ClientStatus]) -> BTreeMap<String, u64> {
+    let mut counts = BTreeMap::new();
+    for health in clients.iter().filter_map(ClientStatus::health) {
+        *counts.entry(verdict(&health).to_owned()).or_default() += 1;
+    }
+    counts
+}
+
+/// Those counts on one line.
+pub fn summary(counts: &BTreeMap<String, u64>) -> String {
+    let each: Vec<String> =
+        counts.iter().map(|(verdict, count)| format!("{} {}", human::count(*count), text::safe(verdict))).collect();
+    if each.is_empty() { "No client is expected to back up.".into() } else { format!("Clients: {}.", each.join(", ")) }
+}

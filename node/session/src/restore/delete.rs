@@ -1,0 +1,176 @@
+//! `restore --delete`: plans the deletion before the restore, and previews it or carries it out afterwards.
+
+use std::{
+    collections::BTreeSet,
+    ffi::OsString,
+    os::unix::ffi::OsStringExt as _,
+    path::{Path, PathBuf},
+};
+
+use actors::client::{Reader, RestoreRequest};
+use node_host::{
+    human,
+    text::{safe, safe_path},
+    text_file,
+};
+use repo::{CancellationToken, Context, DeletionOutcome, DeletionPlan, Progress, RestoreJob, RestoreOutcome};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::{
+    error::{CliError, Exit},
+    render::{
+        job_result::{FileError, finish, stopped},
+        json_lines::json_line,
+    },
+    terminal::{
+        output::{Output, line},
+        progress::{Shown, follow},
+    },
+};
+
+const MOUNT_TABLE: &str = "/proc/self/mountinfo";
+/// Enough for the kernel's default limit of 100,000 mounts.
+const MOUNT_TABLE_BYTES_MAX: u64 = 64 << 20;
+
+/// A deletion that has been planned.
+pub struct Deletion {
+    context: Context,
+    plan: DeletionPlan,
+}
+
+/// The result of `--delete`.
+#[derive(Serialize, JsonSchema)]
+pub struct DeletionReport {
+    acted: bool,
+    deleted: u64,
+    bytes: u64,
+    spared: u64,
+    problems: u64,
+    problem_list: Vec<FileError>,
+    #[serde(skip)]
+    is_preview: bool,
+    #[serde(skip)]
+    outcome: DeletionOutcome,
+}
+
+/// One line of a preview.
+#[derive(Serialize)]
+struct PlannedDeletion<'a> {
+    deed: &'static str,
+    path: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<&'a str>,
+}
+
+impl Deletion {
+    /// Examines the target of a restore that has not started yet.
+    pub async fn plan(reader: &mut dyn Reader, request: &RestoreRequest, output: Output) -> Result<Self, CliError> {
+        let (context, cancel) = (reader.reading(&request.snapshot).await?, CancellationToken::new());
+        let job = RestoreJob {
+            snapshot: request.snapshot.commit.object,
+            segments: reader.segments(&request.snapshot).await?,
+            path: request.path.clone(),
+            target: request.target.clone(),
+            options: request.options.clone(),
+            memory_bytes: request.limits.memory_bytes,
+            downloads: request.limits.transfers,
+            cancel: cancel.clone(),
+        };
+        let planning = Box::pin(repo::plan_deletion(context.clone(), job, mount_points(&request.target)?));
+        let shown = Shown { verb: "looking for files to delete", moved: "fetched", bytes_total: None };
+        let planned = follow(output, context.clock.clone(), shown, &Progress::default(), &cancel, planning).await?;
+        Ok(Self { context, plan: planned.map_err(stopped("restore", "Nothing was changed."))? })
+    }
+
+    /// Lists the paths that would be deleted, and those that would be spared.
+    pub fn preview(self, output: Output) -> DeletionReport {
+        let print = |deed: &'static str, path: &Path, reason: Option<&str>, text: String| {
+            // A failed write is reported when the command ends.
+            let _ = match output.is_json() {
+                true => json_line(PlannedDeletion { deed, path: path.to_string_lossy().into_owned(), reason }),
+                false => line(&text),
+            };
+        };
+        let outcome = self.plan.preview(|path, is_directory| {
+            print("delete", path, None, format!("- {}{}", safe_path(path), if is_directory { "/" } else { "" }));
+        });
+        for (path, reason) in &self.plan.spared_named {
+            print("spare", path, Some(reason), format!("! {} is spared: {}", safe_path(path), safe(reason)));
+        }
+        let outcome = DeletionOutcome { problems: self.plan.problems, ..outcome };
+        DeletionReport { is_preview: true, ..DeletionReport::new(false, outcome, self.plan.spared) }
+    }
+
+    /// Deletes the planned paths, unless the restore had errors.
+    pub async fn execute(self, restored: &RestoreOutcome, output: Output) -> Result<DeletionReport, CliError> {
+        let (spared, cancel) = (self.plan.spared, CancellationToken::new());
+        let deleting = Box::pin(self.plan.execute(&self.context, restored, cancel.clone()));
+        let shown = Shown { verb: "deleting", moved: "fetched", bytes_total: None };
+        let done = follow(output, self.context.clock.clone(), shown, &Progress::default(), &cancel, deleting).await?;
+        let hint = "All files were restored, and some were deleted. Run the command again to delete the rest.";
+        let outcome = done.map_err(stopped("deletion", hint))?;
+        Ok(DeletionReport::new(outcome.is_some(), outcome.unwrap_or_default(), spared))
+    }
+}
+
+impl DeletionReport {
+    fn new(acted: bool, outcome: DeletionOutcome, spared: u64) -> Self {
+        let (deleted, bytes, problems) = (outcome.deleted, outcome.bytes, outcome.problems.count);
+        let problem_list = FileError::list(&outcome.problems.named);
+        Self { acted, deleted, bytes, spared, problems, problem_list, is_preview: false, outcome }
+    }
+
+    /// The totals as one line of text.
+    pub fn text(&self) -> String {
+        let (items, bytes) = (human::counted(self.deleted, "item"), human::bytes(self.bytes));
+        let spared = human::counted(self.spared, "item");
+        match (self.is_preview, self.acted) {
+            (true, _) => format!("Would delete {items} ({bytes}) and spare {spared}"),
+            (false, true) => format!("Deleted {items} ({bytes}) and spared {spared}"),
+            (false, false) => "Nothing was deleted, because the restore had errors".into(),
+        }
+    }
+
+    /// Lists the paths that could not be deleted, and returns the exit code.
+    pub fn finish(&self, output: Output) -> Exit {
+        finish(&self.outcome.problems, "could not be deleted", output)
+    }
+}
+
+/// The mount points below a directory, relative to it.
+fn mount_points(target: &Path) -> Result<BTreeSet<PathBuf>, CliError> {
+    // A target that does not exist has nothing to delete.
+    let Ok(real) = target.canonicalize() else { return Ok(BTreeSet::new()) };
+    let table = text_file::read_bytes(Path::new(MOUNT_TABLE), MOUNT_TABLE_BYTES_MAX).map_err(|error| {
+        CliError::file("read", Path::new(MOUNT_TABLE), &error)
+            .hint("--delete needs the list of mounts to spare other file systems. Mount /proc, or restore without it.")
+    })?;
+    Ok(parse_mounts(&table).filter_map(|point| Some(point.strip_prefix(&real).ok()?.to_owned())).collect())
+}
+
+/// The fifth field of each line, in which the kernel writes blanks and backslashes as `\ooo`.
+fn parse_mounts(table: &[u8]) -> impl Iterator<Item = PathBuf> {
+    let fields = table.split(|byte| *byte == b'\n').filter_map(|line| line.split(|byte| *byte == b' ').nth(4));
+    fields.map(|field| {
+        let mut parts = field.split(|byte| *byte == b'\\');
+        let mut path = parts.next().unwrap_or_default().to_vec();
+        for part in parts {
+            let (code, rest) = part.split_at(part.len().min(3));
+            path.extend(str::from_utf8(code).ok().and_then(|code| u8::from_str_radix(code, 8).ok()));
+            path.extend(rest);
+        }
+        OsString::from_vec(path).into()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mount_points_are_unescaped() {
+        let table = b"22 1 8:1 / / rw - ext4 /dev/sda1 rw\n36 22 8:1 /srv /mnt/a\\040b\\134c rw - ext4 /dev/sda1 rw\n";
+        assert_eq!(parse_mounts(table).collect::<Vec<_>>(), ["/", "/mnt/a b\\c"].map(PathBuf::from));
+    }
+}

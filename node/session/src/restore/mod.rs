@@ -1,0 +1,5 @@
+//! The steps around a restore that `restore`, `recover` and the web page share.
+
+pub mod delete;
+pub mod summary;
+pub mod target;

@@ -1,0 +1,106 @@
+//! Checks of the target directory that `restore` and `recover` make before they write anything.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use actors::client::{Reader, RestoreRequest};
+use env::{Env, run_blocking};
+use node_host::text::safe_path;
+use repo::{CancellationToken, DataDirGuard, Listing, Overwrite, Progress, RestoreAction};
+
+use crate::{
+    error::CliError,
+    options::args::DataArgs,
+    terminal::{
+        output::Output,
+        progress::{Shown, watch},
+    },
+};
+
+/// The number of colliding paths that a refusal names.
+const COLLISIONS_NAMED_MAX: usize = 3;
+
+/// The values of `--overwrite`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum OverwriteMode {
+    /// Replace files that differ. A file with the same size and modification time counts as unchanged.
+    IfChanged,
+    /// Replace files that differ, comparing the content of every file.
+    Always,
+    /// Replace files that differ and are older than the version in the snapshot.
+    IfNewer,
+    /// Keep everything that exists, and restore only what is missing.
+    Never,
+}
+
+impl From<OverwriteMode> for Overwrite {
+    fn from(mode: OverwriteMode) -> Self {
+        match mode {
+            OverwriteMode::IfChanged => Self::IfChanged,
+            OverwriteMode::Always => Self::Always,
+            OverwriteMode::IfNewer => Self::IfNewer,
+            OverwriteMode::Never => Self::Never,
+        }
+    }
+}
+
+/// The data directories in use: that of this command, and the default one if a client is enrolled there. They differ
+/// when a restore runs with a copy of the keys.
+pub fn data_dirs(args: &DataArgs) -> Vec<PathBuf> {
+    let named = args.data_dir.as_ref().and_then(|_| args.path().ok());
+    let default = DataArgs { data_dir: None }.path().ok().filter(|path| path.join("client").exists());
+    named.into_iter().chain(default).collect()
+}
+
+/// Fails if the target lies in the data directory, which need not hold keys yet.
+pub async fn refuse_data_dir(env: &Env, args: &DataArgs, target: &Path) -> Result<(), CliError> {
+    let (files, target, paths) =
+        (env.files.clone(), target.to_path_buf(), [data_dirs(args), vec![args.path()?]].concat());
+    Ok(run_blocking(&*env.blocking, move || DataDirGuard::new(&*files, &paths).check_target(&*files, &target)).await?)
+}
+
+/// Whether the target exists and has anything in it.
+pub async fn is_occupied(env: &Env, target: &Path) -> bool {
+    let (files, looked) = (env.files.clone(), target.to_path_buf());
+    run_blocking(&*env.blocking, move || files.directory(&looked)?.names()).await.is_ok_and(|names| !names.is_empty())
+}
+
+/// Fails if a dry run of the request finds a name taken. Directories that exist on both sides do not collide.
+///
+/// The restore that follows should use [`Overwrite::Never`], so that a file that appears meanwhile is kept too.
+pub async fn refuse_collisions(
+    env: &Env,
+    reader: &mut dyn Reader,
+    mut request: RestoreRequest,
+    output: Output,
+) -> Result<(), CliError> {
+    let (collisions, cancel) = (Arc::new(Mutex::new(Vec::new())), CancellationToken::new());
+    let (found, enough, target) = (collisions.clone(), cancel.clone(), request.target.clone());
+    request.options.overwrite = Overwrite::Never;
+    request.options.dry_run = Some(Listing::new(move |deed, path| {
+        // The target itself is listed if an interrupted restore has created it.
+        if deed == RestoreAction::Made || path == target {
+            return;
+        }
+        let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
+        match found.len() < COLLISIONS_NAMED_MAX {
+            true => found.push(safe_path(path)),
+            false => enough.cancel(),
+        }
+    }));
+    let (target, progress) = (safe_path(&request.target), Arc::new(Progress::default()));
+    let shown = Shown { verb: "checking the target", moved: "fetched", bytes_total: None };
+    let job = reader.restore(request, progress.clone(), cancel.clone());
+    let done = watch(output, env.clock.clone(), shown, &progress, job).await;
+    let collisions = collisions.lock().unwrap_or_else(PoisonError::into_inner).join(", ");
+    if collisions.is_empty() {
+        return Ok(done.map(drop)?);
+    }
+    let more = if cancel.is_cancelled() { " and more" } else { "" };
+    Err(CliError::invalid(format!("{target} is not empty, and the restore would replace {collisions}{more}")).hint(
+        "Restore to another directory, or add --overwrite if-changed to replace files that differ or --overwrite never \
+         to keep them. To resume an interrupted restore, use if-changed and name the snapshot by its id.",
+    ))
+}

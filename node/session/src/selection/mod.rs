@@ -1,0 +1,177 @@
+//! Command-line parsing of snapshot addresses, and the wording for the outcome of `actors::snapshots::select`.
+
+mod filter;
+
+use std::path::PathBuf;
+
+use actors::{
+    client::Reader,
+    snapshots::{self, Notice, SelectError},
+};
+use clap::builder::{OsStringValueParser, TypedValueParser};
+use control::snapshots::{NoMatch, STRICT_PREFIX_DIGITS_MIN, SnapshotAddress, SnapshotFilter, SnapshotRef};
+use node_host::{human, text::safe_path};
+use protocol::replicated::SnapshotRecord;
+use repo::{Kind, RepoError};
+
+pub use self::filter::FilterArgs;
+use crate::{error::CliError, keys::clones, terminal::output::Output};
+
+/// The parser of a `SNAPSHOT[:PATH]` argument. The path need not be UTF-8.
+pub fn address_parser() -> impl TypedValueParser<Value = SnapshotAddress> {
+    OsStringValueParser::new().map(SnapshotAddress::parse)
+}
+
+/// Refuses an address with a relative path.
+pub fn require_absolute(address: &SnapshotAddress) -> Result<(), CliError> {
+    if address.path.as_ref().is_some_and(|path| !path.is_absolute()) {
+        return Err(CliError::usage("the path in the snapshot is not absolute")
+            .hint("Write it as `nuthatch snapshot ls SNAPSHOT --recursive` shows it."));
+    }
+    Ok(())
+}
+
+/// The path of a command that takes both `SNAPSHOT:PATH` and `SNAPSHOT PATH`.
+pub fn either_path(address: &SnapshotAddress, separate: Option<PathBuf>) -> Result<Option<PathBuf>, CliError> {
+    match (&address.path, separate) {
+        (Some(_), Some(_)) => {
+            Err(CliError::usage("two paths were given").hint("Write either SNAPSHOT:PATH or SNAPSHOT PATH."))
+        }
+        (path, separate) => Ok(separate.or_else(|| path.clone())),
+    }
+}
+
+/// Selects the snapshot that an address names, and prints what the user should know about the choice.
+pub async fn resolve(
+    reader: &mut dyn Reader,
+    uncommitted: &[SnapshotRecord],
+    address: &SnapshotAddress,
+    filter: &SnapshotFilter,
+    output: Output,
+) -> Result<SnapshotRecord, CliError> {
+    let all = reader.snapshots().await?;
+    if !matches!(address.snapshot, SnapshotRef::IdPrefix(_)) {
+        clones::warn(reader).await;
+    }
+    let mut notify = |notice| report(notice, output);
+    snapshots::select(reader, &all, uncommitted, address, filter, &mut notify).await.map_err(|error| match error {
+        SelectError::NoMatch(NoMatch::PathNotFound(path)) if !filter.is_empty() => CliError::not_found(format!(
+            "{} is not in any complete snapshot that matches the options",
+            safe_path(&path)
+        ))
+        .hint("`nuthatch versions PATH` shows the snapshots that contain a path."),
+        error => error.into(),
+    })
+}
+
+impl From<SelectError> for CliError {
+    fn from(error: SelectError) -> Self {
+        match error {
+            SelectError::NoMatch(reason) => reason.into(),
+            SelectError::Access(error) => error.into(),
+            SelectError::Search(error) => unreadable(error),
+        }
+    }
+}
+
+fn report(notice: Notice, output: Output) {
+    match notice {
+        Notice::SkippedClone(id) => tracing::warn!(
+            "snapshot {} is newer, but was skipped because another machine made it. To use it, give its id",
+            id.short()
+        ),
+        Notice::UnknownOrigin(id) => tracing::warn!(
+            "this machine has no record of making snapshot {}: either its data directory was restored from an older \
+             copy, or a clone made the snapshot. `nuthatch snapshot list` shows the other snapshots",
+            id.short()
+        ),
+        Notice::FilterIgnored(id) => output.note(&format!(
+            "Note: --at, --since, --tag and --source apply only to `latest`, and not to the id {}.",
+            id.short()
+        )),
+        Notice::PathOnlyInOlder { path, newest, selected, at } => output.note(&format!(
+            "Note: {} is not in the newest snapshot, {}. The newest snapshot that contains it is {} from {}.",
+            safe_path(&path),
+            newest.short(),
+            selected.short(),
+            human::time(at)
+        )),
+        Notice::PathPartlyInNewer { path, newer, selected, at } => output.note(&format!(
+            "Note: using snapshot {} from {}, the newest that backed up all of {}. The newer snapshot {} holds only a \
+             part of it; to use that one, give its id.",
+            selected.short(),
+            human::time(at),
+            safe_path(&path),
+            newer.short()
+        )),
+    }
+}
+
+/// Adds the advice to try another snapshot if this one is damaged or missing.
+pub fn unreadable(error: RepoError) -> CliError {
+    if !matches!(error.kind, Kind::NotFound | Kind::Corrupt) {
+        return error.into();
+    }
+    CliError::from(error).hint(
+        "Check that the storage's disk is mounted and is not an older copy. Older snapshots may be intact: find one \
+         with `nuthatch snapshot list`, and restore it by its id.",
+    )
+}
+
+impl From<NoMatch> for CliError {
+    fn from(reason: NoMatch) -> Self {
+        match reason {
+            NoMatch::NoSnapshots => Self::not_found("this machine has no snapshot yet").hint(
+                "Create one with `nuthatch snapshot create PATH`. If the machine was enrolled before, pass its old \
+                 data directory with --data-dir.",
+            ),
+            NoMatch::OnlyPartial { newest } => {
+                Self::not_found("this machine has no complete snapshot yet").hint(format!(
+                    "Run the backup again to resume it, or read the newest partial snapshot by its id, {}.",
+                    newest.short()
+                ))
+            }
+            NoMatch::FilteredOut => Self::not_found("no complete snapshot matches --at, --since, --tag and --source")
+                .hint("`nuthatch snapshot list` shows the time, tags and source paths of each snapshot."),
+            NoMatch::TooFewSnapshots { available: 1 } => {
+                Self::not_found("there is only one matching snapshot, and it is `latest`")
+            }
+            NoMatch::TooFewSnapshots { available } => Self::not_found(format!(
+                "there are only {available} matching snapshots, and the oldest is latest~{}",
+                available.saturating_sub(1)
+            )),
+            NoMatch::PathNotFound(path) => Self::not_found(format!(
+                "{} is not in any complete snapshot",
+                safe_path(&path)
+            ))
+            .hint(
+                "`nuthatch snapshot list` shows the paths that were backed up, and `nuthatch find NAME` searches them.",
+            ),
+            NoMatch::UnknownId(prefix) => {
+                Self::not_found(format!("this machine has no snapshot {prefix:?}")).hint(match prefix.contains(':') {
+                    true => "This command does not take SNAPSHOT:PATH. Give the path as a separate argument.",
+                    false if prefix.starts_with('/') => {
+                        "Name the snapshot before the path. `latest` selects the newest."
+                    }
+                    false => "`nuthatch snapshot list` shows all snapshots, and `latest` selects the newest.",
+                })
+            }
+            NoMatch::AmbiguousId(prefix) => {
+                Self::invalid(format!("more than one snapshot starts with {prefix}: give more digits"))
+            }
+            NoMatch::InvalidId(text) => Self::usage(format!(
+                "{text:?} is not a snapshot id: give its first {STRICT_PREFIX_DIGITS_MIN} digits or more"
+            )),
+            NoMatch::Forgotten { id, client } => {
+                Self::not_found(format!("snapshot {} is forgotten", id.short())).hint(format!(
+                    "An admin can bring it back: nuthatch snapshot undelete --client {} {}",
+                    client.short(),
+                    id.short()
+                ))
+            }
+            NoMatch::Purged { id, at } => {
+                Self::not_found(format!("snapshot {} was forgotten, and purged at {}", id.short(), human::time(at)))
+            }
+        }
+    }
+}

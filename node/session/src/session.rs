@@ -1,0 +1,218 @@
+//! Sessions: the machine's `Env`, with the operator or the client that a command acts as.
+
+use std::path::{Component, Path, PathBuf};
+
+use actors::{client::Client, net::Pace, operator::Operator};
+use env::Env;
+use node_host::{CacheSettings, client_cache};
+use protocol::failure::{Code, Failure};
+
+use crate::{
+    error::CliError,
+    home,
+    home::Home,
+    options::args::{DataArgs, HomeArgs},
+    real_env::{EnvSettings, RealEnv},
+};
+
+/// Index pages and trees that are kept in memory where nothing may be written to a disk, in bytes.
+const READER_MEMORY_BYTES: usize = 128 << 20;
+/// The smallest cache, for who reads no index pages.
+const NO_CACHE_BYTES: usize = 1 << 20;
+
+/// An operator at work.
+pub struct OperatorSession {
+    real: RealEnv,
+    /// The operator's directory.
+    pub home: Home,
+    /// The connection to the cluster.
+    pub operator: Operator,
+}
+
+/// The environment of an operator's command.
+pub async fn operator_env(path: &Path) -> Result<RealEnv, CliError> {
+    // Operators read no index pages.
+    let cache = CacheSettings { directory: None, memory_bytes: NO_CACHE_BYTES, disk_bytes: 0 };
+    open(EnvSettings { data: path.to_path_buf(), cache }).await
+}
+
+/// The environment of a client's command.
+pub async fn client_env(path: &Path) -> Result<RealEnv, CliError> {
+    open(EnvSettings { data: path.to_path_buf(), cache: client_cache(&path.join("cache")) }).await
+}
+
+/// The environment of who only reads, with keys that may be a copy: nothing is written
+/// beside them.
+pub async fn reader_env(path: &Path) -> Result<RealEnv, CliError> {
+    if !path.is_dir() {
+        return Err(CliError::not_found(format!(
+            "cannot find the client's keys: there is no directory {}",
+            path.display()
+        ))
+        .hint(
+            "Give --data-dir a directory with a copy of the machine's file `client`, or give its recovery \
+             kit with --kit-file.",
+        ));
+    }
+    let cache = CacheSettings { directory: None, memory_bytes: READER_MEMORY_BYTES, disk_bytes: 0 };
+    open(EnvSettings { data: path.to_path_buf(), cache }).await
+}
+
+async fn open(settings: EnvSettings) -> Result<RealEnv, CliError> {
+    let opened = RealEnv::open(&settings).await;
+    opened.map_err(|error| CliError::file("use the directory", &settings.data, &error))
+}
+
+/// Converts the failure of a resumable operation, with the advice to run the command again.
+pub fn again(failure: Failure) -> CliError {
+    let (code, error) = (failure.code, CliError::from(failure));
+    match code {
+        Code::Retry => error.hint("Run the same command again to resume."),
+        Code::Superseded => error.hint("Someone else has just made the same change."),
+        _ => error,
+    }
+}
+
+impl HomeArgs {
+    /// The operator's directory.
+    pub fn path(&self) -> Result<PathBuf, CliError> {
+        let path = self.home.clone().or_else(home::default_path);
+        let path = path.ok_or_else(|| {
+            CliError::usage("cannot locate the operator's directory: HOME is not set").hint("Give it with --home DIR.")
+        })?;
+        absolute(&path)
+    }
+}
+
+impl DataArgs {
+    /// The client's data directory.
+    pub fn path(&self) -> Result<PathBuf, CliError> {
+        match &self.data_dir {
+            Some(path) => absolute(path),
+            None if rustix::process::geteuid().is_root() => Ok("/var/lib/nuthatch".into()),
+            None => {
+                let data = std::env::var_os("XDG_DATA_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
+                let data = data.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".local/share")));
+                data.map(|data| data.join("nuthatch")).ok_or_else(|| {
+                    CliError::usage("cannot locate the data directory: HOME is not set")
+                        .hint("Give it with --data-dir DIR.")
+                })
+            }
+        }
+    }
+
+    /// Opens the client that is enrolled there.
+    pub async fn open(&self) -> Result<ClientSession, CliError> {
+        ClientSession::open(&self.path()?).await
+    }
+}
+
+/// A path as it is written down: from the root, without asking what it leads to.
+///
+/// With `..` in it, the directory is looked up: what `a/..` is depends on where `a` leads.
+pub fn absolute(path: &Path) -> Result<PathBuf, CliError> {
+    let refuse = |error| CliError::file("find", path, &error);
+    let whole = std::path::absolute(path).map_err(refuse)?;
+    if !whole.components().any(|part| part == Component::ParentDir) {
+        return Ok(whole);
+    }
+    match (whole.parent(), whole.file_name()) {
+        (Some(directory), Some(name)) => Ok(directory.canonicalize().map_err(refuse)?.join(name)),
+        _ => whole.canonicalize().map_err(refuse),
+    }
+}
+
+impl OperatorSession {
+    /// Does something in the operator's directory.
+    pub async fn with<T>(home: &HomeArgs, work: impl AsyncFnOnce(&Self) -> Result<T, CliError>) -> Result<T, CliError> {
+        let session = Self::open(&home.path()?).await?;
+        let done = Box::pin(work(&session)).await;
+        session.close(done).await
+    }
+
+    /// Opens the operator's directory; connects when there is something to ask.
+    pub async fn open(path: &Path) -> Result<Self, CliError> {
+        if !path.is_dir() {
+            return Err(CliError::not_found(format!("there is no operator's directory at {}", path.display())).hint(
+                "Give the directory with the cluster's keys with --home; the person who created the cluster has \
+                 it. To create a cluster, run `nuthatch setup` or `nuthatch cluster init`.",
+            ));
+        }
+        let real = operator_env(path).await?;
+        let home = Home::of(real.env());
+        let (seed, cluster) = home.admin()?;
+        let operator = Operator::new(real.env(), *seed, cluster.trust()?)?;
+        Ok(Self { real, home, operator })
+    }
+
+    /// The seams.
+    pub fn env(&self) -> &Env {
+        self.real.env()
+    }
+
+    /// Says goodbye, keeps what was learnt of the orchestrators, and passes on how it went.
+    pub async fn close<T>(self, done: Result<T, CliError>) -> Result<T, CliError> {
+        let kept = self.disconnect().await;
+        self.real.close().await;
+        let done = done?;
+        kept?;
+        Ok(done)
+    }
+
+    /// Closes the connection and saves the orchestrators' addresses, for a session that has several users.
+    pub async fn disconnect(&self) -> Result<(), CliError> {
+        let learnt = self.operator.trust();
+        let kept = self.home.admin().and_then(|(_, cluster)| {
+            let known = cluster.trust()?;
+            let new = learnt.keyset_floor >= known.keyset_floor && learnt != known;
+            if new { self.home.save_cluster(&cluster.name, &learnt) } else { Ok(()) }
+        });
+        self.operator.close().await;
+        Ok(kept?)
+    }
+}
+
+/// A client at work.
+pub struct ClientSession {
+    real: RealEnv,
+    /// The client.
+    pub client: Client,
+}
+
+impl ClientSession {
+    /// Opens the client that is enrolled in this directory.
+    pub async fn open(path: &Path) -> Result<Self, CliError> {
+        let here = path.display();
+        if !path.is_dir() {
+            return Err(CliError::invalid(format!("this machine is not enrolled: there is no {here}")).hint(
+                "Get a token from an admin and run `nuthatch enroll`. If the machine is already enrolled, its keys may \
+                 belong to root (use sudo) or be in another directory (use --data-dir).",
+            ));
+        }
+        Self::of(client_env(path).await?)
+    }
+
+    /// The client in an environment.
+    pub fn of(real: RealEnv) -> Result<Self, CliError> {
+        Ok(Self { client: Client::open(real.env(), Pace::Busy)?, real })
+    }
+
+    /// The client, and the environment that it needs.
+    pub fn into_parts(self) -> (RealEnv, Client) {
+        (self.real, self.client)
+    }
+
+    /// The seams.
+    pub fn env(&self) -> &Env {
+        self.real.env()
+    }
+
+    /// Says goodbye, and passes on how it went.
+    pub async fn close<T>(self, done: Result<T, CliError>) -> Result<T, CliError> {
+        let closed = self.client.close().await;
+        self.real.close().await;
+        let done = done?;
+        closed?;
+        Ok(done)
+    }
+}

@@ -1,0 +1,35 @@
+//! Readers for the credential and CA files that the storage options name.
+
+use std::path::Path;
+
+use node_s3::client::certificates;
+use protocol::record::StorageCredential;
+
+use super::{args::CredentialArgs, aws};
+use crate::{error::CliError, terminal::input};
+
+/// The credential that the arguments name, or else the environment.
+pub fn read_credential(args: &CredentialArgs) -> Result<StorageCredential, CliError> {
+    let (Some(access), Some(secret)) = (&args.access_key_file, &args.secret_key_file) else {
+        let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.trim().is_empty());
+        return aws::find(args.credentials_file.as_deref(), args.profile.as_deref(), &variable)?.ok_or_else(|| {
+            CliError::usage(
+                "the credential is missing: give --access-key-file and --secret-key-file, --credentials-file, or \
+                 --profile",
+            )
+            .hint("AWS_ACCESS_KEY_ID with AWS_SECRET_ACCESS_KEY, or AWS_PROFILE, also work.")
+        });
+    };
+    let token = args.session_token_file.as_deref().map(input::read_secret).transpose()?;
+    Ok(StorageCredential {
+        access_key: input::read_secret(access)?.to_string(),
+        secret_key: input::read_secret(secret)?.to_string(),
+        session_token: token.map(|token| token.to_string()),
+    })
+}
+
+/// The certificates of the authorities in a file.
+pub fn read_authorities(path: &Path) -> Result<Vec<Vec<u8>>, CliError> {
+    certificates(&input::read_bytes(path)?)
+        .map_err(|reason| CliError::invalid(format!("{} cannot be used: {reason}", path.display())))
+}

@@ -1,0 +1,140 @@
+//! Conversion of a storage's address and its options into a record and a credential.
+
+use std::path::PathBuf;
+
+use node_host::text::word;
+use node_s3::{
+    client as s3,
+    client::{Address, S3Storages},
+};
+use protocol::record::{Storage, StorageCredential, StorageFlag};
+
+use super::{
+    args::{BucketArgs, CredentialArgs, ProvisionArgs},
+    probe::about,
+    read_authorities, read_credential,
+};
+use crate::{error::CliError, terminal::output::Output};
+
+/// Parses an address. `s3://BUCKET` is at the endpoint that the variables of the AWS tools name, or else at AWS.
+pub fn parse(address: &str) -> Result<Address, CliError> {
+    // Only a look at the disk tells `backups/home` from a host name with a bucket.
+    if !address.contains(':') && std::path::Path::new(address).is_dir() {
+        return Ok(Address::Directory(address.into()));
+    }
+    let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+    let endpoint = variable("AWS_ENDPOINT_URL_S3").or_else(|| variable("AWS_ENDPOINT_URL"));
+    Ok(match Address::parse(address, endpoint.as_deref()).map_err(CliError::usage)? {
+        Address::Directory(path) => Address::Directory(expand_home(path)),
+        bucket => bucket,
+    })
+}
+
+/// No shell has expanded `~` in an answer at a prompt, or after `=`.
+pub fn expand_home(path: PathBuf) -> PathBuf {
+    match (path.strip_prefix("~"), std::env::var_os("HOME")) {
+        (Ok(rest), Some(home)) => PathBuf::from(home).join(rest),
+        _ => path,
+    }
+}
+
+/// The record of a bucket, under a name and in no repository yet. No request is made.
+pub fn read_storage(address: &str, options: &BucketArgs, name: &str) -> Result<Storage, CliError> {
+    let bucket = match parse(address)? {
+        Address::Bucket(bucket) => {
+            bucket.with_options(options.bucket.as_deref(), &options.prefix).map_err(CliError::usage)?
+        }
+        Address::Directory(path) => {
+            let path = path.to_string_lossy();
+            return Err(CliError::invalid(format!(
+                "{path} is a directory, which other machines cannot reach by themselves"
+            ))
+            .hint(format!(
+                "The built-in storage serves it to them. For a new cluster, run `nuthatch setup --dir {}`. For an \
+                 existing one, see docs/built-in-storage.md.",
+                word(&path)
+            )));
+        }
+    };
+    let mut storage = bucket.storage(name);
+    storage.virtual_host |= options.virtual_host;
+    s3::region::choose(&mut storage, options.region.clone(), s3::region::of_environment());
+    storage.authorities = options.ca_file.as_deref().map(read_authorities).transpose()?.unwrap_or_default();
+    storage.set(StorageFlag::PlainHttp, options.allow_http && s3::is_remote_http(&storage.endpoint));
+    Ok(storage)
+}
+
+/// The same with its credential, and with the region that the server names.
+pub async fn read_place(
+    address: &str,
+    options: &BucketArgs,
+    name: &str,
+) -> Result<(Storage, StorageCredential), CliError> {
+    let (mut storage, credential) = (read_storage(address, options, name)?, read_credential(&options.credential)?);
+    discover_region(&mut storage, options, &credential).await?;
+    Ok((storage, credential))
+}
+
+/// The storage of `--from-storage`, which may also be a directory.
+pub async fn read_source(address: &str, options: &BucketArgs) -> Result<(Storage, StorageCredential), CliError> {
+    const NAME: &str = "the storage";
+    match parse(address)? {
+        Address::Directory(path) => {
+            Ok((s3::directory_storage(&path, NAME).map_err(CliError::not_found)?, StorageCredential::new("", "")))
+        }
+        Address::Bucket(_) => read_place(address, options, NAME).await,
+    }
+}
+
+async fn discover_region(
+    storage: &mut Storage,
+    options: &BucketArgs,
+    credential: &StorageCredential,
+) -> Result<(), CliError> {
+    if options.region.is_none() {
+        S3Storages::standalone()?.discover_region(storage, credential).await;
+    }
+    Ok(())
+}
+
+/// The credentials with which a storage is added.
+pub enum Keys {
+    /// The cluster's own.
+    Cluster(StorageCredential),
+    /// An administrator's, and the cluster's own unless that is to be created.
+    Administrator(StorageCredential, Option<StorageCredential>),
+}
+
+impl Keys {
+    /// Reads those that the options name.
+    pub fn read(options: &BucketArgs, provision: &ProvisionArgs) -> Result<Self, CliError> {
+        let Some(file) = &provision.admin_credentials_file else {
+            return read_credential(&options.credential).map(Self::Cluster);
+        };
+        let administrator =
+            read_credential(&CredentialArgs { credentials_file: Some(file.clone()), ..Default::default() })?;
+        // The environment may well hold the administrator's key, so it is not taken for the cluster's.
+        let own = options.credential.is_given().then(|| read_credential(&options.credential)).transpose()?;
+        Ok(Self::Administrator(administrator, own))
+    }
+
+    /// Finds the region, creates whatever an administrator has to, and returns the cluster's credential.
+    pub async fn prepare(
+        self,
+        storage: &mut Storage,
+        options: &BucketArgs,
+        output: Output,
+    ) -> Result<StorageCredential, CliError> {
+        let (Self::Cluster(first) | Self::Administrator(first, _)) = &self;
+        discover_region(storage, options, first).await?;
+        match self {
+            Self::Cluster(credential) => Ok(credential),
+            Self::Administrator(administrator, own) => {
+                let made = S3Storages::standalone()?.provision(storage, &administrator, own.is_none()).await;
+                let made = made.map_err(|error| about(storage, error))?;
+                made.notes.iter().for_each(|note| output.note(note));
+                own.or(made.credential).ok_or_else(|| CliError::new("internal", "no key was created"))
+            }
+        }
+    }
+}

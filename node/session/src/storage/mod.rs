@@ -1,0 +1,128 @@
+//! Storage code that several commands share: lookup, addresses, credentials, probes and the state of pruning.
+
+pub mod args;
+mod aws;
+mod credential;
+pub mod location;
+mod new_storage;
+pub mod probe;
+pub mod pruning;
+
+use protocol::{
+    failure::Failure,
+    record::{Payload, Record, Storage, StorageFlag},
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+pub use self::{
+    credential::{read_authorities, read_credential},
+    location::read_place,
+    new_storage::{Added, NewStorage, name_taken},
+};
+use super::session::OperatorSession;
+use crate::{error::CliError, lookup::choose};
+
+/// The names of a storage's flags in JSON.
+const FLAGS: [(StorageFlag, &str); 6] = [
+    (StorageFlag::NoCondition, "no_if_none_match"),
+    (StorageFlag::NoAcl, "no_acl"),
+    (StorageFlag::Checksum, "checksum"),
+    (StorageFlag::PlainHttp, "plain_http"),
+    (StorageFlag::CopiesUnsigned, "copies_unsigned"),
+    (StorageFlag::Archive, "archive"),
+];
+
+/// The storages of the cluster.
+pub async fn storages(session: &OperatorSession) -> Result<Vec<Storage>, CliError> {
+    let records = session.operator.records(Vec::new()).await?;
+    let storage = |record: &Record| match record.payload() {
+        Payload::Storage(storage) if !storage.has(StorageFlag::Removed) => Some(storage.clone()),
+        _ => None,
+    };
+    Ok(records.iter().filter_map(storage).collect())
+}
+
+/// Returns the one storage that a person means by a name or a repository id.
+pub fn among<'a>(storages: &'a [Storage], wanted: &str) -> Result<&'a Storage, CliError> {
+    choose::choose(storages, wanted, "storage", "nuthatch storage list", |it| &it.name, |it| it.repository.to_string())
+}
+
+/// Returns the named storage, or the only one if no name is given.
+pub fn chosen(known: &[Storage], name: Option<&str>) -> Result<Storage, CliError> {
+    match (name, known) {
+        (Some(name), _) => among(known, name).cloned(),
+        (None, [one]) => Ok(one.clone()),
+        (None, []) => Err(CliError::not_found("there is no storage yet").hint("Add one: nuthatch storage add")),
+        (None, several) => {
+            let names: Vec<&str> = several.iter().map(|storage| storage.name.as_str()).collect();
+            Err(CliError::usage("there are several storages").hint(format!("Name one of them: {}.", names.join(", "))))
+        }
+    }
+}
+
+/// Refuses a policy's `storage` unless it is the name or the whole repository id of exactly one storage.
+pub fn check_policy_value(storages: &[Storage], value: &str) -> Result<(), Failure> {
+    let meant = storages.iter().filter(|storage| storage.name == value || storage.repository.to_string() == value);
+    let ids: Vec<String> = meant.map(|storage| storage.repository.to_string()).collect();
+    match ids.len() {
+        0 => Err(Failure::not_found(format!(
+            "there is no storage {value:?}: `nuthatch storage list` lists the storages"
+        ))),
+        1 => Ok(()),
+        count => Err(Failure::invalid(format!("{value:?} matches {count} storages: give an id ({})", ids.join(", ")))),
+    }
+}
+
+/// Returns a warning for each name that several storages have.
+pub fn shared_names(storages: &[Storage]) -> Vec<String> {
+    let named = storages.iter().map(|storage| (storage.name.as_str(), storage.repository.to_string()));
+    choose::shared_names(
+        "storage",
+        named,
+        "Commands need the id in place of that name. A policy that gives the name uses the one with the lowest id.",
+    )
+}
+
+/// Returns a warning for each storage on which tickets can copy other objects.
+pub fn weaknesses(storages: &[Storage]) -> Vec<String> {
+    let warning = |storage: &Storage| {
+        format!(
+            "On the storage {:?}, a client can copy any object that the cluster's key may read, because the server \
+             obeys an unsigned x-amz-copy-source. Apply the policy from `nuthatch storage policy`, then run `nuthatch \
+             storage add` again with --adopt.",
+            storage.name
+        )
+    };
+    storages.iter().filter(|storage| storage.has(StorageFlag::CopiesUnsigned)).map(warning).collect()
+}
+
+/// A storage in JSON output.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct StorageJson {
+    name: String,
+    repository: String,
+    endpoint: String,
+    region: String,
+    bucket: String,
+    prefix: String,
+    virtual_host: bool,
+    /// The number of CA certificates.
+    authorities: usize,
+    flags: Vec<&'static str>,
+}
+
+/// Describes a storage for JSON output.
+pub fn object(storage: &Storage) -> StorageJson {
+    StorageJson {
+        name: storage.name.clone(),
+        repository: storage.repository.to_string(),
+        endpoint: storage.endpoint.clone(),
+        region: storage.region.clone(),
+        bucket: storage.bucket.clone(),
+        prefix: storage.prefix.clone(),
+        virtual_host: storage.virtual_host,
+        authorities: storage.authorities.len(),
+        flags: FLAGS.iter().filter(|(flag, _)| storage.has(*flag)).map(|(_, name)| *name).collect(),
+    }
+}

@@ -1,0 +1,140 @@
+//! The steps that add a storage to the cluster, or update a known one.
+
+use actors::operator::{self, Expect};
+use node_s3::client::{Finding, Verdict};
+use protocol::{
+    ids::RepositoryId,
+    record::{Storage, StorageCredential, StorageFlag},
+    wire,
+};
+
+use super::{among, probe, storages};
+use crate::{error::CliError, session::OperatorSession};
+
+/// A storage that is to be added.
+pub struct NewStorage {
+    /// Its location. A repository id of zeros is replaced by a random one.
+    pub storage: Storage,
+    /// What opens it.
+    pub credential: StorageCredential,
+    /// Whether a repository that is there already is used, or what is known of a storage renewed.
+    pub adopt: bool,
+    /// Whether a storage that is known begins again with nothing.
+    pub start_over: bool,
+    /// Whether objects are archived on purpose. None keeps the setting of a known storage.
+    pub allow_archive: Option<bool>,
+}
+
+/// A storage that was added.
+pub struct Added {
+    /// As it is in the cluster's records.
+    pub storage: Storage,
+    /// Whether there was one of that name, which this renews.
+    pub is_known: bool,
+    /// What was found out about it.
+    pub findings: Vec<Finding>,
+}
+
+impl NewStorage {
+    /// A storage in which a new repository begins.
+    pub fn new(storage: Storage, credential: StorageCredential) -> Self {
+        Self { storage, credential, adopt: false, start_over: false, allow_archive: None }
+    }
+
+    /// Returns the known storage that is meant, if there is one. A renewal may name it by its id.
+    fn existing<'a>(&self, known: &'a [Storage]) -> Result<Option<&'a Storage>, CliError> {
+        if !self.adopt && !self.start_over {
+            return Ok(known.iter().find(|known| known.name == self.storage.name));
+        }
+        match among(known, &self.storage.name) {
+            Err(error) if error.code == "not_found" => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    /// Tries the storage, and adds it.
+    pub async fn add(mut self, session: &OperatorSession) -> Result<Added, CliError> {
+        let _guard = session.home.lock()?;
+        let known = storages(session).await?;
+        let env = session.env();
+        let same = self.existing(&known)?;
+        if let Some(same) = same {
+            self.storage.name.clone_from(&same.name);
+        }
+        let place = |storage: &Storage| (storage.endpoint.clone(), storage.bucket.clone(), storage.prefix.clone());
+        let here = known.iter().find(|known| {
+            place(known) == place(&self.storage) && same.is_none_or(|same| same.repository != known.repository)
+        });
+        if let Some(other) = here {
+            return Err(CliError::invalid(format!("the storage {:?} already uses this location", other.name))
+                .hint("Choose another prefix. To update that storage instead, give its name and add --adopt."));
+        }
+        let chosen = Some(self.storage.repository).filter(|id| id.0 != [0; 16]);
+        self.storage.repository =
+            same.map(|same| same.repository).or(chosen).unwrap_or_else(|| RepositoryId(env.rng.array()));
+        let was_archive = same.is_some_and(|same| same.has(StorageFlag::Archive));
+        self.storage.set(StorageFlag::Archive, self.allow_archive.unwrap_or(was_archive));
+        let expect = match (same, self.adopt, self.start_over) {
+            (Some(same), _, true) => {
+                refuse_if_alive(session, same).await?;
+                Expect::ItselfOrNothing
+            }
+            (Some(_), true, _) => Expect::Itself,
+            (Some(same), ..) => return Err(name_taken(same)),
+            (None, _, true) => {
+                return Err(CliError::not_found(format!("there is no storage {:?} to start over", self.storage.name))
+                    .hint("`nuthatch storage list` lists the storages."));
+            }
+            (None, true, _) => Expect::Another,
+            (None, ..) => Expect::Nothing,
+        };
+        // Who renews a credential does not mean that the server has another certificate: this machine may trust it by
+        // itself, and others not.
+        let kept = same.filter(|same| same.endpoint == self.storage.endpoint).map(|same| &same.authorities);
+        let kept = kept.filter(|kept| !kept.is_empty() && self.storage.authorities.is_empty());
+        if let Some(kept) = kept {
+            self.storage.authorities.clone_from(kept);
+        }
+        if same.is_some() {
+            operator::refuse_foreign(env, &self.storage, &self.credential).await?;
+        }
+        let mut findings = probe::adapt(env, &mut self.storage, &self.credential).await;
+        if findings.is_err() && kept.is_some() {
+            self.storage.authorities.clear();
+            findings = probe::adapt(env, &mut self.storage, &self.credential).await;
+        }
+        let findings = findings
+            .map_err(|error| error.hint("Check the endpoint, bucket, region and credential. Nothing was added."))?;
+        if let Some(broken) = findings.iter().find(|one| one.check == "read_after_write" && one.verdict == Verdict::Bad)
+        {
+            return Err(CliError::new("denied", format!("{} {} Nothing was added.", broken.found, broken.follows)));
+        }
+        let is_known = same.is_some();
+        let storage = session.operator.add_storage(self.storage, &self.credential, expect).await?;
+        Ok(Added { storage, is_known, findings })
+    }
+}
+
+/// The error for a name that another storage has.
+pub fn name_taken(storage: &Storage) -> CliError {
+    CliError::invalid(format!("a storage named {:?} already exists", storage.name))
+        .hint("Choose another name, or add --adopt to update its credential or address.")
+}
+
+/// Nothing starts over that an orchestrator can still read.
+async fn refuse_if_alive(session: &OperatorSession, storage: &Storage) -> Result<(), CliError> {
+    let roster = session.operator.roster().await?;
+    let seen = session.operator.ask_each(&roster, wire::GetDiagnostics {}).await;
+    let reaches = |seen: &wire::NodeDiagnostics| seen.unreachable.iter().all(|one| one.storage != storage.name);
+    if !seen.iter().flatten().any(reaches) {
+        return Ok(());
+    }
+    Err(CliError::invalid(format!(
+        "the storage {:?} is still readable, so it does not need to start over",
+        storage.name
+    ))
+    .hint(
+        "If some data is lost, back up again; `nuthatch verify` on a client reports what is missing. To move the \
+             storage, copy all of its objects to the new location, and add that location with --adopt.",
+    ))
+}

@@ -1,0 +1,60 @@
+//! Probes of what a storage enforces, and their findings in JSON.
+
+use env::{Env, store::StoreError};
+use node_s3::client::{Finding, S3Storages, Verdict};
+use protocol::record::{Storage, StorageCredential};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::error::CliError;
+
+/// Probes a storage with a credential.
+pub async fn probe(env: &Env, storage: &Storage, credential: &StorageCredential) -> Result<Vec<Finding>, CliError> {
+    let s3 = S3Storages::new(env.clock.clone(), env.blocking.clone());
+    match s3.probe(storage, credential, env.rng.array()).await {
+        Err(error @ StoreError::Refused { .. }) if s3.needs_other_headers(storage, credential).await => {
+            Err(about(storage, error).hint(
+                "The storage now needs different upload headers, so backups fail. Run `nuthatch storage add` again \
+                 with --adopt.",
+            ))
+        }
+        found => found.map_err(|error| about(storage, error)),
+    }
+}
+
+/// Probes a storage that is being added, and notes in its record what it needs.
+pub async fn adapt(env: &Env, storage: &mut Storage, credential: &StorageCredential) -> Result<Vec<Finding>, CliError> {
+    let s3 = S3Storages::new(env.clock.clone(), env.blocking.clone());
+    s3.adapt(storage, credential, env.rng.array()).await.map_err(|error| about(storage, error))
+}
+
+/// An error that names the storage's location.
+pub fn about(storage: &Storage, error: StoreError) -> CliError {
+    let error = CliError::from(error);
+    let location = format!("{} bucket {}", storage.endpoint, storage.bucket);
+    CliError { message: format!("{location}: {}", error.message), ..error }
+}
+
+/// Returns a warning for each finding that is a risk.
+pub fn dangers(findings: &[Finding]) -> impl Iterator<Item = String> {
+    let is_lesser_form = |finding: &Finding| finding.check == "upload_headers" && finding.verdict > Verdict::Good;
+    let danger = move |finding: &&Finding| finding.verdict >= Verdict::Warning || is_lesser_form(finding);
+    findings.iter().filter(danger).map(|finding| format!("{} {}", finding.found, finding.follows))
+}
+
+/// A finding in JSON output.
+#[derive(Serialize, JsonSchema)]
+pub struct FindingJson {
+    check: &'static str,
+    verdict: String,
+    found: String,
+    follows: String,
+}
+
+impl FindingJson {
+    /// Converts a finding.
+    pub fn new(finding: &Finding) -> Self {
+        let Finding { check, verdict, found, follows } = finding;
+        Self { check, verdict: verdict.to_string(), found: found.clone(), follows: follows.clone() }
+    }
+}

@@ -1,0 +1,168 @@
+//! The state of retention and pruning, as shown by `cluster status`, `storage usage` and `storage prune`.
+
+use node_host::human;
+use protocol::{
+    replicated::Usage,
+    wire::{DomainPruning, PruningStatus, StoragePruning},
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// The part of `cluster status --json` about retention and pruning.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct PruningJson {
+    retention: bool,
+    storages: Vec<StorageUsageJson>,
+}
+
+/// The usage of one storage.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct StorageUsageJson {
+    storage: String,
+    scheduled: bool,
+    domains: Vec<DomainUsageJson>,
+}
+
+/// The usage of one domain. The figures are null until it has been measured.
+#[derive(Debug, Serialize, JsonSchema)]
+struct DomainUsageJson {
+    name: String,
+    domain: String,
+    measured_ms: Option<u64>,
+    snapshots: Option<u64>,
+    snapshots_forgotten: Option<u64>,
+    snapshots_due: Option<u64>,
+    bytes_stored: Option<u64>,
+    bytes_live: Option<u64>,
+    bytes_referenced: Option<u64>,
+    bytes_forgotten: Option<u64>,
+    bytes_freeable: Option<u64>,
+    bytes_to_copy: Option<u64>,
+    bytes_unused: Option<u64>,
+    bytes_pending: Option<u64>,
+    bytes_unreadable: Option<u64>,
+    blocked: Option<String>,
+    running: bool,
+    waiting_until_ms: Option<u64>,
+    last_run: Option<LastRunJson>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct LastRunJson {
+    at_ms: u64,
+    snapshots_purged: u64,
+    bytes_freed: u64,
+    problem: Option<String>,
+}
+
+impl StorageUsageJson {
+    /// Converts the state that the leader reports.
+    pub fn new(storage: &StoragePruning) -> Self {
+        Self {
+            storage: storage.name.clone(),
+            scheduled: storage.schedule.is_some(),
+            domains: storage.domains.iter().map(domain_json).collect(),
+        }
+    }
+}
+
+fn domain_json(domain: &DomainPruning) -> DomainUsageJson {
+    let figure = |figure: fn(&Usage) -> u64| domain.usage.as_ref().map(figure);
+    DomainUsageJson {
+        name: domain.name.clone(),
+        domain: domain.domain.to_string(),
+        measured_ms: figure(|it| it.at.0),
+        snapshots: figure(|it| it.snapshots),
+        snapshots_forgotten: figure(|it| it.snapshots_forgotten),
+        snapshots_due: figure(|it| it.snapshots_due),
+        bytes_stored: figure(|it| it.stored),
+        bytes_live: figure(|it| it.live),
+        bytes_referenced: figure(|it| it.referenced),
+        bytes_forgotten: figure(|it| it.forgotten),
+        bytes_freeable: figure(|it| it.freeable),
+        bytes_to_copy: figure(|it| it.to_copy),
+        bytes_unused: figure(|it| it.unused),
+        bytes_pending: figure(|it| it.pending),
+        bytes_unreadable: figure(|it| it.unreadable),
+        blocked: domain.usage.as_ref().and_then(|it| it.blocked.clone()),
+        running: domain.is_pruning,
+        waiting_until_ms: domain.wait.and_then(|wait| wait.until).map(|until| until.0),
+        last_run: domain.last.as_ref().map(|last| LastRunJson {
+            at_ms: last.at.0,
+            snapshots_purged: last.totals.snapshots,
+            bytes_freed: last.totals.bytes_freed(),
+            problem: last.problem.clone(),
+        }),
+    }
+}
+
+/// Returns the state of retention and pruning for JSON output.
+pub fn status_json(status: &PruningStatus) -> PruningJson {
+    PruningJson {
+        retention: status.has_retention,
+        storages: status.storages.iter().map(StorageUsageJson::new).collect(),
+    }
+}
+
+/// Returns the same as whole lines of text.
+pub fn status_text(status: &PruningStatus) -> String {
+    let mut lines = Vec::new();
+    if !status.has_retention && status.storages.iter().any(|storage| !storage.domains.is_empty()) {
+        lines.push(
+            "No retention is set, so every snapshot is kept. To set one: nuthatch policy set cluster --preset retention"
+                .into(),
+        );
+    }
+    for StoragePruning { name, schedule, domains, .. } in &status.storages {
+        if status.has_retention && schedule.is_none() && !domains.is_empty() {
+            lines.push(format!(
+                "Scheduled pruning is off for {name:?}, so no space is freed. To turn it on: nuthatch storage prune \
+                 --enable"
+            ));
+        }
+        for domain in domains {
+            let state = match (activity(domain).filter(|_| domain.is_pruning), &domain.last) {
+                (Some((activity, count)), _) => format!("{activity}{count}"),
+                (None, Some(last)) => match &last.problem {
+                    Some(problem) => format!("the last run stopped at {}: {problem}", human::time(last.at)),
+                    None => format!(
+                        "the last run ended at {} and freed {}",
+                        human::time(last.at),
+                        human::bytes(last.totals.bytes_freed())
+                    ),
+                },
+                (None, None) => continue,
+            };
+            let error = domain
+                .progress
+                .as_ref()
+                .and_then(|it| it.error.as_ref())
+                .map(|error| format!("; it keeps failing: {error}"));
+            lines.push(format!("Pruning of {name:?}, domain {:?}: {state}{}.", domain.name, error.unwrap_or_default()));
+        }
+    }
+    lines.into_iter().map(|line: String| line + "\n").collect()
+}
+
+/// The activity in a domain, and how far it has come.
+pub fn activity(domain: &DomainPruning) -> Option<(String, String)> {
+    let activity = match (domain.wait, &domain.progress) {
+        _ if domain.is_reindexing => "rebuilding the index from the packs".into(),
+        _ if domain.is_measuring => "measuring".into(),
+        (Some(wait), _) => match wait.until {
+            Some(until) => {
+                format!("waiting until {} before deleting, so that running restores can finish", human::time(until))
+            }
+            None => {
+                let backups = human::counted(wait.backups, "running backup");
+                format!("waiting for {backups}, until {} at the latest", human::time(wait.backups_until))
+            }
+        },
+        (None, Some(progress)) if progress.total > 0 => {
+            let count = format!(" ({} of {})", human::count(progress.done), human::count(progress.total));
+            return Some((progress.activity.clone(), count));
+        }
+        (None, progress) => progress.as_ref().map(|it| it.activity.clone()).filter(|activity| !activity.is_empty())?,
+    };
+    Some((activity, String::new()))
+}

@@ -1,0 +1,155 @@
+//! A command's input: files, standard input and terminal prompts. Secrets arrive this way and never as arguments,
+//! which every user of the machine can read.
+
+use std::{
+    io::{self, IsTerminal as _},
+    os::unix::fs::PermissionsExt as _,
+    path::Path,
+};
+
+use node_host::{passphrase::Passphrase, text, text_file};
+use protocol::{codec::text::Text, limits::EXCLUDES_BYTES_MAX};
+use zeroize::Zeroizing;
+
+use super::output::{Output, say};
+use crate::error::CliError;
+
+/// Nothing that is read whole is longer: tokens, passphrases, credentials, configurations.
+const INPUT_BYTES_MAX: u64 = 64 << 10;
+/// But for what goes to escrow: two kilobytes for each of the most clients that a cluster has.
+const LONG_BYTES_MAX: u64 = 256 << 20;
+
+/// A whole small file.
+pub fn read_file(path: &Path) -> Result<Zeroizing<String>, CliError> {
+    read_text(path, INPUT_BYTES_MAX)
+}
+
+/// A whole file of certificates, in PEM or DER.
+pub fn read_bytes(path: &Path) -> Result<Vec<u8>, CliError> {
+    text_file::read_pem_or_der(path, INPUT_BYTES_MAX).map_err(|error| CliError::file("read", path, &error))
+}
+
+/// A whole list of patterns.
+pub fn read_list(path: &Path) -> Result<String, CliError> {
+    read_text(path, EXCLUDES_BYTES_MAX as u64).map(|text| text.to_string())
+}
+
+/// A whole file that may have a line for each client of a fleet.
+pub fn read_long(path: &Path) -> Result<Zeroizing<String>, CliError> {
+    read_text(path, LONG_BYTES_MAX)
+}
+
+fn read_text(path: &Path, len_max: u64) -> Result<Zeroizing<String>, CliError> {
+    let text = text_file::read_bytes(path, len_max).and_then(|bytes| text_file::decode(&bytes));
+    text.map_err(|error| CliError::file("read", path, &error))
+}
+
+/// Whether a person is there to be asked.
+pub fn can_ask(output: Output) -> bool {
+    output.is_watched() && io::stdin().is_terminal()
+}
+
+/// Asks that person. Anything but yes is no.
+pub fn agrees(question: &str) -> bool {
+    say(&format!("{question} [y/N]"));
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer).is_ok() && ["y", "yes"].contains(&answer.trim().to_lowercase().as_str())
+}
+
+/// Asks that person for a line of text. An empty answer means the default, if there is one.
+pub fn ask(question: &str, default: Option<&str>) -> Result<String, CliError> {
+    loop {
+        say(&default.map_or_else(|| question.to_owned(), |default| format!("{question} [{default}]")));
+        let mut answer = String::new();
+        if !io::stdin().read_line(&mut answer).is_ok_and(|len| len > 0) {
+            return Err(CliError::cancelled("the input ended before the question was answered"));
+        }
+        if let Some(answer) = Some(answer.trim()).filter(|answer| !answer.is_empty()).or(default) {
+            return Ok(answer.into());
+        }
+    }
+}
+
+/// Reads a secret from the first line of a file that is not blank.
+pub fn read_secret(path: &Path) -> Result<Zeroizing<String>, CliError> {
+    let text = read_file(path)?;
+    warn_if_open(path);
+    text_file::first_line(&text).map(|secret| Zeroizing::new(secret.to_owned())).ok_or_else(|| empty(path))
+}
+
+/// Reads a token or a similar word from a file, which may be a saved mail.
+pub fn read_word(kind: Text, path: &Path) -> Result<Zeroizing<String>, CliError> {
+    let text = read_file(path)?;
+    warn_if_open(path);
+    text_file::first_line(&text).map(|_| text_file::word(kind, &text)).ok_or_else(|| empty(path))
+}
+
+fn read_passphrase(path: &Path) -> Result<Passphrase, CliError> {
+    let read = text_file::read_bytes(path, INPUT_BYTES_MAX).and_then(|bytes| Passphrase::from_file(&bytes));
+    let passphrase = read.map_err(|error| CliError::file("read", path, &error))?;
+    warn_if_open(path);
+    passphrase.ok_or_else(|| empty(path))
+}
+
+fn empty(path: &Path) -> CliError {
+    CliError::invalid(format!("{} is empty: it should hold a secret on its first line", path.display()))
+}
+
+/// A secret that others can read is none: it is used, and that is said.
+pub fn warn_if_open(path: &Path) {
+    let mode = std::fs::metadata(path).map_or(0, |metadata| metadata.permissions().mode());
+    if mode & 0o077 != 0 {
+        let path = text::safe_path(path);
+        tracing::warn!("{path} holds a secret, but other users can read it; run: chmod 600 {path}");
+    }
+}
+
+/// Everything from standard input, or one hidden line from a terminal.
+pub fn read_stdin(prompt: &str) -> Result<Zeroizing<String>, CliError> {
+    let text = if io::stdin().is_terminal() {
+        rpassword::prompt_password(prompt).map(Zeroizing::new)
+    } else {
+        text_file::read_bounded(io::stdin().lock(), INPUT_BYTES_MAX).and_then(|bytes| text_file::decode(&bytes))
+    };
+    text.map_err(|error| CliError::invalid(format!("cannot read standard input: {error}")))
+}
+
+/// The passphrase of a key: from a file, or typed.
+pub fn passphrase(file: Option<&Path>, what: &str) -> Result<Passphrase, CliError> {
+    match file {
+        Some(path) => read_passphrase(path),
+        None => ask_passphrase(&format!("Passphrase for {what}: "), what),
+    }
+}
+
+/// A new passphrase for something: from a file, or typed twice.
+pub fn new_passphrase(file: Option<&Path>, what: &str) -> Result<Passphrase, CliError> {
+    match file {
+        Some(path) => read_passphrase(path),
+        None => ask_new_passphrase(what)?,
+    }
+}
+
+/// Asks for a new passphrase twice. The outer error is a failure of the terminal, and the inner one a typing mistake.
+pub fn ask_new_passphrase(what: &str) -> Result<Result<Passphrase, CliError>, CliError> {
+    let first = ask_passphrase(&format!("New passphrase for {what}: "), what)?;
+    Ok(if first.as_str().is_empty() {
+        Err(CliError::invalid("the passphrase is empty"))
+    } else if ask_passphrase("Repeat the passphrase: ", what)?.as_str() != first.as_str() {
+        Err(CliError::invalid("the two passphrases differ, so nothing was changed"))
+    } else {
+        Ok(first)
+    })
+}
+
+fn ask_passphrase(prompt: &str, what: &str) -> Result<Passphrase, CliError> {
+    if !io::stdin().is_terminal() {
+        return Err(CliError::usage(format!(
+            "a passphrase for {what} is needed, but there is no terminal to ask for it"
+        ))
+        .hint("Put it in a file that only you can read, and add --passphrase-file FILE."));
+    }
+    rpassword::prompt_password(prompt)
+        .map(|typed| Passphrase::new(&Zeroizing::new(typed)))
+        .map_err(|error| CliError::invalid(format!("cannot read the passphrase: {error}")))
+}

@@ -1,0 +1,199 @@
+//! A command's output: results go to stdout, and everything else to stderr.
+//!
+//! With `--json` a result is one JSON object on one line, and stdout carries nothing else. The last object is held
+//! back until the command ends, so that it can list the command's notes under `notes`.
+//!
+//! All text is escaped here before it is printed. A failed write to stdout makes the command fail, unless the reader
+//! has closed the pipe.
+
+use std::{
+    fs::{File, OpenOptions},
+    io::{self, IsTerminal as _, Write as _},
+    os::unix::fs::OpenOptionsExt as _,
+    path::Path,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+use node_host::{give_to_owner, text::printable};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use crate::error::{CliError, Exit};
+
+/// The most notes that one JSON object lists. Further notes go to stderr.
+const NOTES_MAX: usize = 1000;
+
+/// The state of the process's standard output.
+struct Stdout {
+    /// The most recent JSON object, not yet printed.
+    held: Option<Value>,
+    /// The notes for the last JSON object.
+    notes: Vec<String>,
+    /// The first failed write.
+    error: Option<io::Error>,
+}
+
+static STDOUT: Mutex<Stdout> = Mutex::new(Stdout { held: None, notes: Vec::new(), error: None });
+
+impl Stdout {
+    fn lock() -> MutexGuard<'static, Self> {
+        STDOUT.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn hold(&mut self, object: Value) {
+        self.print_held();
+        self.held = Some(object);
+    }
+
+    fn print_held(&mut self) {
+        if let Some(object) = self.held.take() {
+            self.print(&object.to_string());
+        }
+    }
+
+    fn print(&mut self, text: &str) -> bool {
+        let mut out = io::stdout().lock();
+        let written = writeln!(out, "{}", printable(text.trim_end_matches('\n'))).and_then(|()| out.flush());
+        written.map_err(|error| self.failed(error)).is_ok()
+    }
+
+    fn failed(&mut self, error: io::Error) {
+        if error.kind() != io::ErrorKind::BrokenPipe {
+            self.error.get_or_insert(error);
+        }
+    }
+}
+
+/// The destination of a command's results.
+#[derive(Debug, Clone, Copy)]
+pub struct Output {
+    json: bool,
+}
+
+impl Output {
+    /// For people, or with `json` for scripts.
+    pub fn new(json: bool) -> Self {
+        Self { json }
+    }
+
+    /// Whether scripts read.
+    pub fn is_json(&self) -> bool {
+        self.json
+    }
+
+    /// Whether a person watches stderr.
+    pub fn is_watched(&self) -> bool {
+        !self.json && io::stderr().is_terminal()
+    }
+
+    /// The result of a command: `ok` is added to the object.
+    pub fn result(&self, object: impl Serialize, text: impl FnOnce() -> String) {
+        if self.json {
+            self.object(object);
+        } else {
+            line(&text());
+        }
+    }
+
+    /// One object, if scripts read. It is printed before the next output, or when the command ends.
+    pub fn object(&self, object: impl Serialize) {
+        if !self.json {
+            return;
+        }
+        match serde_json::to_value(object) {
+            Ok(object) => {
+                let mut all = json!({ "ok": true });
+                if let (Value::Object(all), Value::Object(object)) = (&mut all, object) {
+                    all.extend(object);
+                }
+                Stdout::lock().hold(all);
+            }
+            Err(error) => Stdout::lock().failed(io::Error::other(error)),
+        }
+    }
+
+    /// A remark on the result: a line on stderr, or with `--json` an item of `notes`.
+    pub fn note(&self, text: &str) {
+        let mut stdout = Stdout::lock();
+        if self.json && stdout.notes.len() < NOTES_MAX {
+            stdout.notes.push(text.trim().into());
+        } else {
+            say(text);
+        }
+    }
+
+    /// A line on stderr that says what the command is doing. Scripts do not get it.
+    pub fn status(&self, text: &str) {
+        if !self.json {
+            say(text);
+        }
+    }
+
+    /// Prints a command's error.
+    pub fn error(&self, error: &CliError) {
+        if self.json {
+            Stdout::lock().hold(error.json());
+        } else {
+            say(&format!("nuthatch: {error}"));
+        }
+    }
+
+    /// Prints what was held back. Returns `exit`, or a failure if any output could not be written.
+    pub fn finish(&self, exit: Exit) -> Exit {
+        let mut stdout = Stdout::lock();
+        let notes = std::mem::take(&mut stdout.notes);
+        match &mut stdout.held {
+            Some(object) => match object["notes"].as_array_mut() {
+                Some(listed) => listed.extend(notes.into_iter().map(Value::from)),
+                None => object["notes"] = notes.into(),
+            },
+            // A listing of one object for each file has no last object that could carry them.
+            None => notes.iter().for_each(|note| say(note)),
+        }
+        stdout.print_held();
+        let Some(error) = stdout.error.take() else { return exit };
+        say(&format!(
+            "nuthatch: cannot write to standard output: {error}\n  The output is incomplete. Any change that the command made remains in effect."
+        ));
+        if exit == Exit::Usage { exit } else { Exit::Failed }
+    }
+}
+
+/// A new file for a secret, which only its owner can read.
+pub fn new_file(path: &Path) -> Result<File, CliError> {
+    let made = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
+    let made = made.and_then(|file| give_to_owner(path, &file).map(|()| file));
+    made.map_err(|error| match error.kind() {
+        io::ErrorKind::AlreadyExists => {
+            CliError::invalid(format!("{} already exists: choose another name", path.display()))
+        }
+        _ => CliError::file("create", path, &error),
+    })
+}
+
+/// Writes a secret to such a file.
+pub fn write_new(path: &Path, text: &str) -> Result<(), CliError> {
+    let mut file = new_file(path)?;
+    let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
+    written.map_err(|error| CliError::file("write", path, &error))
+}
+
+/// A line on stdout. False if it could not be written, so that a listing can stop.
+pub fn line(text: &str) -> bool {
+    let mut stdout = Stdout::lock();
+    stdout.print_held();
+    stdout.print(text)
+}
+
+/// Records the outcome of a write to stdout that did not go through [`line()`].
+pub fn record_write(written: io::Result<()>) {
+    if let Err(error) = written.and_then(|()| io::stdout().flush()) {
+        Stdout::lock().failed(error);
+    }
+}
+
+/// A line on stderr.
+pub fn say(text: &str) {
+    // There is nowhere left to complain to.
+    let _ = writeln!(io::stderr().lock(), "{}", printable(text.trim_end_matches('\n')));
+}

@@ -1,0 +1,183 @@
+//! Progress reports and cancellation of a job. A terminal gets a bar, a pipe an occasional line, and `--json` nothing.
+
+use std::{cell::Cell, io::IsTerminal as _, pin::pin, sync::Arc, time::Duration};
+
+use env::Clock;
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use node_host::{human, text};
+use repo::{CancellationToken, Progress};
+
+use super::{
+    output::{Output, say},
+    signals::StopSignals,
+};
+use crate::error::CliError;
+
+/// Between two looks at a terminal.
+const GLANCE: Duration = Duration::from_millis(120);
+/// Between two lines in a pipe.
+const LINE: Duration = Duration::from_secs(5);
+/// Between two lines in a pipe that say what is waited for.
+const WAITING_LINE: Duration = Duration::from_secs(30);
+
+/// A job's label and total size.
+#[derive(Debug, Clone, Copy)]
+pub struct Shown {
+    /// `backing up`, `restoring`.
+    pub verb: &'static str,
+    /// The verb for transferred bytes: `stored` or `fetched`.
+    pub moved: &'static str,
+    /// Bytes in all, if that is known.
+    pub bytes_total: Option<u64>,
+}
+
+/// Runs a job: shows how far it is, and cancels it on Ctrl-C. A second Ctrl-C does
+/// not wait for it to end.
+pub async fn follow<F: Future>(
+    output: Output,
+    clock: Arc<dyn Clock>,
+    shown: Shown,
+    progress: &Progress,
+    cancel: &CancellationToken,
+    job: F,
+) -> Result<F::Output, CliError> {
+    let mut signals = StopSignals::listen()
+        .map_err(|error| CliError::new("internal", format!("cannot listen for signals: {error}")))?;
+    let mut watched = pin!(watch(output, clock, shown, progress, job));
+    loop {
+        tokio::select! {
+            done = &mut watched => return Ok(done),
+            () = signals.next() => {
+                if cancel.is_cancelled() {
+                    return Err(CliError::cancelled("aborted by a second signal"));
+                }
+                output.status("stopping (press Ctrl-C again to abort immediately)");
+                cancel.cancel();
+            }
+        }
+    }
+}
+
+/// Runs a job, and shows how far it is.
+pub async fn watch<F: Future>(
+    output: Output,
+    clock: Arc<dyn Clock>,
+    shown: Shown,
+    progress: &Progress,
+    job: F,
+) -> F::Output {
+    let view = View::new(output, shown, clock.monotonic());
+    let mut job = pin!(job);
+    loop {
+        tokio::select! {
+            done = &mut job => return done,
+            () = clock.sleep(view.pause()) => view.show(progress, clock.monotonic()),
+        }
+    }
+}
+
+struct View {
+    output: Output,
+    shown: Shown,
+    started: Duration,
+    bar: Option<ProgressBar>,
+    /// The time of the last message about waiting.
+    waiting_told: Cell<Option<Duration>>,
+}
+
+impl View {
+    fn new(output: Output, shown: Shown, started: Duration) -> Self {
+        let watched = output.is_watched() && std::io::stderr().is_terminal();
+        let bar = watched.then(|| {
+            let bar = ProgressBar::with_draw_target(shown.bytes_total, ProgressDrawTarget::stderr());
+            let template =
+                if shown.bytes_total.is_some() { "{bar:14} {percent:>3}%  {wide_msg}" } else { "{spinner} {wide_msg}" };
+            bar.with_style(ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar()))
+        });
+        if bar.is_none() {
+            output.status(shown.verb);
+        }
+        Self { output, shown, started, bar, waiting_told: Cell::new(None) }
+    }
+
+    fn pause(&self) -> Duration {
+        if self.bar.is_some() { GLANCE } else { LINE }
+    }
+
+    fn show(&self, progress: &Progress, now: Duration) {
+        if self.output.is_json() {
+            return;
+        }
+        if let Some(waiting) = progress.waiting() {
+            return self.show_waiting(&waiting, now);
+        }
+        self.waiting_told.set(None);
+        let Shown { verb, moved, bytes_total } = self.shown;
+        let done = progress.bytes.get();
+        let mut text = format!(
+            "{}, {}, {}, {moved} {}",
+            human::counted(progress.files.get(), "file"),
+            human::bytes(done),
+            human::speed(done, (now - self.started).as_secs_f64()),
+            human::bytes(progress.bytes_moved.get()),
+        );
+        let problems = progress.problems.get();
+        if problems > 0 {
+            text.push_str(&format!(", {}", human::counted(problems, "problem")));
+        }
+        text.extend(left(done, bytes_total.or(progress.bytes_expected()), now - self.started));
+        match &self.bar {
+            Some(bar) => {
+                bar.set_message(if bytes_total.is_some() { text } else { format!("{verb}: {text}") });
+                if let Some(total) = bytes_total {
+                    bar.set_position(done.min(total));
+                }
+                bar.tick();
+            }
+            None => say(&format!("{verb}: {text}")),
+        }
+    }
+}
+
+impl View {
+    /// Says what the job waits for, to a person who can stop it.
+    fn show_waiting(&self, what: &str, now: Duration) {
+        let what = text::safe(what);
+        if let Some(bar) = &self.bar {
+            bar.set_message(format!("waiting: {what} (Ctrl-C to stop)"));
+            bar.tick();
+        } else if self.waiting_told.get().is_none_or(|told| now - told >= WAITING_LINE) {
+            self.waiting_told.set(Some(now));
+            say(&format!("waiting: {what}"));
+        }
+    }
+}
+
+/// The remaining bytes and time at the average speed so far. `None` if the expected total is exceeded.
+fn left(done: u64, total: Option<u64>, took: Duration) -> Option<String> {
+    let bytes = total?.checked_sub(done).filter(|bytes| *bytes > 0 && done > 0 && took >= LINE)?;
+    let ms = took.as_millis() as f64 * bytes as f64 / done as f64;
+    Some(format!("; {} left, about {}", human::bytes(bytes), human::roughly(ms as u64)))
+}
+
+impl Drop for View {
+    fn drop(&mut self) {
+        if let Some(bar) = &self.bar {
+            bar.finish_and_clear();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn remaining_time_is_shown_once_the_estimate_is_reliable() {
+        let told = |done, total, secs| left(done, total, Duration::from_secs(secs));
+        assert!(told(100, Some(400), 600).unwrap().ends_with("300 B left, about 30 min"));
+        let untold =
+            [told(100, Some(400), 1), told(0, Some(400), 600), told(500, Some(400), 600), told(100, None, 600)];
+        assert_eq!(untold, [None, None, None, None]);
+    }
+}

@@ -1,9 +1,0 @@
-//! The terminal: output, prompts, progress and signals, for commands and for the running node.
-
-pub mod human;
-pub mod input;
-pub mod json_help;
-pub mod output;
-pub mod progress;
-pub mod signals;
-pub mod text;

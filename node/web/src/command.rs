@@ -1,0 +1,125 @@
+//! The component that shows the command equivalent to an action, quoted for a shell.
+
+use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _, path::Path};
+
+use askama::Template;
+use node_host::text;
+
+/// A command line with a button to copy it. Templates insert it with `|safe`; it escapes its own text.
+#[derive(Debug, Clone, Template)]
+#[template(path = "command.html")]
+pub(super) struct CommandLine {
+    command: String,
+    arguments: Vec<String>,
+    options: Vec<String>,
+    location: Option<String>,
+    /// Whether an argument starts with a hyphen, and so must follow `--`.
+    needs_separator: bool,
+    /// The commands that run before this one, each followed by `&&`.
+    earlier: String,
+}
+
+impl CommandLine {
+    /// Starts a command line with its subcommands, such as `order backup`.
+    pub(super) fn new(command: &str) -> Self {
+        let command = format!("nuthatch {command}");
+        Self {
+            command,
+            arguments: Vec::new(),
+            options: Vec::new(),
+            location: None,
+            needs_separator: false,
+            earlier: String::new(),
+        }
+    }
+
+    pub(super) fn located(self, flag: &str, directory: Option<&Path>) -> Self {
+        Self { location: directory.map(|directory| format!("{flag} {}", quote(directory.as_os_str()))), ..self }
+    }
+
+    /// Adds a positional argument.
+    pub(super) fn arg(mut self, value: impl AsRef<OsStr>) -> Self {
+        self.needs_separator |= value.as_ref().as_bytes().starts_with(b"-");
+        self.arguments.push(quote(value.as_ref()));
+        self
+    }
+
+    /// Adds an option without a value, such as `--yes`.
+    pub(super) fn flag(mut self, flag: &str) -> Self {
+        self.options.push(flag.to_owned());
+        self
+    }
+
+    /// Adds an option with a value.
+    pub(super) fn option(mut self, flag: &str, value: impl AsRef<OsStr>) -> Self {
+        let joint = if value.as_ref().as_bytes().starts_with(b"-") { '=' } else { ' ' };
+        self.options.push(format!("{flag}{joint}{}", quote(value.as_ref())));
+        self
+    }
+
+    /// Appends a second command, which runs if this one succeeds.
+    pub(super) fn then(self, next: Self) -> Self {
+        Self { earlier: format!("{} &&\n{}", self.text(), next.earlier), ..next }
+    }
+
+    /// The command line as plain text.
+    pub(super) fn text(&self) -> String {
+        let arguments = self.arguments.iter().map(String::as_str);
+        let options = self.options.iter().chain(&self.location).map(String::as_str);
+        let mut words = vec![self.command.as_str()];
+        if self.needs_separator {
+            words.extend(options.chain(["--"]).chain(arguments));
+        } else {
+            words.extend(arguments.chain(options));
+        }
+        format!("{}{}", self.earlier, words.join(" "))
+    }
+
+    /// The text between the spaces. The template keeps each option on one line, or it could wrap after its hyphens.
+    fn words(&self) -> Vec<String> {
+        self.text().split(' ').map(str::to_owned).collect()
+    }
+}
+
+/// Quotes a value as one word. Invisible characters and invalid UTF-8 become byte escapes, as in `$'\xff'`.
+fn quote(value: &OsStr) -> String {
+    match value.to_str() {
+        Some(plain) if text::safe(plain) == plain => text::word(plain).into_owned(),
+        _ => format!("$'{}'", value.as_bytes().escape_ascii()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shell_reads_back_every_value() {
+        let values: [&[u8]; 6] =
+            [b"plain", b"it's $HOME `id`", b"", b"a\nb'\\\"", b"caf\xe9f", "x\u{202e}y".as_bytes()];
+        for value in values {
+            let script = format!("printf %s {}", quote(OsStr::from_bytes(value)));
+            let printed = std::process::Command::new("bash").args(["-c", &script]).output().unwrap();
+            assert_eq!(printed.stdout, value, "{script}");
+        }
+    }
+
+    #[test]
+    fn values_with_a_leading_hyphen_are_not_read_as_options() {
+        let line = CommandLine::new("find").located("--data-dir", Some(Path::new("/a b"))).option("--tag", "-x");
+        assert_eq!(line.clone().arg("*.txt").text(), "nuthatch find '*.txt' --tag=-x --data-dir '/a b'");
+        assert_eq!(line.arg("-rf").text(), "nuthatch find --tag=-x --data-dir '/a b' -- -rf");
+    }
+
+    #[test]
+    fn the_rendered_command_keeps_its_spaces() {
+        let html = CommandLine::new("find").arg("a  b").flag("--long").render().unwrap();
+        assert!(html.contains("<code>nuthatch find ") && html.contains("a  b"), "{html}");
+        assert!(html.contains(r#" <span class="flag">--long</span></code>"#), "{html}");
+    }
+
+    #[test]
+    fn markup_in_a_value_stays_text() {
+        assert!(!CommandLine::new("find").arg("<script>").render().unwrap().contains("<script>"));
+    }
+}

@@ -1,0 +1,144 @@
+//! The error type of pages. Handlers return it, and the security layer renders it with the page's navigation.
+
+use askama::Template;
+use axum::{
+    http::StatusCode,
+    response::{Html, IntoResponse, Response},
+};
+use env::store::StoreError;
+use node_session::error::CliError;
+use protocol::failure::Failure;
+use repo::RepoError;
+
+use super::page::{Page, Prose};
+
+/// The reason why a page cannot be shown or an action was not done.
+#[derive(Debug, Clone)]
+pub(super) struct PageError {
+    pub(super) status: StatusCode,
+    pub(super) title: &'static str,
+    pub(super) message: String,
+    /// The next step, or nothing.
+    pub(super) hint: String,
+}
+
+#[derive(Template)]
+#[template(path = "error.html")]
+struct ErrorPage<'a> {
+    page: Page,
+    error: &'a PageError,
+}
+
+#[derive(Template)]
+#[template(path = "signed_out.html")]
+struct SignedOutPage<'a> {
+    error: &'a PageError,
+}
+
+impl PageError {
+    pub(super) fn new(status: StatusCode, title: &'static str, message: impl Into<String>) -> Self {
+        Self { status, title, message: message.into(), hint: String::new() }
+    }
+
+    pub(super) fn not_found(message: impl Into<String>) -> Self {
+        CliError::not_found(message).into()
+    }
+
+    pub(super) fn invalid(message: impl Into<String>) -> Self {
+        CliError::invalid(message).into()
+    }
+
+    pub(super) fn hint(self, hint: impl Into<String>) -> Self {
+        Self { hint: hint.into(), ..self }
+    }
+
+    /// The message and the hint, for a template.
+    pub(super) fn prose(&self) -> Prose {
+        Prose::new(&format!("{} {}", self.message, self.hint))
+    }
+
+    /// Whether the same request may succeed later.
+    pub(super) fn is_temporary(&self) -> bool {
+        self.status == StatusCode::SERVICE_UNAVAILABLE
+    }
+
+    pub(super) fn render(&self, page: Page) -> Response {
+        self.respond(ErrorPage { page, error: self }.render())
+    }
+
+    /// Renders the error without navigation, which would reveal the secret prefix.
+    pub(super) fn render_signed_out(&self) -> Response {
+        self.respond(SignedOutPage { error: self }.render())
+    }
+
+    fn respond(&self, html: askama::Result<String>) -> Response {
+        match html {
+            Ok(html) => (self.status, Html(html)).into_response(),
+            Err(_) => (self.status, self.message.clone()).into_response(),
+        }
+    }
+}
+
+impl IntoResponse for PageError {
+    fn into_response(self) -> Response {
+        let mut response = (self.status, self.message.clone()).into_response();
+        response.extensions_mut().insert(self);
+        response
+    }
+}
+
+impl From<CliError> for PageError {
+    fn from(mut error: CliError) -> Self {
+        let (status, title) = match error.code {
+            "not_found" => (StatusCode::NOT_FOUND, "Not found"),
+            "denied" => (StatusCode::FORBIDDEN, "You are not allowed to do this"),
+            "invalid" | "usage" => (StatusCode::BAD_REQUEST, "That did not work"),
+            "retry" => (StatusCode::SERVICE_UNAVAILABLE, "The cluster did not answer"),
+            "busy" | "fenced" | "superseded" => (StatusCode::CONFLICT, "Something else changed this meanwhile"),
+            "corrupt" => (StatusCode::INTERNAL_SERVER_ERROR, "Stored data is damaged"),
+            _ => (StatusCode::INTERNAL_SERVER_ERROR, "Something went wrong"),
+        };
+        let hint = error.hint.take().or_else(|| {
+            (error.code == "denied")
+                .then(|| "This page has the same rights as your commands. Ask an administrator for help.".into())
+        });
+        let (message, hint) = (sentence(&error.to_string()), hint.unwrap_or_default());
+        Self { status, title, message: name_command(&message), hint: name_command(&hint) }
+    }
+}
+
+impl From<Failure> for PageError {
+    fn from(failure: Failure) -> Self {
+        CliError::from(failure).into()
+    }
+}
+
+impl From<RepoError> for PageError {
+    fn from(error: RepoError) -> Self {
+        CliError::from(error).into()
+    }
+}
+
+impl From<StoreError> for PageError {
+    fn from(error: StoreError) -> Self {
+        CliError::from(error).into()
+    }
+}
+
+/// Messages about an outage recommend an option that `web` does not have, so this names a command that has it.
+fn name_command(text: &str) -> String {
+    text.replace("--from-storage to read backups", "`nuthatch restore --from-storage` to read backups")
+}
+
+/// Turns a message for the terminal into a sentence. A first word that is a name or a path keeps its spelling.
+fn sentence(message: &str) -> String {
+    let mut text = message.to_owned();
+    let is_word = message.split(' ').next().is_some_and(|word| word.bytes().all(|byte| byte.is_ascii_lowercase()));
+    if let Some(first) = text.get_mut(..1).filter(|_| is_word) {
+        first.make_ascii_uppercase();
+    }
+    if !text.ends_with(['.', '?']) {
+        text.push('.');
+    }
+    text
+}

@@ -1,0 +1,120 @@
+//! The SVG charts: a machine's backups of the last days, and the space that a storage has used.
+
+use askama::Template;
+use node_host::human;
+use protocol::{
+    time::UnixMillis,
+    wire::{Activity, ActivityDay, UsageSample},
+};
+
+/// A short history still fills only its share of a month.
+const CHART_DAYS_MIN: usize = 30;
+
+/// The date of a UTC day.
+fn date(day: UnixMillis) -> String {
+    day.utc().chars().take("2026-01-31".len()).collect()
+}
+
+/// One bar for each day. The bar's height shows the outcome, and so does its colour.
+#[derive(Template)]
+#[template(path = "fleet/strip.html")]
+pub(super) struct Strip {
+    summary: String,
+    days: Vec<Day>,
+}
+
+struct Day {
+    x: usize,
+    y: u8,
+    height: u8,
+    class: &'static str,
+    title: String,
+}
+
+impl Strip {
+    pub(super) fn new(activity: Activity) -> Self {
+        let day = |(index, day): (usize, ActivityDay)| {
+            let (class, height, outcome) = match (day.good, day.failed) {
+                (true, false) => ("day-good", 20, "backed up"),
+                (true, true) => ("day-mixed", 15, "backed up, and a run failed"),
+                (false, true) => ("day-failed", 10, "failed"),
+                (false, false) => ("day-none", 4, "no backup"),
+            };
+            Day { x: index * 7, y: 20 - height, height, class, title: format!("{}: {outcome}", date(day.start)) }
+        };
+        let (good, failed) = (activity.good.count_ones(), activity.failed.count_ones());
+        let summary = format!("Backed up on {good} of the last {} days, with failures on {failed}", Activity::DAYS);
+        Self { summary, days: activity.days().enumerate().map(day).collect() }
+    }
+}
+
+/// A bar chart of used space. Positions are percentages, so that the chart stretches and its text does not.
+#[derive(Template)]
+#[template(path = "fleet/chart.html")]
+pub(super) struct SpaceChart {
+    summary: String,
+    /// The position and the label of each grid line.
+    grid: Vec<(u64, String)>,
+    bars: Vec<Bar>,
+    width: String,
+    first: String,
+    last: String,
+}
+
+struct Bar {
+    x: String,
+    y: String,
+    height: String,
+    title: String,
+}
+
+impl SpaceChart {
+    /// Takes one sample for each day, oldest first. Returns `None` if there are none.
+    pub(super) fn new(samples: &[UsageSample]) -> Option<Self> {
+        let newest = samples.last()?;
+        let step = grid_step(samples.iter().map(|sample| sample.stored).max()?);
+        let days = samples.len().max(CHART_DAYS_MIN);
+        let slot = 100.0 / days as f64;
+        let bar = |(index, sample): (usize, &UsageSample)| {
+            let height = sample.stored as f64 * 25.0 / step as f64;
+            Bar {
+                x: format!("{:.3}", ((days - samples.len() + index) as f64 + 0.15) * slot),
+                y: format!("{:.2}", 100.0 - height),
+                height: format!("{height:.2}"),
+                title: format!("{}: {}", date(sample.day), human::bytes(sample.stored)),
+            }
+        };
+        Some(Self {
+            summary: format!("Space used on each day, most recently {}", human::bytes(newest.stored)),
+            grid: (0..=4).map(|line| (100 - 25 * line, human::bytes(step.saturating_mul(line)))).collect(),
+            bars: samples.iter().enumerate().map(bar).collect(),
+            width: format!("{:.3}", slot * 0.7),
+            first: date(UnixMillis::of_day(newest.day.day().saturating_sub(days as u32 - 1))),
+            last: date(newest.day),
+        })
+    }
+}
+
+/// The smallest round distance between grid lines at which four of them cover `highest`.
+fn grid_step(highest: u64) -> u64 {
+    let mut steps = (0..18).flat_map(|power| [10, 20, 25, 50].map(|digits| digits * 10u64.pow(power)));
+    steps.find(|step| *step >= highest.div_ceil(4)).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_grid_covers_every_value() {
+        assert_eq!([0, 40, 41, 900_000, u64::MAX].map(grid_step), [10, 10, 20, 250_000, 5 * 10u64.pow(18)]);
+    }
+
+    #[test]
+    fn the_strip_ends_with_today() {
+        let strip = Strip::new(Activity { today: 30, good: 0b011, failed: 0b110, bytes: 0 });
+        let last: Vec<_> = strip.days[26..].iter().map(|day| day.class).collect();
+        assert_eq!(last, ["day-none", "day-failed", "day-mixed", "day-good"]);
+        assert_eq!(strip.days[29].title, "1970-01-31: backed up");
+    }
+}

@@ -1,0 +1,192 @@
+//! The pages about the cluster itself: its health, its orchestrators, the alerts and the audit log.
+
+use std::{cmp::Reverse, time::Duration};
+
+use actors::operator::Roster;
+use askama::Template;
+use axum::{
+    extract::{Query, State},
+    http::StatusCode,
+    response::{IntoResponse as _, Response},
+};
+use control::cluster_health::{Answers, Findings, quorum};
+use node_admin::{audit, cluster::status, orchestrator};
+use node_host::{human, notify::message};
+use node_session::error::CliError;
+use protocol::{failure::Code, replicated::Severity};
+
+use super::{
+    Fleet, Shared, read, read_within,
+    widgets::{Badge, Issue, Moment, Paged, Pager, shown, tone},
+};
+use crate::{
+    command::CommandLine,
+    error::PageError,
+    page::{Page, Prose, render},
+};
+
+/// The health checks wait several seconds for each round of answers from an orchestrator that is down.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
+
+const UNREACHABLE_HINT: &str = "Start the orchestrators, and check that firewalls pass their UDP port. If they have moved, run \
+                                `nuthatch cluster reconnect HOST:PORT`. `nuthatch status` shows the addresses that it tries.";
+
+async fn check(fleet: &Fleet) -> Result<(Roster, Answers, Findings), PageError> {
+    // Any one orchestrator can send the keyset, even without a quorum. The checks would wait most of a minute for it.
+    if read(fleet.session.operator.keyset()).await.is_err_and(|error| error.is_temporary()) {
+        return Err(CliError::new("retry", "no orchestrator answers").hint(UNREACHABLE_HINT).into());
+    }
+    let checked = read_within(CHECK_TIMEOUT, Box::pin(status::check_cluster(&fleet.session))).await?;
+    // To the checks, orchestrators that refuse to answer would look like orchestrators that are down.
+    if checked.0.nodes.iter().all(|(_, status)| status.as_ref().is_err_and(|failure| failure.code == Code::Denied)) {
+        return Err(CliError::new("denied", "only admins, operators and viewers can see the orchestrators").into());
+    }
+    Ok(checked)
+}
+
+fn issues(findings: &Findings) -> Vec<Issue> {
+    findings.problems().chain(findings.warnings()).map(|it| Issue::new(it.severity, &it.text, &it.next_step)).collect()
+}
+
+#[derive(Template)]
+#[template(path = "fleet/health.html")]
+struct HealthFragment {
+    page: Page,
+    issues: Vec<Issue>,
+}
+
+/// The cluster's health issues. The fleet page loads them separately, because the checks can be slow.
+pub(super) async fn health(State(fleet): Shared, page: Page) -> Result<Response, PageError> {
+    let issues = match check(&fleet).await {
+        Ok((_, _, findings)) => issues(&findings),
+        Err(error) if error.status == StatusCode::FORBIDDEN => Vec::new(),
+        Err(error) => vec![Issue::new(Severity::Critical, &error.message, &error.hint)],
+    };
+    if issues.is_empty() {
+        Ok(StatusCode::NO_CONTENT.into_response())
+    } else {
+        render(&HealthFragment { page, issues })
+    }
+}
+
+#[derive(Template)]
+#[template(path = "fleet/orchestrators.html")]
+struct OrchestratorsPage {
+    page: Page,
+    issues: Vec<Issue>,
+    has_quorum: bool,
+    online: usize,
+    voters: usize,
+    needed: usize,
+    maintenance: &'static str,
+    clients: String,
+    ledger_backup: Moment,
+    nodes: Vec<NodeRow>,
+    command: CommandLine,
+}
+
+struct NodeRow {
+    name: String,
+    address: String,
+    badge: Badge,
+    clients: String,
+    applied: String,
+}
+
+pub(super) async fn orchestrators(State(fleet): Shared, page: Page) -> Result<Response, PageError> {
+    let (roster, answers, findings) = check(&fleet).await?;
+    let voters = roster.voters();
+    let mut nodes = Vec::new();
+    for (node, status) in &roster.nodes {
+        let votes = voters.contains(&node.id());
+        let tone = match (status, votes) {
+            (Err(_), _) => "critical",
+            (Ok(_), false) => "warning",
+            (Ok(_), true) => "good",
+        };
+        let [clients, applied] = status
+            .as_ref()
+            .map_or_else(|_| ["–".into(), "–".into()], |it| [it.clients_connected, it.applied].map(human::count));
+        let badge = Badge::new(tone, orchestrator::state(node, status, votes));
+        nodes.push(NodeRow { name: shown(&node.name), address: shown(&node.address), badge, clients, applied });
+    }
+    render(&OrchestratorsPage {
+        issues: issues(&findings),
+        has_quorum: findings.can_commit(),
+        online: voters.intersection(&roster.answering()).count(),
+        voters: voters.len(),
+        needed: quorum::size(voters.len()),
+        maintenance: status::maintenance_advice(&roster, &findings),
+        clients: human::count(roster.statuses().map(|(_, it)| it.clients_connected).fold(0, u64::saturating_add)),
+        ledger_backup: Moment::or(answers.ledger_backup().and_then(|backup| backup.at), fleet.now(), "unknown"),
+        nodes,
+        command: page.operator_command("cluster status"),
+        page,
+    })
+}
+
+#[derive(Template)]
+#[template(path = "fleet/alerts.html")]
+struct AlertsPage {
+    page: Page,
+    alerts: Vec<AlertRow>,
+    pager: Pager,
+    command: CommandLine,
+}
+
+struct AlertRow {
+    badge: Badge,
+    about: String,
+    client: Option<String>,
+    text: Prose,
+    advice: Prose,
+    since: Moment,
+    notified: String,
+}
+
+pub(super) async fn alerts(
+    State(fleet): Shared,
+    page: Page,
+    Query(paged): Query<Paged>,
+) -> Result<Response, PageError> {
+    let mut all = read(fleet.session.operator.alerts()).await?;
+    all.sort_by_key(|alert| (alert.over.is_some(), Reverse(alert.condition.concern.severity), alert.since));
+    let pager = Pager::new(all.len(), &paged.page, &format!("{}/storage/alerts", page.base));
+    let mut alerts = Vec::new();
+    for alert in &all[pager.range.clone()] {
+        let issue = &alert.condition.concern;
+        alerts.push(AlertRow {
+            badge: Badge::new(if alert.over.is_some() { "good" } else { tone(issue.severity) }, message::label(alert)),
+            about: shown(&alert.condition.about),
+            client: alert.condition.client.map(|client| client.to_string()),
+            text: Prose::new(&issue.text),
+            advice: Prose::new(&issue.advice),
+            since: Moment::new(alert.since, fleet.now()),
+            notified: if alert.told.is_empty() { "nobody".into() } else { shown(&alert.told.join(", ")) },
+        });
+    }
+    render(&AlertsPage { alerts, pager, command: page.operator_command("alert list"), page })
+}
+
+#[derive(Template)]
+#[template(path = "fleet/audit.html")]
+struct AuditPage {
+    page: Page,
+    /// The time, the author, the action and the details of each entry.
+    rows: Vec<Vec<String>>,
+    pager: Pager,
+    command: CommandLine,
+}
+
+pub(super) async fn audit_log(
+    State(fleet): Shared,
+    page: Page,
+    Query(paged): Query<Paged>,
+) -> Result<Response, PageError> {
+    fleet.require_admin("read the audit log").await?;
+    let log = read(audit::Log::fetch(&fleet.session)).await?;
+    let pager = Pager::new(log.count(), &paged.page, &format!("{}/storage/audit", page.base));
+    let rows = log.newest_rows(pager.range.clone());
+    let rows = rows.into_iter().map(|row| row.iter().map(|cell| shown(cell)).collect()).collect();
+    render(&AuditPage { rows, pager, command: page.operator_command("audit"), page })
+}

@@ -1,0 +1,103 @@
+//! The operator's pages: machines, storage, policies and tokens.
+//!
+//! The pages hold no state of the cluster. Each request asks the orchestrators with the operator's key, so the
+//! orchestrators apply the same roles as to commands.
+
+mod activity;
+mod cluster;
+mod machine;
+mod overview;
+mod policies;
+mod policy_editor;
+mod policy_form;
+mod policy_preview;
+mod standing;
+mod storage;
+mod tokens;
+mod widgets;
+
+use std::{path::Path, sync::Arc, time::Duration};
+
+use axum::{
+    Router,
+    routing::{get, post},
+};
+use node_session::{error::CliError, session::OperatorSession};
+use protocol::time::UnixMillis;
+
+pub use self::overview::fleet_html;
+use super::error::PageError;
+
+/// The time that a page waits for the cluster. Commands retry for much longer, but a browser shows nothing meanwhile.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The state of the operator's pages.
+pub(super) struct Fleet {
+    pub(super) session: OperatorSession,
+    pub(super) cluster_name: String,
+}
+
+type Shared = axum::extract::State<Arc<Fleet>>;
+
+impl Fleet {
+    pub(super) async fn open(home: &Path) -> Result<Self, CliError> {
+        let session = OperatorSession::open(home).await?;
+        let cluster_name = session.home.admin()?.1.name;
+        Ok(Self { session, cluster_name })
+    }
+
+    fn now(&self) -> UnixMillis {
+        self.session.env().clock.now()
+    }
+
+    async fn is_admin(&self) -> Result<bool, PageError> {
+        let operator = &self.session.operator;
+        let (_, keyset) = read(operator.keyset()).await?;
+        Ok(keyset.admins.iter().any(|admin| admin.key == operator.key()))
+    }
+
+    /// Refuses early and plainly. The orchestrators would refuse too, but only some step of the action.
+    async fn require_admin(&self, action: &str) -> Result<(), PageError> {
+        match self.is_admin().await? {
+            true => Ok(()),
+            false => Err(CliError::new("denied", format!("only admins can {action}")).into()),
+        }
+    }
+}
+
+/// Waits for a query, for at most [`PAGE_TIMEOUT`]. Changes are not cut short in this way.
+fn read<T, E: Into<PageError>>(
+    query: impl Future<Output = Result<T, E>>,
+) -> impl Future<Output = Result<T, PageError>> {
+    read_within(PAGE_TIMEOUT, Box::pin(query))
+}
+
+async fn read_within<T, E: Into<PageError>>(
+    limit: Duration,
+    query: impl Future<Output = Result<T, E>>,
+) -> Result<T, PageError> {
+    match tokio::time::timeout(limit, query).await {
+        Ok(answer) => answer.map_err(Into::into),
+        Err(_) => Err(CliError::new("retry", "the orchestrators are unreachable or have no quorum")
+            .hint("No stored data is lost. Check that they are running; `nuthatch status` shows which ones answer.")
+            .into()),
+    }
+}
+
+pub(super) fn router(fleet: Arc<Fleet>) -> Router {
+    Router::new()
+        .route("/fleet", get(overview::show))
+        .route("/fleet/health", get(cluster::health))
+        .route("/fleet/{client}", get(machine::show).post(machine::act))
+        .route("/storage", get(storage::show))
+        .route("/storage/measure", post(storage::measure))
+        .route("/storage/orchestrators", get(cluster::orchestrators))
+        .route("/storage/alerts", get(cluster::alerts))
+        .route("/storage/audit", get(cluster::audit_log))
+        .route("/policies", get(policies::list))
+        .route("/policies/history", get(policies::history))
+        .route("/policies/edit", get(policy_editor::show).post(policy_editor::submit))
+        .route("/tokens", get(tokens::list).post(tokens::create))
+        .route("/tokens/revoke", post(tokens::revoke))
+        .with_state(fleet)
+}

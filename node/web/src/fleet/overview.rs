@@ -1,0 +1,242 @@
+//! The fleet page: a headline, and a table of machines that the server searches, filters, sorts and pages.
+
+use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
+
+use askama::Template;
+use axum::{
+    extract::{Query, State},
+    response::{IntoResponse as _, Response},
+};
+use node_host::human;
+use protocol::{time::UnixMillis, wire::ClientStatus};
+use serde::Deserialize;
+
+use super::{
+    Shared, read,
+    standing::{Facts, Machine, Standing, headline},
+    widgets::{Pager, shown, with_query},
+};
+use crate::{
+    command::CommandLine,
+    error::PageError,
+    page::{Page, Site, render},
+};
+
+/// The most tags in the menu. The search finds the others.
+const TAGS_MAX: usize = 200;
+
+type Test = fn(&Machine<'_>) -> bool;
+
+/// The value of the parameter `show`, the label and the test of each filter.
+const FILTERS: [(&str, &str, Test); 6] = [
+    ("", "All", |it| it.standing != Standing::Revoked),
+    ("attention", "Needs attention", |it| it.needs_attention()),
+    ("late", "Late", |it| it.standing == Standing::Late),
+    ("protected", "Protected", |it| it.is_protected),
+    ("new", "No backup yet", |it| it.standing != Standing::Revoked && it.health.newest.is_none()),
+    ("revoked", "Revoked", |it| it.standing == Standing::Revoked),
+];
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Selection {
+    q: String,
+    tag: String,
+    show: String,
+    sort: String,
+    page: String,
+}
+
+#[derive(Template)]
+#[template(path = "fleet/overview.html")]
+struct Overview {
+    page: Page,
+    selection: Selection,
+    headline: String,
+    tone: &'static str,
+    totals: String,
+    is_empty: bool,
+    filters: Vec<Filter>,
+    tags: Vec<Tag>,
+    rows: Vec<Facts>,
+    pager: Pager,
+    command: CommandLine,
+}
+
+struct Filter {
+    href: String,
+    label: &'static str,
+    count: String,
+    is_current: bool,
+}
+
+struct Tag {
+    value: String,
+    label: String,
+    is_current: bool,
+}
+
+/// Shown in place of the table if the cluster does not answer.
+#[derive(Template)]
+#[template(path = "fleet/outage.html")]
+struct Outage {
+    page: Page,
+    error: PageError,
+}
+
+impl Selection {
+    fn href(&self, base: &str, show: &str, sort: &str) -> String {
+        with_query(&format!("{base}/fleet"), &[("q", &self.q), ("tag", &self.tag), ("show", show), ("sort", sort)])
+    }
+
+    /// Keeps the machines that have the tag, and each word of the search in their name, their tags or their id.
+    fn search(&self, machines: &mut Vec<Machine<'_>>) {
+        let query = self.q.to_lowercase();
+        machines.retain(|machine| {
+            let (enrollment, tags) = (&machine.client.enrollment, &machine.health.tags);
+            let has = |word: &str| {
+                tags.iter().chain([&enrollment.name]).any(|text| text.to_lowercase().contains(word))
+                    || (word.len() >= 4 && enrollment.client.to_string().starts_with(word))
+            };
+            (self.tag.is_empty() || tags.contains(&self.tag)) && query.split_whitespace().all(has)
+        });
+    }
+
+    fn sort(&self, machines: &mut [Machine<'_>]) {
+        machines.sort_by_cached_key(|it| it.client.enrollment.name.to_lowercase());
+        match self.sort.as_str() {
+            "name" => {}
+            "last" => machines.sort_by_key(|it| it.health.newest),
+            "size" => machines.sort_by_cached_key(|it| Reverse(it.client.activity().map(|activity| activity.bytes))),
+            _ => machines.sort_by_key(|it| it.standing),
+        }
+    }
+}
+
+impl Overview {
+    fn new(page: Page, selection: Selection, clients: &[ClientStatus], now: UnixMillis) -> Self {
+        let mut machines: Vec<Machine<'_>> = clients.iter().map(Machine::new).collect();
+        let (headline, tone) = headline(&machines);
+        let snapshots = clients.iter().map(|client| client.snapshots).fold(0, u64::saturating_add);
+        let mut totals = human::counted(snapshots, "snapshot");
+        if let Some(newest) = clients.iter().filter_map(|client| client.newest).max() {
+            totals += &format!(", the newest from {} ago", human::roughly(now.since(newest)));
+        }
+        let tags: BTreeSet<&String> = machines.iter().flat_map(|it| &it.health.tags).collect();
+        let tag = |tag: &String| Tag { value: tag.clone(), label: shown(tag), is_current: *tag == selection.tag };
+        let tags = tags.into_iter().take(TAGS_MAX).map(tag).collect();
+
+        selection.search(&mut machines);
+        let (current, _, test) = FILTERS.into_iter().find(|it| it.0 == selection.show).unwrap_or(FILTERS[0]);
+        let mut filters = Vec::new();
+        for (show, label, test) in FILTERS {
+            let (count, is_current) = (machines.iter().filter(|it| test(it)).count() as u64, show == current);
+            if count > 0 || is_current || show.is_empty() {
+                let href = selection.href(&page.base, show, &selection.sort);
+                filters.push(Filter { href, label, count: human::count(count), is_current });
+            }
+        }
+        machines.retain(test);
+        selection.sort(&mut machines);
+        let pager = Pager::new(machines.len(), &selection.page, &selection.href(&page.base, current, &selection.sort));
+        let rows = machines[pager.range.clone()].iter().map(|machine| machine.facts(now)).collect();
+        let (is_empty, command) = (clients.is_empty(), page.operator_command("token create"));
+        Self { page, selection, headline, tone, totals, is_empty, filters, tags, rows, pager, command }
+    }
+
+    fn sort_href(&self, sort: &str) -> String {
+        self.selection.href(&self.page.base, &self.selection.show, sort)
+    }
+
+    fn is_sorted_by(&self, sort: &str) -> bool {
+        self.selection.sort == sort
+    }
+}
+
+pub(super) async fn show(
+    State(fleet): Shared,
+    page: Page,
+    Query(selection): Query<Selection>,
+) -> Result<Response, PageError> {
+    match read(fleet.session.operator.clients()).await {
+        Ok(clients) => render(&Overview::new(page, selection, &clients, fleet.now())),
+        Err(error) if error.is_temporary() => Ok((error.status, render(&Outage { page, error })?).into_response()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Renders the fleet page from the orchestrators' answer, for the benchmark.
+pub fn fleet_html(clients: &[ClientStatus], search: &str, now: UnixMillis) -> askama::Result<String> {
+    let site =
+        Site { base: String::new(), cluster: Some(String::new()), has_restore: false, home: None, data_dir: None };
+    let page = Page::new(Arc::new(site), Arc::default(), "//fleet");
+    Overview::new(page, Selection { q: search.into(), ..Selection::default() }, clients, now).render()
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::{
+        format::kit::KitKeys,
+        ids::{ClientId, DomainId, EncryptionKey, PublicKey, TokenId},
+        replicated::{ClientKeys, Enrollment, HealthIssue, Severity},
+        wire::Health,
+    };
+
+    use super::*;
+
+    const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
+
+    fn client(name: &str, newest: Option<UnixMillis>, issue: Option<(&str, Severity)>) -> ClientStatus {
+        let (key, sealing) = (PublicKey([1; 32]), EncryptionKey([2; 32]));
+        let enrollment = Enrollment {
+            client: ClientId([5; ClientId::LEN]),
+            keys: ClientKeys { tls: key, commit: key, sealing },
+            kit: KitKeys { opening: sealing, signing: key },
+            authority: 1,
+            name: name.into(),
+            token: TokenId([3; TokenId::LEN]),
+            domain: DomainId([4; DomainId::LEN]),
+            tags: Vec::new(),
+            at: NOW,
+            former: None,
+            more: Default::default(),
+        };
+        let (revoked, connected, snapshots, lease, machines, more) = Default::default();
+        let mut status = ClientStatus { enrollment, revoked, connected, snapshots, newest, lease, machines, more };
+        let issue = issue.map(|(kind, severity)| HealthIssue {
+            kind: kind.into(),
+            severity,
+            text: String::new(),
+            advice: String::new(),
+        });
+        let health = Health { newest, concerns: Vec::from_iter(issue), ..Health::default() };
+        status.more.set(ClientStatus::HEALTH, &health);
+        status
+    }
+
+    #[test]
+    fn the_headline_accounts_for_every_machine() {
+        let sentence = |clients: &[&ClientStatus]| headline(&Vec::from_iter(clients.iter().map(|it| Machine::new(it))));
+        let (good, new) = (client("a", Some(NOW), None), client("b", None, None));
+        let late = client("c", Some(NOW), Some(("late", Severity::Critical)));
+        let warned = client("d", Some(NOW), Some(("no_kit", Severity::Warning)));
+        assert_eq!(sentence(&[&good, &good]), ("Both machines are protected".into(), "good"));
+        assert_eq!(sentence(&[&good, &warned]), ("Both machines are protected; 1 has a warning".into(), "warning"));
+        assert_eq!(
+            sentence(&[&good, &warned, &late, &late, &new]),
+            ("2 of 5 machines are protected; 2 are late; 1 has no backup yet".into(), "critical")
+        );
+    }
+
+    #[test]
+    fn a_large_fleet_is_paged_with_problems_first_and_searched_as_a_whole() {
+        let mut clients: Vec<_> =
+            (0..500).map(|number| client(&format!("host-{number:03}"), Some(NOW), None)).collect();
+        clients.push(client("zulu<b>", Some(NOW), Some(("late", Severity::Critical))));
+        let html = fleet_html(&clients, "", NOW).unwrap();
+        assert!(html.find("zulu").unwrap() < html.find("host-000").unwrap());
+        assert!(html.contains("1–50 of 501") && !html.contains("host-049") && !html.contains("zulu<b>"));
+        let found = fleet_html(&clients, "HOST 499", NOW).unwrap();
+        assert!(found.contains("host-499") && found.contains("1–1 of 1"));
+    }
+}

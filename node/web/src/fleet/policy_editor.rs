@@ -1,0 +1,301 @@
+//! The policy editor. It shows each field with its effective value, then a preview, and then saves the change.
+
+use askama::Template;
+use axum::{
+    Form,
+    extract::{Query, State},
+    http::StatusCode,
+    response::{IntoResponse as _, Response},
+};
+use control::policy::{self, FIELDS, Field, Layers, Origin, Policies, Resolved, Scope};
+use node_admin::policy::{
+    amendment::Amendment,
+    explain::{ClientPolicies, absolute},
+};
+use node_host::human;
+use node_session::{
+    error::CliError,
+    lookup::{domain::domains, selectors::Names},
+    options::value_parsers,
+    render::policy_text,
+};
+use protocol::{
+    failure::{Code, Failure},
+    record::{Layer, Selector},
+};
+
+use super::{
+    Fleet, Shared,
+    policy_form::{Edit, Inputs, Submitted, setting},
+    policy_preview::Preview,
+    read,
+    widgets::{label, shown, with_query},
+};
+use crate::{
+    command::CommandLine,
+    error::PageError,
+    page::{Page, Prose, render},
+};
+
+/// The anchor and the title of each group of fields, and the field in `FIELDS` with which it starts.
+const GROUPS: [(&str, &str, &str); 7] = [
+    ("files", "Files", "sources"),
+    ("schedule", "Schedule", "schedule"),
+    ("runs", "Resources and hooks", "bandwidth"),
+    ("checks", "Verification", "verify"),
+    ("retention", "Retention", "keep_last"),
+    ("limits", "Quotas and alerts", "quota"),
+    ("versions", "Versions and tags", "least_version"),
+];
+const CONFLICT: &str = "someone else changed this policy while you edited it; nothing was changed";
+
+/// The policy that is being edited.
+struct Subject {
+    selector: Selector,
+    /// The selector as commands write it.
+    who: String,
+    path: Option<String>,
+    stored: Layer,
+    /// The layers that give the effective values.
+    layers: ClientPolicies,
+}
+
+#[derive(Template)]
+#[template(path = "fleet/editor.html")]
+struct Editor {
+    page: Page,
+    who: String,
+    title: String,
+    path: String,
+    digest: String,
+    is_admin: bool,
+    is_machine: bool,
+    error: Option<PageError>,
+    groups: Vec<Group>,
+    /// The address and the name of each path with its own settings.
+    paths: Vec<(String, String)>,
+    whole_href: String,
+    command: CommandLine,
+}
+
+struct Group {
+    anchor: &'static str,
+    title: &'static str,
+    rows: Vec<Row>,
+}
+
+struct Row {
+    name: &'static str,
+    label: String,
+    about: Prose,
+    is_list: bool,
+    inputs: Inputs,
+    effective: Vec<Effective>,
+    /// The layer that has fixed the field, if this policy's setting is ignored.
+    fixed_by: Option<String>,
+}
+
+/// The values that come from one layer.
+struct Effective {
+    values: Vec<String>,
+    origin: String,
+    is_own: bool,
+}
+
+impl Subject {
+    async fn load(fleet: &Fleet, form: &Submitted) -> Result<Self, CliError> {
+        let names = Names::new(&fleet.session);
+        let selector = names.parse(form.get("who").map_or("cluster", |who| who.trim())).await?;
+        let path = form.get("path").filter(|path| !path.is_empty()).map(|path| policy::normalize_path(path));
+        path.as_deref().map(absolute).transpose()?;
+        let (number, policies) = fleet.session.operator.policies().await?;
+        let layers = Self::layers(fleet, &names, &selector, &policies).await?;
+        let who = names.show(&selector).await;
+        let layers = ClientPolicies::new(&names, who.clone(), number, layers).await;
+        Ok(Self { stored: policies.get(&selector).cloned().unwrap_or_default(), selector, who, path, layers })
+    }
+
+    /// All layers of a machine. For other selectors, the layers that all their machines share.
+    async fn layers(fleet: &Fleet, names: &Names<'_>, selector: &Selector, all: &Policies) -> Result<Layers, CliError> {
+        let mut selectors = vec![Selector::Cluster];
+        match selector {
+            Selector::Cluster => {}
+            Selector::Domain(_) => selectors.push(selector.clone()),
+            Selector::Tag(_) => {
+                if let [only] = &domains(&fleet.session).await?[..] {
+                    selectors.push(Selector::Domain(only.id));
+                }
+                selectors.push(selector.clone());
+            }
+            Selector::Client(id) => {
+                let client = names.clients().await?.iter().find(|client| client.enrollment.client == *id);
+                return Ok(client.map(|client| Layers::of(all, &client.enrollment)).unwrap_or_default());
+            }
+        }
+        let layers = selectors.into_iter().filter_map(|it| all.get(&it).cloned().map(|layer| (it, layer)));
+        Ok(Layers { layers: layers.collect(), ..Layers::default() })
+    }
+
+    /// Identifies the stored policy, so that a form notices a change that was made meanwhile.
+    fn digest(&self) -> String {
+        blake3::hash(policy_text::write(&self.stored).as_bytes()).to_hex().to_string()
+    }
+
+    fn allows(&self, field: &Field) -> bool {
+        match field.scope {
+            Scope::Path => true,
+            Scope::Machine => self.path.is_none(),
+            Scope::Client => self.path.is_none() && matches!(self.selector, Selector::Client(_)),
+        }
+    }
+
+    fn row(&self, field: &'static Field, resolved: &Resolved, form: &Submitted) -> Row {
+        let own = Origin::Policy(self.selector.clone(), self.path.clone());
+        let from = |origin: &Origin, values: Vec<String>, fixed: bool| Effective {
+            values,
+            origin: shown(&self.layers.origin(origin)) + if fixed { ", fixed" } else { "" },
+            is_own: *origin == own,
+        };
+        let runs = resolved.items(field.name).chunk_by(|one, other| one.origin == other.origin);
+        let mut effective: Vec<Effective> = runs
+            .map(|run| from(&run[0].origin, run.iter().map(|it| shown(&it.text)).collect(), run[0].fixed))
+            .collect();
+        if effective.is_empty() {
+            effective.push(from(resolved.emptied_by(field.name), Vec::new(), false));
+        }
+        let ignored = resolved.unheeded.iter().find(|it| it.field == field.name && it.origin == own);
+        let stored = || Inputs::of(setting(&self.stored, self.path.as_deref(), field));
+        Row {
+            name: field.name,
+            label: label(field.name),
+            about: Prose::new(field.about()),
+            is_list: field.is_list,
+            inputs: Inputs::submitted(form, field).unwrap_or_else(stored),
+            effective,
+            fixed_by: ignored.and_then(|it| it.fixed_by.as_ref()).map(|by| shown(&self.layers.origin(by))),
+        }
+    }
+
+    fn editor(&self, page: Page, is_admin: bool, form: &Submitted, error: Option<PageError>) -> Editor {
+        let path = self.path.clone().unwrap_or_default();
+        let resolved = self.layers.layers.resolve_at(std::path::Path::new(&path));
+        let mut groups: Vec<Group> = Vec::new();
+        for field in FIELDS {
+            if let Some((anchor, title, _)) = GROUPS.into_iter().find(|group| group.2 == field.name) {
+                groups.push(Group { anchor, title, rows: Vec::new() });
+            }
+            if let Some(group) = groups.last_mut().filter(|_| self.allows(field)) {
+                group.rows.push(self.row(field, &resolved, form));
+            }
+        }
+        groups.retain(|group| !group.rows.is_empty());
+        let href =
+            |path: &str| with_query(&format!("{}/policies/edit", page.base), &[("who", &self.who), ("path", path)]);
+        Editor {
+            who: self.who.clone(),
+            title: shown(&self.who),
+            digest: self.digest(),
+            is_admin,
+            is_machine: matches!(self.selector, Selector::Client(_)),
+            error,
+            groups,
+            paths: self.stored.paths.keys().map(|path| (href(path), shown(path))).collect(),
+            whole_href: href(""),
+            command: page.operator_command("policy edit").arg(&self.who),
+            path,
+            page,
+        }
+    }
+}
+
+pub(super) async fn show(
+    State(fleet): Shared,
+    page: Page,
+    Query(mut query): Query<Submitted>,
+) -> Result<Response, PageError> {
+    // A link must not fill in values that the user did not type.
+    query.retain(|name, _| name == "who" || name == "path");
+    let subject = read(Subject::load(&fleet, &query)).await?;
+    let is_admin = fleet.is_admin().await?;
+    render(&subject.editor(page, is_admin, &query, None))
+}
+
+/// Handles the buttons `preview`, `save` and `edit`. After an error, the form keeps what was typed.
+pub(super) async fn submit(
+    State(fleet): Shared,
+    page: Page,
+    Form(form): Form<Submitted>,
+) -> Result<Response, PageError> {
+    let subject = read(Subject::load(&fleet, &form)).await?;
+    let is_admin = fleet.is_admin().await?;
+    if form.get("digest") != Some(&subject.digest()) {
+        // The old form would undo the other change, so the editor starts again from the stored policy.
+        let error = PageError::invalid(CONFLICT).hint("The form now shows the current policy.");
+        let editor = subject.editor(page, is_admin, &Submitted::new(), Some(error));
+        return Ok((StatusCode::CONFLICT, render(&editor)?).into_response());
+    }
+    let saves = match form.get("action").map(String::as_str) {
+        Some("edit") => return render(&subject.editor(page, is_admin, &form, None)),
+        action => action == Some("save"),
+    };
+    if saves {
+        fleet.require_admin("change policies").await?;
+    }
+    match Box::pin(change(&fleet, &page, &subject, &form, saves, is_admin)).await {
+        Ok(response) => Ok(response),
+        Err(error) => Ok((error.status, render(&subject.editor(page, is_admin, &form, Some(error)))?).into_response()),
+    }
+}
+
+async fn change(
+    fleet: &Fleet,
+    page: &Page,
+    subject: &Subject,
+    form: &Submitted,
+    saves: bool,
+    is_admin: bool,
+) -> Result<Response, PageError> {
+    let edit = Edit::new(&subject.stored, subject.path.as_deref(), form).map_err(PageError::invalid)?;
+    if edit.layer == subject.stored {
+        return Err(PageError::invalid(
+            "the form has the same settings as the stored policy, so there is nothing to save",
+        ));
+    }
+    let message = value_parsers::reason(form.get("message").map_or("", String::as_str));
+    let message = message.map_err(|why| PageError::invalid(format!("The description is not valid: {why}")))?;
+    let mut start = page.operator_command("policy set").arg(&subject.who);
+    if let Some(path) = &subject.path {
+        start = start.option("--path", path);
+    }
+    if !message.is_empty() {
+        start = start.option("--message", &message);
+    }
+    let command = edit.command(&start);
+
+    let amendment = read(Amendment::new(&fleet.session, &message, !saves)).await?;
+    let replace = |before: &Policies| -> Result<Policies, Failure> {
+        let mut after = before.clone();
+        match after.insert(subject.selector.clone(), edit.layer.clone()).unwrap_or_default() {
+            now if now == subject.stored || now == edit.layer => Ok(after),
+            _ => Err(Failure::new(Code::Invalid, CONFLICT)),
+        }
+    };
+    let outcome = amendment.apply(&replace).await?;
+    if saves {
+        let count = outcome.affected.as_ref().map(|affected| human::counted(affected.len() as u64, "machine"));
+        let reach = count.map(|count| format!(", which affects {count}")).unwrap_or_default();
+        return Ok(page.done("/policies", format!("Saved policy revision {}{reach}.", outcome.number), command));
+    }
+    render(&Preview::new(fleet, page.clone(), &subject.who, form, outcome, command, is_admin).await)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_groups_cover_all_fields_in_order() {
+        let starts = GROUPS.map(|(_, _, first)| FIELDS.iter().position(|field| field.name == first).unwrap());
+        assert!(starts[0] == 0 && starts.is_sorted());
+    }
+}

@@ -1,0 +1,168 @@
+//! The policy editor's form, and its translation into the arguments of `policy set`.
+//!
+//! The editor applies those same arguments, so the command that it shows does exactly what it does.
+
+use std::collections::BTreeMap;
+
+use control::policy::{Change, Field};
+use protocol::record::{Layer, Setting, Value};
+
+use crate::command::CommandLine;
+
+/// The submitted form. A field `f` has the inputs `set.f`, `remove.f`, `replace.f` and `fixed.f`.
+pub(super) type Submitted = BTreeMap<String, String>;
+
+/// The inputs for one field. A list has one item on each line.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Inputs {
+    pub(super) value: String,
+    pub(super) remove: String,
+    pub(super) replace: bool,
+    pub(super) fixed: bool,
+}
+
+impl Inputs {
+    pub(super) fn of(setting: Option<&Setting>) -> Self {
+        let Some(Setting { value, fixed }) = setting else { return Self::default() };
+        match value {
+            Value::One(text) => Self { value: text.clone(), fixed: *fixed, ..Self::default() },
+            Value::List { replace, remove, add } => {
+                Self { value: add.join("\n"), remove: remove.join("\n"), replace: *replace, fixed: *fixed }
+            }
+        }
+    }
+
+    /// Returns `None` if the form does not have the field.
+    pub(super) fn submitted(form: &Submitted, field: &Field) -> Option<Self> {
+        let get = |input: &str| form.get(&format!("{input}.{}", field.name)).map(|text| text.replace("\r\n", "\n"));
+        Some(Self {
+            value: get("set")?,
+            remove: get("remove").unwrap_or_default(),
+            replace: get("replace").is_some(),
+            fixed: get("fixed").is_some(),
+        })
+    }
+
+    /// The `FIELD=VALUE` arguments that give an unset field this setting.
+    fn words(&self, field: &Field) -> Vec<String> {
+        let words = |sign: &str, text: &str| -> Vec<String> {
+            text.lines()
+                .filter(|item| !item.trim().is_empty())
+                .map(|item| format!("{}{sign}={item}", field.name))
+                .collect()
+        };
+        match (field.is_list, self.replace) {
+            (false, _) => words("", self.value.trim()),
+            (true, true) if self.value.trim().is_empty() => vec![format!("{}=", field.name)],
+            (true, true) => words("", &self.value),
+            (true, false) => [words("-", &self.remove), words("+", &self.value)].concat(),
+        }
+    }
+}
+
+/// The arguments of one `policy set` command.
+#[derive(Default)]
+struct Invocation {
+    unset: Vec<&'static str>,
+    words: Vec<String>,
+    fixed: bool,
+}
+
+impl Invocation {
+    fn apply(&self, layer: &Layer, path: Option<&str>) -> Result<Layer, String> {
+        let unset = self.unset.iter().map(|field| Ok(Change::unset(field)));
+        let changes: Result<Vec<_>, String> = unset.chain(self.words.iter().map(|word| Change::parse(word))).collect();
+        let mut layer = layer.clone();
+        Change::apply_all(&changes?, &mut layer, path, self.fixed.then_some(true));
+        Ok(layer)
+    }
+}
+
+/// The settings of a policy for the whole machine, or for one path.
+pub(super) fn setting<'a>(layer: &'a Layer, path: Option<&str>, field: &Field) -> Option<&'a Setting> {
+    path.map_or(Some(&layer.settings), |path| layer.paths.get(path))?.get(field.name)
+}
+
+/// A policy as the form changes it.
+pub(super) struct Edit {
+    pub(super) layer: Layer,
+    /// `--fixed` applies to a whole command, so fixed settings need one of their own.
+    invocations: [Invocation; 2],
+}
+
+impl Edit {
+    /// Applies the inputs that differ from the stored policy. All other settings stay as they are.
+    pub(super) fn new(stored: &Layer, path: Option<&str>, form: &Submitted) -> Result<Self, String> {
+        let mut invocations = [false, true].map(|fixed| Invocation { fixed, ..Invocation::default() });
+        for field in control::policy::FIELDS {
+            let old = Inputs::of(setting(stored, path, field));
+            let Some(new) = Inputs::submitted(form, field).filter(|new| *new != old) else { continue };
+            let whole = Invocation { unset: vec![field.name], words: new.words(field), fixed: new.fixed };
+            let wanted = whole.apply(stored, path)?;
+            if wanted == *stored {
+                continue;
+            }
+            // The command is shorter if the new arguments alone have the same effect.
+            let known = old.words(field);
+            let words = whole.words.iter().filter(|word| !known.contains(word)).cloned().collect();
+            let short = Invocation { unset: Vec::new(), words, fixed: new.fixed };
+            let chosen = if short.apply(stored, path)? == wanted { short } else { whole };
+            let invocation = &mut invocations[usize::from(new.fixed)];
+            invocation.unset.extend(chosen.unset);
+            invocation.words.extend(chosen.words);
+        }
+        let layer = invocations.iter().try_fold(stored.clone(), |layer, invocation| invocation.apply(&layer, path))?;
+        Ok(Self { layer, invocations })
+    }
+
+    /// Completes `start`, which is `policy set` with the selector and the common options.
+    pub(super) fn command(&self, start: &CommandLine) -> CommandLine {
+        let needed = self.invocations.iter().filter(|it| !it.unset.is_empty() || !it.words.is_empty());
+        let commands = needed.map(|invocation| {
+            let command = invocation.words.iter().fold(start.clone(), |command, word| command.arg(word));
+            let command = invocation.unset.iter().fold(command, |command, field| command.option("--unset", field));
+            if invocation.fixed { command.flag("--fixed") } else { command }
+        });
+        commands.reduce(CommandLine::then).unwrap_or_else(|| start.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use node_session::render::policy_text;
+
+    use super::*;
+
+    fn edit(stored: &str, form: &[(&str, &str)]) -> (Vec<String>, String) {
+        let form = form.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
+        let edit = Edit::new(&policy_text::read(stored).unwrap(), None, &form).unwrap();
+        (policy_text::lines(&edit.layer), edit.command(&CommandLine::new("policy set").arg("cluster")).text())
+    }
+
+    #[test]
+    fn only_changed_fields_are_in_the_command() {
+        let stored = "nice = 5\ntransfers = 2\nof_a_later_release = 1\nexclude.add = ['a']";
+        let (lines, command) =
+            edit(stored, &[("set.nice", "5"), ("set.transfers", ""), ("set.exclude", "a\r\n*.b\r\n")]);
+        assert_eq!(lines, ["exclude+=a", "exclude+=*.b", "nice=5", "of_a_later_release=1"]);
+        assert_eq!(command, "nuthatch policy set cluster 'exclude+=*.b' --unset transfers");
+    }
+
+    #[test]
+    fn a_list_that_loses_an_item_is_written_anew() {
+        let (lines, command) = edit("sources.only = ['/a', '/b']", &[("set.sources", "/b"), ("replace.sources", "on")]);
+        assert_eq!(lines, ["sources=/b"]);
+        assert_eq!(command, "nuthatch policy set cluster sources=/b --unset sources");
+    }
+
+    #[test]
+    fn fixed_settings_get_their_own_command() {
+        let form = [("set.nice", "5"), ("set.transfers", "2"), ("fixed.transfers", "on")];
+        let (lines, command) = edit("nice = 5\nfixed = ['nice']", &form);
+        assert_eq!(lines, ["nice=5", "transfers=2 (fixed)"]);
+        assert_eq!(
+            command,
+            "nuthatch policy set cluster nice=5 --unset nice &&\nnuthatch policy set cluster transfers=2 --fixed"
+        );
+    }
+}

@@ -1,0 +1,151 @@
+//! Presents the orchestrators' judgement of a machine's health: as a badge, and as the fleet's headline.
+
+use control::{cluster_health::Coverage, health::verdict};
+use node_admin::client::summary;
+use node_host::human;
+use protocol::{
+    replicated::Severity,
+    time::UnixMillis,
+    wire::{ClientStatus, Health},
+};
+
+use super::{
+    activity::Strip,
+    widgets::{Badge, Moment, shown},
+};
+
+/// The groups of machines, in the order in which they need attention.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Standing {
+    Late,
+    Critical,
+    Warning,
+    /// It has no complete snapshot yet.
+    New,
+    /// The orchestrator is too old to judge health.
+    Unknown,
+    Good,
+    Revoked,
+}
+
+/// A client with its decoded health.
+pub(super) struct Machine<'a> {
+    pub(super) client: &'a ClientStatus,
+    pub(super) health: Health,
+    pub(super) standing: Standing,
+    pub(super) is_protected: bool,
+}
+
+/// The facts about a machine that the fleet's table and the machine's page both show.
+pub(super) struct Facts {
+    pub(super) id: String,
+    pub(super) name: String,
+    pub(super) tags: Vec<String>,
+    pub(super) badge: Badge,
+    pub(super) is_silenced: bool,
+    pub(super) last: Moment,
+    pub(super) next: Moment,
+    pub(super) size: String,
+    pub(super) strip: Option<Strip>,
+}
+
+impl<'a> Machine<'a> {
+    pub(super) fn new(client: &'a ClientStatus) -> Self {
+        let judged = client.health();
+        let standing = match &judged {
+            _ if client.is_ended() => Standing::Revoked,
+            None => Standing::Unknown,
+            Some(health) if health.concerns.iter().any(|issue| issue.kind == "late") => Standing::Late,
+            Some(health) => match health.concerns.iter().map(|issue| issue.severity).max() {
+                Some(Severity::Critical) => Standing::Critical,
+                Some(Severity::Warning) => Standing::Warning,
+                _ if health.newest.is_none() => Standing::New,
+                _ => Standing::Good,
+            },
+        };
+        let health = judged.unwrap_or_else(|| Health {
+            tags: summary::tags(client),
+            newest: client.newest,
+            ..Health::default()
+        });
+        let is_protected = Coverage::of(std::slice::from_ref(client)).is_some_and(|it| it.protected == 1);
+        Self { client, health, standing, is_protected }
+    }
+
+    pub(super) fn needs_attention(&self) -> bool {
+        self.standing <= Standing::Warning
+    }
+
+    pub(super) fn is_paused(&self, now: UnixMillis) -> bool {
+        self.health.report.as_ref().and_then(|(_, report)| report.paused).is_some_and(|until| until > now)
+    }
+
+    pub(super) fn facts(&self, now: UnixMillis) -> Facts {
+        let badge = match self.standing {
+            Standing::Late => Badge::new("critical", "late"),
+            Standing::Critical => Badge::new("critical", verdict(&self.health)),
+            Standing::Warning => Badge::new("warning", &verdict(&self.health).replace("no_kit", "no recovery kit")),
+            Standing::New => Badge::new("info", "no backup yet"),
+            Standing::Unknown => Badge::new("neutral", "unknown"),
+            Standing::Good => Badge::new("good", "protected"),
+            Standing::Revoked => Badge::new("neutral", "revoked"),
+        };
+        let next = match summary::next_run(&self.health) {
+            _ if self.client.lease.is_some() => Moment::or(None, now, "running"),
+            _ if self.is_paused(now) => Moment::or(None, now, "paused"),
+            Some(at) if at <= now => Moment::or(None, now, "due"),
+            at => Moment::or(at, now, "–"),
+        };
+        let activity = self.client.activity();
+        Facts {
+            id: self.client.enrollment.client.to_string(),
+            name: shown(&self.client.enrollment.name),
+            tags: self.health.tags.iter().map(|tag| shown(tag)).collect(),
+            badge,
+            is_silenced: self.health.silence().is_some(),
+            last: Moment::or(self.health.newest, now, "never"),
+            next,
+            size: activity.map_or_else(|| "–".into(), |activity| human::bytes(activity.bytes)),
+            strip: activity.map(Strip::new),
+        }
+    }
+}
+
+/// The sentence at the top of the fleet page, and its tone.
+pub(super) fn headline(machines: &[Machine<'_>]) -> (String, &'static str) {
+    let count = |matches: &dyn Fn(&Machine<'_>) -> bool| machines.iter().filter(|it| matches(it)).count() as u64;
+    let (total, protected) = (count(&|it| it.standing != Standing::Revoked), count(&|it| it.is_protected));
+    if total == 0 {
+        return ("No machine is enrolled yet".into(), "info");
+    }
+    if count(&|it| it.standing == Standing::Unknown) > 0 {
+        return ("Upgrade the orchestrators to see the health of the machines".into(), "info");
+    }
+    let (late, critical) = (count(&|it| it.standing == Standing::Late), count(&|it| it.standing == Standing::Critical));
+    let new = total - protected - late - critical;
+    let warned = count(&|it| it.is_protected && it.needs_attention());
+    let mut sentence = match (protected, total) {
+        (1, 1) => "Your machine is protected".to_owned(),
+        (2, 2) => "Both machines are protected".to_owned(),
+        _ if protected == total => format!("All {} machines are protected", human::count(total)),
+        _ => {
+            let verb = if protected == 1 || total == 1 { "is" } else { "are" };
+            format!("{} of {} {verb} protected", human::count(protected), human::counted(total, "machine"))
+        }
+    };
+    let mut groups = vec![
+        (late, "is late", "are late"),
+        (critical, "has a serious problem", "have serious problems"),
+        (new, "has no backup yet", "have no backup yet"),
+    ];
+    groups.extend((protected == total).then_some((warned, "has a warning", "have warnings")));
+    for (number, one, many) in groups.into_iter().filter(|group| group.0 > 0) {
+        sentence += &format!("; {} {}", human::count(number), if number == 1 { one } else { many });
+    }
+    let tone = match (late + critical, new + warned) {
+        (0, 0) => "good",
+        (0, _) => "warning",
+        _ => "critical",
+    };
+    (sentence, tone)
+}

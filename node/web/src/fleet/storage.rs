@@ -1,0 +1,205 @@
+//! The storage page: space over time, the savings of deduplication, use by machine, and pruning.
+
+use std::cmp::Reverse;
+
+use askama::Template;
+use axum::{
+    Form,
+    extract::{Query, State},
+    response::Response,
+};
+use node_admin::storage::prune::named;
+use node_host::human;
+use node_session::storage::pruning::activity;
+use protocol::{
+    replicated::{PruneAction, Usage},
+    time::UnixMillis,
+    wire::{DomainPruning, NamedUsage, StoragePruning},
+};
+use serde::Deserialize;
+
+use super::{
+    Shared,
+    activity::SpaceChart,
+    read,
+    widgets::{Badge, Moment, Pager, shown, with_query},
+};
+use crate::{
+    command::CommandLine,
+    error::PageError,
+    page::{Page, Prose, render},
+};
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Selection {
+    /// The repository id. Default: the first storage.
+    storage: String,
+    page: String,
+}
+
+#[derive(Template)]
+#[template(path = "fleet/storage.html")]
+struct StoragePage {
+    page: Page,
+    name: String,
+    repository: String,
+    /// The id and the name of each other storage.
+    others: Vec<(String, String)>,
+    refresh_secs: u8,
+    is_admin: bool,
+    /// The label, the value and the caption of each figure.
+    figures: Vec<(&'static str, String, String)>,
+    measured: Moment,
+    chart: Option<SpaceChart>,
+    clients: Vec<ClientRow>,
+    pager: Pager,
+    has_retention: bool,
+    is_scheduled: bool,
+    domains: Vec<DomainRow>,
+    command: CommandLine,
+}
+
+#[derive(Template)]
+#[template(path = "fleet/no_storage.html")]
+struct NoStorage {
+    page: Page,
+}
+
+struct ClientRow {
+    id: String,
+    name: String,
+    own: String,
+    shared: String,
+    quota: Option<String>,
+    /// The lengths of the bar's two parts, in percent of the longest bar.
+    own_width: String,
+    total_width: String,
+}
+
+struct DomainRow {
+    name: String,
+    badge: Badge,
+    notes: Vec<Prose>,
+}
+
+fn total(client: &NamedUsage) -> u64 {
+    client.usage.own.saturating_add(client.usage.shared)
+}
+
+impl ClientRow {
+    fn new(client: &NamedUsage, largest: u64) -> Self {
+        let width = |bytes: u64| format!("{:.1}", bytes as f64 * 100.0 / largest.max(1) as f64);
+        Self {
+            id: client.client.to_string(),
+            name: shown(&client.name),
+            own: human::bytes(client.usage.own),
+            shared: human::bytes(client.usage.shared),
+            quota: client.quota.map(human::bytes),
+            own_width: width(client.usage.own),
+            total_width: width(total(client)),
+        }
+    }
+}
+
+impl DomainRow {
+    fn new(domain: &DomainPruning) -> Self {
+        let badge = match &domain.last {
+            _ if domain.is_pruning => Badge::new("info", "running"),
+            Some(last) if last.problem.is_some() => Badge::new("warning", "stopped"),
+            Some(_) => Badge::new("good", "finished"),
+            None => Badge::new("neutral", "never pruned"),
+        };
+        let last = domain.last.as_ref();
+        let notes = [
+            activity(domain).map(|(activity, count)| format!("Now {activity}{count}.")),
+            domain.progress.as_ref().and_then(|it| it.error.as_ref()).map(|why| format!("It keeps failing: {why}.")),
+            last.map(|last| {
+                let purged = human::counted(last.totals.snapshots, "snapshot");
+                let (at, freed) = (human::time(last.at), human::bytes(last.totals.bytes_freed()));
+                format!("The last run ended at {at}. It purged {purged} and freed {freed}.")
+            }),
+            last.and_then(|last| last.problem.as_ref()).map(|why| format!("It stopped early: {why}.")),
+            domain.measure_error.as_ref().map(|why| format!("The last measurement failed: {why}.")),
+            domain.usage.as_ref().and_then(|it| it.blocked.as_ref()).map(|why| format!("A prune would stop: {why}.")),
+        ];
+        Self { name: shown(&domain.name), badge, notes: notes.iter().flatten().map(|note| Prose::new(note)).collect() }
+    }
+}
+
+/// Sums the last measurements of all domains. `current` is today's estimate of the stored bytes.
+fn figures(storage: &StoragePruning, current: Option<u64>) -> Vec<(&'static str, String, String)> {
+    let measured = || storage.domains.iter().filter_map(|domain| domain.usage.as_ref());
+    let sum = |figure: fn(&Usage) -> u64| measured().map(figure).reduce(u64::saturating_add);
+    let figure = |label, bytes: Option<u64>, caption: String| match bytes {
+        Some(bytes) => (label, human::bytes(bytes), caption),
+        None => (label, "–".to_owned(), "Not measured yet".to_owned()),
+    };
+    let (live, referenced) = (sum(|it| it.live), sum(|it| it.referenced).unwrap_or(0));
+    let saved = live.map(|live| referenced.saturating_sub(live));
+    let share = human::percent(saved.unwrap_or(0), referenced.max(1));
+    let [snapshots, due] = [sum(|it| it.snapshots), sum(|it| it.snapshots_due)]
+        .map(|count| human::counted(count.unwrap_or(0), "snapshot"));
+    vec![
+        figure("Stored", current.or(sum(|it| it.stored)), "Compressed and encrypted".into()),
+        figure("Needed", live, format!("By {snapshots} when last measured")),
+        figure("Saved by deduplication", saved, format!("{share} of {}", human::bytes(referenced))),
+        figure("A prune would free", sum(|it| it.freeable), format!("{due} to purge")),
+    ]
+}
+
+fn measure_command(page: &Page, storage: &StoragePruning) -> CommandLine {
+    page.operator_command("storage usage").arg(&storage.name)
+}
+
+pub(super) async fn show(
+    State(fleet): Shared,
+    page: Page,
+    Query(selection): Query<Selection>,
+) -> Result<Response, PageError> {
+    let operator = &fleet.session.operator;
+    let status = read(operator.pruning()).await?;
+    let wanted = status.storages.iter().find(|storage| storage.repository.to_string() == selection.storage);
+    let Some(storage) = wanted.or(status.storages.first()) else { return render(&NoStorage { page }) };
+    let history = read(operator.usage_history(storage.repository)).await?;
+    let mut clients = read(operator.usage(storage.repository)).await?;
+    let is_admin = fleet.is_admin().await?;
+
+    clients.sort_by_key(|client| Reverse(total(client)));
+    let (repository, largest) = (storage.repository.to_string(), clients.first().map_or(0, total));
+    let href = with_query(&format!("{}/storage", page.base), &[("storage", &repository)]);
+    let pager = Pager::new(clients.len(), &selection.page, &href);
+    let others = status.storages.iter().filter(|other| other.repository != storage.repository);
+    let measured: Option<UnixMillis> = storage.domains.iter().filter_map(|it| Some(it.usage.as_ref()?.at)).min();
+    render(&StoragePage {
+        name: shown(&storage.name),
+        repository,
+        others: others.map(|other| (other.repository.to_string(), shown(&other.name))).collect(),
+        refresh_secs: if storage.domains.iter().any(|domain| domain.is_measuring) { 2 } else { 30 },
+        is_admin,
+        figures: figures(storage, history.last().map(|sample| sample.stored)),
+        measured: Moment::or(measured, fleet.now(), "never"),
+        chart: SpaceChart::new(&history),
+        clients: clients[pager.range.clone()].iter().map(|client| ClientRow::new(client, largest)).collect(),
+        pager,
+        has_retention: status.has_retention,
+        is_scheduled: storage.schedule.is_some(),
+        domains: storage.domains.iter().map(DomainRow::new).collect(),
+        command: measure_command(&page, storage),
+        page,
+    })
+}
+
+pub(super) async fn measure(
+    State(fleet): Shared,
+    page: Page,
+    Form(form): Form<Selection>,
+) -> Result<Response, PageError> {
+    fleet.require_admin("start a measurement").await?;
+    let storage = read(named(&fleet.session, Some(form.storage.as_str()))).await?;
+    let action = PruneAction::Measure(storage.schedule.unwrap_or_default());
+    Box::pin(fleet.session.operator.order_prune(storage.repository, action)).await?;
+    let path = with_query("/storage", &[("storage", &storage.repository.to_string())]);
+    let text = "Started a measurement. The figures below update when it ends.";
+    Ok(page.done(&path, text, measure_command(&page, &storage)))
+}

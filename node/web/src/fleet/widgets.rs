@@ -1,0 +1,142 @@
+//! Small components of the operator's pages. Templates insert them with `|safe`; each escapes its own text.
+
+use std::ops::Range;
+
+use askama::Template;
+use node_host::{human, text};
+use protocol::{replicated::Severity, time::UnixMillis};
+
+use crate::page::Prose;
+
+/// The rows on one page of a table.
+const PAGE_ROWS: usize = 50;
+
+/// Makes control and bidirectional characters in a name visible.
+pub(super) fn shown(name: &str) -> String {
+    text::safe(name).into_owned()
+}
+
+/// Appends the parameters that are not empty to a path.
+pub(super) fn with_query(path: &str, parameters: &[(&str, &str)]) -> String {
+    let given = parameters.iter().filter(|(_, value)| !value.is_empty());
+    let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(given).finish();
+    if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") }
+}
+
+/// The stylesheet's class for a severity.
+pub(super) fn tone(severity: Severity) -> &'static str {
+    match severity {
+        Severity::Info => "info",
+        Severity::Warning => "warning",
+        Severity::Critical => "critical",
+    }
+}
+
+/// Turns an identifier such as `file_errors` into the label "File errors".
+pub(super) fn label(identifier: &str) -> String {
+    let mut label = shown(identifier).replace('_', " ");
+    if let Some(first) = label.get_mut(..1) {
+        first.make_ascii_uppercase();
+    }
+    label
+}
+
+/// A status as a word, a symbol and a colour.
+#[derive(Template)]
+#[template(ext = "html", source = r#"<span class="badge {{ tone }}">{{ text }}</span>"#)]
+pub(super) struct Badge {
+    tone: &'static str,
+    text: String,
+}
+
+impl Badge {
+    pub(super) fn new(tone: &'static str, text: &str) -> Self {
+        Self { tone, text: label(text) }
+    }
+}
+
+/// A time relative to now, with the exact time as its tooltip.
+#[derive(Template)]
+#[template(ext = "html", source = r#"<span class="nowrap" title="{{ exact }}">{{ relative }}</span>"#)]
+pub(super) struct Moment {
+    relative: String,
+    exact: String,
+}
+
+impl Moment {
+    pub(super) fn new(at: UnixMillis, now: UnixMillis) -> Self {
+        let relative = match (at.since(now), now.since(at)) {
+            (0..2000, 0..2000) => "just now".into(),
+            (0, past) => format!("{} ago", human::roughly(past)),
+            (future, _) => format!("in {}", human::roughly(future)),
+        };
+        Self { relative, exact: human::time(at) }
+    }
+
+    /// The time, or a word in its place.
+    pub(super) fn or(at: Option<UnixMillis>, now: UnixMillis, word: &str) -> Self {
+        at.map_or_else(|| Self { relative: word.into(), exact: String::new() }, |at| Self::new(at, now))
+    }
+}
+
+/// A health issue and its remedy.
+#[derive(Template)]
+#[template(path = "fleet/issue.html")]
+pub(super) struct Issue {
+    tone: &'static str,
+    text: Prose,
+    advice: Option<Prose>,
+}
+
+impl Issue {
+    pub(super) fn new(severity: Severity, text: &str, advice: &str) -> Self {
+        Self { tone: tone(severity), text: Prose::new(text), advice: (!advice.is_empty()).then(|| Prose::new(advice)) }
+    }
+}
+
+/// The position in a long table, with links to the neighbouring pages.
+#[derive(Template)]
+#[template(path = "fleet/pager.html")]
+pub(super) struct Pager {
+    pub(super) range: Range<usize>,
+    position: String,
+    previous: Option<String>,
+    next: Option<String>,
+}
+
+impl Pager {
+    /// `wanted` is the parameter `page` of the request, and `href` is the table's address without it.
+    pub(super) fn new(total: usize, wanted: &str, href: &str) -> Self {
+        let last = total.div_ceil(PAGE_ROWS).max(1);
+        let number = wanted.parse::<usize>().unwrap_or(1).clamp(1, last);
+        let range = (number - 1) * PAGE_ROWS..total.min(number * PAGE_ROWS);
+        let link = |number: usize| format!("{href}{}page={number}", if href.contains('?') { '&' } else { '?' });
+        let [from, to, all] = [range.start + 1, range.end, total].map(|count| human::count(count as u64));
+        Self {
+            position: format!("{from}–{to} of {all}"),
+            previous: (number > 1).then(|| link(number - 1)),
+            next: (number < last).then(|| link(number + 1)),
+            range,
+        }
+    }
+}
+
+/// The query of a page that has nothing but a long table.
+#[derive(Default, serde::Deserialize)]
+#[serde(default)]
+pub(super) struct Paged {
+    pub(super) page: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_page_number_gives_a_range_inside_the_table() {
+        let range = |total, wanted| Pager::new(total, wanted, "/x").range;
+        assert_eq!([range(0, "3"), range(120, "0"), range(120, "x"), range(120, "99")], [0..0, 0..50, 0..50, 100..120]);
+        let pager = Pager::new(120, "2", &with_query("/x", &[("q", "a&b"), ("tag", "")]));
+        assert_eq!(pager.next.as_deref(), Some("/x?q=a%26b&page=3"));
+    }
+}

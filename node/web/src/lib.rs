@@ -1,0 +1,135 @@
+//! The `web` command: a web page for the fleet and for this machine's snapshots, served on loopback.
+//!
+//! `security` admits requests, `page`, `error` and `command` are the parts that all pages share, and `fleet` and
+//! `restore` hold the pages. Templates are in `node/web/templates`, and the stylesheet and scripts in `node/web/assets`.
+
+mod command;
+mod error;
+mod fleet;
+mod page;
+mod restore;
+mod security;
+mod server;
+
+use std::{
+    io::{self, IsTerminal as _},
+    path::PathBuf,
+};
+
+use node_session::{
+    error::{CliError, Exit},
+    options::args::{DataArgs, HomeArgs},
+    terminal::{json_help, output, output::Output, signals::StopSignals},
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+use tokio::sync::mpsc;
+
+pub use self::{
+    fleet::fleet_html,
+    server::{Options, Server},
+};
+
+/// Open a web page for the fleet and for restoring files.
+///
+/// The page shows the fleet if the operator's directory holds a cluster, and this machine's snapshots if it is
+/// enrolled. It is served on 127.0.0.1 until you press Ctrl-C, and can do what you can do on the command line.
+///
+/// The printed link works once, within 15 minutes. Press Enter for another. To use the page from a different machine,
+/// choose a port and forward it with SSH.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Examples:
+  nuthatch web
+  ssh -t -L 8600:127.0.0.1:8600 backup-admin nuthatch web --port 8600"))]
+pub struct Args {
+    /// The port on 127.0.0.1. Default: any free port.
+    #[arg(long, default_value_t = 0, hide_default_value = true)]
+    port: u16,
+    #[command(flatten)]
+    home: HomeArgs,
+    #[command(flatten)]
+    data: DataArgs,
+}
+
+/// Printed at the start, and again for each line on standard input.
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    url: String,
+    port: u16,
+    fleet: bool,
+    restore: bool,
+}
+
+/// Runs `web` until it is interrupted.
+pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+    let (home, data_dir) = (args.home.path()?, args.data.path()?);
+    let options = Options {
+        home: wanted(home.clone(), "cluster.json", args.home.home.is_some()),
+        data_dir: wanted(data_dir.clone(), "client", args.data.data_dir.is_some()),
+        port: args.port,
+    };
+    if options.home.is_none() && options.data_dir.is_none() {
+        let (home, data_dir) = (home.display(), data_dir.display());
+        return Err(CliError::not_found(format!(
+            "there is nothing to show: {home} holds no cluster, and no machine is enrolled in {data_dir}"
+        ))
+        .hint("Name other directories with --home or --data-dir. To try the page, run `nuthatch demo --web`."));
+    }
+    let server = Server::start(options).await?;
+    let mut signals = StopSignals::listen()
+        .map_err(|error| CliError::new("internal", format!("cannot listen for signals: {error}")))?;
+    serve(server, output, signals.next()).await?;
+    Ok(Exit::Success)
+}
+
+/// Returns the directory if it has the file that marks it as in use.
+///
+/// A directory that the user named and that cannot be examined is returned too, so that opening it reports why.
+fn wanted(directory: PathBuf, marker: &str, is_named: bool) -> Option<PathBuf> {
+    directory.join(marker).try_exists().unwrap_or(is_named).then_some(directory)
+}
+
+/// Prints a link, and another for each line on standard input, until `stop` completes. Then closes the server.
+pub async fn serve(server: Server, output: Output, stop: impl Future<Output = ()>) -> Result<(), CliError> {
+    let mut lines = input_lines();
+    print_link(&server, output);
+    output.status("The link works once. Press Enter for another, or Ctrl-C to stop.");
+    let links = async {
+        while lines.recv().await.is_some() {
+            print_link(&server, output);
+        }
+        std::future::pending::<()>().await;
+    };
+    tokio::select! {
+        () = stop => {}
+        () = links => {}
+    }
+    server.close().await
+}
+
+fn print_link(server: &Server, output: Output) {
+    let (fleet, restore) = server.sections();
+    let report = Report { url: server.link(), port: server.port(), fleet, restore };
+    if output.is_json() {
+        // `Output` would hold the object back until the command ends.
+        let mut object = serde_json::json!(report);
+        object["ok"] = true.into();
+        output::line(&object.to_string());
+    } else {
+        output::line(&format!("Open {}", report.url));
+    }
+}
+
+/// Signals each line on standard input. A background job reads none, because the terminal would suspend it.
+fn input_lines() -> mpsc::Receiver<()> {
+    let (sender, receiver) = mpsc::channel(1);
+    let stdin = io::stdin();
+    if !stdin.is_terminal() || rustix::termios::tcgetpgrp(&stdin) == Ok(rustix::process::getpgrp()) {
+        // A read cannot be cancelled, so the thread is detached. Without it, the first link still works.
+        let _ = std::thread::Builder::new()
+            .name("stdin".into())
+            .spawn(move || stdin.lines().map_while(Result::ok).try_for_each(|_| sender.blocking_send(())));
+    }
+    receiver
+}

@@ -1,0 +1,130 @@
+//! The representation of a snapshot and a path in links and forms.
+//!
+//! A path is arbitrary bytes, but a form field carries only UTF-8 and normalizes line breaks. Paths therefore have an
+//! inner encoding, in which `%XX` stands for a percent sign, a control character or a byte that is not UTF-8.
+
+use std::{
+    ffi::{OsStr, OsString},
+    os::unix::ffi::{OsStrExt as _, OsStringExt as _},
+    path::{Component, Path, PathBuf},
+};
+
+use data_encoding::HEXLOWER_PERMISSIVE;
+use protocol::ids::SnapshotId;
+use serde::Deserialize;
+
+use crate::error::PageError;
+
+/// The query or form of a Restore page.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Address {
+    /// The full id, or nothing for the newest.
+    pub(super) snapshot: String,
+    /// The absolute path, in the inner encoding.
+    pub(super) path: String,
+    /// The name at which the listing of a folder starts, in the inner encoding.
+    pub(super) from: String,
+    /// Whether a restore replaces the original.
+    pub(super) in_place: bool,
+    /// The digest of the paths that the user has agreed to overwrite.
+    pub(super) replaced: String,
+}
+
+impl Address {
+    pub(super) fn new(snapshot: &SnapshotId, path: &Path) -> Self {
+        Self { snapshot: snapshot.to_string(), path: encode(path.as_os_str().as_bytes()), ..Self::default() }
+    }
+
+    /// The decoded path, which is absolute and has no `..`.
+    pub(super) fn path(&self) -> Result<PathBuf, PageError> {
+        let bytes = decode(&self.path);
+        let path = PathBuf::from(OsString::from_vec(bytes));
+        let has_nul = path.as_os_str().as_bytes().contains(&0);
+        if has_nul || !path.is_absolute() || path.components().any(|part| part == Component::ParentDir) {
+            return Err(malformed());
+        }
+        Ok(path.components().collect())
+    }
+
+    /// The query string for a link.
+    pub(super) fn query(&self) -> String {
+        let in_place = if self.in_place { "true" } else { "" };
+        let pairs =
+            [("snapshot", &*self.snapshot), ("path", &*self.path), ("from", &*self.from), ("in_place", in_place)];
+        let pairs = pairs.into_iter().filter(|(_, value)| !value.is_empty());
+        form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish()
+    }
+}
+
+/// The error for an address that no page has produced.
+pub(super) fn malformed() -> PageError {
+    PageError::invalid("this address does not name a snapshot and an absolute path")
+        .hint("Open the Restore page, and search for the file or browse to it.")
+}
+
+/// The `SNAPSHOT:PATH` argument of a command.
+pub(super) fn argument(snapshot: &SnapshotId, path: &Path) -> OsString {
+    let mut argument = OsString::from(format!("{}:", snapshot.short()));
+    argument.push(path);
+    argument
+}
+
+/// A name or a path as snapshots store it.
+pub(super) fn stored_path(bytes: &[u8]) -> &Path {
+    Path::new(OsStr::from_bytes(bytes))
+}
+
+pub(super) fn encode(bytes: &[u8]) -> String {
+    let escape = |bytes: &[u8]| bytes.iter().map(|byte| format!("%{byte:02x}")).collect::<Vec<_>>().concat();
+    let mut text = String::new();
+    for chunk in bytes.utf8_chunks() {
+        for character in chunk.valid().chars() {
+            match character == '%' || character.is_control() {
+                true => text.push_str(&escape(character.to_string().as_bytes())),
+                false => text.push(character),
+            }
+        }
+        text.push_str(&escape(chunk.invalid()));
+    }
+    text
+}
+
+/// A percent sign that starts no escape stands for itself, because people also type names into forms.
+pub(super) fn decode(text: &str) -> Vec<u8> {
+    let mut parts = text.as_bytes().split(|byte| *byte == b'%');
+    let mut bytes = parts.next().unwrap_or_default().to_vec();
+    for part in parts {
+        match part.get(..2).and_then(|digits| HEXLOWER_PERMISSIVE.decode(digits).ok()) {
+            Some(byte) => bytes.extend(byte.iter().chain(&part[2..])),
+            None => bytes.extend(b"%".iter().chain(part)),
+        }
+    }
+    bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_name_survives_a_link() {
+        let names: [&[u8]; 5] =
+            [b"/caf\xe9\xff", b"/100%41 + &path=/x#y", b"/a\r\nb", "/\u{85}\u{fc}".as_bytes(), b"/"];
+        for name in names {
+            let query = Address::new(&SnapshotId([1; 32]), stored_path(name)).query();
+            let (_, path) = form_urlencoded::parse(query.as_bytes()).find(|(key, _)| key == "path").unwrap();
+            assert!(!path.contains(char::is_control), "{path:?}");
+            let address = Address { path: path.into_owned(), ..Address::default() };
+            assert_eq!(address.path().unwrap().as_os_str().as_bytes(), name);
+        }
+        assert_eq!(decode("50% or 5%"), b"50% or 5%");
+    }
+
+    #[test]
+    fn relative_paths_and_parent_components_are_refused() {
+        for path in ["", "etc", "/a/../b", "/a/%2e%2e/b", "/a%00"] {
+            assert!(Address { path: path.into(), ..Address::default() }.path().is_err(), "{path}");
+        }
+    }
+}

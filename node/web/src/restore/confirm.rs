@@ -1,0 +1,215 @@
+//! The page that asks where to restore, and shows what a restore in place would overwrite.
+
+use std::{
+    os::unix::ffi::OsStrExt as _,
+    path::Path,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use askama::Template;
+use axum::{
+    extract::Query,
+    http::StatusCode,
+    response::{IntoResponse as _, Response},
+};
+use node_host::{human, text::safe_path};
+use repo::{CancellationToken, Listing, RestoreAction};
+
+use super::{
+    Frame, Item, Shared, State,
+    address::Address,
+    display::{self, Row},
+    jobs,
+    plan::Plan,
+};
+use crate::{
+    command::CommandLine,
+    error::PageError,
+    page::{Page, render},
+};
+
+/// The overwritten paths that the page names. The rest are counted, and `--dry-run` lists all.
+const PATHS_LISTED_MAX: usize = 100;
+
+#[derive(Template)]
+#[template(path = "restore/confirm.html")]
+struct ConfirmPage {
+    page: Page,
+    frame: Frame,
+    crumbs: Vec<(String, String)>,
+    address: Address,
+    in_place: bool,
+    /// Whether this preview replaces one that the user confirmed after files had changed.
+    is_outdated: bool,
+    row: Row,
+    backed_up: String,
+    destination: String,
+    unwritable: Option<String>,
+    changes: Changes,
+    /// The reason why the dry run failed.
+    error: Option<PageError>,
+    command: CommandLine,
+}
+
+/// The result of a dry run.
+#[derive(Default)]
+struct Changes {
+    replaced: u64,
+    /// The first of the replaced paths.
+    replaced_paths: Vec<String>,
+    /// The sum of the hashes of all replaced paths. A dry run reports them in no fixed order.
+    replaced_sum: u128,
+    created: u64,
+    adjusted: u64,
+    warnings: Vec<String>,
+}
+
+impl Changes {
+    fn record(&mut self, action: RestoreAction, path: &Path) {
+        match action {
+            RestoreAction::Replaced => {
+                self.replaced += 1;
+                let mut hash = [0; 16];
+                blake3::Hasher::new().update(path.as_os_str().as_bytes()).finalize_xof().fill(&mut hash);
+                self.replaced_sum = self.replaced_sum.wrapping_add(u128::from_le_bytes(hash));
+                if self.replaced_paths.len() < PATHS_LISTED_MAX {
+                    self.replaced_paths.push(safe_path(path));
+                }
+            }
+            RestoreAction::Made => self.created += 1,
+            RestoreAction::Adjusted => self.adjusted += 1,
+            _ => {}
+        }
+    }
+
+    /// Identifies the set of replaced paths in the form.
+    fn digest(&self) -> String {
+        format!("{:032x}", self.replaced_sum)
+    }
+
+    fn replaced_text(&self) -> String {
+        human::counted(self.replaced, "file")
+    }
+
+    fn unlisted(&self) -> u64 {
+        self.replaced - self.replaced_paths.len() as u64
+    }
+
+    /// Describes the changes that overwrite no content.
+    fn summary(&self) -> String {
+        let mut sentences = Vec::new();
+        if self.created > 0 {
+            sentences.push(format!("{} will be recreated.", human::counted(self.created, "missing item")));
+        }
+        if self.adjusted > 0 {
+            let items = human::counted(self.adjusted, "item");
+            sentences.push(format!("The times, permissions or owner of {items} will be reset."));
+        }
+        if self.replaced == 0 && sentences.is_empty() && self.warnings.is_empty() {
+            sentences.push("The original is identical to this version.".to_owned());
+        }
+        sentences.join(" ")
+    }
+}
+
+impl ConfirmPage {
+    /// Makes the page. For a restore in place, that takes a dry run.
+    async fn new(state: &State, page: Page, item: &Item, plan: &Plan, in_place: bool) -> Self {
+        let tried = if in_place { Box::pin(dry_run(state, plan)).await } else { Ok(Changes::default()) };
+        let Item { snapshot, path, entry, .. } = item;
+        Self {
+            page,
+            frame: state.frame(),
+            crumbs: display::crumbs(&snapshot.id, path),
+            address: Address::new(&snapshot.id, path),
+            in_place,
+            is_outdated: false,
+            row: Row::new(&snapshot.id, path, entry),
+            backed_up: format!("{} from {}", snapshot.id.short(), human::time(snapshot.taken_at())),
+            destination: safe_path(&plan.destination),
+            unwritable: plan.unwritable.as_deref().map(safe_path),
+            error: tried.as_ref().err().cloned(),
+            changes: tried.unwrap_or_default(),
+            command: plan.command.clone(),
+        }
+    }
+}
+
+pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Address>) -> Result<Response, PageError> {
+    let item = state.item(&address).await?;
+    let plan = Plan::new(&state, &page, &item, address.in_place).await?;
+    render(&ConfirmPage::new(&state, page, &item, &plan, address.in_place).await)
+}
+
+/// Repeats the dry run of a restore in place. Returns a new preview unless the restore would overwrite exactly the
+/// paths whose digest is `agreed`.
+pub(super) async fn preview_if_changed(
+    state: &State,
+    page: &Page,
+    item: &Item,
+    plan: &Plan,
+    agreed: &str,
+) -> Result<Option<Response>, PageError> {
+    let preview = ConfirmPage::new(state, page.clone(), item, plan, true).await;
+    if let Some(error) = preview.error {
+        return Err(error);
+    }
+    if preview.changes.digest() == agreed {
+        return Ok(None);
+    }
+    let html = render(&ConfirmPage { is_outdated: true, ..preview })?;
+    Ok(Some((StatusCode::CONFLICT, html).into_response()))
+}
+
+async fn dry_run(state: &State, plan: &Plan) -> Result<Changes, PageError> {
+    let (changes, mut request) = (Arc::new(Mutex::new(Changes::default())), plan.request.clone());
+    let recorded = changes.clone();
+    request.options.dry_run = Some(Listing::new(move |action, path| {
+        recorded.lock().unwrap_or_else(PoisonError::into_inner).record(action, path);
+    }));
+    // The dry run stops if the browser leaves the page.
+    let cancel = CancellationToken::new();
+    let _stop = cancel.clone().drop_guard();
+    let outcome = state.catalog.restore(request, Arc::default(), cancel).await?;
+    let changes = std::mem::take(&mut *changes.lock().unwrap_or_else(PoisonError::into_inner));
+    let skipped = outcome.skipped_data_dirs.iter();
+    let skipped = skipped.map(|path| format!("{}: the data directory in use is never overwritten", safe_path(path)));
+    Ok(Changes { warnings: skipped.chain(jobs::problems(&outcome.problems)).collect(), ..changes })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn replacing(paths: &[&str]) -> Changes {
+        let mut changes = Changes::default();
+        paths.iter().for_each(|path| changes.record(RestoreAction::Replaced, Path::new(path)));
+        changes
+    }
+
+    #[test]
+    fn the_digest_depends_only_on_the_set_of_overwritten_paths() {
+        let agreed = replacing(&["/a", "/b"]).digest();
+        for other in [&["/a", "/c"][..], &["/a", "/b", "/c"], &["/a"], &["/a/b"], &[]] {
+            assert_ne!(replacing(other).digest(), agreed, "{other:?}");
+        }
+        let mut same = replacing(&["/b", "/a"]);
+        same.record(RestoreAction::Made, Path::new("/c"));
+        same.record(RestoreAction::Adjusted, Path::new("/d"));
+        assert_eq!(same.digest(), agreed);
+    }
+
+    #[test]
+    fn the_digest_covers_paths_that_the_page_only_counts() {
+        let ending_with = |last: &str| {
+            let mut changes = Changes::default();
+            for number in 0..PATHS_LISTED_MAX {
+                changes.record(RestoreAction::Replaced, Path::new(&number.to_string()));
+            }
+            changes.record(RestoreAction::Replaced, Path::new(last));
+            assert_eq!(changes.unlisted(), 1);
+            changes.digest()
+        };
+        assert_ne!(ending_with("/a"), ending_with("/b"));
+    }
+}

@@ -1,0 +1,72 @@
+//! The texts that describe entries, paths and snapshots on several pages.
+
+use std::path::Path;
+
+use actors::snapshots::ListedSnapshot;
+use node_host::{human, text::safe_path};
+use protocol::{
+    format::tree::{Entry, What},
+    ids::SnapshotId,
+};
+
+use super::address::{Address, stored_path};
+
+/// An entry in a list.
+pub(super) struct Row {
+    pub(super) name: String,
+    /// The link to its page, after `/restore`.
+    pub(super) href: String,
+    /// The id of a symbol in `restore/layout.html`.
+    pub(super) icon: &'static str,
+    pub(super) is_folder: bool,
+    /// The size of a file, or else the kind of entry.
+    pub(super) size: String,
+    pub(super) modified: String,
+}
+
+impl Row {
+    pub(super) fn new(snapshot: &SnapshotId, path: &Path, entry: &Entry) -> Self {
+        let (icon, size) = match &entry.what {
+            What::File { len, .. } => ("file", human::bytes(*len)),
+            What::Directory { .. } => ("folder", "Folder".into()),
+            What::Symlink { .. } => ("link", "Link".into()),
+            What::Fifo => ("file", "Pipe".into()),
+            What::Socket => ("file", "Socket".into()),
+            What::CharDevice { .. } | What::BlockDevice { .. } => ("file", "Device".into()),
+            What::Other => ("file", "Unknown".into()),
+        };
+        let (is_folder, query) = (is_folder(entry), Address::new(snapshot, path).query());
+        let href = format!("{}?{query}", if is_folder { "" } else { "/file" });
+        Self { name: name(path), href, icon, is_folder, size, modified: human::file_time(entry.attributes.mtime) }
+    }
+}
+
+pub(super) fn is_folder(entry: &Entry) -> bool {
+    matches!(entry.what, What::Directory { .. })
+}
+
+/// The last component of a path, with invisible characters and invalid UTF-8 written as escapes.
+pub(super) fn name(path: &Path) -> String {
+    path.file_name().map_or_else(|| "All files".into(), safe_path)
+}
+
+/// The name and the query of each folder above `path`, starting at the root.
+pub(super) fn crumbs(snapshot: &SnapshotId, path: &Path) -> Vec<(String, String)> {
+    let crumb = |folder: &Path| (name(folder), Address::new(snapshot, folder).query());
+    let mut crumbs: Vec<_> = path.ancestors().skip(1).map(crumb).collect();
+    crumbs.reverse();
+    crumbs
+}
+
+/// The paths that a snapshot backed up, unless its manifest is unreadable.
+pub(super) fn sources(listed: &ListedSnapshot) -> Vec<&Path> {
+    listed.contents.iter().flat_map(|contents| &contents.manifest.paths).map(|path| stored_path(&path.0)).collect()
+}
+
+/// A warning for a snapshot that may not hold the files that its time suggests.
+pub(super) fn caveat(listed: &ListedSnapshot) -> Option<&'static str> {
+    if !listed.record.commit.complete {
+        return Some("This snapshot is partial. It has only the files that an unfinished backup had reached.");
+    }
+    (!listed.is_own).then_some("Another machine with this machine's keys made this snapshot.")
+}

@@ -1,0 +1,106 @@
+//! The page of a file: its versions, and a preview of the chosen one.
+
+use actors::snapshots::{self, Findings};
+use askama::Template;
+use axum::{
+    extract::Query,
+    response::{IntoResponse as _, Redirect, Response},
+};
+use node_host::{human, text::safe_path};
+use protocol::{format::tree::What, ids::SnapshotId};
+use repo::{CancellationToken, Version};
+
+use super::{
+    Frame, Shared,
+    address::{self, Address},
+    display::{self, Row},
+    preview::Preview,
+    search,
+};
+use crate::{
+    command::CommandLine,
+    error::PageError,
+    page::{Page, render},
+};
+
+#[derive(Template)]
+#[template(path = "restore/file.html")]
+struct FilePage {
+    page: Page,
+    frame: Frame,
+    name: String,
+    crumbs: Vec<(String, String)>,
+    address: Address,
+    /// The chosen version.
+    row: Row,
+    backed_up: String,
+    caveat: Option<&'static str>,
+    is_regular_file: bool,
+    preview: Preview,
+    versions: Vec<VersionRow>,
+    unreadable: Option<String>,
+    /// The equivalent of each action, after its label.
+    commands: Vec<(&'static str, CommandLine)>,
+}
+
+struct VersionRow {
+    row: Row,
+    /// The number of snapshots that have this version.
+    snapshots: String,
+    is_selected: bool,
+}
+
+pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Address>) -> Result<Response, PageError> {
+    let (path, never) = (address.path()?, CancellationToken::new());
+    state.snapshots().await?;
+    let found = snapshots::versions(&state.catalog, &path, &never).await?;
+    let address = match address.snapshot.is_empty() {
+        false => address,
+        true => match newest_source(&found) {
+            Some(id) => Address::new(&id, &path),
+            None => return Err(PageError::not_found(format!("{} is not in any snapshot", safe_path(&path)))),
+        },
+    };
+    let (listed, item) = (state.snapshot(&address).await?, state.item(&address).await?);
+    if display::is_folder(&item.entry) {
+        return Ok(Redirect::to(&format!("{}/restore?{}", page.base, address.query())).into_response());
+    }
+    let preview = Preview::of(&state, &item).await;
+    let (id, is_regular_file) = (item.snapshot.id, matches!(item.entry.what, What::File { .. }));
+    let mut commands = vec![("List versions", page.client_command("versions").arg(&path))];
+    if is_regular_file {
+        let dump = page.client_command("dump").arg(address::argument(&id, &path));
+        commands.push(("Download", dump.option("--target", path.file_name().unwrap_or_default())));
+    }
+    render(&FilePage {
+        frame: state.frame(),
+        name: display::name(&path),
+        crumbs: display::crumbs(&id, &path),
+        address: Address::new(&id, &path),
+        row: Row::new(&id, &path, &item.entry),
+        backed_up: format!("{} from {}", id.short(), human::time(item.snapshot.taken_at())),
+        caveat: display::caveat(&listed),
+        is_regular_file,
+        preview,
+        versions: versions(&found, &id),
+        unreadable: search::unreadable(&found),
+        commands,
+        page,
+    })
+}
+
+fn newest_source(found: &Findings) -> Option<SnapshotId> {
+    Some(found.source_of(found.paths.first()?.versions.first()?)?.record.id)
+}
+
+fn versions(found: &Findings, selected: &SnapshotId) -> Vec<VersionRow> {
+    let Some(path) = found.paths.first() else { return Vec::new() };
+    let describe = |version: &Version| {
+        Some(VersionRow {
+            row: Row::new(&found.source_of(version)?.record.id, &path.path, &version.entry),
+            snapshots: human::counted(version.snapshots.count() as u64, "snapshot"),
+            is_selected: found.snapshots_of(version).any(|listed| listed.record.id == *selected),
+        })
+    };
+    path.versions.iter().filter_map(describe).collect()
+}

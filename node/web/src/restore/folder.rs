@@ -1,0 +1,210 @@
+//! The page of a folder in one snapshot, which is also the first Restore page.
+
+use std::path::{Path, PathBuf};
+
+use actors::snapshots::ListedSnapshot;
+use askama::Template;
+use axum::{
+    extract::Query,
+    response::{IntoResponse as _, Redirect, Response},
+};
+use node_formats::archive::Format;
+use node_host::{human, text::safe_path};
+use protocol::{
+    codec::blob::Blob,
+    format::tree::{Directory, What},
+    ids::SnapshotId,
+};
+use repo::{Kind, RepoError, View};
+
+use super::{
+    Frame, Shared,
+    address::{self, Address, stored_path},
+    display::{self, Row},
+    download,
+};
+use crate::{
+    command::CommandLine,
+    error::PageError,
+    page::{Page, render},
+};
+
+/// The entries on one page. Most folders fit, and a browser lays this many out without a noticeable delay.
+const ROWS_MAX: usize = 300;
+/// The newest snapshots that the menu offers. Search and the versions of a file cover all of them.
+const CHOICES_MAX: usize = 1000;
+
+#[derive(Template)]
+#[template(path = "restore/folder.html")]
+struct FolderPage {
+    page: Page,
+    frame: Frame,
+    name: String,
+    crumbs: Vec<(String, String)>,
+    address: Address,
+    choices: Vec<Choice>,
+    caveat: Option<&'static str>,
+    contents: Contents,
+    /// The equivalent of each action, after its label.
+    commands: Vec<(&'static str, CommandLine)>,
+}
+
+#[derive(Template)]
+#[template(path = "restore/no_snapshots.html")]
+struct NoSnapshotsPage {
+    page: Page,
+    frame: Frame,
+    command: CommandLine,
+}
+
+/// An item of the snapshot menu.
+struct Choice {
+    id: String,
+    label: String,
+    is_selected: bool,
+}
+
+/// One page of a folder's entries.
+#[derive(Default)]
+struct Contents {
+    rows: Vec<Row>,
+    /// The query of the next page.
+    next: Option<String>,
+    /// The text in the field that jumps to a name, if the folder has several pages.
+    position: Option<String>,
+    /// The reason why some entries are missing.
+    damage: Option<String>,
+    /// The reason why the folder cannot be shown at all.
+    error: Option<PageError>,
+}
+
+pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Address>) -> Result<Response, PageError> {
+    let listed = if address.snapshot.is_empty() {
+        let listing = state.snapshots().await?;
+        let Some(listed) = state.catalog.latest().or_else(|| listing.last().cloned()) else {
+            return render(&NoSnapshotsPage { command: page.client_command("backup"), page, frame: state.frame() });
+        };
+        listed
+    } else {
+        state.snapshot(&address).await?
+    };
+    let path = if address.path.is_empty() { common_ancestor(&display::sources(&listed)) } else { address.path()? };
+    let (id, view) = (listed.record.id, state.catalog.view(&listed.record).await?);
+    let entry = match &listed.contents {
+        Ok(snapshot) => view.lookup(snapshot, &path).await,
+        Err(error) => Err(error.clone()),
+    };
+    let here = Address::new(&id, &path);
+    let contents = match entry.map(|entry| entry.what) {
+        Ok(What::Directory { content }) => list(&view, content, &id, &path, &address.from).await?,
+        Ok(_) => return Ok(Redirect::to(&format!("{}/restore/file?{}", page.base, here.query())).into_response()),
+        // The snapshot menu stays on the page, because another snapshot may have the folder.
+        Err(error) if matches!(error.kind, Kind::NotFound | Kind::Corrupt) => {
+            Contents { error: Some(error.into()), ..Contents::default() }
+        }
+        Err(error) => return Err(error.into()),
+    };
+    let dump = page.client_command("dump").arg(address::argument(&id, &path));
+    let archive = |format| dump.clone().option("--target", download::file_name(&path, Some(format)));
+    let commands = vec![
+        ("List", page.client_command("ls").arg(id.short()).arg(&path)),
+        ("Download zip", archive(Format::Zip)),
+        ("Download tar", archive(Format::Tar)),
+    ];
+    render(&FolderPage {
+        frame: state.frame(),
+        name: display::name(&path),
+        crumbs: display::crumbs(&id, &path),
+        address: here,
+        choices: choices(&state.catalog.snapshots(), &listed),
+        caveat: display::caveat(&listed),
+        contents,
+        commands,
+        page,
+    })
+}
+
+/// Lists one page of a folder, starting at the name `from`.
+async fn list(
+    view: &View,
+    directory: Directory,
+    snapshot: &SnapshotId,
+    path: &Path,
+    from: &str,
+) -> Result<Contents, RepoError> {
+    let mut listed = view.list(directory, just_before(address::decode(from)), ROWS_MAX + 1).await?;
+    let following = if listed.entries.len() > ROWS_MAX { listed.entries.pop() } else { None };
+    let next = following.map(|entry| Address { from: address::encode(&entry.name.0), ..Address::new(snapshot, path) });
+    let is_paged = next.is_some() || !from.is_empty();
+    let rows = listed.entries.iter().map(|entry| Row::new(snapshot, &path.join(stored_path(&entry.name.0)), entry));
+    let mut rows: Vec<Row> = rows.collect();
+    // Pages have to follow the stored order, which is by bytes.
+    if !is_paged {
+        rows.sort_by_cached_key(|row| (!row.is_folder, row.name.to_lowercase()));
+    }
+    Ok(Contents {
+        rows,
+        next: next.map(|next| next.query()),
+        position: is_paged.then(|| from.to_owned()),
+        damage: listed.damage.map(|error| error.told()),
+        error: None,
+    })
+}
+
+/// The greatest possible name that sorts before `name`, or `None` if the name is empty.
+fn just_before(mut name: Vec<u8>) -> Option<Blob> {
+    /// Longer than the names of any file system.
+    const PADDING_BYTES: usize = 1024;
+    if let Some(last) = name.pop()?.checked_sub(1) {
+        name.push(last);
+        name.resize(name.len() + PADDING_BYTES, u8::MAX);
+    }
+    Some(Blob(name))
+}
+
+/// The deepest path that contains all sources. Browsing starts there.
+fn common_ancestor(sources: &[&Path]) -> PathBuf {
+    let mut ancestors = sources.iter().take(1).flat_map(|first| first.ancestors());
+    ancestors.find(|path| sources.iter().all(|source| source.starts_with(path))).unwrap_or(Path::new("/")).into()
+}
+
+/// The snapshot menu, newest first. Snapshots of other sources say which those are.
+fn choices(listing: &[ListedSnapshot], selected: &ListedSnapshot) -> Vec<Choice> {
+    let is_selected = |listed: &ListedSnapshot| listed.record.id == selected.record.id;
+    let offered = listing.iter().rev().enumerate().filter(|(age, listed)| *age < CHOICES_MAX || is_selected(listed));
+    let choice = |(age, listed): (usize, &ListedSnapshot)| {
+        let mut parts = vec![human::time(listed.record.taken_at())];
+        let has_other_sources = listed.record.commit.lineage != selected.record.commit.lineage;
+        let marks = [
+            (age == 0, "newest"),
+            (!listed.record.commit.complete, "partial"),
+            (!listed.is_own, "another machine"),
+            (listed.contents.is_err(), "unreadable"),
+        ];
+        parts.extend(marks.iter().filter(|(applies, _)| *applies).map(|(_, mark)| (*mark).to_owned()));
+        parts.extend(has_other_sources.then(|| safe_path(&common_ancestor(&display::sources(listed)))));
+        Choice { id: listed.record.id.to_string(), label: parts.join(" · "), is_selected: is_selected(listed) }
+    };
+    offered.map(choice).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_starts_with_the_name_that_was_asked_for() {
+        let after = just_before(b"photo".to_vec()).unwrap().0;
+        assert!(after.as_slice() < b"photo".as_slice() && after.as_slice() > b"photn\xff\xff.jpg".as_slice());
+        assert_eq!(just_before(Vec::new()), None);
+    }
+
+    #[test]
+    fn browsing_starts_at_the_folder_that_holds_all_sources() {
+        let start = |sources: &[&str]| common_ancestor(&sources.iter().map(Path::new).collect::<Vec<_>>());
+        assert_eq!(start(&["/home/ann"]), Path::new("/home/ann"));
+        assert_eq!(start(&["/home/ann", "/home/anna/x"]), Path::new("/home"));
+        assert_eq!(start(&["/etc", "/home"]), Path::new("/"));
+        assert_eq!(start(&[]), Path::new("/"));
+    }
+}

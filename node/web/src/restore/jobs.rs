@@ -1,0 +1,276 @@
+//! Restores that run in the background, and the page that follows one with server-sent events.
+
+use std::{
+    collections::VecDeque,
+    convert::Infallible,
+    path::PathBuf,
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    time::Duration,
+};
+
+use actors::{client::RestoreRequest, tasks::Tasks};
+use askama::Template;
+use axum::{
+    Form,
+    extract::Path,
+    http::StatusCode,
+    response::{
+        IntoResponse as _, Redirect, Response,
+        sse::{Event, Sse},
+    },
+};
+use futures_util::stream;
+use node_host::{
+    human,
+    text::{safe, safe_path},
+};
+use node_session::restore::summary;
+use protocol::format::tree::What;
+use repo::{CancellationToken, Kind, Problems, Progress, RepoError, RestoreOutcome, Walk};
+use serde::Serialize;
+
+use super::{Frame, Item, Shared, State, address::Address, confirm, display::Row, plan::Plan};
+use crate::{
+    command::CommandLine,
+    error::PageError,
+    page::{Page, render},
+};
+
+/// The number of restores whose pages are kept. The oldest makes room for a new one.
+const JOBS_KEPT_MAX: usize = 32;
+/// The failed paths that a page names. The rest are counted.
+const PROBLEMS_LISTED_MAX: usize = 50;
+/// The time between two progress events.
+const EVENT_INTERVAL: Duration = Duration::from_millis(250);
+/// The time that a cancelled restore gets to stop before the program exits.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The recent restores. One runs at a time, so two never write to the same files.
+#[derive(Default)]
+pub(super) struct Jobs {
+    recent: Mutex<VecDeque<Arc<Job>>>,
+    tasks: Tasks,
+}
+
+struct Job {
+    number: u64,
+    row: Row,
+    destination: PathBuf,
+    command: CommandLine,
+    progress: Arc<Progress>,
+    /// Set once the size of the restored files has been added up.
+    bytes_total: OnceLock<u64>,
+    cancel: CancellationToken,
+    report: OnceLock<Report>,
+    /// Cancelled once `report` is set.
+    ended: CancellationToken,
+}
+
+/// The result of a restore.
+struct Report {
+    /// A tone of the stylesheet.
+    tone: &'static str,
+    title: &'static str,
+    paragraphs: Vec<String>,
+    problems: Vec<String>,
+}
+
+/// The progress of a restore, which is also the data of an event.
+#[derive(Serialize)]
+struct Status {
+    text: String,
+    /// Unknown while the total size is.
+    percent: Option<u64>,
+    has_ended: bool,
+}
+
+#[derive(Template)]
+#[template(path = "restore/job.html")]
+struct JobPage<'a> {
+    page: Page,
+    frame: Frame,
+    job: &'a Job,
+    destination: String,
+    status: Status,
+    report: Option<&'a Report>,
+}
+
+impl Jobs {
+    fn recent(&self) -> MutexGuard<'_, VecDeque<Arc<Job>>> {
+        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The number of the restore that is running.
+    pub(super) fn running(&self) -> Option<u64> {
+        self.recent().back().filter(|job| !job.ended.is_cancelled()).map(|job| job.number)
+    }
+
+    fn get(&self, number: u64) -> Result<Arc<Job>, PageError> {
+        let job = self.recent().iter().find(|job| job.number == number).cloned();
+        job.ok_or_else(|| PageError::not_found("there is no record of this restore"))
+    }
+
+    fn add(&self, item: &Item, plan: &Plan) -> Result<Arc<Job>, PageError> {
+        let mut recent = self.recent();
+        if recent.back().is_some_and(|job| !job.ended.is_cancelled()) {
+            return Err(PageError::new(StatusCode::CONFLICT, "Another restore is running", "Nothing was started.")
+                .hint("Wait for the other restore to finish, or cancel it on the Restore page."));
+        }
+        let job = Arc::new(Job {
+            number: recent.back().map_or(1, |job| job.number + 1),
+            row: Row::new(&item.snapshot.id, &item.path, &item.entry),
+            destination: plan.destination.clone(),
+            command: plan.command.clone(),
+            progress: Arc::default(),
+            bytes_total: OnceLock::new(),
+            cancel: CancellationToken::new(),
+            report: OnceLock::new(),
+            ended: CancellationToken::new(),
+        });
+        if recent.len() == JOBS_KEPT_MAX {
+            recent.pop_front();
+        }
+        recent.push_back(job.clone());
+        Ok(job)
+    }
+
+    /// Cancels a running restore, and says so in the terminal, because its page can no longer tell.
+    pub(super) async fn stop(&self) {
+        let running = self.recent().back().filter(|job| !job.ended.is_cancelled()).cloned();
+        if let Some(job) = running {
+            job.cancel.cancel();
+            tracing::warn!("the restore to {} was stopped before it had finished", safe_path(&job.destination));
+            let _ = tokio::time::timeout(STOP_TIMEOUT, job.ended.cancelled()).await;
+        }
+        self.tasks.abort_all();
+    }
+}
+
+impl Job {
+    fn status(&self) -> Status {
+        let (done, total) = (self.progress.bytes.get(), self.bytes_total.get().copied());
+        let of_total = total.map(|total| format!(" of {}", human::bytes(total))).unwrap_or_default();
+        let text = match self.progress.waiting() {
+            _ if self.cancel.is_cancelled() => "Stopping…".into(),
+            Some(reason) => format!("Waiting: {}", safe(&reason)),
+            None => format!("{}, {}{of_total}", human::counted(self.progress.files.get(), "file"), human::bytes(done)),
+        };
+        let percent = total.and_then(|total| done.min(total).saturating_mul(100).checked_div(total));
+        Status { text, percent, has_ended: self.ended.is_cancelled() }
+    }
+}
+
+pub(super) async fn start(state: Shared, page: Page, Form(address): Form<Address>) -> Result<Response, PageError> {
+    let item = state.item(&address).await?;
+    let plan = Plan::new(&state, &page, &item, address.in_place).await?;
+    if address.in_place
+        && let Some(preview) = confirm::preview_if_changed(&state, &page, &item, &plan, &address.replaced).await?
+    {
+        return Ok(preview);
+    }
+    let job = state.jobs.add(&item, &plan)?;
+    let location = format!("{}/restore/jobs/{}", page.base, job.number);
+    state.jobs.tasks.spawn(measure(item, job.clone()));
+    state.jobs.tasks.spawn(run(state.0.clone(), plan.request, job));
+    Ok(Redirect::to(&location).into_response())
+}
+
+async fn run(state: Arc<State>, request: RestoreRequest, job: Arc<Job>) {
+    let started = state.env.clock.monotonic();
+    let done = Box::pin(state.catalog.restore(request, job.progress.clone(), job.cancel.clone())).await;
+    let seconds = (state.env.clock.monotonic() - started).as_secs_f64();
+    let mut report = done.map_or_else(Report::of_error, |outcome| Report::of_outcome(&outcome, seconds));
+    report.paragraphs.extend(job.progress.warnings());
+    let _ = job.report.set(report);
+    job.ended.cancel();
+}
+
+/// Adds up the size of the restored files, for the progress bar. The restore itself reports any errors.
+async fn measure(item: Item, job: Arc<Job>) {
+    let mut total = 0_u64;
+    match item.entry.what {
+        What::File { len, .. } => total = len,
+        What::Directory { content } => {
+            let mut walk = Walk::new(item.path, content);
+            while !job.ended.is_cancelled() {
+                match walk.next(&item.view.trees).await {
+                    Ok(Some(repo::Event::Other(_, entry))) => {
+                        total = total.saturating_add(if let What::File { len, .. } = entry.what { len } else { 0 });
+                    }
+                    // Cached trees are read without waiting.
+                    Ok(Some(_)) => tokio::task::yield_now().await,
+                    Ok(None) => break,
+                    Err(_) => return,
+                }
+            }
+        }
+        _ => {}
+    }
+    let _ = job.bytes_total.set(total);
+}
+
+pub(super) async fn show(state: Shared, page: Page, Path(number): Path<u64>) -> Result<Response, PageError> {
+    let job = state.jobs.get(number)?;
+    let mut frame = state.frame();
+    frame.running.take_if(|running| *running == number);
+    let destination = safe_path(&job.destination);
+    render(&JobPage { page, frame, job: &job, destination, status: job.status(), report: job.report.get() })
+}
+
+/// Sends the status of a restore until it has ended.
+pub(super) async fn events(state: Shared, Path(number): Path<u64>) -> Result<Response, PageError> {
+    let statuses = stream::unfold(Some(state.jobs.get(number)?), |job| async move {
+        let job: Arc<Job> = job?;
+        let _ = tokio::time::timeout(EVENT_INTERVAL, job.ended.cancelled()).await;
+        let status = job.status();
+        let event = Event::default().data(serde_json::json!(status).to_string());
+        Some((Ok::<_, Infallible>(event), (!status.has_ended).then_some(job)))
+    });
+    Ok(Sse::new(statuses).into_response())
+}
+
+pub(super) async fn cancel(state: Shared, page: Page, Path(number): Path<u64>) -> Result<Response, PageError> {
+    state.jobs.get(number)?.cancel.cancel();
+    Ok(Redirect::to(&format!("{}/restore/jobs/{number}", page.base)).into_response())
+}
+
+impl Report {
+    fn of_outcome(outcome: &RestoreOutcome, seconds: f64) -> Self {
+        let is_whole = outcome.problems.count == 0 && outcome.skipped_data_dirs.is_empty();
+        let (tone, title) = match (is_whole, outcome.is_empty()) {
+            (true, _) => ("good", "The restore is complete"),
+            (false, false) => ("warning", "Some files could not be restored"),
+            (false, true) => ("critical", "No file could be restored completely"),
+        };
+        let mut paragraphs = vec![summary::text(outcome, seconds)];
+        paragraphs.extend(summary::notes(outcome));
+        if outcome.no_room > 0 {
+            paragraphs.push("There was not enough disk space. Free some space, and restore again.".into());
+        }
+        if outcome.never_saved > 0 {
+            let items = human::counted(outcome.never_saved, "item");
+            paragraphs.push(format!("The backup could not read {items}. If a file is missing, try an older snapshot."));
+        }
+        Self { tone, title, paragraphs, problems: problems(&outcome.problems) }
+    }
+
+    fn of_error(error: RepoError) -> Self {
+        if error.kind == Kind::Cancelled {
+            let kept = "The files that were restored until then are kept.";
+            let (title, paragraphs) = ("The restore was cancelled", vec![kept.into()]);
+            return Self { tone: "warning", title, paragraphs, problems: Vec::new() };
+        }
+        let PageError { message, hint, .. } = PageError::from(error);
+        let paragraphs = vec![format!("{message} {hint}")];
+        Self { tone: "critical", title: "The restore failed", paragraphs, problems: Vec::new() }
+    }
+}
+
+/// One line for each of the first paths that failed, and one that counts the rest.
+pub(super) fn problems(problems: &Problems) -> Vec<String> {
+    let listed = problems.named.iter().take(PROBLEMS_LISTED_MAX);
+    let mut lines: Vec<String> = listed.map(|it| format!("{}: {}", safe(&it.path), safe(&it.reason))).collect();
+    let rest = problems.count.saturating_sub(lines.len() as u64);
+    lines.extend((rest > 0).then(|| format!("and {} more", human::count(rest))));
+    lines
+}

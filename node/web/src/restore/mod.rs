@@ -1,0 +1,174 @@
+//! The Restore pages, which search, browse, download and restore this machine's snapshots.
+//!
+//! `folder` and `search` lead to a path, and `file` to one of its versions. `download` sends content to the browser.
+//! `confirm` previews a restore on this machine, and `jobs` runs it. All links name a snapshot and a path in the way
+//! that `address` defines.
+
+mod address;
+mod confirm;
+mod display;
+mod download;
+mod file;
+mod folder;
+mod jobs;
+mod plan;
+mod preview;
+mod search;
+
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use actors::snapshots::{Catalog, ListedSnapshot, Listing};
+use axum::{
+    Router,
+    routing::{get, post},
+};
+use env::Env;
+use node_host::text::safe;
+use node_session::{
+    error::CliError,
+    options::args::DataArgs,
+    real_env::RealEnv,
+    restore::target,
+    session::{ClientSession, reader_env},
+};
+use protocol::{format::tree::Entry, ids::SnapshotId, replicated::SnapshotRecord};
+use repo::{ChunkCache, Kind, View};
+
+use self::{address::Address, jobs::Jobs};
+use super::{error::PageError, server::asset};
+
+/// The time after which a page reports that the orchestrators do not answer. A running restore keeps waiting.
+const ORCHESTRATOR_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The state of the Restore pages.
+pub(super) struct State {
+    /// The client's name.
+    machine: String,
+    catalog: Catalog,
+    chunks: ChunkCache,
+    jobs: Jobs,
+    /// The directories that no restore may write to.
+    data_dirs: Vec<PathBuf>,
+    env: Env,
+    /// `None` after [`State::close`].
+    real: Mutex<Option<RealEnv>>,
+}
+
+type Shared = axum::extract::State<Arc<State>>;
+
+/// An entry of a snapshot, with the view that reads it.
+struct Item {
+    snapshot: SnapshotRecord,
+    path: PathBuf,
+    entry: Entry,
+    view: Arc<View>,
+}
+
+/// The parts of `restore/layout.html`, which all Restore pages show.
+struct Frame {
+    machine: String,
+    /// The text in the search field.
+    pattern: String,
+    /// The number of the restore that is running.
+    running: Option<u64>,
+}
+
+/// The routes of the Restore pages.
+pub(super) fn router(state: Arc<State>) -> Router {
+    let (style, script) = (include_str!("../../assets/restore.css"), include_str!("../../assets/restore.js"));
+    Router::new()
+        .route("/restore", get(folder::show))
+        .route("/restore/search", get(search::show))
+        .route("/restore/file", get(file::show))
+        .route("/restore/picture", get(preview::picture))
+        .route("/restore/download", get(download::file))
+        .route("/restore/download/zip", get(download::zip))
+        .route("/restore/download/tar", get(download::tar))
+        .route("/restore/confirm", get(confirm::show))
+        .route("/restore/jobs", post(jobs::start))
+        .route("/restore/jobs/{number}", get(jobs::show))
+        .route("/restore/jobs/{number}/events", get(jobs::events))
+        .route("/restore/jobs/{number}/cancel", post(jobs::cancel))
+        .route("/restore/style.css", asset("text/css; charset=utf-8", style))
+        .route("/restore/script.js", asset("text/javascript; charset=utf-8", script))
+        .with_state(state)
+}
+
+impl State {
+    /// Opens the client in this data directory. It connects when the first page is requested.
+    pub(super) async fn open(data_dir: &Path) -> Result<Self, CliError> {
+        // Only one process can use the cache on disk. The page stays open for hours, so it leaves that to backups.
+        let (real, client) = ClientSession::of(reader_env(data_dir).await?)?.into_parts();
+        client.link().try_for(ORCHESTRATOR_TIMEOUT);
+        let (env, machine) = (real.env().clone(), safe(&client.enrollment().name).into_owned());
+        Ok(Self {
+            machine,
+            catalog: Catalog::new(Box::new(client), Vec::new(), Default::default(), env.clock.clone()),
+            chunks: ChunkCache::default(),
+            jobs: Jobs::default(),
+            data_dirs: target::data_dirs(&DataArgs { data_dir: Some(data_dir.into()) }),
+            env,
+            real: Mutex::new(Some(real)),
+        })
+    }
+
+    /// Stops a running restore, and closes the client.
+    pub(super) async fn close(&self) {
+        self.jobs.stop().await;
+        if let Err(failure) = self.catalog.close().await {
+            tracing::warn!(%failure, "cannot close the client");
+        }
+        let real = self.real.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some(real) = real {
+            real.close().await;
+        }
+    }
+
+    /// The snapshots that exist now, oldest first. Their manifests are opened again only if the list has changed.
+    async fn snapshots(&self) -> Result<Listing, PageError> {
+        let records = {
+            let reader = self.catalog.reader().await?;
+            reader.snapshots().await?
+        };
+        let listing = self.catalog.snapshots();
+        if is_current(&listing, &records) { Ok(listing) } else { Ok(self.catalog.refresh().await?) }
+    }
+
+    /// The snapshot that an address names.
+    async fn snapshot(&self, address: &Address) -> Result<ListedSnapshot, PageError> {
+        let id: SnapshotId = address.snapshot.parse().map_err(|_| address::malformed())?;
+        if let Some(listed) = self.catalog.get(&id).filter(|listed| listed.contents.is_ok()) {
+            return Ok(listed);
+        }
+        self.snapshots().await?;
+        self.catalog.get(&id).ok_or_else(|| {
+            PageError::not_found(format!("this machine has no snapshot {}", id.short()))
+                .hint("It may have expired. Search for the file to find it in other snapshots.")
+        })
+    }
+
+    /// The entry that an address names.
+    async fn item(&self, address: &Address) -> Result<Item, PageError> {
+        let path = address.path()?;
+        let ListedSnapshot { record, contents, .. } = self.snapshot(address).await?;
+        let (contents, view) = (contents?, self.catalog.view(&record).await?);
+        let entry = view.lookup(&contents, &path).await?;
+        Ok(Item { snapshot: record, path, entry, view })
+    }
+
+    fn frame(&self) -> Frame {
+        Frame { machine: self.machine.clone(), pattern: String::new(), running: self.jobs.running() }
+    }
+}
+
+/// Whether a listing has exactly these snapshots, and no manifest is missing from it because of an outage.
+fn is_current(listing: &[ListedSnapshot], records: &[SnapshotRecord]) -> bool {
+    let ids: BTreeSet<SnapshotId> = records.iter().map(|record| record.id).collect();
+    let was_read = |listed: &ListedSnapshot| !listed.contents.as_ref().is_err_and(|error| error.kind == Kind::Retry);
+    ids.len() == listing.len() && listing.iter().all(|listed| ids.contains(&listed.record.id) && was_read(listed))
+}

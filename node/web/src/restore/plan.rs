@@ -1,0 +1,136 @@
+//! The restore that a page offers, both as a request and as the equivalent `restore` command.
+
+use std::path::{Path, PathBuf};
+
+use actors::client::{JobLimits, RestoreRequest};
+use env::run_blocking;
+use node_host::human;
+use repo::{Overwrite, RestoreOptions, Selection};
+use rustix::{fs::Access, io::Errno};
+
+use super::{Item, State, address, display};
+use crate::{command::CommandLine, error::PageError, page::Page};
+
+/// The most folders of one name that are tried, as `NAME`, `NAME-2` and so on.
+const NAMES_TRIED_MAX: u32 = 1000;
+
+/// A restore of one entry.
+pub(super) struct Plan {
+    pub(super) request: RestoreRequest,
+    /// The path that the entry will have.
+    pub(super) destination: PathBuf,
+    /// The directory of the original, if the new folder is elsewhere because this user cannot write there.
+    pub(super) unwritable: Option<PathBuf>,
+    pub(super) command: CommandLine,
+}
+
+impl Plan {
+    /// Plans a restore over the original, or else into a new folder beside it.
+    pub(super) async fn new(state: &State, page: &Page, item: &Item, in_place: bool) -> Result<Self, PageError> {
+        let (parent, name) = (item.path.parent().unwrap_or(&item.path), item.path.file_name().map(PathBuf::from));
+        let mut options = RestoreOptions { data_dirs: state.data_dirs.clone(), ..RestoreOptions::default() };
+        let is_folder = display::is_folder(&item.entry);
+        let (source, target, destination);
+        let mut unwritable = None;
+        if in_place {
+            // One file is cheap to compare, which finds damage that has left its size and time unchanged.
+            options.overwrite = if is_folder { Overwrite::IfChanged } else { Overwrite::Always };
+            (source, destination) = (item.path.clone(), item.path.clone());
+            target = if is_folder { item.path.clone() } else { parent.to_path_buf() };
+        } else {
+            let time = human::time(item.snapshot.taken_at());
+            let day = time.split(' ').next().unwrap_or_default();
+            let (original, home) = (item.path.clone(), std::env::var_os("HOME").map(PathBuf::from));
+            let search = move || substitute_directory(&original, is_folder, home, may_create_in);
+            let substitute = run_blocking(&*state.env.blocking, search).await;
+            let directory = substitute.as_deref().unwrap_or(parent);
+            let folder = unused_path(state, directory, format!("restored-from-{day}")).await?;
+            destination = name.as_ref().map_or_else(|| folder.clone(), |name| folder.join(name));
+            if substitute.is_some() {
+                // The parent's owner and permissions are not this user's, so the new folder must not get them.
+                unwritable = Some(parent.to_path_buf());
+                source = item.path.clone();
+                target = if is_folder { destination.clone() } else { folder };
+            } else {
+                // The entry is selected from its parent, so the new folder gets the parent's owner and permissions.
+                options.selection = Selection { paths: name.into_iter().collect(), ..Selection::default() };
+                (source, target) = (parent.to_path_buf(), folder);
+            }
+        }
+        let mut command =
+            page.client_command("restore").arg(address::argument(&item.snapshot.id, &source)).arg(&target);
+        for path in &options.selection.paths {
+            command = command.option("--path", path);
+        }
+        if in_place {
+            command = command
+                .option("--overwrite", if options.overwrite == Overwrite::Always { "always" } else { "if-changed" });
+        }
+        let snapshot = item.snapshot.clone();
+        let request = RestoreRequest { snapshot, path: Some(source), target, options, limits: JobLimits::default() };
+        Ok(Self { request, destination, unwritable, command })
+    }
+}
+
+/// Chooses the directory for the new folder if the original's parent is not writable, as `/home` is not for most users.
+///
+/// That is the original itself if it is a writable folder, or else the home directory. `None` leaves it in the parent.
+fn substitute_directory(
+    original: &Path,
+    is_folder: bool,
+    home: Option<PathBuf>,
+    is_writable: impl Fn(&Path) -> bool,
+) -> Option<PathBuf> {
+    if is_writable(original.parent().unwrap_or(original)) {
+        return None;
+    }
+    let candidates = [is_folder.then(|| original.to_path_buf()), home];
+    candidates.into_iter().flatten().find(|path| path.is_absolute() && is_writable(path.as_path()))
+}
+
+/// Whether this user may create a folder in the directory. A restore creates missing directories too.
+fn may_create_in(directory: &Path) -> bool {
+    let mut answers = directory.ancestors().map(|path| rustix::fs::access(path, Access::WRITE_OK | Access::EXEC_OK));
+    answers.find(|answer| *answer != Err(Errno::NOENT)).is_some_and(|answer| answer.is_ok())
+}
+
+/// Finds a name that `parent` does not have. If it is taken before the restore starts, the restore refuses.
+async fn unused_path(state: &State, parent: &Path, name: String) -> Result<PathBuf, PageError> {
+    let (files, parent) = (state.env.files.clone(), parent.to_path_buf());
+    let search = move || {
+        let numbered = (2..=NAMES_TRIED_MAX).map(|number| format!("{name}-{number}"));
+        let names = std::iter::once(name.clone()).chain(numbered);
+        names.map(|name| parent.join(name)).find(|path| files.look(path).is_err())
+    };
+    run_blocking(&*state.env.blocking, search).await.ok_or_else(|| {
+        PageError::invalid("this folder holds too many earlier restores").hint("Remove some of them, and try again.")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_new_folder_moves_only_if_the_parent_is_not_writable() {
+        let is_writable = |path: &Path| path.starts_with("/home/ada") || path.starts_with("/srv/ada");
+        for (original, is_folder, home, expected) in [
+            ("/home/ada/notes", false, "/home/ada", None),
+            ("/home/ada", true, "/home/ada", Some("/home/ada")),
+            ("/srv/ada", true, "/home/ada", Some("/srv/ada")),
+            ("/etc/hosts", false, "/home/ada", Some("/home/ada")),
+            ("/", true, "/home/ada", Some("/home/ada")),
+            ("/etc/hosts", false, "/nonexistent", None),
+        ] {
+            let chosen = substitute_directory(Path::new(original), is_folder, Some(home.into()), is_writable);
+            assert_eq!(chosen.as_deref(), expected.map(Path::new), "{original}");
+        }
+    }
+
+    #[test]
+    fn a_deleted_directory_is_judged_by_its_nearest_ancestor() {
+        let (directory, file) = (tempfile::tempdir().unwrap(), tempfile::NamedTempFile::new().unwrap());
+        assert!(may_create_in(&directory.path().join("deleted/too")));
+        assert!(!may_create_in(&file.path().join("below")));
+    }
+}

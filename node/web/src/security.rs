@@ -1,0 +1,243 @@
+//! The security layer: one-time links, sessions, checks of `Host` and `Origin`, and the response headers.
+//!
+//! A request needs both the session's cookie and a secret path prefix. Browsers send a cookie to every port of a
+//! host, so the cookie is scoped to the prefix: a server of another local user cannot name a path that receives it.
+//! No response reveals the prefix to a caller without a session.
+
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use axum::{
+    extract::{Request, State},
+    http::{HeaderMap, HeaderValue, Method, StatusCode, header},
+    middleware::Next,
+    response::{IntoResponse as _, Redirect, Response},
+};
+use data_encoding::BASE64URL_NOPAD;
+use env::Rng;
+use node_host::OsRandom;
+use tokio::time::Instant;
+
+use super::{
+    error::PageError,
+    page::{Page, Session, Site},
+};
+
+/// An unused link expires, because it stays in terminal scrollback and logs.
+const LINK_LIFETIME: Duration = Duration::from_secs(15 * 60);
+/// The most unused links, and the most sessions. One person needs few; the oldest makes room for a new one.
+const KEPT_MAX: usize = 32;
+const LINK_PREFIX: &str = "/open/";
+const COOKIE: &str = "nuthatch";
+
+const HEADERS: [(&str, &str); 7] = [
+    (
+        "content-security-policy",
+        "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; connect-src 'self'; \
+         form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
+    ),
+    ("x-content-type-options", "nosniff"),
+    ("x-frame-options", "DENY"),
+    // With `no-referrer`, browsers would send `Origin: null` with our own forms.
+    ("referrer-policy", "same-origin"),
+    ("cross-origin-opener-policy", "same-origin"),
+    ("cross-origin-resource-policy", "same-origin"),
+    ("cache-control", "no-store"),
+];
+
+/// Returns 192 random bits, in characters that are safe in URLs and cookies.
+pub(super) fn secret() -> String {
+    let rng: &dyn Rng = &OsRandom;
+    BASE64URL_NOPAD.encode(&rng.array::<24>())
+}
+
+/// Secrets are compared by their hashes, whose equality takes constant time.
+fn digest(secret: &str) -> blake3::Hash {
+    blake3::hash(secret.as_bytes())
+}
+
+/// The links and sessions of one server.
+pub(super) struct Gate {
+    pub(super) site: Arc<Site>,
+    secrets: Mutex<Secrets>,
+}
+
+#[derive(Default)]
+struct Secrets {
+    /// Unused links, with their expiry.
+    links: VecDeque<(blake3::Hash, Instant)>,
+    sessions: VecDeque<(blake3::Hash, Arc<Session>)>,
+}
+
+fn push_bounded<T>(queue: &mut VecDeque<T>, item: T) {
+    if queue.len() == KEPT_MAX {
+        queue.pop_front();
+    }
+    queue.push_back(item);
+}
+
+impl Gate {
+    pub(super) fn new(site: Site) -> Self {
+        Self { site: Arc::new(site), secrets: Mutex::default() }
+    }
+
+    fn secrets(&self) -> MutexGuard<'_, Secrets> {
+        self.secrets.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the path of a new one-time link.
+    pub(super) fn new_link(&self) -> String {
+        let secret = secret();
+        push_bounded(&mut self.secrets().links, (digest(&secret), Instant::now() + LINK_LIFETIME));
+        format!("{LINK_PREFIX}{secret}")
+    }
+
+    /// Invalidates all links and sessions.
+    pub(super) fn close(&self) {
+        *self.secrets() = Secrets::default();
+    }
+
+    /// Uses up a link, and returns the cookie value of a new session.
+    fn redeem(&self, link: &str) -> Option<String> {
+        let (mut secrets, wanted) = (self.secrets(), digest(link));
+        let index = secrets.links.iter().position(|(link, expiry)| *link == wanted && Instant::now() < *expiry)?;
+        secrets.links.remove(index);
+        let cookie = secret();
+        push_bounded(&mut secrets.sessions, (digest(&cookie), Arc::default()));
+        Some(cookie)
+    }
+
+    /// Returns the session of a request that has both the prefix and a valid cookie.
+    fn session(&self, path: &str, headers: &HeaderMap) -> Option<Arc<Session>> {
+        if digest(path.get(..self.site.base.len())?) != digest(&self.site.base) {
+            return None;
+        }
+        // Servers on other ports can set cookies of the same name, so each is tried.
+        let pairs = headers.get_all(header::COOKIE).iter().flat_map(|it| it.as_bytes().split(|byte| *byte == b';'));
+        let values = pairs.filter_map(|pair| str::from_utf8(pair).ok()?.trim().strip_prefix(COOKIE)?.strip_prefix('='));
+        let offered: Vec<blake3::Hash> = values.map(digest).collect();
+        self.secrets().sessions.iter().find(|(cookie, _)| offered.contains(cookie)).map(|(_, it)| it.clone())
+    }
+
+    /// Answers a one-time link.
+    fn open(&self, link: &str) -> Result<Response, PageError> {
+        let cookie = self.redeem(link).ok_or_else(|| signed_out("This link has been used or has expired"))?;
+        let base = &self.site.base;
+        // `Strict` would withhold the cookie if the link was clicked in a web terminal. `check_source` is stricter.
+        let cookie = format!("{COOKIE}={cookie}; Path={base}/; HttpOnly; SameSite=Lax");
+        Ok(([(header::SET_COOKIE, cookie)], Redirect::to(&format!("{base}/"))).into_response())
+    }
+}
+
+fn signed_out(title: &'static str) -> PageError {
+    PageError::new(StatusCode::UNAUTHORIZED, title, "Each link opens one session, in one browser.")
+        .hint("Press Enter in the terminal where `nuthatch web` runs, and open the new link.")
+}
+
+/// Refuses DNS rebinding and requests that another origin started.
+///
+/// The port in `Host` is not checked, because an SSH tunnel may change it.
+fn check_source(method: &Method, headers: &HeaderMap) -> Result<(), PageError> {
+    let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
+    let refuse = |message: &str| Err(PageError::new(StatusCode::FORBIDDEN, "The request was refused", message));
+    let host = text("host").unwrap_or_default();
+    let name = host.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok()).map_or(host, |(name, _)| name);
+    if !matches!(name, "127.0.0.1" | "localhost" | "[::1]") {
+        return refuse("This page is served only under the names 127.0.0.1 and localhost.");
+    }
+    let only_reads = matches!(*method, Method::GET | Method::HEAD);
+    let has_own_origin = text("origin").map_or(only_reads, |origin| origin.strip_prefix("http://") == Some(host));
+    // Images, scripts and frames are requested without `Origin`. Other sites may only link to a page.
+    let has_own_site = matches!(text("sec-fetch-site"), None | Some("same-origin" | "none"))
+        || (only_reads && text("sec-fetch-dest") == Some("document"));
+    if has_own_origin && has_own_site { Ok(()) } else { refuse("The request came from another web site.") }
+}
+
+/// The middleware around every route.
+pub(super) async fn guard(State(gate): State<Arc<Gate>>, request: Request, next: Next) -> Response {
+    let mut response = match admit(&gate, request, next).await {
+        Ok(response) => response,
+        Err(error) => error.render_signed_out(),
+    };
+    for (name, value) in HEADERS {
+        // Appending keeps a handler's own content policy, and the browser enforces both.
+        response.headers_mut().append(name, HeaderValue::from_static(value));
+    }
+    response
+}
+
+async fn admit(gate: &Gate, mut request: Request, next: Next) -> Result<Response, PageError> {
+    check_source(request.method(), request.headers())?;
+    let path = request.uri().path().to_owned();
+    if path.starts_with("/assets/") {
+        return Ok(next.run(request).await);
+    }
+    if let Some(link) = path.strip_prefix(LINK_PREFIX).filter(|_| request.method() == Method::GET) {
+        return gate.open(link);
+    }
+    let session = gate.session(&path, request.headers()).ok_or_else(|| signed_out("You need a link to sign in"))?;
+    // A page that updates itself in the background must not use up the notice that the next page shows.
+    let session = if request.headers().contains_key("x-background") { Arc::default() } else { session };
+    let page = Page::new(gate.site.clone(), session, &path);
+    request.extensions_mut().insert(page.clone());
+    let mut response = next.run(request).await;
+    Ok(match response.extensions_mut().remove::<PageError>() {
+        Some(error) => error.render(page),
+        None => response,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn gate() -> Gate {
+        Gate::new(Site { base: "/prefix".into(), cluster: None, has_restore: true, home: None, data_dir: None })
+    }
+
+    fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
+        pairs.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_link_works_once_and_expires() {
+        let gate = gate();
+        let [first, second] = [(); 2].map(|()| gate.new_link().replace(LINK_PREFIX, ""));
+        assert!(gate.redeem(&first).is_some());
+        assert!(gate.redeem(&first).is_none());
+        tokio::time::advance(LINK_LIFETIME).await;
+        assert!(gate.redeem(&second).is_none());
+    }
+
+    #[tokio::test]
+    async fn a_session_needs_the_prefix_and_the_cookie() {
+        let gate = gate();
+        let cookie = gate.redeem(&gate.new_link().replace(LINK_PREFIX, "")).unwrap();
+        let valid = headers(&[("cookie", &format!("nuthatch=other; name=caf\u{e9}; nuthatch={cookie}"))]);
+        assert!(gate.session("/prefix/fleet", &valid).is_some());
+        assert!(gate.session("/other/fleet", &valid).is_none());
+        assert!(gate.session("/prefix/fleet", &headers(&[("cookie", "nuthatch=other")])).is_none());
+        gate.close();
+        assert!(gate.session("/prefix/fleet", &valid).is_none());
+    }
+
+    #[test]
+    fn only_loopback_names_and_the_own_origin_pass() {
+        let passes = |method, pairs: &[(&'static str, &str)]| check_source(&method, &headers(pairs)).is_ok();
+        for host in ["127.0.0.1:8600", "localhost:9000", "[::1]:1", "[::1]", "localhost"] {
+            assert!(passes(Method::POST, &[("host", host), ("origin", &format!("http://{host}"))]), "{host}");
+        }
+        for host in ["example.test:8600", "127.0.0.1.example.test", "localhost:80@example.test", ""] {
+            assert!(!passes(Method::GET, &[("host", host)]), "{host}");
+        }
+        let host = ("host", "127.0.0.1:8600");
+        assert!(!passes(Method::POST, &[host]));
+        assert!(!passes(Method::POST, &[host, ("origin", "null")]));
+        assert!(!passes(Method::GET, &[host, ("origin", "http://127.0.0.1:8601")]));
+        assert!(!passes(Method::GET, &[host, ("sec-fetch-site", "same-site"), ("sec-fetch-dest", "image")]));
+        assert!(passes(Method::GET, &[host, ("sec-fetch-site", "cross-site"), ("sec-fetch-dest", "document")]));
+    }
+}

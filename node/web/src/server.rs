@@ -1,0 +1,142 @@
+//! The HTTP server: opens the directories, assembles the routes and listens on loopback.
+
+use std::{
+    net::Ipv4Addr,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use actors::tasks::Tasks;
+use axum::{
+    Router,
+    http::header,
+    middleware,
+    response::Redirect,
+    routing::{MethodRouter, get},
+};
+use node_session::{error::CliError, home, options::args::DataArgs};
+use tokio::net::TcpListener;
+
+use super::{
+    error::PageError,
+    fleet::{self, Fleet},
+    page::{Page, Site},
+    restore,
+    security::{self, Gate},
+};
+
+/// The directories that a server shows, and its port.
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// The operator's directory, for the fleet pages.
+    pub home: Option<PathBuf>,
+    /// A client's data directory, for the restore pages.
+    pub data_dir: Option<PathBuf>,
+    /// The port on 127.0.0.1, or 0 for any free port.
+    pub port: u16,
+}
+
+/// A running server.
+pub struct Server {
+    gate: Arc<Gate>,
+    port: u16,
+    fleet: Option<Arc<Fleet>>,
+    restore: Option<Arc<restore::State>>,
+    tasks: Tasks,
+}
+
+impl Server {
+    /// Opens the directories, which may ask for a passphrase, and starts to serve.
+    pub async fn start(options: Options) -> Result<Self, CliError> {
+        let refuse = |error: std::io::Error| {
+            CliError::invalid(format!("cannot listen on 127.0.0.1:{}: {error}", options.port))
+                .hint("Choose another port with --port, or leave it out to get a free one.")
+        };
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, options.port)).await.map_err(refuse)?;
+        let port = listener.local_addr().map_err(refuse)?.port();
+
+        let (mut pages, mut fleet, mut restore) = (Router::new(), None, None);
+        if let Some(home) = &options.home {
+            let state = Arc::new(Fleet::open(home).await?);
+            pages = pages.merge(fleet::router(state.clone()));
+            fleet = Some(state);
+        }
+        if let Some(data_dir) = &options.data_dir {
+            let state = Arc::new(restore::State::open(data_dir).await?);
+            pages = pages.merge(restore::router(state.clone()));
+            restore = Some(state);
+        }
+        let site = Site {
+            base: format!("/{}", security::secret()),
+            cluster: fleet.as_ref().map(|fleet| fleet.cluster_name.clone()),
+            has_restore: restore.is_some(),
+            home: unless_default(options.home.as_deref(), "NUTHATCH_HOME", home::default_path()),
+            data_dir: unless_default(
+                options.data_dir.as_deref(),
+                "NUTHATCH_DATA_DIR",
+                DataArgs { data_dir: None }.path().ok(),
+            ),
+        };
+        let gate = Arc::new(Gate::new(site));
+        let app = application(gate.clone(), pages);
+        let tasks = Tasks::new();
+        tasks.spawn(async move {
+            // axum retries failed accepts, so this does not return.
+            let _ = axum::serve(listener, app).await;
+        });
+        Ok(Self { gate, port, fleet, restore, tasks })
+    }
+
+    /// Creates a one-time link.
+    pub fn link(&self) -> String {
+        format!("http://127.0.0.1:{}{}", self.port, self.gate.new_link())
+    }
+
+    /// The port on 127.0.0.1.
+    pub fn port(&self) -> u16 {
+        self.port
+    }
+
+    /// Whether the server has the fleet pages, and whether it has the restore pages.
+    pub fn sections(&self) -> (bool, bool) {
+        (self.fleet.is_some(), self.restore.is_some())
+    }
+
+    /// Ends all sessions, stops listening and closes the connections to the cluster.
+    pub async fn close(self) -> Result<(), CliError> {
+        self.gate.close();
+        self.tasks.abort_all();
+        if let Some(restore) = &self.restore {
+            restore.close().await;
+        }
+        match &self.fleet {
+            Some(fleet) => fleet.session.disconnect().await,
+            None => Ok(()),
+        }
+    }
+}
+
+/// Returns the directory if a command would not find it without a flag.
+fn unless_default(directory: Option<&Path>, variable: &str, default: Option<PathBuf>) -> Option<PathBuf> {
+    let default = std::env::var_os(variable).map(PathBuf::from).or(default);
+    directory.filter(|directory| Some(*directory) != default.as_deref()).map(Path::to_path_buf)
+}
+
+/// Puts the pages below the secret prefix, and everything behind the security layer.
+fn application(gate: Arc<Gate>, pages: Router) -> Router {
+    let base = &gate.site.base;
+    let start = get(|page: Page| async move { Redirect::to(&page.start()) });
+    Router::new()
+        .route("/assets/style.css", asset("text/css; charset=utf-8", include_str!("../assets/style.css")))
+        .route("/assets/app.js", asset("text/javascript; charset=utf-8", include_str!("../assets/app.js")))
+        .route("/assets/icon.svg", asset("image/svg+xml", include_str!("../assets/icon.svg")))
+        .route(&format!("{base}/"), start)
+        .nest(base, pages)
+        .fallback(|| async { PageError::not_found("there is no such page") })
+        .layer(middleware::from_fn_with_state(gate.clone(), security::guard))
+}
+
+/// Serves a file that is embedded in the program.
+pub(super) fn asset<S: Clone + Send + Sync + 'static>(kind: &'static str, text: &'static str) -> MethodRouter<S> {
+    get(move || async move { ([(header::CONTENT_TYPE, kind)], text) })
+}
