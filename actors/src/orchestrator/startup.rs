@@ -134,28 +134,20 @@ impl State {
             signed_dates: Shared::new(BTreeMap::new()),
             audit_finding: Shared::new(None),
         };
-        upkeep::start(context.clone(), self.gate.clone(), &supervisor)
-            .await
-            .map_err(|error| Failure::internal(format!("cannot start the maintenance job: {error}")))?;
-        index::start(context.clone(), &supervisor)
-            .await
-            .map_err(|error| Failure::internal(format!("cannot start the index publisher: {error}")))?;
-        ledger_backup::start(context.clone(), report, &supervisor)
-            .await
-            .map_err(|error| Failure::internal(format!("cannot start the ledger backup job: {error}")))?;
-        jobs::attest::start(context.clone(), &supervisor)
-            .await
-            .map_err(|error| Failure::internal(format!("cannot start the attestation job: {error}")))?;
-        jobs::address::start(context.clone(), &supervisor)
-            .await
-            .map_err(|error| Failure::internal(format!("cannot start the address job: {error}")))?;
-        jobs::alerts::start(context.clone(), self.seen.clone(), &supervisor)
-            .await
-            .map_err(|error| Failure::internal(format!("cannot start the alert job: {error}")))?;
-        background::start("retention", &supervisor, Box::pin(jobs::retention::run(context.clone()))).await?;
-        background::start("pruning", &supervisor, Box::pin(jobs::prune::run(context.clone()))).await?;
-        background::start("the audit of pruning", &supervisor, Box::pin(jobs::audit::run(context.clone()))).await?;
-        background::start("the lifecycle check", &supervisor, Box::pin(jobs::lifecycle::run(context.clone()))).await?;
+        let start = |name, work| background::start(name, &supervisor, work);
+        start("the record watcher", Box::pin(upkeep::follow_records(context.clone(), self.gate.clone()))).await?;
+        start("the delivery of changes", Box::pin(upkeep::serve_committed(context.clone()))).await?;
+        start("the audit trail", Box::pin(upkeep::commit_audit_entries(context.clone()))).await?;
+        start("the maintenance job", Box::pin(upkeep::run(context.clone(), self.gate.clone()))).await?;
+        start("the index publisher", Box::pin(index::run(context.clone()))).await?;
+        start("the ledger backup job", Box::pin(ledger_backup::run(context.clone(), report))).await?;
+        start("the attestation job", Box::pin(jobs::attest::run(context.clone()))).await?;
+        start("the address job", Box::pin(jobs::address::run(context.clone()))).await?;
+        start("the alert job", Box::pin(jobs::alerts::run(context.clone(), self.seen.clone()))).await?;
+        start("retention", Box::pin(jobs::retention::run(context.clone()))).await?;
+        start("pruning", Box::pin(jobs::prune::run(context.clone()))).await?;
+        start("the audit of pruning", Box::pin(jobs::audit::run(context.clone()))).await?;
+        start("the lifecycle check", Box::pin(jobs::lifecycle::run(context.clone()))).await?;
         if let Some(keyset) = founding {
             let members: BTreeMap<u64, NodeId> =
                 keyset.orchestrators.iter().map(|member| (member.voter, member.id())).collect();

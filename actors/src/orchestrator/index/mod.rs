@@ -20,7 +20,7 @@ mod tables;
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Mutex, PoisonError},
     time::Duration,
 };
 
@@ -36,14 +36,13 @@ use protocol::{
     failure::{Code, Failure},
     ids::{DomainId, RepositoryId},
 };
-use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
 
 use self::{
     read_retries::Round,
     store::{DomainStore, Publisher},
 };
 use super::{context::Context, rounds};
-use crate::{damage::client_reports::Charged, tasks::Tasks};
+use crate::damage::client_reports::Charged;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between checks for suspect objects that have returned. Each backup also triggers one.
@@ -59,21 +58,16 @@ const REST_MAX: Duration = Duration::from_secs(600);
 /// Pieces of work in one domain before the next has its turn.
 const CHORES_PER_TURN: usize = 16;
 
-/// Starts the publisher.
-pub async fn start(context: Context, supervisor: &ActorCell) -> Result<(), ractor::SpawnErr> {
-    let state = State { context, memory: Arc::default(), tasks: Tasks::new() };
-    Actor::spawn_linked(None, IndexPublisher, state, supervisor.clone()).await.map(|_| ())
-}
-
-/// It is time for a round.
-struct Tick;
-
-struct IndexPublisher;
-
-struct State {
-    context: Context,
-    memory: Arc<Mutex<Memory>>,
-    tasks: Tasks,
+/// Runs the publisher.
+pub async fn run(context: Context) {
+    let work = Work { context, memory: Mutex::default() };
+    loop {
+        if work.context.log.leads() {
+            work.round().await;
+        }
+        let is_late = probe::buggify(Point::PublisherSleeps);
+        rounds::wait(&*work.context.env.clock, if is_late { 6 * INTERVAL } else { INTERVAL }).await;
+    }
 }
 
 /// The publisher's in-memory state, which is safe to lose.
@@ -91,45 +85,9 @@ struct Memory {
     compare_at: BTreeMap<(RepositoryId, DomainId), Duration>,
 }
 
-impl Actor for IndexPublisher {
-    type Msg = Tick;
-    type State = State;
-    type Arguments = State;
-
-    async fn pre_start(&self, myself: ActorRef<Tick>, state: State) -> Result<State, ActorProcessingErr> {
-        let _ = myself.cast(Tick);
-        Ok(state)
-    }
-
-    async fn handle(&self, myself: ActorRef<Tick>, _: Tick, state: &mut State) -> Result<(), ActorProcessingErr> {
-        // Use a separate task, so that the actor can stop at once.
-        let work = Work { context: state.context.clone(), memory: state.memory.clone() };
-        let (clock, next) = (state.context.env.clock.clone(), Next(myself));
-        state.tasks.spawn(async move {
-            if work.context.log.leads() {
-                work.round().await;
-            }
-            let is_late = probe::buggify(Point::PublisherSleeps);
-            rounds::wait(&*clock, if is_late { 6 * INTERVAL } else { INTERVAL }).await;
-            drop(next);
-        });
-        Ok(())
-    }
-}
-
-/// Schedules the next round when dropped, however this one ends.
-struct Next(ActorRef<Tick>);
-
-impl Drop for Next {
-    fn drop(&mut self) {
-        let _ = self.0.cast(Tick);
-    }
-}
-
-/// One round of work.
 struct Work {
     context: Context,
-    memory: Arc<Mutex<Memory>>,
+    memory: Mutex<Memory>,
 }
 
 impl Work {

@@ -15,12 +15,8 @@ use protocol::{
     ids::{Hash, NodeId, RepositoryId, Sha256},
     record::{SignedRecord, Subject},
 };
-use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
 
-use crate::{
-    orchestrator::{address::announce_address, context::Context, rounds},
-    tasks::Tasks,
-};
+use crate::orchestrator::{address::announce_address, context::Context, rounds};
 
 const INTERVAL: Duration = Duration::from_secs(3);
 /// Rounds without a peer before the first lookup. The peers may just be starting.
@@ -34,34 +30,14 @@ const RECORDS_PER_PEER: usize = 8;
 /// The timeout of storage requests and name resolution.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Starts the job.
-pub async fn start(context: Context, supervisor: &ActorCell) -> Result<(), ractor::SpawnErr> {
-    Actor::spawn_linked(None, AddressKeeper, (context, Tasks::new()), supervisor.clone()).await.map(|_| ())
-}
-
-struct AddressKeeper;
-
-impl Actor for AddressKeeper {
-    type Msg = ();
-    type State = Tasks;
-    type Arguments = (Context, Tasks);
-
-    async fn pre_start(
-        &self,
-        _: ActorRef<()>,
-        (context, tasks): (Context, Tasks),
-    ) -> Result<Tasks, ActorProcessingErr> {
-        // Run in a separate task, so that shutdown need not wait for a round.
-        let mut work = Work { context, alone: 0, left: BTreeSet::new(), pause: 0 };
-        tasks.spawn(async move {
-            loop {
-                rounds::wait(&*work.context.env.clock, INTERVAL).await;
-                if let Err(failure) = work.round().await {
-                    tracing::warn!(%failure, "cannot update the orchestrators' addresses");
-                }
-            }
-        });
-        Ok(tasks)
+/// Runs the job.
+pub async fn run(context: Context) {
+    let mut work = Work { context, alone: 0, left: BTreeSet::new(), pause: 0 };
+    loop {
+        rounds::wait(&*work.context.env.clock, INTERVAL).await;
+        if let Err(failure) = work.round().await {
+            tracing::warn!(%failure, "cannot update the orchestrators' addresses");
+        }
     }
 }
 

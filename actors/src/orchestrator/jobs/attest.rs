@@ -3,7 +3,7 @@
 //!
 //! It runs on the leader. Pending work is in the ledger, so the next leader resumes it.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use control::ledger::Unattested;
 use env::store::StoreError;
@@ -15,7 +15,6 @@ use protocol::{
     names::ObjectPrefix,
     replicated::{Applied, Command, IncompleteSnapshot, SnapshotRecord},
 };
-use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
 
 use crate::{
     consensus::unexpected,
@@ -28,7 +27,6 @@ use crate::{
         index::store::{DomainStore, unanswered},
         rounds,
     },
-    tasks::Tasks,
 };
 
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -41,35 +39,45 @@ const TURN: Duration = Duration::from_secs(600);
 /// Rechecking stops after this many snapshots that still have missing chunks, unless one has become complete.
 const AGAIN_IN_VAIN: u32 = 2;
 
-pub async fn start(context: Context, supervisor: &ActorCell) -> Result<(), ractor::SpawnErr> {
-    let work = Arc::new(Work { context });
-    let state = State { work, rests: BTreeMap::new(), last: None, tasks: Tasks::new() };
-    Actor::spawn_linked(None, Attests, state, supervisor.clone()).await.map(|_| ())
+/// Runs the job. It attests one client at a time, to limit the load on the storage.
+pub async fn run(context: Context) {
+    let clock = context.env.clock.clone();
+    let mut work = Work { context, rests: BTreeMap::new(), last: None };
+    loop {
+        let began = clock.monotonic();
+        work.rests.retain(|_, until| *until > began);
+        let Some(whose) = work.next() else {
+            rounds::wait(&*clock, INTERVAL).await;
+            continue;
+        };
+        let done = tokio::time::timeout(TIMEOUT, work.attest(&whose.0, &whose.1)).await;
+        // Leave at least half of the time to other clients.
+        let mut rest = clock.monotonic().saturating_sub(began);
+        if let Err(failure) = done.unwrap_or_else(|_| Err(Failure::retry("the check timed out"))) {
+            tracing::warn!(client = whose.0.short(), %failure, "cannot check snapshots for missing data; will retry");
+            rest = rest.max(REST);
+        }
+        work.last = Some(whose);
+        work.rests.insert(whose, clock.monotonic() + rest);
+        // An attestation can finish without waiting, and must not starve other tasks.
+        tokio::task::yield_now().await;
+    }
 }
-
-struct Attests;
 
 type Whose = (ClientId, RepositoryId);
 
-enum Message {
-    Tick,
-    /// A client's attestation has ended, with its duration and result.
-    Done(Whose, Duration, Result<(), Failure>),
-}
-
-struct State {
-    work: Arc<Work>,
+struct Work {
+    context: Context,
     /// The earliest time of each client's next attestation.
     rests: BTreeMap<Whose, Duration>,
     /// The round-robin cursor.
     last: Option<Whose>,
-    tasks: Tasks,
 }
 
-impl State {
+impl Work {
     /// The next client that is due.
     fn next(&self) -> Option<Whose> {
-        let context = &self.work.context;
+        let context = &self.context;
         if !context.log.leads() {
             return None;
         }
@@ -80,65 +88,7 @@ impl State {
         let after_last = from_last.filter(|whose| Some(*whose) > self.last);
         after_last.chain(ledger.unattested(None)).find(is_due)
     }
-}
 
-impl Actor for Attests {
-    type Msg = Message;
-    type State = State;
-    type Arguments = State;
-
-    async fn pre_start(&self, myself: ActorRef<Message>, state: State) -> Result<State, ActorProcessingErr> {
-        let _ = myself.cast(Message::Tick);
-        Ok(state)
-    }
-
-    async fn handle(
-        &self,
-        myself: ActorRef<Message>,
-        message: Message,
-        state: &mut State,
-    ) -> Result<(), ActorProcessingErr> {
-        let clock = state.work.context.env.clock.clone();
-        let now = clock.monotonic();
-        if let Message::Done(whose, took, done) = message {
-            state.last = Some(whose);
-            // At least half of the time is for others.
-            let rest = if done.is_ok() { took } else { REST.max(took) };
-            state.rests.insert(whose, now + rest);
-            if let Err(failure) = done {
-                tracing::warn!(
-                    client = whose.0.short(),
-                    %failure,
-                    "cannot check snapshots for missing data; will retry"
-                );
-            }
-        }
-        state.rests.retain(|_, until| *until > now);
-        let (work, next) = (state.work.clone(), state.next());
-        // One at a time: the storage has other work to do.
-        state.tasks.spawn(async move {
-            let next = match next {
-                Some(whose) => {
-                    let look = tokio::time::timeout(TIMEOUT, work.attest(&whose.0, &whose.1)).await;
-                    let done = look.unwrap_or_else(|_| Err(Failure::retry("the check timed out")));
-                    Message::Done(whose, clock.monotonic().saturating_sub(now), done)
-                }
-                None => {
-                    rounds::wait(&*clock, INTERVAL).await;
-                    Message::Tick
-                }
-            };
-            let _ = myself.cast(next);
-        });
-        Ok(())
-    }
-}
-
-struct Work {
-    context: Context,
-}
-
-impl Work {
     /// Attests a client's pending snapshots, and commits the result.
     async fn attest(&self, client: &ClientId, repository: &RepositoryId) -> Result<(), Failure> {
         let due = self.context.log.ledger().read().to_attest(client, repository);

@@ -2,17 +2,14 @@
 //!
 //! Invariant: if the loop ends or panics, its actor fails, so that the orchestrator reopens all of its parts.
 
+use futures_util::future::BoxFuture;
 use protocol::failure::Failure;
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
 
 use crate::tasks::Tasks;
 
 /// Starts `work`, which is called `name` in errors.
-pub async fn start(
-    name: &'static str,
-    supervisor: &ActorCell,
-    work: impl Future<Output = ()> + Send + 'static,
-) -> Result<(), Failure> {
+pub async fn start(name: &'static str, supervisor: &ActorCell, work: BoxFuture<'static, ()>) -> Result<(), Failure> {
     let (tasks, job) = (Tasks::new(), Job(name));
     let started = Actor::spawn_linked(None, job, tasks.clone(), supervisor.clone()).await;
     let (actor, _) = started.map_err(|error| Failure::internal(format!("cannot start {name}: {error}")))?;
@@ -51,5 +48,52 @@ struct Ended(ActorRef<()>);
 impl Drop for Ended {
     fn drop(&mut self) {
         let _ = self.0.cast(());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use ractor::SupervisionEvent;
+    use tokio::sync::mpsc;
+
+    use super::*;
+
+    /// Starts a job that panics. Like the orchestrator, it restarts the job only after `ActorFailed`.
+    struct Supervisor(mpsc::Sender<()>);
+
+    impl Actor for Supervisor {
+        type Msg = ();
+        type State = ();
+        type Arguments = ();
+
+        async fn pre_start(&self, myself: ActorRef<()>, (): ()) -> Result<(), ActorProcessingErr> {
+            let runs = self.0.clone();
+            let work = async move {
+                runs.send(()).await.unwrap();
+                panic!("a bug in the job");
+            };
+            Ok(start("the job", &myself.get_cell(), Box::pin(work)).await?)
+        }
+
+        async fn handle_supervisor_evt(
+            &self,
+            myself: ActorRef<()>,
+            event: SupervisionEvent,
+            (): &mut (),
+        ) -> Result<(), ActorProcessingErr> {
+            let SupervisionEvent::ActorFailed(..) = event else { return Ok(()) };
+            self.pre_start(myself, ()).await
+        }
+    }
+
+    #[tokio::test]
+    async fn panicking_job_is_restarted() {
+        let (sender, mut runs) = mpsc::channel(1);
+        let _supervisor = Actor::spawn(None, Supervisor(sender), ()).await.unwrap();
+        for _ in 0..3 {
+            assert_eq!(tokio::time::timeout(Duration::from_secs(30), runs.recv()).await, Ok(Some(())));
+        }
     }
 }

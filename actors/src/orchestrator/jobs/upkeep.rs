@@ -6,12 +6,12 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use protocol::{ids::NodeId, replicated::Command};
-use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
 
 use super::{enrollment_secrets, roster};
 use crate::{
     net::Service,
     orchestrator::{context::Context, rounds},
+    shared::Shared,
     tasks::Tasks,
 };
 
@@ -27,107 +27,68 @@ const ROUNDS_EARLY: u64 = 16;
 /// Rounds between reviews of all connections. Keys and shares also end through the ledger, with no record change.
 const ROUNDS_PER_REVIEW: u64 = 60;
 
-/// Starts the job.
-pub async fn start(
-    context: Context,
-    service: Arc<dyn Service>,
-    supervisor: &ActorCell,
-) -> Result<(), ractor::SpawnErr> {
-    let state = State { context, service, rounds: 0, handed: BTreeSet::new(), tasks: Tasks::new() };
-    Actor::spawn_linked(None, Upkeep, state, supervisor.clone()).await.map(|_| ())
-}
-
-enum Message {
-    Tick,
-    /// Sending the enrollment secrets to this node failed.
-    NotHanded(NodeId),
-}
-
-struct Upkeep;
-
-struct State {
-    context: Context,
-    service: Arc<dyn Service>,
-    rounds: u64,
-    /// The peers that were sent the enrollment secrets since they came online.
-    handed: BTreeSet<NodeId>,
-    tasks: Tasks,
-}
-
-impl Actor for Upkeep {
-    type Msg = Message;
-    type State = State;
-    type Arguments = State;
-
-    async fn pre_start(&self, myself: ActorRef<Message>, state: State) -> Result<State, ActorProcessingErr> {
-        // A separate task, because a revocation must not wait for a quorum as the rounds do.
-        let (context, service) = (state.context.clone(), state.service.clone());
-        let mut changes = context.records.changes();
-        state.tasks.spawn(async move {
-            while changes.changed().await.is_ok() {
-                context.connections.review(&*service);
-                context.configurations.update(&context.records.set().read());
-                context.notify_fleet();
-            }
-        });
-        // A separate task that delivers committed changes to clients, whichever node proposed them.
-        let context = state.context.clone();
-        state.tasks.spawn(async move {
-            loop {
-                // The next round retries on failure.
-                let _ = context.serve_committed().await;
-                context.notify_fleet();
-                rounds::wait(&*context.env.clock, INTERVAL).await;
-            }
-        });
-        // A separate task, so that nothing else is delayed while audit entries wait for a quorum.
-        let context = state.context.clone();
-        state.tasks.spawn(async move {
-            loop {
-                // The next round retries on failure.
-                let _ = context.acts.enter(&context.log, context.records.set()).await;
-                rounds::wait(&*context.env.clock, INTERVAL).await;
-            }
-        });
-        state.tick_later(&myself);
-        Ok(state)
-    }
-
-    async fn handle(
-        &self,
-        myself: ActorRef<Message>,
-        message: Message,
-        state: &mut State,
-    ) -> Result<(), ActorProcessingErr> {
-        if let Message::NotHanded(node) = message {
-            state.handed.remove(&node);
-            return Ok(());
-        }
+/// Runs the rounds. Returns if the enrollment secrets cannot be erased, so that the orchestrator restarts from disk.
+pub async fn run(context: Context, service: Arc<dyn Service>) {
+    let mut state = State { context, rounds: 0, handed: Shared::new(BTreeSet::new()), tasks: Tasks::new() };
+    loop {
+        rounds::wait(&*state.context.env.clock, INTERVAL).await;
         if state.context.log.leads() {
             state.lead().await;
         }
-        enrollment_secrets::sweep(&state.context).await.map_err(|failure| failure.message)?;
-        state.share(&myself).await;
-        if state.rounds.is_multiple_of(ROUNDS_PER_REVIEW) {
-            state.context.connections.review(&*state.service);
+        if let Err(failure) = enrollment_secrets::sweep(&state.context).await {
+            tracing::error!(%failure, "cannot erase enrollment secrets");
+            return;
         }
-        state.tick_later(&myself);
-        Ok(())
+        state.share().await;
+        if state.rounds.is_multiple_of(ROUNDS_PER_REVIEW) {
+            state.context.connections.review(&*service);
+        }
     }
 }
 
-impl State {
-    /// Schedules the next round relative to the end of this one.
-    fn tick_later(&self, myself: &ActorRef<Message>) {
-        let (clock, myself) = (self.context.env.clock.clone(), myself.clone());
-        self.tasks.spawn(async move {
-            rounds::wait(&*clock, INTERVAL).await;
-            let _ = myself.cast(Message::Tick);
-        });
+/// Applies record changes. It is a separate job, because a revocation must not wait for a quorum as the rounds do.
+pub fn follow_records(context: Context, service: Arc<dyn Service>) -> impl Future<Output = ()> {
+    // Subscribe before the job first runs, so that no change is missed.
+    let mut changes = context.records.changes();
+    async move {
+        while changes.changed().await.is_ok() {
+            context.connections.review(&*service);
+            context.configurations.update(&context.records.set().read());
+            context.notify_fleet();
+        }
+        // The records close during shutdown, which must not count as a failure of this job.
+        std::future::pending().await
     }
+}
 
+/// Delivers committed changes to clients, whichever node proposed them. The next round retries failures.
+pub async fn serve_committed(context: Context) {
+    loop {
+        let _ = context.serve_committed().await;
+        context.notify_fleet();
+        rounds::wait(&*context.env.clock, INTERVAL).await;
+    }
+}
+
+/// Commits audit entries, which may wait long for a quorum. The next round retries failures.
+pub async fn commit_audit_entries(context: Context) {
+    loop {
+        let _ = context.acts.enter(&context.log, context.records.set()).await;
+        rounds::wait(&*context.env.clock, INTERVAL).await;
+    }
+}
+
+struct State {
+    context: Context,
+    rounds: u64,
+    /// The peers that were sent the enrollment secrets since they came online.
+    handed: Shared<BTreeSet<NodeId>>,
+    tasks: Tasks,
+}
+
+impl State {
     /// Shares keysets and secrets with new or returning peers. Runs on every orchestrator.
-    async fn share(&mut self, myself: &ActorRef<Message>) {
+    async fn share(&mut self) {
         self.rounds += 1;
         if self.rounds.is_multiple_of(ROUNDS_PER_KEYSET)
             && let Err(failure) = roster::ask_for_keyset(&self.context).await
@@ -138,13 +99,13 @@ impl State {
             tracing::warn!(%failure, "cannot encrypt the shared secrets for a new orchestrator");
         }
         let alive = self.context.gossip.alive();
-        self.handed.retain(|node| alive.contains(node));
+        self.handed.write(|handed| handed.retain(|node| alive.contains(node)));
         for node in self.context.peers.others().iter().map(|other| other.id()).filter(|node| alive.contains(node)) {
-            if self.handed.insert(node) {
-                let (context, myself) = (self.context.clone(), myself.clone());
+            if self.handed.write(|handed| handed.insert(node)) {
+                let (context, handed) = (self.context.clone(), self.handed.clone());
                 self.tasks.spawn(async move {
                     if enrollment_secrets::hand_over(&context, node).await.is_err() {
-                        let _ = myself.cast(Message::NotHanded(node));
+                        handed.write(|handed| handed.remove(&node));
                     }
                 });
             }

@@ -22,13 +22,9 @@ use protocol::{
     time::UnixMillis,
     wire::Health,
 };
-use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
 use tokio::sync::Mutex;
 
-use crate::{
-    orchestrator::{context::Context, rounds},
-    tasks::Tasks,
-};
+use crate::orchestrator::{context::Context, rounds};
 
 /// The pause between two rounds: about this long, or this many times as long as a round took if that is longer.
 const INTERVAL: Duration = Duration::from_secs(3);
@@ -50,55 +46,14 @@ const NOTICE_MAX: usize = 1000;
 #[derive(Clone, Default)]
 pub struct Seen(Arc<Mutex<reminders::State>>);
 
-pub async fn start(context: Context, seen: Seen, supervisor: &ActorCell) -> Result<(), ractor::SpawnErr> {
-    Actor::spawn_linked(None, Alerts, (context, seen), supervisor.clone()).await.map(|_| ())
-}
-
-struct Alerts;
-
-impl Actor for Alerts {
-    type Msg = ();
-    type State = Tasks;
-    type Arguments = (Context, Seen);
-
-    async fn pre_start(
-        &self,
-        myself: ActorRef<()>,
-        (context, seen): Self::Arguments,
-    ) -> Result<Tasks, ActorProcessingErr> {
-        let (tasks, ended) = (Tasks::new(), Ended(myself));
-        tasks.spawn(async move {
-            let _ended = ended;
-            let (judge, gone, rests) = Default::default();
-            let mut watch = Watch { context, judge, gone, rests };
-            let mut seen = seen.0.lock().await;
-            loop {
-                let rest = watch
-                    .round(&mut seen)
-                    .await
-                    .inspect_err(|failure| tracing::warn!(%failure, "cannot update alerts"));
-                rounds::wait(&*watch.context.env.clock, rest.unwrap_or_default().max(INTERVAL)).await;
-            }
-        });
-        Ok(tasks)
-    }
-
-    async fn handle(&self, _: ActorRef<()>, (): (), _: &mut Tasks) -> Result<(), ActorProcessingErr> {
-        Err("the alert job has stopped".into())
-    }
-
-    async fn post_stop(&self, _: ActorRef<()>, tasks: &mut Tasks) -> Result<(), ActorProcessingErr> {
-        tasks.abort_all();
-        Ok(())
-    }
-}
-
-/// Fails the actor when its task ends, because missing alerts would go unnoticed.
-struct Ended(ActorRef<()>);
-
-impl Drop for Ended {
-    fn drop(&mut self) {
-        let _ = self.0.cast(());
+/// Runs the job.
+pub async fn run(context: Context, seen: Seen) {
+    let (judge, gone, rests) = Default::default();
+    let mut watch = Watch { context, judge, gone, rests };
+    let mut seen = seen.0.lock().await;
+    loop {
+        let rest = watch.round(&mut seen).await.inspect_err(|failure| tracing::warn!(%failure, "cannot update alerts"));
+        rounds::wait(&*watch.context.env.clock, rest.unwrap_or_default().max(INTERVAL)).await;
     }
 }
 

@@ -24,7 +24,6 @@ use protocol::{
     replicated::{Command, LedgerBackup, cluster_version},
     wire::BackupStatus,
 };
-use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
 use tokio::{
     sync::watch,
     task::{self, JoinSet},
@@ -34,10 +33,7 @@ use self::{
     cleanup::Heads,
     writing::{Content, Failed, Reason, Written},
 };
-use crate::{
-    orchestrator::{context::Context, rounds},
-    tasks::Tasks,
-};
+use crate::orchestrator::{context::Context, rounds};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The retry delay for a failed storage while no storage has a backup, and for a missing secret.
@@ -55,39 +51,12 @@ pub fn report() -> (watch::Sender<Option<BackupStatus>>, Report) {
     watch::channel(None)
 }
 
-/// Starts the job.
-pub async fn start(
-    context: Context,
-    report: watch::Sender<Option<BackupStatus>>,
-    supervisor: &ActorCell,
-) -> Result<(), ractor::SpawnErr> {
-    let state = State { context, report, tasks: Tasks::new() };
-    Actor::spawn_linked(None, LedgerBackups, state, supervisor.clone()).await.map(|_| ())
-}
-
-struct LedgerBackups;
-
-struct State {
-    context: Context,
-    report: watch::Sender<Option<BackupStatus>>,
-    tasks: Tasks,
-}
-
-impl Actor for LedgerBackups {
-    type Msg = ();
-    type State = State;
-    type Arguments = State;
-
-    async fn pre_start(&self, _: ActorRef<()>, state: State) -> Result<State, ActorProcessingErr> {
-        // Run in a separate task, so that shutdown need not wait for a round.
-        let mut work = Work::new(state.context.clone(), state.report.clone());
-        state.tasks.spawn(async move {
-            loop {
-                let pause = work.round().await;
-                rounds::wait(&*work.context.env.clock, pause).await;
-            }
-        });
-        Ok(state)
+/// Runs the job.
+pub async fn run(context: Context, report: watch::Sender<Option<BackupStatus>>) {
+    let mut work = Work::new(context, report);
+    loop {
+        let pause = work.round().await;
+        rounds::wait(&*work.context.env.clock, pause).await;
     }
 }
 
