@@ -20,6 +20,7 @@ mod index;
 mod keys;
 mod ls;
 mod objects;
+pub mod packs;
 mod paths;
 mod patterns;
 mod problems;

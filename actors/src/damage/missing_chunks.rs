@@ -21,6 +21,7 @@ use protocol::{
     ids::{ChunkId, ClientId},
     names::ObjectName,
 };
+use repo::packs::{RangeLimits, join_ranges};
 
 use crate::orchestrator::index::{
     lookup::{self, Heads},
@@ -33,9 +34,6 @@ pub const NODES_AT_ONCE: usize = 1024;
 pub const CHUNKS_AT_ONCE: usize = 256 << 10;
 /// The limit on ids in memory: 200 MB.
 const IDS_MAX: usize = 4 << 20;
-/// Reads of nodes are merged across gaps of up to `GAP_MAX` bytes, into ranges of up to `RANGE_MAX`.
-const GAP_MAX: u32 = 64 << 10;
-const RANGE_MAX: u32 = 8 << 20;
 /// Ranges that are read at the same time.
 const RANGES_IN_FLIGHT: usize = 4;
 
@@ -197,10 +195,7 @@ impl<'a> MissingChunkFinder<'a> {
             // Try one location per node in each pass.
             let mut now: Vec<Location> = homes.values_mut().filter_map(Vec::pop).collect();
             now.sort_unstable_by_key(|home| (home.pack.name, home.offset));
-            let near = |one: &Location, next: &Location| {
-                one.pack == next.pack && next.offset.saturating_sub(one.offset.saturating_add(one.len)) <= GAP_MAX
-            };
-            let ranges: Vec<Vec<Location>> = now.chunk_by(near).flat_map(cut).collect();
+            let ranges = join_ranges(now, RangeLimits::ORCHESTRATOR, |home| (home.pack, home.offset, home.len, 0));
             let mut read = stream::iter(ranges).map(|range| self.read(range)).buffered(RANGES_IN_FLIGHT);
             let mut false_packs = BTreeSet::new();
             while let Some(some) = read.next().await {
@@ -265,17 +260,4 @@ pub fn check(ids: usize) -> Result<(), Failure> {
         true => Ok(()),
         false => Err(Failure::invalid("a snapshot refers to too many chunks at once to be checked")),
     }
-}
-
-/// Splits neighbouring locations into ranges of at most `RANGE_MAX` bytes.
-fn cut(homes: &[Location]) -> Vec<Vec<Location>> {
-    let mut pieces = Vec::new();
-    let mut rest = homes;
-    while let Some(first) = rest.first() {
-        let fits = |home: &Location| home.offset.saturating_add(home.len).saturating_sub(first.offset) <= RANGE_MAX;
-        let (piece, more) = rest.split_at(rest.partition_point(fits).max(1));
-        pieces.push(piece.to_vec());
-        rest = more;
-    }
-    pieces
 }

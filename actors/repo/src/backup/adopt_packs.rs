@@ -132,8 +132,7 @@ fn lost(context: &Context, pack: &StoredPack) -> RepoError {
 /// Reads a pack's table of contents.
 async fn table(context: &Context, left: &StoredPack) -> Result<Vec<Row>, RepoError> {
     let key = context.keys.pack(left.pack.name);
-    let (len, tail_len) = (u64::from(left.pack.len), u64::from(left.pack.tail.len));
-    let tail = context.objects.get(&key, Some(len.saturating_sub(tail_len)..len)).await?;
-    pack::open_tail(&context.keys.secrets.index, &tail, len, &left.pack.tail)
+    let tail = context.objects.get(&key, Some(left.pack.tail_range())).await?;
+    pack::open_tail(&context.keys.secrets.index, &tail, left.pack.len.into(), &left.pack.tail)
         .map_err(|error| RepoError::decoding(key, error))
 }

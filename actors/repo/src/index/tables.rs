@@ -4,11 +4,13 @@
 //!
 //! Invariant: a row is only a hint. The reader verifies the bytes against the chunk's full id.
 
+use std::ops::Range;
+
 use futures_util::{StreamExt as _, stream};
 use protocol::{
     format::{
         index::PackRow,
-        pack::{self, End, TAIL_LEN_USUAL, TRAILER_LEN},
+        pack::{self, TAIL_LEN_USUAL, TRAILER_LEN},
     },
     ids::ChunkId,
     limits,
@@ -18,6 +20,7 @@ use super::{Home, segments::ListedPack};
 use crate::{
     context::Context,
     error::{Kind, RepoError},
+    packs,
 };
 
 /// The number of concurrent reads. Tables are small, so latency dominates.
@@ -93,19 +96,16 @@ fn lead(id: &ChunkId) -> u64 {
 
 async fn table(context: &Context, pack: ListedPack) -> Result<(PackRow, Vec<pack::Row>), RepoError> {
     let key = context.keys.pack(pack.name);
-    let fail = |error| RepoError::decoding(key, error);
-    let index = &context.keys.secrets.index;
-    let last = |count: u64| context.objects.get(&key, Some(pack.len.saturating_sub(count)..pack.len));
-    let end = match last(TAIL_LEN_USUAL).await {
-        // The unreadable bytes may precede the table, so retry with only the trailer.
-        Err(error) if error.kind == Kind::Corrupt => last(TRAILER_LEN as u64).await?,
-        end => end?,
+    let read = |range: Range<u64>| async move {
+        let is_first = range.start == pack.len.saturating_sub(TAIL_LEN_USUAL);
+        match context.objects.get(&key, Some(range)).await {
+            // The unreadable bytes may precede the table, so retry with only the trailer.
+            Err(error) if is_first && error.kind == Kind::Corrupt => {
+                context.objects.get(&key, Some(pack.len.saturating_sub(TRAILER_LEN as u64)..pack.len)).await
+            }
+            end => end,
+        }
     };
-    let mut opened = pack::open_end(index, &end, pack.len).map_err(fail)?;
-    if let End::Longer(tail_len) = opened {
-        opened = pack::open_end(index, &last(tail_len.into()).await?, pack.len).map_err(fail)?;
-    }
-    let (rows, tail) = opened.table().map_err(fail)?;
-    // The cast is safe: a pack whose table decodes is within the object size limit.
-    Ok((PackRow { name: pack.name, len: pack.len as u32, tail }, rows))
+    let table = packs::read_table(&context.keys.secrets.index, (pack.name, pack.len), TAIL_LEN_USUAL, read).await?;
+    table.map(|table| (table.pack, table.rows)).map_err(|error| RepoError::decoding(key, error))
 }

@@ -48,11 +48,10 @@ impl Tables {
 pub async fn read_table(context: &Context, pack: PackRow) -> Result<Vec<Row>, (RepoError, Cost)> {
     let key = context.keys.pack(pack.name);
     let len = u64::from(pack.len);
-    let start = len.saturating_sub(u64::from(pack.tail.len));
     let fail = |error| (RepoError::decoding(key, error), Cost::Nothing);
     let (head, tail) = futures_util::future::try_join(
         context.objects.get(&key, Some(0..HEADER_LEN as u64)),
-        context.objects.get(&key, Some(start..len)),
+        context.objects.get(&key, Some(pack.tail_range())),
     )
     .await
     .map_err(|error| match error.kind {

@@ -18,6 +18,7 @@ use crate::{
     error::{Kind, RepoError},
     index::{Home, Index},
     keys::Keys,
+    packs::{RangeLimits, join_ranges},
     view::trees,
 };
 
@@ -72,10 +73,7 @@ pub struct Fetched {
 }
 
 /// Wanted chunks that lie close together in one pack, by their offset.
-struct Range {
-    homes: Vec<(Home, ChunkRef)>,
-    plain_len: u64,
-}
+type Range = Vec<(Home, ChunkRef)>;
 
 /// The decryption result of each chunk.
 type Opened = Vec<(Home, ChunkRef, Result<Bytes, RepoError>)>;
@@ -123,7 +121,7 @@ impl Fetcher {
 
     async fn fetch_range(self, range: Range) -> Result<Fetched, RepoError> {
         let mut reply = Fetched::default();
-        let Some(((first, _), (last, _))) = range.homes.first().zip(range.homes.last()) else { return Ok(reply) };
+        let Some(((first, _), (last, _))) = range.first().zip(range.last()) else { return Ok(reply) };
         let pack = first.pack.name;
         let (start, end) = (first.offset, last.offset.saturating_add(last.len));
         let key = self.context.keys.pack(pack);
@@ -213,9 +211,9 @@ fn open_all(keys: &Keys, buffers: Arc<Buffers>, range: Range, start: u32, sealed
     let mut opener = ChunkDecryptor::new()?;
     let mut plain = buffers.take();
     plain.clear();
-    plain.reserve_exact(range.homes.iter().map(|(_, reference)| reference.len as usize).sum());
-    let mut opened = Vec::with_capacity(range.homes.len());
-    for (home, reference) in range.homes {
+    plain.reserve_exact(range.iter().map(|(_, reference)| reference.len as usize).sum());
+    let mut opened = Vec::with_capacity(range.len());
+    for (home, reference) in range {
         let at = (home.offset - start) as usize;
         let sealed = sealed.get(at..at + home.len as usize).unwrap_or_default();
         let from = plain.len();
@@ -228,26 +226,8 @@ fn open_all(keys: &Keys, buffers: Arc<Buffers>, range: Range, start: u32, sealed
 }
 
 fn coalesce(homes: Vec<(Home, ChunkRef)>) -> Vec<Range> {
-    let mut ranges: Vec<Range> = Vec::new();
-    for (home, reference) in homes {
-        let near = ranges.last_mut().filter(|range| match (range.homes.first(), range.homes.last()) {
-            (Some((first, _)), Some((last, _))) => {
-                first.pack.name == home.pack.name
-                    && home.offset.saturating_sub(last.offset.saturating_add(last.len)) <= GAP_MAX
-                    && home.offset.saturating_add(home.len).saturating_sub(first.offset) <= RANGE_MAX
-                    && range.plain_len + u64::from(reference.len) <= RANGE_PLAIN_MAX
-            }
-            _ => false,
-        });
-        match near {
-            Some(range) => {
-                range.plain_len += u64::from(reference.len);
-                range.homes.push((home, reference));
-            }
-            None => ranges.push(Range { homes: vec![(home, reference)], plain_len: reference.len.into() }),
-        }
-    }
-    ranges
+    let limits = RangeLimits { gap: GAP_MAX, len: RANGE_MAX, plain_len: RANGE_PLAIN_MAX };
+    join_ranges(homes, limits, |(home, reference)| (home.pack.name, home.offset, home.len, reference.len))
 }
 
 #[cfg(test)]
@@ -273,9 +253,8 @@ mod tests {
                 reference,
             )
         };
-        let apart = |homes: &[(Home, ChunkRef)]| {
-            coalesce(homes.to_vec()).iter().map(|range| range.homes.len()).collect::<Vec<_>>()
-        };
+        let apart =
+            |homes: &[(Home, ChunkRef)]| coalesce(homes.to_vec()).iter().map(|range| range.len()).collect::<Vec<_>>();
         assert_eq!(apart(&[home(1, 0, 100), home(1, 100, 50), home(1, 150 + GAP_MAX, 10)]), [3]);
         assert_eq!(apart(&[home(1, 0, 100), home(1, 101 + GAP_MAX, 10)]), [1, 1], "too far");
         assert_eq!(apart(&[home(1, 0, 100), home(2, 100, 10)]), [1, 1], "another pack");

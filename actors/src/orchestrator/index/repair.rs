@@ -9,15 +9,13 @@ use futures_util::{StreamExt as _, stream};
 use protocol::{
     codec::DecodeError,
     failure::Failure,
-    format::{
-        index::PackRow,
-        pack::{self, End, TRAILER_LEN},
-    },
+    format::pack::TRAILER_LEN,
     ids::{ClientId, LeaseId},
     limits,
     names::{ObjectKey, ObjectName, ObjectPrefix},
     replicated::Suspect,
 };
+use repo::packs::{Table, read_table};
 
 use super::{
     read_retries::{Attempts, Round},
@@ -161,19 +159,15 @@ pub async fn locations(
             return Ok(Ok(Vec::new()));
         }
     }
-    let pack_len = u64::from(len);
-    let last = |count: u64| store.part(key, pack_len.saturating_sub(count)..pack_len);
-    // Read only the trailer, because the data before the table may be unreadable.
-    let Some(end) = last(TRAILER_LEN as u64).await? else { return Ok(Ok(Vec::new())) };
-    let mut opened = pack::open_end(&store.index, &end, pack_len);
-    if let Ok(End::Longer(tail_len)) = opened {
-        let Some(tail) = last(tail_len.into()).await? else { return Ok(Ok(Vec::new())) };
-        opened = pack::open_end(&store.index, &tail, pack_len);
-    }
-    let (rows, tail) = match opened.and_then(End::table) {
-        Err(error) => return unsaid(store, key, &error).await,
-        Ok(table) => table,
-    };
-    let pack = PackRow { name: key.name, len, tail };
+    // The error `None` means that the pack is missing or unreadable.
+    let read = |range| async move { store.part(key, range).await.map_err(Some)?.ok_or(None::<Failure>) };
+    // Read only the trailer first, because the data before the table may be unreadable.
+    let Table { pack, rows, .. } =
+        match read_table(&store.index, (key.name, len.into()), TRAILER_LEN as u64, read).await {
+            Ok(Ok(table)) => table,
+            Ok(Err(error)) => return unsaid(store, key, &error).await,
+            Err(None) => return Ok(Ok(Vec::new())),
+            Err(Some(failure)) => return Err(failure),
+        };
     Ok(Ok(rows.into_iter().map(|row| Location { id: row.id, pack, offset: row.offset, len: row.len }).collect()))
 }

@@ -26,9 +26,8 @@ pub enum Table {
 
 /// Reads a pack's table, using the lengths that a segment gives.
 pub async fn table(store: &DomainStore, pack: &PackRow) -> Result<Table, Failure> {
-    let (len, tail_len) = (u64::from(pack.len), u64::from(pack.tail.len));
-    let range = len.saturating_sub(tail_len)..len;
-    let tail = match store.objects.get_range(&store.pack(pack.name).to_string(), range.clone()).await {
+    let len = u64::from(pack.len);
+    let tail = match store.objects.get_range(&store.pack(pack.name).to_string(), pack.tail_range()).await {
         Ok(tail) => tail,
         // Some storages refuse a range that begins behind the end.
         Err(StoreError::NotFound { .. } | StoreError::Refused { .. } | StoreError::Invalid { .. }) => {
@@ -49,7 +48,7 @@ pub async fn table(store: &DomainStore, pack: &PackRow) -> Result<Table, Failure
         return Ok(Table::Bad { doubt, reason });
     }
     // The first read may have been corrupted in transit.
-    let tail = store.objects.get_range(&store.pack(pack.name).to_string(), range.clone()).await;
+    let tail = store.objects.get_range(&store.pack(pack.name).to_string(), pack.tail_range()).await;
     let tail = match tail {
         // If it has no such range, it is shorter than the segment says.
         Err(error @ (StoreError::Refused { .. } | StoreError::Invalid { .. })) => {

@@ -13,15 +13,15 @@ use protocol::{
     failure::Failure,
     format::{
         chunk,
-        index::PackRow,
         keys::{IndexKeys, KeeperKey},
         node,
-        pack::{self, End, TRAILER_LEN},
+        pack::TRAILER_LEN,
     },
     ids::ChunkId,
     limits,
     names::ObjectName,
 };
+use repo::packs::{RangeLimits, Table, join_ranges, read_table};
 
 pub use super::Activity;
 
@@ -30,9 +30,6 @@ const TABLES_IN_FLIGHT: usize = 16;
 const RANGES_IN_FLIGHT: usize = 4;
 /// Nodes that are read together.
 const NODES_AT_ONCE: usize = 1024;
-/// The bytes between two chunks that are read along, and the bytes of one request.
-const GAP_MAX: u32 = 64 << 10;
-const RANGE_MAX: u32 = 8 << 20;
 /// References between nodes that are kept for one client: 64 MB. They serve only for sizes and for naming snapshots.
 const EDGES_MAX: usize = 8 << 20;
 
@@ -41,16 +38,6 @@ const EDGES_MAX: usize = 8 << 20;
 pub trait PackSource: Sync {
     /// A range of a pack. None if the pack is missing or cannot be read; an error if that is not known yet.
     async fn read_range(&self, pack: ObjectName, range: Range<u64>) -> Result<Option<Bytes>, Failure>;
-}
-
-/// A pack's table of contents.
-pub struct Table {
-    /// The pack.
-    pub pack: PackRow,
-    /// The number of the key that encrypts the table.
-    pub key: u32,
-    /// Its chunks.
-    pub rows: Vec<pack::Row>,
 }
 
 /// Reads a pack's table with two requests. None if it cannot be read.
@@ -62,11 +49,8 @@ pub async fn table(
     if !(TRAILER_LEN as u64..=limits::OBJECT_BYTES_MAX as u64).contains(&len) {
         return Ok(None);
     }
-    let Some(trailer) = source.read_range(name, len - TRAILER_LEN as u64..len).await? else { return Ok(None) };
-    let Ok(End::Longer(tail_len)) = pack::open_end(index, &trailer, len) else { return Ok(None) };
-    let Some(end) = source.read_range(name, len - u64::from(tail_len)..len).await? else { return Ok(None) };
-    let opened = pack::open_end(index, &end, len).and_then(End::table).ok().zip(pack::key_number(&end));
-    Ok(opened.map(|((rows, tail), key)| Table { pack: PackRow { name, len: len as u32, tail }, key, rows }))
+    let read = |range| async move { source.read_range(name, range).await.map(Option::unwrap_or_default) };
+    Ok(read_table(index, (name, len), TRAILER_LEN as u64, read).await?.ok())
 }
 
 /// Loads the tables of these packs. Returns the unsorted chunks, and the bytes of the packs that cannot be read.
@@ -101,13 +85,17 @@ pub async fn read_chunks(
 ) -> Result<Vec<ChunkId>, Failure> {
     for attempt in 0.. {
         let homes = wanted.iter().filter_map(|(id, homes)| Some((*homes.get(attempt)?, *id)));
-        let ranges = ranges(homes.collect());
+        let mut homes: Vec<_> = homes.filter(|(home, _)| home.len > 0).collect();
+        homes.sort_unstable();
+        let ranges =
+            join_ranges(homes, RangeLimits::ORCHESTRATOR, |(home, _)| (home.pack.name, home.offset, home.len, 0));
         if ranges.is_empty() {
             break;
         }
-        let reads = stream::iter(ranges).map(|(pack, range, chunks)| async move {
-            let bytes = source.read_range(pack, u64::from(range.start)..u64::from(range.end)).await;
-            (bytes, range.start, chunks)
+        let reads = stream::iter(ranges).map(|chunks| async move {
+            let Home { pack, offset: start, .. } = chunks[0].0;
+            let end = chunks.iter().fold(start, |end, (home, _)| end.max(home.offset.saturating_add(home.len)));
+            (source.read_range(pack.name, start.into()..end.into()).await, start, chunks)
         });
         let mut reads = reads.buffered(RANGES_IN_FLIGHT);
         while let Some((bytes, start, chunks)) = reads.next().await {
@@ -123,30 +111,6 @@ pub async fn read_chunks(
         }
     }
     Ok(wanted.into_keys().collect())
-}
-
-/// One request, and the chunks in it.
-type Request = (ObjectName, Range<u32>, Vec<(Home, ChunkId)>);
-
-/// Joins chunks that lie close together into one request.
-fn ranges(mut chunks: Vec<(Home, ChunkId)>) -> Vec<Request> {
-    chunks.sort_unstable();
-    let mut ranges: Vec<Request> = Vec::new();
-    for (home, id) in chunks.into_iter().filter(|(home, _)| home.len > 0) {
-        let end = home.offset.saturating_add(home.len);
-        match ranges.last_mut() {
-            Some((pack, range, near))
-                if *pack == home.pack.name
-                    && (range.start..=range.end.saturating_add(GAP_MAX)).contains(&home.offset)
-                    && end - range.start <= RANGE_MAX =>
-            {
-                range.end = range.end.max(end);
-                near.push((home, id));
-            }
-            _ => ranges.push((home.pack.name, home.offset..end, vec![(home, id)])),
-        }
-    }
-    ranges
 }
 
 /// A snapshot to walk.

@@ -74,6 +74,13 @@ pub struct PackRow {
     pub tail: Tail,
 }
 
+impl PackRow {
+    /// The position of the table and trailer in the pack.
+    pub fn tail_range(&self) -> std::ops::Range<u64> {
+        self.len.saturating_sub(self.tail.len).into()..self.len.into()
+    }
+}
+
 impl Row for PackRow {
     const KIND: u32 = 2;
     const LEN: usize = NAME_LEN + 2 * 4 + 32;

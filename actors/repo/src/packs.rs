@@ -1,0 +1,87 @@
+//! Ranged reads of packs, for clients and orchestrators: finding a table of contents, and joining nearby chunks.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use protocol::{
+    codec::DecodeError,
+    format::{
+        index::PackRow,
+        keys::IndexKeys,
+        pack::{self, End},
+    },
+    names::ObjectName,
+};
+
+/// A pack's table of contents.
+pub struct Table {
+    /// The pack.
+    pub pack: PackRow,
+    /// The number of the key that encrypts the table.
+    pub key: u32,
+    /// Its chunks.
+    pub rows: Vec<pack::Row>,
+}
+
+/// Reads a table that no index locates: first the pack's last `first_len` bytes, then the whole tail if it is longer.
+/// The outer error comes from `read`.
+pub async fn read_table<E, F: Future<Output = Result<Bytes, E>>>(
+    index: &IndexKeys,
+    (name, len): (ObjectName, u64),
+    first_len: u64,
+    read: impl Fn(Range<u64>) -> F,
+) -> Result<Result<Table, DecodeError>, E> {
+    let mut end = read(len.saturating_sub(first_len)..len).await?;
+    let mut opened = pack::open_end(index, &end, len);
+    if let Ok(End::Longer(tail_len)) = opened {
+        end = read(len.saturating_sub(tail_len.into())..len).await?;
+        opened = pack::open_end(index, &end, len);
+    }
+    // A pack whose table decodes has a key number, and its length fits into 32 bits.
+    let (key, len) = (pack::key_number(&end).unwrap_or_default(), len as u32);
+    Ok(opened.and_then(End::table).map(|(rows, tail)| Table { pack: PackRow { name, len, tail }, key, rows }))
+}
+
+/// The limits of one request, in bytes.
+pub struct RangeLimits {
+    /// The largest gap between two chunks.
+    pub gap: u32,
+    /// The longest range, unless a single chunk is longer.
+    pub len: u32,
+    /// The most plaintext.
+    pub plain_len: u64,
+}
+
+impl RangeLimits {
+    /// The limits for orchestrators, which keep no plaintext.
+    pub const ORCHESTRATOR: Self = Self { gap: 64 << 10, len: 8 << 20, plain_len: u64::MAX };
+}
+
+/// Groups chunks, sorted by pack and offset, so that one request can read each group. No group is empty. `locate`
+/// returns a chunk's pack, offset, stored length and plaintext length.
+pub fn join_ranges<T, P: PartialEq>(
+    chunks: Vec<T>,
+    limits: RangeLimits,
+    locate: impl Fn(&T) -> (P, u32, u32, u32),
+) -> Vec<Vec<T>> {
+    let mut groups: Vec<Vec<T>> = Vec::new();
+    let (mut last_pack, mut start, mut last_end, mut plain_total) = (None, 0, 0_u32, 0);
+    for chunk in chunks {
+        let (pack, offset, len, plain_len) = locate(&chunk);
+        let end = offset.saturating_add(len);
+        plain_total += u64::from(plain_len);
+        let fits = last_pack.as_ref() == Some(&pack)
+            && (start..=last_end.saturating_add(limits.gap)).contains(&offset)
+            && end - start <= limits.len
+            && plain_total <= limits.plain_len;
+        match groups.last_mut() {
+            Some(group) if fits => group.push(chunk),
+            _ => {
+                groups.push(vec![chunk]);
+                (start, plain_total) = (offset, u64::from(plain_len));
+            }
+        }
+        (last_pack, last_end) = (Some(pack), end);
+    }
+    groups
+}
