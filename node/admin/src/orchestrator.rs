@@ -5,10 +5,9 @@ use control::cluster_health::quorum;
 use node_host::{human, text};
 use node_session::{
     error::{CliError, Exit},
-    keys::root::root_key,
     lookup::{choose, choose::Preview},
     options::{
-        args::{HomeArgs, RootKeyArgs},
+        args::{HomeArgs, RootChangeArgs, RootKeyArgs},
         value_parsers,
     },
     session::{OperatorSession, again},
@@ -32,7 +31,9 @@ pub enum Command {
 pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
     match command {
         Command::Add(args) => OperatorSession::with(&args.home, async |it| add(it, &args, output).await).await?,
-        Command::Remove(args) => OperatorSession::with(&args.home, async |it| remove(it, &args, output).await).await?,
+        Command::Remove(args) => {
+            OperatorSession::with(&args.change.home, async |it| remove(it, &args, output).await).await?
+        }
         Command::List(args) => list(args, output).await?,
     }
     Ok(Exit::Success)
@@ -105,7 +106,7 @@ async fn add(session: &OperatorSession, args: &AddArgs, output: Output) -> Resul
             }
         }
     }
-    let root = root_key(session, args.root.passphrase_file.as_deref())?;
+    let root = args.root.unlock(session)?;
     let changed = session.operator.add_orchestrator(candidate, args.replace.as_deref(), &root).await.map_err(again)?;
     let (node, name) = (&changed.node, text::safe(&changed.node.name));
     output.note(&format!("Signed keyset {}. Waiting for {name} to catch up and vote ...", changed.keyset));
@@ -154,13 +155,8 @@ pub struct RemoveArgs {
     /// The orchestrator's name, address or id prefix.
     #[arg(value_name = "NAME")]
     name: String,
-    /// Make the change instead of showing a preview.
-    #[arg(long)]
-    yes: bool,
     #[command(flatten)]
-    root: RootKeyArgs,
-    #[command(flatten)]
-    home: HomeArgs,
+    change: RootChangeArgs,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -196,10 +192,10 @@ async fn remove(session: &OperatorSession, args: &RemoveArgs, output: Output) ->
         format!("remove {name} ({}) from the cluster, so that it stops serving clients", leaving.address),
         format!("leave {}: {}", human::counted(others.len() as u64, "orchestrator"), text::safe(&others.join(", "))),
     ];
-    if !choose::decided(output, args.yes, &would, Identity::of(leaving)) {
+    if !choose::decided(output, args.change.yes, &would, Identity::of(leaving)) {
         return Ok(());
     }
-    let root = root_key(session, args.root.passphrase_file.as_deref())?;
+    let root = args.change.root.unlock(session)?;
     let changed = session.operator.remove_orchestrator(&leaving.name, &root).await.map_err(again)?;
     let voters = session.operator.settled().await.map_err(again)?.voters().len();
     let report = Removed { acted: true, identity: Identity::of(&changed.node), keyset: changed.keyset, voters };

@@ -10,7 +10,6 @@ use node_host::{human, text};
 use node_session::{
     error::{CliError, Exit},
     home::Home,
-    keys::root::root_key,
     options::{
         args::{HomeArgs, RootKeyArgs},
         value_parsers,
@@ -132,7 +131,7 @@ struct Added<'a> {
 async fn add(args: AddArgs, output: Output) -> Result<(), CliError> {
     let changed = OperatorSession::with(&args.home, async |session| {
         let _guard = session.home.lock()?;
-        let root = root_key(session, args.root.passphrase_file.as_deref())?;
+        let root = args.root.unlock(session)?;
         session.operator.add_admin(Admin::new(&args.name, args.key), &root).await.map_err(again)
     })
     .await?;

@@ -12,7 +12,7 @@ use node_session::{
         value_parsers,
     },
     session::{OperatorSession, again, operator_env},
-    terminal::{input, json_help, output::Output},
+    terminal::{json_help, output::Output},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -55,7 +55,7 @@ struct Report<'a> {
 
 pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
     let path = args.home.path()?;
-    let passphrase = input::passphrase(args.root.passphrase_file.as_deref(), "the root key")?;
+    let passphrase = args.root.passphrase()?;
     let real = operator_env(&path).await?;
     let guard = Home::of(real.env()).lock().map_err(CliError::from);
     let root = guard

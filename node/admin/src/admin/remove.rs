@@ -5,9 +5,8 @@ use std::collections::BTreeSet;
 use node_host::{human, text};
 use node_session::{
     error::CliError,
-    keys::root::root_key,
     lookup::{choose, choose::Preview},
-    options::args::{HomeArgs, RootKeyArgs},
+    options::args::RootChangeArgs,
     session::{OperatorSession, again},
     terminal::{json_help, output::Output},
 };
@@ -42,13 +41,8 @@ pub struct Args {
     /// Do not sign the record with this id prefix again. Can be repeated.
     #[arg(long, value_name = "ID")]
     except: Vec<String>,
-    /// Make the change instead of showing a preview.
-    #[arg(long)]
-    yes: bool,
     #[command(flatten)]
-    root: RootKeyArgs,
-    #[command(flatten)]
-    home: HomeArgs,
+    change: RootChangeArgs,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -75,7 +69,7 @@ struct Report<'a> {
 }
 
 pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
-    OperatorSession::with(&args.home, async |session| remove(session, &args, output).await).await
+    OperatorSession::with(&args.change.home, async |session| remove(session, &args, output).await).await
 }
 
 async fn remove(session: &OperatorSession, args: &Args, output: Output) -> Result<(), CliError> {
@@ -100,12 +94,12 @@ async fn remove(session: &OperatorSession, args: &Args, output: Output) -> Resul
     if let Some(more) = kept.len().checked_sub(SHOWN_MAX).filter(|more| *more > 0) {
         would.push(format!("sign {} again (--json lists all)", human::counted(more as u64, "other record")));
     }
-    if !choose::decided(output, args.yes, &would, &plan) {
+    if !choose::decided(output, args.change.yes, &would, &plan) {
         return Ok(());
     }
     // The admin may have signed more since the preview, so the result lists the records too.
     let listed: String = kept.iter().take(SHOWN_MAX).map(|record| format!("\n  {}", listed(record))).collect();
-    let root = root_key(session, args.root.passphrase_file.as_deref())?;
+    let root = args.change.root.unlock(session)?;
     let leaving = leaving.again().await?;
     let changed = leaving.remove(&except, &root).await.map_err(again)?;
     output.result(Report { acted: true, plan, keyset: changed.keyset, signed_again: changed.signed_again }, || {

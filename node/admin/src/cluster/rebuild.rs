@@ -13,14 +13,11 @@ use node_session::{
     home::Home,
     keys::root,
     lookup::{choose, choose::Preview},
-    options::{
-        args::{HomeArgs, RootKeyArgs},
-        value_parsers,
-    },
+    options::{args::RootChangeArgs, value_parsers},
     real_env::RealEnv,
     session::operator_env,
     storage::{args::StoragePlaceArgs, read_place},
-    terminal::{input, json_help, output::Output},
+    terminal::{json_help, output::Output},
 };
 use protocol::{names::ObjectName, record::Storage};
 use schemars::JsonSchema;
@@ -59,13 +56,8 @@ pub struct Args {
     /// Ignore the ledger backup with this name. Can be repeated.
     #[arg(long, value_name = "NAME", value_parser = ledger_backup)]
     skip_backup: Vec<ObjectName>,
-    /// Make the change instead of showing a preview.
-    #[arg(long)]
-    yes: bool,
     #[command(flatten)]
-    root: RootKeyArgs,
-    #[command(flatten)]
-    home: HomeArgs,
+    change: RootChangeArgs,
 }
 
 /// Parses the name of a ledger backup, with or without its prefix in the storage.
@@ -123,7 +115,7 @@ struct Report<'a> {
 }
 
 pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
-    let path = args.home.path()?;
+    let path = args.change.home.path()?;
     let real = operator_env(&path).await?;
     let done = rebuild(&real, &args, output).await;
     real.close().await;
@@ -138,9 +130,9 @@ async fn rebuild(real: &RealEnv, args: &Args, output: Output) -> Result<(), CliE
         // Fail before prompting for a passphrase.
         home.admin()?;
     }
-    let passphrase = input::passphrase(args.root.passphrase_file.as_deref(), "the root key")?;
+    let passphrase = args.change.root.passphrase()?;
     let (root, copy) = match &args.root_key {
-        Some(file) => root::furnish(env, &args.home.path()?, (file, &passphrase), &root::user(), &[])
+        Some(file) => root::furnish(env, &args.change.home.path()?, (file, &passphrase), &root::user(), &[])
             .map(|(root, copy)| (root, Some(copy)))?,
         None => (home.open_root_key(&passphrase)?, None),
     };
@@ -153,7 +145,7 @@ async fn rebuild(real: &RealEnv, args: &Args, output: Output) -> Result<(), CliE
         check_lost(env, *admin_seed, &Trust { addresses: remains.addresses(), ..trust.clone() }).await?;
     }
     let plan = Plan::of(&remains, trust.keyset_floor);
-    if !choose::decided(output, args.yes, &would(&remains, args), &plan) {
+    if !choose::decided(output, args.change.yes, &would(&remains, args), &plan) {
         advise(&remains, trust.keyset_floor, output);
         return Ok(());
     }

@@ -4,9 +4,8 @@ use std::path::PathBuf;
 
 use node_session::{
     error::CliError,
-    keys::root::root_key,
     lookup::{choose, choose::Preview},
-    options::args::{HomeArgs, RootKeyArgs},
+    options::args::RootChangeArgs,
     session::{OperatorSession, again},
     terminal::{input, json_help, output::Output},
 };
@@ -28,13 +27,8 @@ pub struct Args {
     /// Read the new key's passphrase from the first line of this file instead of prompting.
     #[arg(long, value_name = "FILE")]
     new_passphrase_file: Option<PathBuf>,
-    /// Make the change instead of showing a preview.
-    #[arg(long)]
-    yes: bool,
     #[command(flatten)]
-    root: RootKeyArgs,
-    #[command(flatten)]
-    home: HomeArgs,
+    change: RootChangeArgs,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -52,7 +46,7 @@ struct Report {
 }
 
 pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
-    OperatorSession::with(&args.home, async |session| rotate(session, &args, output).await).await
+    OperatorSession::with(&args.change.home, async |session| rotate(session, &args, output).await).await
 }
 
 async fn rotate(session: &OperatorSession, args: &Args, output: Output) -> Result<(), CliError> {
@@ -70,10 +64,10 @@ async fn rotate(session: &OperatorSession, args: &Args, output: Output) -> Resul
             .map(|key| format!("drop the release key; if it is yours, run `nuthatch release trust {key}` again")),
     );
     let plan = Plan { was: trust.newest_root().to_string() };
-    if !choose::decided(output, args.yes, &would, &plan) {
+    if !choose::decided(output, args.change.yes, &would, &plan) {
         return Ok(());
     }
-    let root = root_key(session, args.root.passphrase_file.as_deref())?;
+    let root = args.change.root.unlock(session)?;
     if !session.home.has_next_root_key() {
         session.operator.check_root(&root)?;
     }

@@ -3,9 +3,8 @@
 use control::cluster_health::time;
 use node_session::{
     error::CliError,
-    keys::root::root_key,
     lookup::{choose, choose::Preview},
-    options::args::{HomeArgs, RootKeyArgs},
+    options::args::RootChangeArgs,
     session::{OperatorSession, again},
     terminal::{json_help, output::Output},
 };
@@ -27,13 +26,8 @@ use super::{view, wording};
 Example:
   nuthatch cluster set-time --yes"))]
 pub struct Args {
-    /// Make the change instead of showing a preview.
-    #[arg(long)]
-    yes: bool,
     #[command(flatten)]
-    root: RootKeyArgs,
-    #[command(flatten)]
-    home: HomeArgs,
+    change: RootChangeArgs,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -54,7 +48,7 @@ struct Correction {
 }
 
 pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
-    OperatorSession::with(&args.home, async |session| set_time(session, &args, output).await).await
+    OperatorSession::with(&args.change.home, async |session| set_time(session, &args, output).await).await
 }
 
 async fn set_time(session: &OperatorSession, args: &Args, output: Output) -> Result<(), CliError> {
@@ -78,10 +72,10 @@ async fn set_time(session: &OperatorSession, args: &Args, output: Output) -> Res
         format!("set the cluster's time back from {} to {}", show(status.decided), show(clock)),
         format!("correct the dates of {misdated}"),
     ];
-    if !choose::decided(output, args.yes, &would, Report { acted: false, time_ms: clock.0, correction }) {
+    if !choose::decided(output, args.change.yes, &would, Report { acted: false, time_ms: clock.0, correction }) {
         return Ok(());
     }
-    let root = root_key(session, args.root.passphrase_file.as_deref())?;
+    let root = args.change.root.unlock(session)?;
     let time = session.operator.set_time(&root).await.map_err(again)?;
     output.result(Report { acted: true, time_ms: time.0, correction }, || {
         format!("Set the cluster's time to {}, and corrected the dates of {misdated}.", show(time))

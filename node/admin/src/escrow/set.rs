@@ -3,9 +3,8 @@
 use node_host::{human, text};
 use node_session::{
     error::CliError,
-    keys::root::root_key,
     lookup::choose,
-    options::args::{HomeArgs, RootKeyArgs},
+    options::args::RootChangeArgs,
     session::OperatorSession,
     terminal::{json_help, output::Output},
 };
@@ -34,13 +33,8 @@ pub struct Args {
     /// Remove the domain's escrow key.
     #[arg(long, conflicts_with = "key")]
     off: bool,
-    /// Make the change instead of showing a preview.
-    #[arg(long)]
-    yes: bool,
     #[command(flatten)]
-    root: RootKeyArgs,
-    #[command(flatten)]
-    home: HomeArgs,
+    change: RootChangeArgs,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -53,7 +47,7 @@ struct Report<'a> {
 }
 
 pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
-    OperatorSession::with(&args.home, async |session| set(session, &args, output).await).await
+    OperatorSession::with(&args.change.home, async |session| set(session, &args, output).await).await
 }
 
 async fn set(session: &OperatorSession, args: &Args, output: Output) -> Result<(), CliError> {
@@ -82,11 +76,11 @@ async fn set(session: &OperatorSession, args: &Args, output: Output) -> Result<(
         ],
     };
     let key = args.key.map(|key| key.to_string());
-    let report = Report { acted: args.yes, domain: &domain.name, key, company, personal };
-    if !choose::decided(output, args.yes, &would, &report) {
+    let report = Report { acted: args.change.yes, domain: &domain.name, key, company, personal };
+    if !choose::decided(output, args.change.yes, &would, &report) {
         return Ok(());
     }
-    let root = root_key(session, args.root.passphrase_file.as_deref())?;
+    let root = args.change.root.unlock(session)?;
     session.operator.set_escrow(&domain.id, args.key, &root).await?;
     output.result(report, || match args.key {
         Some(_) => format!("Set the escrow key of {name}. `nuthatch client list` shows which machines use it."),

@@ -6,9 +6,8 @@ use ::env::Rng;
 use node_session::{
     error::CliError,
     home::{EncryptedKeyFile, KeyKind},
-    keys::root::root_key,
     lookup::{choose, choose::Preview},
-    options::args::{HomeArgs, RootKeyArgs},
+    options::args::RootChangeArgs,
     session::OperatorSession,
     terminal::{
         input, json_help,
@@ -74,13 +73,8 @@ pub struct TrustArgs {
     /// Trust no release key, which disables upgrades by policy.
     #[arg(long, conflicts_with = "key")]
     off: bool,
-    /// Make the change instead of showing a preview.
-    #[arg(long)]
-    yes: bool,
     #[command(flatten)]
-    root: RootKeyArgs,
-    #[command(flatten)]
-    home: HomeArgs,
+    change: RootChangeArgs,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -90,7 +84,7 @@ struct TrustReport {
 }
 
 pub async fn trust(args: &TrustArgs, output: Output) -> Result<(), CliError> {
-    OperatorSession::with(&args.home, async |session| {
+    OperatorSession::with(&args.change.home, async |session| {
         let before = session.operator.keyset().await?.1.release_key().filter(|before| Some(*before) != args.key);
         let mut would = Vec::from_iter(
             before.map(|key| format!("stop clients from installing releases signed by {}", key.short())),
@@ -102,8 +96,8 @@ pub async fn trust(args: &TrustArgs, output: Output) -> Result<(), CliError> {
             None => "disable upgrades by policy".into(),
         });
         let report = TrustReport { acted: true, key: args.key.map(|key| key.to_string()) };
-        if choose::decided(output, args.yes, &would, &report) {
-            let root = root_key(session, args.root.passphrase_file.as_deref())?;
+        if choose::decided(output, args.change.yes, &would, &report) {
+            let root = args.change.root.unlock(session)?;
             session.operator.set_release_key(args.key, &root).await?;
             output.result(report, || match args.key {
                 Some(key) => format!("The release key is now {}.\nNext: nuthatch release sign", key.short()),

@@ -9,14 +9,21 @@ use protocol::crypto::sign::Signer;
 use crate::{
     error::CliError,
     home::{EncryptedKeyFile, Home, KeyKind},
+    options::args::RootKeyArgs,
     session::OperatorSession,
     terminal::input,
 };
 
-/// Decrypts the root key with the passphrase from `file`, or from the terminal.
-pub fn root_key(session: &OperatorSession, file: Option<&Path>) -> Result<Signer, CliError> {
-    let passphrase = input::passphrase(file, "the root key")?;
-    Ok(session.home.open_root_key(&passphrase)?)
+impl RootKeyArgs {
+    /// Reads the passphrase from the file, or from the terminal.
+    pub fn passphrase(&self) -> Result<Passphrase, CliError> {
+        input::passphrase(self.passphrase_file.as_deref(), "the root key")
+    }
+
+    /// Decrypts the root key.
+    pub fn unlock(&self, session: &OperatorSession) -> Result<Signer, CliError> {
+        Ok(session.home.open_root_key(&self.passphrase()?)?)
+    }
 }
 
 /// The default name of an admin: the user's login name.

@@ -20,6 +20,20 @@ pub struct RootKeyArgs {
     pub passphrase_file: Option<PathBuf>,
 }
 
+/// The options of a command that previews a change, and signs it with the root key.
+#[derive(Debug, Args)]
+pub struct RootChangeArgs {
+    /// Make the change instead of showing a preview.
+    #[arg(long)]
+    pub yes: bool,
+    /// The passphrase of the root key.
+    #[command(flatten)]
+    pub root: RootKeyArgs,
+    /// The operator's directory.
+    #[command(flatten)]
+    pub home: HomeArgs,
+}
+
 /// A client's data directory.
 #[derive(Debug, Args)]
 pub struct DataArgs {
