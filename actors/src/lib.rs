@@ -16,7 +16,7 @@ pub mod snapshots;
 pub mod system;
 pub mod tasks;
 #[cfg(test)]
-mod testing;
+use testkit as testing;
 
 /// This program and its version, as it introduces itself.
 pub const AGENT: &str = concat!("nuthatch/", env!("CARGO_PKG_VERSION"));

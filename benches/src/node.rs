@@ -3,27 +3,17 @@
 //! Invariant: however this program ends, none of its nodes outlives it.
 
 use std::{
-    fs::{self, File},
-    io::{BufRead as _, BufReader},
+    fs,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
 };
+
+use testkit::Process;
 
 use crate::error::BenchError;
 
-/// The limit on output lines read while waiting for a node to start.
-const LINES_MAX: usize = 100;
-
 /// A running node, which is killed when dropped.
-pub struct Node(Child);
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        // Fails only if it has ended already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
+pub struct Node(Process);
 
 impl Node {
     /// Starts a node with these roles, and waits until it has printed a line that starts with each of `words`. Returns
@@ -36,35 +26,16 @@ impl Node {
         words: [&str; N],
     ) -> Result<(Self, [String; N]), BenchError> {
         let config = write(work, &format!("{name}.toml"), &format!("data_dir = {:?}\n{roles}", work.join(name)))?;
-        let log = work.join(format!("{name}.log"));
-        let failed = |error| BenchError::about("start the node of", &log, &error);
         let mut command = Command::new(program);
-        command.args(["node", "run", "--with-parent", "--config"]).arg(config).env_remove("NUTHATCH_LOG");
-        command
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(File::options().create(true).append(true).open(&log).map_err(failed)?);
-        let mut node = Self(command.spawn().map_err(|error| BenchError::about("run", program, &error))?);
-        let said = node.0.stdout.take();
-        let mut found: [Option<String>; N] = std::array::from_fn(|_| None);
-        for line in said.into_iter().flat_map(|said| BufReader::new(said).lines()).take(LINES_MAX) {
-            let line = line.map_err(failed)?;
-            for (word, found) in words.iter().zip(&mut found) {
-                if let Some(rest) = line.strip_prefix(word) {
-                    *found = Some(rest.trim().to_owned());
-                }
-            }
-            if found.iter().all(Option::is_some) {
-                return Ok((node, found.map(Option::unwrap_or_default)));
-            }
-        }
-        let said = fs::read_to_string(&log).unwrap_or_default();
-        Err(BenchError(format!("the node {name} ended at once: {}", said.trim())))
+        command.args(["node", "run", "--with-parent"]).env_remove("NUTHATCH_LOG").stdin(Stdio::null());
+        let (process, values) = Process::start_node(&mut command, &config, &words)
+            .map_err(|error| BenchError::about(&format!("start the node {name} with"), program, &error))?;
+        Ok((Self(process), std::array::from_fn(|at| values[at].clone())))
     }
 
     /// Its process id.
     pub fn id(&self) -> u32 {
-        self.0.id()
+        self.0.0.id()
     }
 }
 

@@ -54,7 +54,7 @@ fn other(world: &World, trust: Trust) -> World {
     World {
         files: world.files.clone(),
         objects: world.objects.clone(),
-        clock: Arc::new(support::StillClock(AtomicU64::new(support::START_MS + 1_000_000))),
+        clock: Arc::new(testkit::FakeClock::at(support::START_MS + 1_000_000)),
         cache,
         context,
         history: Vec::new(),

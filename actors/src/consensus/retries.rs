@@ -41,31 +41,15 @@ where
 mod tests {
     use std::cell::Cell;
 
-    use protocol::time::UnixMillis;
+    use testkit::FakeClock;
 
     use super::*;
-
-    /// A clock whose sleeps end immediately.
-    struct Hasty;
-
-    #[async_trait::async_trait]
-    impl Clock for Hasty {
-        fn now(&self) -> UnixMillis {
-            UnixMillis(0)
-        }
-        fn monotonic(&self) -> Duration {
-            Duration::ZERO
-        }
-        async fn sleep(&self, _: Duration) {
-            tokio::task::yield_now().await;
-        }
-    }
 
     type Answer = Result<(), Failure>;
 
     async fn tried(timeout: Duration, answer: fn(u32) -> Option<Answer>) -> (u32, Answer) {
-        let attempts = Cell::new(0);
-        let answered = until_answered(&Hasty, timeout, || {
+        let (attempts, clock) = (Cell::new(0), FakeClock::default());
+        let answered = until_answered(&clock, timeout, || {
             attempts.set(attempts.get() + 1);
             std::future::ready(answer(attempts.get()))
         });

@@ -4,9 +4,8 @@ use std::{
     path::Path,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
+        atomic::{AtomicBool, Ordering::SeqCst},
     },
-    time::Duration,
 };
 
 use actors::{
@@ -14,7 +13,6 @@ use actors::{
     snapshots::{self, Catalog, Findings},
 };
 use async_trait::async_trait;
-use env::Clock;
 use protocol::{
     failure::Failure,
     ids::{ClientId, RepositoryId},
@@ -25,25 +23,11 @@ use repo::{CancellationToken, Context, Kind, NamePattern, RepoError, Search, Seg
 
 use crate::support::World;
 
-/// Stands in for the orchestrators, and for the passing of time.
+/// Stands in for the orchestrators.
 #[derive(Default)]
 struct Cluster {
     records: Mutex<Vec<SnapshotRecord>>,
     is_down: AtomicBool,
-    seconds: AtomicU64,
-}
-
-#[async_trait]
-impl Clock for Cluster {
-    fn now(&self) -> UnixMillis {
-        UnixMillis(0)
-    }
-
-    fn monotonic(&self) -> Duration {
-        Duration::from_secs(self.seconds.load(SeqCst))
-    }
-
-    async fn sleep(&self, _: Duration) {}
 }
 
 struct MemoryReader(Arc<Cluster>, Context);
@@ -80,7 +64,7 @@ impl Machine {
     fn new() -> Self {
         let (world, cluster) = (World::new(), Arc::new(Cluster::default()));
         let reader = Box::new(MemoryReader(cluster.clone(), world.context.clone()));
-        Self { catalog: Catalog::new(reader, Vec::new(), Default::default(), cluster.clone()), world, cluster }
+        Self { catalog: Catalog::new(reader, Vec::new(), Default::default(), world.clock.clone()), world, cluster }
     }
 
     /// Backs up `/src`, empties the cache, and refreshes the catalog.
@@ -230,11 +214,11 @@ async fn view_is_shared_until_it_is_old_or_lacks_a_snapshot() {
     catalog.refresh().await.unwrap();
     assert!(Arc::ptr_eq(&view, &catalog.view(&first).await.unwrap()));
 
-    cluster.seconds.fetch_add(3600, SeqCst);
+    machine.world.clock.monotonic_ms.fetch_add(3_600_000, SeqCst);
     cluster.is_down.store(true, SeqCst);
     assert!(catalog.refresh().await.is_err() && catalog.snapshots().len() == 2);
     assert!(Arc::ptr_eq(&view, &catalog.view(&first).await.unwrap()), "an outage keeps the old view");
-    cluster.seconds.fetch_add(3600, SeqCst);
+    machine.world.clock.monotonic_ms.fetch_add(3_600_000, SeqCst);
     cluster.is_down.store(false, SeqCst);
     assert!(!Arc::ptr_eq(&view, &catalog.view(&first).await.unwrap()));
 

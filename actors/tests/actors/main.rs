@@ -8,7 +8,6 @@
 )]
 
 mod catalog;
-mod disk;
 mod identity;
 mod profile;
 #[path = "../../repo/tests/support/mod.rs"]

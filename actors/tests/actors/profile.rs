@@ -4,15 +4,14 @@ use protocol::{
     ids::{DomainId, PublicKey, TokenId},
     record::{Subject, Version},
 };
-
-use super::disk::{Counting, MemoryDisk};
+use testkit::{CountingRng, MemoryDisk};
 
 fn trust(keyset_floor: u64, address: &str) -> Trust {
     Trust::new(PublicKey([1; 32]), keyset_floor, vec![address.into()])
 }
 
 fn profile() -> Profile {
-    Profile::create(&Counting::default(), TokenId([2; 32]), &trust(3, "one"))
+    Profile::create(&CountingRng::default(), TokenId([2; 32]), &trust(3, "one"))
 }
 
 #[test]

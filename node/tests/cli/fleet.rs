@@ -1,13 +1,14 @@
 //! The test fixture: one orchestrator, a storage and any clients that a test needs, in the test's own directory.
 
 use std::{
-    io::{BufRead as _, BufReader, Write as _},
+    io::Write as _,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
 };
 
 use serde_json::Value;
 use tempfile::TempDir;
+use testkit::Process;
 
 /// The usual paths of libfaketime.
 const FAKETIME: [&str; 2] =
@@ -84,14 +85,9 @@ pub fn run(command: &mut Command) -> Done {
     }
 }
 
-/// The log of the node with this configuration file.
-fn told(config: &Path) -> String {
-    std::fs::read_to_string(config.with_extension("log")).unwrap()
-}
-
 /// A node that runs until it is dropped.
 pub struct Node {
-    child: Child,
+    child: Process,
     /// The lines printed at startup, without their prefixes.
     pub said: Vec<String>,
 }
@@ -116,46 +112,32 @@ impl Node {
 
     /// The same with a program that was prepared.
     pub fn start_as(mut program: Command, config: &Path, words: &[&str]) -> Self {
-        let log = std::fs::OpenOptions::new().create(true).append(true).open(config.with_extension("log")).unwrap();
-        let mut child =
-            program.args(["node", "run", "--config"]).arg(config).stdout(Stdio::piped()).stderr(log).spawn().unwrap();
-        let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let said = words.iter().map(|word| {
-            let line = lines.next().unwrap_or_else(|| panic!("the node ended: {}", told(config))).unwrap();
-            line.strip_prefix(word).unwrap_or_else(|| panic!("{line:?}")).trim().to_owned()
-        });
-        Self { said: said.collect(), child }
+        let (child, said) = Process::start_node(program.args(["node", "run"]), config, words).unwrap();
+        Self { child, said }
     }
 
     pub fn signal(&self, signal: rustix::process::Signal) {
-        rustix::process::kill_process(rustix::process::Pid::from_child(&self.child), signal).unwrap();
+        rustix::process::kill_process(rustix::process::Pid::from_child(&self.child.0), signal).unwrap();
     }
 
     /// The process id.
     pub fn id(&self) -> u32 {
-        self.child.id()
+        self.child.0.id()
     }
 
     /// The resource limits of the process.
     pub fn limits(&self) -> String {
-        let path = format!("/proc/{}/limits", self.child.id());
+        let path = format!("/proc/{}/limits", self.child.0.id());
         std::fs::OpenOptions::new().read(true).open(path).and_then(std::io::read_to_string).unwrap()
     }
 
     pub fn wait(mut self) -> Option<i32> {
-        self.child.wait().unwrap().code()
+        self.child.0.wait().unwrap().code()
     }
 
     /// Kills it; when this returns it holds nothing any more.
     pub fn kill(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        self.kill();
+        self.child.kill();
     }
 }
 

@@ -3,10 +3,11 @@
 use std::{
     io::{BufRead as _, BufReader, Lines, Read as _, Write as _},
     net::TcpStream,
-    process::{Child, ChildStdout, Stdio},
+    process::{ChildStdout, Stdio},
 };
 
 use serde_json::{Value, json};
+use testkit::Process;
 
 use super::{
     fleet::{Fleet, nuthatch, put, run},
@@ -41,7 +42,7 @@ impl Reply {
 
 /// A running `nuthatch web` for an operator's directory, with one session.
 struct Web {
-    child: Child,
+    child: Process,
     lines: Lines<BufReader<ChildStdout>>,
     host: String,
     base: String,
@@ -54,7 +55,8 @@ impl Web {
         command.args(["web", "--json", "--home", &fleet.file(home), "--data-dir", &fleet.file("not-enrolled")]);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let mut web = Self { child, lines, host: String::new(), base: String::new(), cookie: String::new() };
+        let mut web =
+            Self { child: Process(child), lines, host: String::new(), base: String::new(), cookie: String::new() };
         let link = web.read_link();
         let opened = web.send(&format!("GET {link}"), &[("host", &web.host)], "").is(303, &[]);
         web.base = opened.header("location").trim_end_matches('/').into();
@@ -98,13 +100,6 @@ impl Web {
     }
 }
 
-impl Drop for Web {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
 fn token_count(fleet: &Fleet) -> usize {
     fleet.operator(&["token", "list"]).well()["tokens"].as_array().unwrap().len()
 }
@@ -116,7 +111,7 @@ fn only_the_browser_that_opened_the_link_is_served() {
     run(nuthatch().args(nowhere)).fails(1, "not_found", &["nothing to show"]);
 
     let mut web = Web::start(&fleet, "home");
-    web.child.stdin.as_mut().unwrap().write_all(b"\n").unwrap();
+    web.child.0.stdin.as_mut().unwrap().write_all(b"\n").unwrap();
     let link = format!("GET {}", web.read_link());
     let (host, cookie) = (("host", &*web.host), ("cookie", &*web.cookie));
     let opened = web.send(&link, &[host], "").is(303, &[]);

@@ -23,22 +23,6 @@ use tokio::{
 
 use crate::suite::{now, storage};
 
-/// A clock whose waits are over at once.
-struct Hasty(SystemClock);
-
-#[async_trait]
-impl Clock for Hasty {
-    fn now(&self) -> UnixMillis {
-        self.0.now()
-    }
-    fn monotonic(&self) -> Duration {
-        self.0.monotonic()
-    }
-    async fn sleep(&self, _: Duration) {
-        tokio::task::yield_now().await;
-    }
-}
-
 /// A clock by which the first wait, which is for the head of an answer, never ends,
 /// and all others end at once.
 struct Late {
@@ -306,7 +290,7 @@ async fn only_a_read_is_repeated_once_when_its_connection_closes() {
 
 #[tokio::test]
 async fn a_storage_that_says_nothing_is_given_up() {
-    let silent = server(Says::Nothing, Arc::new(Hasty(SystemClock::new()))).await;
+    let silent = server(Says::Nothing, Arc::new(testkit::FakeClock::at(now().0))).await;
     for (what, error) in silent.all().await {
         assert!(
             matches!(&error, StoreError::Unclear { reason, .. } if reason.contains("no data was transferred")),

@@ -36,21 +36,8 @@ pub fn assemble(life: &Life, belongings: &Belongings, store: &Arc<store::Storage
         files: Arc::new(files::SimFiles::new(life.clone(), Arc::clone(&belongings.files))),
         storages: Arc::new(store::SimStorages::new(life.clone(), Arc::clone(store))),
         cache: belongings.cache.clone(),
-        blocking: Arc::new(Inline),
+        blocking: Arc::new(testkit::Inline(interpose::PROCESSORS)),
         host: Arc::new(host::Plain),
         notifier: Arc::new(host::Plain),
-    }
-}
-
-/// Runs blocking jobs immediately on the simulation's only thread.
-#[derive(Debug)]
-struct Inline;
-
-impl env::Blocking for Inline {
-    fn start(&self, job: env::blocking::Job) {
-        job();
-    }
-    fn parallelism(&self) -> usize {
-        interpose::PROCESSORS
     }
 }

@@ -46,7 +46,7 @@ pub fn run_instead() -> anyhow::Result<Infallible> {
 /// Type-checks the copy. Selecting the workspace and a test gives the dependencies the features that they have for
 /// clippy, so that they are not checked again.
 pub fn check() -> anyhow::Result<()> {
-    compile(&["check", "--workspace", "--test", "probes"]).map(drop)
+    compile(&["check", "--workspace", "--test", "sim"]).map(drop)
 }
 
 /// Updates the copy, and runs a Cargo command on it in the profile of this program. Returns the path of its simulator.

@@ -89,20 +89,12 @@ fn unit(rng: &dyn Rng) -> f64 {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicU64, Ordering};
+    use std::sync::atomic::AtomicU64;
 
     use protocol::ids::{LeaseId, Sha256};
+    use testkit::CountingRng;
 
     use super::*;
-
-    struct Counting(AtomicU64);
-
-    impl Rng for Counting {
-        fn fill(&self, bytes: &mut [u8]) {
-            let number = self.0.fetch_add(1, Ordering::SeqCst);
-            blake3::Hasher::new().update(&number.to_le_bytes()).finalize_xof().fill(bytes);
-        }
-    }
 
     fn pack(number: u8) -> ObjectName {
         ObjectName { lease: LeaseId { incarnation: 1, index: 1 }, hash: Sha256([number; 32]) }
@@ -111,7 +103,7 @@ mod tests {
     #[test]
     fn sample_size_matches_the_fraction_for_any_seed() {
         for start in 0..50 {
-            let rng = Counting(AtomicU64::new(start * 1000));
+            let rng = CountingRng(AtomicU64::new(start * 1000));
             let mut chooser = Chooser::new(ReadData::Sample(0.05), &rng);
             let chosen = (0..200).filter(|number| chooser.choose(&pack(*number), &rng) == Choice::Chosen).count();
             assert!((9..=11).contains(&chosen), "{chosen}");
@@ -123,7 +115,7 @@ mod tests {
     fn tiny_sample_reads_one_random_pack() {
         let mut taken = [0; 3];
         for start in 0..600 {
-            let rng = Counting(AtomicU64::new(start * 1000));
+            let rng = CountingRng(AtomicU64::new(start * 1000));
             let mut chooser = Chooser::new(ReadData::Sample(0.001), &rng);
             let chosen: Vec<u8> =
                 (0..3).filter(|number| chooser.choose(&pack(*number), &rng) == Choice::Chosen).collect();

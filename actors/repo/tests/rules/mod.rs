@@ -68,7 +68,7 @@ async fn patterns_leave_out_and_directories_left_out_are_not_walked() {
     assert_eq!(shown.manifest.excludes, ["*.o", "!keep.o", "/build", "node_modules/"]);
 
     // With other rules it is still the same lineage, and builds on what there is.
-    world.clock.0.fetch_add(60_000, std::sync::atomic::Ordering::SeqCst);
+    world.clock.advance_ms(60_000);
     backup(&mut world, &["/src"], patterns(&["node_modules"])).await;
     let third = backup(&mut world, &["/src"], patterns(&["node_modules", "*.o"])).await;
     assert_eq!((third.stats.files, third.stats.files_unchanged), (2, 2));

@@ -10,14 +10,13 @@ use std::{
     ops::Range,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
-    time::Duration,
 };
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use env::{Blocking, Cache, Clock, Rng, blocking::Job, files::SourceFile};
+use env::{Cache, files::SourceFile};
 use protocol::{
     crypto::{aead::Cipher, sign::Signer},
     format::{
@@ -35,45 +34,9 @@ use repo::{
     Progress, ReadData, RepoError, RestoreJob, RestoreOptions, RestoreOutcome, Rules, Segments, VerifyJob,
     VerifyReport,
 };
+use testkit::{CountingRng, FakeClock, Inline};
 
 use self::{files::MemoryFiles, tap::Tap};
-
-/// Runs jobs where they are started, as the simulator does.
-pub struct Inline;
-
-impl Blocking for Inline {
-    fn start(&self, job: Job) {
-        job();
-    }
-    fn parallelism(&self) -> usize {
-        2
-    }
-}
-
-/// A clock that only tests move.
-pub struct StillClock(pub AtomicU64);
-
-#[async_trait]
-impl Clock for StillClock {
-    fn now(&self) -> UnixMillis {
-        UnixMillis(self.0.load(Ordering::SeqCst))
-    }
-    fn monotonic(&self) -> Duration {
-        Duration::ZERO
-    }
-    async fn sleep(&self, _: Duration) {}
-}
-
-/// Different bytes each time, the same in every run.
-#[derive(Default)]
-pub struct CountingRng(AtomicU64);
-
-impl Rng for CountingRng {
-    fn fill(&self, bytes: &mut [u8]) {
-        let number = self.0.fetch_add(1, Ordering::SeqCst);
-        blake3::Hasher::new().update(&number.to_le_bytes()).finalize_xof().fill(bytes);
-    }
-}
 
 /// A cache that keeps everything, and counts.
 #[derive(Default)]
@@ -202,7 +165,7 @@ pub struct World {
     pub files: Arc<MemoryFiles>,
     pub objects: Arc<MemoryObjects>,
     pub cache: Arc<MemoryCache>,
-    pub clock: Arc<StillClock>,
+    pub clock: Arc<FakeClock>,
     pub context: Context,
     pub history: Vec<Outcome>,
 }
@@ -258,13 +221,13 @@ impl World {
         let files = Arc::new(MemoryFiles::new());
         let objects = Arc::new(MemoryObjects::default());
         let cache = Arc::new(MemoryCache::default());
-        let clock = Arc::new(StillClock(AtomicU64::new(START_MS)));
+        let clock = Arc::new(FakeClock::at(START_MS));
         let context = Context {
             clock: clock.clone(),
             rng: Arc::new(CountingRng::default()),
             files: files.clone(),
             cache: cache.clone(),
-            blocking: Arc::new(Inline),
+            blocking: Arc::new(Inline(2)),
             objects: objects.clone(),
             keys: Arc::new(keys(domain(chunker))),
             damaged: Arc::default(),
@@ -348,7 +311,7 @@ impl World {
     pub async fn backup(&mut self, sources: &[&str]) -> Outcome {
         let outcome = self.try_backup(self.job(sources)).await.unwrap();
         self.history.push(outcome.clone());
-        self.clock.0.fetch_add(60_000, Ordering::SeqCst);
+        self.clock.wall_ms.fetch_add(60_000, Ordering::SeqCst);
         outcome
     }
 

@@ -55,28 +55,14 @@ pub async fn give_up(clock: &dyn Clock, progress: &Progress) -> RepoError {
 
 #[cfg(test)]
 mod tests {
-    use protocol::time::UnixMillis;
+    use testkit::FakeClock;
 
     use super::*;
-
-    /// A clock whose sleeps end at once.
-    struct Instant;
-
-    #[async_trait::async_trait]
-    impl Clock for Instant {
-        fn now(&self) -> UnixMillis {
-            UnixMillis(0)
-        }
-        fn monotonic(&self) -> Duration {
-            Duration::ZERO
-        }
-        async fn sleep(&self, _: Duration) {}
-    }
 
     #[tokio::test]
     async fn abandoned_backup_names_the_blocked_path() {
         let progress = Progress::default();
         progress.access(Some("/mnt/nas".as_ref()));
-        assert!(give_up(&Instant, &progress).await.message.contains("/mnt/nas does not respond"));
+        assert!(give_up(&FakeClock::default(), &progress).await.message.contains("/mnt/nas does not respond"));
     }
 }

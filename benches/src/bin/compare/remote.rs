@@ -2,11 +2,11 @@
 
 use std::{
     io::{Read as _, Write as _},
-    net::{Shutdown, SocketAddr, TcpListener, TcpStream, ToSocketAddrs as _},
+    net::{Shutdown, SocketAddr, TcpStream, ToSocketAddrs as _},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
-        mpsc::{Receiver, SyncSender, sync_channel},
+        mpsc::sync_channel,
     },
     thread,
     time::{Duration, Instant},
@@ -134,68 +134,48 @@ impl Chain {
 
 /// Passes connections on to a server; everything arrives `delay` later, in both directions.
 fn relay(server: SocketAddr, delay: Duration, longest: Arc<AtomicU64>) -> Result<SocketAddr, BenchError> {
-    let failed = |error| BenchError(format!("cannot relay to {server}: {error}"));
-    let listener = TcpListener::bind("127.0.0.1:0").map_err(failed)?;
-    let address = listener.local_addr().map_err(failed)?;
-    thread::spawn(move || {
-        for client in listener.incoming().flatten() {
-            let Ok(server) = TcpStream::connect(server) else { continue };
-            let _ = (client.set_nodelay(true), server.set_nodelay(true));
-            let Ok((from_client, from_server)) = client.try_clone().and_then(|one| Ok((one, server.try_clone()?)))
-            else {
-                continue;
-            };
-            let asking = Arc::new(Chain { longest: longest.clone(), open: AtomicU64::new(0) });
-            let answering = asking.clone();
-            // Making the connection takes a round trip, too.
-            asking.request(2);
-            pass_on(from_client, server, delay, 2 * delay, move || asking.request(1), || ());
-            pass_on(from_server, client, delay, Duration::ZERO, || (), move || answering.answer());
-        }
+    let address = testkit::proxy::relay(server, move |client, server| {
+        let chain = Chain { longest, open: AtomicU64::new(0) };
+        // Making the connection takes a round trip, too.
+        chain.request(2);
+        thread::scope(|scope| {
+            scope.spawn(|| pass_on(client, server, delay, 2 * delay, || chain.request(1), || ()));
+            pass_on(server, client, delay, Duration::ZERO, || (), || chain.answer());
+        });
     });
-    Ok(address)
+    address.map_err(|error| BenchError(format!("cannot relay to {server}: {error}")))
 }
 
 /// Relays one direction. `on_read` is called when a piece enters the relay, and `on_write` just before it leaves.
 fn pass_on(
-    mut from: TcpStream,
-    to: TcpStream,
-    delay: Duration,
-    first: Duration,
-    on_read: impl Fn() + Send + 'static,
-    on_write: impl Fn() + Send + 'static,
-) {
-    let (pieces, arriving) = sync_channel(PIECES_MAX);
-    thread::spawn(move || read(&mut from, &pieces, delay, first, on_read));
-    thread::spawn(move || write(to, &arriving, on_write));
-}
-
-fn read(
-    from: &mut TcpStream,
-    pieces: &SyncSender<(Instant, Vec<u8>)>,
+    mut from: &TcpStream,
+    mut to: &TcpStream,
     delay: Duration,
     mut first: Duration,
-    on_read: impl Fn(),
+    on_read: impl Fn() + Send,
+    on_write: impl Fn(),
 ) {
-    let mut buffer = vec![0; PIECE_BYTES];
-    while let Ok(len @ 1..) = from.read(&mut buffer) {
-        on_read();
-        let due = Instant::now() + delay + std::mem::take(&mut first);
-        if pieces.send((due, buffer[..len].to_vec())).is_err() {
-            break;
+    let (pieces, arriving) = sync_channel::<(Instant, Vec<u8>)>(PIECES_MAX);
+    thread::scope(|scope| {
+        scope.spawn(move || {
+            let mut buffer = vec![0; PIECE_BYTES];
+            while let Ok(len @ 1..) = from.read(&mut buffer) {
+                on_read();
+                let due = Instant::now() + delay + std::mem::take(&mut first);
+                if pieces.send((due, buffer[..len].to_vec())).is_err() {
+                    break;
+                }
+            }
+        });
+        for (due, piece) in arriving {
+            thread::sleep(due.saturating_duration_since(Instant::now()));
+            on_write();
+            if to.write_all(&piece).is_err() {
+                break;
+            }
         }
-    }
-}
-
-fn write(mut to: TcpStream, arriving: &Receiver<(Instant, Vec<u8>)>, on_write: impl Fn()) {
-    for (due, piece) in arriving {
-        thread::sleep(due.saturating_duration_since(Instant::now()));
-        on_write();
-        if to.write_all(&piece).is_err() {
-            break;
-        }
-    }
-    let _ = to.shutdown(Shutdown::Write);
+        let _ = to.shutdown(Shutdown::Write);
+    });
 }
 
 #[cfg(test)]
@@ -221,17 +201,14 @@ mod tests {
 
     #[test]
     fn relay_forwards_all_bytes_with_delay() {
-        let server = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = server.local_addr().unwrap();
-        thread::spawn(move || {
-            let (mut client, _) = server.accept().unwrap();
+        let echo = testkit::proxy::serve(|mut client| {
             let mut heard = Vec::new();
             client.read_to_end(&mut heard).unwrap();
             client.write_all(&heard).unwrap();
         });
         let delay = Duration::from_millis(20);
         let began = Instant::now();
-        let mut client = TcpStream::connect(relay(address, delay, Arc::default()).unwrap()).unwrap();
+        let mut client = TcpStream::connect(relay(echo.unwrap(), delay, Arc::default()).unwrap()).unwrap();
         let said: Vec<u8> = (0..300_000).map(|at: u32| at as u8).collect();
         client.write_all(&said).unwrap();
         client.shutdown(Shutdown::Write).unwrap();

@@ -21,11 +21,10 @@ use protocol::{
 };
 use tokio::{sync::Semaphore, task::JoinSet};
 
-use crate::{
-    PROGRESS,
-    disk::{Drive, MemoryDisk},
-    report::Change,
-};
+use crate::{PROGRESS, report::Change};
+
+/// A client's data directory. With 100,000 real ones, the benchmark would mostly measure the local disk.
+type Drive = Arc<testkit::MemoryDisk>;
 
 /// Longer than any run, so that changes reach the clients only through `Watch`.
 const REFRESH: Duration = Duration::from_secs(3600);
@@ -51,13 +50,12 @@ struct Crew {
 impl Crew {
     /// A client's disk. Only those of live clients outlast enrollment.
     fn drive(&self, number: u32) -> Drive {
-        let kept = self.drives.get(number as usize).cloned();
-        kept.unwrap_or_else(|| Drive(Arc::new(MemoryDisk::default())))
+        self.drives.get(number as usize).cloned().unwrap_or_default()
     }
 
     fn env(&self, number: u32, drive: Drive) -> Env {
         let rng = Seeded::new(self.seed, &format!("client {number}"));
-        Env { rng: Arc::new(rng), disk: Arc::new(drive), ..self.env.clone() }
+        Env { rng: Arc::new(rng), disk: drive, ..self.env.clone() }
     }
 }
 
@@ -94,7 +92,7 @@ impl Joining {
 impl Fleet {
     /// Creates an unenrolled fleet in which `live` clients will run agents.
     pub fn new(env: &Env, seed: u64, live: u32) -> Self {
-        let drives = (0..live).map(|_| Drive(Arc::new(MemoryDisk::default()))).collect();
+        let drives = (0..live).map(|_| Arc::default()).collect();
         Self { crew: Arc::new(Crew { env: env.clone(), seed, drives }), systems: Vec::new() }
     }
 
@@ -154,7 +152,7 @@ impl Fleet {
             starting.spawn(async move {
                 // It fails only if the semaphore is closed, which nobody does.
                 let _turn = credit.acquire().await;
-                let before = drive.0.replaced();
+                let before = drive.replaced();
                 let (_, role) = agent(
                     &env,
                     AgentSettings {
@@ -167,7 +165,7 @@ impl Fleet {
                 let system = System::start(&env, vec![role]).await?;
                 let began = Instant::now();
                 // An agent saves its profile when it receives its first configuration.
-                while drive.0.replaced() == before {
+                while drive.replaced() == before {
                     if began.elapsed() > TIMEOUT {
                         return Err(BenchError(format!("live client {number} was not configured in {TIMEOUT:?}")));
                     }
@@ -196,7 +194,7 @@ impl Fleet {
         decided: Duration,
     ) -> Result<Change, BenchError> {
         let (drives, mut done) = (&self.crew.drives, 0);
-        let written = |drive: &Drive| drive.0.replaced().filter(|at| *at >= began);
+        let written = |drive: &Drive| drive.replaced().filter(|at| *at >= began);
         // Read no profile until all are written, so that polling takes no CPU time from the clients.
         let mut took: Vec<Duration> = Vec::new();
         while took.len() < drives.len() {
@@ -207,7 +205,7 @@ impl Fleet {
             tokio::time::sleep(POLL_INTERVAL).await;
             done += drives[done..].iter().map_while(written).count();
             for drive in drives[took.len()..].iter().filter(|_| done == drives.len()) {
-                let (profile, ..) = Profile::enrolled(drive)?;
+                let (profile, ..) = Profile::enrolled(&**drive)?;
                 let has_it = profile.works_by().get(&Subject::Policies).is_some_and(|known| *known >= version);
                 let Some(at) = written(drive).filter(|_| has_it) else { break };
                 took.push(at - began);

@@ -12,7 +12,6 @@
 )]
 
 mod cluster;
-mod disk;
 mod fleet;
 mod report;
 mod web;

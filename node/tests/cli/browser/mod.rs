@@ -9,11 +9,12 @@ use std::{
     net::TcpListener,
     os::unix::ffi::OsStrExt as _,
     path::{Path, PathBuf},
-    process::{Child, Stdio},
+    process::Stdio,
 };
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
+use testkit::Process;
 
 use self::chromium::Browser;
 use super::{
@@ -26,7 +27,7 @@ const HOSTILE_CONTENT: &str = "</code></pre><img src=x onerror=alert(2)><script>
 
 /// A running `demo --web`. Its nodes end with it.
 struct Demo {
-    child: Child,
+    child: Process,
     work: PathBuf,
     link: String,
 }
@@ -35,8 +36,8 @@ impl Demo {
     fn start(work: PathBuf) -> Self {
         let mut command = nuthatch();
         command.args(["demo", "--web", "--json", "--work-dir"]).arg(&work).stdout(Stdio::piped());
-        let mut demo = Self { child: command.spawn().unwrap(), work, link: String::new() };
-        let line = BufReader::new(demo.child.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
+        let mut demo = Self { child: Process(command.spawn().unwrap()), work, link: String::new() };
+        let line = BufReader::new(demo.child.0.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
         let printed: Value = serde_json::from_str(&line).unwrap();
         demo.link = printed["url"].as_str().unwrap_or_else(|| panic!("the demo printed {line}")).to_owned();
         demo
@@ -50,13 +51,6 @@ impl Demo {
     /// A path in the sources of the machine that the Restore pages show.
     fn file(&self, name: impl AsRef<Path>) -> PathBuf {
         self.work.join("files/ada-laptop").join(name)
-    }
-}
-
-impl Drop for Demo {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -90,8 +84,8 @@ fn an_operator_runs_the_fleet_and_restores_a_file_in_a_browser() {
     view_hostile_and_ordinary_files(browser);
     submit_from_another_origin(browser, &demo);
 
-    kill_process(Pid::from_child(&demo.child), Signal::INT).unwrap();
-    assert!(demo.child.wait().unwrap().success());
+    kill_process(Pid::from_child(&demo.child.0), Signal::INT).unwrap();
+    assert!(demo.child.0.wait().unwrap().success());
     assert!(!demo.work.exists(), "the demo left files behind");
 }
 

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeSet,
     io::{BufRead as _, BufReader, Read as _, Write as _},
-    net::{TcpListener, TcpStream},
+    net::TcpStream,
     sync::{Arc, Mutex},
 };
 
@@ -58,23 +58,15 @@ struct Request {
 }
 
 impl Proxy {
-    #[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "it is the outside world")]
     pub fn start(behind: &str, quirks: &[Quirk]) -> Self {
-        let (listener, behind) = (TcpListener::bind("127.0.0.1:0").unwrap(), behind.replace("http://", ""));
-        let proxy = Self { endpoint: format!("http://{}", listener.local_addr().unwrap()), state: Arc::default() };
-        proxy.set(quirks);
-        let state = proxy.state.clone();
-        std::thread::spawn(move || {
-            for mut stream in listener.incoming().flatten() {
-                let (state, behind) = (state.clone(), behind.clone());
-                std::thread::spawn(move || {
-                    let request = Request::read(&stream)?;
-                    let answer = refusal(&state, &request).or_else(|| forward(&state, &behind, request))?;
-                    stream.write_all(&answer).ok()
-                });
-            }
+        let state = Arc::new(Mutex::new(State { quirks: quirks.iter().copied().collect(), ..State::default() }));
+        let (shared, behind) = (state.clone(), behind.replace("http://", ""));
+        let address = testkit::proxy::serve(move |mut stream| {
+            let Some(request) = Request::read(&stream) else { return };
+            let answer = refusal(&shared, &request).or_else(|| forward(&shared, &behind, request));
+            let _ = stream.write_all(&answer.unwrap_or_default());
         });
-        proxy
+        Self { endpoint: format!("http://{}", address.unwrap()), state }
     }
 
     pub fn set(&self, quirks: &[Quirk]) {

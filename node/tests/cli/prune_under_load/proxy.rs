@@ -2,7 +2,7 @@
 
 use std::{
     io::{self, BufRead as _, BufReader, Read as _, Write as _},
-    net::{Shutdown, TcpListener, TcpStream},
+    net::{Shutdown, TcpStream},
     sync::{Arc, Condvar, Mutex},
     thread,
     time::Duration,
@@ -66,26 +66,19 @@ pub struct Proxy {
 
 impl Proxy {
     pub fn start(storage: &str) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let proxy = Self { endpoint: format!("http://{}", listener.local_addr().unwrap()), gate: Arc::default() };
-        let (storage, gate) = (storage.trim_start_matches("http://").to_owned(), proxy.gate.clone());
-        thread::spawn(move || {
-            for client in listener.incoming().flatten() {
-                let Ok(server) = TcpStream::connect(&storage) else { continue };
-                let _ = (client.set_nodelay(true), server.set_nodelay(true));
-                let (mut answers, mut asker) = (server.try_clone().unwrap(), client.try_clone().unwrap());
-                thread::spawn(move || {
-                    let _ = io::copy(&mut answers, &mut asker);
-                    let _ = asker.shutdown(Shutdown::Both);
+        let gate = Arc::new(Gate::default());
+        let (storage, shared) = (storage.trim_start_matches("http://").to_owned(), gate.clone());
+        let address = testkit::proxy::relay(storage, move |mut client, mut server| {
+            thread::scope(|scope| {
+                scope.spawn(move || {
+                    let _ = io::copy(&mut server, &mut client);
+                    let _ = client.shutdown(Shutdown::Both);
                 });
-                let gate = gate.clone();
-                thread::spawn(move || {
-                    let _ = forward(client, &server, &gate);
-                    let _ = server.shutdown(Shutdown::Write);
-                });
-            }
+                let _ = forward(client, server, &shared);
+                let _ = server.shutdown(Shutdown::Write);
+            });
         });
-        proxy
+        Self { endpoint: format!("http://{}", address.unwrap()), gate }
     }
 
     /// Holds the requests that match from now on. Those that were held go on, even if their sender has died.
@@ -102,7 +95,7 @@ impl Proxy {
     }
 }
 
-fn forward(client: TcpStream, mut server: &TcpStream, gate: &Gate) -> io::Result<()> {
+fn forward(client: &TcpStream, mut server: &TcpStream, gate: &Gate) -> io::Result<()> {
     let mut client = BufReader::new(client);
     loop {
         let mut head = String::new();

@@ -4,7 +4,7 @@ use std::{
     env::var,
     fs::{self, File},
     path::PathBuf,
-    process::{Child, Command},
+    process::Command,
     thread,
     time::{Duration, Instant},
 };
@@ -12,6 +12,7 @@ use std::{
 use hyper::Method;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
+use testkit::Process;
 
 use super::proxy::Proxy;
 use crate::{
@@ -140,7 +141,7 @@ impl Site {
     pub fn spawn(&self, name: &str, command: &mut Command) -> Background {
         let logs = ["stdout", "stderr"].map(|kind| self.fleet.path(&format!("{name}.{kind}")));
         command.stdout(File::create(&logs[0]).unwrap()).stderr(File::create(&logs[1]).unwrap());
-        Background { child: command.spawn().unwrap(), logs }
+        Background { child: Process(command.spawn().unwrap()), logs }
     }
 }
 
@@ -186,29 +187,22 @@ async fn versioned_bucket(fleet: &Fleet) -> (String, String) {
 
 /// A command that is killed when it is dropped.
 pub struct Background {
-    child: Child,
+    child: Process,
     logs: [PathBuf; 2],
 }
 
 impl Background {
     pub fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).unwrap();
+        kill_process(Pid::from_child(&self.child.0), signal).unwrap();
     }
 
     /// Lets it go on if it was stopped, and waits for its end.
     #[track_caller]
     pub fn finish(mut self) -> Done {
         self.signal(Signal::CONT);
-        let status = poll(TIMEOUT, || self.child.try_wait().unwrap());
+        let status = poll(TIMEOUT, || self.child.0.try_wait().unwrap());
         let [stdout, stderr] = self.logs.each_ref().map(|log| fs::read_to_string(log).unwrap());
         assert!(status.is_some(), "the command has not ended: {stdout}{stderr}");
         Done { code: status.and_then(|status| status.code()).unwrap_or(-1), stdout, stderr }
-    }
-}
-
-impl Drop for Background {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }

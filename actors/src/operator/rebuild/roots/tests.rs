@@ -2,7 +2,7 @@
 
 use std::{
     ops::Range,
-    sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
     time::Duration,
 };
 
@@ -19,6 +19,7 @@ use protocol::{
     time::UnixMillis,
     wire::{PutTicket, ReadTicket},
 };
+use testkit::FakeClock;
 
 use super::*;
 use protocol::format::commit::CommitBody;
@@ -38,23 +39,6 @@ struct Shelf {
     unreadable: Option<String>,
     /// Paths that contain this are denied.
     refused: Option<String>,
-}
-
-/// A clock that moves only while somebody waits.
-#[derive(Default)]
-struct Still(AtomicU64);
-
-#[async_trait]
-impl Clock for Still {
-    fn now(&self) -> UnixMillis {
-        UnixMillis(9)
-    }
-    fn monotonic(&self) -> Duration {
-        Duration::from_secs(self.0.load(Relaxed))
-    }
-    async fn sleep(&self, duration: Duration) {
-        self.0.fetch_add(duration.as_secs(), Relaxed);
-    }
 }
 
 #[async_trait]
@@ -192,7 +176,7 @@ async fn later_commits_are_read_with_bounded_concurrency() {
     let damaged = last.0.clone();
 
     let items: Vec<Item> = members.iter().map(Member::item).collect();
-    let found = find(&shelf, REPOSITORY, &items, &Still::default(), 1000).await.unwrap();
+    let found = find(&shelf, REPOSITORY, &items, &FakeClock::at(9), 1000).await.unwrap();
     assert_eq!(found.snapshots as u64, 2 * EACH - 1);
     assert_eq!(found.damaged, [damaged]);
     assert_eq!(found.incarnation, 1);
@@ -216,13 +200,13 @@ async fn commits_in_the_backup_are_not_read() {
     let (mut shelf, member) = (Shelf::default(), Member::new(1));
     shelf.commit(&member, 1, None);
     let items = vec![member.item()];
-    let found = find(&shelf, REPOSITORY, &items, &Still::default(), 1000).await.unwrap();
+    let found = find(&shelf, REPOSITORY, &items, &FakeClock::at(9), 1000).await.unwrap();
     let mut items = items;
     found.add_to(&mut items);
     assert!(matches!(items[..], [Item::Client { .. }, Item::Snapshot(_)]), "{items:?}");
     // Nobody could read it any more.
     shelf.objects.values_mut().for_each(Vec::clear);
-    let again = find(&shelf, REPOSITORY, &items, &Still::default(), 1000).await.unwrap();
+    let again = find(&shelf, REPOSITORY, &items, &FakeClock::at(9), 1000).await.unwrap();
     assert_eq!((again.snapshots, again.damaged.len()), (0, 0));
 }
 
@@ -231,7 +215,7 @@ async fn commits_after_a_lost_one_are_recovered() {
     let (mut shelf, member) = (Shelf::default(), Member::new(1));
     let mut items = vec![member.item()];
     let first = shelf.commit(&member, 1, None);
-    find(&shelf, REPOSITORY, &items, &Still::default(), 1000).await.unwrap().add_to(&mut items);
+    find(&shelf, REPOSITORY, &items, &FakeClock::at(9), 1000).await.unwrap().add_to(&mut items);
     let second = shelf.commit(&member, 2, Some(first));
     let lost = shelf.objects.keys().next_back().cloned().unwrap();
     shelf.commit(&member, 3, Some(second));
@@ -239,7 +223,7 @@ async fn commits_after_a_lost_one_are_recovered() {
     // Both are invalid: one contradicts the backup's first commit, and the other's sequence number is too high.
     shelf.commit(&member, 2, None);
     shelf.commit(&member, u64::MAX, Some(second));
-    let found = find(&shelf, REPOSITORY, &items, &Still::default(), 1000).await.unwrap();
+    let found = find(&shelf, REPOSITORY, &items, &FakeClock::at(9), 1000).await.unwrap();
     found.add_to(&mut items);
     let sequences = items.iter().filter_map(|item| match item {
         Item::Snapshot(snapshot) => Some((snapshot.commit.sequence, snapshot.at.0)),
@@ -287,14 +271,14 @@ async fn a_bad_sector_costs_what_is_on_it_and_a_storage_out_of_order_is_waited_f
     let (mut shelf, member) = (Shelf::default(), Member::new(1));
     let first = shelf.commit(&member, 1, None);
     shelf.commit(&member, 2, Some(first));
-    let (items, clock) = (vec![member.item()], Still::default());
+    let (items, clock) = (vec![member.item()], FakeClock::at(9));
     let second = shelf.objects.keys().next_back().cloned();
     shelf.unreadable.clone_from(&second);
     let found = find(&shelf, REPOSITORY, &items, &clock, 1000).await.unwrap();
     assert_eq!((found.snapshots, found.damaged), (1, second.into_iter().collect()));
     assert!(clock.monotonic() >= Duration::from_secs(120), "busy storages refuse some, for a while");
     shelf.unreadable = Some(String::new());
-    let failed = find(&shelf, REPOSITORY, &items, &Still::default(), 1000).await;
+    let failed = find(&shelf, REPOSITORY, &items, &FakeClock::at(9), 1000).await;
     assert_eq!(failed.err().map(|failure| failure.code), Some(Code::Retry));
 }
 
@@ -303,15 +287,15 @@ async fn denied_commit_is_skipped_unless_all_are_denied() {
     let (mut shelf, member) = (Shelf::default(), Member::new(1));
     let first = shelf.commit(&member, 1, None);
     let mut items = vec![member.item()];
-    find(&shelf, REPOSITORY, &items, &Still::default(), 1000).await.unwrap().add_to(&mut items);
+    find(&shelf, REPOSITORY, &items, &FakeClock::at(9), 1000).await.unwrap().add_to(&mut items);
     // Only the backup's own snapshot shows that the storage gives anything.
     shelf.commit(&member, 2, Some(first));
     let second = shelf.objects.keys().next_back().cloned();
     shelf.refused.clone_from(&second);
-    let found = find(&shelf, REPOSITORY, &items, &Still::default(), 1000).await.unwrap();
+    let found = find(&shelf, REPOSITORY, &items, &FakeClock::at(9), 1000).await.unwrap();
     assert_eq!((found.snapshots, found.damaged), (0, second.into_iter().collect()));
     shelf.refused = Some(String::new());
-    let failed = find(&shelf, REPOSITORY, &items, &Still::default(), 1000).await;
+    let failed = find(&shelf, REPOSITORY, &items, &FakeClock::at(9), 1000).await;
     assert_eq!(failed.err().map(|failure| failure.code), Some(Code::Invalid));
 }
 
@@ -321,7 +305,7 @@ async fn commits_that_the_ledger_would_reject_are_skipped() {
     let foreign = ObjectName { lease: LeaseId { incarnation: 1, index: 7 }, hash: Sha256([0; 32]) };
     shelf.commit_with(&member, 1, None, DomainId([9; 16]), Vec::new());
     shelf.commit_with(&member, 1, None, DOMAIN, vec![foreign]);
-    let found = find(&shelf, REPOSITORY, &[member.item()], &Still::default(), 1000).await.unwrap();
+    let found = find(&shelf, REPOSITORY, &[member.item()], &FakeClock::at(9), 1000).await.unwrap();
     assert_eq!((found.snapshots, found.damaged.len()), (0, 0));
 }
 
@@ -333,7 +317,7 @@ async fn found_commit_keeps_uncommitted_leases_of_other_repositories() {
     let left = |repository| Item::Left { client: member.id(), repository, lease };
     let other = RepositoryId([8; 16]);
     let mut items = vec![member.item(), left(REPOSITORY), left(other)];
-    find(&shelf, REPOSITORY, &items, &Still::default(), 1000).await.unwrap().add_to(&mut items);
+    find(&shelf, REPOSITORY, &items, &FakeClock::at(9), 1000).await.unwrap().add_to(&mut items);
     let [_, Item::Left { repository, .. }, Item::Snapshot(snapshot)] = &items[..] else { panic!("{items:?}") };
     assert_eq!((*repository, &snapshot.adopted[..]), (other, &[lease][..]));
 }

@@ -1,48 +1,28 @@
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 
-use async_trait::async_trait;
 use protocol::{
     ids::{LeaseId, Sha256},
     names::ObjectName,
     time::UnixMillis,
 };
 use tempfile::TempDir;
+use testkit::FakeClock;
 
 use super::*;
 use crate::server::directory::Directory;
 
 const DAY_SECS: u64 = 86_400;
 
-/// A clock that moves only when a test moves it.
-#[derive(Default)]
-struct ManualClock {
-    wall_ms: AtomicU64,
-    monotonic_secs: AtomicU64,
-}
-
-#[async_trait]
-impl Clock for ManualClock {
-    fn now(&self) -> UnixMillis {
-        UnixMillis(self.wall_ms.load(Relaxed))
-    }
-    fn monotonic(&self) -> Duration {
-        Duration::from_secs(self.monotonic_secs.load(Relaxed))
-    }
-    async fn sleep(&self, _: Duration) {
-        std::future::pending().await
-    }
-}
-
 struct Storage {
     directory: Directory,
     trash: Trash,
-    clock: Arc<ManualClock>,
+    clock: Arc<FakeClock>,
     root: TempDir,
 }
 
 impl Storage {
     fn new() -> Self {
-        let (root, clock) = (TempDir::new().unwrap(), Arc::new(ManualClock::default()));
+        let (root, clock) = (TempDir::new().unwrap(), Arc::new(FakeClock::default()));
         let directory = Directory::open(root.path()).unwrap();
         directory.create_bucket("bucket").unwrap();
         Self { directory, trash: Trash::open(root.path(), clock.clone()).unwrap(), clock, root }
@@ -67,15 +47,14 @@ impl Storage {
 
     /// Lets running time pass, and returns the number of objects that remain in the trash.
     fn run_for(&self, secs: u64) -> u64 {
-        self.clock.monotonic_secs.fetch_add(secs, Relaxed);
+        self.clock.monotonic_ms.fetch_add(secs * 1000, Relaxed);
         self.trash.expire().unwrap();
         empty(self.root.path(), true).unwrap().objects
     }
 
     /// Reopens the trash a year later, without saving its clock.
     fn crash(&mut self) {
-        self.clock.monotonic_secs.fetch_add(365 * DAY_SECS, Relaxed);
-        self.clock.wall_ms.fetch_add(365 * DAY_SECS * 1000, Relaxed);
+        self.clock.advance_ms(365 * DAY_SECS * 1000);
         self.trash = Trash::open(self.root.path(), self.clock.clone()).unwrap();
     }
 }

@@ -1,11 +1,6 @@
 //! Tests of the `sim` binary: its output, its exit codes, and the determinism of each seed.
 
-use std::process::{Command, Output};
-
-#[expect(clippy::expect_used, reason = "a program that does not start fails every test here")]
-fn sim(arguments: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_sim")).args(arguments).output().expect("the program starts")
-}
+use crate::run as sim;
 
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()

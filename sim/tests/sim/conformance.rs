@@ -1,5 +1,4 @@
 //! Runs the storage conformance suite against the simulated storage.
-#![allow(clippy::unwrap_used, reason = "tests fail by panic")]
 
 use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 

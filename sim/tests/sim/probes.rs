@@ -5,10 +5,9 @@ use std::{collections::BTreeSet, fs, io, path::Path};
 use probe::{Limit, PATHS, Point};
 
 /// The product's source directories, relative to this crate.
-const PRODUCT: &[&str] = &["../actors/control/src", "../actors/repo/src", "../actors/src", "../node/src"];
+const PRODUCT: &[&str] = &["../actors/control/src", "../actors/repo/src", "../actors/src", "../node"];
 
 /// All of the product's sources.
-#[expect(clippy::expect_used, reason = "without the sources every test here fails")]
 fn product() -> String {
     let mut text = String::new();
     for directory in PRODUCT {

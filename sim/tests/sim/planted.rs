@@ -1,15 +1,11 @@
 //! The planted faults: their edits apply, and a build without them does not pretend to have them.
 
-use std::{
-    collections::BTreeSet,
-    process::{Command, Output},
-};
+use std::{collections::BTreeSet, process::Output};
 
 use sim::planted::{copy, edits, list};
 
-#[expect(clippy::expect_used, reason = "a program that does not start fails every test here")]
 fn sim(arguments: &[&str]) -> (Output, String) {
-    let output = Command::new(env!("CARGO_BIN_EXE_sim")).args(arguments).output().expect("the program starts");
+    let output = crate::run(arguments);
     let said = String::from_utf8_lossy(&[&*output.stdout, &*output.stderr].concat()).into_owned();
     (output, said)
 }

@@ -75,4 +75,5 @@ fn address_counts_as_an_orchestrator_only_after_a_successful_call() {
     world.boot_all();
     assert!(world.run_until(Duration::from_secs(60), |world| !world.exits().is_empty()));
     assert!(world.panics().is_empty(), "{:?}", world.panics());
+    assert_eq!(world.exits()[0].error, None);
 }

@@ -11,7 +11,6 @@ const INSIDE: &str = "SIM_TEST_INSIDE";
 /// The signal of `abort`.
 const SIGABRT: i32 = 6;
 
-#[expect(clippy::unwrap_used, reason = "without a world or a process every test here fails")]
 fn trips(test: &str, says: &str, work: fn()) {
     if std::env::var_os(INSIDE).is_some() {
         let mut world = World::new(1, Options::default()).unwrap();
@@ -23,8 +22,8 @@ fn trips(test: &str, says: &str, work: fn()) {
         world.run_for(Duration::from_secs(1));
         return;
     }
-    let program = std::env::current_exe().unwrap();
-    let output = Command::new(program).args([test, "--exact", "--nocapture"]).env(INSIDE, "1").output().unwrap();
+    let (program, test) = (std::env::current_exe().unwrap(), format!("tripwires::{test}"));
+    let output = Command::new(program).args([&*test, "--exact", "--nocapture"]).env(INSIDE, "1").output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.signal(), Some(SIGABRT), "{said}");
     assert!(said.contains(says), "{said}");

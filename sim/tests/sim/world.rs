@@ -19,7 +19,6 @@ use sim::{
 
 type Seen<T> = Arc<Mutex<Vec<T>>>;
 
-#[expect(clippy::unwrap_used, reason = "a world that cannot be made fails every test here")]
 fn world() -> World {
     let weather = Weather { loss_ppm: 0, duplicate_ppm: 0, straggle_ppm: 0, ..Weather::default() };
     let options =

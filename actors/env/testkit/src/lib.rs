@@ -1,0 +1,16 @@
+//! Fakes of the `env` traits, child processes and a TCP proxy, for tests and benchmarks.
+#![allow(clippy::unwrap_used, clippy::panic, reason = "tests fail by panic")]
+#![allow(clippy::disallowed_methods, reason = "this crate plays the outside world")]
+
+mod clock;
+mod disk;
+mod inert;
+mod process;
+pub mod proxy;
+
+pub use self::{
+    clock::{CountingRng, FakeClock},
+    disk::{Memory, MemoryDisk},
+    inert::{Inline, env},
+    process::Process,
+};
