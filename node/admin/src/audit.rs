@@ -71,6 +71,7 @@ pub struct Log {
 }
 
 impl Log {
+    /// Downloads the audit log.
     pub async fn fetch(session: &OperatorSession) -> Result<Self, CliError> {
         let cluster = ClusterId::of_root(&session.operator.trust().root);
         let (keyset, entries) = (session.operator.keyset().await?.1, session.operator.audit().await?);
@@ -78,6 +79,7 @@ impl Log {
         Ok(Self { cluster, names, entries })
     }
 
+    /// The number of entries.
     pub fn count(&self) -> usize {
         self.entries.len()
     }

@@ -1,4 +1,4 @@
-//! The command line. `commands` has one module for each command, and the other modules are shared between commands.
+//! The command line. `commands` has one module for each command, except those in `node_admin` and `node_web`.
 
 pub mod commands;
 mod program;

@@ -105,6 +105,7 @@ fn assurance(health: &Health) -> Option<&'static str> {
     health.newest.map(|_| if health.is_present { "present" } else { "stored" })
 }
 
+/// The time of the next scheduled backup, if there is one.
 pub fn next_run(health: &Health) -> Option<UnixMillis> {
     health.report.as_ref()?.1.next_run
 }
@@ -127,6 +128,7 @@ pub fn tags(client: &ClientStatus) -> Vec<String> {
     client.health().map_or_else(|| client.enrollment.tags.clone(), |health| health.tags)
 }
 
+/// The state of the enrollment, as lists show it.
 pub fn state(client: &ClientStatus) -> &'static str {
     match (client.revoked, client.lease, client.connected) {
         (true, ..) if client.is_ended() => "revoked",
@@ -138,6 +140,7 @@ pub fn state(client: &ClientStatus) -> &'static str {
     }
 }
 
+/// The owner of the machine, as lists show it.
 pub fn owner(client: &ClientStatus) -> &'static str {
     match client.custody().unwrap_or_default().ownership {
         Ownership::Personal => "personal",

@@ -310,6 +310,7 @@ async fn list(session: &OperatorSession, output: Output) -> Result<Exit, CliErro
     Ok(Exit::Success)
 }
 
+/// The name of a task on the command line and in JSON.
 pub fn task_name(task: Task) -> &'static str {
     match task {
         Task::BackUp => "back-up",

@@ -38,7 +38,7 @@ pub struct AmendArgs {
     #[arg(long)]
     pub dry_run: bool,
     #[command(flatten)]
-    pub home: HomeArgs,
+    pub(super) home: HomeArgs,
 }
 
 /// The result of a policy change.
@@ -56,8 +56,11 @@ pub struct AmendReport {
 /// The settings that were removed from and added to one policy.
 #[derive(Serialize, JsonSchema)]
 pub struct Difference {
+    /// The selector of the policy.
     pub who: String,
+    /// The settings that no longer apply.
     pub removed: Vec<String>,
+    /// The new settings.
     pub added: Vec<String>,
 }
 
@@ -65,11 +68,15 @@ pub struct Difference {
 pub struct Outcome<'a> {
     /// The revision that is in force.
     pub number: u64,
+    /// The current policies.
     pub before: Policies,
+    /// The policies with the change.
     pub after: Policies,
+    /// The differences between the two.
     pub changes: Vec<Difference>,
     /// The clients whose policies differ, if the cluster could list them.
     pub affected: Option<Vec<&'a Enrollment>>,
+    /// Likely mistakes that do not prevent the change.
     pub warnings: Vec<String>,
 }
 

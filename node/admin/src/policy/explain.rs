@@ -61,6 +61,7 @@ struct IgnoredSetting {
 pub struct ClientPolicies {
     name: String,
     number: u64,
+    /// The policies that apply to the client.
     pub layers: Layers,
     /// The selector of each layer, such as `tag:web`.
     who: Vec<String>,
@@ -106,7 +107,7 @@ pub fn absolute(path: &str) -> Result<PathBuf, CliError> {
     }
 }
 
-pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
+pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
     let (wanted, path) =
         args.client.find(":/").map_or((&*args.client, None), |at| (&args.client[..at], Some(&args.client[at + 1..])));
     let client = ClientPolicies::load(&args.home, wanted.strip_prefix("client:").unwrap_or(wanted)).await?;

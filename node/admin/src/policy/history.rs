@@ -32,11 +32,16 @@ struct HistoryReport {
     changes: Vec<RevisionReport>,
 }
 
+/// One entry in the history of the policies.
 #[derive(Serialize, JsonSchema)]
 pub struct RevisionReport {
+    /// The number that `policy diff` and `policy rollback` take.
     pub number: u64,
+    /// The time of the change.
     pub at_ms: u64,
+    /// The admin who signed it.
     pub by: String,
+    /// The admin's description of it.
     pub message: String,
 }
 
@@ -56,7 +61,7 @@ pub async fn revisions(session: &OperatorSession) -> Result<Vec<RevisionReport>,
     Ok(changes.collect())
 }
 
-pub async fn history(args: HistoryArgs, output: Output) -> Result<(), CliError> {
+pub(super) async fn history(args: HistoryArgs, output: Output) -> Result<(), CliError> {
     let report = HistoryReport { changes: OperatorSession::with(&args.home, revisions).await? };
     output.result(&report, || {
         if report.changes.is_empty() {
@@ -95,7 +100,7 @@ struct DiffReport {
     changes: Vec<Difference>,
 }
 
-pub async fn diff(args: DiffArgs, output: Output) -> Result<(), CliError> {
+pub(super) async fn diff(args: DiffArgs, output: Output) -> Result<(), CliError> {
     let report = OperatorSession::with(&args.home, async |session| {
         let (to, after) = match args.to {
             Some(to) => (to, revision(session, to).await?.0),
@@ -129,7 +134,7 @@ pub struct RollbackArgs {
     amend: AmendArgs,
 }
 
-pub async fn rollback(args: RollbackArgs, output: Output) -> Result<(), CliError> {
+pub(super) async fn rollback(args: RollbackArgs, output: Output) -> Result<(), CliError> {
     OperatorSession::with(&args.amend.home, async |session| {
         let amendment = Amendment::begin(session, &args.amend).await?;
         let (policies, author) = revision(session, args.number).await?;

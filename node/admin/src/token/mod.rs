@@ -181,6 +181,7 @@ async fn revoke(session: &OperatorSession, args: &RevokeArgs, output: Output) ->
     Ok(())
 }
 
+/// The state of a token, as lists show it.
 pub fn state(token: &TokenStatus, now: UnixMillis) -> &'static str {
     if token.revoked {
         "revoked"

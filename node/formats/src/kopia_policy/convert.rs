@@ -29,7 +29,9 @@ const OWN_DATA: &str = "/var/lib/nuthatch*";
 pub struct Converted {
     /// `None` for the cluster's policy.
     pub host: Option<String>,
+    /// The settings that could be converted.
     pub layer: Layer,
+    /// The settings that were dropped or behave differently.
     pub findings: Findings,
 }
 

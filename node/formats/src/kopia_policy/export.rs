@@ -138,6 +138,7 @@ pub struct Effective {
 pub struct Export(pub BTreeMap<Target, Policy>);
 
 impl Export {
+    /// Parses the JSON that `kopia policy export` prints.
     pub fn parse(text: &str) -> Result<Self, String> {
         let named: BTreeMap<String, Value> = serde_json::from_str(text).map_err(|error| error.to_string())?;
         if named.is_empty() {

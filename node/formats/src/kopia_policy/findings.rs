@@ -13,6 +13,7 @@ pub struct Finding {
     pub target: String,
     /// The name of the setting in Kopia's JSON.
     pub setting: String,
+    /// A description of the difference.
     pub message: String,
 }
 

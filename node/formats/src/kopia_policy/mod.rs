@@ -1,6 +1,12 @@
 //! Conversion of the output of `kopia policy export` to policy layers.
 
-pub mod convert;
-pub mod export;
-pub mod findings;
+mod convert;
+mod export;
+mod findings;
 mod patterns;
+
+pub use self::{
+    convert::{Converted, convert},
+    export::Export,
+    findings::Finding,
+};

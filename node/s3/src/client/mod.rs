@@ -18,7 +18,7 @@ mod object_store;
 mod policy;
 mod probe;
 mod provision;
-pub(crate) mod region;
+pub mod region;
 mod response;
 mod ticket_signer;
 mod ticketed_store;
@@ -34,6 +34,8 @@ use protocol::{
     time::UnixMillis,
 };
 
+pub(crate) use self::deletion::PROBES;
+pub use self::location::is_bucket;
 pub use self::{
     address::{Address, Bucket},
     ca::certificates,
@@ -48,7 +50,6 @@ use self::{
     connection::StorageConnection, directory_store::DirectoryStore, location::BucketLocation,
     object_store::S3ObjectStore, ticketed_store::S3TicketedStore, upload_form::UploadForm,
 };
-pub(crate) use self::{deletion::PROBES, location::is_bucket};
 #[cfg(fuzzing)]
 pub use self::{listing::page as listing_page, response::failure_in};
 

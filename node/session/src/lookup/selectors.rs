@@ -19,6 +19,7 @@ pub struct Names<'a> {
 }
 
 impl<'a> Names<'a> {
+    /// Creates a resolver for the cluster of this session.
     pub fn new(session: &'a OperatorSession) -> Self {
         Self { session, domains: OnceCell::new(), clients: OnceCell::new() }
     }

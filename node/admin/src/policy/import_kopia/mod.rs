@@ -6,7 +6,7 @@ mod tests;
 use std::{fs, path::PathBuf};
 
 use control::policy;
-use node_formats::kopia_policy::{convert::Converted, export::Export, findings::Finding};
+use node_formats::kopia_policy::{Converted, Export, Finding, convert};
 use node_host::{human, text};
 use node_session::{
     error::CliError,
@@ -58,7 +58,7 @@ pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
             .hint("Create the file with `kopia policy export --to-file FILE`.")
     })?;
     let (mut files, mut findings) = (Vec::new(), Vec::new());
-    for converted in convert::convert(&export) {
+    for converted in convert(&export) {
         let kind = if args.as_tags { "tag" } else { "client" };
         let who = converted.host.as_ref().map_or_else(|| "cluster".into(), |host| format!("{kind}:{host}"));
         let path = args.output.join(file_of(&who));

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use control::policy::{Layers, Resolved};
-use node_formats::kopia_policy::{convert::convert, export::Export};
+use node_formats::kopia_policy::{Export, convert};
 use node_session::render::policy_text;
 use protocol::record::Selector;
 use repo::Rules;

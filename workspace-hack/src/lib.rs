@@ -1,0 +1,5 @@
+//! An empty crate that enables every dependency feature that the workspace uses.
+//!
+//! Cargo unifies features only across the selected packages, so `cargo test -p control` would rebuild dependencies
+//! after `cargo test --workspace`. The other crates name this one as a dev-dependency, which leaves the program
+//! unaffected. `.ci/run` checks that the list is complete.
