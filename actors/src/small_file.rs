@@ -68,7 +68,7 @@ fn read_up_to<T>(
         Err(error) => return Err(failure("read", disk, &error)),
     };
     let damaged =
-        || Failure::corrupt(format!("the file {name} in {} is damaged: restore it from a copy", disk.place()));
+        || Failure::corrupt(format!("the file {name} in {} is damaged: restore it from a copy", disk.location()));
     let (content, sum) = bytes.split_at_checked(bytes.len().wrapping_sub(SUM_LEN)).ok_or_else(damaged)?;
     if blake3::hash(content).as_bytes() != sum {
         return Err(damaged());
@@ -78,7 +78,7 @@ fn read_up_to<T>(
         Some((1, _)) => Err(Failure::corrupt(format!(
             "the file {name} in {} is in format 1, which predates the first release: move that directory aside and keep \
              it, set up this machine again, and import a client's snapshots with `nuthatch import nuthatch-v1`",
-            disk.place()
+            disk.location()
         ))),
         Some((&found, _)) => Err(DecodeError::UnknownVersion { what: name, found, known }.into()),
         None => Err(damaged()),
@@ -87,5 +87,5 @@ fn read_up_to<T>(
 
 /// A failure of the node's own data directory.
 pub fn failure(verb: &str, disk: &dyn Disk, error: &io::Error) -> Failure {
-    Failure::internal(format!("cannot {verb} the data directory {}: {error}", disk.place()))
+    Failure::internal(format!("cannot {verb} the data directory {}: {error}", disk.location()))
 }

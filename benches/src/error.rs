@@ -21,6 +21,6 @@ impl From<protocol::failure::Failure> for BenchError {
 
 impl From<repo::RepoError> for BenchError {
     fn from(error: repo::RepoError) -> Self {
-        Self(error.told())
+        Self(error.full_message())
     }
 }

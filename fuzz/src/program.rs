@@ -80,10 +80,10 @@ impl env::Disk for OneFile {
     fn mark(&self, _: &str) -> io::Result<env::disk::Mark> {
         Err(io::ErrorKind::Unsupported.into())
     }
-    fn room(&self) -> io::Result<env::disk::DiskSpace> {
+    fn space(&self) -> io::Result<env::disk::DiskSpace> {
         Err(io::ErrorKind::Unsupported.into())
     }
-    fn place(&self) -> String {
+    fn location(&self) -> String {
         "memory".into()
     }
 }

@@ -152,7 +152,7 @@ pub async fn vouch(settings: &Settings) -> Result<(), CliError> {
 fn hold(disk: &dyn Disk, settings: &Settings) -> Result<Box<dyn Guard>, CliError> {
     disk.lock("node").map_err(|error| match error.kind() {
         std::io::ErrorKind::WouldBlock => {
-            CliError::new("retry", format!("another node is using the data directory {}", disk.place()))
+            CliError::new("retry", format!("another node is using the data directory {}", disk.location()))
                 .hint("Stop it first, or give this one a directory of its own.")
         }
         _ => CliError::file("lock", &settings.data_dir, &error),

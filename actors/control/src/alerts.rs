@@ -121,7 +121,7 @@ pub fn changes(
 }
 
 /// The change that records that a target was notified of this state of an alert.
-pub fn told(alert: &Alert, target: &Target) -> AlertChange {
+pub fn notified_change(alert: &Alert, target: &Target) -> AlertChange {
     let (key, over) = (alert.condition.key(), alert.over.is_some());
     AlertChange::Notified { key, entry: alert.entry, over, target: target.name.clone() }
 }
@@ -199,7 +199,7 @@ impl Reminders {
     }
 
     /// Records that a target was reminded of these alerts.
-    pub fn told(&mut self, target: &Target, alerts: &[Alert]) {
+    pub fn record_reminded(&mut self, target: &Target, alerts: &[Alert]) {
         for alert in alerts {
             self.0.entry(alert.condition.key()).and_modify(|reminder| reminder.alert.told.push(target.name.clone()));
         }
@@ -273,7 +273,7 @@ mod tests {
                 let holding = is_late(*hour).then(|| (late("*"), Reminders::wait(Some(36 * 3600))));
                 reminders.note(holding.into_iter().collect(), rank, (hours(*hour), UnixMillis(*hour * 3_600_000)));
                 let owed: Vec<Alert> = reminders.owed(&ops, hours(*hour)).cloned().collect();
-                reminders.told(&ops, &owed);
+                reminders.record_reminded(&ops, &owed);
                 !owed.is_empty()
             };
             (0..100).filter(|hour| look(hour)).collect::<Vec<_>>()
@@ -288,7 +288,7 @@ mod tests {
         let waiting = (Condition { client: Some(client(1)), ..late("*") }, later);
         reminders.note(vec![(late("*"), Duration::ZERO), waiting], 0, (Duration::ZERO, UnixMillis(1)));
         let told: Vec<Alert> = reminders.owed(&ops, Duration::ZERO).cloned().collect();
-        reminders.told(&ops, &told);
+        reminders.record_reminded(&ops, &told);
         reminders.resolve_sent(UnixMillis(2));
         let owed: BTreeMap<_, _> = reminders.owed(&ops, later).map(|it| (it.condition.client, it.over)).collect();
         assert_eq!(owed, [(Some(client(0)), Some(UnixMillis(2))), (Some(client(1)), None)].into());
@@ -331,7 +331,7 @@ mod tests {
             let changes = changes(&ledger, &records, [(condition.key(), condition)].into(), &[], UnixMillis(9));
             apply(&mut ledger, 9, Command::UpdateAlerts { changes }).unwrap();
             let alert = ledger.alerts(None).next().unwrap().1.clone();
-            apply(&mut ledger, 9, Command::UpdateAlerts { changes: vec![told(&alert, &ops)] }).unwrap();
+            apply(&mut ledger, 9, Command::UpdateAlerts { changes: vec![notified_change(&alert, &ops)] }).unwrap();
             (is_owed(&ops, &alert), alert.condition.concern.severity == Severity::Critical)
         });
         assert_eq!(rounds, [(true, false), (false, false), (true, true), (false, true)]);
@@ -347,7 +347,7 @@ mod tests {
         let mut round = |holds: bool, heard: Option<&Alert>| {
             let holding = holds.then(|| (late("*").key(), late("*"))).into_iter().collect();
             let mut changes = changes(&ledger, &records, holding, &[], UnixMillis(9));
-            changes.extend(heard.map(|alert| told(alert, &ops)));
+            changes.extend(heard.map(|alert| notified_change(alert, &ops)));
             apply(&mut ledger, 9, Command::UpdateAlerts { changes }).unwrap();
             ledger.alerts(None).next().map(|(_, alert)| (is_owed(&ops, alert), alert.clone()))
         };

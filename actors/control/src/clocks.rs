@@ -15,7 +15,7 @@ const FRESH: Duration = Duration::from_secs(60);
 pub struct Clocks {
     readings: BTreeMap<NodeId, Shown>,
     /// The majority time that the leader reported.
-    told: Option<Shown>,
+    reported: Option<Shown>,
 }
 
 /// A reading of a remote clock.
@@ -41,8 +41,8 @@ impl Clocks {
     }
 
     /// Records the majority time reported by the leader, which has readings of all clocks.
-    pub fn tell(&mut self, time: UnixMillis, at: Duration) {
-        self.told = Some(Shown { time, at });
+    pub fn record_majority(&mut self, time: UnixMillis, at: Duration) {
+        self.reported = Some(Shown { time, at });
     }
 
     /// A time on which a majority of this node and the `others` agrees. The local time `own` is preferred.
@@ -57,7 +57,7 @@ impl Clocks {
 
     /// The majority time from this node's readings, or else the one that the leader reported.
     pub fn time(&self, others: &[NodeId], own: UnixMillis, at: Duration) -> Option<UnixMillis> {
-        self.majority(others, own, at).or_else(|| self.told?.by(at))
+        self.majority(others, own, at).or_else(|| self.reported?.by(at))
     }
 }
 
@@ -125,7 +125,7 @@ mod tests {
         let (others, ahead) = (nodes(4), UnixMillis(NOW.0 + YEARS));
         let mut clocks = Clocks::default();
         assert_eq!(clocks.time(&others, ahead, AT), None);
-        clocks.tell(NOW, AT);
+        clocks.record_majority(NOW, AT);
         assert_eq!(clocks.time(&others, ahead, AT), Some(NOW));
         assert!(are_apart(NOW, ahead) && !are_apart(NOW, UnixMillis(NOW.0 + limits::CLOCKS_APART_MS_MAX)));
         assert_eq!(clocks.time(&others, ahead, AT + FRESH * 2), None);

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 /// The state of one suspect object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SuspectEntry {
-    pub doubt: Suspect,
+    pub suspect: Suspect,
     /// The epoch in which it became suspect.
     pub epoch: u64,
     /// The owner, if the published index may lack the object's contents. This applies to a client's unpublished
@@ -48,13 +48,13 @@ impl SuspectSet {
     }
 
     /// Records that a missing object has reappeared but is corrupt.
-    pub fn came_back_damaged(&mut self, key: &ObjectKey) {
-        let doubted = match key.place {
+    pub fn mark_corrupt(&mut self, key: &ObjectKey) {
+        let entry = match key.place {
             ObjectPrefix::Pack(_) => self.packs.get_mut(&key.name),
             ObjectPrefix::Index(_) => self.segments.get_mut(&key.name),
             ObjectPrefix::Snapshot(client) => self.private.get_mut(&client).and_then(|private| private.get_mut(key)),
         };
-        doubted.into_iter().for_each(|doubted| doubted.doubt.is_missing = false);
+        entry.into_iter().for_each(|entry| entry.suspect.is_missing = false);
     }
 
     /// The names of a client's suspect commits.
@@ -77,7 +77,7 @@ impl SuspectSet {
 
     /// Whether any suspect pack or segment has contents that the published index may lack.
     pub fn has_own(&self) -> bool {
-        self.packs.values().chain(self.segments.values()).any(|doubted| doubted.own.is_some())
+        self.packs.values().chain(self.segments.values()).any(|entry| entry.own.is_some())
     }
 
     /// The number of suspects that several clients may depend on.
@@ -85,17 +85,17 @@ impl SuspectSet {
         self.packs.len() + self.segments.values().filter(|segment| segment.own.is_none()).count()
     }
 
-    pub fn insert(&mut self, doubted: SuspectEntry) {
-        let key = doubted.doubt.key;
+    pub fn insert(&mut self, entry: SuspectEntry) {
+        let key = entry.suspect.key;
         match key.place {
-            ObjectPrefix::Pack(_) => _ = self.packs.insert(key.name, doubted),
-            ObjectPrefix::Index(_) => _ = self.segments.insert(key.name, doubted),
+            ObjectPrefix::Pack(_) => _ = self.packs.insert(key.name, entry),
+            ObjectPrefix::Index(_) => _ = self.segments.insert(key.name, entry),
             ObjectPrefix::Snapshot(client) => {
                 let private = self.private.entry(client).or_default();
-                private.insert(key, doubted);
+                private.insert(key, entry);
                 // Evict the oldest. `view` flags a full list as possibly incomplete.
                 if private.len() > limits::SUSPECTS_PRIVATE_MAX
-                    && let Some(first) = private.iter().min_by_key(|(_, doubted)| doubted.epoch).map(|(key, _)| *key)
+                    && let Some(first) = private.iter().min_by_key(|(_, entry)| entry.epoch).map(|(key, _)| *key)
                 {
                     private.remove(&first);
                 }
@@ -131,27 +131,27 @@ impl SuspectSet {
     /// The epoch of the newest suspect that several clients may depend on.
     pub fn newest_shared(&self) -> u64 {
         let segments = self.segments.values().filter(|segment| segment.own.is_none());
-        self.packs.values().chain(segments).map(|doubted| doubted.epoch).max().unwrap_or(0)
+        self.packs.values().chain(segments).map(|entry| entry.epoch).max().unwrap_or(0)
     }
 
     /// The suspects to list in a client's view. `uses` says whether the client may use a published segment.
     pub fn view(&self, client: &ClientId, uses: impl Fn(&ObjectName) -> bool) -> Vec<SuspectObject> {
-        let object = |doubted: &SuspectEntry, is_segment| SuspectObject {
-            name: doubted.doubt.key.name,
-            epoch: doubted.epoch,
+        let object = |entry: &SuspectEntry, is_segment| SuspectObject {
+            name: entry.suspect.key.name,
+            epoch: entry.epoch,
             is_segment,
         };
-        let mut told: Vec<SuspectObject> = self.packs.values().map(|pack| object(pack, false)).collect();
+        let mut listed: Vec<SuspectObject> = self.packs.values().map(|pack| object(pack, false)).collect();
         let shared = self.segments.iter().filter(|(_, segment)| segment.own.is_none());
-        told.extend(shared.map(|(name, segment)| object(segment, uses(name))));
+        listed.extend(shared.map(|(name, segment)| object(segment, uses(name))));
         // A client cannot depend on another client's unpublished segments.
         let own = self.segments.values().filter(|segment| segment.own == Some(*client));
         let mut own: Vec<SuspectObject> = own.map(|segment| object(segment, true)).collect();
         // Keep only the newest: any one of them already tells the client that the index is incomplete.
         own.sort_by_key(|segment| segment.epoch);
-        told.extend(own.split_off(own.len().saturating_sub(limits::SUSPECT_SEGMENTS_MAX)));
+        listed.extend(own.split_off(own.len().saturating_sub(limits::SUSPECT_SEGMENTS_MAX)));
         let private = self.private.get(client).into_iter().flat_map(BTreeMap::values);
-        let mut private: Vec<SuspectObject> = private.map(|doubted| object(doubted, false)).collect();
+        let mut private: Vec<SuspectObject> = private.map(|entry| object(entry, false)).collect();
         // Older entries may have been evicted from a full list. Flag the oldest like a lost segment, which tells the
         // client that the extent of the loss is unknown.
         if private.len() >= limits::SUSPECTS_PRIVATE_MAX
@@ -159,7 +159,7 @@ impl SuspectSet {
         {
             first.is_segment = true;
         }
-        told.extend(private);
-        told
+        listed.extend(private);
+        listed
     }
 }

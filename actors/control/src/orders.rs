@@ -56,7 +56,12 @@ pub fn is_too_old_to_restore(ledger: &Ledger, client: &ClientId) -> bool {
 
 /// The unexpired orders to send to a client. At the limit, unanswered ones have priority, then admins', then newer
 /// ones.
-pub fn told<'a>(ledger: &'a Ledger, enrollment: &Enrollment, member: &Member, now: UnixMillis) -> Vec<&'a KeptOrder> {
+pub fn to_send<'a>(
+    ledger: &'a Ledger,
+    enrollment: &Enrollment,
+    member: &Member,
+    now: UnixMillis,
+) -> Vec<&'a KeptOrder> {
     let mut told: Vec<_> =
         ledger.orders().filter(|kept| now < kept.order.expires && kept.is_for(enrollment, member)).collect();
     // An older client never answers an order that it cannot read, so those would crowd out the others.
@@ -70,7 +75,7 @@ pub fn told<'a>(ledger: &'a Ledger, enrollment: &Enrollment, member: &Member, no
 }
 
 /// Verifies that the client may run an order at its local time `now`. Returns the order and its author.
-pub fn believed(record: &Record, records: &RecordSet, member: &Member, now: UnixMillis) -> Option<(Order, PublicKey)> {
+pub fn verify(record: &Record, records: &RecordSet, member: &Member, now: UnixMillis) -> Option<(Order, PublicKey)> {
     let (Payload::Order(order), author) = (record.payload(), record.author()) else { return None };
     let is_admin = records.keyset().is_some_and(|(_, keyset)| keyset.admins.iter().any(|admin| admin.key == *author));
     let may = is_admin || records.person(author).is_some_and(|person| person.may_order(&order.to, now));
@@ -115,7 +120,7 @@ mod tests {
         let is_believed = |by, to: &Selector, expires| {
             let (id, given, expires) = (OrderId([1; 16]), UnixMillis(1), UnixMillis(expires));
             let order = Order { id, to: to.clone(), task: Task::BackUp, given, expires, more: Default::default() };
-            believed(&record(by, 0, Payload::Order(order)), &records, &member, UnixMillis(5)).is_some()
+            verify(&record(by, 0, Payload::Order(order)), &records, &member, UnixMillis(5)).is_some()
         };
         let (own, tag) = (Selector::Client(client(0)), Selector::Tag("a".into()));
         let authors = [ADMINS[0], ORCHESTRATORS[0], 80, 81, 82, 83, 84, 85, 86];

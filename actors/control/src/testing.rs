@@ -281,7 +281,7 @@ pub fn raise_to(ledger: &mut Ledger, last: u8) {
     use protocol::replicated::cluster_version::{ClusterVersions, Statement};
     let statement = Statement { cluster: cluster(), levels: ClusterVersions::OWN, more: Default::default() };
     let statements: Vec<_> = ORCHESTRATORS.iter().map(|node| statement.sign(&signer(*node))).collect();
-    for level in ledger.level() + 1..=last {
+    for level in ledger.cluster_version() + 1..=last {
         apply(ledger, 1, Command::RaiseVersion { level, statements: statements.clone() }).unwrap();
     }
 }

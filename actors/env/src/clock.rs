@@ -31,7 +31,7 @@ impl dyn Rng + '_ {
     }
 
     /// A random duration of at most `span`, in whole milliseconds, for use as jitter.
-    pub fn part_of(&self, span: Duration) -> Duration {
+    pub fn jitter(&self, span: Duration) -> Duration {
         let most = u64::try_from(span.as_millis()).unwrap_or(u64::MAX).saturating_add(1);
         Duration::from_millis(u64::from_le_bytes(self.array()) % most)
     }

@@ -26,9 +26,9 @@ pub trait Disk: Send + Sync {
     /// The fingerprint that distinguishes a small file from its copies. `NotFound` if it does not exist.
     fn mark(&self, name: &str) -> io::Result<Mark>;
     /// The free and total space of the data directory's file system.
-    fn room(&self) -> io::Result<DiskSpace>;
+    fn space(&self) -> io::Result<DiskSpace>;
     /// The location of the data directory, for messages.
-    fn place(&self) -> String;
+    fn location(&self) -> String;
     /// The directory of the data, if it can be reached through `Files`.
     fn path(&self) -> Option<&std::path::Path> {
         None

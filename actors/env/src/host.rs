@@ -17,7 +17,7 @@ pub trait Host: Send + Sync {
     /// Whether the network connection is known to be metered.
     async fn is_metered(&self) -> bool;
     /// Sets this process's nice value (0 to 19), as far as it is permitted to.
-    fn be_nice(&self, nice: u8);
+    fn set_nice(&self, nice: u8);
     /// Runs a hook to completion. The error is a message for the user.
     async fn run(&self, action: Hook<'_>) -> Result<(), String>;
     /// Empties the private scratch directory and returns its path. Blocks.

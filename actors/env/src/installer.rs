@@ -24,7 +24,7 @@ pub trait Candidate: Send {
     async fn fetch(&mut self, address: &str, len: u64) -> Result<Hash, String>;
     /// Runs it as a second agent, without changing the data directory, until it has reported to the orchestrators.
     /// Returns the version that it reported.
-    async fn try_out(&mut self, timeout: Duration) -> Result<String, String>;
+    async fn trial_run(&mut self, timeout: Duration) -> Result<String, String>;
     /// Atomically replaces the current executable. The node then restarts with the new one.
     async fn install(&mut self) -> Result<(), String>;
 }

@@ -111,7 +111,12 @@ pub trait TicketedStore: Send + Sync {
     /// the body has the ticket's hash; the length is checked here.
     async fn put(&self, ticket: &PutTicket, body: Bytes) -> Result<(), StoreError>;
     /// The same, no faster than a throttle lets it.
-    async fn put_slowly(&self, ticket: &PutTicket, body: Bytes, throttle: Arc<dyn Throttle>) -> Result<(), StoreError> {
+    async fn put_throttled(
+        &self,
+        ticket: &PutTicket,
+        body: Bytes,
+        throttle: Arc<dyn Throttle>,
+    ) -> Result<(), StoreError> {
         throttle.admit(body.len()).await;
         self.put(ticket, body).await
     }
@@ -158,7 +163,7 @@ pub trait ObjectStore: Send + Sync {
         self.list(path).await
     }
     /// The same of all names that begin with `start`, which may end in the middle of one.
-    async fn list_beginning(&self, start: &str) -> Result<Vec<(String, u64)>, StoreError> {
+    async fn list_prefix(&self, start: &str) -> Result<Vec<(String, u64)>, StoreError> {
         let (directory, _) = start.rsplit_once('/').unwrap_or_default();
         let mut listed = self.list(directory).await?;
         listed.retain(|(path, _)| path.starts_with(start));

@@ -93,7 +93,7 @@ impl RepoError {
     }
 
     /// The error with its causes, in one line, for a person.
-    pub fn told(&self) -> String {
+    pub fn full_message(&self) -> String {
         let mut text = self.message.clone();
         let mut source = std::error::Error::source(self);
         while let Some(cause) = source {
@@ -127,7 +127,7 @@ impl fmt::Display for RepoError {
 
 impl fmt::Debug for RepoError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}: {}", self.kind, self.told())
+        write!(f, "{:?}: {}", self.kind, self.full_message())
     }
 }
 
@@ -173,7 +173,7 @@ impl From<StoreError> for RepoError {
 
 impl From<RepoError> for Failure {
     fn from(error: RepoError) -> Self {
-        Self::new(error.code(), error.told())
+        Self::new(error.code(), error.full_message())
     }
 }
 
@@ -185,7 +185,7 @@ mod tests {
     fn newer_format_is_not_reported_as_corrupt() {
         let newer = RepoError::decoding("a pack", DecodeError::UnknownVersion { what: "pack", found: 9, known: 2 });
         assert_eq!(newer.kind, Kind::Invalid);
-        assert!(newer.told().contains("upgrade nuthatch"), "{}", newer.told());
+        assert!(newer.full_message().contains("upgrade nuthatch"), "{}", newer.full_message());
         let cut = RepoError::decoding("a pack", DecodeError::Trailing { what: "pack", extra: 1 });
         assert_eq!(cut.kind, Kind::Corrupt);
     }

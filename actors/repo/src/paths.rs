@@ -71,8 +71,8 @@ pub fn resolve_parents(files: &dyn Files, path: &Path) -> PathBuf {
         } else if name != "." {
             real.push(name);
             if links < LINKS_MAX
-                && files.look(&real).is_ok_and(|found| found.kind == Kind::Symlink)
-                && let Ok(target) = files.place(&real).and_then(|(directory, name)| directory.read_link(name))
+                && files.stat(&real).is_ok_and(|found| found.kind == Kind::Symlink)
+                && let Ok(target) = files.open_parent(&real).and_then(|(directory, name)| directory.read_link(name))
             {
                 links += 1;
                 real.pop();

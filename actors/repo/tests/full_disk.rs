@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use env::files::BEGUN;
+use env::files::UNFINISHED_FILE_MODE;
 use repo::Overwrite;
 
 use crate::support::{World, noise};
@@ -144,7 +144,7 @@ async fn stale_temporary_file_is_removed_even_if_no_new_one_is_needed() {
     world.files.unlink("/out/f");
     let draft = format!("/out/.nuthatch-restore-{}", &blake3::hash(b"f").to_hex()[..16]);
     world.files.write(&draft, "begun");
-    world.files.change(&draft, |metadata| metadata.mode = BEGUN);
+    world.files.change(&draft, |metadata| metadata.mode = UNFINISHED_FILE_MODE);
     let rest = world.restore_over(Some("/src"), "/out", Overwrite::IfChanged).await;
     assert_eq!((rest.files, rest.unchanged, rest.problems.count), (1, 1, 0));
     assert!(world.files.metadata(Path::new(&draft)).is_err());

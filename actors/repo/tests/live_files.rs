@@ -45,7 +45,7 @@ async fn excluded_path_is_not_touched() {
     for (rules, ignore_file) in [
         (patterns("nas"), ""),
         (patterns("/src/nas/"), ""),
-        (Rules { places: vec![("/".into(), patterns("/src/nas"))], ..Rules::default() }, ""),
+        (Rules { path_rules: vec![("/".into(), patterns("/src/nas"))], ..Rules::default() }, ""),
         (Rules { one_file_system: true, ..Rules::default() }, ""),
         (Rules::default(), "nas/"),
     ] {

@@ -12,7 +12,7 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use env::files::{BEGUN, BEGUN_DIRECTORY, FileTime, Kind};
+use env::files::{FileTime, Kind, UNFINISHED_DIRECTORY_MODE, UNFINISHED_FILE_MODE};
 use protocol::{
     format::commit::CommitBody,
     names::{ObjectKey, ObjectPrefix},
@@ -457,7 +457,7 @@ async fn a_file_that_a_kill_cut_short_is_written_again_whatever_is_kept() {
         let target = format!("/{overwrite:?}");
         let begun = format!("{target}/f");
         world.files.write(&begun, &noise(1, 30_000)[..10_000]);
-        world.files.change(&begun, |metadata| metadata.mode = BEGUN);
+        world.files.change(&begun, |metadata| metadata.mode = UNFINISHED_FILE_MODE);
         world.files.write(format!("{target}/kept"), "a person's");
         // Simulate a power failure after the mtime reached the disk, but before the content did.
         world.files.write(format!("{target}/empty"), "");
@@ -662,10 +662,10 @@ async fn a_directory_of_somebody_else_is_not_given_away() {
     let at = |path: &str| blake3::hash(path.as_bytes()).to_hex()[..16].to_owned();
     let (bob, own) = ("/out/home/bob", 1000);
     for (begun_at, mode, began, owner) in [
-        (bob, BEGUN_DIRECTORY, own, 1001),
-        (bob, 0o2000 | BEGUN_DIRECTORY, own, 1001),
-        ("/out/home/ann", BEGUN_DIRECTORY, own, own),
-        (bob, BEGUN_DIRECTORY, 1002, 1002),
+        (bob, UNFINISHED_DIRECTORY_MODE, own, 1001),
+        (bob, 0o2000 | UNFINISHED_DIRECTORY_MODE, own, 1001),
+        ("/out/home/ann", UNFINISHED_DIRECTORY_MODE, own, own),
+        (bob, UNFINISHED_DIRECTORY_MODE, 1002, 1002),
     ] {
         world.files.change("/out/home/bob", |metadata| (metadata.uid, metadata.mode) = (began, mode));
         world.files.label(bob, "user.nuthatch.begun", at(begun_at));
@@ -929,7 +929,7 @@ async fn a_target_that_somebody_else_may_have_prepared_is_refused() {
     let mut job = world.restore_job(Some("/home/ada"), "/tmp");
     job.options.overwrite = Overwrite::IfChanged;
     let error = repo::restore(world.context.clone(), job, Arc::new(Progress::default())).await.unwrap_err();
-    assert!(error.told().contains("shared by all users"), "{error:?}");
+    assert!(error.full_message().contains("shared by all users"), "{error:?}");
     assert_eq!(world.files.metadata("/tmp".as_ref()).unwrap().mode, 0o1777);
 }
 
@@ -956,7 +956,7 @@ async fn target_path_follows_only_symlinks_owned_by_root() {
     world.files.change("/tmp/ours", |metadata| metadata.uid = 0);
     for target in ["/home/mallory/p/x", "/home/mallory/q/x", "/home/p/x/y", "/tmp/ours/x"] {
         let error = world.restore(Some("/src"), target).await.unwrap_err();
-        assert!(error.told().contains("symbolic link"), "{error:?}");
+        assert!(error.full_message().contains("symbolic link"), "{error:?}");
     }
     assert!(world.files.seen("/etc").is_empty());
     for (target, made) in [("/home/ours/x", "/etc/x/f"), ("/home/absolute/../etc/y/z", "/etc/y/z/f")] {

@@ -237,7 +237,7 @@ async fn lost_chunks_of_unchanged_files_are_stored_again() {
     assert!(mended.stats.bytes_new >= 2 << 20, "{:?}", mended.stats);
     let segments = Segments {
         own: [first.facts.segments, mended.facts.segments.clone()].concat(),
-        doubted: [largest.name].into(),
+        suspects: [largest.name].into(),
         last_resort: true,
         ..Segments::default()
     };

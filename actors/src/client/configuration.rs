@@ -40,7 +40,7 @@ pub struct Configuration {
     /// Its policy and orders.
     pub followed: Arc<Followed>,
     /// The reason why the policy is unavailable. If set, the client can only read.
-    pub lacks: Option<Failure>,
+    pub policy_failure: Option<Failure>,
     /// All received records. Only the policies that the index names are verified.
     pub records: RecordSet,
     pub verified: Verified,
@@ -87,7 +87,7 @@ impl Configuration {
             keyset: 0,
             release_key: None,
         });
-        Ok(Self { domain, storage, followed, lacks: None, records, verified })
+        Ok(Self { domain, storage, followed, policy_failure: None, records, verified })
     }
 
     /// Reads a client's configuration, with its policies and currently valid orders.
@@ -105,7 +105,7 @@ impl Configuration {
         let this = Self::of(records, trust, &enrollment.domain)?;
         Ok(match this.select(enrollment, orders, now) {
             Ok((storage, followed)) => Self { storage, followed: Arc::new(followed), ..this },
-            Err(failure) => Self { lacks: Some(failure), ..this },
+            Err(failure) => Self { policy_failure: Some(failure), ..this },
         })
     }
 
@@ -116,8 +116,7 @@ impl Configuration {
         now: UnixMillis,
     ) -> Result<(Storage, Followed), Failure> {
         let (records, selection) = (&self.records, Selection::of(&self.records, enrollment)?);
-        let orders =
-            orders.iter().filter_map(|order| orders::believed(order, records, &selection.member, now)).collect();
+        let orders = orders.iter().filter_map(|order| orders::verify(order, records, &selection.member, now)).collect();
         let (storage, layers) = (selection.storage(records)?.clone(), selection.layers());
         let (keyset, release_key) = records.keyset().map_or((0, None), |(number, it)| (number, it.release_key()));
         Ok((
@@ -134,7 +133,7 @@ impl Configuration {
     /// The versions of the domain, the storages and, if followed, the policy index. An absent index has the lowest one.
     pub fn versions(&self) -> Vec<(Subject, Version)> {
         let storages = self.records.storages().map(|storage| Subject::Storage(storage.repository));
-        let index = self.lacks.is_none().then_some(Subject::Policies);
+        let index = self.policy_failure.is_none().then_some(Subject::Policies);
         let subjects = [Subject::Domain(self.domain.id)].into_iter().chain(index).chain(storages);
         subjects
             .map(|subject| (subject, self.records.winner(&subject).map(Record::version).unwrap_or_default()))

@@ -67,7 +67,7 @@ const WATCH_TIMEOUT: Duration = Duration::from_secs(50);
 const REMEDY: Remedy = Remedy {
     text: "run `nuthatch reconnect HOST:PORT` with the new address of any one. If they are lost, use --from-storage \
            to read backups without them",
-    told: |disk| Profile::load(disk).ok()?.map(|profile| profile.trust()),
+    read_saved: |disk| Profile::load(disk).ok()?.map(|profile| profile.trust()),
 };
 
 /// A storage's record, and the store that was opened from it.
@@ -303,8 +303,9 @@ impl Client {
             )?;
             // A connection may outlive every orchestrator that it began with.
             self.link.learn(&configuration.records)?;
-            configuration.lacks = self.profile.check_floors(&configuration.versions()).err().or(configuration.lacks);
-            configuration.lacks.clone().filter(|_| need == Need::Policy).map_or(Ok(()), Err)?;
+            configuration.policy_failure =
+                self.profile.check_floors(&configuration.versions()).err().or(configuration.policy_failure);
+            configuration.policy_failure.clone().filter(|_| need == Need::Policy).map_or(Ok(()), Err)?;
             self.profile.check_floors(&configuration.versions()).map(|()| (configuration, edition))
         };
         read().map_err(|failure: Failure| Failure::retry(failure.message))
@@ -318,7 +319,7 @@ impl Client {
             self.keep_profile();
         }
         self.verified.clone_from(&configuration.verified);
-        if configuration.lacks.is_none() {
+        if configuration.policy_failure.is_none() {
             (self.seen, self.followed) = (edition, Some(configuration.followed.clone()));
         }
         Ok(())

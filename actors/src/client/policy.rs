@@ -48,7 +48,7 @@ impl Followed {
 }
 
 /// The exclusion rules for each policy path, from the root down. `adjust` can change each resolved policy.
-pub fn places(layers: &Layers, adjust: impl Fn(Resolved) -> Resolved) -> Vec<(PathBuf, Rules)> {
+pub fn path_rules(layers: &Layers, adjust: impl Fn(Resolved) -> Resolved) -> Vec<(PathBuf, Rules)> {
     let mut paths = layers.paths();
     paths.insert("/".into());
     let rules = |path: &Path| {
@@ -89,20 +89,20 @@ pub(super) struct Sources {
     /// The names that identify the lineage: each literal path that was found, and each wildcard that has matched.
     lineage: Vec<PathBuf>,
     /// The policy's exclusions.
-    places: Vec<(PathBuf, Rules)>,
+    path_rules: Vec<(PathBuf, Rules)>,
 }
 
 impl Sources {
     /// Resolves the sources. Blocks.
     pub fn find(files: &dyn Files, layers: &Layers, protected: &ProtectedDirs, progress: &Progress) -> Self {
-        let mut sources = Self { places: places(layers, |resolved| resolved), ..Self::default() };
+        let mut sources = Self { path_rules: path_rules(layers, |resolved| resolved), ..Self::default() };
         for item in layers.resolve().items("sources") {
             let (text, literal) = (&item.text, Path::new(&item.text));
             progress.access(Some(literal));
             let wildcard = Wildcard::parse(text);
             match (follow(files, literal), wildcard) {
                 // The literal path cannot be examined if a directory on the way may not be searched.
-                (_, Some(wildcard)) if files.look(literal).is_err() => {
+                (_, Some(wildcard)) if files.stat(literal).is_err() => {
                     sources.expand(files, text, &wildcard, protected)
                 }
                 (Ok(Some(path)), wildcard) => {
@@ -133,7 +133,7 @@ impl Sources {
             return Err(RepoError::invalid(why.trim_end_matches(": ")));
         }
         request.sources = self.found;
-        request.rules.places = self.places;
+        request.rules.path_rules = self.path_rules;
         request.rules.aliases = self.aliases;
         request.rules.lineage = Some(self.lineage);
         Ok(())
@@ -157,8 +157,8 @@ impl Sources {
             self.missing.push(format!("{text} matches nothing"));
         }
         self.missing.extend(expansion.errors.iter().map(|error| format!("{text}: {error}")));
-        let rules = Rules { places: self.places.clone(), protected: protected.clone(), ..Rules::default() };
-        let is_dir = |path: &Path| files.look(path).is_ok_and(|found| found.kind == Kind::Directory);
+        let rules = Rules { path_rules: self.path_rules.clone(), protected: protected.clone(), ..Rules::default() };
+        let is_dir = |path: &Path| files.stat(path).is_ok_and(|found| found.kind == Kind::Directory);
         // The backup reports malformed patterns.
         let _ = rules.drop_excluded(wildcard.base(), &mut expansion.paths, is_dir);
         let is_unfit = rules.unfit_source(files);
@@ -194,19 +194,20 @@ fn follow(files: &dyn Files, path: &Path) -> Result<Option<PathBuf>, &'static st
     let is_foreign = |found: &Metadata| found.kind == Kind::Symlink && found.uid != 0 && files.may_set_owner();
     let mut path = path.to_owned();
     for links in 0..LINKS_MAX {
-        if path.ancestors().skip(1).any(|above| files.look(above).is_ok_and(|found| is_foreign(&found))) {
+        if path.ancestors().skip(1).any(|above| files.stat(above).is_ok_and(|found| is_foreign(&found))) {
             return Err("is below a symbolic link that root does not own: name the link's target instead");
         }
-        let link = match files.look(&path) {
+        let link = match files.stat(&path) {
             Ok(found) if found.kind == Kind::Symlink => found,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 return if links == 0 { Ok(None) } else { Err(NOWHERE) };
             }
             _ => return Ok(Some(path)),
         };
-        let target = files.place(&path).and_then(|(directory, name)| directory.read_link(name)).map_err(|_| NOWHERE)?;
+        let target =
+            files.open_parent(&path).and_then(|(directory, name)| directory.read_link(name)).map_err(|_| NOWHERE)?;
         let is_same = |now: Metadata| (now.inode, now.ctime) == (link.inode, link.ctime);
-        if is_foreign(&link) || !files.look(&path).is_ok_and(is_same) {
+        if is_foreign(&link) || !files.stat(&path).is_ok_and(is_same) {
             return Err("is a symbolic link that root does not own: name its target instead");
         }
         path.pop();

@@ -102,7 +102,7 @@ impl TicketedObjects {
         let tickets = tickets.map_err(|failure| self.failed(failure))?;
         let ticket = tickets.first().ok_or_else(|| self.failed(no_ticket()))?;
         let stored = match self.writing.as_ref().and_then(|writing| writing.throttle.clone()) {
-            Some(throttle) => self.ticketed.put_slowly(ticket, body.clone(), throttle).await,
+            Some(throttle) => self.ticketed.put_throttled(ticket, body.clone(), throttle).await,
             None => self.ticketed.put(ticket, body.clone()).await,
         };
         match stored {
@@ -273,7 +273,7 @@ impl TicketedObjects {
                 }
             };
             tracing::debug!(%error, "retrying");
-            self.wait_for(Some(error.told()));
+            self.wait_for(Some(error.full_message()));
             pause(&self.env, failures + refusals - 1).await;
         }
     }
@@ -399,7 +399,7 @@ impl Objects for TicketedObjects {
             if self.env.clock.monotonic() >= give_up {
                 return Err(error);
             }
-            self.wait_for(Some(error.told()));
+            self.wait_for(Some(error.full_message()));
             // One that could not be read before is tried once each time.
             pause(&self.env, ATTEMPTS_MAX).await;
         }

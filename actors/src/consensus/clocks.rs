@@ -41,9 +41,9 @@ impl Clocks {
     }
 
     /// Records the majority time that the leader reports.
-    pub fn tell(&self, time: UnixMillis) {
+    pub fn record_majority(&self, time: UnixMillis) {
         let at = self.env.clock.monotonic();
-        self.known(|known| known.tell(time, at));
+        self.known(|known| known.record_majority(time, at));
     }
 
     /// The time that a majority agrees on, from the peers' own readings.

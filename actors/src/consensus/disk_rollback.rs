@@ -53,14 +53,14 @@ pub enum Verdict {
     /// This is the disk on which the node last voted.
     Newest,
     /// Files may have been overwritten in place, so the peers must be consulted.
-    Doubtful,
+    Uncertain,
     /// The node must not vote. The message gives the reason and the remedy.
     Old(String),
 }
 
 /// Checks the disk for a rollback. It may be moved or copied freely until it holds a Raft log.
 pub fn check(env: &Env) -> Result<Verdict, Failure> {
-    let place = env.disk.place();
+    let place = env.disk.location();
     if let Some(why) = small_file::read::<String>(&*env.disk, OLD_FILE)? {
         return Ok(Verdict::Old(format!("{why}. The data directory {place} can no longer be used: {REMEDY}")));
     }
@@ -74,7 +74,7 @@ pub fn check(env: &Env) -> Result<Verdict, Failure> {
              copy: {REMEDY}. If it was only moved or changed owner while the node was stopped, confirm that with \
              `nuthatch node vouch`"
         ))),
-        None if touched => Ok(Verdict::Doubtful),
+        None if touched => Ok(Verdict::Uncertain),
         None => note(env, now).map(|()| Verdict::Newest),
     }
 }
@@ -104,7 +104,7 @@ pub fn vouch(env: &Env) -> Result<(), Failure> {
 fn mark(env: &Env) -> Result<Kept, Failure> {
     let mark = env.disk.mark(identity::FILE).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => {
-            Failure::not_found(format!("{} holds no node keys: no node has run there yet", env.disk.place()))
+            Failure::not_found(format!("{} holds no node keys: no node has run there yet", env.disk.location()))
         }
         _ => small_file::failure("read", &*env.disk, &error),
     })?;
@@ -133,7 +133,7 @@ mod tests {
         assert_eq!(check(&env), Ok(Verdict::Newest));
         disk.set(log_marker::FILE, b"");
         disk.mark_as(7, 2);
-        assert_eq!((check(&env), check(&env)), (Ok(Verdict::Doubtful), Ok(Verdict::Doubtful)));
+        assert_eq!((check(&env), check(&env)), (Ok(Verdict::Uncertain), Ok(Verdict::Uncertain)));
         settle(&env).unwrap();
         assert_eq!(check(&env), Ok(Verdict::Newest));
         disk.mark_as(8, 2);

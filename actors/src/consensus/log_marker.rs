@@ -34,7 +34,7 @@ impl LogMarker {
             return Err(Failure::corrupt(format!(
                 "the Raft log in {} is lost, so this node can no longer vote: replace it with a node that has an \
                  empty data directory (`nuthatch orchestrator add` with --replace)",
-                disk.place()
+                disk.location()
             )));
         }
         Ok(Self { env: env.clone(), noted: Arc::new(AtomicBool::new(noted)) })

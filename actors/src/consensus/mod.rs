@@ -117,7 +117,7 @@ pub struct Opening {
     /// The ledger before the first entry.
     pub empty: Ledger,
     /// Whether the disk may have been rolled back, so that all peers must be consulted first.
-    pub doubtful: bool,
+    pub may_be_rolled_back: bool,
     /// The cluster versions that this program supports.
     pub versions: ClusterVersions,
 }
@@ -125,7 +125,7 @@ pub struct Opening {
 impl Log {
     /// Opens the log from disk and starts its actor under `supervisor`.
     pub async fn start(env: &Env, opening: Opening, peers: Peers, supervisor: &ActorCell) -> Result<Self, Failure> {
-        let Opening { voter, empty, doubtful, versions: levels } = opening;
+        let Opening { voter, empty, may_be_rolled_back: doubtful, versions: levels } = opening;
         let refuse = |error: &dyn std::fmt::Display| Failure::internal(format!("cannot start Raft: {error}"));
         let store = Store::open(env, voter, levels, empty).await?;
         store.memory().set_rollback_suspected(doubtful);
@@ -197,17 +197,17 @@ impl Log {
 
     /// Commits a command. If the future is dropped, the command may or may not be committed.
     pub async fn propose(&self, command: Command) -> Result<Applied, Failure> {
-        self.decide(command.caller(), command).await
+        self.replicate(command.caller(), command).await
     }
 
     /// Like `propose`, on behalf of the client with this TLS key.
     pub async fn propose_for(&self, key: &PublicKey, command: Command) -> Result<Applied, Failure> {
         let client = command.caller();
-        let command = self.ledger().read().under(key, command)?;
-        self.decide(client, command).await
+        let command = self.ledger().read().with_key_certificate(key, command)?;
+        self.replicate(client, command).await
     }
 
-    async fn decide(&self, client: Option<ClientId>, command: Command) -> Result<Applied, Failure> {
+    async fn replicate(&self, client: Option<ClientId>, command: Command) -> Result<Applied, Failure> {
         check_size(std::slice::from_ref(&command))?;
         let permit = self.credit.clone().try_acquire_owned().map_err(|_| {
             Failure::retry(
@@ -352,7 +352,7 @@ impl Core {
 
     /// Rejects commands above the cluster version, which some voter might be unable to decode.
     fn check_versions(&self, commands: &[Command]) -> Result<(), Failure> {
-        let level = self.ledger.read().level();
+        let level = self.ledger.read().cluster_version();
         let early = |command: &&Command| match command {
             Command::RaiseVersion { level, .. } => !self.versions.speaks(*level),
             command => command.level() > level,
@@ -410,7 +410,7 @@ impl Core {
         self.applied(index).await
     }
 
-    async fn decide(&self, commands: Vec<Command>) -> Result<wire::ProposalResult, Failure> {
+    async fn replicate(&self, commands: Vec<Command>) -> Result<wire::ProposalResult, Failure> {
         self.at_leader(
             || self.write(commands.clone()),
             |node| self.peers.call(node, wire::Propose { commands: commands.clone() }, ATTEMPT_TIMEOUT),

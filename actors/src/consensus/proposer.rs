@@ -104,7 +104,7 @@ impl Actor for Proposer {
                     core.env.clock.sleep(RARE_WAIT).await;
                 }
                 let commands = batch.iter().map(|pending| pending.command.clone()).collect();
-                let decision = core.decide(commands).await;
+                let decision = core.replicate(commands).await;
                 let _ = myself.cast(Message::Finished(batch, decision));
             });
         }

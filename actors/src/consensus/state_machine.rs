@@ -37,12 +37,12 @@ impl Machine {
     /// Starts from the current Raft snapshot. `progress` publishes the applied index.
     pub fn restore(store: Store, forgeries: Forgeries, clock: Arc<dyn Clock>, progress: watch::Sender<u64>) -> Self {
         let (applied, membership, image) = match store.images().kept() {
-            Some(Kept { meta, image }) => (meta.last_log_id, meta.last_membership, image),
+            Some(Kept { meta, snapshot: image }) => (meta.last_log_id, meta.last_membership, image),
             None => (None, Membership::default(), store.images().empty()),
         };
         let ledger = Shared::new(Ledger::clone(&image.0));
         let machine = Self { ledger, applied, membership, progress, store, clock, forgeries };
-        machine.tell();
+        machine.publish_progress();
         machine
     }
 
@@ -61,7 +61,7 @@ impl Machine {
         }
     }
 
-    fn tell(&self) {
+    fn publish_progress(&self) {
         self.progress.send_replace(self.applied.map_or(0, |applied| applied.index));
     }
 }
@@ -79,7 +79,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
     }
 }
 
-fn snapshot(Kept { meta, image }: Kept) -> Snapshot<TypeConfig> {
+fn snapshot(Kept { meta, snapshot: image }: Kept) -> Snapshot<TypeConfig> {
     Snapshot { meta, snapshot: Box::new(image) }
 }
 
@@ -110,7 +110,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
             });
             self.applied = Some(entry.log_id);
         }
-        self.tell();
+        self.publish_progress();
         Ok(outcomes)
     }
 
@@ -119,7 +119,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let last_log_id = self.applied;
         let snapshot_id = last_log_id.map_or(0, |last| last.index).to_string();
         let meta = SnapshotMeta { last_log_id, last_membership: self.membership.clone(), snapshot_id };
-        Builder { kept: Kept { meta, image }, store: self.store.clone() }
+        Builder { kept: Kept { meta, snapshot: image }, store: self.store.clone() }
     }
 
     /// Required by openraft but never called: snapshots arrive through `network::snapshot_transfer`.
@@ -135,12 +135,12 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let leader = self.store.read_vote().await?.and_then(|vote| vote.leader_id().voted_for());
         let contradictions = image.0.contradictions(&self.ledger.read());
         self.forgeries.note(leader, &contradictions);
-        let kept = Kept { meta: meta.clone(), image: RaftSnapshot::clone(&image) };
+        let kept = Kept { meta: meta.clone(), snapshot: RaftSnapshot::clone(&image) };
         self.store.keep_raft_snapshot(kept).await.inspect_err(|_| self.store.give_up_raft_snapshot())?;
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
         self.ledger.write(|ledger| *ledger = Ledger::clone(&image.0));
-        self.tell();
+        self.publish_progress();
         Ok(())
     }
 

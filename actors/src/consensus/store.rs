@@ -57,7 +57,7 @@ pub struct Store {
     database: Db,
     memory: Memory,
     mark: Mark,
-    images: RaftSnapshotStore,
+    snapshots: RaftSnapshotStore,
     /// The last commit index from openraft. The saved one may be an entry behind.
     committed: Arc<Mutex<Option<LogId>>>,
     /// Whether the log is lost while a Raft snapshot remains.
@@ -90,9 +90,9 @@ impl Store {
         let level = database
             .read(|transaction| meta(transaction, CLUSTER_VERSION))
             .map_err(|error| database.failure(&error))?;
-        let mark = Mark::new(levels, level.unwrap_or(cluster_version::FIRST), &env.disk.place())?;
+        let mark = Mark::new(levels, level.unwrap_or(cluster_version::FIRST), &env.disk.location())?;
         let (images, image) = RaftSnapshotStore::open(env, levels, empty).await?;
-        image.iter().for_each(|image| mark.raise(image.image.0.level()));
+        image.iter().for_each(|image| mark.raise(image.snapshot.0.cluster_version()));
         let last = image.and_then(|image| image.last());
         let read = |transaction: &ReadTransaction| {
             let is_lost = meta::<Vote<u64>>(transaction, VOTE)?.is_none() && last.is_some();
@@ -115,7 +115,7 @@ impl Store {
             return Err(Failure::corrupt(format!(
                 "the Raft snapshot in {} is missing, is older than the start of the log, or was written by a \
                  pre-release build: {REMEDY}",
-                env.disk.place()
+                env.disk.location()
             )));
         }
         Ok(Self {
@@ -123,7 +123,7 @@ impl Store {
             database,
             memory: Memory::new(voter, promised, promises.unwrap_or_default()),
             mark,
-            images,
+            snapshots: images,
             committed: Arc::new(Mutex::new(committed)),
             is_lost,
         })
@@ -182,9 +182,9 @@ impl Store {
 
     /// Saves a Raft snapshot as the current one, unless that is newer.
     pub async fn keep_raft_snapshot(&self, kept: Kept) -> Result<(), StorageError> {
-        let (last, level) = (kept.last(), kept.image.0.level());
-        let counts = self.images.keep(kept).await.map_err(|error| {
-            let failure = self.images.failure(&error);
+        let (last, level) = (kept.last(), kept.snapshot.0.cluster_version());
+        let counts = self.snapshots.keep(kept).await.map_err(|error| {
+            let failure = self.snapshots.failure(&error);
             tracing::error!("{failure}");
             StorageError::from(openraft::StorageIOError::write_snapshot(None, &failure))
         })?;
@@ -202,7 +202,7 @@ impl Store {
     }
 
     pub fn images(&self) -> &RaftSnapshotStore {
-        &self.images
+        &self.snapshots
     }
 }
 

@@ -230,7 +230,7 @@ async fn check_newest(
     word: Option<Word<'_>>,
     segments: &(dyn Fn() -> Vec<ObjectName> + Sync),
 ) -> Result<(), Failure> {
-    let doubted = store.doubted();
+    let doubted = store.suspect_keys();
     let (known, mut unknown): (Vec<Wanted>, Vec<Wanted>) =
         newest.into_iter().partition(|wanted| doubted.contains(&wanted.key));
     let now = store.env.clock.monotonic();
@@ -250,7 +250,7 @@ async fn check_newest(
     compare(store, segments, word).await?;
     // The rest is in no current segment. Mark it last, because a later check may take that to mean that the comparison
     // has finished.
-    let doubted = store.doubted();
+    let doubted = store.suspect_keys();
     let left: Vec<Suspect> = bad.into_iter().filter(|doubt| !doubted.contains(&doubt.key)).collect();
     mark_suspect(store, &left, word, |_| true).await?;
     compared.epoch = Some(store.epoch());
@@ -271,7 +271,7 @@ async fn mark_suspect(
              data directory",
         ));
     }
-    store.doubt(bad).await
+    store.mark_suspect(bad).await
 }
 
 /// Checks all of a domain's published objects, since daily backups do not reveal the loss of old ones.
@@ -377,7 +377,7 @@ async fn compare(
     let mut seen = BTreeSet::new();
     let mut unread = None;
     loop {
-        let (doubted, epoch) = (store.doubted(), store.epoch());
+        let (doubted, epoch) = (store.suspect_keys(), store.epoch());
         let unchecked = word.map(|word| store.own_segments(&word.client)).unwrap_or_default();
         let (mut unlisted, mut rotten, mut by_word_alone) = (BTreeMap::new(), Vec::new(), 0);
         let mut miss = |wanted: Wanted, by_word: bool| {

@@ -167,7 +167,7 @@ impl<'a> MissingChunkFinder<'a> {
         if ids.is_empty() {
             return Ok(Vec::new());
         }
-        let doubted = self.store.doubted();
+        let doubted = self.store.suspect_keys();
         let (mut found, all_read) = lookup::seek(self.store, self.published.clone(), ids, &self.heads).await?;
         self.all_read.fetch_and(all_read, Relaxed);
         let heard_of: BTreeSet<ChunkId> = found.iter().map(|home| home.id).collect();
@@ -226,7 +226,7 @@ impl<'a> MissingChunkFinder<'a> {
         for pack in packs {
             if let Some((doubt, reason)) = self.store.judge(self.store.pack(pack)).await? {
                 tracing::warn!(key = %doubt.key, reason, "a tree pack is suspect");
-                self.store.doubt(&[doubt]).await?;
+                self.store.mark_suspect(&[doubt]).await?;
             }
         }
         Ok(())

@@ -99,7 +99,7 @@ impl Prefetcher {
 
     async fn fetch(&self, store: &DomainStore, commits: Vec<ObjectKey>, segments: Vec<ObjectName>) -> Prefetched {
         let began = store.env.clock.monotonic();
-        let suspects = store.doubted();
+        let suspects = store.suspect_keys();
         let segments: BTreeSet<ObjectName> =
             segments.into_iter().filter(|name| !suspects.contains(&store.segment(*name))).collect();
         let mut predicted: BTreeSet<ObjectKey> = commits.into_iter().collect();

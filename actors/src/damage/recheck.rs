@@ -26,7 +26,7 @@ const TURNS: usize = 16;
 /// Clears the missing objects that are back. It first probes a random sample, or the share for this `turn`.
 pub async fn review(store: &DomainStore, turn: Option<usize>) -> Result<(), Failure> {
     let missing: Vec<ObjectKey> =
-        store.doubts().into_iter().filter(|doubt| doubt.is_missing).map(|doubt| doubt.key).collect();
+        store.suspects().into_iter().filter(|doubt| doubt.is_missing).map(|doubt| doubt.key).collect();
     let (start, count) = match turn {
         Some(turn) => {
             let count = SUSPECTS_CHECKED.max(missing.len().div_ceil(TURNS));
@@ -45,7 +45,7 @@ pub async fn review(store: &DomainStore, turn: Option<usize>) -> Result<(), Fail
 /// Clears the damaged or unreadable objects that are intact again. It reads the others only if a random one is.
 pub async fn reread(store: &DomainStore) -> Result<(), Failure> {
     let mut damaged: Vec<ObjectKey> =
-        store.doubts().into_iter().filter(|doubt| !doubt.is_missing).map(|doubt| doubt.key).collect();
+        store.suspects().into_iter().filter(|doubt| !doubt.is_missing).map(|doubt| doubt.key).collect();
     let Some(first) = usize::from_le_bytes(store.env.rng.array()).checked_rem(damaged.len()) else { return Ok(()) };
     damaged.rotate_left(first);
     let (mut sound, clock) = (Vec::new(), &store.env.clock);
@@ -71,7 +71,7 @@ async fn there(store: &DomainStore, keys: Vec<ObjectKey>) -> Result<Vec<ObjectKe
                 (ObjectPrefix::Pack(_), Ok(len)) => match repair::locations(store, key, len).await {
                     Ok(Ok(rows)) => !rows.is_empty() && !store.is_damaged(&key),
                     Ok(Err(damaged)) => {
-                        store.doubt(&[damaged]).await?;
+                        store.mark_suspect(&[damaged]).await?;
                         false
                     }
                     // This program does not understand the pack's format, which is not damage.

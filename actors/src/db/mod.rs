@@ -73,7 +73,7 @@ impl Db {
 
     /// Converts a database error into a message for the operator.
     pub fn failure(&self, error: &redb::Error) -> Failure {
-        self.file.what.failure(&self.file.disk.place(), error)
+        self.file.what.failure(&self.file.disk.location(), error)
     }
 }
 
@@ -130,7 +130,7 @@ impl What {
             io::ErrorKind::WouldBlock => Failure::retry(format!(
                 "{} in {} is in use: another nuthatch process is using this data directory",
                 self.name,
-                disk.place()
+                disk.location()
             )),
             _ => failed(error),
         })?;
@@ -143,7 +143,7 @@ impl What {
             disk.replace(&unmade, &[]).map_err(failed)?;
             file.set_len(0).map_err(failed)?;
         }
-        let database = open(file).map_err(|error| self.failure(&disk.place(), &error))?;
+        let database = open(file).map_err(|error| self.failure(&disk.location(), &error))?;
         if is_new {
             disk.remove(&unmade).map_err(failed)?;
         }

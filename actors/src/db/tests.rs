@@ -197,11 +197,11 @@ impl Disk for Dying {
     fn mark(&self, name: &str) -> io::Result<Mark> {
         self.disk.mark(name)
     }
-    fn room(&self) -> io::Result<DiskSpace> {
-        self.disk.room()
+    fn space(&self) -> io::Result<DiskSpace> {
+        self.disk.space()
     }
-    fn place(&self) -> String {
-        self.disk.place()
+    fn location(&self) -> String {
+        self.disk.location()
     }
 }
 

@@ -28,7 +28,7 @@ pub struct Handshakes {
     /// The number of used slots from which addresses are validated, so that a spoofed flood takes no more.
     validation_threshold: usize,
     /// Eviction drops the slot's sender, which cancels its handshake.
-    places: Arc<Mutex<Slots<oneshot::Sender<()>>>>,
+    slots: Arc<Mutex<Slots<oneshot::Sender<()>>>>,
     of_peers: Arc<Semaphore>,
 }
 
@@ -53,7 +53,7 @@ struct HandshakeSlot {
 
 impl Drop for HandshakeSlot {
     fn drop(&mut self) {
-        self.handshakes.places().give_back(self.number);
+        self.handshakes.slots().give_back(self.number);
     }
 }
 
@@ -62,13 +62,13 @@ impl Handshakes {
     pub fn new(places: usize) -> Self {
         Self {
             validation_threshold: places / 4,
-            places: Arc::new(Mutex::new(Slots::new(places))),
+            slots: Arc::new(Mutex::new(Slots::new(places))),
             of_peers: Arc::new(Semaphore::new(limits::HANDSHAKES_OF_PEERS_MAX)),
         }
     }
 
-    fn places(&self) -> MutexGuard<'_, Slots<oneshot::Sender<()>>> {
-        self.places.lock().unwrap_or_else(PoisonError::into_inner)
+    fn slots(&self) -> MutexGuard<'_, Slots<oneshot::Sender<()>>> {
+        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Admits or rejects a connection attempt. `is_peer` says whether an address belongs to an orchestrator.
@@ -79,7 +79,7 @@ impl Handshakes {
         now: Duration,
     ) -> Option<Handshake> {
         let from = incoming.remote_address();
-        let crowded = self.places().taken() >= self.validation_threshold;
+        let crowded = self.slots().taken() >= self.validation_threshold;
         if crowded && !incoming.remote_address_validated() {
             // It fails only for addresses that were validated.
             let _ = incoming.retry();
@@ -100,7 +100,7 @@ impl Handshakes {
 
     fn take(&self, from: SocketAddr, now: Duration) -> Option<HandshakeSlot> {
         let (stay, lost) = oneshot::channel();
-        let number = self.places().take(stay, from.ip(), now)?.number;
+        let number = self.slots().take(stay, from.ip(), now)?.number;
         Some(HandshakeSlot { handshakes: self.clone(), number, lost })
     }
 }

@@ -15,7 +15,7 @@ use crate::net::link::Remedy;
 pub(super) const REMEDY: Remedy = Remedy {
     text: "run `nuthatch cluster reconnect HOST:PORT` with the new address of any one. If they and their disks are \
            lost, run `nuthatch cluster rebuild`",
-    told: |_| None,
+    read_saved: |_| None,
 };
 /// The time that isolated orchestrators may take to publish their address records.
 const WORD_TIMEOUT: Duration = Duration::from_secs(30);

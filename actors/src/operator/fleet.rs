@@ -79,7 +79,7 @@ impl Operator {
 
     /// Lists the alert targets, which only admins can see.
     pub async fn targets(&self) -> Result<Vec<Target>, Failure> {
-        let records = self.believed(self.records(Vec::new()).await?).await?;
+        let records = self.verified(self.records(Vec::new()).await?).await?;
         Ok(records.targets().map(|(target, _)| target.clone()).collect())
     }
 
@@ -117,7 +117,7 @@ impl Operator {
 
     /// Those who have a role, also if it has expired.
     pub async fn people(&self) -> Result<Vec<Person>, Failure> {
-        let records = self.believed(self.records(Vec::new()).await?).await?;
+        let records = self.verified(self.records(Vec::new()).await?).await?;
         let people = records.winners().filter_map(|record| match record.payload() {
             Payload::Person(person) if person.role.is_some() => Some(person.clone()),
             _ => None,

@@ -102,7 +102,7 @@ impl Operator {
     }
 
     /// The clients of which a snapshot cannot be restored whole.
-    pub async fn lacking(&self) -> Result<Vec<ClientAttest>, Failure> {
+    pub async fn clients_missing_data(&self) -> Result<Vec<ClientAttest>, Failure> {
         read::attests(&self.link, true).await
     }
 

@@ -46,7 +46,7 @@ pub enum Revision<'a> {
 impl Operator {
     /// The policies in force and the number of their index, as one orchestrator knows them.
     pub async fn policies(&self) -> Result<(u64, Policies), Failure> {
-        let records = self.believed(self.records(vec![Subject::Policies]).await?).await?;
+        let records = self.verified(self.records(vec![Subject::Policies]).await?).await?;
         let index = records.policy_index()?.cloned().unwrap_or_default();
         Ok((index.number, self.policies_of(&index).await?))
     }
@@ -54,7 +54,7 @@ impl Operator {
     /// The policies that an index names.
     pub async fn policies_of(&self, index: &PolicyIndex) -> Result<Policies, Failure> {
         let found = if index.policies.is_empty() { Vec::new() } else { self.records(subjects(index)).await? };
-        all_of(index, &self.believed(found).await?)
+        all_of(index, &self.verified(found).await?)
     }
 
     /// The changes that the ledger remembers, the oldest first.
@@ -149,7 +149,7 @@ impl Operator {
     }
 
     /// Those of these records that the newest keyset admits.
-    pub(super) async fn believed(&self, found: Vec<Record>) -> Result<RecordSet, Failure> {
+    pub(super) async fn verified(&self, found: Vec<Record>) -> Result<RecordSet, Failure> {
         let keyset = self.keyset_record().await?;
         let mut records = self.trust().records();
         records.insert_all(found.into_iter().chain([keyset]));

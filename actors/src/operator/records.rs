@@ -61,7 +61,7 @@ impl Operator {
     ) -> Result<Vec<Record>, Failure> {
         let mut records: Vec<Record> = Vec::new();
         loop {
-            let after = records.last().map(Record::place);
+            let after = records.last().map(Record::subject_and_author);
             let call = wire::GetRecords { after, ..call.clone() };
             let page = match node {
                 Some(node) => self.ask_much(node, call).await?,
@@ -70,7 +70,9 @@ impl Operator {
             let more = page.more && !page.items.is_empty();
             for signed in page.items {
                 let record = Record::open(signed, &self.cluster)?;
-                if after.is_some_and(|after| record.place() <= after) || records.len() >= limits::LIST_ITEMS_MAX {
+                if after.is_some_and(|after| record.subject_and_author() <= after)
+                    || records.len() >= limits::LIST_ITEMS_MAX
+                {
                     return Err(Failure::new(
                         Code::Corrupt,
                         "the orchestrator's list of records is out of order or too long",

@@ -103,7 +103,7 @@ impl Operator {
             // A token can be made where no majority answers.
             Err(_) => self.records(vec![Subject::Policies]).await?,
         };
-        let index = self.believed(shown).await?;
+        let index = self.verified(shown).await?;
         let floor = index.winner(&Subject::Policies).map(Record::version);
         let secrets = secrets.with_terms(&PolicyTerms { tags: new.tags.clone(), floor });
         let terms = TokenTerms {

@@ -120,7 +120,7 @@ impl Context {
         let decided = self.log.ledger().read().amendments(0).next_back().map(|last| last.index.clone());
         let Some(index) = decided else { return Ok(None) };
         if self.records.set().read().get(&index.hash()).is_none() {
-            let record = self.records.set().read().decided_index(index.clone());
+            let record = self.records.set().read().committed_index(index.clone());
             if let Some(record) = record {
                 self.records.insert(vec![record]).await?;
             }

@@ -56,7 +56,7 @@ impl Gate {
     /// Creates a closed gate.
     pub fn new(identity: Identity, settings: &Settings, client_bytes: Arc<Meter>, actor: ActorRef<Message>) -> Self {
         let (open, removed_by, unfit) = (Shared::new(None), Shared::new(None), Shared::new(None));
-        let (levels, code) = (settings.levels, settings.code.clone());
+        let (levels, code) = (settings.cluster_versions, settings.code.clone());
         Self { identity, versions: levels, code, open, removed_by, unfit, client_bytes, actor }
     }
 
@@ -110,7 +110,7 @@ impl Gate {
 
     fn supported_versions(&self) -> wire::SupportedVersions {
         let context = self.context();
-        let active = context.as_ref().map(|context| context.log.ledger().read().level());
+        let active = context.as_ref().map(|context| context.log.ledger().read().cluster_version());
         let statement = context.map(|context| context.statement);
         wire::SupportedVersions { levels: self.versions, active, statement }
     }

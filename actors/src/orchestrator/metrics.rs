@@ -62,7 +62,7 @@ pub fn measure(context: Option<Context>, page: &mut Page) {
         );
         let index = records.policy_index().ok().flatten();
         page.gauge("policy_number", "Current policy revision.", &[], index.map(|index| index.number));
-        let doubted = ledger.reuses().map(|(_, reuse)| reuse.doubted().count() as u64).sum();
+        let doubted = ledger.reuses().map(|(_, reuse)| reuse.suspects().count() as u64).sum();
         page.gauge(
             "objects_doubted",
             "Number of objects that were found to be missing or damaged.",

@@ -64,7 +64,7 @@ const REOPEN_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone)]
 pub struct Settings {
     /// The supported cluster versions. A narrower range emulates an older program.
-    pub levels: ClusterVersions,
+    pub cluster_versions: ClusterVersions,
     /// The limit on concurrent handshakes of unauthenticated callers.
     pub handshakes: usize,
     /// The configured public address, as `host:port`.
@@ -80,7 +80,7 @@ pub struct Settings {
 impl Default for Settings {
     fn default() -> Self {
         Self {
-            levels: ClusterVersions::OWN,
+            cluster_versions: ClusterVersions::OWN,
             handshakes: limits::HANDSHAKES_MAX,
             address: None,
             for_people: None,
@@ -332,7 +332,7 @@ impl State {
     /// Closes the parts, since the cluster goes on without this node.
     async fn leave(&mut self, myself: &ActorRef<Message>) {
         tracing::error!(
-            data_dir = self.env.disk.place(),
+            data_dir = self.env.disk.location(),
             "this orchestrator was removed from the cluster: stop it. It can join again with an empty data directory"
         );
         self.removed = true;

@@ -89,8 +89,13 @@ impl State {
         }
 
         let empty = Ledger::new(cluster, adoption.root, FIRST_INCARNATION);
-        let doubtful = disk == Verdict::Doubtful;
-        let opening = Opening { voter: self.identity.voter(), empty, doubtful, versions: self.settings.levels };
+        let may_be_rolled_back = disk == Verdict::Uncertain;
+        let opening = Opening {
+            voter: self.identity.voter(),
+            empty,
+            may_be_rolled_back,
+            versions: self.settings.cluster_versions,
+        };
         let log = Log::start(env, opening, peers.clone(), &supervisor).await?;
         self.log = Some(log.clone());
         // This check must precede any Raft message.
@@ -114,8 +119,8 @@ impl State {
             records,
             configurations: Configurations::default(),
             log: log.clone(),
-            cluster_versions: self.settings.levels,
-            statement: Statement { cluster, levels: self.settings.levels, more: Default::default() }
+            cluster_versions: self.settings.cluster_versions,
+            statement: Statement { cluster, levels: self.settings.cluster_versions, more: Default::default() }
                 .sign(&self.identity.signer()),
             gossip,
             peers,

@@ -194,7 +194,10 @@ impl Catalog {
             }
             // While the orchestrators are unreachable, the old view can still read from its caches and tickets.
             (Err(error), Some(position)) if error.kind == Kind::Retry && !state.groups[position].is_behind => {
-                tracing::warn!(error = error.told(), "cannot update the index; continuing with the previous one");
+                tracing::warn!(
+                    error = error.full_message(),
+                    "cannot update the index; continuing with the previous one"
+                );
                 state.groups[position].expires = self.clock.monotonic() + VIEW_AGE_MAX;
                 Ok(state.groups[position].view.clone())
             }
@@ -206,7 +209,7 @@ impl Catalog {
         let context = reader.reading(snapshot).await?;
         let segments = reader.segments(snapshot).await?;
         let damaged = context.damaged.clone();
-        reader.damaged(snapshot.repository).into_iter().for_each(|key| damaged.tell(key));
+        reader.damaged(snapshot.repository).into_iter().for_each(|key| damaged.note_earlier(key));
         Ok(Group {
             member: snapshot.clone(),
             view: Arc::new(View::new(context, segments)),

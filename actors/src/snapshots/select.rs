@@ -68,7 +68,7 @@ impl From<NoMatch> for SelectError {
 ///
 /// `snapshots` is the result of [`Reader::snapshots`], so that a caller can resolve many addresses against one listing.
 /// The `uncommitted` ones that a storage shows can be selected only by id. `notify` may be called even if the selection
-/// then fails. A reader learns of new clones through [`Reader::company`], so call that before resolving `latest`.
+/// then fails. A reader learns of new clones through [`Reader::detect_clones`], so call that before resolving `latest`.
 ///
 /// `filter` narrows the meaning of `latest`. An id is selected whether it matches or not.
 pub async fn select(

@@ -188,13 +188,13 @@ impl Disk for DataDir {
         })
     }
 
-    fn room(&self) -> io::Result<DiskSpace> {
+    fn space(&self) -> io::Result<DiskSpace> {
         let found = rustix::fs::statvfs(&self.path)?;
         let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
         Ok(DiskSpace { free: bytes(found.f_bavail), total: bytes(found.f_blocks) })
     }
 
-    fn place(&self) -> String {
+    fn location(&self) -> String {
         self.path.display().to_string()
     }
 

@@ -57,7 +57,7 @@ impl Host for ThisHost {
         matches!(answer, Ok(Ok(said)) if matches!(said.stdout.trim_ascii(), b"u 1" | b"u 3"))
     }
 
-    fn be_nice(&self, nice: u8) {
+    fn set_nice(&self, nice: u8) {
         // The nice value, which also determines I/O priority, is per thread.
         for thread in fs::read_dir("/proc/self/task").into_iter().flatten().flatten() {
             let id = thread.file_name().to_str().and_then(|id| Pid::from_raw(id.parse().ok()?));

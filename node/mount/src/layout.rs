@@ -100,7 +100,7 @@ impl Layout {
         self.tasks.spawn(async move {
             match Box::pin(catalog.refresh()).await {
                 Ok(listing) => *lock(&names) = Arc::new(Names::new(listing)),
-                Err(error) => tracing::warn!("cannot check for new snapshots: {}", error.told()),
+                Err(error) => tracing::warn!("cannot check for new snapshots: {}", error.full_message()),
             }
             *refreshed = clock.monotonic();
         });

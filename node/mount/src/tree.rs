@@ -209,7 +209,8 @@ impl Tree {
             Role::Stored(source) => format!("{}:{}", source.record.id.short(), safe_path(&node.path())),
             _ => format!("snapshot {}", safe_path(node.name())),
         };
-        let (warning, mut last) = (format!("cannot read {subject}: {}", error.told()), lock(&self.last_warning));
+        let (warning, mut last) =
+            (format!("cannot read {subject}: {}", error.full_message()), lock(&self.last_warning));
         if *last != warning {
             tracing::warn!("{warning}");
             *last = warning;

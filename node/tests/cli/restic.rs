@@ -40,7 +40,7 @@ fn history(repository: &Path, source: &Path, host: u8) -> Vec<Dated> {
         secs += 1 + below(longest);
         let time = Timestamp::from_second(secs as i64).unwrap().strftime("--time=%Y-%m-%d %H:%M:%S").to_string();
         restic(repository, &["backup".into(), format!("--host={host}"), time, source.display().to_string()]);
-        Dated { sequence, at: UnixMillis(secs * 1000), is_complete: true, is_lacking: false }
+        Dated { sequence, at: UnixMillis(secs * 1000), is_complete: true, is_missing_data: false }
     };
     (1..=SNAPSHOTS).map(snapshot).collect()
 }

@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use env::files::{Attributes, BEGUN, BEGUN_DIRECTORY, FileTime, Kind};
+use env::files::{Attributes, FileTime, Kind, UNFINISHED_DIRECTORY_MODE, UNFINISHED_FILE_MODE};
 use rustix::fs::{CWD, FileType, Mode};
 use tempfile::TempDir;
 
@@ -74,7 +74,7 @@ fn everything_comes_back_with_its_attributes() {
     assert_has(&files, &file, &Attributes { mode: 0o4711, ..of_file.clone() });
 
     files.create_dir(&directory).unwrap();
-    assert_eq!(files.metadata(&directory).unwrap().mode, BEGUN_DIRECTORY);
+    assert_eq!(files.metadata(&directory).unwrap().mode, UNFINISHED_DIRECTORY_MODE);
     let of_dir = Attributes { mtime: FileTime { secs: -5, nanos: 1 }, ..attributes(Kind::Directory, 0o3071, &files) };
     files.set_attributes(&directory, &of_dir).unwrap();
     assert_has(&files, &directory, &of_dir);
@@ -182,12 +182,12 @@ fn nothing_that_exists_is_overwritten() {
     assert!(!root.join("victim").exists());
     assert_eq!(read(&files, &file), b"mine");
     drop(files.create_file(&root.join("unfinished")).unwrap());
-    assert_eq!(files.metadata(&root.join("unfinished")).unwrap().mode, BEGUN);
+    assert_eq!(files.metadata(&root.join("unfinished")).unwrap().mode, UNFINISHED_FILE_MODE);
     // Nor by a rename that is to replace nothing.
     let refused = files.rename_new(&root.join("unfinished"), &file).unwrap_err();
     assert_eq!((refused.kind(), read(&files, &file)), (ErrorKind::AlreadyExists, b"mine".to_vec()));
     files.rename_new(&root.join("unfinished"), &root.join("free")).unwrap();
-    assert_eq!(files.metadata(&root.join("free")).unwrap().mode, BEGUN);
+    assert_eq!(files.metadata(&root.join("free")).unwrap().mode, UNFINISHED_FILE_MODE);
 }
 
 #[test]

@@ -16,7 +16,7 @@ const MAGIC: Magic = Magic { bytes: b"nuthaddr", name: "address of an orchestrat
 pub const LEN_MAX: usize = 4 << 10;
 
 /// The prefix of an orchestrator's address objects, relative to the repository's.
-pub fn place(node: &NodeId) -> String {
+pub fn prefix(node: &NodeId) -> String {
     format!("cluster/address/{node}")
 }
 

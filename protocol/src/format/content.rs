@@ -86,15 +86,16 @@ impl Item for Piece {
 
     fn node(items: &[Self]) -> Node {
         let mut places = ChunkPositions::default();
-        let placed: Vec<Piece<PositionedRef>> = items.iter().cloned().map(|piece| place(piece, &mut places)).collect();
+        let placed: Vec<Piece<PositionedRef>> =
+            items.iter().cloned().map(|piece| positioned(piece, &mut places)).collect();
         let mut body = vec![Kind::Pieces as u8];
         body.extend_from_slice(&codec::encode(&placed));
         Node { needs: places.finish(), body }
     }
 }
 
-fn place(piece: Piece, places: &mut ChunkPositions) -> Piece<PositionedRef> {
-    let Ok(placed) = piece.map(&mut |reference, is_node| Ok::<_, Infallible>(places.place(reference, is_node)));
+fn positioned(piece: Piece, places: &mut ChunkPositions) -> Piece<PositionedRef> {
+    let Ok(placed) = piece.map(&mut |reference, is_node| Ok::<_, Infallible>(places.positioned(reference, is_node)));
     placed
 }
 

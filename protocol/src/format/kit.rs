@@ -264,17 +264,17 @@ impl KeyCertificate {
 
     /// Encrypts a key ring for the holder of the kit.
     pub fn wrap_ring(&self, key: &RingKey, ring: &Ring) -> Vec<u8> {
-        siv::seal(&key.0, &self.place(), &Zeroizing::new(codec::encode(ring)))
+        siv::seal(&key.0, &self.associated_data(), &Zeroizing::new(codec::encode(ring)))
     }
 
     /// Decrypts a key ring that was wrapped under this certificate.
     pub fn open_ring(&self, key: &RingKey, ring: &[u8]) -> Result<Ring, DecodeError> {
-        let ring: Ring = codec::decode(RING, &Zeroizing::new(siv::open(RING, &key.0, &self.place(), ring)?))?;
+        let ring: Ring = codec::decode(RING, &Zeroizing::new(siv::open(RING, &key.0, &self.associated_data(), ring)?))?;
         ring.more.understood(RING, &[]).map(|()| ring)
     }
 
     /// The associated data that binds a ring to this certificate.
-    fn place(&self) -> Vec<u8> {
+    fn associated_data(&self) -> Vec<u8> {
         [&self.client.0[..], &self.number.to_le_bytes()].concat()
     }
 }

@@ -175,7 +175,7 @@ impl Manifest {
     /// Its bytes, and the nodes of its root, which the commit names.
     pub fn encode(&self) -> (Vec<u8>, Vec<ChunkId>) {
         let mut places = ChunkPositions::default();
-        let mut place = |reference, is_node| Ok::<_, Infallible>(places.place(reference, is_node));
+        let mut place = |reference, is_node| Ok::<_, Infallible>(places.positioned(reference, is_node));
         let Ok(root) = self.root.clone().map(&mut place);
         (codec::encode(&(self, root)), places.finish().nodes)
     }

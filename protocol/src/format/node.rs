@@ -56,7 +56,7 @@ impl Needs {
     /// Collects references, each given with whether it points to a node.
     pub fn of<'a>(references: impl Iterator<Item = (&'a ChunkRef, bool)>) -> Self {
         let mut places = ChunkPositions::default();
-        references.for_each(|(reference, is_node)| _ = places.place(*reference, is_node));
+        references.for_each(|(reference, is_node)| _ = places.positioned(*reference, is_node));
         places.finish()
     }
 
@@ -115,7 +115,7 @@ pub struct ChunkPositions {
 
 impl ChunkPositions {
     /// Adds the chunk to the needs if it is new, and returns its positional reference.
-    pub fn place(&mut self, reference: ChunkRef, is_node: bool) -> PositionedRef {
+    pub fn positioned(&mut self, reference: ChunkRef, is_node: bool) -> PositionedRef {
         let ChunkRef { id, key, len, under } = reference;
         let list = if is_node { &mut self.needs.nodes } else { &mut self.needs.chunks };
         let place = *self.known.entry((is_node, id)).or_insert_with(|| {

@@ -60,7 +60,7 @@ impl Item for Branch {
 
     fn node(items: &[Self]) -> Node {
         let mut places = ChunkPositions::default();
-        let mut place = |reference, is_node| Ok::<_, Infallible>(places.place(reference, is_node));
+        let mut place = |reference, is_node| Ok::<_, Infallible>(places.positioned(reference, is_node));
         let placed = items.iter().cloned().map(|branch| {
             let Ok(placed) = branch.map(&mut place);
             placed
@@ -301,7 +301,7 @@ pub fn check_name(name: &[u8]) -> Result<(), DecodeError> {
 #[derive(Debug, Clone, Default)]
 pub struct NodeBuilder {
     first: Blob,
-    places: ChunkPositions,
+    positions: ChunkPositions,
     body: Vec<u8>,
 }
 
@@ -312,8 +312,9 @@ impl NodeBuilder {
             self.first.clone_from(&entry.name);
             self.body.push(Kind::Entries as u8);
         }
-        let places = &mut self.places;
-        let Ok(placed) = entry.map(&mut |reference, is_node| Ok::<_, Infallible>(places.place(reference, is_node)));
+        let places = &mut self.positions;
+        let Ok(placed) =
+            entry.map(&mut |reference, is_node| Ok::<_, Infallible>(places.positioned(reference, is_node)));
         let start = self.body.len();
         codec::append(&placed, &mut self.body);
         let len = self.body.len();
@@ -323,12 +324,12 @@ impl NodeBuilder {
 
     /// The needs of the unfinished node.
     pub fn needs(&self) -> &Needs {
-        self.places.needs()
+        self.positions.needs()
     }
 
     /// The last node, if there is anything in it.
     pub fn finish(&mut self) -> Option<(Blob, Node)> {
-        let Self { first, places, body } = std::mem::take(self);
+        let Self { first, positions: places, body } = std::mem::take(self);
         (!body.is_empty()).then(|| (first, Node { needs: places.finish(), body }))
     }
 }

@@ -192,7 +192,7 @@ impl Record {
         self.head.subject
     }
     /// The subject and author. A record set keeps one record for each such pair.
-    pub fn place(&self) -> (Subject, PublicKey) {
+    pub fn subject_and_author(&self) -> (Subject, PublicKey) {
         (self.subject(), *self.author())
     }
     /// The key that signed it.

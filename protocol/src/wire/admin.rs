@@ -102,7 +102,7 @@ impl NodeStatus {
     }
 
     /// The health issues that only this orchestrator can observe.
-    pub fn concerns(&self) -> Vec<HealthIssue> {
+    pub fn health_issues(&self) -> Vec<HealthIssue> {
         self.more.read("status", Self::HEALTH_ISSUES).ok().flatten().unwrap_or_default()
     }
 

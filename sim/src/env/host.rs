@@ -26,7 +26,7 @@ impl Host for Plain {
     async fn is_metered(&self) -> bool {
         false
     }
-    fn be_nice(&self, _: u8) {}
+    fn set_nice(&self, _: u8) {}
     async fn run(&self, action: Hook<'_>) -> Result<(), String> {
         Err(format!("there is no action {}", action.name))
     }

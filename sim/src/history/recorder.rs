@@ -90,8 +90,8 @@ impl Recorder {
         let mut things: BTreeMap<(u64, u64), usize> = BTreeMap::new();
         while let Some(relative) = waiting.pop() {
             let path = root.join(&relative);
-            let (directory, name) = files.place(&path)?;
-            let held = directory.hold(name)?;
+            let (directory, name) = files.open_parent(&path)?;
+            let held = directory.open_handle(name)?;
             let metadata = held.metadata()?;
             let next = things.len();
             let thing = *things.entry((metadata.device, metadata.inode)).or_insert(next);

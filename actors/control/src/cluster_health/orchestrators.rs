@@ -34,7 +34,7 @@ pub(super) fn offline(view: &ClusterView<'_>, answers: &Answers, wording: &Wordi
                 format!("Replace it with {replace}."),
             ),
             // A running orchestrator must not be replaced. Its peers notice within seconds if it has stopped.
-            _ if is_heard(view, node) => findings.warn(
+            _ if is_seen_alive(view, node) => findings.warn(
                 Kind::Network,
                 format!("{name} does not answer this machine ({error}), but the other orchestrators reach it."),
                 "Unless it has just stopped, check the network and the routers between this machine and it.",
@@ -48,14 +48,14 @@ pub(super) fn offline(view: &ClusterView<'_>, answers: &Answers, wording: &Wordi
     }
 }
 
-fn is_heard(view: &ClusterView<'_>, node: &Orchestrator) -> bool {
+fn is_seen_alive(view: &ClusterView<'_>, node: &Orchestrator) -> bool {
     view.statuses().flat_map(|(_, status)| &status.peers).any(|peer| peer.node == node.id() && peer.alive)
 }
 
 /// Passes on the health issues that only one orchestrator can detect.
 pub(super) fn reported(view: &ClusterView<'_>, findings: &mut Findings) {
     for (node, status) in view.statuses() {
-        for concern in status.concerns() {
+        for concern in status.health_issues() {
             findings.add(Kind::Reported, concern.severity, format!("{}: {}", node.name, concern.text), concern.advice);
         }
     }

@@ -9,13 +9,13 @@ use protocol::{
 
 use crate::units::duration_text;
 
-fn concern(kind: &str, severity: Severity, text: String, advice: String) -> HealthIssue {
+fn health_issue(kind: &str, severity: Severity, text: String, advice: String) -> HealthIssue {
     HealthIssue { kind: kind.into(), severity, text, advice }
 }
 
 /// A cluster issue whose advice refers to `cluster status`.
 pub fn of_cluster(kind: &str, severity: Severity, text: &str) -> HealthIssue {
-    concern(kind, severity, text.into(), "For details and next steps, run `nuthatch cluster status`.".into())
+    health_issue(kind, severity, text.into(), "For details and next steps, run `nuthatch cluster status`.".into())
 }
 
 /// The storage or the clocks contradict the ledger's record of a client's newest snapshot.
@@ -24,7 +24,7 @@ pub fn unfounded() -> HealthIssue {
                 in the future.";
     let advice = "Run `nuthatch verify` on the machine. If the storage has lost nothing, an orchestrator is reporting \
                   false data and may be compromised.";
-    concern("unfounded", Severity::Critical, text.into(), advice.into())
+    health_issue("unfounded", Severity::Critical, text.into(), advice.into())
 }
 
 /// No new commit was seen for so long, though the ledger may say otherwise.
@@ -36,7 +36,7 @@ pub fn unseen(overdue: Duration) -> HealthIssue {
     let advice = "Run `nuthatch schedule status` on the machine. If `nuthatch client list` shows the client as good \
                   and `nuthatch cluster status` shows the storage as healthy, an orchestrator is reporting false data \
                   and may be compromised.";
-    concern("late", Severity::Critical, text, advice.into())
+    health_issue("late", Severity::Critical, text, advice.into())
 }
 
 /// A leader sent a ledger with `count` contradictions. `by` is its name, if it is still in the roster.
@@ -47,7 +47,7 @@ pub fn forged(by: Option<&str>, at: UnixMillis, first: &str, count: u64) -> Heal
         format!("At {at}, {by} sent this orchestrator a ledger that contradicts committed entries: {first}{more}.");
     let advice = "The sender or an earlier leader is compromised. Do not trust the list of clients, and follow \
                   \"Forged ledger\" in THREATS.md.";
-    concern("unfounded", Severity::Critical, text, advice.into())
+    health_issue("unfounded", Severity::Critical, text, advice.into())
 }
 
 /// A second process with the keys of this orchestrator runs at this address.
@@ -57,13 +57,13 @@ pub fn copied_orchestrator(name: &str, at: &SocketAddr) -> HealthIssue {
     );
     let advice = "Stop the one that you do not want, and delete its data directory. Restart the other if it does not \
                   rejoin the cluster. To add an orchestrator, start it with an empty data directory.";
-    concern("copied", Severity::Warning, text, advice.into())
+    health_issue("copied", Severity::Warning, text, advice.into())
 }
 
 /// Alert delivery to a target fails. The error is omitted: it may reveal the address, which only admins may see.
 pub fn unreached(target: &str) -> HealthIssue {
     let text = format!("Alerts cannot be delivered to {target:?}. Delivery is being retried.");
-    concern(
+    health_issue(
         "unreached",
         Severity::Warning,
         text,
@@ -74,14 +74,19 @@ pub fn unreached(target: &str) -> HealthIssue {
 /// A prune run in this storage has stopped early.
 pub fn prune_stopped(storage: &str, problem: &str) -> HealthIssue {
     let advice = "No space is freed until that is fixed. `nuthatch storage prune` tries again.";
-    concern("prune", Severity::Warning, format!("Pruning of {storage:?} has stopped: {problem}"), advice.into())
+    health_issue("prune", Severity::Warning, format!("Pruning of {storage:?} has stopped: {problem}"), advice.into())
 }
 
 /// An orchestrator's own audit has found that data was deleted, or expired, that should have stayed.
 pub fn audit_failed(finding: &str) -> HealthIssue {
     let advice = "Run `nuthatch storage prune --disable` now. The storage keeps deleted objects for 14 days: see \"Undoing a \
                   prune\" in docs/retention.md.";
-    concern("audit", Severity::Critical, format!("An orchestrator's audit has found that {finding}."), advice.into())
+    health_issue(
+        "audit",
+        Severity::Critical,
+        format!("An orchestrator's audit has found that {finding}."),
+        advice.into(),
+    )
 }
 
 /// A lifecycle rule deletes live objects in this storage. `rule` is a sentence that describes it.
@@ -89,7 +94,7 @@ pub fn expiring(storage: &str, rule: &str) -> HealthIssue {
     let text = format!("The storage {storage:?} is set to destroy backups. {rule}");
     let advice = "Remove that expiration from the bucket: even the newest snapshots reuse old objects. On a versioned \
                   bucket, `nuthatch storage undelete` brings back the objects that have expired.";
-    concern("lifecycle", Severity::Critical, text, advice.into())
+    health_issue("lifecycle", Severity::Critical, text, advice.into())
 }
 
 /// A storage refuses to read this object, because it is in an archive class.
@@ -98,5 +103,5 @@ pub fn archived(example: &str) -> HealthIssue {
         format!("A storage has moved objects to an archive class, such as {example}. They cannot be restored now.");
     let advice = "Remove the bucket's transition rule and thaw the objects. If they are archived on purpose, run \
                   `nuthatch storage add` with --adopt --allow-archive.";
-    concern("archived", Severity::Critical, text, advice.into())
+    health_issue("archived", Severity::Critical, text, advice.into())
 }

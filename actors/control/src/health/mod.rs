@@ -91,7 +91,7 @@ struct Case<'a> {
     /// Its latest report.
     report: Option<&'a ClientReport>,
     /// The time of that report.
-    heard: Option<UnixMillis>,
+    reported_at: Option<UnixMillis>,
     /// The time of its last snapshot by policy, if several followed it. A single one may not be reported yet.
     by_policy: Option<UnixMillis>,
     /// Whether a snapshot made after the last reported backup shows that the reported failure is over.
@@ -125,7 +125,7 @@ impl Judge {
             terms: &terms,
             protection,
             report: reported.map(|reported| &reported.report),
-            heard: reported.map(|it| ledger.corrected(it.at)),
+            reported_at: reported.map(|it| ledger.corrected(it.at)),
             by_policy: reported.and_then(|it| overtaken(ledger, client, it.newest?)),
             has_recovered: reported.is_some_and(|it| {
                 ledger.snapshot_newest(client).map(|newest| newest.id) != it.newest && !is_of_policy(&it.report)
@@ -147,7 +147,7 @@ impl Judge {
         if !ledger.custody(client).is_some_and(|custody| custody.kit_kept || custody.escrow.is_some()) {
             let severity = if case.joined.plus_secs(KIT_SECS) < now { Severity::Warning } else { Severity::Info };
             let text = "The client has no recovery kit. If the machine is lost, nobody can decrypt its backups.";
-            concerns.push(case.concern(
+            concerns.push(case.health_issue(
                 "no_kit",
                 severity,
                 text,
@@ -156,11 +156,16 @@ impl Judge {
         }
         if !ledger.machines(client).is_empty() {
             let text = "Several machines are using this client's keys, so their snapshots are mixed.";
-            concerns.push(case.concern("copied", Severity::Warning, text, "Run `nuthatch separate` on one of them."));
+            concerns.push(case.health_issue(
+                "copied",
+                Severity::Warning,
+                text,
+                "Run `nuthatch separate` on one of them.",
+            ));
         }
         if let Some(text) = quota::exceeded(ledger, enrollment, terms.values.quota, terms.values.domain_quota) {
             let text = format!("{text} New backups are refused.");
-            concerns.push(case.concern("quota", Severity::Critical, &text, quota::ADVICE));
+            concerns.push(case.health_issue("quota", Severity::Critical, &text, quota::ADVICE));
         }
         let by_owner = ledger.forgotten(client).filter(|it| it.by == ForgottenBy::Owner && it.purged.is_none());
         let recent = by_owner.filter(|it| ledger.corrected(it.at).plus_secs(OWNER_ALERT_SECS) > now).count();
@@ -170,14 +175,14 @@ impl Judge {
             );
             let advice =
                 "`nuthatch snapshot retention CLIENT` lists them; `nuthatch snapshot undelete` brings one back.";
-            concerns.push(case.concern("forgotten", Severity::Warning, &text, advice));
+            concerns.push(case.health_issue("forgotten", Severity::Warning, &text, advice));
         }
         if let Err(failure) = selection.as_ref().map_err(Clone::clone).and_then(|selection| selection.storage(records))
         {
             concerns.retain(|concern| concern.kind != "policy");
             let advice =
                 "If this persists, find a working revision with `nuthatch policy history` and roll back to it.";
-            concerns.push(case.concern(
+            concerns.push(case.health_issue(
                 "policy",
                 Severity::Critical,
                 &format!("The client cannot back up: {failure}."),
@@ -250,7 +255,7 @@ pub fn verdict(health: &Health) -> &str {
 }
 
 impl Case<'_> {
-    fn concern(&self, kind: &str, severity: Severity, text: &str, advice: &str) -> HealthIssue {
+    fn health_issue(&self, kind: &str, severity: Severity, text: &str, advice: &str) -> HealthIssue {
         let name = self.name;
         // The client chooses its own name, which appears in commands that people copy.
         let is_plain =
@@ -277,7 +282,8 @@ impl Case<'_> {
         }
         let failed = self.report.and_then(|report| report.backup?.failed).filter(|_| !self.has_recovered);
         let is_scheduled = self.report.is_some_and(|report| report.next_run.is_some());
-        let silent = self.heard.filter(|at| is_scheduled && at.plus_secs(2 * REPORT_INTERVAL.as_secs()) < self.now);
+        let silent =
+            self.reported_at.filter(|at| is_scheduled && at.plus_secs(2 * REPORT_INTERVAL.as_secs()) < self.now);
         let (reason, advice) = match (silent, self.report.and_then(|report| report.waits), failed) {
             _ if self.is_at_work => (" A backup is running now.".into(), "Wait for it to finish."),
             (Some(at), ..) => (
@@ -296,7 +302,7 @@ impl Case<'_> {
                 "Check whether the machine is off or offline. If it is online, run `nuthatch order diagnose CLIENT`.",
             ),
         };
-        Some(self.concern("late", Severity::Critical, &(text + &reason), advice))
+        Some(self.health_issue("late", Severity::Critical, &(text + &reason), advice))
     }
 
     /// Detects overdue scheduled backups, which manual snapshots of any path would hide from the lateness check.
@@ -309,13 +315,18 @@ impl Case<'_> {
         );
         let advice = "Check that the agent is running on the machine. If the machine should back up only by hand, run \
                       `nuthatch policy set client:CLIENT schedule=manual`.";
-        Some(self.concern("unscheduled", Severity::Warning, &text, advice))
+        Some(self.health_issue("unscheduled", Severity::Warning, &text, advice))
     }
 
     fn silenced(&self, silence: &Silence) -> HealthIssue {
         let reason = if silence.reason.is_empty() { String::new() } else { format!(" ({})", silence.reason) };
         let text = format!("Alerts are silenced until {}{reason}.", silence.until.utc());
-        self.concern("silenced", Severity::Info, &text, "To end the silence, run `nuthatch alert unsilence CLIENT`.")
+        self.health_issue(
+            "silenced",
+            Severity::Info,
+            &text,
+            "To end the silence, run `nuthatch alert unsilence CLIENT`.",
+        )
     }
 
     fn damaged(&self) -> Option<HealthIssue> {
@@ -327,7 +338,7 @@ impl Case<'_> {
         let text =
             format!("{which} cannot be fully restored, because the storage has lost or archived some of its data.");
         let advice = "Run `nuthatch order back-up client:CLIENT` to upload again the data that the machine still has.";
-        Some(self.concern("damaged", severity, &text, advice))
+        Some(self.health_issue("damaged", severity, &text, advice))
     }
 
     fn held(&self, holds: &Holds) -> Option<HealthIssue> {
@@ -339,7 +350,7 @@ impl Case<'_> {
         let text = format!("The backups {loss}. A hold keeps the data from expiring, in snapshot {}.", ids.join(", "));
         let advice = "Check the machine's disks and exclusions, and restore any lost files. If the change is intended, \
                       run `nuthatch snapshot retention CLIENT --release-holds`.";
-        Some(self.concern("held", Severity::Warning, &text, advice))
+        Some(self.health_issue("held", Severity::Warning, &text, advice))
     }
 
     fn outdated(&self) -> Option<HealthIssue> {
@@ -361,14 +372,15 @@ impl Case<'_> {
                 }
                 _ => return None,
             };
-        Some(self.concern(kind, severity, &text, "Upgrade nuthatch on the machine."))
+        Some(self.health_issue(kind, severity, &text, "Upgrade nuthatch on the machine."))
     }
 
     /// The health issues that come from the client's own report.
     fn reported(&self) -> Vec<HealthIssue> {
         let Some(report) = self.report else { return Vec::new() };
         let mut concerns = Vec::new();
-        let mut add = |kind, severity, text: String, advice| concerns.push(self.concern(kind, severity, &text, advice));
+        let mut add =
+            |kind, severity, text: String, advice| concerns.push(self.health_issue(kind, severity, &text, advice));
         if let Some(run) = report.backup.filter(|_| !self.has_recovered) {
             match run.failed.map(words) {
                 Some((why, advice)) => {

@@ -103,8 +103,8 @@ fn attestable(chain: &Chain) -> impl DoubleEndedIterator<Item = &SnapshotRecord>
 
 impl Ledger {
     /// Stores a client's keeper key.
-    pub(super) fn keep(&mut self, client: &ClientId, keeper: &KeeperKey) -> Result<(), Failure> {
-        let is_counted = self.level() >= cluster_version::KEYS_CHANGE;
+    pub(super) fn store_keeper_key(&mut self, client: &ClientId, keeper: &KeeperKey) -> Result<(), Failure> {
+        let is_counted = self.cluster_version() >= cluster_version::KEYS_CHANGE;
         let holder = self.holder(client)?;
         // One per key certificate, so that a thief cannot use up the slots that a replacement machine needs.
         let most = if is_counted { holder.enrollment.authority as usize } else { limits::KEEPERS_MAX };
@@ -178,7 +178,7 @@ impl Ledger {
         let start = of.or(after.map(|(client, _)| client)).map_or(Bound::Unbounded, Bound::Included);
         let end = of.map_or(Bound::Unbounded, Bound::Included);
         // The oldest epoch whose results are valid. `None` if the suspect set is too full to record every loss.
-        let newest = |reuse: &Reuse| reuse.has_room().then(|| reuse.doubts.newest_shared());
+        let newest = |reuse: &Reuse| reuse.has_room().then(|| reuse.suspects.newest_shared());
         let epochs: BTreeMap<_, _> = self.reuse.iter().map(|(place, reuse)| (*place, newest(reuse))).collect();
         self.clients.range((start, end)).flat_map(move |(client, holder)| {
             let attests = holder.keeping.attests.iter();
@@ -199,7 +199,7 @@ impl Ledger {
     fn lacking(&self, holder: &Client, repository: &RepositoryId) -> Vec<IncompleteSnapshot> {
         let mut lacking = holder.keeping.attests.get(repository).map(|found| found.lacking.clone()).unwrap_or_default();
         let reuse = self.reuse.get(&(*repository, holder.enrollment.domain));
-        let commits = reuse.into_iter().flat_map(|reuse| reuse.doubts.commits_of(&holder.enrollment.client));
+        let commits = reuse.into_iter().flat_map(|reuse| reuse.suspects.commits_of(&holder.enrollment.client));
         let mut lost: BTreeSet<SnapshotId> = commits.map(|name| SnapshotId(name.hash.0)).collect();
         lacking.iter().for_each(|known| _ = lost.remove(&known.snapshot));
         if let Some(chain) = holder.chains.get(repository).filter(|_| !lost.is_empty()) {
@@ -235,8 +235,9 @@ impl Ledger {
                     continue;
                 }
                 let reuse = self.reuse.get(&(*repository, holder.enrollment.domain));
-                let counts =
-                    |attest: &Attest| reuse.is_none_or(|it| it.has_room() && attest.epoch >= it.doubts.newest_shared());
+                let counts = |attest: &Attest| {
+                    reuse.is_none_or(|it| it.has_room() && attest.epoch >= it.suspects.newest_shared())
+                };
                 if at > protection.newest {
                     protection.newest = at;
                     protection.is_present =
@@ -255,7 +256,7 @@ impl Ledger {
     /// The clients, starting at `from`, that are due for attestation. Skips those with unpublished segments.
     pub fn unattested(&self, from: Option<ClientId>) -> impl Iterator<Item = (ClientId, RepositoryId)> {
         let epochs: BTreeMap<_, _> =
-            self.reuse.iter().map(|(place, reuse)| (*place, reuse.doubts.newest_shared())).collect();
+            self.reuse.iter().map(|(place, reuse)| (*place, reuse.suspects.newest_shared())).collect();
         let from = from.map_or(Bound::Unbounded, Bound::Included);
         self.clients.range((from, Bound::Unbounded)).flat_map(move |(id, client)| {
             let is_due = |repository: &&RepositoryId| {
@@ -283,7 +284,7 @@ impl Ledger {
         let holder = self.clients.get(client)?;
         let (chain, domain) = (holder.chains.get(repository)?, holder.enrollment.domain);
         let reuse = self.reuse.get(&(*repository, domain))?;
-        let epoch = reuse.doubts.newest_shared();
+        let epoch = reuse.suspects.newest_shared();
         if !self.is_due(client, holder, repository, epoch) {
             return None;
         }
@@ -325,6 +326,6 @@ impl Reuse {
 
     /// Whether the suspect set can take another batch. If not, some losses may be unrecorded.
     fn has_room(&self) -> bool {
-        self.doubts.shared() + limits::SUSPECTS_AT_ONCE <= limits::SUSPECT_OBJECTS_MAX
+        self.suspects.shared() + limits::SUSPECTS_AT_ONCE <= limits::SUSPECT_OBJECTS_MAX
     }
 }

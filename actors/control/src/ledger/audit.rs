@@ -45,16 +45,16 @@ impl Ledger {
             admin.ok_or_else(|| Failure::denied("this record is not signed by an authorized key"))?.name.clone()
         };
         if !self.is_recent(record.hash()) {
-            self.enter_signed(&record, name);
+            self.record_signed_act(&record, name);
         }
         Ok(())
     }
 
     /// Enters a record under the name of its author, whose role the caller has checked.
-    pub(super) fn enter_signed(&mut self, record: &Record, name: String) {
+    pub(super) fn record_signed_act(&mut self, record: &Record, name: String) {
         let signed = record.signed();
         let short = signed.head.body.len() + signed.body.0.len() <= limits::AUDIT_RECORD_BYTES_MAX;
-        self.enter(Act::Signed {
+        self.record_act(Act::Signed {
             author: *record.author(),
             name,
             subject: record.subject(),
@@ -71,7 +71,7 @@ impl Ledger {
             _ => None,
         });
         if last != Some(&voters) {
-            self.enter(Act::Voters(voters));
+            self.record_act(Act::Voters(voters));
         }
     }
 
@@ -80,11 +80,11 @@ impl Ledger {
         self.audit.entries.iter().filter(move |entry| entry.number > after)
     }
 
-    pub(super) fn enter(&mut self, act: Act) {
+    pub(super) fn record_act(&mut self, act: Act) {
         let entries = &mut self.audit.entries;
         // The newest entry is never dropped, so numbering continues from it.
         let number = entries.back().map_or(0, |last| last.number) + 1;
-        entries.push_back(AuditEntry { number, at: self.time.decided(), act });
+        entries.push_back(AuditEntry { number, at: self.time.cluster_time(), act });
         while entries.len() > limits::AUDIT_ENTRIES_MAX {
             entries.pop_front();
         }

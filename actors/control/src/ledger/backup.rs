@@ -30,7 +30,7 @@ pub struct Fingerprint {
     /// The value of `Ledger::key_changes`.
     pub key_changes: u64,
     /// The number of suspect objects.
-    pub doubted: u64,
+    pub suspects: u64,
     /// The last entry that was applied.
     pub applied: u64,
 }
@@ -49,7 +49,7 @@ pub struct Last {
 impl Fingerprint {
     /// The fields that track state which a rebuild cannot recover from commits.
     fn unrecoverable(&self) -> (Hash, u64, u64, u64) {
-        (self.records, self.clients, self.key_changes, self.doubted)
+        (self.records, self.clients, self.key_changes, self.suspects)
     }
 }
 
@@ -149,7 +149,7 @@ mod tests {
     }
 
     const NOW: Fingerprint =
-        Fingerprint { records: Hash([1; 32]), clients: 3, key_changes: 0, doubted: 0, applied: 90 };
+        Fingerprint { records: Hash([1; 32]), clients: 3, key_changes: 0, suspects: 0, applied: 90 };
 
     fn last(of: Fingerprint, secs: u64, bytes: u64) -> Option<Last> {
         Some(Last { of, age: Duration::from_secs(secs), bytes })
@@ -165,7 +165,7 @@ mod tests {
             Fingerprint { records: Hash([2; 32]), ..NOW },
             Fingerprint { clients: 2, ..NOW },
             Fingerprint { key_changes: 1, ..NOW },
-            Fingerprint { doubted: 1, ..NOW },
+            Fingerprint { suspects: 1, ..NOW },
         ] {
             assert!(
                 !is_due(last(before, 4, 1000).as_ref(), &NOW, false)

@@ -17,9 +17,9 @@ const FIRST: u64 = 1;
 
 impl Ledger {
     /// Binds a command to the key certificate of the client with this TLS key. First keys need no wrapper.
-    pub fn under(&self, key: &PublicKey, command: Command) -> Result<Command, Failure> {
+    pub fn with_key_certificate(&self, key: &PublicKey, command: Command) -> Result<Command, Failure> {
         let authority = self.client_by_key(key).ok_or_else(replaced)?.authority;
-        Ok(match authority == FIRST || self.level() < cluster_version::FLEET {
+        Ok(match authority == FIRST || self.cluster_version() < cluster_version::FLEET {
             true => command,
             false => Command::UseKeyCertificate { authority, command: Blob(codec::encode(&command)) },
         })
@@ -40,7 +40,7 @@ impl Ledger {
     /// Refuses an unwrapped command if its client's keys have been replaced.
     pub(super) fn check_first_keys(&self, command: &Command) -> Result<(), Failure> {
         match command.caller().and_then(|client| self.enrollment(&client)) {
-            Some(enrollment) if enrollment.authority != FIRST && self.level() >= cluster_version::FLEET => {
+            Some(enrollment) if enrollment.authority != FIRST && self.cluster_version() >= cluster_version::FLEET => {
                 Err(replaced())
             }
             _ => Ok(()),

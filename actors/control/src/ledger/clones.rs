@@ -37,7 +37,7 @@ impl Known {
 
 impl Machines {
     /// Records a machine's presence, and returns its clones.
-    pub fn appear(&mut self, presence: &Presence, now: UnixMillis) -> Clones {
+    pub fn record_presence(&mut self, presence: &Presence, now: UnixMillis) -> Clones {
         let Presence { last, next, host } = presence;
         if self.known.iter().any(|known| known.marks.contains(next)) {
             probe::sometimes("a machine says again that it is there");

@@ -38,7 +38,7 @@ impl Default for Later {
 
 impl Ledger {
     /// The cluster version.
-    pub fn level(&self) -> u8 {
+    pub fn cluster_version(&self) -> u8 {
         self.later.level
     }
 
@@ -49,18 +49,18 @@ impl Ledger {
 
     /// Index of the last entry that calls for a new ledger backup. Bookkeeping such as `NoteBackup` does not.
     pub fn changed(&self) -> Option<u64> {
-        if self.level() < cluster_version::BACKUPS_NOTED { self.applied } else { self.later.changed }
+        if self.cluster_version() < cluster_version::BACKUPS_NOTED { self.applied } else { self.later.changed }
     }
 
     /// Raises the cluster version by one, if every orchestrator supports the new version.
-    pub(super) fn raise(&mut self, level: u8, statements: &[Signed]) -> Result<u8, Failure> {
-        if level == self.level() {
+    pub(super) fn raise_version(&mut self, level: u8, statements: &[Signed]) -> Result<u8, Failure> {
+        if level == self.cluster_version() {
             return Ok(level);
         }
-        if Some(level) != self.level().checked_add(1) {
+        if Some(level) != self.cluster_version().checked_add(1) {
             return Err(Failure::invalid(format!(
                 "the cluster version is {} and can only rise one step at a time, so it cannot become {level}",
-                self.level()
+                self.cluster_version()
             )));
         }
         let mut speak: BTreeSet<PublicKey> = BTreeSet::new();
@@ -85,7 +85,7 @@ impl Ledger {
             return Err(Failure::invalid("no keyset is in force yet, so the supported cluster versions are unknown"));
         }
         (self.later.level, self.later.changed) = (level, self.applied);
-        self.enter(Act::ClusterVersion(level));
+        self.record_act(Act::ClusterVersion(level));
         Ok(level)
     }
 
@@ -107,21 +107,21 @@ impl Ledger {
                     | Command::Prune { step: PruneStep::Progress(_), .. }
             )
         };
-        if self.level() >= cluster_version::BACKUPS_NOTED && !entry.commands.iter().all(quiet) {
+        if self.cluster_version() >= cluster_version::BACKUPS_NOTED && !entry.commands.iter().all(quiet) {
             self.later.changed = Some(index);
         }
     }
 
     /// Refuses a command that needs a higher cluster version.
     pub(super) fn check_cluster_version(&self, command: &Command) -> Result<(), Failure> {
-        if matches!(command, Command::RaiseVersion { .. }) || command.level() <= self.level() {
+        if matches!(command, Command::RaiseVersion { .. }) || command.level() <= self.cluster_version() {
             return Ok(());
         }
         Err(Failure::invalid(format!(
             "this operation needs cluster version {}, but the cluster is at version {}: the version rises once all \
              orchestrators are upgraded",
             command.level(),
-            self.level()
+            self.cluster_version()
         )))
     }
 }

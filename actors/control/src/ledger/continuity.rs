@@ -22,13 +22,13 @@ impl Ledger {
             return Vec::new();
         }
         let whole = [
-            (self.level() < earlier.level(), "the cluster version has decreased"),
+            (self.cluster_version() < earlier.cluster_version(), "the cluster version has decreased"),
             (self.incarnation != earlier.incarnation || self.is_importing(), "the ledger has restarted as if rebuilt"),
         ];
         let whole = whole.into_iter().filter(|(is_so, _)| *is_so).map(|(_, what)| what.to_owned());
         let of_clients = earlier.clients.iter().filter_map(|(id, was)| {
             let what = self.clients.get(id).map_or(Some("is missing"), |now| {
-                now.contradiction(was, earlier.level()).or_else(|| self.mark_contradiction(earlier, now, was))
+                now.contradiction(was, earlier.cluster_version()).or_else(|| self.mark_contradiction(earlier, now, was))
             })?;
             Some(format!("the client {:?} {what}", was.enrollment.name))
         });

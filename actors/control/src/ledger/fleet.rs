@@ -84,7 +84,7 @@ impl Ledger {
         }
         let entry = last.map_or(0, |(_, last)| last.entry) + 1;
         self.append_audit(signed)?;
-        let amendment = Amendment { entry, at: self.decided(), index: signed.clone() };
+        let amendment = Amendment { entry, at: self.cluster_time(), index: signed.clone() };
         self.fleet.amendments.insert(entry, Arc::new((record.version(), amendment)));
         if self.fleet.amendments.len() > limits::AMENDMENTS_MAX {
             self.fleet.amendments.pop_first();
@@ -98,10 +98,10 @@ impl Ledger {
     }
 
     /// Stores a client's report, and tracks its failed backups.
-    pub(super) fn tell(&mut self, client: &ClientId, report: &ClientReport) -> Result<(), Failure> {
+    pub(super) fn record_runs(&mut self, client: &ClientId, report: &ClientReport) -> Result<(), Failure> {
         check_report(report)?;
-        let (at, newest) = (self.decided(), self.snapshot_newest(client).map(|newest| newest.id));
-        let today = (self.level() >= cluster_version::HISTORY).then(|| self.time.clock().day());
+        let (at, newest) = (self.cluster_time(), self.snapshot_newest(client).map(|newest| newest.id));
+        let today = (self.cluster_version() >= cluster_version::HISTORY).then(|| self.time.clock().day());
         let holder = self.holder(client)?;
         let is_news = holder.reported.as_ref().is_none_or(|known| known.report.backup != report.backup);
         if let Some(today) = today.filter(|_| is_news && report.backup.is_some_and(|run| run.failed.is_some())) {
@@ -160,14 +160,14 @@ impl Ledger {
                 "there are too many orders: each counts until a week after it expires, so use a shorter --expires",
             ));
         }
-        let at = self.time.decided();
+        let at = self.time.cluster_time();
         orders.insert(order.id, Arc::new(KeptOrder { at, order: order.clone(), record: signed.clone() }));
         if order.task == Task::Restore {
             let name = self.admin_name(record.author()).or_else(|| match person.as_ref()?.payload() {
                 Payload::Person(person) => Some(person.name.clone()),
                 _ => None,
             });
-            self.enter_signed(&record, name.unwrap_or_default());
+            self.record_signed_act(&record, name.unwrap_or_default());
         }
         Ok(())
     }
@@ -178,7 +178,7 @@ impl Ledger {
         if order.task != Task::Restore {
             return len <= ORDER_BYTES_MAX;
         }
-        self.level() >= cluster_version::HISTORY
+        self.cluster_version() >= cluster_version::HISTORY
             && matches!(order.to, Selector::Client(_))
             && order.restore_source().is_some()
             && len <= ORDER_BYTES_MAX + RESTORE_PATH_BYTES_MAX

@@ -62,7 +62,7 @@ impl Ledger {
 
     /// Records the space that a domain uses now as today's figure.
     pub(super) fn sample_usage(&mut self, repository: RepositoryId, domain: DomainId) {
-        let is_kept = self.level() >= cluster_version::HISTORY;
+        let is_kept = self.cluster_version() >= cluster_version::HISTORY;
         let Some(reuse) = self.reuse.get(&(repository, domain)).filter(|_| is_kept) else { return };
         let (stored, then) = reuse.usage().map_or((0, 0), |usage| (usage.stored, usage.committed));
         let stored = stored.saturating_add(reuse.measured.committed.saturating_sub(then));

@@ -127,7 +127,7 @@ impl Ledger {
         if signed.author != enrollment.kit.signing {
             return Err(Failure::denied("the key replacement is not signed by this client's current recovery kit"));
         }
-        if self.level() >= cluster_version::FLEET && !authority.follows(&enrollment.kit) {
+        if self.cluster_version() >= cluster_version::FLEET && !authority.follows(&enrollment.kit) {
             return Err(Failure::denied(
                 "the current recovery kit has not certified the new one: upgrade nuthatch on this machine",
             ));
@@ -156,7 +156,7 @@ impl Ledger {
         if enrollment.keys == keys {
             return Ok(enrollment.clone());
         }
-        let recovered = (self.level() >= cluster_version::RETENTION).then(|| self.decided());
+        let recovered = (self.cluster_version() >= cluster_version::RETENTION).then(|| self.cluster_time());
         let holder = self.holder(&client)?;
         holder.holds.recovered = recovered;
         let new_kit = authority.kit != holder.tenure().kit;
@@ -174,7 +174,7 @@ impl Ledger {
         self.end_shares(&client);
         self.later_keys.insert(keys.tls, client);
         self.key_changes += 1;
-        self.enter(Act::Succeeded { client, name: enrollment.name.clone(), new_kit });
+        self.record_act(Act::Succeeded { client, name: enrollment.name.clone(), new_kit });
         Ok(enrollment)
     }
 

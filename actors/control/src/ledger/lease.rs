@@ -61,7 +61,7 @@ pub struct OpenLease {
 
 /// The arguments of `Command::GrantLease`.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Wish<'a> {
+pub(super) struct LeaseRequest<'a> {
     pub client: &'a ClientId,
     pub repository: &'a RepositoryId,
     pub lineage: &'a LineageId,
@@ -147,8 +147,8 @@ fn parent(snapshot: &SnapshotRecord) -> ParentSnapshot {
 
 impl Ledger {
     /// Grants a lease and closes the client's open one in this repository, unless the attempt is repeated or stale.
-    pub(super) fn grant(&mut self, place: LogPosition, wish: Wish<'_>) -> Result<Lease, Failure> {
-        let Wish { client, repository, lineage, attempt, after } = wish;
+    pub(super) fn grant(&mut self, place: LogPosition, wish: LeaseRequest<'_>) -> Result<Lease, Failure> {
+        let LeaseRequest { client, repository, lineage, attempt, after } = wish;
         let id = self.lease_id(place)?;
         let Some(holder) = self.clients.get_mut(client).map(Arc::make_mut) else {
             return Err(Failure::denied(format!("client {} is not enrolled: enroll it first", client.short())));
@@ -179,7 +179,7 @@ impl Ledger {
                 "a prune began while this backup was paused or waiting: start it again, and it keeps what it has uploaded",
             ));
         }
-        let now = self.time.decided();
+        let now = self.time.cluster_time();
         if let Some(one) = chain.snapshots.values().nth_back(limits::SNAPSHOTS_A_DAY_MAX - 1)
             && one.at.plus_secs(86_400) > now
         {
@@ -205,8 +205,8 @@ impl Ledger {
             client: *client,
             repository: *repository,
             domain,
-            granted: self.time.decided(),
-            expires: self.time.decided().plus_secs(limits::LEASE_SECS_MAX),
+            granted: self.time.cluster_time(),
+            expires: self.time.cluster_time().plus_secs(limits::LEASE_SECS_MAX),
             epoch: reuse.epoch,
             index: place.index,
             lineage: *lineage,
@@ -247,7 +247,7 @@ impl Ledger {
         if self.chains(client).any(|chain| chain.snapshots.values().any(|snapshot| snapshot.id == id)) {
             return Err(Failure::invalid(format!("commit {} was made under another lease", id.short())));
         }
-        let (repository, domain, epoch, at) = (lease.repository, lease.domain, lease.epoch, self.time.decided());
+        let (repository, domain, epoch, at) = (lease.repository, lease.domain, lease.epoch, self.time.cluster_time());
         let own = self.reuse.get(&(repository, domain)).map_or(0, |reuse| reuse.own_of(client).count());
         if own + commit.segments.len() > limits::VIEW_SEGMENTS_MAX {
             return Err(Failure::new(
@@ -275,7 +275,7 @@ impl Ledger {
             more: Default::default(),
         };
         chain.snapshots.insert(commit.sequence, snapshot.with_imported(original));
-        let is_counted = self.level() >= cluster_version::RETENTION;
+        let is_counted = self.cluster_version() >= cluster_version::RETENTION;
         let reuse = self.reuse.entry((repository, domain)).or_default();
         reuse.queue_segments(client, &commit.segments);
         if is_counted {

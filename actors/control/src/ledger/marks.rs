@@ -154,7 +154,7 @@ impl Ledger {
         if !is_admin && matches!(action, MarkAction::ForgetNow | MarkAction::Unpin) {
             return Err(Failure::denied("only an admin may remove a pin or skip the grace period"));
         }
-        let at = self.decided();
+        let at = self.cluster_time();
         let holder = self.holder(&client)?;
         if holder.statements.get(&number).is_some_and(|(known, _)| known == signed) {
             return Ok(());
@@ -180,7 +180,7 @@ impl Ledger {
         let name = holder.enrollment.name.clone();
         // A pin exists nowhere else, so the ledger is backed up soon.
         self.key_changes += 1;
-        self.enter(Act::Marked { by, client, name, action, snapshots: changes.len() as u64 });
+        self.record_act(Act::Marked { by, client, name, action, snapshots: changes.len() as u64 });
         Ok(())
     }
 
@@ -201,7 +201,8 @@ impl Ledger {
     pub(super) fn expire(&mut self, expiry: &Expiry) -> Result<(), Failure> {
         let Expiry { client, repository, policy, expire, restore } = expiry;
         self.check_policy(*policy)?;
-        let mark = Mark::Forgotten(Forgotten { at: self.decided(), by: ForgottenBy::Policy(*policy), purged: None });
+        let mark =
+            Mark::Forgotten(Forgotten { at: self.cluster_time(), by: ForgottenBy::Policy(*policy), purged: None });
         let holder = self.holder(client)?;
         let Some(chain) = holder.chains.get(repository) else { return Ok(()) };
         let newest = chain.newest_complete();
@@ -222,7 +223,7 @@ impl Ledger {
         position: LeaseId,
     ) -> Result<u64, Failure> {
         self.check_policy(policy)?;
-        let (at, mut due) = (self.decided(), self.purgeable(client, repository, self.time.clock()));
+        let (at, mut due) = (self.cluster_time(), self.purgeable(client, repository, self.time.clock()));
         let Some(chain) = self.holder(client)?.chains.get_mut(repository) else { return Ok(0) };
         let mut count = 0;
         for sequence in snapshots.iter().filter(|sequence| due.remove(sequence)) {

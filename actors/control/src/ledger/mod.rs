@@ -53,7 +53,7 @@ pub use fleet::{KeptOrder, RESTORE_PATH_BYTES_MAX, Reported, check_report};
 use history::{FailedDays, UsageDays};
 use keysets::Admitted;
 pub use lease::OpenLease;
-use lease::{Chain, Wish};
+use lease::{Chain, LeaseRequest};
 use marks::Holds;
 pub use pack_sources::PackSources;
 pub use parts::PartKey;
@@ -209,10 +209,10 @@ impl Ledger {
         self.advance_time(entry.at);
         self.note_changed(index, entry);
         let places = (0..).map(|position| LogPosition { index, position });
-        places.zip(&entry.commands).map(|(place, command)| self.decide(place, command)).collect()
+        places.zip(&entry.commands).map(|(place, command)| self.check_and_execute(place, command)).collect()
     }
 
-    fn decide(&mut self, place: LogPosition, command: &Command) -> Outcome {
+    fn check_and_execute(&mut self, place: LogPosition, command: &Command) -> Outcome {
         if place.position >= limits::COMMANDS_PER_ENTRY_MAX {
             return Err(Failure::invalid(format!(
                 "a log entry holds at most {} commands: propose the rest in another entry",
@@ -227,13 +227,13 @@ impl Ledger {
         }
         match command {
             Command::UseKeyCertificate { authority, command } => {
-                self.carry_out(place, &self.unwrap(*authority, command)?)
+                self.execute(place, &self.unwrap(*authority, command)?)
             }
-            _ => self.check_first_keys(command).and_then(|()| self.carry_out(place, command)),
+            _ => self.check_first_keys(command).and_then(|()| self.execute(place, command)),
         }
     }
 
-    fn carry_out(&mut self, place: LogPosition, command: &Command) -> Outcome {
+    fn execute(&mut self, place: LogPosition, command: &Command) -> Outcome {
         match command {
             Command::UseKeyCertificate { .. } => {
                 Err(Failure::invalid("a command cannot be wrapped in more than one key certificate"))
@@ -241,7 +241,7 @@ impl Ledger {
             Command::AdmitKeyset { keyset } => self.admit(keyset).map(Applied::Admitted),
             Command::RedeemToken { terms, redemption } => self.redeem(terms, redemption).map(Applied::Redeemed),
             Command::GrantLease { client, repository, lineage, attempt, after } => {
-                self.grant(place, Wish { client, repository, lineage, attempt, after }).map(Applied::Granted)
+                self.grant(place, LeaseRequest { client, repository, lineage, attempt, after }).map(Applied::Granted)
             }
             Command::Commit { client, commit } => self.commit(client, commit, None).map(Applied::Committed),
             Command::CommitImport { client, commit, original } => {
@@ -258,10 +258,12 @@ impl Ledger {
             Command::MarkSuspect { repository, domain, objects } => {
                 self.mark_suspect(repository, domain, objects).map(Applied::SuspectMarked)
             }
-            Command::BeginRebuild { charter } => self.found(charter).map(Applied::Imported),
+            Command::BeginRebuild { charter } => self.begin_rebuild(charter).map(Applied::Imported),
             Command::ImportItems { from, items } => self.import(*from, items).map(Applied::Imported),
             Command::AppendAudit { record } => self.append_audit(record).map(|()| Applied::AuditAppended),
-            Command::RaiseVersion { level, statements } => self.raise(*level, statements).map(Applied::VersionRaised),
+            Command::RaiseVersion { level, statements } => {
+                self.raise_version(*level, statements).map(Applied::VersionRaised)
+            }
             Command::ClearSuspect { repository, domain, objects } => {
                 self.clear_suspect(repository, domain, objects);
                 Ok(Applied::SuspectCleared)
@@ -272,21 +274,23 @@ impl Ledger {
             }
             Command::SetTime { check } => self.set_time(check).map(Applied::TimeSet),
             Command::RecordPresence { client, presence } => {
-                self.appear(client, presence).map(Applied::PresenceRecorded)
+                self.record_presence(client, presence).map(Applied::PresenceRecorded)
             }
             Command::SeparateClone { client, separation } => {
                 self.separate(place, client, separation).map(Applied::Separated)
             }
-            Command::StoreKeeperKey { client, keeper } => self.keep(client, keeper).map(|()| Applied::KeeperKeyStored),
+            Command::StoreKeeperKey { client, keeper } => {
+                self.store_keeper_key(client, keeper).map(|()| Applied::KeeperKeyStored)
+            }
             Command::RecordAttest { client, repository, attest } => {
                 self.attest(client, repository, attest).map(|()| Applied::Attested)
             }
             Command::DepositKeyRing { deposition } => self.deposit(deposition).map(|()| Applied::Deposited),
             Command::ReplaceKeys { succession } => self.replace_keys(succession).map(Applied::KeysReplaced),
             Command::RotateSecrets { secrets } => self.rotate(secrets).map(Applied::Rotated),
-            Command::UpdateShare { offer } => self.offer(offer).map(|()| Applied::ShareUpdated),
+            Command::UpdateShare { offer } => self.update_share(offer).map(|()| Applied::ShareUpdated),
             Command::AmendPolicies { after, index } => self.amend(*after, index).map(|()| Applied::Noted),
-            Command::RecordRuns { client, report } => self.tell(client, report).map(|()| Applied::Noted),
+            Command::RecordRuns { client, report } => self.record_runs(client, report).map(|()| Applied::Noted),
             Command::AddOrder { order, person } => self.order(order, person.as_ref()).map(|()| Applied::Noted),
             Command::UpdateAlerts { changes } => {
                 changes.iter().for_each(|change| self.alert(place.index, change));
@@ -307,7 +311,7 @@ impl Ledger {
                 self.prune(place, (repository, domain), run, step).map(|()| Applied::Noted)
             }
             Command::RecordUsage { repository, domain, measurement } => {
-                self.measure(repository, domain, measurement).map(|()| Applied::Noted)
+                self.record_usage(repository, domain, measurement).map(|()| Applied::Noted)
             }
             Command::Reindexed { repository, domain, claim, request, segments } => {
                 self.reindexed((repository, domain), claim, *request, segments).map(|()| Applied::Noted)

@@ -92,7 +92,7 @@ impl Ledger {
             }
         }
         if !matches!(action, PruneAction::Measure(_)) {
-            self.enter(Act::Pruning { by, repository, action });
+            self.record_act(Act::Pruning { by, repository, action });
         }
         Ok(())
     }

@@ -219,13 +219,13 @@ impl Reuse {
 
     /// The published segments that are missing or damaged.
     pub fn suspect_published(&self) -> impl Iterator<Item = ObjectName> {
-        self.doubts.segments().filter(|name| self.published.contains_key(name))
+        self.suspects.segments().filter(|name| self.published.contains_key(name))
     }
 
     /// The segments that views name, or that may come back into them.
     pub fn segments_in_use(&self) -> BTreeSet<ObjectName> {
         let own = self.own.iter().map(|(_, name)| *name);
-        self.published.keys().copied().chain(own).chain(self.doubts.segments()).collect()
+        self.published.keys().copied().chain(own).chain(self.suspects.segments()).collect()
     }
 
     /// The segments among these that the condemned batch deletes: no open lease was ever shown one of them.
@@ -281,7 +281,7 @@ impl Reuse {
             return Err(Failure::invalid("a backup that began before the fence is still running"));
         }
         batch.phase = Phase::Condemned;
-        retired.iter().for_each(|name| _ = self.doubts.remove(&ObjectPrefix::Pack(domain).object(*name)));
+        retired.iter().for_each(|name| _ = self.suspects.remove(&ObjectPrefix::Pack(domain).object(*name)));
         condemned.append(retired);
         replaced.clear();
         Ok(())
@@ -319,7 +319,7 @@ impl Ledger {
         run: &LeaseId,
         step: &PruneStep,
     ) -> Result<(), Failure> {
-        let (position, at) = (self.lease_id(place)?, self.decided());
+        let (position, at) = (self.lease_id(place)?, self.cluster_time());
         let is_ordered = self.prune_options(repository, domain).is_some();
         let open: BTreeSet<LeaseId> = self.domain_leases(repository, domain).map(|lease| lease.id).collect();
         let reuse = self.pruned_mut(repository, domain)?;
@@ -398,7 +398,7 @@ impl Ledger {
             return Err(Failure::fenced(format!("claim {claim} has ended: another orchestrator publishes now")));
         }
         // The doubts stay. They make backups check what they reuse, and a segment that returns is noticed.
-        for name in segments.iter().filter(|name| reuse.doubts.has_segment(name)) {
+        for name in segments.iter().filter(|name| reuse.suspects.has_segment(name)) {
             if let Some(segment) = reuse.published.remove(name) {
                 reuse.pruning.keep_replaced(*name, segment);
             }

@@ -29,7 +29,7 @@ pub struct Reuse {
     pub(super) own: BTreeSet<(ClientId, ObjectName)>,
     /// A suspect segment stays here for readers until other segments cover all that it may contain.
     pub(super) published: BTreeMap<ObjectName, Published>,
-    pub(super) doubts: SuspectSet,
+    pub(super) suspects: SuspectSet,
     /// Leases that lost a segment before it was published. Their packs must be reindexed from the pack tables.
     pub(super) lost: BTreeSet<(ClientId, LeaseId)>,
     pub(super) pruning: Pruning,
@@ -80,8 +80,8 @@ impl Reuse {
     }
 
     /// The objects that are missing or damaged.
-    pub fn doubted(&self) -> impl Iterator<Item = &Suspect> {
-        self.doubts.all().map(|doubted| &doubted.doubt)
+    pub fn suspects(&self) -> impl Iterator<Item = &Suspect> {
+        self.suspects.all().map(|doubted| &doubted.suspect)
     }
 
     /// The suspect epoch, which increases whenever objects become suspect.
@@ -91,22 +91,22 @@ impl Reuse {
 
     /// Whether an object is suspect, so that backups must not reuse it.
     pub fn is_suspect(&self, key: &ObjectKey) -> bool {
-        self.doubts.get(key).is_some()
+        self.suspects.get(key).is_some()
     }
 
     /// Whether an index segment is suspect.
     pub fn is_segment_suspect(&self, name: &ObjectName) -> bool {
-        self.doubts.has_segment(name)
+        self.suspects.has_segment(name)
     }
 
     /// Whether an object is suspect because it is corrupt rather than missing.
     pub fn is_damaged(&self, key: &ObjectKey) -> bool {
-        self.doubts.get(key).is_some_and(|doubted| !doubted.doubt.is_missing)
+        self.suspects.get(key).is_some_and(|doubted| !doubted.suspect.is_missing)
     }
 
     /// The epoch in which an object became suspect.
     pub fn suspects_since(&self, key: &ObjectKey) -> Option<u64> {
-        self.doubts.get(key).map(|doubted| doubted.epoch)
+        self.suspects.get(key).map(|doubted| doubted.epoch)
     }
 
     /// Queues the segments of a new commit for publication.
@@ -136,14 +136,14 @@ impl Reuse {
             let published = self.published.get(name);
             published.map_or(self.pruning.is_pruned(), |published| published.scope.is_none_or(|scope| scope == *client))
         };
-        let doubted = self.doubts.view(client, uses);
+        let doubted = self.suspects.view(client, uses);
         View { epoch, index, own, shared: shared.collect(), left: left.to_vec(), doubted, more: Default::default() }
     }
 
     /// Exports the state as items for a rebuild.
     pub(super) fn items(&self, repository: RepositoryId, domain: DomainId) -> impl Iterator<Item = Item> {
-        let doubted = self.doubts.all().map(move |doubted| {
-            let SuspectEntry { doubt, epoch, own } = *doubted;
+        let doubted = self.suspects.all().map(move |doubted| {
+            let SuspectEntry { suspect: doubt, epoch, own } = *doubted;
             Item::Suspect { repository, domain, doubt, epoch, own }
         });
         let own =
@@ -175,7 +175,7 @@ impl Reuse {
             }
             Item::Suspect { doubt, epoch, own, .. } => {
                 self.epoch = self.epoch.max(*epoch);
-                self.doubts.insert(SuspectEntry { doubt: *doubt, epoch: *epoch, own: *own });
+                self.suspects.insert(SuspectEntry { suspect: *doubt, epoch: *epoch, own: *own });
             }
             Item::Lost { client, lease, .. } => _ = self.lost.insert((*client, *lease)),
             Item::Client { .. }
@@ -194,10 +194,10 @@ impl Reuse {
     /// while a client's own segment is suspect, because its packs may be temporarily missing too. In a pruned domain
     /// `Reindexed` does this instead.
     fn forget_replaced(&mut self) {
-        if !self.own.is_empty() || !self.lost.is_empty() || self.doubts.has_own() || self.pruning.is_pruned() {
+        if !self.own.is_empty() || !self.lost.is_empty() || self.suspects.has_own() || self.pruning.is_pruned() {
             return;
         }
-        let doubts = &mut self.doubts;
+        let doubts = &mut self.suspects;
         self.published.retain(|name, _| !doubts.remove_segment(name));
     }
 
@@ -208,7 +208,7 @@ impl Reuse {
         if names.len() < segments.len() || names.iter().any(|name| name.lease != *claim) {
             return invalid("a published segment is listed twice, or belongs to another claim".into());
         }
-        if let Some(name) = names.iter().find(|name| self.doubts.has_segment(name)) {
+        if let Some(name) = names.iter().find(|name| self.suspects.has_segment(name)) {
             return invalid(format!("segment {name} is suspected to be damaged, so it cannot be published"));
         }
         let ours = |holder: &ClientId| scope.is_none_or(|scope| scope == *holder);
@@ -301,7 +301,7 @@ impl Ledger {
         }
         for (client, lease) in mends {
             reuse.lost.remove(&(*client, *lease));
-            reuse.doubts.mark_reindexed(*client, *lease);
+            reuse.suspects.mark_reindexed(*client, *lease);
         }
         for NewSegment { name, rows, first, last } in segments {
             let published = Published { scope: *scope, run, rows: *rows, first: *first, last: *last };
@@ -324,7 +324,7 @@ impl Ledger {
         let is_segment =
             |key: &ObjectKey| matches!(key.place, ObjectPrefix::Pack(_)) && reuse.published.contains_key(&key.name);
         let damaged = objects.iter().filter(|doubt| !doubt.is_missing);
-        damaged.for_each(|doubt| reuse.doubts.came_back_damaged(&doubt.key));
+        damaged.for_each(|doubt| reuse.suspects.mark_corrupt(&doubt.key));
         let fresh = objects.iter().filter(|doubt| !reuse.is_suspect(&doubt.key) && !is_segment(&doubt.key));
         let fresh = fresh.filter(|doubt| !reuse.may_be_deleted(&doubt.key));
         let fresh: BTreeMap<ObjectKey, Suspect> = fresh.map(|doubt| (doubt.key, *doubt)).collect();
@@ -339,7 +339,7 @@ impl Ledger {
         let shared = fresh.keys().filter(|key| matches!(key.place, ObjectPrefix::Pack(_) | ObjectPrefix::Index(_)));
         // After a rebuild, two dishonest clients may have claimed the same segment.
         let own = lost.iter().map(|(_, name)| name).collect::<BTreeSet<_>>().len();
-        if reuse.doubts.shared() + shared.count() - own > limits::SUSPECT_OBJECTS_MAX {
+        if reuse.suspects.shared() + shared.count() - own > limits::SUSPECT_OBJECTS_MAX {
             return Err(Failure::invalid(format!(
                 "more than {} objects of this domain are missing or damaged. If the storage cannot recover them, \
                  create a new domain and enroll the clients in it with new data directories. Keep the old data \
@@ -352,13 +352,13 @@ impl Ledger {
         let epoch = reuse.epoch;
         let published = reuse.published.iter().filter(|(name, _)| is_fresh(name));
         let scopes: BTreeSet<Option<ClientId>> = published.map(|(_, published)| published.scope).collect();
-        fresh.into_values().for_each(|doubt| reuse.doubts.insert(SuspectEntry { doubt, epoch, own: None }));
+        fresh.into_values().for_each(|doubt| reuse.suspects.insert(SuspectEntry { suspect: doubt, epoch, own: None }));
         for (client, name) in lost {
             reuse.own.remove(&(client, name));
             let chain = self.clients.get(&client).and_then(|client| client.chains.get(repository));
             let sources = chain.into_iter().flat_map(|chain| chain.sources(name.lease));
             reuse.lost.extend(sources.chain([name.lease]).map(|lease| (client, lease)));
-            reuse.doubts.segment_mut(&name).into_iter().for_each(|segment| segment.own = Some(client));
+            reuse.suspects.segment_mut(&name).into_iter().for_each(|segment| segment.own = Some(client));
         }
         for scope in scopes {
             self.requeue_segments(repository, domain, &scope);
@@ -370,7 +370,7 @@ impl Ledger {
     pub(super) fn clear_suspect(&mut self, repository: &RepositoryId, domain: &DomainId, objects: &[ObjectKey]) {
         let Some(reuse) = self.reuse.get_mut(&(*repository, *domain)) else { return };
         for key in objects {
-            let Some(doubted) = reuse.doubts.remove(key) else { continue };
+            let Some(doubted) = reuse.suspects.remove(key) else { continue };
             probe::sometimes("an object is in use again that was in doubt");
             // It may hold chunks or rows that the published index lacks.
             match (doubted.own, key.place) {
@@ -408,7 +408,7 @@ impl Ledger {
         for (id, client) in members {
             let Some(chain) = client.chains.get(repository) else { continue };
             for name in chain.segments() {
-                match reuse.doubts.segment_mut(&name) {
+                match reuse.suspects.segment_mut(&name) {
                     None => _ = reuse.own.insert((*id, name)),
                     Some(doubted) => {
                         // If the segment reappears, it may be the only index of these packs.

@@ -48,7 +48,7 @@ impl Ledger {
     }
 
     /// Begins or resumes a rebuild. Returns the number of items imported so far.
-    pub(super) fn found(&mut self, signed: &Signed) -> Result<u64, Failure> {
+    pub(super) fn begin_rebuild(&mut self, signed: &Signed) -> Result<u64, Failure> {
         let charter = Charter::open(signed, &self.cluster, &self.root()).map_err(refused)?;
         if let Some(import) = self.import.as_ref().filter(|import| import.charter == charter) {
             return Ok(import.place);
@@ -121,7 +121,7 @@ impl Ledger {
             return Err(Failure::corrupt("the imported ledger does not match the rebuild charter: import it again"));
         }
         if import.is_whole() && was_importing {
-            self.enter(Act::Rebuilt(self.incarnation));
+            self.record_act(Act::Rebuilt(self.incarnation));
             let least = u64::from(self.incarnation) << EPOCH_BITS;
             self.reuse.values_mut().for_each(|reuse| reuse.epoch = reuse.epoch.max(least));
         }
@@ -166,7 +166,7 @@ impl Ledger {
             Item::Tenure(client, tenure) => self.put_tenure(client, tenure.clone()).ok_or_else(unknown)?,
             Item::Custody(client, custody) => self.holder(client)?.custody = Some(*custody),
             Item::Mark { client, repository, sequence, mark } => {
-                let mark = imported(*mark, self.decided());
+                let mark = imported(*mark, self.cluster_time());
                 let chain = self.holder(client)?.chains.get_mut(repository);
                 let chain = chain.filter(|chain| chain.snapshots.contains_key(sequence));
                 chain

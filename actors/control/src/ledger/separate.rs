@@ -22,16 +22,16 @@ use super::{Client, Ledger, LogPosition, Published, redeem::check_name, refused}
 
 impl Ledger {
     /// Records that a machine acts as this client, and returns its clones.
-    pub(super) fn appear(&mut self, client: &ClientId, presence: &Presence) -> Result<Clones, Failure> {
+    pub(super) fn record_presence(&mut self, client: &ClientId, presence: &Presence) -> Result<Clones, Failure> {
         check_name(&presence.host)?;
-        let now = self.decided();
+        let now = self.cluster_time();
         let client = self.clients.get_mut(client).map(Arc::make_mut).ok_or_else(|| not_enrolled(client))?;
-        Ok(client.machines.appear(presence, now))
+        Ok(client.machines.record_presence(presence, now))
     }
 
     /// The machines that act as this client if it has clones, and otherwise none.
     pub fn machines(&self, client: &ClientId) -> Vec<Machine> {
-        let now = self.decided();
+        let now = self.cluster_time();
         self.clients.get(client).into_iter().flat_map(|client| client.machines.active_clones(now)).cloned().collect()
     }
 
@@ -42,13 +42,13 @@ impl Ledger {
 
     /// The clients that separated from this one, directly or indirectly.
     pub fn copies(&self, client: &ClientId) -> impl Iterator<Item = &Enrollment> {
-        let was_it = |other: &&Enrollment| self.formers(&other.client).any(|former| former.client == *client);
+        let was_it = |other: &&Enrollment| self.former_identities(&other.client).any(|former| former.client == *client);
         self.enrollments().filter(|other| other.former.is_some()).filter(was_it)
     }
 
     /// The clients that have active clones.
     pub fn cloned_clients(&self) -> impl Iterator<Item = &ClientId> {
-        let now = self.decided();
+        let now = self.cluster_time();
         self.clients
             .iter()
             .filter(move |(_, client)| client.machines.active_clones(now).next().is_some())
@@ -105,13 +105,13 @@ impl Ledger {
             kit,
             authority: 1,
             name,
-            at: self.time.decided(),
+            at: self.time.cluster_time(),
             former,
             ..old.enrollment.clone()
         };
         // The machine already has the domain's secrets, so it counts as welcomed.
         self.clients.insert(id, Arc::new(Client::new(enrollment.clone(), true)));
-        self.enter(Act::Separated { from, client: id, name: enrollment.name.clone() });
+        self.record_act(Act::Separated { from, client: id, name: enrollment.name.clone() });
         Ok(enrollment)
     }
 
@@ -144,14 +144,14 @@ impl Ledger {
 
     /// The original client at the start of a chain of separations.
     pub fn original_client(&self, client: &ClientId) -> ClientId {
-        self.formers(client).last().map_or(*client, |former| former.client)
+        self.former_identities(client).last().map_or(*client, |former| former.client)
     }
 
     /// The snapshots that a client may read: its own, and those that its former identities began before the separation.
     /// They are listed oldest first, including forgotten ones.
     pub fn readable_snapshots(&self, client: &ClientId) -> Vec<&SnapshotRecord> {
         let mut snapshots = self.history(client);
-        for former in self.formers(client) {
+        for former in self.former_identities(client) {
             let earlier =
                 self.history(&former.client).into_iter().filter(|snapshot| snapshot.commit.lease < former.until);
             snapshots.splice(0..0, earlier);
@@ -163,7 +163,7 @@ impl Ledger {
     /// last resort, the segments that an open prune batch has replaced.
     pub fn read_view(&self, client: &ClientId, repository: &RepositoryId) -> Option<View> {
         let mut view = self.current_view(client, repository)?;
-        let formers: Vec<ClientId> = self.formers(client).map(|former| former.client).collect();
+        let formers: Vec<ClientId> = self.former_identities(client).map(|former| former.client).collect();
         let domain = self.enrollment(client)?.domain;
         let published = self.reuse.get(&(*repository, domain)).into_iter().flat_map(|reuse| reuse.published());
         let was_own = published.filter(|(_, segment)| segment.scope.is_some_and(|scope| formers.contains(&scope)));
@@ -183,11 +183,11 @@ impl Ledger {
 
     /// Whether `client` separated from `whose` after the object's lease was granted.
     pub fn inherits_object(&self, client: &ClientId, whose: &ClientId, object: &ObjectName) -> bool {
-        self.formers(client).any(|former| former.client == *whose && object.lease < former.until)
+        self.former_identities(client).any(|former| former.client == *whose && object.lease < former.until)
     }
 
     /// A client's former identities, latest first, each with the lease at which its read access ends.
-    fn formers(&self, client: &ClientId) -> impl Iterator<Item = Former> {
+    fn former_identities(&self, client: &ClientId) -> impl Iterator<Item = Former> {
         let former = |client: &ClientId| self.enrollment(client)?.former;
         let formers = std::iter::successors(former(client), move |last| {
             former(&last.client).map(|earlier| Former { until: earlier.until.min(last.until), ..earlier })

@@ -34,7 +34,7 @@ impl Shares {
 
 impl Ledger {
     /// Begins, renews or ends a share.
-    pub(super) fn offer(&mut self, signed: &Signed) -> Result<(), Failure> {
+    pub(super) fn update_share(&mut self, signed: &Signed) -> Result<(), Failure> {
         const WHAT: &str = "offer";
         let Offer { client, number, guest, share, more } = signed.open(WHAT, sign::OFFER).map_err(refused)?;
         more.understood(WHAT, &[]).map_err(refused)?;
@@ -47,7 +47,7 @@ impl Ledger {
         if self.guests.get(&guest) != Some(&client) && self.is_taken(&guest) {
             return Err(Failure::denied("a share needs a key of its own"));
         }
-        let now = self.decided();
+        let now = self.cluster_time();
         let mut shares = self.holder(&client)?.shares.clone();
         if shares.by_guest.get(&guest) == share.as_ref() {
             return Ok(());
@@ -65,7 +65,7 @@ impl Ledger {
                 limits::SHARES_MAX
             )));
         }
-        if self.level() >= cluster_version::RETENTION {
+        if self.cluster_version() >= cluster_version::RETENTION {
             let shared = &mut self.holder(&client)?.holds.shared;
             shared.remove(&guest);
             shared.extend(more.read(WHAT, Offer::SNAPSHOT).ok().flatten().map(|snapshot| (guest, snapshot)));

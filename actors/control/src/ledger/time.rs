@@ -48,7 +48,7 @@ struct Reading {
 }
 
 impl Time {
-    pub fn decided(&self) -> UnixMillis {
+    pub fn cluster_time(&self) -> UnixMillis {
         self.decided
     }
 
@@ -165,10 +165,10 @@ impl Time {
 impl Ledger {
     /// Follows a proposer's clock. A leap does not count towards grace periods, or the pause after a recovery.
     pub(super) fn advance_time(&mut self, clock: Option<UnixMillis>) {
-        let before = self.decided();
+        let before = self.cluster_time();
         self.time.follow(clock);
-        let gap_ms = self.decided().since(before);
-        if gap_ms <= limits::GRACE_GAP_MS_MAX || self.level() < cluster_version::HOLDS {
+        let gap_ms = self.cluster_time().since(before);
+        if gap_ms <= limits::GRACE_GAP_MS_MAX || self.cluster_version() < cluster_version::HOLDS {
             return;
         }
         let postponed = |at: UnixMillis| UnixMillis(at.0.saturating_add(gap_ms));
@@ -185,8 +185,8 @@ impl Ledger {
     }
 
     /// The cluster time.
-    pub fn decided(&self) -> UnixMillis {
-        self.time.decided()
+    pub fn cluster_time(&self) -> UnixMillis {
+        self.time.cluster_time()
     }
 
     /// Corrects a timestamp that was assigned while cluster time was ahead.
@@ -232,17 +232,17 @@ impl Ledger {
             )));
         }
         if !self.time.is_ahead() {
-            return Ok(self.decided());
+            return Ok(self.cluster_time());
         }
-        let (from, time) = (self.decided(), self.time.clone());
+        let (from, time) = (self.cluster_time(), self.time.clone());
         self.clients.values_mut().for_each(|client| correct(client, &time));
         self.tokens.values_mut().filter_map(|token: &mut TokenUse| token.refused.as_mut()).for_each(|refusals| {
             refusals.last_at = time.corrected(refusals.last_at);
         });
         self.reuse.values_mut().for_each(|reuse| reuse.pruning.correct(|date| time.corrected(date)));
         self.time.set_back();
-        self.enter(Act::TimeSet { from, to: self.decided() });
-        Ok(self.decided())
+        self.record_act(Act::TimeSet { from, to: self.cluster_time() });
+        Ok(self.cluster_time())
     }
 }
 

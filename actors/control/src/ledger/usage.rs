@@ -29,7 +29,7 @@ impl Reuse {
 
 impl Ledger {
     /// Records a part of a measurement.
-    pub(super) fn measure(
+    pub(super) fn record_usage(
         &mut self,
         repository: &RepositoryId,
         domain: &DomainId,

@@ -176,7 +176,7 @@ impl RecordSet {
 
     /// Returns a policy index from the ledger if it is new to this set. It is verified like any record, because a
     /// leader can put anything into a Raft snapshot.
-    pub fn decided_index(&self, signed: SignedRecord) -> Option<Record> {
+    pub fn committed_index(&self, signed: SignedRecord) -> Option<Record> {
         let is_news = |record: &Record| record.subject() == Subject::Policies && self.judge(record) == Inserted::New;
         self.open(signed).ok().filter(is_news)
     }

@@ -52,7 +52,7 @@ pub struct Resolved {
     /// Fields that later layers cannot change, with the layer that fixed each.
     closed: BTreeMap<&'static str, Origin>,
     /// The last layer that set each field.
-    said: BTreeMap<&'static str, Origin>,
+    set_by: BTreeMap<&'static str, Origin>,
     /// The settings that were ignored.
     pub unheeded: Vec<Unheeded>,
 }
@@ -103,7 +103,7 @@ impl Resolved {
         let defaults = |field: &Field| field.default.iter().map(|text| item(text, Origin::Default)).collect();
         let mut items: BTreeMap<_, Vec<Item>> = FIELDS.iter().map(|field| (field.name, defaults(field))).collect();
         items.insert("tags", token_tags.iter().map(|tag| item(tag, Origin::Token)).collect());
-        Self { items, closed: BTreeMap::new(), said: BTreeMap::new(), unheeded: Vec::new() }
+        Self { items, closed: BTreeMap::new(), set_by: BTreeMap::new(), unheeded: Vec::new() }
     }
 
     /// The value of a field, or the items of its list.
@@ -113,7 +113,7 @@ impl Resolved {
 
     /// The last layer that set a field, which for an empty list is the one that emptied it.
     pub fn emptied_by(&self, field: &str) -> &Origin {
-        self.said.get(field).unwrap_or(&Origin::Default)
+        self.set_by.get(field).unwrap_or(&Origin::Default)
     }
 
     /// The items as text.
@@ -179,7 +179,7 @@ impl Resolved {
         if ["exclude", "bandwidth"].contains(&name) {
             items.sort_by_key(|item| item.fixed);
         }
-        self.said.insert(field.name, origin.clone());
+        self.set_by.insert(field.name, origin.clone());
         if setting.fixed && replace {
             self.closed.insert(field.name, origin.clone());
         }

@@ -91,7 +91,7 @@ impl RecordSet {
     /// Rebuilds a set from the records on disk.
     pub fn restore(cluster: ClusterId, root: PublicKey, records: impl IntoIterator<Item = Record>) -> Self {
         let mut set = Self::new(cluster, root);
-        set.boxes = records.into_iter().map(|record| (record.place(), Arc::new(record))).collect();
+        set.boxes = records.into_iter().map(|record| (record.subject_and_author(), Arc::new(record))).collect();
         set.review();
         set
     }
@@ -106,7 +106,7 @@ impl RecordSet {
         if !self.admits(record) {
             return Inserted::Refused;
         }
-        let Some(head) = self.kept.get(&record.place()) else { return Inserted::New };
+        let Some(head) = self.kept.get(&record.subject_and_author()) else { return Inserted::New };
         match rank(record).cmp(&rank(head)) {
             std::cmp::Ordering::Greater => Inserted::New,
             std::cmp::Ordering::Equal => Inserted::Known,
@@ -131,9 +131,9 @@ impl RecordSet {
         }
         let mut best: BTreeMap<(Subject, PublicKey), Record> = BTreeMap::new();
         for record in records.into_iter().filter(|record| self.judge(record) == Inserted::New) {
-            let is_better = best.get(&record.place()).is_none_or(|other| rank(&record) > rank(other));
+            let is_better = best.get(&record.subject_and_author()).is_none_or(|other| rank(&record) > rank(other));
             if is_better {
-                best.insert(record.place(), record);
+                best.insert(record.subject_and_author(), record);
             }
         }
         let before = |place| self.kept.get(place).into_iter().chain(self.boxes.get(place));
@@ -168,8 +168,8 @@ impl RecordSet {
             let before = self.kept.remove(&(Subject::Keyset, std::mem::replace(&mut self.root, *record.author())));
             before.iter().for_each(|before| _ = self.by_hash.remove(before.hash()));
         }
-        self.boxes.remove(&record.place());
-        if let Some(replaced) = self.kept.insert(record.place(), record.clone()) {
+        self.boxes.remove(&record.subject_and_author());
+        if let Some(replaced) = self.kept.insert(record.subject_and_author(), record.clone()) {
             self.by_hash.remove(replaced.hash());
         }
         self.by_hash.insert(record);
@@ -220,7 +220,7 @@ impl RecordSet {
     }
 
     fn holds(&self, record: &Record) -> bool {
-        let at = record.place();
+        let at = record.subject_and_author();
         self.kept.get(&at).or_else(|| self.boxes.get(&at)).is_some_and(|held| held.hash() == record.hash())
     }
 

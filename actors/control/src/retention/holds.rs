@@ -72,7 +72,7 @@ impl Holds {
     /// Derives the holds that an admin has not released. The caller checks that the policy asks for holds.
     pub fn of((records, ledger): (&RecordSet, &Ledger), client: &ClientId) -> Self {
         let mut holds = Self::default();
-        if ledger.level() < cluster_version::HOLDS {
+        if ledger.cluster_version() < cluster_version::HOLDS {
             return holds;
         }
         let (lacking, mut all) = (ledger.lacking_snapshots(client), BTreeMap::<_, Vec<Measured<'_>>>::new());

@@ -89,7 +89,7 @@ pub struct History {
     /// All snapshots with their marks, oldest first. Dates are corrected for wrong clocks.
     pub snapshots: Vec<(SnapshotRecord, Option<Mark>)>,
     holds: Holds,
-    lacking: BTreeSet<SnapshotId>,
+    missing_data: BTreeSet<SnapshotId>,
     shared: BTreeSet<SnapshotId>,
     /// The last lease whose imports are accepted.
     accepted: Option<LeaseId>,
@@ -141,7 +141,7 @@ impl History {
             pause: pause(ledger, client, now),
             holds: if wants_holds(&values) { Holds::of((records, ledger), client) } else { Holds::default() },
             snapshots: present.map(|it| (dated(it), ledger.mark_of(it))).collect(),
-            lacking,
+            missing_data: lacking,
             shared: ledger.shared_snapshots(client, now),
             accepted,
         })
@@ -165,10 +165,10 @@ impl History {
     /// The reasons for keeping each judged snapshot. One without any expires.
     pub fn reasons(&self, signed: &SignedDates) -> BTreeMap<SnapshotId, BTreeSet<Reason>> {
         let judged = || self.judged().map(|(snapshot, _)| snapshot);
-        let by_ledger = self.evaluate(judged(), |it| Some(it.taken_at()), &self.lacking);
+        let by_ledger = self.evaluate(judged(), |it| Some(it.taken_at()), &self.missing_data);
         let mut by_client = self.evaluate(judged(), |it| signed.get(&it.id).copied(), &BTreeSet::new());
         let by_disk = self.holds.with_disk.iter().flat_map(|having| {
-            self.evaluate(judged().filter(|it| having.contains(&it.id)), |it| Some(it.taken_at()), &self.lacking)
+            self.evaluate(judged().filter(|it| having.contains(&it.id)), |it| Some(it.taken_at()), &self.missing_data)
         });
         let by_disk: BTreeSet<SnapshotId> = by_disk.filter(|(_, kept)| !kept.is_empty()).map(|(id, _)| id).collect();
         let reasons = self.judged().map(|(snapshot, mark)| {
@@ -256,7 +256,7 @@ impl History {
             let (ids, dated) = lineages.entry((snapshot.repository, snapshot.commit.lineage, is_import)).or_default();
             let (sequence, is_complete) = (snapshot.commit.sequence, snapshot.commit.complete);
             ids.push(snapshot.id);
-            dated.push(Dated { sequence, at, is_complete, is_lacking: lacking.contains(&snapshot.id) });
+            dated.push(Dated { sequence, at, is_complete, is_missing_data: lacking.contains(&snapshot.id) });
         }
         let judged = lineages.into_iter().flat_map(|((.., is_import), (ids, dated))| {
             let mut all = self.keep.reasons(&dated);
@@ -284,7 +284,7 @@ pub fn is_expired(forgotten: &Forgotten) -> bool {
 /// Fails if the ledger has a policy amendment that the records lack.
 fn check_policies_are_current(records: &RecordSet, ledger: &Ledger) -> Result<(), Failure> {
     let last = ledger.amendments(0).next_back().filter(|last| records.get(&last.index.hash()).is_none());
-    match last.and_then(|last| records.decided_index(last.index.clone())) {
+    match last.and_then(|last| records.committed_index(last.index.clone())) {
         Some(_) => Err(Failure::retry("the newest policies have not reached this orchestrator yet")),
         None => Ok(()),
     }

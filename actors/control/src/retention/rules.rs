@@ -30,7 +30,7 @@ pub struct Dated {
     /// Whether it is a whole backup.
     pub is_complete: bool,
     /// Whether it is known to lack data. Such a snapshot displaces no other.
-    pub is_lacking: bool,
+    pub is_missing_data: bool,
 }
 
 /// A reason for keeping a snapshot.
@@ -173,7 +173,7 @@ impl Keep {
         let mut reasons = vec![BTreeSet::new(); snapshots.len()];
         let mut keep = |index: usize, reason| _ = reasons[index].insert(reason);
         let complete = || snapshots.iter().enumerate().filter(|(_, it)| it.is_complete);
-        let mut good: Vec<(usize, &Dated)> = complete().filter(|(_, it)| !it.is_lacking).collect();
+        let mut good: Vec<(usize, &Dated)> = complete().filter(|(_, it)| !it.is_missing_data).collect();
         let newest_good = good.iter().max_by_key(|(_, it)| it.sequence).copied();
         for (index, _) in complete().max_by_key(|(_, it)| it.sequence).into_iter().chain(newest_good) {
             keep(index, Reason::Newest);

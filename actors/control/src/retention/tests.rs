@@ -18,7 +18,7 @@ fn at(text: &str) -> u64 {
 
 /// Complete snapshots with these dates, in the order of the chain.
 fn history(dates: impl IntoIterator<Item = u64>) -> Vec<Dated> {
-    let dated = |(sequence, at)| Dated { sequence, at: UnixMillis(at), is_complete: true, is_lacking: false };
+    let dated = |(sequence, at)| Dated { sequence, at: UnixMillis(at), is_complete: true, is_missing_data: false };
     (1..).zip(dates).map(dated).collect()
 }
 
@@ -87,7 +87,7 @@ fn a_partial_snapshot_stays_until_a_complete_one_follows() {
 #[test]
 fn a_snapshot_that_lacks_data_displaces_no_other() {
     let mut snapshots = history((1..=3).map(|day| day * DAY));
-    snapshots[2].is_lacking = true;
+    snapshots[2].is_missing_data = true;
     assert_eq!(kept(&rules(1, [0; 5]), &snapshots), [2, 3]);
 }
 

@@ -27,7 +27,7 @@ async fn order(bench: &Bench) {
     expected.retain(|path| path.starts_with("list/a/"));
     let below: Vec<String> = bench.store.list("list/a/").await.unwrap().into_iter().map(|(path, _)| path).collect();
     assert_eq!(below, expected);
-    let begun = bench.store.list_beginning("list/a").await.unwrap();
+    let begun = bench.store.list_prefix("list/a").await.unwrap();
     assert_eq!(begun, [&listed[..6]].concat());
     assert!(bench.store.list("nothing").await.unwrap().is_empty());
     assert!(bench.store.list("").await.unwrap().len() > listed.len());

@@ -120,7 +120,7 @@ fn lets_write(list: &[u8]) -> bool {
 
 /// Whether a restore keeps this extended attribute although the snapshot lacks it. An unprivileged backup cannot see
 /// `trusted.*`, and overlay and cluster file systems store essential metadata there.
-pub fn stays(xattr: &Blob) -> bool {
+pub fn is_preserved_xattr(xattr: &Blob) -> bool {
     xattr.0.starts_with(b"trusted.")
 }
 
@@ -222,7 +222,7 @@ pub trait Directory: Handle {
         0
     }
     /// The bytes available to this process on its file system. Not every system accounts for quotas.
-    fn room(&self) -> io::Result<u64> {
+    fn free_space(&self) -> io::Result<u64> {
         Ok(u64::MAX)
     }
     /// Flushes its whole file system to disk. Some write errors are reported only here.
@@ -230,14 +230,14 @@ pub trait Directory: Handle {
         Ok(())
     }
     /// Returns the metadata of an entry, like `lstat`.
-    fn look(&self, name: Name<'_>) -> io::Result<Metadata>;
-    /// As [`Self::look`], but from the kernel's cache, so that a mount whose server hangs does not block. Only the kind
+    fn stat(&self, name: Name<'_>) -> io::Result<Metadata>;
+    /// As [`Self::stat`], but from the kernel's cache, so that a mount whose server hangs does not block. Only the kind
     /// and the device are certain to be current.
-    fn look_cached(&self, name: Name<'_>) -> io::Result<Metadata> {
-        self.look(name)
+    fn stat_cached(&self, name: Name<'_>) -> io::Result<Metadata> {
+        self.stat(name)
     }
     /// Returns a handle to an entry of any type, without the side effects of opening a pipe or device.
-    fn hold(&self, name: Name<'_>) -> io::Result<Box<dyn Handle>>;
+    fn open_handle(&self, name: Name<'_>) -> io::Result<Box<dyn Handle>>;
     /// Opens a subdirectory. `NotADirectory` if the entry has any other type.
     fn directory(&self, name: Name<'_>) -> io::Result<Arc<dyn Directory>>;
     /// Opens a regular file for reading; refuses anything else, without blocking on it.
@@ -245,10 +245,10 @@ pub trait Directory: Handle {
     /// Reads the target of a symbolic link.
     fn read_link(&self, name: Name<'_>) -> io::Result<OsString>;
 
-    /// Creates a directory, with the mode [`BEGUN_DIRECTORY`] until its attributes are set. Like every call that
+    /// Creates a directory, with the mode [`UNFINISHED_DIRECTORY_MODE`] until its attributes are set. Like every call that
     /// creates an entry, it fails with `AlreadyExists` if the name is taken.
     fn create_dir(&self, name: Name<'_>) -> io::Result<Arc<dyn Directory>>;
-    /// Makes a new file, of the mode [`BEGUN`] until it is finished.
+    /// Makes a new file, of the mode [`UNFINISHED_FILE_MODE`] until it is finished.
     fn create_file(&self, name: Name<'_>) -> io::Result<Box<dyn TargetFile>>;
     /// Makes a named pipe, a socket or a device, usable by its owner only until its
     /// attributes are set.
@@ -266,9 +266,9 @@ pub trait Directory: Handle {
 }
 
 /// The mode of an unfinished file: 0600, marked with the sticky bit, which has no effect on files.
-pub const BEGUN: u32 = 0o1600;
+pub const UNFINISHED_FILE_MODE: u32 = 0o1600;
 /// The mode of an unfinished directory. The sticky bit has no effect, because only the owner may write.
-pub const BEGUN_DIRECTORY: u32 = 0o1700;
+pub const UNFINISHED_DIRECTORY_MODE: u32 = 0o1700;
 
 /// The file systems of the machine.
 pub trait Files: Send + Sync {
@@ -299,25 +299,25 @@ pub trait Files: Send + Sync {
         None
     }
     /// Looks up a user's id by name.
-    fn user_called(&self, _: &OsStr) -> Option<u32> {
+    fn user_id(&self, _: &OsStr) -> Option<u32> {
         None
     }
     /// Looks up a group's id by name.
-    fn group_called(&self, _: &OsStr) -> Option<u32> {
+    fn group_id(&self, _: &OsStr) -> Option<u32> {
         None
     }
 
     /// Returns the metadata of a user-supplied path, without following a final symbolic link.
-    fn look(&self, path: &Path) -> io::Result<Metadata> {
+    fn stat(&self, path: &Path) -> io::Result<Metadata> {
         if path.file_name().is_none() {
             return self.directory(path)?.metadata();
         }
-        let (directory, name) = self.place(path)?;
-        directory.look(name)
+        let (directory, name) = self.open_parent(path)?;
+        directory.stat(name)
     }
 
     /// Opens the parent of a path, following symbolic links, and returns it with the unresolved last component.
-    fn place<'a>(&self, path: &'a Path) -> io::Result<(Arc<dyn Directory>, Name<'a>)> {
+    fn open_parent<'a>(&self, path: &'a Path) -> io::Result<(Arc<dyn Directory>, Name<'a>)> {
         let name = Name::last_of(path)?;
         Ok((self.directory(path.parent().unwrap_or(path))?, name))
     }

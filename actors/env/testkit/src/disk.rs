@@ -120,10 +120,10 @@ impl Disk for MemoryDisk {
     fn mark(&self, _: &str) -> io::Result<Mark> {
         self.mark.lock().unwrap().clone().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
-    fn room(&self) -> io::Result<DiskSpace> {
+    fn space(&self) -> io::Result<DiskSpace> {
         Err(io::ErrorKind::Unsupported.into())
     }
-    fn place(&self) -> String {
+    fn location(&self) -> String {
         "memory".into()
     }
 }

@@ -116,7 +116,7 @@ impl env::Host for Nothing {
     async fn is_metered(&self) -> bool {
         false
     }
-    fn be_nice(&self, _: u8) {}
+    fn set_nice(&self, _: u8) {}
     async fn run(&self, _: env::host::Hook<'_>) -> Result<(), String> {
         Err("there are no hooks".into())
     }

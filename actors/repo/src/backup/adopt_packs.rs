@@ -80,7 +80,7 @@ pub async fn recover(
                 return Err(lost(context, &left).because(error));
             }
             Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {
-                tracing::warn!(error = error.told(), "cannot reuse a pack from an interrupted backup");
+                tracing::warn!(error = error.full_message(), "cannot reuse a pack from an interrupted backup");
                 continue;
             }
             Err(error) => return Err(error),

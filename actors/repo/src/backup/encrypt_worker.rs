@@ -58,7 +58,7 @@ struct Work {
     sealed: Vec<u8>,
     chunks: Vec<EncryptedChunk>,
     /// Indexes of the chunks that are known only from the parent snapshot.
-    doubtful: Vec<usize>,
+    unconfirmed: Vec<usize>,
     /// Indexes of the chunks to record as confirmed in `KnownChunks`.
     learned: Vec<usize>,
 }
@@ -110,7 +110,7 @@ impl EncryptWorkerArguments {
         let mut sealed = self.sealed_buffers.take();
         sealed.clear();
         let chunks = Vec::with_capacity(batch.chunks.len());
-        let mut work = Work { encryptor: sealer, batch, sealed, chunks, doubtful: Vec::new(), learned: Vec::new() };
+        let mut work = Work { encryptor: sealer, batch, sealed, chunks, unconfirmed: Vec::new(), learned: Vec::new() };
         let (keys, known) = (self.context.keys.clone(), self.known.clone());
         work = self.context.run(move || work.seal_unknown(&keys, &known).map(|()| work)).await?;
         let refuted = self.resolve(&mut work).await?;
@@ -140,7 +140,7 @@ impl EncryptWorkerArguments {
     /// Looks up new and unconfirmed chunks in the index. Returns the unconfirmed ones that must be encrypted after all.
     async fn resolve(&self, work: &mut Work) -> Result<Vec<usize>, RepoError> {
         let fresh = (0..work.chunks.len()).filter(|number| work.chunks[*number].fresh.is_some());
-        let asked: Vec<usize> = fresh.chain(std::mem::take(&mut work.doubtful)).collect();
+        let asked: Vec<usize> = fresh.chain(std::mem::take(&mut work.unconfirmed)).collect();
         let ids: Vec<_> = asked.iter().map(|number| work.chunks[*number].reference.id).collect();
         let stored = self.index.reuse(&ids).await?;
         let mut refuted = Vec::new();
@@ -162,8 +162,8 @@ impl Work {
             let key = keys.chunk_key(under)?.of(&self.batch.data[self.batch.chunks[number].clone()]);
             let chunk = match known.get(&key) {
                 Some(known) => {
-                    if known.doubtful {
-                        self.doubtful.push(number);
+                    if known.unconfirmed {
+                        self.unconfirmed.push(number);
                         self.learned.push(number);
                     }
                     EncryptedChunk { reference: known.reference, fresh: None }

@@ -22,7 +22,7 @@ use protocol::{
 pub struct Known {
     pub reference: ChunkRef,
     /// Whether the index must still say that it is stored.
-    pub doubtful: bool,
+    pub unconfirmed: bool,
 }
 
 /// A deterministic hasher that uses the first eight bytes of a key, which is already a keyed hash.
@@ -86,6 +86,6 @@ impl KnownChunks {
             std::mem::swap(newer, older);
             newer.clear();
         }
-        newer.replace(ByKey(Known { reference, doubtful }));
+        newer.replace(ByKey(Known { reference, unconfirmed: doubtful }));
     }
 }

@@ -27,8 +27,8 @@ pub const ANY_NAME: &str = "\u{1}\u{2}\u{1}\u{2}\u{1}";
 pub struct Matcher {
     rules: Rules,
     command_line: Patterns,
-    /// The patterns of each of `rules.places`.
-    places: Vec<Patterns>,
+    /// The patterns of each of `rules.path_rules`.
+    path_patterns: Vec<Patterns>,
 }
 
 /// A source that is being walked.
@@ -49,9 +49,9 @@ impl Matcher {
     /// Compiles the rules.
     pub fn new(rules: &Rules) -> Result<Self, RepoError> {
         let places =
-            rules.places.iter().map(|(_, rules)| Patterns::parse(&rules.patterns)).collect::<Result<_, _>>()?;
+            rules.path_rules.iter().map(|(_, rules)| Patterns::parse(&rules.patterns)).collect::<Result<_, _>>()?;
         let command_line = Patterns::parse_mixed(&rules.patterns, &rules.caseless_patterns)?;
-        Ok(Self { rules: rules.clone(), command_line, places })
+        Ok(Self { rules: rules.clone(), command_line, path_patterns: places })
     }
 
     /// The rules that were compiled.
@@ -111,11 +111,11 @@ impl Matcher {
         if let Some(pattern) = self.command_line.decide(applying.map(|it| it.index)) {
             return Some(pattern);
         }
-        let of_places = self.places_at(path).filter_map(|place| {
-            let patterns = &self.places[place];
+        let of_places = self.path_rules_at(path).filter_map(|place| {
+            let patterns = &self.path_patterns[place];
             let matches = self.spellings(path).flat_map(|path| patterns.matches(below_root(&path), is_dir));
             let pattern = patterns.decide(matches)?;
-            Some((self.rules.places[place].1.overriding.contains(&pattern.text), pattern))
+            Some((self.rules.path_rules[place].1.overriding.contains(&pattern.text), pattern))
         });
         match of_places.max_by_key(|(is_overriding, pattern)| (*is_overriding, !pattern.is_negated)) {
             Some((true, pattern)) => Some(pattern),
@@ -125,7 +125,7 @@ impl Matcher {
 
     /// All rules that apply at a path. For rules other than patterns, any of them can exclude it.
     pub fn rules_at<'a>(&'a self, path: &'a Path) -> impl Iterator<Item = &'a Rules> {
-        [&self.rules].into_iter().chain(self.places_at(path).map(|place| &self.rules.places[place].1))
+        [&self.rules].into_iter().chain(self.path_rules_at(path).map(|place| &self.rules.path_rules[place].1))
     }
 
     /// The names of the marker files that exclude the contents of a directory.
@@ -166,8 +166,8 @@ impl Matcher {
 
     /// The index of the deepest place for each spelling of a path. A place includes the rules of its parents, and may
     /// relax them, so a parent of another spelling's place is dropped.
-    fn places_at(&self, path: &Path) -> impl Iterator<Item = usize> {
-        let places = &self.rules.places;
+    fn path_rules_at(&self, path: &Path) -> impl Iterator<Item = usize> {
+        let places = &self.rules.path_rules;
         let deepest = |path: &Path| places.iter().rposition(|(place, _)| path.starts_with(place));
         if self.rules.aliases.is_empty() {
             return deepest(path).into_iter().chain(Vec::new());

@@ -45,7 +45,7 @@ impl ProtectedDirs {
         let directory = files.directory(path)?;
         identities.data_dir = Some(directory.metadata()?);
         let names = directory.names()?;
-        let entries = names.iter().filter_map(|name| directory.look(Name::new(name).ok()?).ok());
+        let entries = names.iter().filter_map(|name| directory.stat(Name::new(name).ok()?).ok());
         identities.data_files.extend(entries.filter(|entry| entry.kind == Kind::File && entry.len > 0));
         Ok(identities)
     }
@@ -103,8 +103,8 @@ impl Identities {
     /// Checks a source and all directories above it.
     pub fn of_source(&self, files: &dyn Files, source: &Path) -> Option<Protection> {
         paths::resolve_parents(files, source).ancestors().find_map(|path| {
-            let (parent, name) = files.place(path).ok()?;
-            self.of_entry(&*parent, path, &parent.look(name).ok()?)
+            let (parent, name) = files.open_parent(path).ok()?;
+            self.of_entry(&*parent, path, &parent.stat(name).ok()?)
         })
     }
 

@@ -130,7 +130,7 @@ pub fn marker<'a>(
 ) -> Option<&'a OsStr> {
     let check = |name: &OsStr, is_cache_tag: bool| {
         let name = Name::new(name)?;
-        if !is_trusted(&directory.look(name)?, || directory.hold(name)?.xattrs(), directory, metadata) {
+        if !is_trusted(&directory.stat(name)?, || directory.open_handle(name)?.xattrs(), directory, metadata) {
             return Err(io::Error::other(UNTRUSTED));
         }
         if is_cache_tag && head(&mut *directory.file(name)?, CACHE_SIGNATURE.len())? != CACHE_SIGNATURE {

@@ -19,7 +19,7 @@ impl Rules {
         let blob = |path: &PathBuf| paths::blob(path.as_os_str());
         let record = Exclusions {
             rules: self.record(),
-            places: self.places.iter().map(|(path, rules)| (blob(path), rules.record())).collect(),
+            places: self.path_rules.iter().map(|(path, rules)| (blob(path), rules.record())).collect(),
             aliases: self.aliases.iter().map(|(source, alias)| (blob(source), blob(alias))).collect(),
         };
         let mut extensions = Extensions::default();
@@ -35,7 +35,7 @@ impl Rules {
         let record = record.map_err(|error| RepoError::decoding("the snapshot's exclusion rules", error))?;
         let path = |path: &Blob| PathBuf::from(paths::os(path));
         Ok(record.map(|Exclusions { rules, places, aliases }| Self {
-            places: places.into_iter().map(|(place, rules)| (path(&place), Self::of_record(rules))).collect(),
+            path_rules: places.into_iter().map(|(place, rules)| (path(&place), Self::of_record(rules))).collect(),
             aliases: aliases.iter().map(|(source, alias)| (path(source), path(alias))).collect(),
             ..Self::of_record(rules)
         }))

@@ -39,7 +39,7 @@ pub struct Rules {
     /// Excludes files that are longer than this, in bytes.
     pub largest_file: Option<u64>,
     /// The policy's rules at and below some paths, parents first. The deepest place applies.
-    pub places: Vec<(PathBuf, Rules)>,
+    pub path_rules: Vec<(PathBuf, Rules)>,
     /// Sources that were reached through a symbolic link, each with the path of the link. Rules apply under both.
     pub aliases: Vec<(PathBuf, PathBuf)>,
     /// Sources that are block devices, or links to them. Each is stored as a regular file with the device's content.
@@ -83,7 +83,7 @@ impl Rules {
         // The backup reports a data directory that cannot be read.
         let protected = self.protected.identify(files).ok();
         move |path: &Path| {
-            let is_virtual = match files.look(path) {
+            let is_virtual = match files.stat(path) {
                 Ok(found) if found.kind == Kind::Directory => {
                     files.directory(path).and_then(|directory| directory.is_virtual()).unwrap_or(false)
                 }
@@ -109,7 +109,7 @@ impl Rules {
         all.extend(self.ignore_file_names.iter().map(|name| format!("ignore_file_names={}", name.to_string_lossy())));
         all.extend(self.largest_file.map(|bytes| format!("largest_file={bytes}B")));
         let mut above = Vec::new();
-        for (path, rules) in &self.places {
+        for (path, rules) in &self.path_rules {
             // Omit the rules already listed for the root directory.
             let said: Vec<String> = rules.describe().into_iter().filter(|one| !above.contains(one)).collect();
             all.extend((!said.is_empty()).then(|| format!("[{}: {}]", path.display(), said.join(" "))));

@@ -83,7 +83,7 @@ impl Count {
             let source =
                 self.sources.pop().filter(|source| self.protected.of_source(&*self.files, source).is_none())?;
             self.source = Some(self.matcher.source(&source, &[]));
-            let found = self.files.look(&source).ok()?;
+            let found = self.files.stat(&source).ok()?;
             return match found.kind {
                 Kind::Directory => self.enter(self.files.directory(&source).ok()?, source),
                 _ => self.add(&found),
@@ -93,7 +93,7 @@ impl Count {
         let Some(name) = level.names.get(level.next - 1) else { return self.open.pop().map(drop) };
         let (path, here) = (level.path.join(name), level.directory.clone());
         let name = Name::last_of(&path).ok()?;
-        let found = self.look_if_included(&*here, &path)?;
+        let found = self.stat_if_included(&*here, &path)?;
         match found.kind {
             Kind::Directory if self.open.len() < DEPTH_MAX => self.enter(here.directory(name).ok()?, path),
             _ => self.add(&found),
@@ -123,9 +123,9 @@ impl Count {
     }
 
     /// The attributes of an entry, unless it is excluded. As in the walk, an excluded mount is not touched.
-    fn look_if_included(&self, here: &dyn Directory, path: &Path) -> Option<Metadata> {
+    fn stat_if_included(&self, here: &dyn Directory, path: &Path) -> Option<Metadata> {
         let name = Name::last_of(path).ok()?;
-        let cached_dir = || here.look_cached(name).ok().filter(|found| found.kind == Kind::Directory);
+        let cached_dir = || here.stat_cached(name).ok().filter(|found| found.kind == Kind::Directory);
         let is_dir = || cached_dir().is_some();
         let ignore_files = self.open.iter().flat_map(|level| &level.ignore_files);
         let ignored = ignore_files.rev().find_map(|file| file.decide(path, &is_dir));
@@ -138,7 +138,7 @@ impl Count {
         if decided.is_some_and(|pattern| !pattern.is_negated) || is_excluded_mount() {
             return None;
         }
-        let found = here.look(name).ok()?;
+        let found = here.stat(name).ok()?;
         let is_too_large = found.kind == Kind::File && self.matcher.is_too_large(path, found.len);
         (!is_too_large && self.protected.of_entry(here, path, &found).is_none()).then_some(found)
     }

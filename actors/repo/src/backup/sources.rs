@@ -47,7 +47,7 @@ pub fn check(files: &dyn Files, sources: &[PathBuf], rules: &Rules, progress: &P
             return Some(RepoError::invalid(format!("{path} cannot be backed up: {}", protection.reason())));
         }
         // A directory that cannot be listed would be stored as an empty one.
-        let seen = files.look(source).and_then(|found| match found.kind {
+        let seen = files.stat(source).and_then(|found| match found.kind {
             files::Kind::Directory => files.directory(source)?.names().map(drop),
             _ => Ok(()),
         });

@@ -84,7 +84,7 @@ impl Actor for Upload {
             }
             // Return the object, so that the next lease uploads it.
             let ready = Ready { kind, bytes, credit };
-            return state.tell(WriterMessage::Unstored(ready, error));
+            return state.notify_writer(WriterMessage::Unstored(ready, error));
         }
         let kind = match kind {
             ReadyKind::Pack { rows, tail, trees } => {
@@ -97,12 +97,12 @@ impl Actor for Upload {
         };
         // What was written is not in memory any more.
         drop(credit);
-        state.tell(WriterMessage::Stored(Stored { name, len, kind }))
+        state.notify_writer(WriterMessage::Stored(Stored { name, len, kind }))
     }
 }
 
 impl UploadArguments {
-    fn tell(&self, message: WriterMessage) -> Result<(), ActorProcessingErr> {
+    fn notify_writer(&self, message: WriterMessage) -> Result<(), ActorProcessingErr> {
         self.writer.send_message(message).map_err(|_| RepoError::internal("the backup's writer has stopped").into())
     }
 }

@@ -42,7 +42,7 @@ impl DamagedObjects {
     }
 
     /// Notes an object that an earlier job found.
-    pub fn tell(&self, key: ObjectKey) {
+    pub fn note_earlier(&self, key: ObjectKey) {
         self.lock().entry(key.name).or_insert(Object { key, is_found: false });
     }
 

@@ -119,7 +119,7 @@ impl Differ<'_> {
         let pair =
             Pair { before: self.trees.find(first, &names).await?, after: self.trees.find(second, &names).await? };
         if pair.before.is_none() && pair.after.is_none() {
-            return Err(after.lacks(path));
+            return Err(after.path_not_found(path));
         }
         self.pair(path.into(), pair).await.map(drop)
     }

@@ -47,7 +47,7 @@ pub async fn excerpt(context: &Context, job: ExcerptJob) -> Result<Excerpt, Repo
     let mut way = vec![snapshot.manifest.root.clone()];
     for above in job.path.ancestors().collect::<Vec<_>>().into_iter().rev().skip(1) {
         way.extend(view.entry(&snapshot, above).await.map_err(|error| match error.kind {
-            Kind::NotFound => snapshot.lacks(&job.path),
+            Kind::NotFound => snapshot.path_not_found(&job.path),
             _ => error,
         })?);
     }

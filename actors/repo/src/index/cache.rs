@@ -28,7 +28,7 @@ pub(super) struct Heads {
 
 impl Heads {
     /// Returns a header's cell, and marks it as recently used.
-    pub fn place(&mut self, name: &ObjectName) -> HeadCell {
+    pub fn cell(&mut self, name: &ObjectName) -> HeadCell {
         self.uses += 1;
         let (used, cell) = self.by_name.entry(*name).or_default();
         *used = self.uses;
@@ -108,9 +108,9 @@ mod tests {
         let mut heads = Heads::default();
         let all: Vec<Arc<Opened>> = (0..4).map(opened).collect();
         for head in &all {
-            heads.place(&head.name).set(head.clone()).ok().expect("it was empty");
+            heads.cell(&head.name).set(head.clone()).ok().expect("it was empty");
         }
-        heads.place(&all[0].name);
+        heads.cell(&all[0].name);
         let len = all[0].segment.head_end();
         let kept = |heads: &Heads| all.iter().map(|head| heads.by_name.contains_key(&head.name)).collect::<Vec<_>>();
         heads.trim(4 * len);

@@ -26,7 +26,7 @@ impl Index {
         if is_shunned || lock(&self.damaged).contains_key(&named.name) {
             return Ok(None);
         }
-        let place = lock(&self.heads).place(&named.name);
+        let place = lock(&self.heads).cell(&named.name);
         match place.get_or_try_init(|| self.read_head(&named)).await {
             Ok(opened) => Ok(Some(opened.clone())),
             Err(error) => self.tolerate(named.name, error).map(|()| None),

@@ -105,7 +105,7 @@ impl Index {
         let own = segments.own.iter().rev().map(|name| Named::own(*name));
         let named = own.chain(segments.shared.iter().rev().map(Named::shared)).collect();
         let distrusted = context.damaged.keys().into_iter().map(|key| key.name);
-        let shunned_first = distrusted.chain(segments.doubted.iter().copied()).collect();
+        let shunned_first = distrusted.chain(segments.suspects.iter().copied()).collect();
         Self {
             avoided_at_start: shunned_first,
             context,
@@ -190,14 +190,14 @@ impl Index {
     /// segments that claim a newer format. Other errors are returned.
     fn tolerate(&self, name: ObjectName, error: RepoError) -> Result<(), RepoError> {
         if error.kind == Kind::Invalid && self.segments.last_resort {
-            tracing::warn!(segment = %name, error = error.told(), "cannot decode an index segment");
+            tracing::warn!(segment = %name, error = error.full_message(), "cannot decode an index segment");
             return Ok(());
         }
         if !matches!(error.kind, Kind::Corrupt | Kind::NotFound) {
             return Err(error);
         }
         if let std::collections::btree_map::Entry::Vacant(entry) = lock(&self.damaged).entry(name) {
-            tracing::warn!(segment = %name, error = error.told(), "cannot use an index segment");
+            tracing::warn!(segment = %name, error = error.full_message(), "cannot use an index segment");
             entry.insert(error);
             self.context.damaged.add(self.context.keys.segment(name));
         }
@@ -206,7 +206,7 @@ impl Index {
 
     /// Whether a pack must not be relied upon.
     pub fn avoids(&self, pack: &ObjectName) -> bool {
-        self.segments.doubted.contains(pack) || self.context.damaged.has(pack)
+        self.segments.suspects.contains(pack) || self.context.damaged.has(pack)
     }
 
     /// Finds all locations of these chunks, or only the first of each.

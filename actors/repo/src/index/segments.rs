@@ -46,7 +46,7 @@ pub struct Segments {
     /// Published ones.
     pub shared: Vec<SharedSegment>,
     /// The suspect objects.
-    pub doubted: BTreeSet<ObjectName>,
+    pub suspects: BTreeSet<ObjectName>,
     /// Whether to use suspect objects when there is no other copy. Only for read-only jobs.
     pub last_resort: bool,
     /// Consulted when no segment has a chunk.
@@ -57,7 +57,13 @@ impl Segments {
     /// The segments that a lease may reuse.
     pub fn of_view(view: &View) -> Self {
         let doubted = view.doubted.iter().map(|doubted| doubted.name).collect();
-        Self { own: view.own.clone(), shared: view.shared.clone(), doubted, last_resort: false, fallback_index: None }
+        Self {
+            own: view.own.clone(),
+            shared: view.shared.clone(),
+            suspects: doubted,
+            last_resort: false,
+            fallback_index: None,
+        }
     }
 
     /// Enables the fallbacks of a read-only job, which tries every possible copy.

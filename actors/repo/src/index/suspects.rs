@@ -14,7 +14,7 @@ use super::{Index, cache::Opened};
 use crate::error::RepoError;
 
 /// The batch size of lookups, whose results take more memory than the ids.
-const LOOKED_UP: usize = 32 << 10;
+const LOOKUP_BATCH: usize = 32 << 10;
 
 /// The chunks with no remaining copy, sorted.
 #[derive(Debug, Default)]
@@ -45,7 +45,7 @@ impl Index {
         for named in self.named.iter().copied().filter(|_| !holes.is_empty()) {
             match self.opened(named).await? {
                 Some(opened) => self.lost_in(&opened, holes, &mut lost).await?,
-                None if self.segments.doubted.contains(&named.name) => {}
+                None if self.segments.suspects.contains(&named.name) => {}
                 None => return Ok(None),
             }
             super::lock(&self.heads).trim(limits::INDEX_HEADS_BYTES_MAX);
@@ -63,7 +63,7 @@ impl Index {
 
     async fn nowhere_else(&self, lost: BTreeSet<ChunkId>) -> Result<Vec<ChunkId>, RepoError> {
         let (all, mut lost) = (lost.into_iter().collect::<Vec<ChunkId>>(), Vec::new());
-        for some in all.chunks(LOOKED_UP) {
+        for some in all.chunks(LOOKUP_BATCH) {
             let homes = self.find_all(some).await?;
             lost.extend(some.iter().zip(homes).filter(|(_, home)| home.is_none()).map(|(id, _)| *id));
         }

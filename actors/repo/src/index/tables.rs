@@ -56,7 +56,7 @@ impl Tables {
             match table {
                 Ok((row, rows)) => tables.add(row, &rows),
                 Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound | Kind::Invalid) => {
-                    tracing::warn!(pack = %pack.name, error = error.told(), "cannot read a pack's table of contents");
+                    tracing::warn!(pack = %pack.name, error = error.full_message(), "cannot read a pack's table of contents");
                 }
                 Err(error) => return Err(error),
             }

@@ -91,7 +91,7 @@ impl Wildcard {
             }
         }
         // A path that cannot be examined stays, so that the backup reports it.
-        paths.retain(|path| !files.look(path).is_err_and(|error| is_absent(&error)));
+        paths.retain(|path| !files.stat(path).is_err_and(|error| is_absent(&error)));
         paths.sort();
         // A directory that changes while it is read may list a name twice.
         paths.dedup();

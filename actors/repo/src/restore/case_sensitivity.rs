@@ -29,14 +29,14 @@ pub enum CaseSensitivity {
 
 impl CaseSensitivity {
     /// Fails if the name of the existing entry differs in case from the destination's.
-    pub fn check(&mut self, place: &Destination, found: &Metadata) -> io::Result<()> {
-        let name = place.name()?.as_os();
+    pub fn check(&mut self, destination: &Destination, found: &Metadata) -> io::Result<()> {
+        let name = destination.name()?.as_os();
         if matches!(self, Self::Unknown) {
             let other = swapped(name);
             if other == name {
                 return Ok(());
             }
-            let seen = place.directory.look(Name::new(&other)?);
+            let seen = destination.directory.stat(Name::new(&other)?);
             let is_same = seen.is_ok_and(|seen| Identity::of(&seen) == Identity::of(found));
             *self = if is_same { Self::Same(Names::default()) } else { Self::Differ };
         }
@@ -44,7 +44,7 @@ impl CaseSensitivity {
         if names.has(name) {
             return Ok(());
         }
-        *names = place.directory.names()?;
+        *names = destination.directory.names()?;
         names.sort();
         if names.has(name) {
             return Ok(());

@@ -68,7 +68,7 @@ impl Comparer {
         if destination::is_foreign(found, &placed.part.attributes) {
             return;
         }
-        let Some(mut source) = open_as_found(&placed.place, found) else { return };
+        let Some(mut source) = open_as_found(&placed.destination, found) else { return };
         for at in &mut placed.part.pieces {
             let end = at.offset.saturating_add(at.piece.len());
             at.same = end <= found.len && self.is_same(&mut *source, at).unwrap_or(false);
@@ -111,8 +111,8 @@ impl Comparer {
 }
 
 /// Opens the existing file. Returns `None` if it is unreadable or no longer matches `found`.
-pub fn open_as_found(place: &Destination, found: &Metadata) -> Option<Box<dyn SourceFile>> {
-    let source = place.open().ok()?;
+pub fn open_as_found(destination: &Destination, found: &Metadata) -> Option<Box<dyn SourceFile>> {
+    let source = destination.open().ok()?;
     source.metadata().is_ok_and(|now| is_unchanged(&now, found)).then_some(source)
 }
 

@@ -49,16 +49,16 @@ fn copy_file(
     if Identity::of(&found) != identity {
         return Err(io::Error::other("it was replaced during the restore"));
     }
-    let draft = to.draft();
-    draft.clear()?;
-    let mut target = draft.create_file()?;
+    let temporary = to.temporary();
+    temporary.clear()?;
+    let mut target = temporary.create_file()?;
     let copied = copy_bytes(&mut *source, &mut *target, found.len).and_then(|()| {
         let set = target.set_attributes(attributes);
         let made = target.metadata()?;
-        draft.rename_new(to).map(|()| (Identity::of(&made), set))
+        temporary.rename_new(to).map(|()| (Identity::of(&made), set))
     });
     // The next restore replaces a leftover temporary file.
-    copied.inspect_err(|_| _ = draft.remove())
+    copied.inspect_err(|_| _ = temporary.remove())
 }
 
 fn copy_bytes(source: &mut dyn SourceFile, target: &mut dyn TargetFile, len: u64) -> io::Result<()> {

@@ -23,7 +23,7 @@ impl DataDirGuard {
         let mut all = Vec::new();
         for path in paths {
             // If the path is a symbolic link, replacing the link would lose the directory as well.
-            let found = [directory_at(files, path), files.look(path).ok()];
+            let found = [directory_at(files, path), files.stat(path).ok()];
             all.extend(found.iter().flatten().map(|found| (Identity::of(found), path.clone())));
         }
         Self(all)

@@ -11,7 +11,9 @@ use std::{
     sync::Arc,
 };
 
-use env::files::{Attributes, Directory, Handle, Kind, Metadata, Name, SourceFile, TargetFile, Xattr, stays};
+use env::files::{
+    Attributes, Directory, Handle, Kind, Metadata, Name, SourceFile, TargetFile, Xattr, is_preserved_xattr,
+};
 use protocol::codec::blob::Blob;
 
 use super::{case_sensitivity, privileges::Rights};
@@ -42,7 +44,7 @@ impl Destination {
 
     /// The temporary name for this entry. It is deterministic, so that the next restore replaces the leftovers of a
     /// killed one.
-    pub fn draft(&self) -> Self {
+    pub fn temporary(&self) -> Self {
         self.beside(temporary_path(&self.path))
     }
 
@@ -53,7 +55,7 @@ impl Destination {
 
     /// Returns the entry's metadata, or `None` if it does not exist.
     pub fn stat(&self) -> io::Result<Option<Metadata>> {
-        match self.directory.look(self.name()?) {
+        match self.directory.stat(self.name()?) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             found => found.map(Some),
         }
@@ -61,9 +63,9 @@ impl Destination {
 
     /// Opens a handle to the entry, and fails unless it has the identity `found`.
     pub fn hold(&self, found: Identity) -> io::Result<Box<dyn Handle>> {
-        let held = self.directory.hold(self.name()?)?;
+        let held = self.directory.open_handle(self.name()?)?;
         if Identity::of(&held.metadata()?) != found {
-            return Err(exchanged());
+            return Err(replaced_error());
         }
         Ok(held)
     }
@@ -73,7 +75,7 @@ impl Destination {
     pub fn hold_found(&self, found: &Metadata) -> io::Result<Box<dyn Handle>> {
         let looks = |is: &Metadata| (is.mode, is.gid, is.len, is.mtime);
         let held = self.hold(Identity::of(found))?;
-        if looks(&held.metadata()?) == looks(found) { Ok(held) } else { Err(exchanged()) }
+        if looks(&held.metadata()?) == looks(found) { Ok(held) } else { Err(replaced_error()) }
     }
 
     /// Whether the existing entry has the `wanted` attributes.
@@ -123,7 +125,7 @@ impl Destination {
     }
 }
 
-fn exchanged() -> io::Error {
+fn replaced_error() -> io::Error {
     io::Error::other("it was replaced during the restore")
 }
 
@@ -165,23 +167,23 @@ pub fn short_hash(path: &Path) -> String {
 
 /// Creates an entry with `make`, replacing the existing entry of kind `found`, if any.
 pub fn replace<T>(
-    place: &Destination,
+    destination: &Destination,
     found: Option<Kind>,
     make: impl FnOnce(&Destination) -> io::Result<T>,
 ) -> io::Result<T> {
     match found {
-        None => make(place),
+        None => make(destination),
         Some(Kind::Directory) => {
-            place.remove().map_err(in_the_way)?;
-            make(place)
+            destination.remove().map_err(in_the_way)?;
+            make(destination)
         }
         Some(_) => {
-            let draft = place.draft();
-            draft.clear()?;
-            let made = make(&draft).and_then(|made| draft.rename(place).map(|()| made));
+            let temporary = destination.temporary();
+            temporary.clear()?;
+            let made = make(&temporary).and_then(|made| temporary.rename(destination).map(|()| made));
             if made.is_err() {
                 // A leftover temporary file is harmless.
-                let _ = draft.remove();
+                let _ = temporary.remove();
             }
             made
         }
@@ -206,7 +208,7 @@ pub fn stat_below(mut directory: Arc<dyn Directory>, below: &Path) -> io::Result
             directory = directory.directory(Name::new(name)?)?;
         }
     }
-    directory.look(Name::last_of(below)?)
+    directory.stat(Name::last_of(below)?)
 }
 
 /// Whether `held`, whose metadata is `found`, has the `wanted` attributes.
@@ -217,13 +219,14 @@ pub fn has_attributes(held: &dyn Handle, rights: &Rights, found: &Metadata, want
         return Ok(false);
     }
     let is_wanted = |name: &Blob| wanted.xattrs.iter().any(|xattr| xattr.name == *name);
-    let counts = |xattr: &&Xattr| rights.may_set(&xattr.name) && (!stays(&xattr.name) || is_wanted(&xattr.name));
+    let counts =
+        |xattr: &&Xattr| rights.may_set(&xattr.name) && (!is_preserved_xattr(&xattr.name) || is_wanted(&xattr.name));
     Ok(held.xattrs()?.iter().filter(counts).eq(&wanted.xattrs))
 }
 
 /// Whether a file has unexpected hard links or is foreign, and so must not be changed in place. A user who can rename
 /// entries could have moved any file here, and would gain access to it.
-pub fn is_others(found: &Metadata, wanted: &Attributes, links: u64) -> bool {
+pub fn is_unsafe_in_place(found: &Metadata, wanted: &Attributes, links: u64) -> bool {
     (found.links > 1 && links == 1) || is_foreign(found, wanted)
 }
 

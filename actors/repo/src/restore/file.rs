@@ -3,7 +3,7 @@
 //! Invariant: an existing file stays until its replacement is complete. A power failure during the restore can still
 //! lose both, which the next restore repairs. A file that spans waves or replaces an entry is written under a temporary
 //! name and renamed. A new file that is only partly recoverable gets the suffix `.nuthatch-damaged`; one that the
-//! target refuses is removed. A small new file is written in place with the mode `BEGUN`, so that any later restore
+//! target refuses is removed. A small new file is written in place with the mode `UNFINISHED_FILE_MODE`, so that any later restore
 //! rewrites it if this one is killed.
 
 use std::{
@@ -36,7 +36,7 @@ pub struct PartWriter {
     /// The unfinished file of the previous part.
     pub open: Option<Writing>,
     pub outcome: RestoreOutcome,
-    pub room: Arc<WriteFailures>,
+    pub write_failures: Arc<WriteFailures>,
     /// Files that the target refused during parallel writes. They are retried one at a time afterwards.
     pub retries: Vec<(PlannedPart, Writing)>,
     /// Locks that must wait until all hard links exist.
@@ -58,7 +58,7 @@ impl Lock {
     pub fn set(self, outcome: &mut RestoreOutcome) {
         let locked = match self.what {
             Locked::Directory(directory) => directory.lock(self.flags),
-            Locked::File(place, made) => place.hold(made).and_then(|held| held.lock(self.flags)),
+            Locked::File(destination, made) => destination.hold(made).and_then(|held| held.lock(self.flags)),
         };
         if let Err(error) = locked {
             outcome.failed(&self.path, &error, "its immutable or append-only flag could not be restored: ");
@@ -75,13 +75,13 @@ pub enum Locked {
 
 /// A file being restored.
 pub struct Writing {
-    place: Destination,
+    destination: Destination,
     /// Whether the destination did not exist.
     is_new: bool,
     /// `None` until the first write is needed, and after a failure.
     handle: Option<Box<dyn TargetFile>>,
     /// The temporary file, unless the file is written in place.
-    draft: Option<Destination>,
+    temporary: Option<Destination>,
     /// The existing file, opened when data is first copied from it.
     source: Option<Box<dyn SourceFile>>,
     /// The reason why the file was abandoned.
@@ -101,10 +101,10 @@ struct Failure {
 impl Writing {
     fn new(placed: &PlannedPart) -> Self {
         Self {
-            place: placed.place.clone(),
+            destination: placed.destination.clone(),
             is_new: matches!(placed.target_state, TargetState::New),
             handle: None,
-            draft: None,
+            temporary: None,
             source: None,
             failed: None,
             written: 0,
@@ -116,11 +116,11 @@ impl Writing {
     /// Abandons the file after a write of `more` bytes failed, and removes it to free its space.
     fn give_up(&mut self, error: &io::Error, more: u64) {
         if self.handle.take().is_some() {
-            let made = self.draft.take().or_else(|| self.is_new.then(|| self.place.clone()));
+            let made = self.temporary.take().or_else(|| self.is_new.then(|| self.destination.clone()));
             // The next restore replaces a leftover temporary file.
             made.map(|made| made.remove());
         }
-        let reason = self.nothing_made(&error.to_string());
+        let reason = self.not_restored_message(&error.to_string());
         self.failed =
             Some(Failure { reason, refusal: WriteRefusal::of(error, self.written + more), is_reported: false });
     }
@@ -130,8 +130,8 @@ impl Writing {
         self.failed.as_ref()?.refusal
     }
 
-    fn nothing_made(&self, reason: &str) -> String {
-        nothing_made(self.is_new, reason)
+    fn not_restored_message(&self, reason: &str) -> String {
+        not_restored_message(self.is_new, reason)
     }
 }
 
@@ -145,7 +145,7 @@ fn begun(mut handle: Box<dyn TargetFile>, placed: &PlannedPart) -> Box<dyn Targe
 }
 
 /// The message for a file that was not restored at all.
-pub fn nothing_made(is_new: bool, reason: &str) -> String {
+pub fn not_restored_message(is_new: bool, reason: &str) -> String {
     let kept = if is_new { "" } else { ", and the existing file was kept" };
     format!("it could not be restored{kept}: {reason}")
 }
@@ -167,7 +167,7 @@ impl PartWriter {
         }
         if let Some(error) = &placed.part.damaged {
             writing.lost = writing.lost.max(1);
-            writing.reason.get_or_insert_with(|| error.told());
+            writing.reason.get_or_insert_with(|| error.full_message());
         }
         if placed.part.last && writing.failed.is_none() {
             self.finish(&placed, &mut writing);
@@ -182,18 +182,18 @@ impl PartWriter {
 
     /// Keeps an unfinished file for its next part, and reports its failure at most once.
     pub fn put_aside(&mut self, mut writing: Writing, is_last: bool) {
-        let path = &writing.place.path;
+        let path = &writing.destination.path;
         if let Some(failed) = writing.failed.as_mut().filter(|failed| !failed.is_reported) {
             failed.is_reported = true;
             match failed.refusal {
                 None => self.outcome.problems.add(path, &*failed.reason),
                 Some(lack) => {
                     self.outcome.refused(path, &*failed.reason, lack.reason);
-                    self.room.record_refusal(&writing.place, lack);
+                    self.write_failures.record_refusal(&writing.destination, lack);
                 }
             }
             if !is_last {
-                self.room.give_up(path);
+                self.write_failures.give_up(path);
             }
         }
         if !is_last {
@@ -204,11 +204,11 @@ impl PartWriter {
     fn begin(&self, placed: &PlannedPart) -> Writing {
         let mut writing = Writing::new(placed);
         match placed.target_state {
-            TargetState::New if placed.part.last && self.rights.modes => match placed.place.create_file() {
+            TargetState::New if placed.part.last && self.rights.modes => match placed.destination.create_file() {
                 Ok(handle) => writing.handle = Some(begun(handle, placed)),
                 Err(error) => writing.give_up(&error, 0),
             },
-            TargetState::New | TargetState::Replace(_) => self.draft(placed, &mut writing, 0),
+            TargetState::New | TargetState::Replace(_) => self.create_temporary(placed, &mut writing, 0),
             // The temporary file is created at the first difference.
             TargetState::Amend(_) => {}
         }
@@ -216,10 +216,10 @@ impl PartWriter {
     }
 
     /// Creates the temporary file and copies the first `same` bytes of the existing file into it.
-    fn draft(&self, placed: &PlannedPart, writing: &mut Writing, same: u64) {
-        let draft = placed.place.draft();
-        match draft.clear().and_then(|()| draft.create_file()) {
-            Ok(handle) => (writing.handle, writing.draft) = (Some(begun(handle, placed)), Some(draft)),
+    fn create_temporary(&self, placed: &PlannedPart, writing: &mut Writing, same: u64) {
+        let temporary = placed.destination.temporary();
+        match temporary.clear().and_then(|()| temporary.create_file()) {
+            Ok(handle) => (writing.handle, writing.temporary) = (Some(begun(handle, placed)), Some(temporary)),
             Err(error) => writing.give_up(&error, 0),
         }
         if same > 0 && writing.failed.is_none() {
@@ -233,7 +233,7 @@ impl PartWriter {
             if same {
                 return;
             }
-            self.draft(placed, writing, offset);
+            self.create_temporary(placed, writing, offset);
         }
         if same {
             return self.copy(placed, writing, offset, offset + piece.len());
@@ -254,7 +254,7 @@ impl PartWriter {
                 Err(error) if write_failures::is_final(&error) => return writing.give_up(&error, plain.len() as u64),
                 Err(error) => error.to_string(),
             },
-            Some(Err(error)) => error.told(),
+            Some(Err(error)) => error.full_message(),
             None => "a chunk was not fetched".into(),
         };
         writing.lost += piece.len();
@@ -276,7 +276,7 @@ impl PartWriter {
     fn try_copy(&self, placed: &PlannedPart, writing: &mut Writing, mut at: u64, to: u64) -> io::Result<()> {
         let TargetState::Amend(found) = &placed.target_state else { return Ok(()) };
         if writing.source.is_none() {
-            writing.source = compare::open_as_found(&placed.place, found);
+            writing.source = compare::open_as_found(&placed.destination, found);
         }
         let (Some(source), Some(handle)) = (&mut writing.source, &mut writing.handle) else {
             return Err(io::Error::other("it changed during the restore"));
@@ -310,8 +310,8 @@ impl PartWriter {
                     self.progress.files.add(1);
                     return;
                 }
-                Ok(false) => self.draft(placed, writing, placed.part.len.min(found.len)),
-                Err(error) => return self.problem(&placed.place.path, error.to_string()),
+                Ok(false) => self.create_temporary(placed, writing, placed.part.len.min(found.len)),
+                Err(error) => return self.problem(&placed.destination.path, error.to_string()),
             }
         }
         if let Err(error) = writing.handle.as_mut().map_or(Ok(()), |handle| handle.end(placed.part.len)) {
@@ -342,7 +342,8 @@ impl PartWriter {
         if flags == 0 {
             return;
         }
-        let lock = Lock { what: Locked::File(placed.place.clone(), made), path: placed.place.path.clone(), flags };
+        let lock =
+            Lock { what: Locked::File(placed.destination.clone(), made), path: placed.destination.path.clone(), flags };
         if placed.part.links > 1 { self.locks.push(lock) } else { lock.set(&mut self.outcome) }
     }
 
@@ -351,72 +352,72 @@ impl PartWriter {
         if found.len != placed.part.len {
             return Ok(false);
         }
-        let (held, wanted) = (placed.place.hold_found(found)?, &placed.part.attributes);
+        let (held, wanted) = (placed.destination.hold_found(found)?, &placed.part.attributes);
         let adjusted = match destination::has_attributes(&*held, &self.rights, found, wanted)? {
             true => Ok(()),
             // A foreign file, or one with unexpected hard links, is replaced rather than modified.
-            false if destination::is_others(found, wanted, placed.part.links) => return Ok(false),
+            false if destination::is_unsafe_in_place(found, wanted, placed.part.links) => return Ok(false),
             false => held.set_attributes(wanted),
         };
         let settled = Identity::of(&held.metadata()?);
         if let Some(first) = &placed.part.first_name {
-            first.is(&placed.place, settled);
+            first.is(&placed.destination, settled);
         }
         self.lock(placed, settled);
-        self.outcome.attributes_set(&placed.place.path, adjusted);
+        self.outcome.attributes_set(&placed.destination.path, adjusted);
         Ok(true)
     }
 
     fn whole(&mut self, placed: &PlannedPart, writing: &Writing, made: io::Result<Metadata>, dressed: io::Result<()>) {
         let made = made.map(|made| Identity::of(&made));
-        if let Some(draft) = &writing.draft {
+        if let Some(temporary) = &writing.temporary {
             // A concurrent restore to the same target may have replaced the temporary file.
             let held = made.as_ref().map_err(|error| io::Error::new(error.kind(), error.to_string()));
-            if let Err(error) = held.and_then(|made| draft.hold(*made)) {
+            if let Err(error) = held.and_then(|made| temporary.hold(*made)) {
                 let what = "it was skipped because another restore is writing it: ";
-                return self.outcome.failed(&placed.place.path, &error, what);
+                return self.outcome.failed(&placed.destination.path, &error, what);
             }
-            if let Err(error) = self.rename(draft, placed) {
-                let _ = draft.remove();
-                return self.outcome.failed(&placed.place.path, &error, "");
+            if let Err(error) = self.rename(temporary, placed) {
+                let _ = temporary.remove();
+                return self.outcome.failed(&placed.destination.path, &error, "");
             }
         }
         if let Ok(made) = made {
-            placed.part.first_name.iter().for_each(|first| first.is(&placed.place, made));
+            placed.part.first_name.iter().for_each(|first| first.is(&placed.destination, made));
             self.lock(placed, made);
         }
         if !writing.is_new {
-            self.room.freed();
+            self.write_failures.freed();
         }
         self.outcome.files += 1;
         self.outcome.bytes += writing.written;
         self.progress.files.add(1);
-        self.outcome.attributes_set(&placed.place.path, dressed);
+        self.outcome.attributes_set(&placed.destination.path, dressed);
     }
 
-    fn rename(&self, draft: &Destination, placed: &PlannedPart) -> io::Result<()> {
+    fn rename(&self, temporary: &Destination, placed: &PlannedPart) -> io::Result<()> {
         if let TargetState::Replace(Kind::Directory) = placed.target_state {
-            placed.place.remove().map_err(destination::in_the_way)?;
+            placed.destination.remove().map_err(destination::in_the_way)?;
         }
         match placed.target_state {
-            TargetState::New => draft.rename_new(&placed.place),
-            TargetState::Amend(_) | TargetState::Replace(_) => draft.rename(&placed.place),
+            TargetState::New => temporary.rename_new(&placed.destination),
+            TargetState::Amend(_) | TargetState::Replace(_) => temporary.rename(&placed.destination),
         }
     }
 
     /// Keeps a partly restored file under another name, or discards it if the destination existed before.
     fn damaged(&mut self, placed: &PlannedPart, writing: &Writing, reason: &str) {
-        let at = match &writing.draft {
-            Some(draft) => draft,
-            None if writing.is_new => &placed.place,
-            None => return self.problem(&placed.place.path, writing.nothing_made(reason)),
+        let at = match &writing.temporary {
+            Some(temporary) => temporary,
+            None if writing.is_new => &placed.destination,
+            None => return self.problem(&placed.destination.path, writing.not_restored_message(reason)),
         };
         if !writing.is_new || writing.written == 0 {
             // The next restore replaces a leftover temporary file.
             let _ = at.remove();
-            return self.problem(&placed.place.path, writing.nothing_made(reason));
+            return self.problem(&placed.destination.path, writing.not_restored_message(reason));
         }
-        let damaged = placed.place.damaged();
+        let damaged = placed.destination.damaged();
         let kept = at.rename_new(&damaged);
         if kept.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists) {
             // The earlier partial copy may be more complete, or may have been edited.
@@ -426,10 +427,10 @@ impl PartWriter {
                 "it cannot be restored completely, and the earlier partial copy {before} was kept; remove that \
                      copy to get a new one: {reason}"
             );
-            return self.problem(&placed.place.path, told);
+            return self.problem(&placed.destination.path, told);
         }
         self.problem(
-            &placed.place.path,
+            &placed.destination.path,
             match kept {
                 Ok(()) => format!(
                     "it was only partly restored, as {}: {} missing bytes were filled with zeros: {reason}",

@@ -42,8 +42,9 @@ impl First {
     }
 
     /// Records the entry to which later entries are linked.
-    pub fn is(&self, place: &Destination, identity: Identity) {
-        *self.known() = Known { path: place.path.clone(), there: Some((place.directory.clone(), identity)) };
+    pub fn is(&self, destination: &Destination, identity: Identity) {
+        *self.known() =
+            Known { path: destination.path.clone(), there: Some((destination.directory.clone(), identity)) };
     }
 
     /// Returns the recorded entry, if any.

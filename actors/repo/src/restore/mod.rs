@@ -35,7 +35,7 @@ use std::{
     sync::Arc,
 };
 
-use env::files::{Attributes, BEGUN, BEGUN_DIRECTORY, Kind, Metadata, UnsupportedAttribute};
+use env::files::{Attributes, Kind, Metadata, UNFINISHED_DIRECTORY_MODE, UNFINISHED_FILE_MODE, UnsupportedAttribute};
 use protocol::{limits, names::ObjectName};
 use tokio_util::sync::CancellationToken;
 
@@ -79,9 +79,9 @@ const SETGID: u32 = 0o2000;
 /// Whether the entry's mode marks it as left unfinished by a restore.
 fn is_begun(found: &Metadata) -> bool {
     match found.kind {
-        Kind::File => found.mode == BEGUN,
+        Kind::File => found.mode == UNFINISHED_FILE_MODE,
         // A new directory inherits the setgid bit from its parent.
-        Kind::Directory => found.mode & !SETGID == BEGUN_DIRECTORY,
+        Kind::Directory => found.mode & !SETGID == UNFINISHED_DIRECTORY_MODE,
         _ => false,
     }
 }
@@ -111,8 +111,8 @@ impl Listing {
         Self(Arc::new(listener))
     }
 
-    fn tell(&self, deed: RestoreAction, path: &Path) {
-        (self.0)(deed, path);
+    fn report(&self, action: RestoreAction, path: &Path) {
+        (self.0)(action, path);
     }
 }
 

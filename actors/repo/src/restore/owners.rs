@@ -61,8 +61,8 @@ impl Owners {
     /// Looks up the snapshot's users and groups on this machine.
     pub fn here(manifest: &Manifest, files: &dyn Files) -> Self {
         Self {
-            users: Known::here(&manifest.users, |name| files.user_called(name), |id| files.user(id)),
-            groups: Known::here(&manifest.groups, |name| files.group_called(name), |id| files.group(id)),
+            users: Known::here(&manifest.users, |name| files.user_id(name), |id| files.user(id)),
+            groups: Known::here(&manifest.groups, |name| files.group_id(name), |id| files.group(id)),
         }
     }
 

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use env::files::{Attributes, Directory, Kind};
 
-use super::{RestoreJob, RestoreOutcome, SETGID, owners::Owners, prepare::Prepared, toctou_guard::Within};
+use super::{RestoreJob, RestoreOutcome, SETGID, owners::Owners, prepare::Prepared, toctou_guard::EntrySwapRisk};
 use crate::{
     context::Context,
     error::RepoError,
@@ -43,7 +43,7 @@ pub async fn restore(
         let mut wanted = rights.attributes(Kind::Directory, &entry.attributes, 0, entry.xattrs, &mut outcome.left);
         if rights.all {
             // Other users may be able to rename the target from now on.
-            prepared.within = Within::SEVERAL;
+            prepared.within = EntrySwapRisk::SEVERAL;
         } else {
             // The restore has yet to write below it.
             wanted.mode |= 0o700;

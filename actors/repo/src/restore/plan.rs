@@ -73,15 +73,24 @@ pub async fn run(
     };
 
     let fetcher = view.fetcher(job.downloads);
-    let room = Arc::new(WriteFailures::new(prepared.rights.all));
-    let mut target = Target::new(&prepared, overwrite, room.clone());
+    let write_failures = Arc::new(WriteFailures::new(prepared.rights.all));
+    let mut target = Target::new(&prepared, overwrite, write_failures.clone());
     target.outcome =
         parents::restore(&context, (&view, &snapshot), &job, &owners, &mut prepared, is_single_file).await?;
     target.outcome.never_saved = snapshot.manifest.stats.problems;
     target.outcome.renumbered = if prepared.rights.all { owners.renumbered() } else { 0 };
     target.outcome.mistaken = if prepared.rights.all { owners.mistaken() } else { 0 };
-    let planner =
-        Planner::new(&context, view.trees, &job, (chooser, owners), &prepared, found, &snapshot, &progress, room)?;
+    let planner = Planner::new(
+        &context,
+        view.trees,
+        &job,
+        (chooser, owners),
+        &prepared,
+        found,
+        &snapshot,
+        &progress,
+        write_failures,
+    )?;
     let sets_target_mode = planner.sets_target_mode;
     let waves = stream::try_unfold(Box::new(planner), |planner| async { planner.next().await });
     let mut loads = pin!(waves.map_ok(|wave| load(&fetcher, wave)).try_buffered(LOADS).fuse());
@@ -135,7 +144,7 @@ async fn find(view: &View, snapshot: &Snapshot, job: &RestoreJob) -> Result<Opti
     for wanted in &job.options.selection.paths {
         let names = paths::components(&Path::new("/").join(wanted))?;
         if view.trees.find(below.clone(), &names).await?.is_none() {
-            return Err(snapshot.lacks(&path.join(wanted)));
+            return Err(snapshot.path_not_found(&path.join(wanted)));
         }
     }
     Ok(found)
@@ -148,19 +157,19 @@ struct Planner {
     reader: WaveReader,
     survey: Option<Survey>,
     wave_len: usize,
-    dry: Option<Dry>,
-    room: Arc<WriteFailures>,
+    dry: Option<DryRun>,
+    write_failures: Arc<WriteFailures>,
     /// Whether the target itself gets the mode of a directory in the snapshot.
     sets_target_mode: bool,
     done: bool,
 }
 
 /// Reports the actions of a dry run for existing files.
-struct Dry {
+struct DryRun {
     listing: Listing,
     rights: Rights,
     /// Whether the current file, which may span waves, has been reported.
-    told: bool,
+    is_reported: bool,
 }
 
 impl Planner {
@@ -173,7 +182,7 @@ impl Planner {
         found: Option<Entry>,
         snapshot: &Snapshot,
         progress: &Arc<Progress>,
-        room: Arc<WriteFailures>,
+        write_failures: Arc<WriteFailures>,
     ) -> Result<Self, RepoError> {
         let (target, options, rights) = (&job.target, &job.options, prepared.rights);
         let (mut kept, mut is_given) = (None, false);
@@ -202,7 +211,7 @@ impl Planner {
         let listing = options.dry_run.clone();
         let survey =
             Survey::new(target.clone(), (kept, is_given), prepared, options.overwrite, listing, progress.clone());
-        let dry = options.dry_run.clone().map(|listing| Dry { listing, rights, told: false });
+        let dry = options.dry_run.clone().map(|listing| DryRun { listing, rights, is_reported: false });
         Ok(Self {
             reader: WaveReader::new(
                 context.clone(),
@@ -218,7 +227,7 @@ impl Planner {
             survey: Some(survey),
             wave_len: probe::limit(Limit::RestoreWaveBytes, job.memory_bytes / WAVES_IN_MEMORY),
             dry,
-            room,
+            write_failures,
             sets_target_mode,
             done: false,
         })
@@ -229,7 +238,7 @@ impl Planner {
             return Ok(None);
         }
         let Some(mut survey) = self.survey.take() else { return Ok(None) };
-        if survey.goes_on().is_some_and(|path| self.room.is_given_up(path)) {
+        if survey.continuing_file().is_some_and(|path| self.write_failures.is_given_up(path)) {
             self.skip_rest(&mut survey);
         }
         let walked = self.reader.next(&self.trees, self.wave_len).await?;
@@ -243,10 +252,10 @@ impl Planner {
             .await;
         let mut is_skipped = survey.rest_skipped;
         wave.parts = compare::compare(&self.context, wave.parts).await?;
-        if self.room.is_short() {
-            let room = self.room.clone();
+        if self.write_failures.has_refusals() {
+            let write_failures = self.write_failures.clone();
             let rest_refused;
-            (rest_refused, wave) = self.context.run(move || (room.leave_out(&mut wave), wave)).await;
+            (rest_refused, wave) = self.context.run(move || (write_failures.leave_out(&mut wave), wave)).await;
             is_skipped |= rest_refused;
         }
         if is_skipped {
@@ -255,7 +264,7 @@ impl Planner {
         self.survey = Some(survey);
         if let Some(mut dry) = self.dry.take() {
             let told = self.context.run(move || {
-                dry.tell(&mut wave);
+                dry.report(&mut wave);
                 (dry, wave)
             });
             let (dry, told) = told.await;
@@ -277,33 +286,33 @@ impl Planner {
     }
 }
 
-impl Dry {
+impl DryRun {
     /// Reports the wave's files and removes them from it, so that nothing is written.
-    fn tell(&mut self, wave: &mut Wave) {
-        for PlannedPart { place, target_state, part } in std::mem::take(&mut wave.parts) {
+    fn report(&mut self, wave: &mut Wave) {
+        for PlannedPart { destination, target_state, part } in std::mem::take(&mut wave.parts) {
             if part.first {
-                self.told = false;
+                self.is_reported = false;
             }
             let differing = part.pieces.iter().filter(|at| !at.same).map(|at| at.piece.len());
             let bytes: u64 = differing.sum();
             wave.outcome.bytes += bytes;
-            let deed = match &target_state {
+            let action = match &target_state {
                 TargetState::New | TargetState::Replace(_) => Some(RestoreAction::Replaced),
                 TargetState::Amend(found) if bytes > 0 || found.len != part.len => Some(RestoreAction::Replaced),
-                TargetState::Amend(found) if part.last && !self.told => {
+                TargetState::Amend(found) if part.last && !self.is_reported => {
                     wave.outcome.unchanged += 1;
-                    let settled = place.has_attributes(&self.rights, found, &part.attributes);
+                    let settled = destination.has_attributes(&self.rights, found, &part.attributes);
                     if !settled.unwrap_or(false) {
-                        self.listing.tell(RestoreAction::Adjusted, &place.path);
+                        self.listing.report(RestoreAction::Adjusted, &destination.path);
                     }
                     None
                 }
                 TargetState::Amend(_) => None,
             };
-            if let Some(deed) = deed.filter(|_| !self.told) {
-                self.told = true;
+            if let Some(action) = action.filter(|_| !self.is_reported) {
+                self.is_reported = true;
                 wave.outcome.files += 1;
-                self.listing.tell(deed, &place.path);
+                self.listing.report(action, &destination.path);
             }
         }
     }

@@ -17,7 +17,7 @@ use super::{
     destination::Destination,
     privileges::Rights,
     read_only::Unlocked,
-    toctou_guard::{self, Kept, SwapRisk, Way, Within},
+    toctou_guard::{self, EntrySwapRisk, Kept, SwapRisk, Way},
 };
 use crate::error::RepoError;
 
@@ -36,7 +36,7 @@ pub struct Prepared {
     is_anybodys: bool,
     /// The users who could swap the target. `within` covers its entries.
     pub swap_risk: SwapRisk,
-    pub within: Within,
+    pub within: EntrySwapRisk,
     pub is_empty: bool,
     /// Whether it is empty except for `lost+found`.
     pub is_fresh: bool,
@@ -92,7 +92,8 @@ impl Prepared {
         let swap_risk = if self.is_empty { SwapRisk::Nobody } else { self.swap_risk };
         let found = self.found.as_ref();
         let is_another = found.is_some_and(|found| self.is_another(found, wanted, from, target));
-        let stays = |found| toctou_guard::stays(options.overwrite, held, &self.rights, (found, wanted), target);
+        let stays =
+            |found| toctou_guard::keeps_attributes(options.overwrite, held, &self.rights, (found, wanted), target);
         let stays = found.is_some_and(stays);
         let kept = swap_risk.keep(held, &self.rights, wanted, target, stays || is_another);
         let mut kept = kept.map_err(|error| refused(target, error))?;
@@ -105,12 +106,12 @@ impl Prepared {
             }
             (Some(_), _) => {}
             (None, Some(listing)) => {
-                let differs = |found: &Metadata| !is_alike(found, wanted);
+                let differs = |found: &Metadata| !has_same_owner_and_mode(found, wanted);
                 if found.is_some_and(differs) {
-                    listing.tell(RestoreAction::Adjusted, target);
+                    listing.report(RestoreAction::Adjusted, target);
                 }
             }
-            (None, None) if self.is_empty => toctou_guard::give(held, &self.rights, wanted),
+            (None, None) if self.is_empty => toctou_guard::set_attributes_early(held, &self.rights, wanted),
             (None, None) => toctou_guard::close(held, &self.rights, wanted, target),
         }
         Ok(kept)
@@ -125,7 +126,7 @@ impl Prepared {
         // Any user with write access could forge the marker.
         let is_begun = |held| self.within.all != SwapRisk::Several && toctou_guard::is_begun(held, found, target);
         let is_begun = || self.directory.as_deref().is_some_and(is_begun);
-        is_roots && !self.is_fresh && !has_its_path && !is_alike(found, wanted) && !is_begun()
+        is_roots && !self.is_fresh && !has_its_path && !has_same_owner_and_mode(found, wanted) && !is_begun()
     }
 
     /// Sets mode 0700 on a newly created target that corresponds to no single directory of the snapshot.
@@ -140,7 +141,7 @@ impl Prepared {
     }
 }
 
-fn is_alike(found: &Metadata, wanted: &Attributes) -> bool {
+fn has_same_owner_and_mode(found: &Metadata, wanted: &Attributes) -> bool {
     found.mode == wanted.mode && wanted.owner.is_none_or(|owner| owner == (found.uid, found.gid))
 }
 
@@ -209,7 +210,7 @@ pub fn prepare(files: &Arc<dyn Files>, target: &Path, options: &RestoreOptions) 
         within = within.made();
     }
     // A dry run cannot create the probe file, so it does not know the owner of new files.
-    let is_anybodys = !is_dry && is_anybodys(&**files, target);
+    let is_anybodys = !is_dry && has_world_writable_parent(&**files, target);
     let rights = if is_dry { assumed } else { probe_rights(assumed, target, &directory).map_err(fail)? };
     let directory = Some(directory);
     Ok(Prepared {
@@ -228,15 +229,15 @@ pub fn prepare(files: &Arc<dyn Files>, target: &Path, options: &RestoreOptions) 
 }
 
 /// Whether the target's parent is world-writable.
-fn is_anybodys(files: &dyn Files, target: &Path) -> bool {
+fn has_world_writable_parent(files: &dyn Files, target: &Path) -> bool {
     const ANYBODY_WRITES: u32 = 0o002;
-    let above = files.place(target).and_then(|(above, _)| above.metadata());
+    let above = files.open_parent(target).and_then(|(above, _)| above.metadata());
     above.is_ok_and(|above| above.mode & ANYBODY_WRITES != 0)
 }
 
 /// Opens the target, or its deepest existing ancestor.
 fn open(files: &dyn Files, target: &Path) -> io::Result<Way> {
-    let link = files.look(target).ok().filter(|found| found.kind == Kind::Symlink);
+    let link = files.stat(target).ok().filter(|found| found.kind == Kind::Symlink);
     // The link may lead to a disk that is not mounted, so its destination is not created.
     if link.is_some() && files.directory(target).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
         return Err(io::Error::other("it is a symbolic link to a directory that does not exist"));
@@ -250,10 +251,10 @@ fn open(files: &dyn Files, target: &Path) -> io::Result<Way> {
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
         }
         (Some(_), _) | (_, None) => files.directory(target),
-        (None, Some(_)) => files.place(target).and_then(|(above, name)| above.directory(name)),
+        (None, Some(_)) => files.open_parent(target).and_then(|(above, name)| above.directory(name)),
     };
     // A process that cannot change owners needs no guard against swaps.
-    let (swap_risk, within) = (SwapRisk::Nobody, Within::NOBODY);
+    let (swap_risk, within) = (SwapRisk::Nobody, EntrySwapRisk::NOBODY);
     let mut missing = Vec::new();
     let (mut opened, mut above) = (opened, target);
     while opened.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
@@ -266,13 +267,13 @@ fn open(files: &dyn Files, target: &Path) -> io::Result<Way> {
 
 fn probe_rights(assumed: Rights, target: &Path, directory: &Arc<dyn Directory>) -> io::Result<Rights> {
     // A probe file reveals the owner of new files, and whether the file system supports owners.
-    let probe = Destination { directory: directory.clone(), path: target.join("probe") }.draft();
+    let probe = Destination { directory: directory.clone(), path: target.join("probe") }.temporary();
     probe.clear()?;
     let mut file = probe.create_file()?;
     let made = file.metadata();
     // Some file systems report success for chown but ignore it.
     let mut gives = |made: &Metadata| {
-        let wanted = somebody_elses(made);
+        let wanted = with_other_owner(made);
         file.set_attributes(&wanted).is_ok()
             && file.metadata().is_ok_and(|given| wanted.owner == Some((given.uid, given.gid)))
     };
@@ -283,7 +284,7 @@ fn probe_rights(assumed: Rights, target: &Path, directory: &Arc<dyn Directory>) 
 }
 
 /// Returns attributes whose owner and group differ from those of `made`.
-fn somebody_elses(made: &Metadata) -> Attributes {
+fn with_other_owner(made: &Metadata) -> Attributes {
     let owner = Some((made.uid ^ 1, made.gid ^ 1));
     Attributes { kind: Kind::File, mode: 0o600, owner, mtime: made.mtime, xattrs: Vec::new(), flags: 0 }
 }

@@ -50,7 +50,7 @@ pub struct Part {
 
 /// A part that is to be written.
 pub struct PlannedPart {
-    pub place: Destination,
+    pub destination: Destination,
     pub target_state: TargetState,
     pub part: Part,
 }

@@ -24,7 +24,7 @@ use super::{
     privileges::Rights,
     read_only::OWNER_BITS,
     steps::{After, HardLink, Part, PlannedPart, Step, TargetState, Walked, Wave},
-    toctou_guard::{self, Kept, SwapRisk, Within},
+    toctou_guard::{self, EntrySwapRisk, Kept, SwapRisk},
 };
 use crate::{paths, progress::Progress};
 
@@ -50,11 +50,11 @@ pub struct Survey {
 
 struct DirectoryFrame {
     path: PathBuf,
-    way: Way,
+    way: DirectoryState,
     kept: Option<Kept>,
-    letters: CaseSensitivity,
+    case_sensitivity: CaseSensitivity,
     /// The users who could swap its entries.
-    within: Within,
+    within: EntrySwapRisk,
     /// Whether this restore assigns it or an ancestor to another user, who could swap its entries after an
     /// interruption.
     is_given: bool,
@@ -62,7 +62,7 @@ struct DirectoryFrame {
 
 /// The state of a directory in the target.
 #[derive(Clone)]
-enum Way {
+enum DirectoryState {
     /// It existed and may have entries.
     Found(Arc<dyn Directory>),
     /// It is new or was empty, so its entries need no inspection.
@@ -84,9 +84,9 @@ impl Survey {
         progress: Arc<Progress>,
     ) -> Self {
         let way = match &prepared.directory {
-            None => Way::Absent,
-            Some(directory) if prepared.is_empty => Way::Made(directory.clone()),
-            Some(directory) => Way::Found(directory.clone()),
+            None => DirectoryState::Absent,
+            Some(directory) if prepared.is_empty => DirectoryState::Made(directory.clone()),
+            Some(directory) => DirectoryState::Found(directory.clone()),
         };
         Self {
             rights: prepared.rights,
@@ -98,7 +98,7 @@ impl Survey {
                 path: target,
                 way,
                 kept,
-                letters: CaseSensitivity::default(),
+                case_sensitivity: CaseSensitivity::default(),
                 within: prepared.within,
                 is_given,
             }],
@@ -109,8 +109,8 @@ impl Survey {
     }
 
     /// The path of the file that continues in the next wave.
-    pub fn goes_on(&self) -> Option<&Path> {
-        self.going_on.as_ref().map(|(place, _)| &*place.path)
+    pub fn continuing_file(&self) -> Option<&Path> {
+        self.going_on.as_ref().map(|(destination, _)| &*destination.path)
     }
 
     /// Skips the rest of the unfinished file.
@@ -128,7 +128,7 @@ impl Survey {
                 Step::Enter(path, wanted) => self.enter(path, &wanted),
                 Step::Make(path, what, wanted, first) => {
                     let made = self.make(&path, &what, &wanted, first.as_deref());
-                    self.told(&path, made);
+                    self.record_failure(&path, made);
                 }
                 Step::Part(path, part) => wave.parts.extend(self.part(path, part)),
                 Step::HardLink(path, link) => wave.after.extend(self.link(path, link)),
@@ -141,7 +141,7 @@ impl Survey {
 }
 
 /// The result of inspecting a destination.
-enum Spot {
+enum Inspection {
     /// Nothing is restored there.
     Blocked,
     /// The name is unused. `None` in a dry run if the parent is missing too.
@@ -150,55 +150,63 @@ enum Spot {
 }
 
 impl Survey {
-    fn told(&mut self, path: &Path, done: io::Result<()>) {
+    fn record_failure(&mut self, path: &Path, done: io::Result<()>) {
         if let Err(error) = done {
             self.outcome.failed(path, &error, "");
         }
     }
 
     /// In a dry run, reports the action and returns true.
-    fn tell(&self, deed: RestoreAction, path: &Path) -> bool {
+    fn report_if_dry_run(&self, action: RestoreAction, path: &Path) -> bool {
         if let Some(listing) = &self.dry {
-            listing.tell(deed, path);
+            listing.report(action, path);
         }
         self.dry.is_some()
     }
 
-    fn inspect(&mut self, path: &Path, first: Option<&First>) -> io::Result<Spot> {
-        let place = |directory: &Arc<dyn Directory>| Destination { directory: directory.clone(), path: path.into() };
-        let place = match self.levels.last().map(|level| &level.way) {
-            None | Some(Way::Blocked) => return Ok(Spot::Blocked),
-            Some(Way::Absent) => return Ok(Spot::Free(None)),
-            Some(Way::Made(directory)) => return Ok(Spot::Free(Some(place(directory)))),
-            Some(Way::Found(directory)) => place(directory),
+    fn inspect(&mut self, path: &Path, first: Option<&First>) -> io::Result<Inspection> {
+        let destination =
+            |directory: &Arc<dyn Directory>| Destination { directory: directory.clone(), path: path.into() };
+        let destination = match self.levels.last().map(|level| &level.way) {
+            None | Some(DirectoryState::Blocked) => return Ok(Inspection::Blocked),
+            Some(DirectoryState::Absent) => return Ok(Inspection::Free(None)),
+            Some(DirectoryState::Made(directory)) => return Ok(Inspection::Free(Some(destination(directory)))),
+            Some(DirectoryState::Found(directory)) => destination(directory),
         };
-        let Some(found) = place.stat()? else { return Ok(Spot::Free(Some(place))) };
+        let Some(found) = destination.stat()? else { return Ok(Inspection::Free(Some(destination))) };
         if self.protected.find(&found).is_some() {
             self.outcome.skipped_data_dirs.push(path.into());
-            return Ok(Spot::Blocked);
+            return Ok(Inspection::Blocked);
         }
         if let Some(level) = self.levels.last_mut() {
-            level.letters.check(&place, &found)?;
+            level.case_sensitivity.check(&destination, &found)?;
         }
         if let (Some(first), true) = (first, self.dry.is_some()) {
             // A dry run leaves the entry in place, and its hard links may exist already.
-            first.is(&place, Identity::of(&found));
+            first.is(&destination, Identity::of(&found));
         }
-        Ok(Spot::Taken(place, found))
+        Ok(Inspection::Taken(destination, found))
     }
 
     fn enter(&mut self, path: PathBuf, wanted: &Attributes) {
         let (way, kept, within) = self.directory(&path, wanted).unwrap_or_else(|error| {
             self.outcome.failed(&path, &error, "nothing in it was restored: ");
-            (Way::Blocked, None, Within::SEVERAL)
+            (DirectoryState::Blocked, None, EntrySwapRisk::SEVERAL)
         });
-        if !matches!(way, Way::Blocked) {
+        if !matches!(way, DirectoryState::Blocked) {
             self.outcome.directories += 1;
             self.progress.directories.add(1);
         }
-        let is_given =
-            self.is_given() || matches!(way, Way::Found(_)) && kept.is_none() && self.rights.gives_away(wanted);
-        self.levels.push(DirectoryFrame { path, way, kept, letters: CaseSensitivity::default(), within, is_given });
+        let is_given = self.is_given()
+            || matches!(way, DirectoryState::Found(_)) && kept.is_none() && self.rights.gives_away(wanted);
+        self.levels.push(DirectoryFrame {
+            path,
+            way,
+            kept,
+            case_sensitivity: CaseSensitivity::default(),
+            within,
+            is_given,
+        });
     }
 
     fn is_given(&self) -> bool {
@@ -206,59 +214,69 @@ impl Survey {
     }
 
     /// The users who could swap entries of the current directory.
-    fn above(&self) -> Within {
-        self.levels.last().map_or(Within::SEVERAL, |level| level.within)
+    fn above(&self) -> EntrySwapRisk {
+        self.levels.last().map_or(EntrySwapRisk::SEVERAL, |level| level.within)
     }
 
     /// Opens or creates a directory. Returns its state, any attributes that it keeps, and the swap risk of its entries.
-    fn directory(&mut self, path: &Path, wanted: &Attributes) -> io::Result<(Way, Option<Kept>, Within)> {
-        let mut deed = RestoreAction::Made;
-        let place = match self.inspect(path, None)? {
-            Spot::Blocked => return Ok((Way::Blocked, None, Within::SEVERAL)),
-            Spot::Taken(place, found) if found.kind == Kind::Directory => return self.found(&place, wanted),
-            Spot::Taken(_, found) if self.overwrite.keeps(&found, wanted) => {
-                self.tell(RestoreAction::Kept, path);
+    fn directory(
+        &mut self,
+        path: &Path,
+        wanted: &Attributes,
+    ) -> io::Result<(DirectoryState, Option<Kept>, EntrySwapRisk)> {
+        let mut action = RestoreAction::Made;
+        let destination = match self.inspect(path, None)? {
+            Inspection::Blocked => return Ok((DirectoryState::Blocked, None, EntrySwapRisk::SEVERAL)),
+            Inspection::Taken(destination, found) if found.kind == Kind::Directory => {
+                return self.found(&destination, wanted);
+            }
+            Inspection::Taken(_, found) if self.overwrite.keeps(&found, wanted) => {
+                self.report_if_dry_run(RestoreAction::Kept, path);
                 let reason = "what has its name is kept, and is not a directory";
                 return Err(io::Error::new(io::ErrorKind::AlreadyExists, reason));
             }
             // Keep the link, which may lead to the real data: /home to another disk, /lib to /usr/lib.
-            Spot::Taken(place, found) if found.kind == Kind::Symlink => {
-                let leads_to = place.directory.read_link(place.name()?)?;
+            Inspection::Taken(destination, found) if found.kind == Kind::Symlink => {
+                let leads_to = destination.directory.read_link(destination.name()?)?;
                 let reason = format!(
                     "a symbolic link to {} is in the way of a directory: remove the link, or restore to its target",
                     Path::new(&leads_to).display()
                 );
                 return Err(io::Error::new(io::ErrorKind::AlreadyExists, reason));
             }
-            Spot::Taken(place, _) => {
-                deed = RestoreAction::Replaced;
+            Inspection::Taken(destination, _) => {
+                action = RestoreAction::Replaced;
                 if self.dry.is_none() {
-                    place.remove()?;
+                    destination.remove()?;
                 }
-                Some(place)
+                Some(destination)
             }
-            Spot::Free(place) => place,
+            Inspection::Free(destination) => destination,
         };
-        match place {
-            Some(place) if !self.tell(deed, path) => {
-                let made = place.directory.create_dir(place.name()?)?;
+        match destination {
+            Some(destination) if !self.report_if_dry_run(action, path) => {
+                let made = destination.directory.create_dir(destination.name()?)?;
                 if self.rights.all && (self.above().all != SwapRisk::Nobody || self.is_given()) {
-                    toctou_guard::begin_at(&*made, &place.path);
+                    toctou_guard::begin_at(&*made, &destination.path);
                 }
-                Ok((Way::Made(made), None, self.above().made()))
+                Ok((DirectoryState::Made(made), None, self.above().made()))
             }
-            _ => Ok((Way::Absent, None, self.above())),
+            _ => Ok((DirectoryState::Absent, None, self.above())),
         }
     }
 
-    fn found(&mut self, place: &Destination, wanted: &Attributes) -> io::Result<(Way, Option<Kept>, Within)> {
-        let path = &place.path;
-        let mut directory = place.directory.directory(place.name()?)?;
+    fn found(
+        &mut self,
+        destination: &Destination,
+        wanted: &Attributes,
+    ) -> io::Result<(DirectoryState, Option<Kept>, EntrySwapRisk)> {
+        let path = &destination.path;
+        let mut directory = destination.directory.directory(destination.name()?)?;
         let found = directory.metadata()?;
         let had = || toctou_guard::attributes(&*directory, &found, &self.rights);
         let swap_risk = self.above().of(&found);
-        let within = if self.rights.all { swap_risk.within(&*directory, &found) } else { Within::NOBODY };
-        let keeps = toctou_guard::stays(self.overwrite, &*directory, &self.rights, (&found, wanted), path);
+        let within = if self.rights.all { swap_risk.within(&*directory, &found) } else { EntrySwapRisk::NOBODY };
+        let keeps = toctou_guard::keeps_attributes(self.overwrite, &*directory, &self.rights, (&found, wanted), path);
         let kept = swap_risk.keep(&*directory, &self.rights, wanted, path, keeps)?;
         match (&kept, &self.dry) {
             (None, None) => toctou_guard::close(&*directory, &self.rights, wanted, path),
@@ -269,17 +287,17 @@ impl Survey {
         if !self.rights.all && self.dry.is_none() && found.mode & OWNER_BITS != OWNER_BITS {
             let opened = had().and_then(|had| {
                 directory.set_attributes(&Attributes { mode: had.mode | OWNER_BITS, ..had })?;
-                place.directory.directory(place.name()?)
+                destination.directory.directory(destination.name()?)
             });
             // If chmod fails, group permissions may still allow writing. Otherwise each file reports an error.
             directory = opened.unwrap_or(directory);
         }
-        Ok((Way::Found(directory), kept, within))
+        Ok((DirectoryState::Found(directory), kept, within))
     }
 
     fn leave(&mut self, wanted: Attributes) -> Option<After> {
         let DirectoryFrame { path, way, kept, .. } = self.levels.pop()?;
-        let (Way::Found(directory) | Way::Made(directory)) = way else { return None };
+        let (DirectoryState::Found(directory) | DirectoryState::Made(directory)) = way else { return None };
         if let Some(problem) = kept.as_ref().and_then(|kept| kept.problem) {
             self.outcome.problems.add(&path, problem);
         }
@@ -288,56 +306,56 @@ impl Survey {
 
     fn link(&mut self, path: PathBuf, link: HardLink) -> Option<After> {
         let spot = match self.levels.last().map(|level| &level.way) {
-            Some(Way::Made(directory) | Way::Found(directory)) if self.dry.is_none() => {
+            Some(DirectoryState::Made(directory) | DirectoryState::Found(directory)) if self.dry.is_none() => {
                 return Some(After::HardLink(Destination { directory: directory.clone(), path }, link));
             }
             _ => self.inspect(&path, None),
         };
-        let deed = match spot {
-            Ok(Spot::Blocked) => return None,
-            Ok(Spot::Taken(_, found)) if self.overwrite.keeps(&found, &link.attributes) => {
+        let action = match spot {
+            Ok(Inspection::Blocked) => return None,
+            Ok(Inspection::Taken(_, found)) if self.overwrite.keeps(&found, &link.attributes) => {
                 self.keep(&path, 0);
                 return None;
             }
-            Ok(Spot::Taken(_, found)) => match link.first.there() {
+            Ok(Inspection::Taken(_, found)) => match link.first.there() {
                 Some((_, first)) if first == Identity::of(&found) => None,
                 _ => Some(RestoreAction::Replaced),
             },
             _ => Some(RestoreAction::Made),
         };
         self.outcome.others += 1;
-        deed.into_iter().for_each(|deed| _ = self.tell(deed, &path));
+        action.into_iter().for_each(|action| _ = self.report_if_dry_run(action, &path));
         None
     }
 
     fn keep(&mut self, path: &Path, len: u64) {
         self.outcome.kept += 1;
-        self.tell(RestoreAction::Kept, path);
+        self.report_if_dry_run(RestoreAction::Kept, path);
         self.progress.bytes.add(len);
     }
 
     /// Makes a link, pipe, socket or device.
     fn make(&mut self, path: &Path, what: &What, wanted: &Attributes, first: Option<&First>) -> io::Result<()> {
-        let (place, found) = match self.inspect(path, first)? {
-            Spot::Blocked => return Ok(()),
-            Spot::Free(place) => (place, None),
-            Spot::Taken(place, found) => {
+        let (destination, found) = match self.inspect(path, first)? {
+            Inspection::Blocked => return Ok(()),
+            Inspection::Free(destination) => (destination, None),
+            Inspection::Taken(destination, found) => {
                 if self.overwrite.keeps(&found, wanted) {
                     self.keep(path, 0);
                     return Ok(());
                 }
-                if is_same(&place, &found, what, wanted)? {
+                if is_same(&destination, &found, what, wanted)? {
                     self.outcome.others += 1;
-                    return self.adjust(&place, &found, wanted, first);
+                    return self.adjust(&destination, &found, wanted, first);
                 }
-                (Some(place), Some(found.kind))
+                (Some(destination), Some(found.kind))
             }
         };
         self.outcome.others += 1;
-        let deed = if found.is_some() { RestoreAction::Replaced } else { RestoreAction::Made };
-        let Some(place) = place.filter(|_| !self.tell(deed, path)) else { return Ok(()) };
-        let made = destination::replace(&place, found, |place| {
-            let (directory, name) = (&place.directory, place.name()?);
+        let action = if found.is_some() { RestoreAction::Replaced } else { RestoreAction::Made };
+        let Some(destination) = destination.filter(|_| !self.report_if_dry_run(action, path)) else { return Ok(()) };
+        let made = destination::replace(&destination, found, |destination| {
+            let (directory, name) = (&destination.directory, destination.name()?);
             let made = match what {
                 What::Symlink { target } => directory.symlink(name, &paths::os(target))?,
                 What::CharDevice { rdev } | What::BlockDevice { rdev } => {
@@ -354,7 +372,7 @@ impl Survey {
             Ok(made)
         })?;
         if let Some(first) = first {
-            first.is(&place, Identity::of(&made.metadata()?));
+            first.is(&destination, Identity::of(&made.metadata()?));
         }
         Ok(())
     }
@@ -362,20 +380,20 @@ impl Survey {
     /// Sets the attributes of an existing entry, and records it as the source for later hard links.
     fn adjust(
         &self,
-        place: &Destination,
+        destination: &Destination,
         found: &Metadata,
         wanted: &Attributes,
         first: Option<&First>,
     ) -> io::Result<()> {
-        let held = place.hold_found(found)?;
+        let held = destination.hold_found(found)?;
         let settled = destination::has_attributes(&*held, &self.rights, found, wanted)?;
-        let adjusted = if settled || self.tell(RestoreAction::Adjusted, &place.path) {
+        let adjusted = if settled || self.report_if_dry_run(RestoreAction::Adjusted, &destination.path) {
             Ok(())
         } else {
             held.set_attributes(wanted)
         };
         if let Some(first) = first {
-            first.is(place, Identity::of(&held.metadata()?));
+            first.is(destination, Identity::of(&held.metadata()?));
         }
         adjusted
     }
@@ -389,38 +407,40 @@ impl Survey {
             });
             self.rest_skipped = self.going_on.is_none() && !part.last;
         }
-        let (place, target_state) = if part.last { self.going_on.take()? } else { self.going_on.clone()? };
-        Some(PlannedPart { place, target_state, part })
+        let (destination, target_state) = if part.last { self.going_on.take()? } else { self.going_on.clone()? };
+        Some(PlannedPart { destination, target_state, part })
     }
 
     /// Returns a file's destination and its state, or `None` if nothing needs to be written.
     fn target_state(&mut self, path: &Path, part: &Part) -> io::Result<Option<(Destination, TargetState)>> {
         match self.inspect(path, part.first_name.as_deref())? {
-            Spot::Blocked => Ok(None),
-            Spot::Taken(place, found) => {
-                let target_state = self.target_state_of(&place, part, found)?;
+            Inspection::Blocked => Ok(None),
+            Inspection::Taken(destination, found) => {
+                let target_state = self.target_state_of(&destination, part, found)?;
                 if target_state.is_some() && self.dry.is_none() {
-                    clear_draft(&place);
+                    remove_temporary(&destination);
                 }
-                Ok(target_state.map(|target_state| (place, target_state)))
+                Ok(target_state.map(|target_state| (destination, target_state)))
             }
-            Spot::Free(place) => {
-                if self.tell(RestoreAction::Made, path) {
+            Inspection::Free(destination) => {
+                if self.report_if_dry_run(RestoreAction::Made, path) {
                     self.outcome.files += 1;
                     self.outcome.bytes += part.len;
                     return Ok(None);
                 }
-                if let (Some(place), Some(Way::Found(_))) = (&place, self.levels.last().map(|level| &level.way)) {
-                    clear_draft(place);
+                if let (Some(destination), Some(DirectoryState::Found(_))) =
+                    (&destination, self.levels.last().map(|level| &level.way))
+                {
+                    remove_temporary(destination);
                 }
-                Ok(place.map(|place| (place, TargetState::New)))
+                Ok(destination.map(|destination| (destination, TargetState::New)))
             }
         }
     }
 
     fn target_state_of(
         &mut self,
-        place: &Destination,
+        destination: &Destination,
         part: &Part,
         found: Metadata,
     ) -> io::Result<Option<TargetState>> {
@@ -431,11 +451,11 @@ impl Survey {
             && found.len.is_multiple_of(PAGE)
             && found.mtime == wanted.mtime;
         if !is_cut && self.overwrite.keeps(&found, wanted) {
-            self.keep(&place.path, part.len);
+            self.keep(&destination.path, part.len);
             return Ok(None);
         }
         if found.kind != Kind::File {
-            if found.kind == Kind::Directory && !place.is_empty_directory()? {
+            if found.kind == Kind::Directory && !destination.is_empty_directory()? {
                 return Err(destination::in_the_way(io::ErrorKind::DirectoryNotEmpty.into()));
             }
             return Ok(Some(TargetState::Replace(found.kind)));
@@ -443,29 +463,31 @@ impl Survey {
         // Immutable and append-only flags are set by the write stage, so such files must be compared.
         let seems_same = found.len == part.len && found.mtime == wanted.mtime && wanted.flags & LOCKS == 0;
         // A foreign file, or one with unexpected hard links, is replaced rather than modified.
-        let others_share = destination::is_others(&found, wanted, part.links);
+        let others_share = destination::is_unsafe_in_place(&found, wanted, part.links);
         if self.overwrite == Overwrite::IfChanged
             && seems_same
-            && (!others_share || place.has_attributes(&self.rights, &found, wanted)?)
+            && (!others_share || destination.has_attributes(&self.rights, &found, wanted)?)
         {
             self.outcome.unchanged += 1;
             self.progress.files.add(1);
             self.progress.bytes.add(part.len);
-            return self.adjust(place, &found, wanted, part.first_name.as_deref()).map(|()| None);
+            return self.adjust(destination, &found, wanted, part.first_name.as_deref()).map(|()| None);
         }
         Ok(Some(TargetState::Amend(Box::new(found))))
     }
 }
 
 /// Removes the temporary file of a killed restore. This restore may never overwrite it, and may need the space.
-fn clear_draft(place: &Destination) {
+fn remove_temporary(destination: &Destination) {
     // A leftover temporary file is harmless.
-    let _ = place.draft().remove();
+    let _ = destination.temporary().remove();
 }
 
-fn is_same(place: &Destination, found: &Metadata, what: &What, wanted: &Attributes) -> io::Result<bool> {
+fn is_same(destination: &Destination, found: &Metadata, what: &What, wanted: &Attributes) -> io::Result<bool> {
     Ok(match (what, found.kind) {
-        (What::Symlink { target }, Kind::Symlink) => place.directory.read_link(place.name()?)? == paths::os(target),
+        (What::Symlink { target }, Kind::Symlink) => {
+            destination.directory.read_link(destination.name()?)? == paths::os(target)
+        }
         (What::CharDevice { rdev }, Kind::CharDevice) | (What::BlockDevice { rdev }, Kind::BlockDevice) => {
             found.rdev == *rdev
         }

@@ -18,7 +18,7 @@ use std::{
 
 use env::{
     Files,
-    files::{Attributes, BEGUN_DIRECTORY, Directory, FileTime, Kind, Metadata, Name, Xattr, access_list},
+    files::{Attributes, Directory, FileTime, Kind, Metadata, Name, UNFINISHED_DIRECTORY_MODE, Xattr, access_list},
 };
 use protocol::codec::blob::Blob;
 
@@ -44,14 +44,14 @@ pub enum SwapRisk {
 
 /// The non-root users who could swap the entries of a directory.
 #[derive(Debug, Clone, Copy)]
-pub struct Within {
+pub struct EntrySwapRisk {
     /// The risk that applies to every entry.
     pub all: SwapRisk,
     /// Whether other users can create entries and swap their own, as in /tmp.
     sticky: bool,
 }
 
-impl Within {
+impl EntrySwapRisk {
     /// Only root can swap entries.
     pub const NOBODY: Self = Self { all: SwapRisk::Nobody, sticky: false };
     /// The worst case, also assumed if the risk is unknown.
@@ -80,11 +80,11 @@ impl SwapRisk {
     }
 
     /// The risk inside the directory `held`, whose own risk is `self`. Call it before `close` restricts the directory.
-    pub fn within(self, held: &dyn Directory, found: &Metadata) -> Within {
+    pub fn within(self, held: &dyn Directory, found: &Metadata) -> EntrySwapRisk {
         const STICKY: u32 = 0o1000;
         match (found.is_shared(|| held.xattrs()), found.mode & STICKY != 0) {
-            (true, false) => Within::SEVERAL,
-            (sticky, _) => Within { all: self.and(found.uid), sticky },
+            (true, false) => EntrySwapRisk::SEVERAL,
+            (sticky, _) => EntrySwapRisk { all: self.and(found.uid), sticky },
         }
     }
 
@@ -130,7 +130,7 @@ impl SwapRisk {
 
 /// As root, sets the attributes of an empty directory before it is filled. Errors are reported when the attributes are
 /// set again at the end.
-pub fn give(held: &dyn Directory, rights: &Rights, wanted: &Attributes) {
+pub fn set_attributes_early(held: &dyn Directory, rights: &Rights, wanted: &Attributes) {
     if let (true, Ok(found)) = (rights.all, held.metadata()) {
         let _ = destination::adjust(held, rights, &found, &Attributes { mtime: found.mtime, ..wanted.clone() });
     }
@@ -158,7 +158,7 @@ pub fn close(held: &dyn Directory, rights: &Rights, wanted: &Attributes, path: &
 }
 
 /// Whether the overwrite policy keeps a directory's attributes. It never does if a restore left it unfinished.
-pub fn stays(
+pub fn keeps_attributes(
     overwrite: Overwrite,
     held: &dyn Directory,
     rights: &Rights,
@@ -214,7 +214,7 @@ pub fn begin_at(made: &dyn Directory, path: &Path) {
     // Without the marker, the next restore refuses to change the directory's owner.
     let _ = made.set_attributes(&Attributes {
         kind: Kind::Directory,
-        mode: BEGUN_DIRECTORY,
+        mode: UNFINISHED_DIRECTORY_MODE,
         owner: None,
         mtime,
         xattrs,
@@ -238,7 +238,7 @@ pub struct Way {
     /// The deepest existing directory.
     pub directory: Arc<dyn Directory>,
     /// The users who could swap its entries.
-    pub within: Within,
+    pub within: EntrySwapRisk,
     /// The users who could swap the directory itself.
     pub swap_risk: SwapRisk,
     /// The remaining components, which do not exist.
@@ -247,7 +247,7 @@ pub struct Way {
 
 /// Resolves an absolute path one component at a time, refusing untrusted symbolic links.
 pub fn resolve(files: &dyn Files, path: &Path) -> io::Result<Way> {
-    let mut above: Vec<(Arc<dyn Directory>, SwapRisk, Within)> = Vec::new();
+    let mut above: Vec<(Arc<dyn Directory>, SwapRisk, EntrySwapRisk)> = Vec::new();
     let mut names = split(path);
     let (mut links, mut at) = (0, PathBuf::new());
     loop {
@@ -273,7 +273,7 @@ pub fn resolve(files: &dyn Files, path: &Path) -> io::Result<Way> {
             }
             _ => {}
         }
-        let found = match directory.look(Name::new(&name)?) {
+        let found = match directory.stat(Name::new(&name)?) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 names.push_front(name);
                 return Ok(Way { directory, within, swap_risk, missing: names.into() });

@@ -24,7 +24,7 @@ pub struct Target {
     overwrite: Overwrite,
     /// The file that the last wave did not finish.
     open: Option<Writing>,
-    room: Arc<WriteFailures>,
+    write_failures: Arc<WriteFailures>,
     /// The file systems that something was restored to.
     pub disks: Disks,
     /// Immutable and append-only flags to set at the end of the restore.
@@ -33,10 +33,10 @@ pub struct Target {
 }
 
 impl Target {
-    pub fn new(prepared: &Prepared, overwrite: Overwrite, room: Arc<WriteFailures>) -> Self {
+    pub fn new(prepared: &Prepared, overwrite: Overwrite, write_failures: Arc<WriteFailures>) -> Self {
         let at = prepared.directory.iter().filter_map(|at| Some((at.metadata().ok()?.device, at.clone())));
         let (disks, outcome) = (at.collect(), RestoreOutcome::default());
-        Self { rights: prepared.rights, overwrite, open: None, room, disks, locks: Vec::new(), outcome }
+        Self { rights: prepared.rights, overwrite, open: None, write_failures, disks, locks: Vec::new(), outcome }
     }
 
     /// Sets the remaining locks and flushes everything. Most disks report a failed write only when they are flushed.
@@ -80,8 +80,8 @@ impl Target {
 
     fn after(&mut self, step: After) {
         let (path, done) = match step {
-            After::HardLink(place, link) => {
-                let linked = self.link(&place, &link);
+            After::HardLink(destination, link) => {
+                let linked = self.link(&destination, &link);
                 let linked = linked.map_err(|error| {
                     let reason = format!(
                         "it is a hard link to {}, and the link could not be created: {error}",
@@ -89,7 +89,7 @@ impl Target {
                     );
                     io::Error::new(error.kind(), reason)
                 });
-                (place.path, linked)
+                (destination.path, linked)
             }
             After::Leave(directory, path, attributes) => {
                 let found = directory.metadata();
@@ -108,8 +108,8 @@ impl Target {
     }
 
     /// Creates a hard link, or a copy if the file system refuses the link.
-    fn link(&mut self, place: &Destination, link: &HardLink) -> io::Result<()> {
-        let found = place.stat()?;
+    fn link(&mut self, destination: &Destination, link: &HardLink) -> io::Result<()> {
+        let found = destination.stat()?;
         if found.as_ref().is_some_and(|found| self.overwrite.keeps(found, &link.attributes)) {
             self.outcome.kept += 1;
             return Ok(());
@@ -117,26 +117,28 @@ impl Target {
         let (first, identity) = link.first.there().ok_or_else(|| io::Error::other("that file was not restored"))?;
         match found {
             Some(found) if Identity::of(&found) == identity => {}
-            Some(found) if found.kind == Kind::Directory && !place.is_empty_directory()? => {
+            Some(found) if found.kind == Kind::Directory && !destination.is_empty_directory()? => {
                 return Err(destination::in_the_way(io::ErrorKind::DirectoryNotEmpty.into()));
             }
             found => {
                 if let Some(found) = &found {
-                    CaseSensitivity::default().check(place, found)?;
+                    CaseSensitivity::default().check(destination, found)?;
                 }
                 let existing = first.hold(identity)?;
-                let made = destination::replace(place, found.map(|found| found.kind), |place| {
-                    match place.directory.hard_link(place.name()?, &*existing) {
+                let made =
+                    destination::replace(destination, found.map(|found| found.kind), |destination| match destination
+                        .directory
+                        .hard_link(destination.name()?, &*existing)
+                    {
                         Err(error) if copy::has_to_copy(&error) => {
-                            copy::copy(&first, identity, place, &link.attributes).map(Some)
+                            copy::copy(&first, identity, destination, &link.attributes).map(Some)
                         }
                         linked => linked.map(|()| None),
-                    }
-                })?;
+                    })?;
                 // Later entries of the group are linked to the copy, if possible.
                 if let Some((copied, set)) = made {
-                    self.outcome.attributes_set(&place.path, set);
-                    link.first.is(place, copied);
+                    self.outcome.attributes_set(&destination.path, set);
+                    link.first.is(destination, copied);
                     self.outcome.copied += 1;
                 }
             }
@@ -160,14 +162,14 @@ pub async fn write(
     target.outcome.bytes_fetched += fetched.bytes_fetched;
     progress.bytes_moved.add(fetched.bytes_fetched);
 
-    let (rights, room, fetched) = (target.rights, target.room.clone(), Arc::new(fetched));
+    let (rights, write_failures, fetched) = (target.rights, target.write_failures.clone(), Arc::new(fetched));
     let new_writer = |open, is_again| PartWriter {
         rights,
         fetched: fetched.clone(),
         progress: progress.clone(),
         open,
         outcome: RestoreOutcome::default(),
-        room: room.clone(),
+        write_failures: write_failures.clone(),
         retries: Vec::new(),
         locks: Vec::new(),
         is_again,

@@ -16,7 +16,7 @@ use env::files::Metadata;
 
 use super::{
     destination::Destination,
-    file::nothing_made,
+    file::not_restored_message,
     steps::{Part, PlannedPart, TargetState, Wave},
 };
 
@@ -83,9 +83,9 @@ impl WriteFailures {
     }
 
     /// Records a refused write.
-    pub fn record_refusal(&self, place: &Destination, lack: WriteRefusal) {
+    pub fn record_refusal(&self, destination: &Destination, lack: WriteRefusal) {
         // If stat fails, writes to the directory will report their own errors.
-        let Ok(found) = place.directory.metadata() else { return };
+        let Ok(found) = destination.directory.metadata() else { return };
         let mut known = self.known();
         let least = known.refusals.entry(self.scope(lack, &found)).or_insert(lack);
         if lack.bytes < least.bytes {
@@ -99,7 +99,7 @@ impl WriteFailures {
     }
 
     /// Whether any refusal is recorded.
-    pub fn is_short(&self) -> bool {
+    pub fn has_refusals(&self) -> bool {
         !self.known().refusals.is_empty()
     }
 
@@ -116,14 +116,14 @@ impl WriteFailures {
     /// the next wave.
     pub fn leave_out(&self, wave: &mut Wave) -> bool {
         let (outcome, mut rest_left) = (&mut wave.outcome, false);
-        wave.parts.retain(|PlannedPart { place, target_state, part }| {
+        wave.parts.retain(|PlannedPart { destination, target_state, part }| {
             let needed = if part.first { needed(part) } else { 0 };
-            let refused = if needed > 0 { self.refuses(place, needed) } else { None };
+            let refused = if needed > 0 { self.refuses(destination, needed) } else { None };
             if let Some(reason) = refused {
                 rest_left = !part.last;
                 outcome.refused(
-                    &place.path,
-                    nothing_made(matches!(target_state, TargetState::New), &reason.to_string()),
+                    &destination.path,
+                    not_restored_message(matches!(target_state, TargetState::New), &reason.to_string()),
                     reason,
                 );
             }
@@ -133,12 +133,12 @@ impl WriteFailures {
     }
 
     /// The error that writing `needed` bytes is known to cause, if any.
-    fn refuses(&self, place: &Destination, needed: u64) -> Option<io::ErrorKind> {
+    fn refuses(&self, destination: &Destination, needed: u64) -> Option<io::ErrorKind> {
         // If stat fails, writes to the directory will report their own errors.
-        let found = place.directory.metadata().ok()?;
+        let found = destination.directory.metadata().ok()?;
         let lacks = [None, Some(found.inode)].map(|within| self.known().refusals.get(&(found.device, within)).copied());
         let mut lacks = lacks.into_iter().flatten().filter(|lack| needed >= lack.bytes);
-        let has_room = || place.directory.room().is_ok_and(|room| needed <= room);
+        let has_room = || destination.directory.free_space().is_ok_and(|room| needed <= room);
         lacks.find(|lack| lack.reason != io::ErrorKind::StorageFull || !has_room()).map(|lack| lack.reason)
     }
 }

@@ -135,7 +135,7 @@ async fn run(context: Context, job: VerifyJob, progress: Arc<Progress>) -> Resul
     }
     // Skip suspect segments: their loss is known, and any affected file is already in the report.
     let damaged = verifier.index.damaged().await?.into_iter();
-    for (name, error) in damaged.filter(|(name, _)| !job.segments.doubted.contains(name)) {
+    for (name, error) in damaged.filter(|(name, _)| !job.segments.suspects.contains(name)) {
         let thing = Thing::Object(verifier.context.keys.segment(name));
         verifier.damage(&thing, &error, Cost::Nothing, None);
     }

@@ -116,7 +116,7 @@ impl Damages {
         let known = self.named.contains_key(thing);
         let mut is_new = !known;
         if !known && self.named.len() < DAMAGES_MAX {
-            let damage = Damage { object: thing.name(), reason: error.told(), cost, files: Vec::new() };
+            let damage = Damage { object: thing.name(), reason: error.full_message(), cost, files: Vec::new() };
             self.named.insert(thing.clone(), damage);
         } else if !known && self.others.len() < limits::DAMAGED_OBJECTS_MAX {
             let [a, b, c, d, e, f, g, h, ..] = *blake3::hash(thing.name().as_bytes()).as_bytes();

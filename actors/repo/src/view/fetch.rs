@@ -146,7 +146,7 @@ impl Fetcher {
                     // If a retry from the same pack succeeded, only the response was corrupt.
                     let was_once = unread.is_none() && again.as_ref().is_some_and(|(_, home)| *home == pack);
                     if reply.damaged.is_empty() && !was_once {
-                        tracing::warn!(%key, error = damaged.told(), "a pack is damaged");
+                        tracing::warn!(%key, error = damaged.full_message(), "a pack is damaged");
                         self.context.damaged.add(key);
                         reply.damaged.push((pack, damaged.clone()));
                     }

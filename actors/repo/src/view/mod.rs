@@ -78,7 +78,7 @@ impl View {
             return Ok(snapshot.root());
         }
         let found = self.trees.find(snapshot.manifest.directory(), &names).await?;
-        found.map(Some).ok_or_else(|| snapshot.lacks(path))
+        found.map(Some).ok_or_else(|| snapshot.path_not_found(path))
     }
 
     /// Returns the entry at an absolute path. The root is always a directory, also if it was not backed up itself.

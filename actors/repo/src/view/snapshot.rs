@@ -53,7 +53,7 @@ impl Snapshot {
     }
 
     /// The error of a path that is not in it.
-    pub fn lacks(&self, path: &Path) -> RepoError {
+    pub fn path_not_found(&self, path: &Path) -> RepoError {
         RepoError::new(Kind::NotFound, format!("{} is not in snapshot {}", path.display(), self.id.short()))
     }
 }

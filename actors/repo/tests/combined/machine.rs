@@ -144,7 +144,7 @@ impl Machine {
             }
             Err(error) => {
                 let is_injected = failure.is_some_and(|(_, kind)| kind == error.kind);
-                assert!(is_injected || error.kind == Kind::Poisoned && self.has_lost_pack, "{}", error.told());
+                assert!(is_injected || error.kind == Kind::Poisoned && self.has_lost_pack, "{}", error.full_message());
                 self.checkpoint.take_if(|_| error.kind != Kind::Fenced);
             }
         }
@@ -214,7 +214,7 @@ impl Machine {
         match repo::restore(context, job, Arc::new(Progress::default())).await {
             Ok(outcome) if outcome.problems.count == 0 => Ok(files.seen(format!("/out{SOURCE}"))),
             Ok(outcome) => Err(format!("{:?}", outcome.problems)),
-            Err(error) => Err(error.told()),
+            Err(error) => Err(error.full_message()),
         }
     }
 }

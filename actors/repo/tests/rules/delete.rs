@@ -90,7 +90,7 @@ async fn excluded_paths_are_spared_whether_old_or_new() {
         caseless_patterns: vec!["*.iso".into()],
         caches: true,
         if_present: vec![".nobackup".into()],
-        places: vec![("/".into(), Rules { largest_file: Some(100), ..patterns(&["/src/private"]) })],
+        path_rules: vec![("/".into(), Rules { largest_file: Some(100), ..patterns(&["/src/private"]) })],
         ..patterns(&["*.tmp", "build/"])
     };
     backup(&mut world, &["/src"], rules).await;

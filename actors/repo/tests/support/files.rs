@@ -17,8 +17,8 @@ use std::{
 use env::{
     Files,
     files::{
-        Attributes, BEGUN, BEGUN_DIRECTORY, Directory, FileTime, Handle, Kind, Metadata, Name, Names, SourceFile,
-        TargetFile, Xattr,
+        Attributes, Directory, FileTime, Handle, Kind, Metadata, Name, Names, SourceFile, TargetFile,
+        UNFINISHED_DIRECTORY_MODE, UNFINISHED_FILE_MODE, Xattr,
     },
 };
 use protocol::codec::blob::Blob;
@@ -490,12 +490,12 @@ impl MemoryFiles {
     }
     pub fn create_dir(&self, path: &Path) -> io::Result<()> {
         self.make(path, Kind::Directory, OsString::new())?;
-        self.change(path, |metadata| metadata.mode = BEGUN_DIRECTORY);
+        self.change(path, |metadata| metadata.mode = UNFINISHED_DIRECTORY_MODE);
         Ok(())
     }
     fn create_file(&self, path: &Path) -> io::Result<Box<dyn TargetFile>> {
         let inode = self.make(path, Kind::File, OsString::new())?;
-        self.change(path, |metadata| metadata.mode = BEGUN);
+        self.change(path, |metadata| metadata.mode = UNFINISHED_FILE_MODE);
         Ok(Box::new(Writing { files: self.clone(), inode, data: Data::default(), taken: 0 }))
     }
     fn create_node(&self, path: &Path, kind: Kind, rdev: u64) -> io::Result<()> {
@@ -597,11 +597,11 @@ impl Files for MemoryFiles {
         Some(format!("group-{id}").into())
     }
 
-    fn user_called(&self, name: &OsStr) -> Option<u32> {
+    fn user_id(&self, name: &OsStr) -> Option<u32> {
         name.to_str()?.strip_prefix("user-")?.parse().ok()
     }
 
-    fn group_called(&self, name: &OsStr) -> Option<u32> {
+    fn group_id(&self, name: &OsStr) -> Option<u32> {
         name.to_str()?.strip_prefix("group-")?.parse().ok()
     }
 
@@ -647,7 +647,7 @@ impl Directory for Held {
     fn is_virtual(&self) -> io::Result<bool> {
         Ok(self.metadata()?.device == PROC)
     }
-    fn room(&self) -> io::Result<u64> {
+    fn free_space(&self) -> io::Result<u64> {
         Ok(self.files.tree.lock().unwrap().room as u64)
     }
     fn sync(&self) -> io::Result<()> {
@@ -657,13 +657,13 @@ impl Directory for Held {
     fn names(&self) -> io::Result<Names> {
         self.files.read_dir(&self.path)
     }
-    fn look(&self, name: Name<'_>) -> io::Result<Metadata> {
+    fn stat(&self, name: Name<'_>) -> io::Result<Metadata> {
         self.files.metadata(&self.at(name))
     }
-    fn look_cached(&self, name: Name<'_>) -> io::Result<Metadata> {
+    fn stat_cached(&self, name: Name<'_>) -> io::Result<Metadata> {
         self.files.metadata(&self.path.join(name.as_os()))
     }
-    fn hold(&self, name: Name<'_>) -> io::Result<Box<dyn Handle>> {
+    fn open_handle(&self, name: Name<'_>) -> io::Result<Box<dyn Handle>> {
         self.made(self.at(name))
     }
     fn directory(&self, name: Name<'_>) -> io::Result<Arc<dyn Directory>> {
@@ -684,11 +684,11 @@ impl Directory for Held {
     }
     fn create_node(&self, name: Name<'_>, kind: Kind, rdev: u64) -> io::Result<Box<dyn Handle>> {
         self.files.create_node(&self.at(name), kind, rdev)?;
-        self.hold(name)
+        self.open_handle(name)
     }
     fn symlink(&self, name: Name<'_>, target: &OsStr) -> io::Result<Box<dyn Handle>> {
         self.files.symlink(target, &self.at(name))?;
-        self.hold(name)
+        self.open_handle(name)
     }
     fn hard_link(&self, name: Name<'_>, existing: &dyn Handle) -> io::Result<()> {
         let existing: &dyn Any = existing;

@@ -205,7 +205,7 @@ async fn follow(env: &Env, client: &mut Client, refresh: Duration, told: &Policy
                 tracing::info!("applied a new configuration from the orchestrators");
                 told.send_replace(client.followed());
                 // Wait, because the orchestrator is still notifying the other clients.
-                env.clock.sleep(JITTER / 2 + env.rng.part_of(JITTER / 2)).await;
+                env.clock.sleep(JITTER / 2 + env.rng.jitter(JITTER / 2)).await;
                 if deposited != Some(key_record_versions(client)) {
                     deposited = deposit(client, told).await;
                 }
@@ -217,7 +217,7 @@ async fn follow(env: &Env, client: &mut Client, refresh: Duration, told: &Policy
             Err(failure) => {
                 tracing::debug!(%failure, "cannot watch for configuration changes");
                 let again = failure.code == Code::Retry && now - began > JITTER;
-                return if again { env.rng.part_of(JITTER.min(refresh)) } else { refresh };
+                return if again { env.rng.jitter(JITTER.min(refresh)) } else { refresh };
             }
         }
     }

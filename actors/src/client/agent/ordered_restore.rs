@@ -49,7 +49,7 @@ impl From<RepoError> for Refusal {
             Cause::OTHER => Cause::NOT_RESTORED,
             known => known,
         };
-        Self(cause, error.told())
+        Self(cause, error.full_message())
     }
 }
 
@@ -121,7 +121,7 @@ impl Client {
 
     /// Selects the snapshot, and finds out whether the path is a directory in it.
     async fn locate(&mut self, snapshot: SnapshotRef, path: &Path) -> Result<(SnapshotRecord, bool), Refusal> {
-        self.appear(&self.env.host.name()).await;
+        self.record_presence(&self.env.host.name()).await;
         let snapshots = self.snapshots().await.map_err(RepoError::from)?;
         let address = SnapshotAddress { snapshot, path: Some(path.into()) };
         let snapshot = select(self, &snapshots, &[], &address, &SnapshotFilter::default(), &mut |_| {}).await?;
@@ -134,7 +134,7 @@ impl Client {
         match self.ls(&snapshot, path.into(), false, &mut visit).await {
             Ok(()) => Ok((snapshot, is_directory)),
             Err(error) if matches!(error.kind, repo::Kind::NotFound | repo::Kind::Invalid) => {
-                Err(Refusal(Cause::PATH_NOT_FOUND, error.told()))
+                Err(Refusal(Cause::PATH_NOT_FOUND, error.full_message()))
             }
             Err(error) => Err(error.into()),
         }
@@ -146,7 +146,7 @@ fn create_private(files: &dyn Files, path: &Path) -> io::Result<Arc<dyn Director
     let base = path.parent().unwrap_or(path);
     let parent = match files.directory(base) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let (above, name) = files.place(base)?;
+            let (above, name) = files.open_parent(base)?;
             let created = above.create_dir(name)?;
             set_access(&*created, BASE_MODE, None)?;
             created
@@ -165,7 +165,7 @@ fn create_private(files: &dyn Files, path: &Path) -> io::Result<Arc<dyn Director
 
 /// Gives the private directory to the owner of the `copy` in it, if this process may.
 fn hand_over(files: &dyn Files, private: &dyn Directory, copy: &Path) -> io::Result<()> {
-    let restored = private.look(Name::last_of(copy)?)?;
+    let restored = private.stat(Name::last_of(copy)?)?;
     set_access(private, PRIVATE_MODE, files.may_set_owner().then_some((restored.uid, restored.gid)))
 }
 

@@ -143,7 +143,7 @@ impl Scheduler {
             let pause = match followed {
                 // Upgrade first, in case this version crashes during backups.
                 Some(followed) if self.upgrade(upgrader, &followed).await => Duration::ZERO,
-                Some(followed) => self.turn(&followed).await,
+                Some(followed) => self.run_next(&followed).await,
                 None => POLL_INTERVAL,
             };
             tokio::select! {
@@ -188,7 +188,7 @@ impl Scheduler {
     }
 
     /// Runs the next order or due job. Returns the delay before the next call.
-    async fn turn(&self, followed: &Followed) -> Duration {
+    async fn run_next(&self, followed: &Followed) -> Duration {
         let (log, now, values) = (RunLog::load(&self.env), self.env.clock.now(), followed.layers.resolve().values());
         let (client, zone) = (&followed.member.client, self.env.host.time_zone());
         let (backups, verifications) = (values.backups(client, zone.clone()), values.verifications(client, zone));
@@ -299,7 +299,7 @@ impl Scheduler {
         match performed {
             Ok(performed) => Some(performed),
             Err(error) => {
-                tracing::warn!(error = error.told(), "cannot start a run; will retry");
+                tracing::warn!(error = error.full_message(), "cannot start a run; will retry");
                 self.update_run_log(|log| log.outlook.waits = Some(cause(&error))).await;
                 None
             }
@@ -316,7 +316,7 @@ impl Scheduler {
             Work::Backup => {
                 let mut request = BackupRequest::by_policy(self.env.host.name());
                 request.retry_policy.me = "the agent".into();
-                client.appear(&request.host).await;
+                client.record_presence(&request.host).await;
                 Box::pin(client.run(request, Arc::default(), cancel)).await.map(|ran| {
                     let is_stopped = ran.finished.run.failed == Some(Cause::INTERRUPTED);
                     let pause = if ran.is_noted {
@@ -387,7 +387,7 @@ impl Scheduler {
     /// Executes instant orders and reports status changes, concurrently with long-running jobs.
     async fn report_status(&self) {
         let (mut news, mut told, mut has_changed) = (self.policy.clone(), None, false);
-        let mut look = self.env.clock.monotonic() + self.env.rng.part_of(POLL_INTERVAL);
+        let mut look = self.env.clock.monotonic() + self.env.rng.jitter(POLL_INTERVAL);
         loop {
             let (followed, now) = (news.borrow_and_update().clone(), self.env.clock.monotonic());
             // A policy change reaches all agents at once, so each reports it at its own jittered poll.
@@ -447,9 +447,9 @@ impl Scheduler {
         text.extend(
             self.env
                 .disk
-                .room()
+                .space()
                 .ok()
-                .map(|room| format!("{} MB are free for {}.\n", room.free / 1_000_000, self.env.disk.place())),
+                .map(|room| format!("{} MB are free for {}.\n", room.free / 1_000_000, self.env.disk.location())),
         );
         for (what, last) in [("backup", &log.backup), ("check", &log.check)] {
             let Some(Finished { run, details }) = last else { continue };

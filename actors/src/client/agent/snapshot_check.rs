@@ -51,7 +51,7 @@ impl Client {
             }
         };
         if let Err(error) = Box::pin(done).await {
-            finished.fail(cause(&error), &error.told());
+            finished.fail(cause(&error), &error.full_message());
         }
         finished
     }
@@ -141,10 +141,10 @@ impl Client {
 
 /// Whether a copy has the stored length and, if the original is unchanged since the backup, the same content.
 fn is_same(files: &dyn Files, copy: &Path, original: &Path, entry: &Entry) -> bool {
-    let read = |path| files.place(path).and_then(|(directory, name)| directory.file(name)).and_then(digest);
+    let read = |path| files.open_parent(path).and_then(|(directory, name)| directory.file(name)).and_then(digest);
     let Ok((len, restored)) = read(copy) else { return false };
     let times = (entry.attributes.mtime, entry.attributes.ctime);
-    let is_unchanged = || files.look(original).is_ok_and(|now| (now.mtime, now.ctime) == times);
+    let is_unchanged = || files.stat(original).is_ok_and(|now| (now.mtime, now.ctime) == times);
     let differs = !entry.unsettled
         && is_unchanged()
         && read(original).is_ok_and(|(_, there)| there != restored)

@@ -136,7 +136,7 @@ impl Attempt<'_> {
         }
 
         tracing::info!(version, "testing the new version");
-        let agent = candidate.try_out(self.values.upgrade_timeout).await.map_err(because(Cause::TAKEN_BACK))?;
+        let agent = candidate.trial_run(self.values.upgrade_timeout).await.map_err(because(Cause::TAKEN_BACK))?;
         // A program that reports another version would reinstall itself forever.
         if version_of(&agent).as_ref() != Some(self.wanted) {
             return Err((Cause::TAKEN_BACK, format!("the new program identifies itself as {agent}")));

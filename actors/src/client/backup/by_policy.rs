@@ -64,7 +64,7 @@ impl Client {
         let (env, values) = (self.env.clone(), configuration.followed.with(&request.overrides).resolve().values());
         let is_plain = request.overrides.is_empty() && request.rules == repo::Rules::default();
         let mut finished = Finished::at(env.clock.now());
-        env.host.be_nice(values.nice);
+        env.host.set_nice(values.nice);
         run_after_hooks(&env, &RunLog::load(&env).owed, None, &mut Finished::default()).await;
         let made = match self.may_begin(&configuration, &values, &cancel).await {
             Err(refusal) => Err(refusal),
@@ -86,7 +86,7 @@ impl Client {
             }
             Err((cause, error)) => {
                 finished.run.failed = Some(*cause);
-                finished.say(&error.told());
+                finished.say(&error.full_message());
             }
         }
         progress.warnings().iter().for_each(|warning| finished.say(warning));

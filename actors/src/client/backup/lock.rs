@@ -69,5 +69,5 @@ pub fn taken(env: &Env) -> RepoError {
 fn holder(env: &Env) -> String {
     // It is written right after the lock is taken, so it may not be there yet.
     let known: Option<String> = small_file::read(&*env.disk, HOLDER).ok().flatten();
-    known.unwrap_or_else(|| format!("it holds the lock {LOCK} in {}", env.disk.place()))
+    known.unwrap_or_else(|| format!("it holds the lock {LOCK} in {}", env.disk.location()))
 }

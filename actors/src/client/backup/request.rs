@@ -217,11 +217,11 @@ impl Client {
             self.record_runs().await?;
             values.check_version(Some(AGENT))?;
         }
-        if request.rules.places.is_empty() && request.import_origin().is_none() {
-            request.rules.places = policy::places(&layers, Resolved::without_default_exclusions);
+        if request.rules.path_rules.is_empty() && request.import_origin().is_none() {
+            request.rules.path_rules = policy::path_rules(&layers, Resolved::without_default_exclusions);
         }
         let overriding = policy::override_patterns(&request.overrides);
-        request.rules.places.iter_mut().for_each(|(_, rules)| rules.overriding.extend(overriding.clone()));
+        request.rules.path_rules.iter_mut().for_each(|(_, rules)| rules.overriding.extend(overriding.clone()));
         request.rules.protected = ProtectedDirs::new(self.env.disk.path(), &configuration.storage);
         if resolved.items("transfers").iter().any(|item| item.origin != Origin::Default) {
             request.limits.transfers = values.transfers.into();

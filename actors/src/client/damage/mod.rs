@@ -161,7 +161,7 @@ impl Unconfirmed {
 pub(super) fn load_unconfirmed(env: &Env, repository: RepositoryId, distrust: &DamagedObjects) {
     for key in Unconfirmed::load(env, repository).objects.into_keys() {
         match key.place {
-            place if is_avoided(place) => distrust.tell(key),
+            place if is_avoided(place) => distrust.note_earlier(key),
             // Bypass the cache: if only this machine can still read the segment, nobody notices that its packs are
             // unindexed.
             ObjectPrefix::Index(_) => distrust.reread(key.name),
@@ -190,12 +190,12 @@ impl Client {
         if !unconfirmed.unanswered(now).is_empty() {
             // Do not keep the user waiting for the findings of earlier jobs.
             let timeout = if found.is_empty() { BRIEF_TIMEOUT } else { timeout };
-            let _ = tokio::time::timeout(timeout, self.tell(repository)).await;
+            let _ = tokio::time::timeout(timeout, self.send_reports(repository)).await;
         }
     }
 
     /// Sends the reports that are due. This is best effort: the next job continues it.
-    async fn tell(&self, repository: RepositoryId) {
+    async fn send_reports(&self, repository: RepositoryId) {
         let Ok(view) = self.link.call(wire::GetView { repository }).await else { return };
         let doubted: Vec<ObjectName> = view.doubted.iter().map(|doubted| doubted.name).collect();
         let change = |unconfirmed: &mut Unconfirmed| unconfirmed.confirm(&doubted);

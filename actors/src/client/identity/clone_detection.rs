@@ -88,7 +88,7 @@ async fn lock(env: &Env) -> Option<Box<dyn Guard>> {
 impl Client {
     /// Records this machine's presence under the name `host`, and returns the client's clones. Returns none on failure,
     /// which must not stop the caller's job.
-    pub async fn appear(&self, host: &str) -> Clones {
+    pub async fn record_presence(&self, host: &str) -> Clones {
         let fresh = MarkId(self.env.rng.array());
         let marks = Memory::change(&self.env, |memory| (memory.last, *memory.next.get_or_insert(fresh))).await;
         let Some((last, next)) = marks else { return Clones::default() };

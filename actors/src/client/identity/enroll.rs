@@ -19,7 +19,7 @@ use crate::net::{
 
 /// Advice for the case that all orchestrators have moved since the token was created.
 const REMEDY: Remedy =
-    Remedy { text: "ask the operator for a new token, which contains their current addresses", told: |_| None };
+    Remedy { text: "ask the operator for a new token, which contains their current addresses", read_saved: |_| None };
 
 /// The result of joining a cluster.
 #[derive(Debug)]
@@ -142,7 +142,7 @@ fn lock(env: &Env, name: &str) -> Result<Box<dyn Guard>, Failure> {
     env.disk.lock(name).map_err(|error| match error.kind() {
         std::io::ErrorKind::WouldBlock => Failure::retry(format!(
             "another nuthatch process is running (lock {name} in {}): wait for it to finish",
-            env.disk.place()
+            env.disk.location()
         )),
         _ => crate::small_file::failure("lock", &*env.disk, &error),
     })

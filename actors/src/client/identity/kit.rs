@@ -91,7 +91,7 @@ impl Client {
         let (custody, author) = (self.custody(configuration)?, self.profile.present().author());
         let client = self.enrollment.client;
         let ring = self.keys(configuration, &client).and_then(|keys| keys.for_kit().cloned());
-        let mut ring = ring.map_err(|error| Failure::internal(error.told()))?;
+        let mut ring = ring.map_err(|error| Failure::internal(error.full_message()))?;
         if let Some(key) = custody.escrow {
             ring.escrow.push(key.seal(&ring.authority, &author.ring_key, &mut |bytes| self.env.rng.fill(bytes))?);
         }

@@ -77,7 +77,7 @@ impl Recovery {
             (Some(enrollment), Some(_)) => Err(Failure::invalid(format!(
                 "{} holds the keys of {:?}, but this recovery kit belongs to another client: use another data \
                  directory",
-                env.disk.place(),
+                env.disk.location(),
                 enrollment.name
             ))),
             // The keys of an unfinished enrollment have encrypted nothing and can be discarded.

@@ -26,7 +26,8 @@ use crate::{
 };
 
 /// The advice shown when all orchestrators have moved.
-const REMEDY: Remedy = Remedy { text: "ask for a new share, which contains their current addresses", told: |_| None };
+const REMEDY: Remedy =
+    Remedy { text: "ask for a new share, which contains their current addresses", read_saved: |_| None };
 
 /// The reader of a share.
 pub struct Guest {

@@ -77,7 +77,7 @@ pub trait Reader: Send + Sync {
     /// Closes the reader's connections.
     async fn close(self: Box<Self>) -> Result<(), Failure>;
     /// Detects clones of this client, if the reader can. `host` is this machine's name.
-    async fn company(&self, _host: &str) -> Clones {
+    async fn detect_clones(&self, _host: &str) -> Clones {
         Clones::default()
     }
     /// Whether this machine made a snapshot, as far as it remembers.
@@ -256,8 +256,8 @@ impl Reader for Client {
         Client::close(*self).await
     }
 
-    async fn company(&self, host: &str) -> Clones {
-        self.appear(host).await
+    async fn detect_clones(&self, host: &str) -> Clones {
+        self.record_presence(host).await
     }
 
     fn made(&self, snapshot: &SnapshotRecord) -> bool {

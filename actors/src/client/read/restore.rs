@@ -23,7 +23,7 @@ impl PreparedRestore {
         cancel: CancellationToken,
     ) -> Result<Self, RepoError> {
         let context = reader.reading(&request.snapshot).await?;
-        reader.damaged(request.snapshot.repository).into_iter().for_each(|key| context.damaged.tell(key));
+        reader.damaged(request.snapshot.repository).into_iter().for_each(|key| context.damaged.note_earlier(key));
         let job = RestoreJob {
             segments: reader.segments(&request.snapshot).await?,
             snapshot: request.snapshot.commit.object,
@@ -74,7 +74,7 @@ impl Objects for RetryingObjects {
         loop {
             match self.objects.get(key, range.clone()).await {
                 Err(error) if error.kind == Kind::Retry && self.clock.monotonic() < give_up => {
-                    self.progress.wait_for(Some(error.told()));
+                    self.progress.wait_for(Some(error.full_message()));
                     waited = true;
                     self.clock.sleep(PAUSE).await;
                 }

@@ -94,7 +94,10 @@ impl Client {
     /// Moves the following shares to this snapshot. An error does not fail the backup.
     pub(in crate::client) async fn renew_shares(&mut self, made: &SnapshotId) {
         if let Err(error) = self.renew_all(made).await {
-            tracing::warn!(error = error.told(), "cannot update the shares; they stay unchanged until the next backup");
+            tracing::warn!(
+                error = error.full_message(),
+                "cannot update the shares; they stay unchanged until the next backup"
+            );
         }
     }
 
@@ -157,7 +160,7 @@ impl Client {
     async fn put_share(&mut self, offers: u64, salt: [u8; 16], new: NewShare) -> Result<ShareToken, RepoError> {
         let NewShare { snapshot, path, follows, expires } = new;
         let (context, segments) = (self.reading(&snapshot).await?, self.segments(&snapshot).await?);
-        let data_dir = self.env.disk.place().into();
+        let data_dir = self.env.disk.location().into();
         let job = ExcerptJob { snapshot: snapshot.commit.object, segments, path, follows, data_dir };
         let excerpt = Box::pin(repo::excerpt(&context, job)).await?;
         let token = self.share_token(&salt)?;

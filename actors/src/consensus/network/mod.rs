@@ -316,7 +316,7 @@ pub async fn take(
         return Err(Failure::denied("only the leader may send a Raft snapshot"));
     }
     if time != UnixMillis::default() {
-        network.clocks.tell(time);
+        network.clocks.record_majority(time);
     }
     let answer = match message {
         Message::Append(request) => {

@@ -180,7 +180,7 @@ impl Route {
 /// Receives Raft snapshots. Clones share the transfer in progress.
 #[derive(Clone)]
 pub struct Arrivals {
-    images: RaftSnapshotStore,
+    snapshots: RaftSnapshotStore,
     mark: Mark,
     blocking: Arc<dyn Blocking>,
     arriving: Arc<Mutex<Option<Arriving>>>,
@@ -220,7 +220,7 @@ enum TransferError {
 
 impl Arrivals {
     pub fn new(images: RaftSnapshotStore, mark: Mark, blocking: Arc<dyn Blocking>) -> Self {
-        Self { images, mark, blocking, arriving: Arc::default() }
+        Self { snapshots: images, mark, blocking, arriving: Arc::default() }
     }
 
     /// Discards the transfer's state, once the voter receives entries again.
@@ -283,7 +283,7 @@ impl Arrivals {
     }
 
     fn begin(&self, vote: Vote, last: Option<LogId>) -> Arriving {
-        let base = self.images.kept().map_or_else(|| self.images.empty(), |kept| kept.image);
+        let base = self.snapshots.kept().map_or_else(|| self.snapshots.empty(), |kept| kept.snapshot);
         let (listed, blocking, mut lists) = (base.clone(), self.blocking.clone(), JoinSet::new());
         lists.spawn(async move { run_blocking(&*blocking, move || listed.0.fingerprints().collect()).await });
         let (rest, changes) = (Vec::new(), Changes::default());
@@ -299,7 +299,7 @@ impl Arrivals {
                 None => Ok(Answer::Taken),
                 Some(Ok(taken)) => {
                     let own = taken?.vote;
-                    (begun.work, begun.base) = (Work::Done(own), self.images.empty());
+                    (begun.work, begun.base) = (Work::Done(own), self.snapshots.empty());
                     Ok(Answer::Over(own))
                 }
                 Some(Err(_)) => Err(TransferError::Raft(Fatal::Panicked)),
@@ -307,14 +307,14 @@ impl Arrivals {
             Work::Lists(_) | Work::Takes(_) if !begun.changes.are_complete() => Ok(Answer::Lost),
             Work::Lists(_) | Work::Takes(_) => {
                 let (changes, base) = (std::mem::take(&mut begun.changes), begun.base.clone());
-                let (empty, blocking, raft) = (self.images.empty(), self.blocking.clone(), raft.clone());
+                let (empty, blocking, raft) = (self.snapshots.empty(), self.blocking.clone(), raft.clone());
                 let mark = self.mark.clone();
                 let mut ends = JoinSet::new();
                 ends.spawn(async move {
                     let make = move || base.0.changed_by(changes, Ledger::clone(&empty.0));
                     let made = run_blocking(&*blocking, make).await;
                     let made = made.map_err(|error| TransferError::Unreadable(Failure::invalid(error.to_string())))?;
-                    mark.check(made.level()).map_err(TransferError::Unreadable)?;
+                    mark.check(made.cluster_version()).map_err(TransferError::Unreadable)?;
                     let snapshot = Snapshot { meta, snapshot: Box::new(RaftSnapshot(Arc::new(made))) };
                     raft.install_full_snapshot(vote, snapshot).await.map_err(TransferError::Raft)
                 });

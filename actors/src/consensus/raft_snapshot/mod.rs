@@ -48,7 +48,7 @@ impl fmt::Debug for RaftSnapshot {
 #[derive(Debug, Clone)]
 pub struct Kept {
     pub meta: SnapshotMeta,
-    pub image: RaftSnapshot,
+    pub snapshot: RaftSnapshot,
 }
 
 impl Kept {
@@ -83,11 +83,11 @@ impl RaftSnapshotStore {
         let level = database
             .read(|transaction| meta(transaction, CLUSTER_VERSION))
             .map_err(|error| database.failure(&error))?;
-        Mark::new(levels, level.unwrap_or(cluster_version::FIRST), &env.disk.place())?;
+        Mark::new(levels, level.unwrap_or(cluster_version::FIRST), &env.disk.location())?;
         let (reading, ledger) = (database.clone(), empty.clone());
         let kept = run_blocking(&*env.blocking, move || reading.read(|transaction| read(transaction, ledger))).await;
         let kept = kept.map_err(|error| database.failure(&error))?;
-        let written = Arc::new(Mutex::new(kept.as_ref().map(|kept| kept.image.clone())));
+        let written = Arc::new(Mutex::new(kept.as_ref().map(|kept| kept.snapshot.clone())));
         let images = Self { database, empty: RaftSnapshot(Arc::new(empty)), kept: Shared::new(kept.clone()), written };
         Ok((images, kept))
     }
@@ -103,7 +103,7 @@ impl RaftSnapshotStore {
         self.database
             .write(Durability::Immediate, move |transaction| write(transaction, before.as_ref(), &next))
             .await?;
-        *written = Some(new.image.clone());
+        *written = Some(new.snapshot.clone());
         self.kept.write(|kept| *kept = Some(new));
         Ok(true)
     }
@@ -125,7 +125,11 @@ impl RaftSnapshotStore {
 }
 
 /// Writes the parts that differ from `before`, or all parts without it.
-fn write(transaction: &WriteTransaction, before: Option<&RaftSnapshot>, Kept { meta, image }: &Kept) -> Io<()> {
+fn write(
+    transaction: &WriteTransaction,
+    before: Option<&RaftSnapshot>,
+    Kept { meta, snapshot: image }: &Kept,
+) -> Io<()> {
     if before.is_none() {
         transaction.delete_table(PARTS)?;
     }
@@ -138,7 +142,7 @@ fn write(transaction: &WriteTransaction, before: Option<&RaftSnapshot>, Kept { m
         }
     }
     let mut table = transaction.open_table(META)?;
-    table.insert(CLUSTER_VERSION, codec::encode(&image.0.level()).as_slice())?;
+    table.insert(CLUSTER_VERSION, codec::encode(&image.0.cluster_version()).as_slice())?;
     table.insert(POSITION, codec::encode(meta).as_slice())?;
     Ok(())
 }
@@ -151,7 +155,7 @@ fn read(transaction: &ReadTransaction, mut ledger: Ledger) -> Io<Option<Kept>> {
         let key: PartKey = decode("key of a part", key.value())?;
         ledger.put_part(&key, bytes.value()).map_err(|error| undecodable(&error))?;
     }
-    Ok(Some(Kept { meta, image: RaftSnapshot(Arc::new(ledger)) }))
+    Ok(Some(Kept { meta, snapshot: RaftSnapshot(Arc::new(ledger)) }))
 }
 
 /// Reads a value from the `META` table.

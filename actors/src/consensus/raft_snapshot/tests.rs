@@ -33,7 +33,7 @@ fn kept(ledger: &Ledger) -> Kept {
     let index = ledger.applied().unwrap();
     let last_log_id = Some(LogId::new(CommittedLeaderId::new(1, 2), index));
     let meta = SnapshotMeta { last_log_id, snapshot_id: index.to_string(), ..SnapshotMeta::default() };
-    Kept { meta, image: RaftSnapshot(Arc::new(ledger.clone())) }
+    Kept { meta, snapshot: RaftSnapshot(Arc::new(ledger.clone())) }
 }
 
 fn put(database: &Guarded, before: Option<&Ledger>, now: &Ledger) {
@@ -43,7 +43,7 @@ fn put(database: &Guarded, before: Option<&Ledger>, now: &Ledger) {
 
 fn found(database: &Guarded) -> Option<(SnapshotMeta, Ledger)> {
     let kept = database.read(|transaction| read(transaction, empty())).unwrap();
-    kept.map(|Kept { meta, image }| (meta, Ledger::clone(&image.0)))
+    kept.map(|Kept { meta, snapshot: image }| (meta, Ledger::clone(&image.0)))
 }
 
 #[test]

@@ -74,7 +74,7 @@ pub struct Remedy {
     /// Advice for the user.
     pub text: &'static str,
     /// Reads the addresses that another command may have saved meanwhile.
-    pub told: fn(&dyn Disk) -> Option<Trust>,
+    pub read_saved: fn(&dyn Disk) -> Option<Trust>,
 }
 
 /// A connection that fails over. Clones share it.
@@ -95,7 +95,7 @@ struct Inner {
     reached: Mutex<Option<(PublicKey, String)>>,
     remedy: Remedy,
     /// The addresses last seen on disk.
-    told: Mutex<Vec<String>>,
+    saved_addresses: Mutex<Vec<String>>,
     /// An additional cap on each call's retry budget.
     tries_for: Mutex<Duration>,
 }
@@ -123,7 +123,7 @@ impl Link {
             endpoint,
             pace,
             cluster: trust.cluster(),
-            told: Mutex::new(trust.addresses.clone()),
+            saved_addresses: Mutex::new(trust.addresses.clone()),
             tries_for: Mutex::new(Duration::MAX),
             trust: Mutex::new(trust),
             candidates: Mutex::new(candidates),

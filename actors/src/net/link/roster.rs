@@ -19,7 +19,7 @@ impl Link {
 
     /// Picks up addresses that another command has saved meanwhile, since this process may wait for hours.
     pub(super) fn reload_addresses(&self) {
-        let told = (self.0.remedy.told)(&*self.0.env.disk);
+        let told = (self.0.remedy.read_saved)(&*self.0.env.disk);
         let Some(Trust { addresses, .. }) = told.filter(|told| told.keyset_floor >= self.trust().keyset_floor) else {
             return;
         };
@@ -30,7 +30,7 @@ impl Link {
 
     /// Records the addresses that are saved on disk. Returns whether they changed.
     pub(crate) fn note_saved(&self, addresses: &[String]) -> bool {
-        std::mem::replace(&mut *lock(&self.0.told), addresses.to_vec()) != addresses
+        std::mem::replace(&mut *lock(&self.0.saved_addresses), addresses.to_vec()) != addresses
     }
 
     /// Verifies and applies a keyset that the caller obtained elsewhere.

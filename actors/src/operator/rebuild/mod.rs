@@ -152,7 +152,9 @@ impl Remains {
         // revocations and storage addresses.
         let (mut looked, mut away): (Vec<StorageAccess>, Vec<(StorageAccess, Failure)>) = Default::default();
         let is_other = |place: &StorageAccess| place.0.repository != repository && !is_left_out(&place.0);
-        while let Some(place) = remains.places().into_iter().find(|place| is_other(place) && !looked.contains(place)) {
+        while let Some(place) =
+            remains.storage_accesses().into_iter().find(|place| is_other(place) && !looked.contains(place))
+        {
             looked.push(place.clone());
             let search = async { Search::of(env, &*remains.store(env, &place.0)?, root, without, known).await };
             match search.await {
@@ -167,7 +169,7 @@ impl Remains {
                 Err(failure) => away.push((place, failure)),
             }
         }
-        if let Some((place, failure)) = away.iter().find(|(place, _)| remains.places().contains(place)) {
+        if let Some((place, failure)) = away.iter().find(|(place, _)| remains.storage_accesses().contains(place)) {
             return Err(lost_too(&place.0, failure));
         }
         remains.skipped = skipped;
@@ -261,7 +263,7 @@ impl Remains {
     }
 
     /// Each storage with its credential.
-    fn places(&self) -> Vec<StorageAccess> {
+    fn storage_accesses(&self) -> Vec<StorageAccess> {
         let secret = |storage: &Storage| self.secrets.get(&SecretId::StorageMinting(storage.repository)).cloned();
         self.records.storages().map(|storage| (storage.clone(), secret(storage))).collect()
     }

@@ -103,7 +103,7 @@ pub fn of_member(
     now: UnixMillis,
 ) -> Result<Vec<SignedRecord>, Failure> {
     let selection = Selection::of(records, enrollment)?;
-    let orders = orders::told(ledger, enrollment, &selection.member, now);
+    let orders = orders::to_send(ledger, enrollment, &selection.member, now);
     let mut subjects: BTreeSet<Subject> = storages(&enrollment.domain, records, ledger).collect();
     subjects.extend(selection.storage_candidates(records)?.iter().map(|storage| Subject::Storage(storage.repository)));
     records

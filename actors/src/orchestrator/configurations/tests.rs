@@ -154,7 +154,7 @@ fn client_rejects_policies_signed_by_an_orchestrator() {
         let read =
             crate::client::Configuration::of_client(told, &Default::default(), &trust, &enrollment, UnixMillis(2))
                 .ok()?;
-        read.lacks.is_none().then(|| read.followed.layers.resolve().values().before.len())
+        read.policy_failure.is_none().then(|| read.followed.layers.resolve().values().before.len())
     };
     let actions = |index_by: &Signer, by: &Signer| followed(index_by, sign(by, Payload::Policy(policy.clone())));
     assert_eq!(

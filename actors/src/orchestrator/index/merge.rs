@@ -41,7 +41,7 @@ pub async fn merge(publisher: &Publisher, scope: Option<ClientId>, runs: Vec<Vec
     }
     if !lost.is_empty() {
         // What was written is garbage. The clients' own segments are published again.
-        return publisher.doubt(&lost).await;
+        return publisher.mark_suspect(&lost).await;
     }
     let mut publication = publisher.publication(scope);
     publication.segments = writer.finish().await?;

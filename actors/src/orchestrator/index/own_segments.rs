@@ -87,7 +87,7 @@ pub async fn publish(
         }
     }
     // Mark lost packs as suspect first, so that no view has their rows without the mark.
-    match publisher.doubt(&lost.into_values().collect::<Vec<_>>()).await {
+    match publisher.mark_suspect(&lost.into_values().collect::<Vec<_>>()).await {
         // The suspect set is full. Segments without lost packs are published in the next round.
         Err(failure) if failure.code == Code::Invalid && !lossy.is_empty() => {
             for piece in lossy {
@@ -196,7 +196,7 @@ async fn compare(
     for row in rows {
         by_pack.entry(row.pack).or_default().push(row);
     }
-    let doubted = store.doubted();
+    let doubted = store.suspect_keys();
     let mut tables = stream::iter(by_pack)
         .map(|(pack, rows)| {
             let known = doubted.contains(&store.pack(pack.name));

@@ -37,7 +37,7 @@ pub async fn promote(publisher: &Publisher, client: ClientId, rows: Vec<Location
             return Ok(rows);
         }
     };
-    let doubted = publisher.doubted();
+    let doubted = publisher.suspect_keys();
     let mut packs: BTreeMap<ObjectName, PackRow> =
         met.into_iter().map(|location| (location.pack.name, location.pack)).collect();
     packs.retain(|name, _| !doubted.contains(&publisher.pack(*name)));
@@ -56,7 +56,7 @@ async fn in_common(publisher: &Publisher, client: ClientId, mut ids: Vec<ChunkId
     let heads = Heads::default();
     let (shared, _) = seek(publisher, publisher.published(Option::is_none), &ids, &heads).await?;
     // Ignore suspect copies, so that a surviving copy is promoted.
-    let doubted = publisher.doubted();
+    let doubted = publisher.suspect_keys();
     let is_sound = |location: &Location| !doubted.contains(&publisher.pack(location.pack.name));
     let shared: BTreeSet<ChunkId> = shared.into_iter().filter(is_sound).map(|location| location.id).collect();
     ids.retain(|id| !shared.contains(id));
@@ -95,7 +95,7 @@ async fn publish(publisher: &Publisher, packs: &[PackRow], attempts: &mut Attemp
             }
         }
     }
-    publisher.doubt(&bad).await?;
+    publisher.mark_suspect(&bad).await?;
     rows.sort_unstable();
     let mut writer = RunWriter::new(publisher);
     for row in rows {

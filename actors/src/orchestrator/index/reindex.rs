@@ -93,7 +93,7 @@ pub async fn index_packs(publisher: &Publisher, mut packs: Vec<(ObjectName, u64)
             publish_rows(publisher, None, std::mem::take(&mut rows)).await?;
         }
     }
-    match publisher.doubt(&damaged).await {
+    match publisher.mark_suspect(&damaged).await {
         Err(failure) if failure.code != Code::Invalid => Err(failure),
         _ => publish_rows(publisher, None, rows).await,
     }

@@ -57,7 +57,7 @@ pub async fn mend(
                 rows.extend(more);
                 let names: Vec<ObjectName> = damaged.iter().map(|doubt| doubt.key.name).collect();
                 if charged.charge(&publisher.eldest(&client), &names) {
-                    publisher.doubt(&damaged).await?;
+                    publisher.mark_suspect(&damaged).await?;
                 } else {
                     tracing::error!(%client, %lease, "a client has uploaded too many invalid objects; ignoring them");
                 }

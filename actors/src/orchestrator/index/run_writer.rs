@@ -20,13 +20,13 @@ pub struct RunWriter<'a> {
     publisher: &'a Publisher,
     /// Suspect packs. Their locations are dropped first; those kept show clients that a chunk is suspect, and serve as
     /// a last resort for reads.
-    doubted: BTreeSet<ObjectKey>,
+    suspects: BTreeSet<ObjectKey>,
     /// Packs that pruning has retired. Every publication passes here, so nothing offers them again.
     withdrawn: BTreeSet<ObjectName>,
     /// The locations of the current chunk.
     homes: Vec<Location>,
     /// The numbers of suspect and sound locations among them.
-    homes_doubted: usize,
+    homes_suspect: usize,
     homes_sound: usize,
     rows: Vec<Location>,
     segments: Vec<NewSegment>,
@@ -36,10 +36,10 @@ impl<'a> RunWriter<'a> {
     pub fn new(publisher: &'a Publisher) -> Self {
         Self {
             publisher,
-            doubted: publisher.doubted(),
+            suspects: publisher.suspect_keys(),
             withdrawn: publisher.reuse(|reuse| reuse.pruning().withdrawn()).unwrap_or_default(),
             homes: Vec::new(),
-            homes_doubted: 0,
+            homes_suspect: 0,
             homes_sound: 0,
             rows: Vec::new(),
             segments: Vec::new(),
@@ -58,8 +58,8 @@ impl<'a> RunWriter<'a> {
             }
         }
         // Cap the locations per chunk against flooding. Count suspect ones separately, so they displace no sound one.
-        let is_suspect = self.doubted.contains(&self.publisher.pack(location.pack.name));
-        let doubted = if is_suspect { &mut self.homes_doubted } else { &mut self.homes_sound };
+        let is_suspect = self.suspects.contains(&self.publisher.pack(location.pack.name));
+        let doubted = if is_suspect { &mut self.homes_suspect } else { &mut self.homes_sound };
         if *doubted < 4 * limits::CHUNK_HOMES_MAX {
             *doubted += 1;
             self.homes.push(location);
@@ -77,12 +77,12 @@ impl<'a> RunWriter<'a> {
     }
 
     fn close_chunk(&mut self) {
-        let (doubted, store) = (&self.doubted, &self.publisher.store);
+        let (doubted, store) = (&self.suspects, &self.publisher.store);
         self.homes.sort_unstable_by_key(|location| (doubted.contains(&store.pack(location.pack.name)), *location));
         self.homes.dedup_by_key(|location| location.pack.name);
         self.homes.truncate(limits::CHUNK_HOMES_MAX);
         self.rows.append(&mut self.homes);
-        (self.homes_doubted, self.homes_sound) = (0, 0);
+        (self.homes_suspect, self.homes_sound) = (0, 0);
     }
 
     async fn write(&mut self) -> Result<(), Failure> {

@@ -133,7 +133,7 @@ impl DomainStore {
         let judged = async {
             let doubts: Vec<Suspect> =
                 self.judge(self.segment(name)).await?.into_iter().map(|(doubt, _)| doubt).collect();
-            self.doubt(&doubts).await
+            self.mark_suspect(&doubts).await
         };
         judged.await.err().unwrap_or_else(|| Failure::retry(format!("{} cannot be read", self.segment(name))))
     }
@@ -154,10 +154,10 @@ impl DomainStore {
     }
 
     /// The suspect objects, with reasons.
-    pub fn doubts(&self) -> Vec<Suspect> {
+    pub fn suspects(&self) -> Vec<Suspect> {
         let ledger = self.log().ledger().read();
         let reuse = ledger.reuse(&self.repository, &self.domain);
-        reuse.map(|reuse| reuse.doubted().copied().collect()).unwrap_or_default()
+        reuse.map(|reuse| reuse.suspects().copied().collect()).unwrap_or_default()
     }
 
     /// The suspect epoch, which rises when objects become suspect.
@@ -166,8 +166,8 @@ impl DomainStore {
     }
 
     /// The keys of the suspect objects.
-    pub fn doubted(&self) -> BTreeSet<ObjectKey> {
-        self.doubts().into_iter().map(|doubt| doubt.key).collect()
+    pub fn suspect_keys(&self) -> BTreeSet<ObjectKey> {
+        self.suspects().into_iter().map(|doubt| doubt.key).collect()
     }
 
     /// Whether everything that members of the domain have stored is published.
@@ -259,7 +259,7 @@ impl DomainStore {
         let judged = if self.is_damaged(&key) { None } else { Some(self.judge(key).await?) };
         if let Some(Some((doubt, reason))) = &judged {
             tracing::warn!(%key, reason, "an object is suspect");
-            self.doubt(&[*doubt]).await?;
+            self.mark_suspect(&[*doubt]).await?;
         }
         let is_sound = matches!(judged, Some(None));
         // Retry: the error may have been transient, or the damage may lie outside this range.
@@ -301,7 +301,7 @@ impl DomainStore {
     }
 
     /// Marks objects as suspect.
-    pub async fn doubt(&self, objects: &[Suspect]) -> Result<(), Failure> {
+    pub async fn mark_suspect(&self, objects: &[Suspect]) -> Result<(), Failure> {
         for some in objects.chunks(limits::SUSPECTS_AT_ONCE) {
             let command =
                 Command::MarkSuspect { repository: self.repository, domain: self.domain, objects: some.to_vec() };

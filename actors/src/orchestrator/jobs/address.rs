@@ -60,7 +60,7 @@ impl Work {
         announce_address(&self.context, own.as_deref()).await?;
         self.store_address().await;
         if looks {
-            self.look_for_others().await?;
+            self.read_peer_addresses().await?;
         }
         Ok(())
     }
@@ -99,7 +99,7 @@ impl Work {
         let Some(record) = record.filter(|_| self.pause == 0) else { return };
         let bytes = Bytes::from(address::encode(record.signed()));
         let name = address::name(record.version(), Sha256::of(&bytes));
-        let path = format!("{}/{name}", address::place(&self.context.me));
+        let path = format!("{}/{name}", address::prefix(&self.context.me));
         for (storage, store) in self.stores() {
             if self.left.contains(&(storage, *record.hash())) {
                 continue;
@@ -113,7 +113,7 @@ impl Work {
     }
 
     /// Reads the peers' address records from the storages.
-    async fn look_for_others(&self) -> Result<(), Failure> {
+    async fn read_peer_addresses(&self) -> Result<(), Failure> {
         let others: Vec<NodeId> = self.context.peers.others().iter().map(|other| other.id()).collect();
         let mut found: Vec<SignedRecord> = Vec::new();
         for (_, store) in self.stores() {
@@ -140,7 +140,7 @@ impl Work {
 /// An orchestrator's newest address records in a storage. They are unverified: any writer could have put them there.
 async fn newest(store: &dyn ObjectStore, node: &NodeId) -> Result<Vec<SignedRecord>, StoreError> {
     let mut found = Vec::new();
-    for (path, _) in store.list(&address::place(node)).await?.iter().rev().take(RECORDS_PER_PEER) {
+    for (path, _) in store.list(&address::prefix(node)).await?.iter().rev().take(RECORDS_PER_PEER) {
         match store.get(path, address::LEN_MAX).await {
             Ok(bytes) => found.extend(address::decode(&bytes).ok()),
             Err(error) => tracing::debug!(%error, "cannot read an address record in the storage"),

@@ -100,7 +100,7 @@ impl Work {
         inventory::require_marker(&self.context, repository).await?;
         let store = DomainStore::open(&self.context, *repository, domain)?;
         let indexed =
-            || (store.doubted(), store.published(|_| true).into_iter().map(|(name, _)| name).collect::<Vec<_>>());
+            || (store.suspect_keys(), store.published(|_| true).into_iter().map(|(name, _)| name).collect::<Vec<_>>());
         // Read in this order, so that a publication in between is detected and causes a recheck.
         let before = indexed();
         let is_settled = store.is_settled();

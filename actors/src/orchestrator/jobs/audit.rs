@@ -66,7 +66,7 @@ pub async fn run(context: Context) {
     let (clock, mut expiries, mut data) = (context.env.clock.clone(), Check::default(), BTreeMap::<_, Check>::new());
     loop {
         clock.sleep(pause()).await;
-        if context.log.ledger().read().level() < cluster_version::RETENTION {
+        if context.log.ledger().read().cluster_version() < cluster_version::RETENTION {
             continue;
         }
         if expiries.next <= clock.monotonic() {
@@ -137,7 +137,7 @@ async fn check_data(
     (repository, domain): (RepositoryId, DomainId),
 ) -> Result<Option<String>, Failure> {
     let store = DomainStore::open(context, repository, domain)?;
-    let lacking = census::take(context, &store, None, &Activity::default()).await?.lacking;
+    let lacking = census::take(context, &store, None, &Activity::default()).await?.missing_data;
     Ok((!lacking.is_empty()).then(|| format!("the storage is missing data of {}", census::named(&lacking))))
 }
 

@@ -91,7 +91,7 @@ pub async fn run(context: Context) {
 fn due(context: &Context, (repository, domain): DomainKey, may_measure: bool) -> Option<PruneTask> {
     let now = context.log.time().filter(|_| context.log.leads())?;
     let ledger = context.log.ledger().read();
-    if ledger.level() < cluster_version::RETENTION || ledger.is_importing() {
+    if ledger.cluster_version() < cluster_version::RETENTION || ledger.is_importing() {
         return None;
     }
     ledger.prune_task(&repository, &domain, now).or_else(|| {

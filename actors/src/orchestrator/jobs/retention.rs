@@ -33,7 +33,7 @@ struct Inputs {
     visible: usize,
     expired: usize,
     statements: u64,
-    lacking: usize,
+    missing_data: usize,
 }
 
 impl Inputs {
@@ -42,11 +42,11 @@ impl Inputs {
             policies,
             accepted_imports: records.accepted_imports(client),
             released_holds: records.released_holds(client),
-            cluster_version: ledger.level(),
+            cluster_version: ledger.cluster_version(),
             visible: ledger.snapshots_count(client),
             expired: ledger.forgotten(client).filter(|it| retention::is_expired(it)).count(),
             statements: ledger.statements(client),
-            lacking: ledger.lacking_snapshots(client).len(),
+            missing_data: ledger.lacking_snapshots(client).len(),
         }
     }
 }
@@ -61,7 +61,7 @@ pub async fn run(context: Context) {
         let (began, mut rest) = (clock.monotonic(), INTERVAL);
         let state = {
             let ledger = context.log.ledger().read();
-            let is_ready = ledger.level() >= cluster_version::RETENTION && !ledger.is_importing();
+            let is_ready = ledger.cluster_version() >= cluster_version::RETENTION && !ledger.is_importing();
             is_ready.then(|| (ledger.applied(), began.as_secs() / RETRY.as_secs()))
         };
         if state.is_some() && state != last && context.log.leads() {

@@ -46,7 +46,7 @@ pub async fn follow_roster(context: &Context) -> Result<(), Failure> {
 
 /// The nodes of the roster that respond and support the cluster version, including this one.
 async fn answering(context: &Context) -> BTreeSet<NodeId> {
-    let level = context.log.ledger().read().level();
+    let level = context.log.ledger().read().cluster_version();
     let speeches = peer_versions(context).await;
     let fit = speeches.iter().filter(|(_, speech)| speech.levels.speaks(level));
     fit.map(|(node, _)| *node).chain([context.me]).collect()
@@ -73,7 +73,7 @@ async fn raise_once(context: &Context) -> Result<(), Failure> {
     let (level, roster) = {
         let ledger = context.log.ledger().read();
         let Some((_, keyset)) = ledger.keyset() else { return Ok(()) };
-        (ledger.level().saturating_add(1), members(keyset))
+        (ledger.cluster_version().saturating_add(1), members(keyset))
     };
     // A voter that is not in the roster has not been asked, and may still be needed.
     if !context.cluster_versions.speaks(level) || !context.log.follows(&roster) {

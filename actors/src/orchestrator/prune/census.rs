@@ -49,7 +49,7 @@ pub struct Census {
     /// The bytes of all index segments, and of those that nothing uses any more.
     pub segments: (u64, u64),
     /// Snapshots of which data is missing.
-    pub lacking: Vec<NamedSnapshot>,
+    pub missing_data: Vec<NamedSnapshot>,
     /// The clients in the order of the mark, each with its newest sequence number.
     clients: Vec<(ClientId, u64)>,
 }
@@ -105,7 +105,7 @@ pub async fn take(
         for (root, found) in member.roots.iter().zip(found) {
             // After a rebuild, a snapshot that was purged can count as merely forgotten.
             broken.extend((found.is_broken && !root.was_purged).then(|| (member.name.clone(), root.id)));
-            lacking.extend((found.is_lacking && !root.is_forgotten).then(|| (member.name.clone(), root.id)));
+            lacking.extend((found.is_missing_data && !root.is_forgotten).then(|| (member.name.clone(), root.id)));
             *(if root.is_forgotten { &mut usage.snapshots_forgotten } else { &mut usage.snapshots }) += 1;
             usage.referenced = usage.referenced.saturating_add(if root.is_forgotten { 0 } else { found.bytes });
         }
@@ -127,7 +127,13 @@ pub async fn take(
     };
     let stale = segments.iter().filter(|(name, _)| is_stale(name)).map(|(_, len)| len).sum();
     let clients = input.members.iter().map(|member| (member.client, member.through)).collect();
-    Ok(Census { chunks, usage, segments: (segments.iter().map(|(_, len)| len).sum(), stale), lacking, clients })
+    Ok(Census {
+        chunks,
+        usage,
+        segments: (segments.iter().map(|(_, len)| len).sum(), stale),
+        missing_data: lacking,
+        clients,
+    })
 }
 
 fn roots(context: &Context, store: &DomainStore, preview: Option<PruneOptions>) -> Result<(MarkInput, Usage), Failure> {
@@ -151,7 +157,8 @@ fn roots(context: &Context, store: &DomainStore, preview: Option<PruneOptions>) 
 /// Notes for each pack how the index names it, and whether a backup may still use it.
 async fn classify(store: &DomainStore, input: &MarkInput, chunks: &mut Chunks) -> Result<(), Failure> {
     let numbers: BTreeMap<ObjectName, usize> = chunks.packs.iter().map(|pack| pack.row.name).zip(0..).collect();
-    let (doubted, withdrawn) = (store.doubted(), store.reuse(|reuse| reuse.pruning().withdrawn()).unwrap_or_default());
+    let (doubted, withdrawn) =
+        (store.suspect_keys(), store.reuse(|reuse| reuse.pruning().withdrawn()).unwrap_or_default());
     for pack in &mut chunks.packs {
         pack.is_pending = pack.row.name.lease >= input.horizon || input.pending.contains(&pack.row.name.lease);
         pack.is_suspect = doubted.contains(&store.pack(pack.row.name));

@@ -106,7 +106,7 @@ impl Run<'_> {
         let (store, ids) = (&self.store, wanted.keys().copied().collect::<Vec<_>>());
         let segments = store.published(|scope| scope.is_none());
         let (found, _) = seek(store, segments, &ids, &Heads::default()).await?;
-        let (withdrawn, doubted) = (self.reuse(|reuse| reuse.pruning().withdrawn()), store.doubted());
+        let (withdrawn, doubted) = (self.reuse(|reuse| reuse.pruning().withdrawn()), store.suspect_keys());
         let mut homes: BTreeMap<ChunkId, Vec<Home>> = ids.into_iter().map(|id| (id, Vec::new())).collect();
         for location in found {
             let name = location.pack.name;
@@ -124,7 +124,7 @@ impl Run<'_> {
         for name in bad {
             if let Some((doubt, reason)) = store.judge(store.pack(name)).await? {
                 tracing::warn!(key = %doubt.key, reason, "a copy of needed data is damaged; marking it as suspect");
-                store.doubt(&[doubt]).await?;
+                store.mark_suspect(&[doubt]).await?;
             }
         }
         Ok(unread)

@@ -130,17 +130,17 @@ pub struct Found {
     /// Whether a node cannot be read, so that its needs are unknown.
     pub is_broken: bool,
     /// Whether a node or chunk is in no pack.
-    pub is_lacking: bool,
+    pub is_missing_data: bool,
 }
 
 impl Found {
     /// The result for something that cannot be read.
-    pub const BROKEN: Self = Self { bytes: 0, is_broken: true, is_lacking: true };
+    pub const BROKEN: Self = Self { bytes: 0, is_broken: true, is_missing_data: true };
 
     fn add(&mut self, other: Self) {
         self.bytes = self.bytes.saturating_add(other.bytes);
         self.is_broken |= other.is_broken;
-        self.is_lacking |= other.is_lacking;
+        self.is_missing_data |= other.is_missing_data;
     }
 }
 
@@ -189,7 +189,7 @@ impl Graph {
         chunks.mark(id, Need { is_node: true, ..need });
         let mut found = Found { bytes: sealed.len() as u64, ..Found::default() };
         for len in needs.chunks.iter().map(|chunk| chunks.mark(chunk, need)) {
-            found.add(Found { bytes: len.unwrap_or(0), is_broken: false, is_lacking: len.is_none() });
+            found.add(Found { bytes: len.unwrap_or(0), is_broken: false, is_missing_data: len.is_none() });
         }
         self.found[parent as usize] = found;
         for child in needs.nodes {

@@ -140,7 +140,7 @@ impl Run<'_> {
             }
             Read::Bad { doubt, reason } => {
                 tracing::warn!(key = %doubt.key, reason, "cannot repack a pack; marking it as suspect");
-                store.doubt(&[doubt]).await.map(|()| None)
+                store.mark_suspect(&[doubt]).await.map(|()| None)
             }
         }
     }

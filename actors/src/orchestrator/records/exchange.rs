@@ -47,7 +47,7 @@ impl Exchange {
             let Some(probes) = asked else { return Ok(()) };
             let parts = self.peers.call(self.peer, wire::Reconcile { probes }, TIMEOUT).await?;
             let found = session.take(self.records.set().read().by_hash(), parts)?;
-            self.fetch(found.lacking).await?;
+            self.fetch(found.missing).await?;
             self.push(found.surplus).await?;
         }
     }

@@ -145,7 +145,7 @@ pub async fn list_tokens(context: &Context, call: &wire::ListTokens) -> Result<w
 pub fn get_records(context: &Context, caller: &Caller<'_>, call: &wire::GetRecords) -> wire::Page<SignedRecord> {
     let records = context.records.set().read();
     let is_rest = |record: &&Record| match call.after {
-        Some(after) if call.all => record.place() > after,
+        Some(after) if call.all => record.subject_and_author() > after,
         // Another one may win by now.
         Some((subject, _)) => record.subject() > subject,
         None => true,
@@ -208,11 +208,11 @@ pub async fn with_full_storages(context: &Context, mut inspection: wire::Inspect
 }
 
 /// Checks this node's disk and every storage's marker, and requests a ledger backup, which tests writing.
-pub async fn examine(context: &Context) -> wire::NodeDiagnostics {
+pub async fn diagnostics(context: &Context) -> wire::NodeDiagnostics {
     context.backups_asked.store(true, Ordering::Relaxed);
     let disk = context.env.disk.clone();
-    let room = run_blocking(&*context.env.blocking, move || disk.room()).await.ok();
-    let place = || context.env.disk.place();
+    let room = run_blocking(&*context.env.blocking, move || disk.space()).await.ok();
+    let place = || context.env.disk.location();
     let storages: Vec<Storage> = context.records.set().read().storages().cloned().collect();
     let looks = storages.into_iter().map(|storage| async move {
         let why = reach(context, &storage.repository).await.err()?;
@@ -296,7 +296,7 @@ pub fn status(context: &Context) -> wire::NodeStatus {
         leader: log.leader,
         term: log.term,
         applied: log.applied,
-        decided: ledger.decided(),
+        decided: ledger.cluster_time(),
         clock: context.env.clock.now(),
         records: records.digest(),
         records_count: records.count() as u64,
@@ -308,7 +308,7 @@ pub fn status(context: &Context) -> wire::NodeStatus {
         time_ahead: now.and_then(|now| ledger.misdated(now)),
         tokens_overused: ledger.refused_redemptions().filter(|(token, _)| !records.token_revoked(token)).count() as u64,
         segments_waiting: stored().map(|(_, reuse)| reuse.own().len() as u64).sum(),
-        objects_doubted: stored().map(|(_, reuse)| reuse.doubted().count() as u64).sum(),
+        objects_doubted: stored().map(|(_, reuse)| reuse.suspects().count() as u64).sum(),
         voters: log.voters,
         more: Default::default(),
     }
@@ -317,7 +317,7 @@ pub fn status(context: &Context) -> wire::NodeStatus {
 }
 
 /// Commits a command that starts or continues a rebuild.
-pub async fn decide_import(context: &Context, command: Command) -> Result<u64, Failure> {
+pub async fn commit_rebuild_step(context: &Context, command: Command) -> Result<u64, Failure> {
     match context.log.propose(command).await? {
         Applied::Imported(count) => Ok(count),
         other => Err(unexpected(&other)),

@@ -52,7 +52,7 @@ pub async fn watch(
     let mut fleet = context.configurations.follow_fleet();
     // Wait for 50 to 100% of the timeout, so that clients notified together do not poll again together.
     let half = caller.incoming.timeout.saturating_sub(MARGIN) / 2;
-    let wait = half + context.env.rng.part_of(half);
+    let wait = half + context.env.rng.jitter(half);
     let news = async {
         loop {
             let newest = common.borrow_and_update().clone();

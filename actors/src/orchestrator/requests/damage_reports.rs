@@ -111,7 +111,7 @@ pub async fn check_storage(
 }
 
 /// Returns the index view that a client reads with.
-pub async fn survey(context: &Context, caller: &Caller<'_>, call: &wire::GetView) -> Result<View, Failure> {
+pub async fn get_view(context: &Context, caller: &Caller<'_>, call: &wire::GetView) -> Result<View, Failure> {
     let client = caller.reads_as()?;
     check_repository(context, &client, &call.repository)?;
     match inventory::require_marker(context, &call.repository).await {
@@ -146,7 +146,7 @@ pub async fn report(
         let mut found = look.at(&call.objects).await;
         drop(turn);
         let unsettled = found.as_mut().map(|found| std::mem::take(&mut found.unsettled)).unwrap_or_default();
-        let decided = look.doubt(found).await;
+        let decided = look.mark_suspect(found).await;
         let more_missing = decided.as_ref().is_ok_and(|(_, more_missing)| *more_missing);
         let _ = answer.send(decided.map(|(bad, _)| bad));
         if more_missing {
@@ -173,7 +173,7 @@ struct ReportScrub {
 #[derive(Default)]
 struct Found {
     /// Newly found bad objects.
-    doubts: Vec<Suspect>,
+    suspects: Vec<Suspect>,
     /// Objects that were already suspect.
     known: Vec<ObjectKey>,
     /// Objects to recheck, with their delays.
@@ -199,7 +199,7 @@ impl ReportScrub {
                 }
                 Verdict::Bad { doubt, reason } => {
                     tracing::warn!(%key, reason, client = client.short(), "an object is suspect");
-                    found.doubts.push(doubt);
+                    found.suspects.push(doubt);
                 }
                 Verdict::Unknown { reason, again } => {
                     tracing::warn!(%key, reason, "cannot check an object");
@@ -209,13 +209,13 @@ impl ReportScrub {
         }
         let eldest = store.eldest(client);
         let charge = |object| lock(&self.charged).charge(&eldest, &[object]);
-        found.doubts = inventory::known(context, self.place, client, found.doubts, charge).await?;
+        found.suspects = inventory::known(context, self.place, client, found.suspects, charge).await?;
         Ok(found)
     }
 
     /// Marks the findings as suspect. Returns the bad objects, and whether packs or segments are newly missing.
-    async fn doubt(&self, found: Result<Found, Failure>) -> Result<(Vec<ObjectKey>, bool), Failure> {
-        let Found { doubts, known, .. } = found?;
+    async fn mark_suspect(&self, found: Result<Found, Failure>) -> Result<(Vec<ObjectKey>, bool), Failure> {
+        let Found { suspects: doubts, known, .. } = found?;
         let bad = doubts.iter().map(|doubt| doubt.key).chain(known).collect();
         if doubts.is_empty() {
             return Ok((bad, false));
@@ -240,7 +240,7 @@ impl ReportScrub {
             let objects: Vec<ObjectKey> = unsettled.into_keys().collect();
             let mut found = self.at(&objects).await;
             unsettled = found.as_mut().map(|found| std::mem::take(&mut found.unsettled)).unwrap_or_default();
-            match self.doubt(found).await {
+            match self.mark_suspect(found).await {
                 Ok((_, more)) => more_missing |= more,
                 Err(failure) => tracing::warn!(%failure, "cannot recheck unreadable objects"),
             }

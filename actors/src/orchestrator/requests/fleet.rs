@@ -17,7 +17,7 @@ use protocol::{
 
 use crate::orchestrator::{
     context::Context,
-    requests::{Caller, await_cluster_version, decide},
+    requests::{Caller, await_cluster_version, propose_when_supported},
 };
 
 /// Short, so that the caller can try another orchestrator if this one has no quorum.
@@ -42,7 +42,7 @@ pub async fn policies(context: &Context) -> Result<wire::PolicyBase, Failure> {
 pub async fn amend(context: &Context, call: wire::AmendPolicies) -> Result<(), Failure> {
     // Its author may have become an admin just now.
     context.log.admit_newest(context.records.set()).await?;
-    decide(context, Command::AmendPolicies { after: call.after, index: call.index }).await?;
+    propose_when_supported(context, Command::AmendPolicies { after: call.after, index: call.index }).await?;
     let records = context.serve_committed().await?.into_iter().collect();
     context.peers.broadcast(wire::Push { records }).await;
     Ok(())
@@ -57,7 +57,7 @@ pub async fn list_amendments(
 }
 
 /// Commits a client's run report, unless it repeats a recent one.
-pub async fn tell(context: &Context, caller: &Caller<'_>, call: wire::RecordRuns) -> Result<(), Failure> {
+pub async fn record_runs(context: &Context, caller: &Caller<'_>, call: wire::RecordRuns) -> Result<(), Failure> {
     let client = caller.client()?;
     check_report(&call.report)?;
     await_cluster_version(context, cluster_version::FLEET).await?;
@@ -83,7 +83,7 @@ pub async fn put_order(context: &Context, caller: &Caller<'_>, call: wire::PutOr
     let person =
         context.records.set().read().winner(&Subject::Person(caller.incoming.caller)).map(|word| word.signed().clone());
     context.log.admit_newest(context.records.set()).await?;
-    decide(context, Command::AddOrder { order: call.order, person }).await?;
+    propose_when_supported(context, Command::AddOrder { order: call.order, person }).await?;
     context.notify_fleet();
     Ok(())
 }

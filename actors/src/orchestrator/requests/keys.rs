@@ -15,7 +15,7 @@ use crate::{
     orchestrator::{
         configurations,
         context::Context,
-        requests::{Caller, client_status, decide, domain_of, not_here_yet},
+        requests::{Caller, client_status, domain_of, not_here_yet, propose_when_supported},
     },
 };
 
@@ -31,10 +31,12 @@ pub async fn deposit(context: &Context, caller: &Caller<'_>, call: wire::Deposit
         Some(news) if news.custody.escrow.is_some_and(|key| Some(key) != escrow_of(context, &news.client)) => {
             Err(Failure::invalid("the domain's escrow key has changed"))
         }
-        Some(_) => match decide(context, Command::DepositKeyRing { deposition: call.deposition }).await? {
-            Applied::Deposited => Ok(()),
-            other => Err(unexpected(&other)),
-        },
+        Some(_) => {
+            match propose_when_supported(context, Command::DepositKeyRing { deposition: call.deposition }).await? {
+                Applied::Deposited => Ok(()),
+                other => Err(unexpected(&other)),
+            }
+        }
     }
 }
 
@@ -81,7 +83,11 @@ pub async fn find_client(
 }
 
 /// Gives a client the caller's keys.
-pub async fn succeed(context: &Context, caller: &Caller<'_>, call: wire::ReplaceKeys) -> Result<Enrollment, Failure> {
+pub async fn replace_keys(
+    context: &Context,
+    caller: &Caller<'_>,
+    call: wire::ReplaceKeys,
+) -> Result<Enrollment, Failure> {
     // The caller is unauthenticated, so validate the request before proposing it.
     context.log.sync().await?;
     let (keys, enrollment) = {
@@ -99,7 +105,7 @@ pub async fn succeed(context: &Context, caller: &Caller<'_>, call: wire::Replace
         probe::sometimes("a machine takes a client's place again, with the same keys");
         return Ok(enrollment);
     }
-    match decide(context, Command::ReplaceKeys { succession: call.succession }).await? {
+    match propose_when_supported(context, Command::ReplaceKeys { succession: call.succession }).await? {
         Applied::KeysReplaced(enrollment) => Ok(enrollment),
         other => Err(unexpected(&other)),
     }
@@ -131,7 +137,7 @@ pub fn secrets(context: &Context, caller: &Caller<'_>) -> Result<wire::LaterSecr
 pub async fn rotate(context: &Context, call: wire::Rotate) -> Result<SignedRecord, Failure> {
     // Its author may have become an admin just now.
     context.log.admit_newest(context.records.set()).await?;
-    match decide(context, Command::RotateSecrets { secrets: call.secrets }).await? {
+    match propose_when_supported(context, Command::RotateSecrets { secrets: call.secrets }).await? {
         Applied::Rotated(newest) => Ok(newest),
         other => Err(unexpected(&other)),
     }
@@ -139,7 +145,7 @@ pub async fn rotate(context: &Context, call: wire::Rotate) -> Result<SignedRecor
 
 /// Begins, renews or ends a share.
 pub async fn put_share(context: &Context, call: wire::PutShare) -> Result<(), Failure> {
-    match decide(context, Command::UpdateShare { offer: call.offer }).await? {
+    match propose_when_supported(context, Command::UpdateShare { offer: call.offer }).await? {
         Applied::ShareUpdated => Ok(()),
         other => Err(unexpected(&other)),
     }

@@ -66,7 +66,11 @@ pub async fn close(context: &Context, caller: &Caller<'_>, call: wire::Close) ->
     }
 }
 
-pub async fn appear(context: &Context, caller: &Caller<'_>, call: wire::RecordPresence) -> Result<Clones, Failure> {
+pub async fn record_presence(
+    context: &Context,
+    caller: &Caller<'_>,
+    call: wire::RecordPresence,
+) -> Result<Clones, Failure> {
     let client = caller.client()?;
     match caller.propose(context, Command::RecordPresence { client, presence: call.presence }).await? {
         Applied::PresenceRecorded(company) => Ok(company),

@@ -87,19 +87,23 @@ impl Requests {
                     .await
                     .map(Reply::CheckedStorage)
             }
-            Request::GetView(call) => damage_reports::survey(context, &caller, &call).await.map(Reply::Surveyed),
+            Request::GetView(call) => damage_reports::get_view(context, &caller, &call).await.map(Reply::Surveyed),
             Request::Report(call) => {
                 damage_reports::report(context, &self.damage, &caller, call).await.map(Reply::Reported)
             }
-            Request::RecordPresence(call) => leases::appear(context, &caller, call).await.map(Reply::PresenceRecorded),
+            Request::RecordPresence(call) => {
+                leases::record_presence(context, &caller, call).await.map(Reply::PresenceRecorded)
+            }
             Request::Separate(call) => leases::separate(context, &caller, call).await.map(Reply::Separated),
-            Request::StoreKeeperKey(call) => snapshots::keep(context, &caller, call).await.map(Reply::KeeperKeyStored),
+            Request::StoreKeeperKey(call) => {
+                snapshots::store_keeper_key(context, &caller, call).await.map(Reply::KeeperKeyStored)
+            }
             Request::ListAttests(call) => snapshots::list_attests(context, &caller, call).await.map(Reply::Attests),
             Request::DepositKeyRing(call) => keys::deposit(context, &caller, call).await.map(Reply::Deposited),
             Request::FindClient(call) => {
                 keys::find_client(context, &caller, &call).await.map(Box::new).map(Reply::FoundClient)
             }
-            Request::ReplaceKeys(call) => keys::succeed(context, &caller, call).await.map(Reply::KeysReplaced),
+            Request::ReplaceKeys(call) => keys::replace_keys(context, &caller, call).await.map(Reply::KeysReplaced),
             Request::ListTenures(call) => keys::list_tenures(context, &call).await.map(Reply::Tenures),
             Request::GetSecrets(_) => keys::secrets(context, &caller).map(Reply::Secrets),
             Request::Rotate(call) => keys::rotate(context, call).await.map(Reply::Rotated),
@@ -116,16 +120,16 @@ impl Requests {
             Request::Inspect(_) => {
                 Ok(Reply::Inspected(admin::with_full_storages(context, admin::inspect(context)).await))
             }
-            Request::GetDiagnostics(_) => Ok(Reply::Diagnostics(admin::examine(context).await)),
+            Request::GetDiagnostics(_) => Ok(Reply::Diagnostics(admin::diagnostics(context).await)),
             Request::ListAudit(call) => admin::list_audit(context, &call).await.map(Reply::Audit),
             Request::BeginRebuild(call) => {
-                admin::decide_import(context, Command::BeginRebuild { charter: call.charter })
+                admin::commit_rebuild_step(context, Command::BeginRebuild { charter: call.charter })
                     .await
                     .map(Reply::RebuildBegun)
             }
             Request::Import(call) => {
                 let wire::Import { from, items } = call;
-                admin::decide_import(context, Command::ImportItems { from, items }).await.map(Reply::Imported)
+                admin::commit_rebuild_step(context, Command::ImportItems { from, items }).await.map(Reply::Imported)
             }
             Request::SetTime(call) => admin::set_time(context, call).await.map(Reply::TimeSet),
             Request::ListClients(call) => admin::list_clients(context, &caller, &call).await.map(Reply::Clients),
@@ -134,7 +138,7 @@ impl Requests {
             Request::GetPolicies(_) => fleet::policies(context).await.map(Reply::Policies),
             Request::AmendPolicies(call) => fleet::amend(context, call).await.map(Reply::Amended),
             Request::ListAmendments(call) => fleet::list_amendments(context, &call).await.map(Reply::Amendments),
-            Request::RecordRuns(call) => fleet::tell(context, &caller, call).await.map(Reply::RunsRecorded),
+            Request::RecordRuns(call) => fleet::record_runs(context, &caller, call).await.map(Reply::RunsRecorded),
             Request::PutOrder(call) => fleet::put_order(context, &caller, call).await.map(Reply::OrderAdded),
             Request::ListOrders(call) => fleet::list_orders(context, &caller, &call).await.map(Reply::Orders),
             Request::ListAlerts(call) => fleet::list_alerts(context, &call).await.map(Reply::Alerts),
@@ -269,7 +273,7 @@ pub fn check_storage_of(context: &Context, client: &ClientId, repository: &Repos
 }
 
 /// Proposes a command that needs a later cluster version. Waits briefly for a new cluster to reach it.
-pub async fn decide(context: &Context, command: Command) -> Result<Applied, Failure> {
+pub async fn propose_when_supported(context: &Context, command: Command) -> Result<Applied, Failure> {
     await_cluster_version(context, command.level()).await?;
     context.log.propose(command).await
 }
@@ -277,13 +281,13 @@ pub async fn decide(context: &Context, command: Command) -> Result<Applied, Fail
 /// Catches up, and fails unless the cluster has reached this version.
 pub async fn await_cluster_version(context: &Context, level: u8) -> Result<(), Failure> {
     for _ in 0..VERSION_POLLS {
-        if context.log.ledger().read().level() >= level || !context.cluster_versions.speaks(level) {
+        if context.log.ledger().read().cluster_version() >= level || !context.cluster_versions.speaks(level) {
             break;
         }
         context.env.clock.sleep(VERSION_POLL_INTERVAL).await;
     }
     context.log.sync().await?;
-    match context.log.ledger().read().level() >= level {
+    match context.log.ledger().read().cluster_version() >= level {
         true => Ok(()),
         false => Err(Failure::invalid(
             "not all orchestrators support this yet: upgrade nuthatch on them, and make sure that all of them are \

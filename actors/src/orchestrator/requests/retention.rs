@@ -13,7 +13,7 @@ use protocol::{
 use crate::orchestrator::{
     context::Context,
     prune::check_deletion,
-    requests::{Caller, await_cluster_version, decide},
+    requests::{Caller, await_cluster_version, propose_when_supported},
     retention::{judged_dates, measured_history},
 };
 
@@ -63,7 +63,7 @@ pub async fn mark(context: &Context, caller: &Caller<'_>, call: wire::MarkSnapsh
     }
     let person = context.records.set().read().winner(&Subject::Person(key)).map(|record| record.signed().clone());
     context.log.admit_newest(context.records.set()).await?;
-    decide(context, Command::MarkSnapshots { statement: call.statement, person }).await.map(drop)
+    propose_when_supported(context, Command::MarkSnapshots { statement: call.statement, person }).await.map(drop)
 }
 
 /// Commits an admin's statement about pruning, unless the storage is not fit for it.
@@ -84,7 +84,7 @@ pub async fn order_prune(context: &Context, call: wire::OrderPrune) -> Result<()
         PruneAction::Disable | PruneAction::Measure(_) | PruneAction::Reindex => {}
     }
     context.log.admit_newest(context.records.set()).await?;
-    decide(context, Command::OrderPrune { statement: call.statement }).await.map(drop)
+    propose_when_supported(context, Command::OrderPrune { statement: call.statement }).await.map(drop)
 }
 
 /// The state of pruning in every storage.

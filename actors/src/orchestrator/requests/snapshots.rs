@@ -57,7 +57,11 @@ fn as_listed(ledger: &Ledger, snapshot: &SnapshotRecord) -> SnapshotRecord {
 }
 
 /// Stores the caller's keeper key, which reveals the chunks that its snapshots need.
-pub async fn keep(context: &Context, caller: &Caller<'_>, call: wire::StoreKeeperKey) -> Result<(), Failure> {
+pub async fn store_keeper_key(
+    context: &Context,
+    caller: &Caller<'_>,
+    call: wire::StoreKeeperKey,
+) -> Result<(), Failure> {
     let client = caller.client()?;
     if context.log.ledger().read().keepers(&client).contains(&call.keeper) {
         return Ok(());

@@ -104,7 +104,7 @@ impl Backups {
         let ledger = self.ledger(&*env.rng, before.incarnation, fleet, &mut stored)?;
         let mut head = Head {
             applied: before.applied + ENTRIES_LATER,
-            level: ledger.level(),
+            level: ledger.cluster_version(),
             at: env.clock.now(),
             clients: fleet.clients,
             snapshots: fleet.snapshots,

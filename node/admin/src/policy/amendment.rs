@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use actors::{
-    client::policy::places,
+    client::policy::path_rules,
     operator::{Amended, Revision},
 };
 use control::policy::{self, Layers, Policies};
@@ -230,7 +230,7 @@ fn check(before: &Policies, after: &Policies, known: &Known) -> Result<(), Failu
         policy::check(selector, layer, before.get(selector)).map_err(Failure::invalid)?;
         node_session::options::patterns::check_policy(layer, before.get(selector)).map_err(Failure::invalid)?;
         let layers = Layers { layers: vec![(selector.clone(), layer.clone())], ..Layers::default() };
-        Rules { places: places(&layers, |resolved| resolved), ..Rules::default() }.check()?;
+        Rules { path_rules: path_rules(&layers, |resolved| resolved), ..Rules::default() }.check()?;
         if let Some(Given::One(name)) = layer.settings.get("storage").map(|setting| &setting.value)
             && name != "default"
         {

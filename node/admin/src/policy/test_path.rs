@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use actors::client::policy::places;
+use actors::client::policy::path_rules;
 use control::policy::{Item, Layers, Origin};
 use node_host::text;
 use node_session::{
@@ -78,7 +78,7 @@ fn evaluate(
     };
     let by_rule =
         |field: &str, item: &Item, included| (included, format!("{field}={}", item.text), Some(item.origin.clone()));
-    let rules = Rules { places: places(layers, |resolved| resolved), ..Rules::default() };
+    let rules = Rules { path_rules: path_rules(layers, |resolved| resolved), ..Rules::default() };
     let base = wildcard(source).map_or_else(|| source.text.clone().into(), |wildcard| wildcard.base().to_owned());
     let by_pattern = rules.pattern_on(&base, path, is_dir)?.and_then(|(is_out, pattern)| {
         path.ancestors().map(|above| layers.resolve_at(above)).find_map(|there| {

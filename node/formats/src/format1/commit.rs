@@ -108,7 +108,7 @@ impl Snapshots {
             let bytes = storage.get(path).await;
             match bytes.and_then(|bytes| open(keys, id, &bytes).map_err(|error| damaged(path, error))) {
                 Ok(snapshot) => readable.push(snapshot),
-                Err(error) if is_damage(&error) => lost.push(error.told()),
+                Err(error) if is_damage(&error) => lost.push(error.full_message()),
                 Err(error) => return Err(error),
             }
         }

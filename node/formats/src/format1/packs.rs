@@ -82,7 +82,7 @@ impl Chunks {
                     rows.extend(table.into_iter().map(|row| Row { pack: number, ..row }));
                     packs.push(pack);
                 }
-                Err(error) if is_damage(&error) => unreadable.push(error.told()),
+                Err(error) if is_damage(&error) => unreadable.push(error.full_message()),
                 Err(error) => return Err(error),
             }
             if rows.len() > ROWS_MAX {

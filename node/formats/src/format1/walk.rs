@@ -140,5 +140,5 @@ impl FileReader {
 }
 
 fn about(path: &Path, error: &RepoError) -> RepoError {
-    RepoError::new(error.kind, format!("cannot read {}: {}", path.display(), error.told()))
+    RepoError::new(error.kind, format!("cannot read {}: {}", path.display(), error.full_message()))
 }

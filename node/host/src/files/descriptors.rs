@@ -131,7 +131,7 @@ mod tests {
             directory.remove(Name::new("file").unwrap()).unwrap();
             assert!(all.count.load(Ordering::Relaxed) <= 6);
         }
-        assert_eq!(held[299].look(name).unwrap(), held[300].metadata().unwrap());
+        assert_eq!(held[299].stat(name).unwrap(), held[300].metadata().unwrap());
         drop(held);
         assert_eq!(all.count.load(Ordering::Relaxed), 0);
     }
@@ -148,7 +148,7 @@ mod tests {
         let others: Vec<_> =
             (0..9).map(|number| start.directory(Name::new(&format!("other{number}")).unwrap()).unwrap()).collect();
         fs::rename(&sub, &away).unwrap();
-        assert!(held.look(file).unwrap_err().to_string().contains("moved"), "nothing has its name");
+        assert!(held.stat(file).unwrap_err().to_string().contains("moved"), "nothing has its name");
         symlink("away", &sub).unwrap();
         assert!(held.create_file(file).err().unwrap().to_string().contains("moved"), "a link has its name");
         fs::remove_file(&sub).unwrap();

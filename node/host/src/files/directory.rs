@@ -19,8 +19,8 @@ use std::{
 };
 
 use ::env::files::{
-    Attributes, BEGUN, BEGUN_DIRECTORY, Directory, FileTime, Handle, Kind, Metadata, Name, Names, SourceFile,
-    TargetFile, Xattr,
+    Attributes, Directory, FileTime, Handle, Kind, Metadata, Name, Names, SourceFile, TargetFile,
+    UNFINISHED_DIRECTORY_MODE, UNFINISHED_FILE_MODE, Xattr,
 };
 use rustix::{
     fs::{AtFlags, FileType, Mode, OFlags, RawDir, RenameFlags, SeekFrom},
@@ -246,7 +246,7 @@ impl Directory for HostDirectory {
         self.0.descriptor().map_or(0, |descriptor| stat::flags(descriptor.fd()))
     }
 
-    fn room(&self) -> io::Result<u64> {
+    fn free_space(&self) -> io::Result<u64> {
         let found = rustix::fs::fstatvfs(self.0.descriptor()?.fd())?;
         // File systems that allocate inodes dynamically report a total of zero.
         if found.f_files > 0 && found.f_ffree == 0 {
@@ -262,7 +262,7 @@ impl Directory for HostDirectory {
         if descriptor.only_points { Ok(()) } else { Ok(rustix::fs::syncfs(descriptor.fd())?) }
     }
 
-    fn look(&self, name: Name<'_>) -> io::Result<Metadata> {
+    fn stat(&self, name: Name<'_>) -> io::Result<Metadata> {
         let at = self.0.descriptor()?;
         stat::at(at.fd(), name.as_os()).map_err(|error| {
             // Not even root can look at another user's mount, or at one whose process was killed.
@@ -274,11 +274,11 @@ impl Directory for HostDirectory {
         })
     }
 
-    fn look_cached(&self, name: Name<'_>) -> io::Result<Metadata> {
+    fn stat_cached(&self, name: Name<'_>) -> io::Result<Metadata> {
         stat::cached_at(self.0.descriptor()?.fd(), name.as_os())
     }
 
-    fn hold(&self, name: Name<'_>) -> io::Result<Box<dyn Handle>> {
+    fn open_handle(&self, name: Name<'_>) -> io::Result<Box<dyn Handle>> {
         Ok(Box::new(HostHandle::new(self.0.descriptor()?.fd(), name)?))
     }
 
@@ -312,7 +312,7 @@ impl Directory for HostDirectory {
 
     fn create_dir(&self, name: Name<'_>) -> io::Result<Arc<dyn Directory>> {
         let at = self.0.descriptor()?;
-        rustix::fs::mkdirat(at.fd(), name.as_os(), Mode::from_raw_mode(BEGUN_DIRECTORY))?;
+        rustix::fs::mkdirat(at.fd(), name.as_os(), Mode::from_raw_mode(UNFINISHED_DIRECTORY_MODE))?;
         let made = self.open(&at, name)?;
         if creation_check::is_shared(&at)?
             && !(made.names()?.is_empty() && creation_check::is_ours(&at, &made.metadata()?))
@@ -325,7 +325,7 @@ impl Directory for HostDirectory {
     fn create_file(&self, name: Name<'_>) -> io::Result<Box<dyn TargetFile>> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let at = self.0.descriptor()?;
-        let file = rustix::fs::openat(at.fd(), name.as_os(), flags, Mode::from_raw_mode(BEGUN))?;
+        let file = rustix::fs::openat(at.fd(), name.as_os(), flags, Mode::from_raw_mode(UNFINISHED_FILE_MODE))?;
         Ok(Box::new(HostTarget::new(file)))
     }
 
@@ -366,7 +366,7 @@ impl Directory for HostDirectory {
             Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => {
                 static ONE: Mutex<()> = Mutex::new(());
                 let _one = lock(&ONE);
-                match self.look(to) {
+                match self.stat(to) {
                     Err(error) if error.kind() == io::ErrorKind::NotFound => self.rename(from, to),
                     Err(error) => Err(error),
                     Ok(_) => Err(io::ErrorKind::AlreadyExists.into()),
@@ -378,7 +378,7 @@ impl Directory for HostDirectory {
 
     fn remove(&self, name: Name<'_>) -> io::Result<()> {
         let at = self.0.descriptor()?;
-        let is_directory = || self.look(name).is_ok_and(|found| found.kind == Kind::Directory);
+        let is_directory = || self.stat(name).is_ok_and(|found| found.kind == Kind::Directory);
         match rustix::fs::unlinkat(at.fd(), name.as_os(), AtFlags::empty()) {
             // For a directory, Linux returns `EISDIR` and POSIX specifies `EPERM`.
             Err(Errno::ISDIR | Errno::PERM) if is_directory() => {

@@ -83,11 +83,11 @@ impl Files for HostFiles {
         Some(known(Group::from_gid(Gid::from_raw(id)))?.name.into())
     }
 
-    fn user_called(&self, name: &OsStr) -> Option<u32> {
+    fn user_id(&self, name: &OsStr) -> Option<u32> {
         Some(known(User::from_name(name.to_str()?))?.uid.as_raw())
     }
 
-    fn group_called(&self, name: &OsStr) -> Option<u32> {
+    fn group_id(&self, name: &OsStr) -> Option<u32> {
         Some(known(Group::from_name(name.to_str()?))?.gid.as_raw())
     }
 

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, io};
 
-use ::env::files::{Kind, UnsupportedAttribute, Xattr, is_access_list, stays};
+use ::env::files::{Kind, UnsupportedAttribute, Xattr, is_access_list, is_preserved_xattr};
 use protocol::{codec::blob::Blob, limits};
 use rustix::io::Errno;
 
@@ -85,7 +85,7 @@ pub fn write(of: &Of<'_>, kind: Kind, wanted: &[Xattr]) -> io::Result<Option<Uns
             }
         }
     }
-    for name in current.into_keys().filter(|name| !stays(name)) {
+    for name in current.into_keys().filter(|name| !is_preserved_xattr(name)) {
         match as_writer(of, || of.unlabel(&name.0)) {
             // A label that the system itself keeps is not for us to take away.
             Ok(()) | Err(Errno::NODATA | Errno::NOTSUP | Errno::PERM | Errno::ACCESS) => {}

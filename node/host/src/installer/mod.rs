@@ -152,7 +152,7 @@ impl Candidate for Staged {
         Ok(Hash(*hasher.finalize().as_bytes()))
     }
 
-    async fn try_out(&mut self, timeout: Duration) -> Result<String, String> {
+    async fn trial_run(&mut self, timeout: Duration) -> Result<String, String> {
         let (file, directory) = (self.file(), &self.directory.0);
         let program = match self.form {
             Form::Package => package::unpack(&file, directory).await?,

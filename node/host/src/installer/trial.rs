@@ -99,11 +99,11 @@ impl Disk for Unwritten {
         self.0.mark(name)
     }
 
-    fn room(&self) -> io::Result<DiskSpace> {
-        self.0.room()
+    fn space(&self) -> io::Result<DiskSpace> {
+        self.0.space()
     }
 
-    fn place(&self) -> String {
-        self.0.place()
+    fn location(&self) -> String {
+        self.0.location()
     }
 }

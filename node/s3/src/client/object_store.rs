@@ -313,7 +313,7 @@ impl ObjectStore for S3ObjectStore {
         self.listed(self.directory(path)?, self.line.place.allows_archive).await
     }
 
-    async fn list_beginning(&self, start: &str) -> Result<Vec<(String, u64)>, StoreError> {
+    async fn list_prefix(&self, start: &str) -> Result<Vec<(String, u64)>, StoreError> {
         match self.listed(self.line.place.key(start)?, true).await {
             // A server that encrypts names can list only whole directories. It refuses other prefixes, or finds nothing.
             Err(StoreError::Refused { .. }) => {}

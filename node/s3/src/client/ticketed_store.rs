@@ -171,7 +171,12 @@ impl TicketedStore for S3TicketedStore {
         self.write(ticket, body, None).await
     }
 
-    async fn put_slowly(&self, ticket: &PutTicket, body: Bytes, throttle: Arc<dyn Throttle>) -> Result<(), StoreError> {
+    async fn put_throttled(
+        &self,
+        ticket: &PutTicket,
+        body: Bytes,
+        throttle: Arc<dyn Throttle>,
+    ) -> Result<(), StoreError> {
         self.write(ticket, body, Some(throttle)).await
     }
 

@@ -36,7 +36,7 @@ pub fn recognise(path: &Path, disk: &dyn Disk, rng: &dyn Rng) -> io::Result<()> 
                     "{} {what} that this node served before: is its disk mounted? To begin a new storage there, remove \
                      {}/{REMEMBERED} first",
                     path.display(),
-                    disk.place()
+                    disk.location()
                 ),
             ))
         }

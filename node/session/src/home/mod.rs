@@ -111,7 +111,7 @@ impl Home {
 
     /// Its location, for messages.
     pub fn place(&self) -> String {
-        self.disk.place()
+        self.disk.location()
     }
 
     /// Takes the exclusive lock for changes.

@@ -6,7 +6,7 @@ use protocol::replicated::{Clones, Machine};
 
 /// Finds the other machines that use this client's keys, and logs a warning if there are any.
 pub async fn warn(reader: &dyn Reader) -> Clones {
-    let clones = reader.company(&host_name()).await;
+    let clones = reader.detect_clones(&host_name()).await;
     if let Some(warning) = warning(&clones) {
         tracing::warn!("{warning}");
     }

@@ -95,7 +95,7 @@ async fn select_and_dump(args: &Args, session: &mut ReaderSession, output: Outpu
     let record = session.resolve(args.address.clone(), output).await?;
     let context = session.reader.reading(&record).await?;
     let damaged = context.damaged.clone();
-    session.reader.damaged(record.repository).into_iter().for_each(|key| damaged.tell(key));
+    session.reader.damaged(record.repository).into_iter().for_each(|key| damaged.note_earlier(key));
     let view = Arc::new(View::new(context, session.reader.segments(&record).await?));
     let done = Box::pin(dump(args, view, &record, output)).await;
     // The next backup then stores the damaged data again.

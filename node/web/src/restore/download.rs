@@ -87,8 +87,8 @@ pub(super) async fn body(mut reader: FileReader, offset: u64, path: &Path) -> Re
 
 /// Logs the reason for a failed download, because a browser shows only that it failed.
 fn failed(path: &Path, error: &RepoError) -> io::Error {
-    tracing::warn!("the download of {} failed: {}", safe_path(path), error.told());
-    io::Error::other(error.told())
+    tracing::warn!("the download of {} failed: {}", safe_path(path), error.full_message());
+    io::Error::other(error.full_message())
 }
 
 /// The start of a range of the form `bytes=N-`. Other ranges get the whole file, as HTTP allows.

@@ -146,7 +146,7 @@ async fn list(
         rows,
         next: next.map(|next| next.query()),
         position: is_paged.then(|| from.to_owned()),
-        damage: listed.damage.map(|error| error.told()),
+        damage: listed.damage.map(|error| error.full_message()),
         error: None,
     })
 }

@@ -100,7 +100,7 @@ async fn unused_path(state: &State, parent: &Path, name: String) -> Result<PathB
     let search = move || {
         let numbered = (2..=NAMES_TRIED_MAX).map(|number| format!("{name}-{number}"));
         let names = std::iter::once(name.clone()).chain(numbered);
-        names.map(|name| parent.join(name)).find(|path| files.look(path).is_err())
+        names.map(|name| parent.join(name)).find(|path| files.stat(path).is_err())
     };
     run_blocking(&*state.env.blocking, search).await.ok_or_else(|| {
         PageError::invalid("this folder holds too many earlier restores").hint("Remove some of them, and try again.")

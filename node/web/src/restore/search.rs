@@ -115,7 +115,7 @@ pub(super) fn unreadable(found: &Findings) -> Option<String> {
         human::counted(found.unreadable.len() as u64, "folder"),
         safe_path(&first.path),
         first.snapshot.short(),
-        first.error.told()
+        first.error.full_message()
     ))
 }
 

@@ -134,7 +134,7 @@ fn table<R: Row>(key: &[u8; 32], number: usize, rows: &[R], blocks: &mut Vec<u8>
         let mut bytes = Vec::with_capacity(rows.len() * R::LEN);
         rows.iter().for_each(|row| row.write(&mut bytes));
         let first = Blob(bytes[..R::KEY_LEN].to_vec());
-        let tag = siv::seal_in_place(key, &place(number, at), &mut bytes);
+        let tag = siv::seal_in_place(key, &associated_data(number, at), &mut bytes);
         blocks.extend_from_slice(&bytes);
         Block { first, rows: rows.len() as u32, len: bytes.len() as u32, tag }
     };
@@ -142,7 +142,7 @@ fn table<R: Row>(key: &[u8; 32], number: usize, rows: &[R], blocks: &mut Vec<u8>
 }
 
 /// The associated data that binds a block to its position.
-fn place(table: usize, block: usize) -> [u8; 8] {
+fn associated_data(table: usize, block: usize) -> [u8; 8] {
     let mut place = [0; 8];
     place[..4].copy_from_slice(&(table as u32).to_le_bytes());
     place[4..].copy_from_slice(&(block as u32).to_le_bytes());
@@ -319,7 +319,7 @@ impl IndexObject {
         let found = self.table(kind).and_then(|(number, table)| Some((number, table.blocks.get(block)?)));
         let (number, entry) = found.ok_or_else(|| malformed_block("there is no such block"))?;
         let mut bytes = sealed.to_vec();
-        siv::open_in_place(BLOCK, &self.key, &place(number, block), &entry.tag, &mut bytes)?;
+        siv::open_in_place(BLOCK, &self.key, &associated_data(number, block), &entry.tag, &mut bytes)?;
         Ok((bytes, entry.rows as usize))
     }
 }

@@ -239,13 +239,13 @@ impl env::Disk for SimDisk {
         Ok(env::disk::Mark { inode: *inode, born_ns: None, changed_ns: i128::from(*inode), machine: None })
     }
 
-    fn room(&self) -> io::Result<env::disk::DiskSpace> {
+    fn space(&self) -> io::Result<env::disk::DiskSpace> {
         self.life.check()?;
         let free = if check_space(&self.life).is_ok() { CAPACITY_BYTES } else { 0 };
         Ok(env::disk::DiskSpace { free, total: CAPACITY_BYTES })
     }
 
-    fn place(&self) -> String {
+    fn location(&self) -> String {
         format!("the simulated disk of {}", self.life.node())
     }
 }

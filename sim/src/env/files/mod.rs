@@ -169,7 +169,7 @@ impl SimFiles {
         while let Some(relative) = waiting.pop() {
             let path = root.join(&relative);
             let (directory, name) = self.spot(&path)?;
-            let mut metadata = directory.look(name)?;
+            let mut metadata = directory.stat(name)?;
             (metadata.inode, metadata.ctime) = (0, FileTime::default());
             let content = match metadata.kind {
                 Kind::File => self.read(&path)?,
@@ -238,11 +238,11 @@ impl Directory for Held {
         Ok(tree::names(&self.inode, &self.files.user())?.into_iter().collect())
     }
 
-    fn look(&self, name: Name<'_>) -> io::Result<Metadata> {
+    fn stat(&self, name: Name<'_>) -> io::Result<Metadata> {
         self.find(name)?.metadata()
     }
 
-    fn hold(&self, name: Name<'_>) -> io::Result<Box<dyn Handle>> {
+    fn open_handle(&self, name: Name<'_>) -> io::Result<Box<dyn Handle>> {
         Ok(Box::new(self.find(name)?))
     }
 
@@ -291,7 +291,7 @@ impl Directory for Held {
 
     fn rename(&self, from: Name<'_>, to: Name<'_>) -> io::Result<()> {
         // These steps are atomic, because a simulated node is interrupted only at await points.
-        let renamed = self.hold(from)?;
+        let renamed = self.open_handle(from)?;
         match self.remove(to) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
@@ -301,7 +301,7 @@ impl Directory for Held {
     }
 
     fn rename_new(&self, from: Name<'_>, to: Name<'_>) -> io::Result<()> {
-        self.hard_link(to, &*self.hold(from)?)?;
+        self.hard_link(to, &*self.open_handle(from)?)?;
         self.remove(from)
     }
 

@@ -11,7 +11,7 @@ fn files() -> SimFiles {
 /// Path-based helpers for the tests.
 impl SimFiles {
     fn metadata(&self, path: &Path) -> io::Result<Metadata> {
-        self.look(path)
+        self.stat(path)
     }
     fn open(&self, path: &Path) -> io::Result<Box<dyn SourceFile>> {
         let (directory, name) = self.spot(path)?;

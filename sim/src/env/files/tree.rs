@@ -17,7 +17,7 @@ use std::{
     },
 };
 
-use env::files::{Attributes, BEGUN, BEGUN_DIRECTORY, FileTime, Kind, Metadata, Xattr};
+use env::files::{Attributes, FileTime, Kind, Metadata, UNFINISHED_DIRECTORY_MODE, UNFINISHED_FILE_MODE, Xattr};
 
 use crate::kernel::lock;
 
@@ -280,8 +280,8 @@ impl Tree {
     /// Creates an inode without a directory entry.
     pub fn create(&self, new: &New<'_>, user: &User, now: FileTime) -> Shared {
         let (body, mode, links) = match new {
-            New::File => (Body::File(Vec::new()), BEGUN, 0),
-            New::Directory => (Body::Directory(BTreeMap::new()), BEGUN_DIRECTORY, 1),
+            New::File => (Body::File(Vec::new()), UNFINISHED_FILE_MODE, 0),
+            New::Directory => (Body::Directory(BTreeMap::new()), UNFINISHED_DIRECTORY_MODE, 1),
             New::Symlink(target) => (Body::Symlink((*target).to_owned()), 0o777, 0),
             New::Special(kind, device) => (Body::Special(*kind, *device), 0o600, 0),
         };

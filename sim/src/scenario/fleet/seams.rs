@@ -42,7 +42,7 @@ impl Host for Scripted {
     async fn is_metered(&self) -> bool {
         false
     }
-    fn be_nice(&self, _: u8) {}
+    fn set_nice(&self, _: u8) {}
     async fn run(&self, action: Hook<'_>) -> Result<(), String> {
         lock(&self.script).hooks.push((self.node, action.name.into()));
         self.clock.sleep(TAKES).await;

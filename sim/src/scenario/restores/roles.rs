@@ -110,7 +110,7 @@ fn edit_in_place(me: &Player<Script>) -> anyhow::Result<()> {
     let image = (PathBuf::from(tree::IMAGE), tree::image(&mut stream, true));
     for (path, content) in salted.chain([image]) {
         let path = Path::new(SOURCE).join(path);
-        let (directory, name) = me.env.files.place(&path)?;
+        let (directory, name) = me.env.files.open_parent(&path)?;
         tree::make(&*directory, "new", &content, FileTime { secs: 1_750_000_000, nanos: 1 })?;
         directory.rename(Name::new("new")?, name)?;
     }

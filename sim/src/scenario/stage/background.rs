@@ -128,7 +128,8 @@ async fn back_up_and_prune(me: &Player<Script>, client: &mut Client, operator: &
 
 /// Forgets the liar's snapshots whose data was never stored. Each would stop every run until then.
 async fn forget_lies(me: &Player<Script>, operator: &Operator) -> anyhow::Result<()> {
-    let (clients, attests) = (me.retry(|| operator.clients()).await?, me.retry(|| operator.lacking()).await?);
+    let (clients, attests) =
+        (me.retry(|| operator.clients()).await?, me.retry(|| operator.clients_missing_data()).await?);
     let is_liar = |client| clients.iter().any(|it| it.enrollment.client == client && it.enrollment.name == "liar");
     for found in &attests {
         if is_liar(found.client) {

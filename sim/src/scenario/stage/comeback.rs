@@ -150,7 +150,9 @@ async fn work(env: Env, info: BootInfo, errand: Arc<Mutex<Errand>>) -> anyhow::R
             Ok(reader) => reader,
             // The client's only commit may have been destroyed. It is then put back like any other object.
             Err(error) => {
-                failed.extend(made.into_iter().map(|made| (made, format!("opening the storage: {}", error.told()))));
+                failed.extend(
+                    made.into_iter().map(|made| (made, format!("opening the storage: {}", error.full_message()))),
+                );
                 continue;
             }
         };

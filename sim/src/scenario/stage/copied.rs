@@ -113,7 +113,7 @@ async fn live(me: Player<Script>, name: &'static str) -> anyhow::Result<()> {
     let mut rounds = ROUND + 1000 * me.info.life..;
     let mut shared_backups = 0;
     while !me.script().have_parted {
-        let company = client.appear(name).await;
+        let company = client.record_presence(name).await;
         me.script().is_known = true;
         if !company.others.is_empty() {
             me.script().told.insert(name);

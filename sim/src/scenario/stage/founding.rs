@@ -75,8 +75,13 @@ pub async fn start<S>(me: &Player<S>) -> anyhow::Result<System> {
 
 /// Starts an orchestrator that supports these cluster versions, to simulate another release.
 pub async fn start_as<S>(me: &Player<S>, levels: ClusterVersions) -> anyhow::Result<System> {
-    let settings =
-        Settings { levels, handshakes: HANDSHAKES, address: None, code: Some(code()), ..Settings::default() };
+    let settings = Settings {
+        cluster_versions: levels,
+        handshakes: HANDSHAKES,
+        address: None,
+        code: Some(code()),
+        ..Settings::default()
+    };
     let bound = system::orchestrator(&me.env, (me.info.address, PORT).into(), settings)?;
     Ok(System::start(&me.env, vec![bound.role]).await?)
 }

@@ -95,7 +95,7 @@ pub async fn backs_up_only_with_its_keeper_key<S>(me: &Player<S>) -> anyhow::Res
             Err(error) => break error,
         }
     };
-    ensure!(refusal.message.contains("nuthatch key rotate"), "{}", refusal.told());
+    ensure!(refusal.message.contains("nuthatch key rotate"), "{}", refusal.full_message());
     let words = client.profile().present().kit().context("the kit is still on the machine")?;
     client.close().await?;
     person::take_over(me, &words, 2).await?;

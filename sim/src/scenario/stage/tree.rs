@@ -64,7 +64,7 @@ pub fn plant(files: &SimFiles, stream: &mut Stream) -> anyhow::Result<()> {
     files.write(root.join("marked chunk"), &page(MARKED_CONTENT))?;
     let (top, d0) = (files.directory(root)?, files.directory(&root.join("d0"))?);
     top.symlink(Name::new("link")?, "d0/f1".as_ref())?;
-    let (d1, f2) = (top.directory(Name::new("d1")?)?, d0.hold(Name::new("f2")?)?);
+    let (d1, f2) = (top.directory(Name::new("d1")?)?, d0.open_handle(Name::new("f2")?)?);
     d1.hard_link(Name::new("other name of f2")?, &*f2)?;
     top.hard_link(Name::new("third name of f2")?, &*f2)?;
     files.write(root.join(IMAGE), &image(stream, false))?;
@@ -79,7 +79,7 @@ pub fn plant(files: &SimFiles, stream: &mut Stream) -> anyhow::Result<()> {
         xattrs: vec![Xattr { name: Blob(b"user.label".to_vec()), value: Blob(b"kept".to_vec()) }],
         flags: 0,
     };
-    Ok(d0.hold(Name::new("f3")?)?.set_attributes(&attributes)?)
+    Ok(d0.open_handle(Name::new("f3")?)?.set_attributes(&attributes)?)
 }
 
 /// Calls `plant` unless the source directory exists.

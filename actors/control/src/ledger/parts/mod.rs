@@ -263,7 +263,7 @@ impl Ledger {
     fn of_cluster(&self) -> Parts {
         let core = codec::encode(&(self.cluster, self.incarnation, self.applied, &self.keyset, &self.import));
         let mut parts = Parts::from([(PartKey::Core, core), (PartKey::Time, codec::encode(&self.time))]);
-        if self.level() > cluster_version::FIRST {
+        if self.cluster_version() > cluster_version::FIRST {
             parts.insert(PartKey::Later, codec::encode(&self.later));
         }
         let audit = self.audit(0).map(|entry: &AuditEntry| (entry.number / AUDIT_ENTRIES_PER_PART, entry));
@@ -338,7 +338,7 @@ impl Reuse {
         parts.extend(encoded(gathered(own), |number| key(OfReuse::Own(number))));
         let published = self.published.iter().map(|published| (of_object(published.0), published));
         parts.extend(encoded(gathered(published), |number| key(OfReuse::Published(number))));
-        let doubted = self.doubts.all().map(|doubted| (of_object(&doubted.doubt.key.name), doubted));
+        let doubted = self.suspects.all().map(|doubted| (of_object(&doubted.suspect.key.name), doubted));
         parts.extend(encoded(gathered(doubted), |number| key(OfReuse::Suspect(number))));
         let lost = self.lost.iter().map(|lost| (lost.0.0[0], lost));
         parts.extend(encoded(gathered(lost), |number| key(OfReuse::Lost(number))));
@@ -367,7 +367,7 @@ impl Reuse {
             OfReuse::Own(_) => self.own.extend(read::<BTreeSet<(ClientId, ObjectName)>>(bytes)?),
             OfReuse::Published(_) => self.published.extend(read::<Vec<(ObjectName, Published)>>(bytes)?),
             OfReuse::Suspect(_) => {
-                read::<Vec<SuspectEntry>>(bytes)?.into_iter().for_each(|doubted| self.doubts.insert(doubted));
+                read::<Vec<SuspectEntry>>(bytes)?.into_iter().for_each(|doubted| self.suspects.insert(doubted));
             }
             OfReuse::Lost(_) => self.lost.extend(read::<BTreeSet<(ClientId, LeaseId)>>(bytes)?),
             OfReuse::Pruning => self.pruning.state = read(bytes)?,

@@ -32,7 +32,7 @@ pub fn all(last: u8) -> Vec<Signed> {
 #[test]
 fn version_rises_when_all_orchestrators_support_it() {
     let mut ledger = admitted();
-    assert_eq!(ledger.level(), 1);
+    assert_eq!(ledger.cluster_version(), 1);
     let refused = raise(&mut ledger, 2, all(2)[..2].to_vec()).unwrap_err();
     assert!(refused.message.contains("orchestrator 22 has not reported"), "{refused}");
     let mut one_old = all(2);
@@ -53,7 +53,7 @@ fn version_rises_when_all_orchestrators_support_it() {
     };
     elsewhere[0] = other.sign(&signer(ORCHESTRATORS[0]));
     assert_eq!(code(raise(&mut ledger, 2, elsewhere)), Code::Denied);
-    assert_eq!(ledger.level(), 1);
+    assert_eq!(ledger.cluster_version(), 1);
 
     assert_eq!(raise(&mut ledger, 2, all(2)), Ok(Applied::VersionRaised(2)));
     assert_eq!(raise(&mut ledger, 2, Vec::new()), Ok(Applied::VersionRaised(2)), "it is there");

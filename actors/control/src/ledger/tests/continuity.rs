@@ -92,7 +92,7 @@ fn only_a_signed_policy_index_is_taken_from_the_ledger() {
     let mut unsigned = index.clone();
     unsigned.head.signature = keyset(1).signed().head.signature;
     let told = [index, unsigned, revocation(ADMINS[0], 0).signed().clone()];
-    assert_eq!(told.map(|signed| records.decided_index(signed).is_some()), [true, false, false]);
+    assert_eq!(told.map(|signed| records.committed_index(signed).is_some()), [true, false, false]);
 }
 
 #[test]

@@ -350,8 +350,8 @@ fn invariant_chains_have_no_gaps(ledger: &Ledger) {
 }
 
 fn invariant_decided_time_never_falls(history: &mut History, ledger: &Ledger) {
-    assert!(ledger.decided() >= history.decided);
-    history.decided = ledger.decided();
+    assert!(ledger.cluster_time() >= history.decided);
+    history.decided = ledger.cluster_time();
 }
 
 fn invariant_a_view_names_the_own_segments(commits: &[&CommitFacts], lease: &Lease) {

@@ -82,7 +82,7 @@ fn owner_orders_are_limited_in_target_and_number() {
     let mut later = ledger.clone();
     let others = later.fleet.orders.values_mut().filter(|kept| kept.order.id != OrderId([201; 16]));
     others.for_each(|kept| std::sync::Arc::make_mut(kept).at.0 += 1);
-    let told = crate::orders::told(&later, enrollment, &member, UnixMillis(2));
+    let told = crate::orders::to_send(&later, enrollment, &member, UnixMillis(2));
     assert_eq!((told.len(), told[0].order.id), (limits::ANSWERS_MAX, OrderId([201; 16])));
 }
 
@@ -120,7 +120,7 @@ fn older_client_is_not_told_of_restore_orders() {
         decide(&mut ledger, Command::RecordRuns { client: client(0), report: Box::new(report) }).unwrap();
         let enrollment = ledger.enrollment(&client(0)).unwrap();
         let member = crate::policy::Member { client: client(0), domain: enrollment.domain, tags: Vec::new() };
-        crate::orders::told(&ledger, enrollment, &member, UnixMillis(2)).len()
+        crate::orders::to_send(&ledger, enrollment, &member, UnixMillis(2)).len()
     });
     assert_eq!(told, [0, 1]);
 }

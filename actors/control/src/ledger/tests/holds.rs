@@ -43,7 +43,7 @@ impl Machine {
     }
 
     fn apply(&mut self, command: Command) -> Applied {
-        let now = self.ledger.decided().0 + 1;
+        let now = self.ledger.cluster_time().0 + 1;
         apply(&mut self.ledger, now, command).unwrap()
     }
 
@@ -54,7 +54,7 @@ impl Machine {
         };
         let grant = Command::GrantLease { client, repository, lineage: lineage(number), attempt, after };
         let Applied::Granted(lease) = self.apply(grant) else { unreachable!() };
-        let (commit, original) = (commit_of(&lease, true), self.ledger.decided());
+        let (commit, original) = (commit_of(&lease, true), self.ledger.cluster_time());
         self.apply(if is_import {
             Command::CommitImport { client, commit, original }
         } else {
@@ -76,14 +76,14 @@ impl Machine {
     }
 
     fn history(&self) -> History {
-        History::of((&self.records, &self.ledger), &client(0), &[], self.ledger.decided()).unwrap()
+        History::of((&self.records, &self.ledger), &client(0), &[], self.ledger.cluster_time()).unwrap()
     }
 
     fn retain(&mut self) -> Vec<&SnapshotRecord> {
         let history = self.history();
         let signed = history.snapshots.iter().map(|(it, _)| (it.id, it.taken_at())).collect();
         history.expiries(&signed).into_iter().for_each(|expiry| _ = self.apply(Command::ExpireSnapshots { expiry }));
-        assert_eq!(self.history().unjustified(&signed, self.ledger.decided()), []);
+        assert_eq!(self.history().unjustified(&signed, self.ledger.cluster_time()), []);
         self.ledger.snapshots(&client(0))
     }
 

@@ -33,7 +33,7 @@ fn lease(ledger: &mut Ledger, lineage_number: u8) -> Lease {
     attempt[..8].copy_from_slice(&ledger.applied().unwrap().to_le_bytes());
     let (client, repository, lineage) = (client(0), repository(1), lineage(lineage_number));
     let grant = Command::GrantLease { client, repository, lineage, attempt: AttemptId(attempt), after: None };
-    let now = ledger.decided().0;
+    let now = ledger.cluster_time().0;
     let Ok(Applied::Granted(lease)) = apply(ledger, now, grant) else { panic!("no lease") };
     lease
 }

@@ -244,7 +244,7 @@ fn stolen_machine_cannot_use_up_the_keeper_key_slots() {
     assert_eq!((0..100).filter(|byte| apply(&mut ledger, 1, keep(*byte)).is_ok()).count(), 1);
     decide(&mut ledger, succeed(&KITS[0], 1, keys(7), &KITS[0])).unwrap();
     let changes = ledger.key_changes();
-    let next = ledger.under(&keys(7).tls, keep(200)).unwrap();
+    let next = ledger.with_key_certificate(&keys(7).tls, keep(200)).unwrap();
     decide(&mut ledger, next).unwrap();
     assert!(ledger.key_changes() > changes, "without it, snapshots seem not to be whole after a rebuild");
 }
@@ -272,10 +272,10 @@ fn lagging_orchestrator_cannot_commit_for_replaced_keys() {
     for (authority, old, new) in [(1, 0, 7), (2, 7, 8)] {
         let lagging = ledger.clone();
         decide(&mut ledger, succeed(&KITS[0], authority, keys(new), &KITS[0])).unwrap();
-        let taken = lagging.under(&keys(old).tls, keep.clone()).unwrap();
+        let taken = lagging.with_key_certificate(&keys(old).tls, keep.clone()).unwrap();
         assert_eq!(code(decide(&mut ledger, taken)), Code::Retry);
-        ledger.under(&keys(old).tls, keep.clone()).unwrap_err();
-        let taken = ledger.under(&keys(new).tls, keep.clone()).unwrap();
+        ledger.with_key_certificate(&keys(old).tls, keep.clone()).unwrap_err();
+        let taken = ledger.with_key_certificate(&keys(new).tls, keep.clone()).unwrap();
         assert_eq!(decide(&mut ledger, taken), Ok(Applied::KeeperKeyStored));
     }
     let within = |command: &Command| Command::UseKeyCertificate { authority: 3, command: Blob(codec::encode(command)) };

@@ -181,7 +181,7 @@ fn token_expires_by_cluster_time() {
     assert_eq!(code(apply(&mut ledger, 100, redeem(terms.clone(), redemption(1, keys(2), "late")))), Code::Denied);
     // A proposer whose clock is behind does not turn time back.
     assert_eq!(code(apply(&mut ledger, 50, redeem(terms, redemption(1, keys(2), "late")))), Code::Denied);
-    assert_eq!(ledger.decided(), UnixMillis(100));
+    assert_eq!(ledger.cluster_time(), UnixMillis(100));
 }
 
 #[test]

@@ -117,8 +117,8 @@ fn finish() -> PruneStep {
 
 /// Lets the time advance to `until` as in a running cluster, which writes an entry every day.
 pub(super) fn run_until(ledger: &mut Ledger, until: u64) {
-    while ledger.decided().0 < until {
-        let at = until.min(ledger.decided().0 + 86_400_000);
+    while ledger.cluster_time().0 < until {
+        let at = until.min(ledger.cluster_time().0 + 86_400_000);
         apply(ledger, at, Command::UpdateAlerts { changes: Vec::new() }).unwrap();
     }
 }

@@ -49,7 +49,7 @@ impl Disk {
     }
 
     fn work(&mut self, marks: &mut Marks, machines: &mut Machines, now: u64) -> Clones {
-        let company = machines.appear(&self.presence(marks), UnixMillis(now));
+        let company = machines.record_presence(&self.presence(marks), UnixMillis(now));
         self.answered();
         company
     }
@@ -117,7 +117,7 @@ proptest! {
                 Event::Crash { heard } => {
                     let presence = disk.presence(&mut marks);
                     said.extend(heard.then(|| presence.clone()));
-                    if heard { machines.appear(&presence, UnixMillis(now * DAY)) } else { Clones::default() }
+                    if heard { machines.record_presence(&presence, UnixMillis(now * DAY)) } else { Clones::default() }
                 }
                 Event::PutBack(ago) => {
                     // Discard the later states: restoring one of them as well would look like a clone.
@@ -126,7 +126,7 @@ proptest! {
                     Clones::default()
                 }
                 Event::Again(ago) => match said.len().checked_sub(ago + 1) {
-                    Some(place) => machines.appear(&said[place], UnixMillis(now * DAY)),
+                    Some(place) => machines.record_presence(&said[place], UnixMillis(now * DAY)),
                     None => Clones::default(),
                 },
             };

@@ -143,7 +143,7 @@ impl Model {
                 Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects }
             }
             Event::EndDoubt { which } => {
-                let doubted: Vec<ObjectKey> = reuse?.doubted().map(|doubt| doubt.key).collect();
+                let doubted: Vec<ObjectKey> = reuse?.suspects().map(|doubt| doubt.key).collect();
                 let objects = vec![*doubted.get(which.checked_rem(doubted.len())?)?];
                 Command::ClearSuspect { repository: repository(1), domain: DOMAIN, objects }
             }
@@ -224,8 +224,8 @@ impl Model {
                 assert!(excused || found.contains(own), "{} cannot be found any more", own.1);
             }
             let doubted: BTreeSet<_> = view.doubted.iter().map(|object| object.name).collect();
-            assert!(doubted.iter().all(|name| reuse.doubted().any(|doubt| doubt.key.name == *name)));
-            for untold in reuse.doubted().filter(|doubt| !doubted.contains(&doubt.key.name)) {
+            assert!(doubted.iter().all(|name| reuse.suspects().any(|doubt| doubt.key.name == *name)));
+            for untold in reuse.suspects().filter(|doubt| !doubted.contains(&doubt.key.name)) {
                 let is_others = |(holder, own): &(ClientId, ObjectName)| *own == untold.key.name && *holder != client;
                 assert!(self.committed.iter().any(is_others), "{} may be relied upon", untold.key.name);
             }
@@ -237,7 +237,7 @@ impl Model {
     /// I16: once all suspect objects are back in the storage, everything can be found again.
     fn check_all_back(&self, ledger: &Ledger) {
         let Some(reuse) = ledger.reuse(&repository(1), &DOMAIN) else { return };
-        let objects = reuse.doubted().map(|doubt| doubt.key).collect();
+        let objects = reuse.suspects().map(|doubt| doubt.key).collect();
         let mut ledger = ledger.clone();
         let end = Command::ClearSuspect { repository: repository(1), domain: DOMAIN, objects };
         assert_eq!(apply(&mut ledger, 1, end), Ok(Applied::SuspectCleared));
@@ -396,7 +396,7 @@ fn suspect_does_not_affect_other_objects_of_the_same_name() {
         let objects = vec![Suspect { key: place.object(own), is_missing: true }];
         apply(&mut ledger, 1, Command::MarkSuspect { repository, domain, objects }).unwrap();
         let reuse = ledger.reuse(&repository, &domain).unwrap();
-        (reuse.is_segment_suspect(&own), *reuse.own() == before, reuse.doubted().count())
+        (reuse.is_segment_suspect(&own), *reuse.own() == before, reuse.suspects().count())
     };
     assert_eq!(doubt(ObjectPrefix::Snapshot(client(1))), (false, true, 1));
     assert_eq!(doubt(ObjectPrefix::Pack(DOMAIN)), (false, true, 2));

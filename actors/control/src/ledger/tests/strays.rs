@@ -23,7 +23,7 @@ fn back_up(ledger: &mut Ledger, number: u8, is_complete: bool) {
 #[test]
 fn a_complete_commit_is_unknown_until_it_is_replaced_or_old() {
     let (mut ledger, stray) = with_stray();
-    let made = ledger.decided();
+    let made = ledger.cluster_time();
     let is_unknown = |ledger: &Ledger, commit: &CommitFacts, signed: UnixMillis, secs: u64| {
         ledger.may_be_lost_snapshot((&client(0), &repository(1)), (commit, signed), made.plus_secs(secs))
     };

@@ -56,7 +56,7 @@ fn cluster_time_stops_while_clocks_disagree() {
     let terms = terms_record(ADMINS[0], 1, terms(2, 1, NOW + HOUR));
     let entry = Entry { at: None, commands: vec![redeem(terms, redemption(2, keys(2), "x"))] };
     assert!(ledger.apply(99, &entry)[0].is_ok(), "and the log goes on");
-    assert_eq!(ledger.decided().0, NOW);
+    assert_eq!(ledger.cluster_time().0, NOW);
     assert_eq!(ledger.enrollment(&client(2)).unwrap().at.0, NOW);
 }
 
@@ -74,7 +74,7 @@ fn a_clock_that_was_wrong_is_undone_by_the_root() {
     let forged = Command::SetTime { check: check.sign(&signer(ADMINS[0])) };
     assert_eq!(apply(&mut ledger, now, forged).unwrap_err().code, Code::Denied);
     assert_eq!(set_time(&mut ledger, now, now - HOUR).unwrap_err().code, Code::Invalid);
-    assert!(ledger.decided().0 > NOW + YEARS);
+    assert!(ledger.cluster_time().0 > NOW + YEARS);
 
     assert_eq!(set_time(&mut ledger, now, now + 1000), Ok(Applied::TimeSet(UnixMillis(now))));
     let dates: Vec<u64> = ledger.snapshots(&client(1)).iter().map(|snapshot| snapshot.at.0 - NOW).collect();
@@ -111,13 +111,13 @@ fn clock_corrections_survive_a_rebuild() {
     let mut old = once_wrong();
     let items: Vec<Item> = old.items().collect();
     let mut new = super::rebuild::again(&items);
-    assert_eq!(new.decided(), old.decided());
+    assert_eq!(new.cluster_time(), old.cluster_time());
     let now = NOW + 4 * HOUR;
     for ledger in [&mut old, &mut new] {
         set_time(ledger, now, now).unwrap();
     }
     assert_eq!(new.snapshots(&client(1)), old.snapshots(&client(1)));
-    assert_eq!(new.decided().0, now);
+    assert_eq!(new.cluster_time().0, now);
 }
 
 /// The pauses between log entries, in milliseconds.
@@ -140,10 +140,10 @@ proptest! {
                 if std::ptr::eq(pauses, &after) && place == 0 {
                     slack += pause;
                 }
-                let last = time.decided();
+                let last = time.cluster_time();
                 time.follow(Some(UnixMillis(now + ahead)));
-                prop_assert!(time.decided() >= last, "it falls by itself");
-                dated.push((now, time.decided()));
+                prop_assert!(time.cluster_time() >= last, "it falls by itself");
+                dated.push((now, time.cluster_time()));
             }
         }
         // The fault is detectable only if an entry was logged after the clocks were corrected.
@@ -163,10 +163,10 @@ proptest! {
         let mut time = Time::default();
         let mut dates = Vec::new();
         for clock in clocks {
-            let last = time.decided();
+            let last = time.cluster_time();
             time.follow(clock.map(UnixMillis));
-            prop_assert!(time.decided() >= last);
-            dates.push(time.decided());
+            prop_assert!(time.cluster_time() >= last);
+            dates.push(time.cluster_time());
         }
         if time.is_ahead() {
             prop_assert!(dates.iter().all(|date| time.corrected(*date) <= time.clock()));

@@ -28,7 +28,7 @@ pub enum Direction {
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Found {
     /// Hashes that only the peer has.
-    pub lacking: Vec<Hash>,
+    pub missing: Vec<Hash>,
     /// Hashes that only this node has.
     pub surplus: Vec<Hash>,
 }
@@ -90,7 +90,7 @@ impl Session {
                 Content::Hashes(theirs) => {
                     let surplus = own.range(range).map(Hashed::hash);
                     found.surplus.extend(surplus.filter(|hash| theirs.binary_search(hash).is_err()));
-                    found.lacking.extend(theirs.into_iter().filter(|hash| own.get(hash).is_none()));
+                    found.missing.extend(theirs.into_iter().filter(|hash| own.get(hash).is_none()));
                 }
                 Content::Parts(theirs) => {
                     let parts = range.children().zip(theirs);

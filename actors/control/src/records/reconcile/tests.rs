@@ -56,7 +56,7 @@ fn reconcile(own: &Trie<Hash>, peer: &Trie<Hash>, direction: Direction) -> Cost 
         let parts = peer.answer(&probes).unwrap();
         cost.bytes += codec::encode::<Answer>(&Ok(Reply::Reconciled(parts.clone()))).len();
         let found = session.take(own, parts).unwrap();
-        assert!(found.lacking.iter().all(|hash| cost.lacking.insert(*hash)), "told twice");
+        assert!(found.missing.iter().all(|hash| cost.lacking.insert(*hash)), "told twice");
         assert!(found.surplus.iter().all(|hash| cost.surplus.insert(*hash)), "told twice");
         cost.calls += 1;
     }
@@ -127,8 +127,8 @@ fn the_direction_says_what_is_found_first() {
         loop {
             let probes = session.ask(&own).unwrap();
             let found = session.take(&own, peer.answer(&probes).unwrap()).unwrap();
-            if !found.lacking.is_empty() {
-                return found.lacking;
+            if !found.missing.is_empty() {
+                return found.missing;
             }
         }
     };
@@ -287,7 +287,7 @@ proptest! {
             late.next().map(|hash| own.insert(hash));
             late.next().map(|hash| peer.remove(&hash));
             let found = session.take(&own, answer).unwrap();
-            prop_assert!(found.lacking.iter().all(|hash| own.get(hash).is_none()));
+            prop_assert!(found.missing.iter().all(|hash| own.get(hash).is_none()));
             prop_assert!(found.surplus.iter().all(|hash| own.get(hash).is_some()));
         }
     }

@@ -66,7 +66,7 @@ impl<T: Hashed> Trie<T> {
         let mut digits = 0;
         loop {
             match &node.below {
-                Below::Few(few) => return few.get(place(few, hash).ok()?),
+                Below::Few(few) => return few.get(position(few, hash).ok()?),
                 Below::Parts(parts) => node = &parts[digit_of(hash, digits)],
             }
             digits += 1;
@@ -120,7 +120,7 @@ impl<T: Hashed> Trie<T> {
     }
 }
 
-fn place<T: Hashed>(few: &[T], hash: &Hash) -> Result<usize, usize> {
+fn position<T: Hashed>(few: &[T], hash: &Hash) -> Result<usize, usize> {
     few.binary_search_by(|item| item.hash().cmp(hash))
 }
 
@@ -128,7 +128,7 @@ impl<T: Hashed> Node<T> {
     /// `digits` is the depth of this node.
     fn insert(&mut self, item: T, digits: u8) -> bool {
         let inserted = match &mut self.below {
-            Below::Few(few) => match place(few, item.hash()) {
+            Below::Few(few) => match position(few, item.hash()) {
                 Ok(_) => false,
                 Err(place) => {
                     few.insert(place, item);
@@ -147,7 +147,7 @@ impl<T: Hashed> Node<T> {
 
     fn remove(&mut self, hash: &Hash, digits: u8) -> Option<T> {
         let removed = match &mut self.below {
-            Below::Few(few) => few.remove(place(few, hash).ok()?),
+            Below::Few(few) => few.remove(position(few, hash).ok()?),
             Below::Parts(parts) => parts[digit_of(hash, digits)].remove(hash, digits + 1)?,
         };
         self.count -= 1;

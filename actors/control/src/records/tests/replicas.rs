@@ -101,7 +101,7 @@ impl Network {
                 };
                 let records = self.replicas[from].fetch(&found.surplus).cloned().collect();
                 self.packets.push(Packet::Records { to, records });
-                self.packets.push(Packet::Want { from, to, hashes: found.lacking });
+                self.packets.push(Packet::Want { from, to, hashes: found.missing });
                 self.ask(from, to);
             }
             Packet::Want { from, to, hashes } => {

@@ -165,7 +165,7 @@ impl Tree {
         let mut shared = (0..=first.len()).take_while(|&len| split.iter().all(|it| it.starts_with(&first[..len])));
         let Some(len) = shared.find(|&len| self.is_within(self.root, split.iter().map(|it| &it[len..]).collect()))
         else {
-            let Some(places) = self.places(&split) else { return Ok(self.derive_sources()) };
+            let Some(places) = self.full_paths(&split) else { return Ok(self.derive_sources()) };
             self.root = self.implied_directory();
             for (path, inode) in places {
                 let Some((name, parents)) = path.split_last() else { continue };
@@ -184,7 +184,7 @@ impl Tree {
 
     /// Finds the full path of each name in the root, as after `tar -C /srv www -C /var mail`. Returns `None` if a name
     /// fits no source or several, or would replace another entry.
-    fn places<'a>(&self, sources: &'a [Vec<Blob>]) -> Option<BTreeMap<&'a [Blob], usize>> {
+    fn full_paths<'a>(&self, sources: &'a [Vec<Blob>]) -> Option<BTreeMap<&'a [Blob], usize>> {
         let mut places = BTreeMap::new();
         for (name, &inode) in self.children(self.root).filter(|_| sources.len() <= PLACED_SOURCES_MAX)? {
             let paths = sources.iter().flat_map(|source| (1..=source.len()).map(move |len| &source[..len]));

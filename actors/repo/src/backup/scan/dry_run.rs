@@ -186,7 +186,7 @@ impl Scanner {
             return;
         }
         let (Ok(name), Ok(parent)) = (Name::last_of(path), here.metadata()) else { return };
-        let is_directory = here.look_cached(name).is_ok_and(|found| found.kind == Kind::Directory);
+        let is_directory = here.stat_cached(name).is_ok_and(|found| found.kind == Kind::Directory);
         let bytes = self.measure(here, name, parent.device, 0);
         self.report(Finding { path: path.into(), is_directory, bytes, excluded: Some(reason.into()) });
     }
@@ -214,7 +214,7 @@ impl Scanner {
 
     /// The length of the files at and below a name. As in the walk, another file system is never asked.
     fn measure(&self, here: &dyn Directory, name: Name<'_>, device: u64, depth: usize) -> Option<u64> {
-        let found = here.look_cached(name).ok()?;
+        let found = here.stat_cached(name).ok()?;
         match found.kind {
             Kind::File => Some(found.len),
             Kind::Directory if found.device == device && depth < MEASURED_DEPTH_MAX && !self.wind_up.is_cancelled() => {

@@ -52,7 +52,7 @@ impl Scanner {
         let by_size = || (is_file && self.matcher.is_too_large(path, metadata.len)).then(|| TOO_LARGE.into());
         by_pattern.or_else(by_size).or_else(|| {
             let mut markers = self.matcher.markers(&self.path).filter(|name| path.file_name() != Some(name));
-            let marker = markers.find(|name| Name::new(*name).and_then(|name| here.look_cached(name)).is_ok())?;
+            let marker = markers.find(|name| Name::new(*name).and_then(|name| here.stat_cached(name)).is_ok())?;
             Some(format!("it is in a directory that contains {}", marker.to_string_lossy()))
         })
     }

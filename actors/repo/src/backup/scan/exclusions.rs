@@ -77,7 +77,7 @@ impl Scanner {
         if !self.is_one_file_system(path) {
             return None;
         }
-        here.look_cached(Name::last_of(path).ok()?).ok().filter(|metadata| self.is_other_device(metadata))
+        here.stat_cached(Name::last_of(path).ok()?).ok().filter(|metadata| self.is_other_device(metadata))
     }
 
     fn read_ignore_file(&mut self, above: &Path, name: &OsStr, directory: &dyn Directory, metadata: &Metadata) {
@@ -107,7 +107,7 @@ impl Scanner {
 
     /// The reason, if a pattern excludes an entry of the directory being walked, which lies in `sources`.
     pub(super) fn exclusion_by_pattern(&self, here: &dyn Directory, path: &Path, sources: &[Source]) -> Option<String> {
-        let look = || Name::last_of(path).and_then(|name| here.look_cached(name));
+        let look = || Name::last_of(path).and_then(|name| here.stat_cached(name));
         let is_dir = LazyCell::new(|| look().is_ok_and(|found| found.kind == Kind::Directory));
         let ignored = self.nearest_ignore_pattern(path, &|| *is_dir);
         let decided = self.matcher.decide(path, &|| *is_dir, sources, ignored.map(|(_, pattern)| pattern));

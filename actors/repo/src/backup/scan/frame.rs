@@ -35,7 +35,7 @@ pub struct Waiting {
     names: Names,
     /// The index of the next name.
     next: usize,
-    told: BTreeMap<Blob, NamedSource>,
+    named_sources: BTreeMap<Blob, NamedSource>,
 }
 
 /// An entry that is a source or leads to one.
@@ -59,7 +59,7 @@ impl Waiting {
             names.sort();
         }
         names.shrink();
-        Self { names, next: 0, told }
+        Self { names, next: 0, named_sources: told }
     }
 
     /// Visits only the planned names.
@@ -75,7 +75,7 @@ impl Waiting {
     /// Advances past `name`, which must be the next one, and returns its plan, if any.
     pub fn pass(&mut self, name: &Blob) -> Option<NamedSource> {
         self.next += 1;
-        self.told.remove(name)
+        self.named_sources.remove(name)
     }
 }
 

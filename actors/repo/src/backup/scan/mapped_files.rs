@@ -30,7 +30,7 @@ const RESAMPLE_MS: u64 = 10_000;
 /// Caches the latest sample of memory mappings.
 #[derive(Default)]
 pub struct Settling {
-    looked: Option<MapsSample>,
+    last_sample: Option<MapsSample>,
 }
 
 /// The inodes that were mapped for writing at one time.
@@ -56,12 +56,12 @@ impl Settling {
             // A sample from the future means that the clock was set back.
             age.is_none_or(|age| age >= RESAMPLE_MS && !rested(TICK_MS, look.at))
         };
-        if self.looked.as_ref().is_none_or(is_stale) {
+        if self.last_sample.as_ref().is_none_or(is_stale) {
             // Take the time first, so that a mapping created during the scan counts as later.
             let at = clock.now();
-            self.looked = Some(MapsSample { at, mapped: files.mapped() });
+            self.last_sample = Some(MapsSample { at, mapped: files.mapped() });
         }
         let is_mapped = |look: &MapsSample| look.mapped.as_ref().is_none_or(|mapped| mapped.contains(&metadata.inode));
-        self.looked.as_ref().is_some_and(|look| rested(TICK_MS, look.at) && !is_mapped(look))
+        self.last_sample.as_ref().is_some_and(|look| rested(TICK_MS, look.at) && !is_mapped(look))
     }
 }

@@ -272,7 +272,7 @@ impl Scanner {
             None => self.end_batch(0),
         };
         batch.last = true;
-        batch.items.push(Item::Pause(self.volumes.places(false)));
+        batch.items.push(Item::Pause(self.volumes.paths(false)));
         batch
     }
 
@@ -356,7 +356,7 @@ impl Scanner {
         self.filled = carry;
         batch.last = self.ended;
         if self.ended {
-            batch.items.push(Item::End(self.volumes.places(true), self.disks.coverage.clone()));
+            batch.items.push(Item::End(self.volumes.paths(true), self.disks.coverage.clone()));
         }
         if self.skipped != Skipped::default() {
             batch.items.push(Item::Skipped(std::mem::take(&mut self.skipped)));

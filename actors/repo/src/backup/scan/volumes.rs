@@ -18,7 +18,7 @@ pub struct Volumes {
     /// Volume numbers by current device number.
     numbers: BTreeMap<u64, u32>,
     /// The path of each volume. An empty path marks an unused number.
-    places: Vec<Blob>,
+    paths: Vec<Blob>,
     /// The volumes seen in this backup.
     met: BTreeSet<u32>,
 }
@@ -26,7 +26,7 @@ pub struct Volumes {
 impl Volumes {
     /// Starts with the volume paths of the previous snapshot.
     pub fn new(places: Vec<Blob>) -> Self {
-        Self { places, ..Self::default() }
+        Self { paths: places, ..Self::default() }
     }
 
     /// The volume number of `device`, seen in or at `directory`. `None` if the volume table is full.
@@ -36,17 +36,17 @@ impl Volumes {
         }
         let place = paths::blob(directory.as_os_str());
         let is_known = |(number, was): &(u32, &Blob)| !self.met.contains(number) && **was == place;
-        let numbered = || (0..).zip(&self.places);
+        let numbered = || (0..).zip(&self.paths);
         let free = numbered().find(|(_, was)| was.0.is_empty());
-        let (number, _) = numbered().find(is_known).or(free).unwrap_or((self.places.len() as u32, &place));
+        let (number, _) = numbered().find(is_known).or(free).unwrap_or((self.paths.len() as u32, &place));
         let at = number as usize;
-        let bytes = self.places.iter().map(|place| place.0.len()).sum::<usize>() + place.0.len();
+        let bytes = self.paths.iter().map(|place| place.0.len()).sum::<usize>() + place.0.len();
         if at >= limits::VOLUMES_MAX || bytes > limits::VOLUMES_BYTES_MAX {
             return None;
         }
-        match self.places.get_mut(at) {
+        match self.paths.get_mut(at) {
             Some(was) => *was = place,
-            None => self.places.push(place),
+            None => self.paths.push(place),
         }
         self.met.insert(number);
         self.numbers.insert(device, number);
@@ -61,13 +61,13 @@ impl Volumes {
     /// Whether the previous snapshot had a volume here that this backup has not seen.
     pub fn is_gone(&self, directory: &Path) -> bool {
         let place = directory.as_os_str().as_encoded_bytes();
-        (0..).zip(&self.places).any(|(number, was)| was.0 == place && !self.met.contains(&number))
+        (0..).zip(&self.paths).any(|(number, was)| was.0 == place && !self.met.contains(&number))
     }
 
     /// The volume paths for the manifest. A complete backup frees the numbers of volumes that it has not seen.
-    pub fn places(&self, is_whole: bool) -> Vec<Blob> {
+    pub fn paths(&self, is_whole: bool) -> Vec<Blob> {
         let is_there = |number: &u32| !is_whole || self.met.contains(number);
-        let places = (0..).zip(&self.places);
+        let places = (0..).zip(&self.paths);
         places.map(|(number, place)| if is_there(&number) { place.clone() } else { Blob::default() }).collect()
     }
 }
@@ -84,7 +84,7 @@ mod tests {
     fn a_file_system_keeps_its_number_after_a_start() {
         let mut volumes = Volumes::default();
         assert_eq!(numbers(&mut volumes, [(7, "/"), (8, "/home"), (7, "/etc")]), [Some(0), Some(1), Some(0)]);
-        let mut volumes = Volumes::new(volumes.places(true));
+        let mut volumes = Volumes::new(volumes.paths(true));
         assert_eq!(numbers(&mut volumes, [(44, "/home"), (43, "/")]), [Some(1), Some(0)]);
     }
 
@@ -98,8 +98,8 @@ mod tests {
     fn number_of_a_removed_volume_is_reused() {
         let mut volumes = Volumes::new(["/", "/media/stick", "/home"].map(|at| Blob(at.into())).to_vec());
         assert_eq!(numbers(&mut volumes, [(7, "/"), (8, "/new"), (9, "/home")]), [Some(0), Some(3), Some(2)]);
-        assert_eq!(volumes.places(false)[1], Blob(b"/media/stick".to_vec()), "a part has not seen all");
-        let mut volumes = Volumes::new(volumes.places(true));
+        assert_eq!(volumes.paths(false)[1], Blob(b"/media/stick".to_vec()), "a part has not seen all");
+        let mut volumes = Volumes::new(volumes.paths(true));
         assert_eq!(numbers(&mut volumes, [(1, "/srv")]), [Some(1)]);
     }
 

@@ -37,7 +37,7 @@ use crate::{
 /// The limit, for each directory, on names that are rechecked because they were listed but not found.
 const UNFOUND_MAX: usize = 1000;
 /// The problem reported for an entry that exists but is not found when opened, such as a failed automount.
-const AWAY: &str = "it cannot be opened; check that its disk or file server is online";
+const UNREACHABLE: &str = "it cannot be opened; check that its disk or file server is online";
 
 impl Scanner {
     /// Opens the root directory.
@@ -121,7 +121,7 @@ impl Scanner {
                 return None;
             }
         }
-        let looked = here.and_then(|here| here.look(paths::name(&name)?).map(|metadata| (here, metadata)));
+        let looked = here.and_then(|here| here.stat(paths::name(&name)?).map(|metadata| (here, metadata)));
         match (looked, told) {
             (Ok((here, metadata)), Some(NamedSource { plan, .. })) if is_named => {
                 self.visit_named(&*here, path, name, plan, metadata, before);
@@ -171,7 +171,7 @@ impl Scanner {
             let Ok((here, mut names)) = listed else { break };
             names.sort();
             there
-                .retain(|name| paths::name(name).is_ok_and(|name| names.has(name.as_os()) && here.look(name).is_err()));
+                .retain(|name| paths::name(name).is_ok_and(|name| names.has(name.as_os()) && here.stat(name).is_err()));
         }
         self.skipped.vanished += (unfound.len() - there.len()) as u64;
         for name in there {
@@ -293,14 +293,14 @@ impl Scanner {
     }
 
     fn xattrs_of(&mut self, here: &dyn Directory, name: &Blob, path: &Path) -> Vec<Xattr> {
-        let read = paths::name(name).and_then(|name| here.hold(name)).and_then(|held| held.xattrs());
+        let read = paths::name(name).and_then(|name| here.open_handle(name)).and_then(|held| held.xattrs());
         self.xattrs(path, read)
     }
 
     /// Handles a read error for an entry that existed a moment ago.
     pub(super) fn unvisited(&mut self, path: &Path, error: &io::Error) {
         match error.kind() {
-            io::ErrorKind::NotFound if self.is_there(path) => self.problem(path, AWAY),
+            io::ErrorKind::NotFound if self.is_there(path) => self.problem(path, UNREACHABLE),
             io::ErrorKind::NotFound => self.skipped.vanished += 1,
             _ => self.problem(path, describe(error)),
         }
@@ -308,7 +308,7 @@ impl Scanner {
 
     /// Whether an entry of the current directory still exists.
     pub(super) fn is_there(&self, path: &Path) -> bool {
-        self.here().and_then(|here| here.look(Name::last_of(path)?)).is_ok()
+        self.here().and_then(|here| here.stat(Name::last_of(path)?)).is_ok()
     }
 
     /// Handles a directory that cannot be opened. Sources at or below it are reported, because a failed automount
@@ -319,7 +319,7 @@ impl Scanner {
             named.iter().for_each(|source| self.record_emptied(source));
             return self.unvisited(&path, error);
         }
-        self.report_missing_sources(named, AWAY);
+        self.report_missing_sources(named, UNREACHABLE);
     }
 
     fn directory(&mut self, here: &dyn Directory, path: PathBuf, name: Blob, plan: Plan, before: Vec<Entry>) {

@@ -264,7 +264,7 @@ impl Examiner {
         } else if is_listed {
             frame.inherited.hold = frame.inherited.hold.take().or(marked);
             self.add_ignore_files(&mut frame.inherited, &path, Some(&*frame.directory), stored.as_ref());
-            frame.hold = stored.as_ref().and_then(|stored| doubt(&frame, stored, is_source));
+            frame.hold = stored.as_ref().and_then(|stored| reason_to_keep(&frame, stored, is_source));
         }
         frame.stored = stored;
         self.stack.push(frame);
@@ -303,7 +303,7 @@ impl Examiner {
         let (relative, valid_name) = (frame.relative.join(name), Name::new(name)?);
         let (path, above) = (self.in_snapshot(&relative), &frame.inherited);
         // The cached attributes do not touch a mount that hangs.
-        let cached = frame.directory.look_cached(valid_name)?;
+        let cached = frame.directory.stat_cached(valid_name)?;
         let is_dir = cached.kind == Kind::Directory;
         let (verdict, is_chosen) = self.scope.chooser.evaluate(&relative, is_dir, above.is_chosen);
         if verdict == Verdict::Out || entry.is_some() && !is_dir {
@@ -315,7 +315,7 @@ impl Examiner {
         if is_mount && !leads_to_source {
             return Ok(Decision::Spare(OTHER_FILE_SYSTEM.into()));
         }
-        let found = frame.directory.look(valid_name)?;
+        let found = frame.directory.stat(valid_name)?;
         if self.scope.data_dirs.find(&found).is_some() {
             return Ok(Decision::Spare("it is the data directory in use".into()));
         }
@@ -425,7 +425,7 @@ struct Subdirectory {
 }
 
 /// The reason why the names that a stored directory lacks cannot be taken for new ones.
-fn doubt(frame: &Frame, stored: &Stored, is_source: bool) -> Option<&'static str> {
+fn reason_to_keep(frame: &Frame, stored: &Stored, is_source: bool) -> Option<&'static str> {
     if stored.omitted.is_none() {
         Some("the backup did not store all of its directory")
     } else if is_source && stored.entries.is_empty() {
@@ -438,5 +438,5 @@ fn doubt(frame: &Frame, stored: &Stored, is_source: bool) -> Option<&'static str
 }
 
 fn has_entry(directory: &dyn Directory, name: &OsStr) -> bool {
-    Name::new(name).and_then(|name| directory.look_cached(name)).is_ok()
+    Name::new(name).and_then(|name| directory.stat_cached(name)).is_ok()
 }

@@ -113,7 +113,7 @@ impl Open {
     /// Removes a file with this fingerprint, or else an empty directory.
     fn remove(&mut self, name: &OsStr, file: Option<&Fingerprint>) -> io::Result<()> {
         let name = Name::new(name)?;
-        let found = Fingerprint::of(&self.directory.look(name)?);
+        let found = Fingerprint::of(&self.directory.stat(name)?);
         if file.map_or(found.kind != Kind::Directory, |file| *file != found) {
             return Err(changed());
         }

@@ -48,8 +48,8 @@ impl StoredMounts {
         for (present, (path, entry)) in target.ancestors().zip(stored) {
             let found = match present == target && is_listed {
                 true => files.directory(present).and_then(|directory| directory.metadata()).ok(),
-                false => files.look(present).ok().filter(|found| {
-                    let parent = files.place(present).and_then(|(parent, _)| parent.metadata());
+                false => files.stat(present).ok().filter(|found| {
+                    let parent = files.open_parent(present).and_then(|(parent, _)| parent.metadata());
                     found.kind == Kind::Directory && parent.is_ok_and(|parent| parent.device != found.device)
                 }),
             };

@@ -15,7 +15,7 @@ use crate::{error::RepoError, paths};
 pub fn recognize(directory: &dyn Directory, names: Option<&Names>) -> Option<&'static str> {
     let has = |name: &str, kind: Kind| {
         names.is_none_or(|names| names.has(name.as_ref()))
-            && Name::new(name).and_then(|name| directory.look(name)).is_ok_and(|found| found.kind == kind)
+            && Name::new(name).and_then(|name| directory.stat(name)).is_ok_and(|found| found.kind == kind)
     };
     let has_files =
         |key: &str, companions: &[&str]| has(key, Kind::File) && companions.iter().any(|name| has(name, Kind::File));

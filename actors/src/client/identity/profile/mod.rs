@@ -63,7 +63,7 @@ impl Profile {
         let missing = || {
             Failure::invalid(format!(
                 "this machine is not enrolled (nothing in {}): get a token from the operator and run `nuthatch enroll`",
-                disk.place()
+                disk.location()
             ))
         };
         let profile = match Self::load(disk)? {
@@ -87,7 +87,7 @@ impl Profile {
         if !disk.exists(clone_detection::FILE).map_err(|error| small_file::failure("read", disk, &error))? {
             return Ok(());
         }
-        let place = disk.place();
+        let place = disk.location();
         Err(Failure::invalid(format!(
             "the file {FILE} in {place}, which holds the client's keys, is missing: restore it from a copy. If you \
              have no copy, run `nuthatch recover` with the client's recovery kit; nothing else can decrypt its \

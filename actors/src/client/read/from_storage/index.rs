@@ -28,13 +28,13 @@ pub struct Listing {
     domain: DomainId,
     /// Segments that are asked before all others.
     first: BTreeSet<ObjectName>,
-    is_told: AtomicBool,
+    is_logged: AtomicBool,
 }
 
 impl Listing {
     /// `first` names the snapshot's own segments, which most likely have its chunks.
     pub fn new(objects: Arc<StoredObjects>, domain: DomainId, first: Vec<ObjectName>) -> Self {
-        Self { objects, domain, first: first.into_iter().collect(), is_told: AtomicBool::new(false) }
+        Self { objects, domain, first: first.into_iter().collect(), is_logged: AtomicBool::new(false) }
     }
 
     async fn list(&self, what: &str) -> Result<Vec<(ObjectName, u64)>, RepoError> {
@@ -64,11 +64,11 @@ impl FallbackIndex for Listing {
     /// Returns all segments, once. Published ones precede clients' own, which may be unvalidated. Larger ones come
     /// first because they result from merges; among similar sizes, the newest.
     async fn published(&self, _: bool) -> Result<Vec<SharedSegment>, RepoError> {
-        if self.is_told.load(Relaxed) {
+        if self.is_logged.load(Relaxed) {
             return Ok(Vec::new());
         }
         let mut listed = self.list("index").await?;
-        self.is_told.store(true, Relaxed);
+        self.is_logged.store(true, Relaxed);
         listed.sort_by_key(|(name, len)| std::cmp::Reverse(rank(&self.first, name, *len)));
         let segment = |(name, _)| SharedSegment { name, first: 0, last: u32::MAX, private: true };
         Ok(listed.into_iter().map(segment).collect())

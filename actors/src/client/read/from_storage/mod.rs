@@ -115,7 +115,7 @@ impl StorageReader {
             return Err(RepoError::invalid(format!(
                 "there are no client keys in {}: put a copy of the client's file `client` there, or give its \
                  recovery kit with --kit-file",
-                env.disk.place()
+                env.disk.location()
             )));
         }
         let (profile, enrollment, welcome) = Profile::enrolled(&*env.disk)?;

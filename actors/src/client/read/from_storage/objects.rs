@@ -28,12 +28,12 @@ pub struct StoredObjects {
     store: Arc<dyn ObjectStore>,
     readable: ReadFailures,
     /// Whether the current outage has been logged.
-    is_told: AtomicBool,
+    is_logged: AtomicBool,
 }
 
 impl StoredObjects {
     pub fn new(env: &Env, store: Arc<dyn ObjectStore>) -> Self {
-        Self { env: env.clone(), store, readable: ReadFailures::default(), is_told: AtomicBool::new(false) }
+        Self { env: env.clone(), store, readable: ReadFailures::default(), is_logged: AtomicBool::new(false) }
     }
 
     /// The store itself.
@@ -48,7 +48,7 @@ impl StoredObjects {
 
     /// The same of all objects whose paths begin like this.
     pub async fn list_beginning(&self, start: &str) -> Result<Vec<(String, u64)>, RepoError> {
-        self.persist(|| self.store.list_beginning(start)).await
+        self.persist(|| self.store.list_prefix(start)).await
     }
 
     /// A whole object of at most `len_max` bytes.
@@ -83,13 +83,13 @@ impl StoredObjects {
                 Err(error @ StoreError::Unclear { .. })
                     if tried < attempts_max && self.env.clock.monotonic() < give_up =>
                 {
-                    if !self.is_told.swap(true, Relaxed) {
+                    if !self.is_logged.swap(true, Relaxed) {
                         tracing::warn!(%error, "a storage request failed; retrying");
                     }
                     pause(&self.env, tried).await;
                 }
                 done => {
-                    self.is_told.fetch_and(done.is_err(), Relaxed);
+                    self.is_logged.fetch_and(done.is_err(), Relaxed);
                     return Ok(done?);
                 }
             }

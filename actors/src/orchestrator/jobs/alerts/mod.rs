@@ -100,12 +100,12 @@ impl Watch {
             let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
             let has_any = records.targets().next().is_some() || ledger.alerts(None).next().is_some();
             has_any
-                && ledger.level() >= cluster_version::FLEET
+                && ledger.cluster_version() >= cluster_version::FLEET
                 && !ledger.is_importing()
                 && !context.is_rebuilt_later(&ledger)
         };
         // These alerts question the ledger, so they must not depend on it.
-        self.tell_of_forgery(seen).await;
+        self.alert_on_forgery(seen).await;
         self.report_audit(seen).await;
         // A leader that has lost all peers still considers itself the leader.
         if !is_wanted || !context.log.leads() || context.log.sync().await.is_err() {
@@ -139,7 +139,7 @@ impl Watch {
             context.now(),
         );
         let took = context.env.clock.monotonic() - began;
-        self.decide(&changes).await?;
+        self.commit(&changes).await?;
         self.deliver().await;
         self.end_reminders(seen).await;
         Ok(took * REST_FACTOR)
@@ -223,7 +223,7 @@ impl Watch {
         self.context.records.set().read().targets().map(|(it, to)| (it.clone(), to.clone())).collect()
     }
 
-    async fn decide(&self, changes: &[AlertChange]) -> Result<(), Failure> {
+    async fn commit(&self, changes: &[AlertChange]) -> Result<(), Failure> {
         for some in changes.chunks(limits::ALERT_CHANGES_MAX) {
             self.context.log.propose(Command::UpdateAlerts { changes: some.to_vec() }).await?;
         }
@@ -244,7 +244,7 @@ impl Watch {
             .filter(|(_, channel)| is_well || !is_beat(channel))
             .filter(|(target, _)| self.rests.get(&target.name).is_none_or(|rest| rest.0 <= now))
             .collect();
-        let told = join_all(due.iter().map(|(target, channel)| self.tell(target, channel))).await;
+        let told = join_all(due.iter().map(|(target, channel)| self.notify(target, channel))).await;
         for ((target, channel), told) in due.into_iter().zip(told) {
             let pause = self.rests.get(&target.name).map_or(PAUSE_FIRST, |rest| rest.1);
             let rest = match (told, channel) {
@@ -263,7 +263,7 @@ impl Watch {
         self.context.unreached.write(|unreached| *unreached = failing.collect());
     }
 
-    async fn tell(&self, target: &Target, channel: &Channel) -> Result<(), String> {
+    async fn notify(&self, target: &Target, channel: &Channel) -> Result<(), String> {
         let mut owed: Vec<Alert> = {
             let now = self.context.now();
             let (records, ledger) = (self.context.records.set().read(), self.context.log.ledger().read());
@@ -274,11 +274,11 @@ impl Watch {
             return Ok(());
         }
         owed.sort_by_key(|alert| (alert.over.is_some(), std::cmp::Reverse(alert.condition.concern.severity)));
-        let changes: Vec<AlertChange> = owed.iter().map(|alert| alerts::told(alert, target)).collect();
+        let changes: Vec<AlertChange> = owed.iter().map(|alert| alerts::notified_change(alert, target)).collect();
         let severities: Vec<Severity> = owed.iter().map(|alert| alert.condition.concern.severity).collect();
         let id = format!("{:.32}", Hash::of(&protocol::codec::encode(&(&changes, severities))).to_string());
         self.send(channel, id, owed).await?;
-        self.decide(&changes).await.map_err(|failure| failure.message)
+        self.commit(&changes).await.map_err(|failure| failure.message)
     }
 
     async fn send(&self, channel: &Channel, id: String, alerts: Vec<Alert>) -> Result<(), String> {

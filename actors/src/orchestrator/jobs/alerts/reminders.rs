@@ -42,7 +42,7 @@ pub struct State {
     of_itself: Reminders,
     forgery: Reminders,
     audit: Reminders,
-    next_look: Duration,
+    next_check: Duration,
     sightings: BTreeMap<ClientId, Sighting>,
 }
 
@@ -50,7 +50,7 @@ impl Watch {
     /// Runs a check if one is due.
     pub(super) async fn remind(&mut self, state: &mut State) {
         let (context, began) = (self.context.clone(), self.context.env.clock.monotonic());
-        if began < state.next_look {
+        if began < state.next_check {
             return;
         }
         let rank = context.peers.others().iter().filter(|node| node.id() < context.me).count();
@@ -67,7 +67,7 @@ impl Watch {
             self.send_reminders(&mut state.of_clients, |it| !context.records.set().read().holds_back(it, time)).await;
             rest = rest.max(took * REST_FACTOR);
         }
-        state.next_look = context.env.clock.monotonic() + rest;
+        state.next_check = context.env.clock.monotonic() + rest;
     }
 
     /// Ends reminders on a leader, which is not isolated and sends the regular alerts.
@@ -122,7 +122,7 @@ impl Watch {
     }
 
     /// Alerts immediately, and only once, if a leader has sent this node a forged ledger.
-    pub(super) async fn tell_of_forgery(&self, state: &mut State) {
+    pub(super) async fn alert_on_forgery(&self, state: &mut State) {
         let Some(condition) = self.context.forgery().and_then(|concern| self.of_itself(concern)) else { return };
         state.forgery.note(
             vec![(condition, Duration::ZERO)],
@@ -156,7 +156,7 @@ impl Watch {
             }
             let id = format!("{:.32}", Hash::of(&codec::encode(&(self.context.me, &owed))).to_string());
             match self.send(&channel, id, owed.clone()).await {
-                Ok(()) => reminders.told(&target, &owed),
+                Ok(()) => reminders.record_reminded(&target, &owed),
                 Err(why) => tracing::warn!(to = target.name, why, "cannot deliver a reminder; will retry"),
             }
         }

@@ -64,7 +64,7 @@ struct Work {
     context: Context,
     report: watch::Sender<Option<BackupStatus>>,
     /// The idle storages.
-    places: BTreeMap<RepositoryId, BackupTarget>,
+    targets: BTreeMap<RepositoryId, BackupTarget>,
     /// The tasks of the other storages. `busy` maps each task to its storage.
     at_work: JoinSet<(BackupTarget, Done)>,
     busy: BTreeMap<task::Id, RepositoryId>,
@@ -130,7 +130,7 @@ impl Work {
     fn new(context: Context, report: watch::Sender<Option<BackupStatus>>) -> Self {
         let (places, busy, newest, troubles) = Default::default();
         let (at_work, noting, to_note) = (JoinSet::new(), JoinSet::new(), None);
-        Self { context, report, places, at_work, busy, newest, troubles, to_note, noting }
+        Self { context, report, targets: places, at_work, busy, newest, troubles, to_note, noting }
     }
 
     /// Starts the backups that are due. Returns the delay before the next round.
@@ -147,7 +147,7 @@ impl Work {
             return INTERVAL;
         }
         let now = self.context.env.clock.monotonic();
-        self.places.values_mut().filter_map(|place| place.last.as_mut()).for_each(|last| last.written.forget(now));
+        self.targets.values_mut().filter_map(|place| place.last.as_mut()).for_each(|last| last.written.forget(now));
         let mut pause = INTERVAL;
         if let Some(state) = self.fingerprint() {
             let due = self.due(&state, now);
@@ -158,7 +158,7 @@ impl Work {
                 }
             }
         }
-        self.tell(now);
+        self.publish_status(now);
         self.note();
         pause
     }
@@ -183,12 +183,12 @@ impl Work {
             self.context.records.set().read().storages().map(|storage| storage.repository).collect();
         let is_busy = |storage: &RepositoryId| self.busy.values().any(|busy| busy == storage);
         for storage in known.iter().filter(|storage| !is_busy(storage)) {
-            self.places.entry(*storage).or_default();
+            self.targets.entry(*storage).or_default();
         }
-        self.places.retain(|storage, _| known.contains(storage));
+        self.targets.retain(|storage, _| known.contains(storage));
         self.newest.retain(|storage, _| known.contains(storage));
         self.troubles.retain(|about, _| about.is_none_or(|storage| known.contains(&storage)));
-        let ready = self.places.iter().filter(|(_, place)| place.rests_until <= now);
+        let ready = self.targets.iter().filter(|(_, place)| place.rests_until <= now);
         let ready: Vec<(RepositoryId, Option<Last>)> =
             ready.map(|(storage, place)| (*storage, place.last(now))).collect();
         let is_well = |storage: &RepositoryId| !self.troubles.contains_key(&Some(*storage));
@@ -200,7 +200,7 @@ impl Work {
 
     fn begin(&mut self, storage: RepositoryId, content: &Arc<Content>) {
         self.context.backups_asked.store(false, Ordering::Relaxed);
-        let Some(place) = self.places.remove(&storage) else { return };
+        let Some(place) = self.targets.remove(&storage) else { return };
         let (context, content) = (self.context.clone(), content.clone());
         let task = self.at_work.spawn(async move { place.write(&context, &storage, &content).await });
         self.busy.insert(task.id(), storage);
@@ -232,7 +232,7 @@ impl Work {
                 }
             }
         }
-        self.places.insert(storage, place);
+        self.targets.insert(storage, place);
     }
 
     /// Sets or clears the failure of one storage, or with `None` of all.
@@ -242,7 +242,7 @@ impl Work {
     }
 
     /// Publishes the status: the newest backup that all healthy storages have reached, and any lasting failures.
-    fn tell(&mut self, now: Duration) {
+    fn publish_status(&mut self, now: Duration) {
         let lasts = |(since, _): &(Duration, Reason)| now.saturating_sub(*since) >= REPORT_AFTER;
         let is_well = |storage: &RepositoryId| !self.troubles.get(&Some(*storage)).is_some_and(lasts);
         let (said, full, newest) = {
@@ -283,7 +283,9 @@ impl Work {
     /// without a quorum.
     fn note(&mut self) {
         while self.noting.try_join_next().is_some() {}
-        if !self.noting.is_empty() || self.context.log.ledger().read().level() < cluster_version::BACKUPS_NOTED {
+        if !self.noting.is_empty()
+            || self.context.log.ledger().read().cluster_version() < cluster_version::BACKUPS_NOTED
+        {
             return;
         }
         let Some(backup) = self.to_note.take() else { return };
@@ -310,7 +312,7 @@ impl Work {
             records: records.digest(),
             clients: ledger.enrollments().len() as u64,
             key_changes: ledger.key_changes(),
-            doubted: ledger.reuses().map(|(_, reuse)| reuse.doubted().count() as u64).sum(),
+            suspects: ledger.reuses().map(|(_, reuse)| reuse.suspects().count() as u64).sum(),
             applied: ledger.changed().unwrap_or_default(),
         })
     }
@@ -329,7 +331,7 @@ impl Work {
             cluster: *ledger.cluster(),
             incarnation: ledger.incarnation(),
             applied: ledger.applied().unwrap_or_default(),
-            level: ledger.level(),
+            level: ledger.cluster_version(),
             keyset: records.keyset_record()?.signed().clone(),
             at: self.context.env.clock.now(),
             clients: of.clients,

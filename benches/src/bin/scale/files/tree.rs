@@ -54,7 +54,7 @@ impl Generated {
         Ok(Arc::new(self))
     }
 
-    fn stat(&self) -> Metadata {
+    fn to_metadata(&self) -> Metadata {
         let (kind, len, mode) = match self.depth == SPANS.len() {
             true if self.first % 100 < self.chunked_percent => (Kind::File, CHUNKED_LEN, 0o644),
             true => (Kind::File, INLINE_LEN, 0o644),
@@ -98,7 +98,7 @@ impl Files for Generated {
 
 impl Handle for Generated {
     fn metadata(&self) -> io::Result<Metadata> {
-        Ok(self.stat())
+        Ok(self.to_metadata())
     }
     fn xattrs(&self) -> io::Result<Vec<Xattr>> {
         Ok(Vec::new())
@@ -112,10 +112,10 @@ impl Directory for Generated {
     fn names(&self) -> io::Result<Names> {
         Ok((self.first..self.end).step_by(self.span()? as usize).map(|first| format!("{first:011}")).collect())
     }
-    fn look(&self, name: Name<'_>) -> io::Result<Metadata> {
-        Ok(self.entry(name.as_os())?.stat())
+    fn stat(&self, name: Name<'_>) -> io::Result<Metadata> {
+        Ok(self.entry(name.as_os())?.to_metadata())
     }
-    fn hold(&self, name: Name<'_>) -> io::Result<Box<dyn Handle>> {
+    fn open_handle(&self, name: Name<'_>) -> io::Result<Box<dyn Handle>> {
         Ok(Box::new(self.entry(name.as_os())?))
     }
     fn directory(&self, name: Name<'_>) -> io::Result<Arc<dyn Directory>> {
@@ -123,7 +123,7 @@ impl Directory for Generated {
     }
     fn file(&self, name: Name<'_>) -> io::Result<Box<dyn SourceFile>> {
         let file = self.entry(name.as_os())?;
-        let metadata = file.stat();
+        let metadata = file.to_metadata();
         if metadata.kind != Kind::File {
             return Err(io::ErrorKind::IsADirectory.into());
         }

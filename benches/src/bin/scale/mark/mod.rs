@@ -76,7 +76,7 @@ pub async fn measure(arguments: &Arguments) -> Result<(), BenchError> {
     sample.report("plan", &storage)?;
     start.report("total", &storage)?;
 
-    if unreadable > 0 || found.iter().any(|it| it.is_lacking) || plan.usage.live != live_bytes {
+    if unreadable > 0 || found.iter().any(|it| it.is_missing_data) || plan.usage.live != live_bytes {
         return Err(BenchError(format!(
             "the mark is wrong: it found {} of {live_bytes} live bytes and {unreadable} unreadable ones: {found:?}",
             plan.usage.live

@@ -46,7 +46,8 @@ impl Outcome {
         let rules =
             |place: &Path| Rules { patterns: self.layers.resolve_at(place).values().exclude, ..Rules::default() };
         let places = [Path::new("/").to_owned()].into_iter().chain(self.layers.paths());
-        let all = Rules { places: places.map(|place| (place.clone(), rules(&place))).collect(), ..Rules::default() };
+        let all =
+            Rules { path_rules: places.map(|place| (place.clone(), rules(&place))).collect(), ..Rules::default() };
         all.pattern_on(Path::new(source), Path::new(path), false).unwrap().is_some_and(|(excludes, _)| excludes)
     }
 

@@ -95,17 +95,17 @@ pub fn compare(files: &dyn Files, pairs: Vec<Pair>, problems: &Problems, began: 
 
 impl Comparer<'_> {
     fn read_link(&self, path: &Path) -> io::Result<PathBuf> {
-        let (directory, name) = self.files.place(path)?;
+        let (directory, name) = self.files.open_parent(path)?;
         directory.read_link(name).map(PathBuf::from)
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn SourceFile>> {
-        let (directory, name) = self.files.place(path)?;
+        let (directory, name) = self.files.open_parent(path)?;
         directory.file(name)
     }
 
     fn names(&self, path: &Path) -> io::Result<env::files::Names> {
-        let (directory, name) = self.files.place(path)?;
+        let (directory, name) = self.files.open_parent(path)?;
         directory.directory(name)?.names()
     }
 
@@ -114,7 +114,7 @@ impl Comparer<'_> {
             self.done.excluded.add(&pair.source, format!("could not be backed up: {reason}"));
             return;
         }
-        let source = match self.files.look(&pair.source) {
+        let source = match self.files.stat(&pair.source) {
             Ok(source) => source,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 self.done.excluded.add(&pair.source, "was removed since the backup");
@@ -139,7 +139,7 @@ impl Comparer<'_> {
 
     /// Describes a pair's difference, if any, and queues a directory's children.
     fn differences(&mut self, pair: &Pair, source: &Metadata) -> io::Result<Option<String>> {
-        let restored = match self.files.look(&pair.restored) {
+        let restored = match self.files.stat(&pair.restored) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Some("is missing".into())),
             restored => restored?,
         };

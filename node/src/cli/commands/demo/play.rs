@@ -292,12 +292,12 @@ fn request(sources: &[PathBuf], description: &str) -> BackupRequest {
 
 /// The total size of the files below a path. Errors are ignored, since this only estimates the backup's midpoint.
 fn bytes_below(files: &dyn env::Files, root: &Path) -> u64 {
-    let Ok((directory, name)) = files.place(root) else { return 0 };
+    let Ok((directory, name)) = files.open_parent(root) else { return 0 };
     let mut stack = vec![(directory, name.as_os().to_owned())];
     let mut bytes = 0;
     while let Some((directory, name)) = stack.pop() {
         let Ok(name) = Name::new(&name) else { continue };
-        match directory.look(name) {
+        match directory.stat(name) {
             Ok(found) if found.kind == Kind::Directory => {
                 let Ok(below) = directory.directory(name) else { continue };
                 let names = below.names().unwrap_or_default();

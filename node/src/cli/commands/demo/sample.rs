@@ -140,7 +140,7 @@ impl Maker<'_> {
     }
 
     fn directory(&self, path: &Path) -> io::Result<()> {
-        let (above, name) = self.files.place(path)?;
+        let (above, name) = self.files.open_parent(path)?;
         above.create_dir(name).map(drop)
     }
 
@@ -154,7 +154,7 @@ impl Maker<'_> {
     }
 
     fn file(&self, path: &Path, bytes: &[u8], mode: u32, age: u32) -> io::Result<()> {
-        let (directory, name) = self.files.place(path)?;
+        let (directory, name) = self.files.open_parent(path)?;
         let mut file = directory.create_file(name)?;
         file.write_at(0, bytes)?;
         file.finish(bytes.len() as u64, &attributes(Kind::File, mode, age))
@@ -169,17 +169,17 @@ impl Maker<'_> {
     }
 
     fn settle(&self, path: &Path, attributes: &Attributes) -> io::Result<()> {
-        let (directory, name) = self.files.place(path)?;
-        directory.hold(name)?.set_attributes(attributes)
+        let (directory, name) = self.files.open_parent(path)?;
+        directory.open_handle(name)?.set_attributes(attributes)
     }
 
     fn link(&self, existing: &Path, path: &Path) -> io::Result<()> {
-        let ((from, existing), (directory, name)) = (self.files.place(existing)?, self.files.place(path)?);
-        directory.hard_link(name, &*from.hold(existing)?)
+        let ((from, existing), (directory, name)) = (self.files.open_parent(existing)?, self.files.open_parent(path)?);
+        directory.hard_link(name, &*from.open_handle(existing)?)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        let (directory, name) = self.files.place(path)?;
+        let (directory, name) = self.files.open_parent(path)?;
         directory.remove(name)
     }
 }

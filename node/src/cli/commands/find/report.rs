@@ -66,7 +66,7 @@ impl Searched {
         let unreadable = found.unreadable.iter().map(|it| UnreadableInfo {
             snapshot: it.snapshot.to_string(),
             path: it.path.to_string_lossy().into_owned(),
-            reason: it.error.told(),
+            reason: it.error.full_message(),
         });
         Self { snapshots_searched: found.listing.len(), unreadable: unreadable.collect() }
     }
@@ -87,7 +87,7 @@ pub fn note_unreadable(found: &Findings, output: Output) -> Exit {
         return Exit::Success;
     }
     for it in found.unreadable.iter().take(UNREADABLE_PRINTED_MAX) {
-        output.note(&format!("{}:{}: {}", it.snapshot.short(), safe_path(&it.path), safe(&it.error.told())));
+        output.note(&format!("{}:{}: {}", it.snapshot.short(), safe_path(&it.path), safe(&it.error.full_message())));
     }
     output
         .note("The results may be incomplete, because parts of some snapshots cannot be read. Run `nuthatch verify`.");

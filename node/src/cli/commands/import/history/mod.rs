@@ -187,7 +187,7 @@ impl Driver<'_> {
         self.env.disk.lock(LOCK).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => CliError::new("busy", "another import is running on this machine")
                 .hint("Run the same command again when it has ended."),
-            _ => CliError::new("internal", format!("cannot lock {}: {error}", self.env.disk.place())),
+            _ => CliError::new("internal", format!("cannot lock {}: {error}", self.env.disk.location())),
         })
     }
 

@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 
 use actors::client::{
     BackupRequest, Contention, JobLimits, RetryPolicy,
-    policy::{Followed, places},
+    policy::{Followed, path_rules},
 };
 use control::policy::{Change, Resolved};
 use env::Clock;
@@ -292,7 +292,7 @@ fn note_policy(followed: &Followed, overrides: &Layer, is_by_policy: bool, has_r
             (policy, now) => format!("For this run {field} is {now:?}; the policy says {policy:?}."),
         });
     }
-    let has_places = !places(&followed.layers, Resolved::without_default_exclusions).is_empty();
+    let has_places = !path_rules(&followed.layers, Resolved::without_default_exclusions).is_empty();
     match is_by_policy {
         true if has_rules || !overrides.is_empty() => {
             output.note("The options override the policy for this run, so it does not count as a scheduled backup.")
