@@ -15,6 +15,7 @@ pub(crate) mod small_file;
 pub mod snapshots;
 pub mod system;
 pub mod tasks;
+mod throttle;
 #[cfg(test)]
 use testkit as testing;
 

@@ -373,3 +373,26 @@ pub const MARK_CHUNKS_MAX: usize = 32 << 20;
 pub const MARK_NODES_MAX: usize = 4 << 20;
 /// Leases of commit objects that pruning has been told to ignore, for one domain.
 pub const IGNORED_COMMITS_MAX: usize = 16_384;
+
+/// Copies of one storage: all are in its record, and each has its own transfers in the leader's memory.
+pub const COPIES_MAX: usize = 4;
+/// The highest slot of a location: with an offset of 16, it is one byte in the subject of its credential.
+pub const SLOT_MAX: u8 = 239;
+/// Locations whose state the ledger keeps, including removed ones: at most 32 kB each.
+pub const LOCATIONS_MAX: usize = 4096;
+/// Time between two rounds of a copy while clients commit, in seconds: listings cost money.
+pub const COPY_ROUND_PAUSE_SECS: u64 = 3600;
+/// Time between two rounds without commits, in seconds. Such a round finds lost objects.
+pub const COPY_ROUND_INTERVAL_SECS: u64 = 86_400;
+/// Time between two sweeps of a copy, in seconds: as often as prunes run.
+pub const COPY_SWEEP_INTERVAL_SECS: u64 = PRUNE_INTERVAL_SECS;
+/// Default time for which a copy keeps pruned objects, in seconds: two audits can find a wrong prune in it.
+pub const COPY_DELAY_SECS: u64 = 14 * 86_400;
+/// Default time in which a scrub reads a whole disk, in seconds.
+pub const COPY_READ_EVERY_SECS: u64 = 30 * 86_400;
+/// Objects that one location's task works on at once: enough to hide latency, and fewer than a connection pool keeps.
+pub const COPY_OBJECTS_IN_FLIGHT: usize = 16;
+/// Bytes of those objects, which are held in memory to be verified: six packs.
+pub const COPY_BYTES_IN_FLIGHT: u64 = 104 << 20;
+/// Time for which a repair is reported, in seconds: it outlasts a long weekend.
+pub const REPAIRS_RECENT_SECS: u64 = 7 * 86_400;

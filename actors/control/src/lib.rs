@@ -9,6 +9,7 @@ pub mod alerts;
 pub mod clocks;
 pub mod cluster_health;
 pub mod commits;
+pub mod copies;
 mod damage;
 pub mod escrow;
 pub mod health;

@@ -83,13 +83,18 @@ pub enum StoreError {
     },
 }
 
-/// The advice for a storage that refuses uploads for lack of space, and for nothing else. The steps that give up the
-/// least come first. It has no final full stop.
-pub const HOW_TO_FREE_SPACE: &str = "Enlarge the disk or raise the quota if you can. Otherwise take these steps, which \
-    cannot be undone, only until there is enough space. First run `nuthatch node empty-trash --config FILE` on the \
-    built-in storage, or remove old versions on a versioned bucket. Next run `nuthatch storage prune --now` and repeat \
-    the first step. As a last resort, `nuthatch snapshot forget --client NAME --expired --now` lets the prune delete \
-    snapshots that could still be undeleted. Do not delete objects by hand, because snapshots share them";
+/// The advice for a storage that refuses uploads for lack of space, and for nothing else. It has no final full stop.
+pub const HOW_TO_FREE_SPACE: &str = "Enlarge the disk or raise the quota, or run `nuthatch storage free` on the server to \
+    see what can go today. Do not delete objects by hand, because snapshots share them";
+
+/// What a storage says about its space. Only the built-in storage says anything.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct StoreSpace {
+    /// The part of its disk that backups may use.
+    pub disk: Option<crate::disk::DiskSpace>,
+    /// Whether it refuses backups for lack of space.
+    pub is_full: bool,
+}
 
 /// The effect of a delete request that is made with a store's credential.
 ///
@@ -135,6 +140,9 @@ pub trait Throttle: Send + Sync {
     async fn admit(&self, bytes: usize);
 }
 
+/// Receives the path and length of each listed object.
+pub type ListVisitor<'a> = dyn FnMut(&str, u64) + Send + 'a;
+
 /// The orchestrator's half: holds the credential.
 #[async_trait]
 pub trait ObjectStore: Send + Sync {
@@ -158,6 +166,11 @@ pub trait ObjectStore: Send + Sync {
     }
     /// Names below `path`, relative to the prefix, with their lengths, in order.
     async fn list(&self, path: &str) -> Result<Vec<(String, u64)>, StoreError>;
+    /// The same without holding the listing in memory. Names may come in any order, and more than once.
+    async fn list_each(&self, path: &str, visit: &mut ListVisitor<'_>) -> Result<(), StoreError> {
+        self.list(path).await?.iter().for_each(|(path, len)| visit(path, *len));
+        Ok(())
+    }
     /// The same without objects that are listed in an archive class, unless an admin intends that.
     async fn list_readable(&self, path: &str) -> Result<Vec<(String, u64)>, StoreError> {
         self.list(path).await
@@ -180,6 +193,10 @@ pub trait ObjectStore: Send + Sync {
     /// orchestrators' writes. Only the built-in storage says so.
     async fn is_full(&self) -> Result<bool, StoreError> {
         Ok(false)
+    }
+    /// The same, with the storage's capacity and free space.
+    async fn space(&self) -> Result<StoreSpace, StoreError> {
+        Ok(StoreSpace { disk: None, is_full: self.is_full().await? })
     }
     /// Describes, in one sentence, a lifecycle rule that deletes live objects of the repository, if there is one.
     async fn expiry(&self) -> Result<Option<String>, StoreError> {

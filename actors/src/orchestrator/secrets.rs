@@ -16,7 +16,7 @@ use protocol::{
     failure::Failure,
     format::keys::IndexKeys,
     ids::{DomainId, EncryptionKey, Hash, RepositoryId},
-    record::{Committed, Payload, Record, SecretId, StorageCredential, Subject},
+    record::{Committed, Payload, Record, SecretId, Slot, StorageCredential, Subject},
 };
 
 use super::marker_check::VerifiedStore;
@@ -30,7 +30,8 @@ struct Inner {
     env: Env,
     identity: Identity,
     records: Shared<RecordSet>,
-    made: Mutex<BTreeMap<RepositoryId, Made>>,
+    /// The stores by repository and slot. The primary has the key `None`.
+    made: Mutex<BTreeMap<(RepositoryId, Option<Slot>), Made>>,
     /// The cache of `is_good`: the record hash and commitment last verified for each secret.
     good: Mutex<BTreeMap<SecretId, (Hash, Hash)>>,
 }
@@ -61,6 +62,11 @@ impl Secrets {
 
     /// The store of a repository, for callers that ask about its marker.
     pub fn verified_store(&self, repository: &RepositoryId) -> Result<Arc<VerifiedStore>, Failure> {
+        self.location_store(repository, None)
+    }
+
+    /// The store of the location in a slot, or with `None` of the primary.
+    pub fn location_store(&self, repository: &RepositoryId, slot: Option<Slot>) -> Result<Arc<VerifiedStore>, Failure> {
         let inner = &*self.0;
         let records = inner.records.read();
         if records.is_storage_removed(repository) {
@@ -73,18 +79,26 @@ impl Secrets {
         })?;
         let from = *storage_record.hash();
         let mut made = lock(&inner.made);
-        if let Some(made) = made.get(repository).filter(|made| made.from == from) {
+        if let Some(made) = made.get(&(*repository, slot)).filter(|made| made.from == from) {
             return Ok(made.store.clone());
         }
         let Payload::Storage(storage) = storage_record.payload() else {
             return Err(Failure::internal("a record is stored under the wrong subject"));
         };
-        let opened = self.find(&records, &SecretId::StorageMinting(*repository))?;
+        let location = match slot {
+            None => storage.primary(),
+            Some(slot) if slot >= storage.next_slot() => {
+                return Err(Failure::retry("that copy has not reached this orchestrator yet"));
+            }
+            Some(slot) => storage.location(slot).ok_or_else(|| Failure::not_found("that copy was removed"))?,
+        };
+        let storage = if slot.is_some() { &location.storage } else { storage };
+        let opened = self.find(&records, &location.secret())?;
         let credential: StorageCredential = codec::decode("storage credential", opened.secret())?;
         let store =
             inner.env.storages.store(storage, &credential).map_err(|error| Failure::invalid(error.to_string()))?;
         let store = Arc::new(VerifiedStore::new(store, storage, inner.env.clock.clone()));
-        made.insert(*repository, Made { from, store: store.clone() });
+        made.insert((*repository, slot), Made { from, store: store.clone() });
         Ok(store)
     }
 
@@ -103,7 +117,7 @@ impl Secrets {
     pub fn find(&self, records: &RecordSet, id: &SecretId) -> Result<Committed, Failure> {
         let missing = || Failure::retry(format!("the secret {id:?} has not reached this orchestrator yet"));
         let wanted = records.commitment(id).ok_or_else(missing)?;
-        records.sealed(*id).into_iter().find_map(|record| self.open_in(record, id, wanted)).ok_or_else(missing)
+        records.sealed(*id).into_iter().find_map(|record| self.open_in(record, id, &wanted)).ok_or_else(missing)
     }
 
     /// Whether every box of a record holds the secret with the commitment `wanted`.

@@ -131,6 +131,9 @@ impl State {
             backups: reported,
             backups_asked: Arc::default(),
             records_backed_up: Shared::new(None),
+            copy_backups: Shared::new(BTreeMap::new()),
+            copy_requested: Arc::default(),
+            health: Default::default(),
             unreached: Shared::new(Vec::new()),
             acts: self.acts.clone(),
             // A new cluster starts with keyset 1, so a later founding keyset means a rebuild.
@@ -148,9 +151,11 @@ impl State {
         start("the ledger backup job", Box::pin(ledger_backup::run(context.clone(), report))).await?;
         start("the attestation job", Box::pin(jobs::attest::run(context.clone()))).await?;
         start("the address job", Box::pin(jobs::address::run(context.clone()))).await?;
+        start("the health checks", Box::pin(jobs::health::run(context.clone()))).await?;
         start("the alert job", Box::pin(jobs::alerts::run(context.clone(), self.seen.clone()))).await?;
         start("retention", Box::pin(jobs::retention::run(context.clone()))).await?;
         start("pruning", Box::pin(jobs::prune::run(context.clone()))).await?;
+        start("copying", Box::pin(jobs::copies::run(context.clone()))).await?;
         start("the audit of pruning", Box::pin(jobs::audit::run(context.clone()))).await?;
         start("the lifecycle check", Box::pin(jobs::lifecycle::run(context.clone()))).await?;
         if let Some(keyset) = founding {

@@ -9,6 +9,7 @@ pub mod address;
 pub mod chunk;
 pub mod commit;
 pub mod content;
+pub mod deleted;
 pub mod escrow;
 pub mod filter;
 pub mod index;
@@ -21,6 +22,7 @@ pub mod marker;
 pub mod node;
 pub mod pack;
 pub mod pruned;
+pub mod reading;
 pub mod tree;
 
 use crate::codec::DecodeError;

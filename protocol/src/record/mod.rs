@@ -13,6 +13,7 @@ mod client_settings;
 mod domain;
 mod domain_secrets;
 mod keyset;
+mod location;
 mod order;
 mod payload;
 mod person;
@@ -41,6 +42,7 @@ pub use self::{
     domain::{Chunker, Codec, Domain, Trust},
     domain_secrets::{AdminSecrets, MemberSecrets},
     keyset::{Admin, Keyset, NodeAddress, Orchestrator, is_address},
+    location::{Location, LocationSettings, Slot},
     order::{Order, RestoreSource, Task},
     payload::{Payload, Revocation},
     person::{Person, Role},

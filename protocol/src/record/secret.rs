@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 
-use super::Subject;
+use super::{Slot, Subject};
 use crate::{
     codec::{self, DecodeError, extensions::Extensions},
     crypto::encryption::{self, EncryptedBox},
@@ -13,11 +13,16 @@ use crate::{
 /// Identifies a shared secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum SecretId {
-    /// The credential of a storage that may put, get and list.
+    /// The credential of a storage's first location, which may put, get and list.
     StorageMinting(RepositoryId),
     /// The index keys of a domain.
     DomainIndex(DomainId),
+    /// The credential of a later location, whose slot is not 0.
+    StorageLocation(RepositoryId, Slot),
 }
+
+/// The kind byte of a later location's secret is this plus its slot.
+const LOCATION_KINDS: u8 = 16;
 
 /// A secret that orchestrators share, encrypted to each of them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,10 +107,15 @@ impl SharedSecret {
 }
 
 impl SecretId {
+    /// The secret that holds the credential of a location.
+    pub fn of_location(repository: RepositoryId, slot: Slot) -> Self {
+        if slot == 0 { Self::StorageMinting(repository) } else { Self::StorageLocation(repository, slot) }
+    }
+
     /// The subject of the record that holds the commitment to this secret.
     pub fn owner(&self) -> Subject {
         match self {
-            Self::StorageMinting(repository) => Subject::Storage(*repository),
+            Self::StorageMinting(repository) | Self::StorageLocation(repository, _) => Subject::Storage(*repository),
             Self::DomainIndex(domain) => Subject::Domain(*domain),
         }
     }
@@ -115,6 +125,7 @@ impl SecretId {
         let (what, id) = match self {
             Self::StorageMinting(id) => (1, id.0),
             Self::DomainIndex(id) => (3, id.0),
+            Self::StorageLocation(id, slot) => (LOCATION_KINDS.saturating_add(slot), id.0),
         };
         let mut bytes = [what; 17];
         bytes[1..].copy_from_slice(&id);
@@ -126,6 +137,7 @@ impl SecretId {
         match what {
             1 => Some(Self::StorageMinting(RepositoryId(id))),
             3 => Some(Self::DomainIndex(DomainId(id))),
+            _ if what > LOCATION_KINDS => Some(Self::StorageLocation(RepositoryId(id), what - LOCATION_KINDS)),
             _ => None,
         }
     }

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::IssueKind;
 use crate::{
     codec,
     ids::{ClientId, Hash},
@@ -23,8 +24,8 @@ pub enum Severity {
 /// Something that is wrong with a client or the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthIssue {
-    /// One word, for matchers.
-    pub kind: String,
+    /// The check that found it.
+    pub kind: IssueKind,
     /// The severity.
     pub severity: Severity,
     /// A description that stays the same while the issue lasts.

@@ -13,6 +13,7 @@
 //! - Level 6: `CommitImport`, imported snapshots in `ImportItems`, and orders to restore. The ledger keeps the days on
 //!   which backups failed and the space used on each day.
 //! - Level 7: `RecordExtent`, from which retention derives its holds. A leap of the clock postpones grace periods.
+//! - Level 8: `RequestCopy`, `ClaimLocation`, `Copy`. A storage can have copies, and prunes store deletion records.
 
 use std::fmt;
 
@@ -38,6 +39,8 @@ pub const RETENTION: u8 = 5;
 pub const HISTORY: u8 = 6;
 /// The level from which the ledger keeps the extent of each snapshot.
 pub const HOLDS: u8 = 7;
+/// The level from which a storage can have copies.
+pub const COPIES: u8 = 8;
 
 /// The inclusive range of cluster versions that a program supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,7 +53,7 @@ pub struct ClusterVersions {
 
 impl ClusterVersions {
     /// Those of this program.
-    pub const OWN: Self = Self { first: FIRST, last: HOLDS };
+    pub const OWN: Self = Self { first: FIRST, last: COPIES };
 
     /// Whether this level is one of them.
     pub const fn speaks(&self, level: u8) -> bool {

@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AlertChange, Attest, ClientReport, Clones, Enrollment, Expiry, Extent, Lease, LedgerBackup, Measurement, Presence,
-    PruneStep, Publication, Suspect, cluster_version, ledger::Item,
+    AlertChange, Attest, ClientReport, Clones, CopyRequest, CopyStep, Enrollment, Expiry, Extent, Lease, LedgerBackup,
+    Measurement, Presence, PruneStep, Publication, Suspect, cluster_version, ledger::Item,
 };
 use crate::{
     codec::{self, blob::Blob},
@@ -14,7 +14,7 @@ use crate::{
     ids::{AttemptId, ClientId, DomainId, Hash, LeaseId, LineageId, NodeId, RepositoryId, SnapshotId, TokenId},
     limits,
     names::{ObjectKey, ObjectName},
-    record::SignedRecord,
+    record::{SignedRecord, Slot},
     time::UnixMillis,
 };
 
@@ -307,6 +307,33 @@ pub enum Command {
         /// Its extent.
         extent: Extent,
     },
+    /// Requests a run in a location. Cluster version 8.
+    RequestCopy {
+        /// The repository.
+        repository: RepositoryId,
+        /// The location.
+        slot: Slot,
+        /// The work besides the round.
+        request: CopyRequest,
+    },
+    /// Takes over the work on a location, and fences the previous leader. Cluster version 8.
+    ClaimLocation {
+        /// The repository.
+        repository: RepositoryId,
+        /// The location.
+        slot: Slot,
+    },
+    /// Reports on the work in a location. Cluster version 8.
+    Copy {
+        /// The repository.
+        repository: RepositoryId,
+        /// The location.
+        slot: Slot,
+        /// The claim that `ClaimLocation` returned.
+        claim: LeaseId,
+        /// The report.
+        step: CopyStep,
+    },
 }
 
 impl Command {
@@ -340,6 +367,7 @@ impl Command {
             | Self::Prune { .. }
             | Self::RecordUsage { .. }
             | Self::Reindexed { .. } => cluster_version::RETENTION,
+            Self::RequestCopy { .. } | Self::ClaimLocation { .. } | Self::Copy { .. } => cluster_version::COPIES,
             Self::RecordExtent { .. } => cluster_version::HOLDS,
             Self::CommitImport { .. } => cluster_version::HISTORY,
             Self::ImportItems { items, .. } if items.iter().any(Item::is_imported_snapshot) => cluster_version::HISTORY,
@@ -408,6 +436,8 @@ pub enum Applied {
     Rotated(SignedRecord),
     /// The share is updated, or already was.
     ShareUpdated,
-    /// The ledger has applied a command of cluster version 4 or 5 that has no other result.
+    /// The ledger has applied a command of cluster version 4 or later that has no other result.
     Noted,
+    /// The number of the request for a run in a location.
+    CopyRequested(u64),
 }

@@ -12,22 +12,30 @@ mod alert;
 mod attest;
 mod client;
 mod command;
+mod copy;
 mod custody;
 mod index;
+mod issue_kind;
 mod lease;
 mod prune;
 mod report;
 mod retention;
 mod share;
 mod snapshot;
+mod torn;
 
 pub use self::{
     alert::{Alert, AlertChange, Condition, HealthIssue, Severity},
     attest::{Attest, ClientAttest, IncompleteSnapshot},
     client::{ClientKeys, Clones, Enrollment, Former, Machine, Presence, Redemption, Separation},
     command::{Applied, Command, Entry, Outcome},
+    copy::{
+        CopyError, CopyPhase, CopyProgress, CopyRepairs, CopyRequest, CopyRound, CopyScrub, CopyStep, CopySweep,
+        DeleteProtection, LocationState,
+    },
     custody::{Custody, Deposition, KitProof, Ownership, Succession, Tenure},
     index::{NewSegment, Publication, Suspect},
+    issue_kind::IssueKind,
     lease::{Lease, ParentSnapshot, SharedSegment, SuspectObject, View},
     ledger::LedgerBackup,
     prune::{
@@ -38,4 +46,5 @@ pub use self::{
     retention::{Coverage, Expiry, Extent, Forgotten, ForgottenBy, Mark, MarkAction, MarkStatement, TreeSize},
     share::{Offer, Share},
     snapshot::SnapshotRecord,
+    torn::TornFiles,
 };

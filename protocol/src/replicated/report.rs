@@ -157,4 +157,6 @@ impl Cause {
     pub const PATH_NOT_FOUND: Self = Self(25);
     /// Some or all files of an ordered restore could not be written.
     pub const NOT_RESTORED: Self = Self(26);
+    /// The storage has no space for an upload.
+    pub const STORAGE_FULL: Self = Self(27);
 }

@@ -10,7 +10,9 @@
 
 mod admin;
 mod client;
+mod copies;
 mod fleet;
+mod health;
 mod joining;
 mod keys;
 mod peer;
@@ -18,13 +20,13 @@ mod retention;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::{admin::*, client::*, fleet::*, joining::*, keys::*, peer::*, retention::*};
+pub use self::{admin::*, client::*, copies::*, fleet::*, health::*, joining::*, keys::*, peer::*, retention::*};
 use crate::{
     codec,
     failure::Failure,
     ids::SnapshotId,
     limits,
-    names::ObjectKey,
+    names::{ObjectKey, ObjectName},
     record::{SignedRecord, reconcile::Part},
     replicated::{Alert, ClientAttest, Clones, Enrollment, Lease, SnapshotRecord, Tenure, View, audit::AuditEntry},
     time::UnixMillis,
@@ -246,6 +248,16 @@ calls! {
     ListUsage => Usages(Page<NamedUsage>),
     /// A repository's used space on each day, oldest first. From an admin, an operator or a viewer.
     GetUsageHistory => UsageHistory(Vec<UsageSample>),
+    /// The locations of every storage, with their state. From an admin, an operator or a viewer.
+    GetCopies => Copies(Vec<StorageCopies>),
+    /// Requests a run in a location, and returns its number. From an admin, or without a sweep from an operator.
+    RunCopy => CopyRequested(u64),
+    /// Read tickets for a copy. From a client or a guest.
+    MintCopyGets => MintedCopyGets(Vec<ReadTicket>),
+    /// The index segments in a copy that the caller may use. From a client or a guest.
+    ListCopySegments => CopySegments(Page<ObjectName>),
+    /// The progress of running backups. From a client, or between orchestrators.
+    ReportProgress => ProgressReported(()),
 }
 
 /// One page of a list. Its last item is the cursor for the next page.

@@ -6,7 +6,7 @@ use protocol::{crypto::sign, limits, wire};
 const DOCUMENT: &str = include_str!("../../WIRE.md");
 
 /// The source files that define wire types.
-const SOURCES: [(&str, &str); 49] = [
+const SOURCES: &[(&str, &str)] = &[
     ("wire/mod.rs", include_str!("../../src/wire/mod.rs")),
     ("wire/joining.rs", include_str!("../../src/wire/joining.rs")),
     ("wire/client.rs", include_str!("../../src/wire/client.rs")),
@@ -48,11 +48,15 @@ const SOURCES: [(&str, &str); 49] = [
     ("record/target.rs", include_str!("../../src/record/target.rs")),
     ("replicated/report.rs", include_str!("../../src/replicated/report.rs")),
     ("replicated/alert.rs", include_str!("../../src/replicated/alert.rs")),
+    ("wire/health.rs", include_str!("../../src/wire/health.rs")),
     ("wire/fleet.rs", include_str!("../../src/wire/fleet.rs")),
     ("format/escrow.rs", include_str!("../../src/format/escrow.rs")),
     ("replicated/retention.rs", include_str!("../../src/replicated/retention.rs")),
     ("replicated/prune.rs", include_str!("../../src/replicated/prune.rs")),
     ("wire/retention.rs", include_str!("../../src/wire/retention.rs")),
+    ("record/location.rs", include_str!("../../src/record/location.rs")),
+    ("replicated/copy.rs", include_str!("../../src/replicated/copy.rs")),
+    ("wire/copies.rs", include_str!("../../src/wire/copies.rs")),
     ("release.rs", include_str!("../../src/release.rs")),
     ("share.rs", include_str!("../../src/share.rs")),
     ("control/ledger/parts/mod.rs", include_str!("../../../actors/control/src/ledger/parts/mod.rs")),

@@ -104,6 +104,9 @@ impl Ledger {
                     | Command::RecordRuns { .. }
                     | Command::UpdateAlerts { .. }
                     | Command::RecordUsage { .. }
+                    | Command::RequestCopy { .. }
+                    | Command::ClaimLocation { .. }
+                    | Command::Copy { .. }
                     | Command::Prune { step: PruneStep::Progress(_), .. }
             )
         };

@@ -24,6 +24,7 @@ mod history;
 mod key_rings;
 mod keysets;
 mod lease;
+mod locations;
 mod marks;
 mod pack_sources;
 mod parts;
@@ -54,6 +55,7 @@ use history::{FailedDays, UsageDays};
 use keysets::Admitted;
 pub use lease::OpenLease;
 use lease::{Chain, LeaseRequest};
+pub use locations::PruneGeneration;
 use marks::Holds;
 pub use pack_sources::PackSources;
 pub use parts::PartKey;
@@ -62,8 +64,8 @@ use protocol::{
     failure::Failure,
     ids::{ClientId, ClusterId, DomainId, LeaseId, PublicKey, RepositoryId, TokenId},
     limits,
-    record::Keyset,
-    replicated::{Applied, Command, Custody, Enrollment, Entry, Outcome, SnapshotRecord, Tenure},
+    record::{Keyset, Slot},
+    replicated::{Applied, Command, Custody, Enrollment, Entry, LocationState, Outcome, SnapshotRecord, Tenure},
     time::UnixMillis,
 };
 use prune_orders::PruneOrders;
@@ -114,6 +116,8 @@ pub struct Ledger {
     prune_orders: BTreeMap<RepositoryId, PruneOrders>,
     /// The space that each domain has used in each repository over time.
     usage_days: BTreeMap<(RepositoryId, DomainId), Arc<UsageDays>>,
+    /// The state of copying and scrubbing in each location.
+    locations: BTreeMap<(RepositoryId, Slot), LocationState>,
 }
 
 /// One enrolled client.
@@ -194,6 +198,7 @@ impl Ledger {
             fleet: Fleet::default(),
             prune_orders: BTreeMap::new(),
             usage_days: BTreeMap::new(),
+            locations: BTreeMap::new(),
         }
     }
 
@@ -302,6 +307,15 @@ impl Ledger {
             Command::ExpireSnapshots { expiry } => self.expire(expiry).map(|()| Applied::Noted),
             Command::RecordExtent { client, repository, sequence, extent } => {
                 self.record_extent(client, repository, *sequence, extent).map(|()| Applied::Noted)
+            }
+            Command::RequestCopy { repository, slot, request } => {
+                self.request_copy(repository, *slot, *request).map(Applied::CopyRequested)
+            }
+            Command::ClaimLocation { repository, slot } => {
+                self.claim_location(place, repository, *slot).map(Applied::Claimed)
+            }
+            Command::Copy { repository, slot, claim, step } => {
+                self.copy_step((repository, *slot), claim, step).map(|()| Applied::Noted)
             }
             Command::OrderPrune { statement } => self.order_prune(place, statement).map(|()| Applied::Noted),
             Command::BeginPrune { repository, domain } => {

@@ -240,6 +240,7 @@ impl Ledger {
             refusals.last_at = time.corrected(refusals.last_at);
         });
         self.reuse.values_mut().for_each(|reuse| reuse.pruning.correct(|date| time.corrected(date)));
+        self.locations.values_mut().for_each(|state| super::locations::correct(state, |date| time.corrected(date)));
         self.time.set_back();
         self.record_act(Act::TimeSet { from, to: self.cluster_time() });
         Ok(self.cluster_time())

@@ -367,17 +367,19 @@ impl RecordSet {
 
     /// The hash of a secret, from its storage or domain record. It identifies the valid secret, regardless of the
     /// version and author of the record that carries the boxes.
-    pub fn commitment(&self, id: &SecretId) -> Option<&Hash> {
+    pub fn commitment(&self, id: &SecretId) -> Option<Hash> {
+        let credential = |repository, slot| Some(self.storage(repository)?.location(slot)?.storage.credential);
         match id {
-            SecretId::StorageMinting(repository) => self.storage(repository).map(|storage| &storage.credential),
-            SecretId::DomainIndex(domain) => self.domain(domain).map(|domain| &domain.index),
+            SecretId::StorageMinting(repository) => credential(repository, 0),
+            SecretId::StorageLocation(repository, slot) => credential(repository, *slot),
+            SecretId::DomainIndex(domain) => self.domain(domain).map(|domain| domain.index),
         }
     }
 
     /// The ids of the shared secrets that have both a record and a commitment.
     pub fn secrets(&self) -> impl Iterator<Item = SecretId> {
         let first = Subject::Secret(SecretId::StorageMinting(RepositoryId([0; 16])));
-        let last = Subject::Secret(SecretId::DomainIndex(DomainId([u8::MAX; 16])));
+        let last = Subject::Secret(SecretId::StorageLocation(RepositoryId([u8::MAX; 16]), protocol::limits::SLOT_MAX));
         let all = self.kept.range((first, LOWEST)..=(last, HIGHEST)).chain(&self.boxes);
         let ids: BTreeSet<SecretId> = all.filter_map(|((subject, _), _)| secret_id(subject)).collect();
         ids.into_iter().filter(|id| self.commitment(id).is_some())

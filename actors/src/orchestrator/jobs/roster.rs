@@ -134,7 +134,7 @@ pub async fn wrap_for_newcomers(context: &Context) -> Result<(), Failure> {
 
 /// Encrypts one secret to the whole roster, if that is needed and it is this node's turn.
 fn rewrap(context: &Context, records: &RecordSet, keyset: &Keyset, id: SecretId) -> Option<Record> {
-    let wanted = records.commitment(&id)?;
+    let wanted = &records.commitment(&id)?;
     let has_box = |record: &Record, member: &Orchestrator| box_for(record, member.sealing).is_some();
     let covers = |record: &&Record| keyset.orchestrators.iter().all(|member| has_box(record, member));
     let mut complete = records.about(Subject::Secret(id)).filter(covers);

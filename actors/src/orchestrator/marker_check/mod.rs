@@ -133,6 +133,18 @@ impl VerifiedStore {
         if matches!(last, Marker::Foreign(_)) { self.require(last) } else { Ok(()) }
     }
 
+    /// Fails unless a reading of the marker that is younger than `age_max` names this repository.
+    pub async fn check_marker(&self, age_max: Duration) -> Result<(), StoreError> {
+        let is_recent = self.read_at().is_some_and(|at| self.clock.monotonic() < at + age_max);
+        let is_ours = *self.last() == Marker::Ours;
+        if is_recent && is_ours { Ok(()) } else { self.marked().await }
+    }
+
+    /// The store without any check, for bulk work that calls `check_marker` before and after many requests.
+    pub fn unchecked(&self) -> &dyn ObjectStore {
+        &*self.store
+    }
+
     fn last(&self) -> MutexGuard<'_, Marker> {
         self.last.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -277,6 +289,15 @@ impl ObjectStore for VerifiedStore {
 
     async fn expiry(&self) -> Result<Option<String>, StoreError> {
         self.store.expiry().await
+    }
+
+    async fn space(&self) -> Result<env::store::StoreSpace, StoreError> {
+        let (space, last) = (self.store.space().await, *self.last());
+        // The space of a disk with another repository, or with none, says nothing about this storage.
+        if last != Marker::Ours || matches!(space, Err(StoreError::NotFound { .. })) {
+            self.marked().await?;
+        }
+        space
     }
 
     async fn is_full(&self) -> Result<bool, StoreError> {

@@ -44,6 +44,8 @@ impl Run<'_> {
         self.spare(&retired.iter().filter(|name| !unneeded.contains_key(name)).copied().collect::<Vec<_>>()).await?;
         self.write_records(&strays, true).await?;
         let segments = store.list("index").await?;
+        // The checks above say nothing about a location that was promoted meanwhile.
+        self.check_current().await?;
         self.step(PruneStep::Condemn).await?;
 
         let (segments, more) = self
@@ -53,6 +55,9 @@ impl Run<'_> {
         let packs: Vec<_> = unneeded.iter().map(|(name, len)| (store.pack(*name), *len)).collect();
         self.activity.begin("deleting", segments.len() + packs.len());
         let mut ending = Ending { is_recorded: true, more: more && !packs.is_empty(), ..Ending::default() };
+        if let Err(failure) = self.write_deletion_records(&segments, &packs).await {
+            return self.finish(Ending { more: false, problem: Some(failure.message), ..ending }).await;
+        }
         for objects in [segments, packs] {
             if let Err(failure) = self.delete_all(objects, &mut ending).await {
                 return self.finish(Ending { more: false, problem: Some(failure.message), ..ending }).await;

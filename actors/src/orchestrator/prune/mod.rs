@@ -20,6 +20,7 @@ use protocol::{
     failure::Failure,
     ids::{DomainId, LeaseId, RepositoryId},
     names::ObjectName,
+    record::Slot,
     replicated::{Applied, Command, PruneOptions, PruneStep},
 };
 
@@ -34,6 +35,8 @@ use crate::consensus::unexpected;
 pub struct Run<'a> {
     context: &'a Context,
     store: DomainStore,
+    /// The location that `store` leads to.
+    primary: Option<Slot>,
     /// The claim under which it takes steps and names the packs that it writes.
     pub claim: LeaseId,
     activity: &'a Activity,
@@ -57,15 +60,16 @@ impl<'a> Run<'a> {
         claim: Option<LeaseId>,
         activity: &'a Activity,
     ) -> Result<Self, Failure> {
+        let primary = primary_slot(context, &repository);
         let store = DomainStore::open(context, repository, domain)?;
         let current = store.reuse(|reuse| reuse.pruning().run()).flatten();
         if let Some(claim) = claim.filter(|claim| Some(*claim) == current) {
-            return Ok(Self { context, store, claim, activity });
+            return Ok(Self { context, store, primary, claim, activity });
         }
         // This ends the publisher's claim, which should not happen in the middle of its work.
         let _publishing = context.publishing.lock().await;
         match context.log.propose(Command::BeginPrune { repository, domain }).await? {
-            Applied::Claimed(claim) => Ok(Self { context, store, claim, activity }),
+            Applied::Claimed(claim) => Ok(Self { context, store, primary, claim, activity }),
             other => Err(unexpected(&other)),
         }
     }
@@ -102,14 +106,21 @@ impl<'a> Run<'a> {
         self.store.reuse(read).unwrap_or_default()
     }
 
-    /// Fails unless a quorum confirms that this is still the current run.
+    /// Fails unless a quorum confirms that this is still the current run, and its location is still the primary.
     async fn check_current(&self) -> Result<(), Failure> {
         self.context.log.sync().await?;
+        if primary_slot(self.context, &self.store.repository) != self.primary {
+            return Err(Failure::fenced("a copy was promoted during the prune; the next run continues there"));
+        }
         match self.reuse(|reuse| reuse.pruning().run()) == Some(self.claim) {
             true => Ok(()),
             false => Err(Failure::fenced("another prune run has taken over")),
         }
     }
+}
+
+fn primary_slot(context: &Context, repository: &RepositoryId) -> Option<Slot> {
+    context.records.set().read().storage(repository).map(|storage| storage.primary().slot)
 }
 
 /// Fails unless the storage lets orchestrators delete, and keeps deleted objects for a while or the admin has waived that.

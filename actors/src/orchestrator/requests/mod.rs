@@ -6,6 +6,7 @@
 mod admin;
 mod commits;
 mod configuration;
+mod copies;
 mod damage_reports;
 mod fleet;
 mod joining;
@@ -31,7 +32,7 @@ use protocol::{
     wire::{self, Answer, Reply, Request},
 };
 
-use crate::{net::Incoming, orchestrator::context::Context};
+use crate::{net::Incoming, orchestrator::{context::Context, health::{progress, status}}};
 
 /// The number and interval of polls while a new cluster raises its version.
 const VERSION_POLLS: u32 = 50;
@@ -47,12 +48,14 @@ pub struct Requests {
     budgets: Arc<Mutex<Budgets>>,
     /// Held from the check of a new record's name until the record is inserted.
     naming: Arc<tokio::sync::Mutex<()>>,
+    /// The clients for which a copy is being listed.
+    listing: Busy,
 }
 
 impl Requests {
     pub fn new(context: Context) -> Self {
-        let (commits, damage, budgets, naming) = Default::default();
-        Self { context, commits, damage, budgets, naming }
+        let (commits, damage, budgets, naming, listing) = Default::default();
+        Self { context, commits, damage, budgets, naming, listing }
     }
 
     /// Answers one call.
@@ -79,7 +82,15 @@ impl Requests {
             Request::Watch(call) => configuration::watch(context, &caller, &call).await.map(Reply::Watched),
             Request::Grant(call) => leases::grant(context, &caller, call).await.map(Reply::Granted),
             Request::MintPuts(call) => tickets::mint_puts(context, &caller, &call).await.map(Reply::MintedPuts),
-            Request::MintGets(call) => tickets::mint_gets(context, &caller, &call).await.map(Reply::MintedGets),
+            Request::MintGets(call) => tickets::mint_gets(context, &caller, &call, None).await.map(Reply::MintedGets),
+            Request::MintCopyGets(call) => {
+                tickets::mint_gets(context, &caller, &call.gets, Some(call.slot)).await.map(Reply::MintedCopyGets)
+            }
+            Request::ListCopySegments(call) => {
+                copies::list_segments(context, &self.listing, &caller, &call).await.map(Reply::CopySegments)
+            }
+            Request::GetCopies(_) => copies::status(context).await.map(Reply::Copies),
+            Request::RunCopy(call) => copies::run(context, call).await.map(Reply::CopyRequested),
             Request::Commit(call) => commits::commit(context, &self.commits, &caller, call).await.map(Reply::Committed),
             Request::Close(call) => leases::close(context, &caller, call).await.map(Reply::Closed),
             Request::CheckStorage(call) => {
@@ -116,11 +127,10 @@ impl Requests {
             Request::PutEnrollmentSecret(call) => {
                 joining::put_enrollment_secret(context, &caller, call).await.map(Reply::EnrollmentSecretStored)
             }
-            Request::Status(_) => Ok(Reply::StatusIs(admin::status(context))),
-            Request::Inspect(_) => {
-                Ok(Reply::Inspected(admin::with_full_storages(context, admin::inspect(context)).await))
-            }
-            Request::GetDiagnostics(_) => Ok(Reply::Diagnostics(admin::diagnostics(context).await)),
+            Request::Status(_) => Ok(Reply::StatusIs(status::status(context))),
+            Request::Inspect(_) => Ok(Reply::Inspected(status::inspect_for(context, &standing).await)),
+            Request::GetDiagnostics(_) => Ok(Reply::Diagnostics(status::diagnostics_for(context, &standing).await)),
+            Request::ReportProgress(call) => progress::record(context, &standing, call).map(Reply::ProgressReported),
             Request::ListAudit(call) => admin::list_audit(context, &call).await.map(Reply::Audit),
             Request::BeginRebuild(call) => {
                 admin::commit_rebuild_step(context, Command::BeginRebuild { charter: call.charter })

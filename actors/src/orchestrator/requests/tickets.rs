@@ -1,7 +1,8 @@
 //! Handlers that issue tickets, each of which authorizes one storage request.
 
 use control::access::tickets;
-use protocol::{failure::Failure, wire};
+use env::ObjectStore as _;
+use protocol::{failure::Failure, record::Slot, wire};
 
 use crate::orchestrator::{
     context::Context,
@@ -30,16 +31,18 @@ pub async fn mint_puts(
     call.objects.iter().map(mint).collect()
 }
 
+/// Issues read tickets for the location in `slot`, or with `None` for the primary.
 pub async fn mint_gets(
     context: &Context,
     caller: &Caller<'_>,
     call: &wire::MintGets,
+    slot: Option<Slot>,
 ) -> Result<Vec<wire::ReadTicket>, Failure> {
     let client = caller.reads_as()?;
     let may_get = if caller.standing.client().is_some() { tickets::may_get } else { tickets::guest_may_get };
     context.log.check_clock()?;
     checked(context, || may_get(&context.log.ledger().read(), &client, call)).await?;
-    let store = context.secrets.store(&call.repository)?;
+    let store = context.secrets.location_store(&call.repository, slot)?;
     let now = context.env.clock.now();
     let mint = |key: &protocol::names::ObjectKey| {
         store.mint_get(&key.to_string(), now).map_err(|error| Failure::invalid(error.to_string()))

@@ -141,7 +141,7 @@ fn listed(record: &Record) -> String {
 /// The id of a record's subject. A secret has the id of its storage or domain.
 fn id(record: &Record) -> String {
     match record.subject() {
-        Subject::Secret(SecretId::StorageMinting(id)) => id.to_string(),
+        Subject::Secret(SecretId::StorageMinting(id) | SecretId::StorageLocation(id, _)) => id.to_string(),
         Subject::Secret(SecretId::DomainIndex(id)) => id.to_string(),
         Subject::Policies => "policies".into(),
         subject => format!("{:?}", subject.parts().1),
@@ -166,7 +166,7 @@ fn what(record: &Record) -> String {
         Payload::AdminSecrets(secrets) => format!("the secrets of a domain, up to generation {}", secrets.generation),
         Payload::MemberSecrets(_) => "a domain's secrets for one member".into(),
         Payload::Secret(secret) => match secret.id {
-            SecretId::StorageMinting(_) => "the credential of a storage".into(),
+            SecretId::StorageMinting(_) | SecretId::StorageLocation(..) => "the credential of a storage".into(),
             SecretId::DomainIndex(_) => "the index key of a domain".into(),
         },
         Payload::Policies(index) => {

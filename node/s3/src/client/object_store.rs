@@ -16,7 +16,8 @@ use std::{
 
 use ::env::{
     Blocking, Clock, ObjectStore, TicketedStore as _, run_blocking,
-    store::{Deletion, StoreError},
+    disk::DiskSpace,
+    store::{Deletion, ListVisitor, StoreError, StoreSpace},
 };
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -172,9 +173,17 @@ impl S3ObjectStore {
 
     /// The repository's objects whose keys begin with this, sorted by path. Some servers list in an order of their own.
     async fn listed(&self, prefix: String, with_archived: bool) -> Result<Vec<(String, u64)>, StoreError> {
+        let mut found: Vec<(String, u64)> = Vec::new();
+        self.visit(prefix, with_archived, &mut |name, len| found.push((name.to_owned(), len))).await?;
+        found.sort_unstable();
+        found.dedup_by(|one, other| one.0 == other.0);
+        Ok(found)
+    }
+
+    /// Visits the same objects page by page, in the server's order.
+    async fn visit(&self, prefix: String, with_archived: bool, visit: &mut ListVisitor<'_>) -> Result<(), StoreError> {
         let place = &self.line.place;
         let what = format!("the listing of {prefix:?}");
-        let mut found: Vec<(String, u64)> = Vec::new();
         let (mut token, mut tokens, mut first_keys, mut empty_pages) = (None, BTreeSet::new(), BTreeSet::new(), 0);
         loop {
             let page = self.page(&what, &prefix, token.as_deref()).await?;
@@ -189,7 +198,7 @@ impl S3ObjectStore {
                     return invalid(format!("asked for objects below {prefix:?}, the storage lists {:?}", object.key));
                 };
                 if with_archived || !object.storage_class.as_deref().is_some_and(is_archive_class) {
-                    found.push((name.to_string(), object.size));
+                    visit(name, object.size);
                 }
             }
             match (page.is_truncated, page.next_continuation_token) {
@@ -200,9 +209,7 @@ impl S3ObjectStore {
                 (true, _) => return endless(what),
             }
         }
-        found.sort_unstable();
-        found.dedup_by(|one, other| one.0 == other.0);
-        Ok(found)
+        Ok(())
     }
 
     /// The prefix of all keys below a path.
@@ -309,6 +316,10 @@ impl ObjectStore for S3ObjectStore {
         self.listed(self.directory(path)?, true).await
     }
 
+    async fn list_each(&self, path: &str, visit: &mut ListVisitor<'_>) -> Result<(), StoreError> {
+        self.visit(self.directory(path)?, true, visit).await
+    }
+
     async fn list_readable(&self, path: &str) -> Result<Vec<(String, u64)>, StoreError> {
         self.listed(self.directory(path)?, self.line.place.allows_archive).await
     }
@@ -342,8 +353,18 @@ impl ObjectStore for S3ObjectStore {
     }
 
     async fn is_full(&self) -> Result<bool, StoreError> {
+        Ok(self.space().await?.is_full)
+    }
+
+    async fn space(&self) -> Result<StoreSpace, StoreError> {
         let response = self.ask(MARKER, Method::HEAD, &self.line.place.key(MARKER)?, &[], 0).await?;
-        Ok(self.well(MARKER, response).await?.headers().contains_key(built_in::FULL_HEADER))
+        let response = self.well(MARKER, response).await?;
+        let number = |name: &str| response.headers().get(name)?.to_str().ok()?.parse::<u64>().ok();
+        let disk = number(built_in::FREE_HEADER).zip(number(built_in::CAPACITY_HEADER));
+        Ok(StoreSpace {
+            disk: disk.map(|(free, total)| DiskSpace { free, total }),
+            is_full: response.headers().contains_key(built_in::FULL_HEADER),
+        })
     }
 }
 

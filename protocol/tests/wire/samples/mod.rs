@@ -1,6 +1,8 @@
 //! Samples of every wire message, made from fixed keys and numbers.
 
+mod copies;
 mod fleet;
+mod health;
 mod history;
 mod holds;
 mod keys;
@@ -260,7 +262,16 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("Keep", Command::StoreKeeperKey { client, keeper: KeeperKey([0x91; 32]) }),
         ("Attest", Command::RecordAttest { client, repository: RepositoryId([0x22; 16]), attest: attest() }),
     ];
-    [first, keys::commands(), fleet::commands(), retention::commands(), history::commands(), holds::commands()].concat()
+    [
+        first,
+        keys::commands(),
+        fleet::commands(),
+        retention::commands(),
+        history::commands(),
+        holds::commands(),
+        copies::commands(),
+    ]
+    .concat()
 }
 
 fn doubt() -> Suspect {
@@ -419,7 +430,7 @@ pub fn outcomes() -> Vec<(&'static str, Outcome)> {
         ("Kept", Ok(Applied::KeeperKeyStored)),
         ("Attested", Ok(Applied::Attested)),
     ];
-    [first, keys::outcomes(), vec![("Noted", Ok(Applied::Noted))]].concat()
+    [first, keys::outcomes(), vec![("Noted", Ok(Applied::Noted))], copies::outcomes()].concat()
 }
 
 pub fn failures() -> Vec<(&'static str, Failure)> {
@@ -674,7 +685,7 @@ pub fn calls() -> Vec<(Request, Reply)> {
             }),
         ),
     ];
-    [first, keys::calls(), fleet::calls(), retention::calls(), history::calls()].concat()
+    [first, keys::calls(), fleet::calls(), retention::calls(), history::calls(), copies::calls(), health::calls()].concat()
 }
 
 pub fn envelope(request: Request) -> Envelope {
@@ -709,7 +720,9 @@ pub fn all() -> Vec<(String, Vec<u8>)> {
     for (name, outcome) in outcomes() {
         add("outcome", name, codec::encode(&outcome));
     }
-    for (name, bytes) in [keys::others(), fleet::others(), retention::others(), history::others()].concat() {
+    for (name, bytes) in
+        [keys::others(), fleet::others(), retention::others(), history::others(), copies::others(), health::others()].concat()
+    {
         add("keys", name, bytes);
     }
     for (name, failure) in failures() {

@@ -88,7 +88,7 @@ impl Standing {
     pub const fn refusal(&self) -> Option<&'static str> {
         match self {
             Self::Revoked => Some(
-                "this client was revoked: ask the operator why. To enroll again, use a new token and another data \
+                "this client was revoked: ask an admin why. To enroll again, use a new token and another data \
                  directory. Keep this data directory: its keys decrypt its snapshots with `nuthatch restore \
                  --from-storage`",
             ),
@@ -148,6 +148,8 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
         }
         Request::Configure(_)
         | Request::MintGets(_)
+        | Request::MintCopyGets(_)
+        | Request::ListCopySegments(_)
         | Request::GetView(_)
         | Request::GetSecrets(_)
         | Request::ListShares(_) => (matches!(standing, Client(_) | Guest(_)), "enrolled clients"),
@@ -183,13 +185,20 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
             (matches!(standing, Admin(_) | Orchestrator(_) | Person(_)), "admins and people with a role")
         }
         Request::PutOrder(_) => (may_run || is_owner, "admins, operators and owners"),
-        Request::TestAlert(_) => (may_run, "admins and operators"),
+        Request::RunCopy(run) if run.request.prune => (matches!(standing, Admin(_)), "admins"),
+        Request::TestAlert(_) | Request::RunCopy(_) => (may_run, "admins and operators"),
+        // Every orchestrator runs the cluster's health checks.
+        Request::Status(_) | Request::Inspect(_) | Request::GetDiagnostics(_) if matches!(standing, Orchestrator(_)) => {
+            (true, "orchestrators")
+        }
+        Request::ReportProgress(_) => (matches!(standing, Client(_) | Orchestrator(_)), "enrolled clients"),
         Request::Status(_)
         | Request::ListTokens(_)
         | Request::Inspect(_)
         | Request::GetDiagnostics(_)
         | Request::ListAmendments(_)
         | Request::GetPruning(_)
+        | Request::GetCopies(_)
         | Request::ListUsage(_)
         | Request::GetUsageHistory(_)
         | Request::ListAlerts(_) => (may_look, "admins, operators and viewers"),
@@ -216,7 +225,31 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
     if allowed {
         return Ok(());
     }
-    Err(Failure::denied(format!("{} is only for {whom}, and your key is {}", request.name(), standing.description())))
+    Err(Failure::denied(format!("only {whom} can {}, and your key is {}", purpose(request), standing.description())))
+}
+
+/// Completes "only admins can ..." for the requests that people's commands make.
+fn purpose(request: &Request) -> &'static str {
+    match request {
+        Request::ListClients(_) => "list machines",
+        Request::ListSnapshots(_) | Request::ReviewSnapshots(_) | Request::ListAttests(_) => "see these snapshots",
+        Request::MarkSnapshots(_) => "forget, undelete or pin snapshots",
+        Request::ListOrders(_) => "list orders",
+        Request::PutOrder(_) => "give orders to machines",
+        Request::ListAlerts(_) => "list alerts",
+        Request::TestAlert(_) => "send a test alert",
+        Request::Status(_) | Request::Inspect(_) | Request::GetDiagnostics(_) => "see the cluster's status",
+        Request::GetPruning(_) | Request::ListUsage(_) | Request::GetUsageHistory(_) => "see storage usage",
+        Request::OrderPrune(_) => "prune or measure a storage",
+        Request::ListTokens(_) => "list tokens",
+        Request::PutEnrollmentSecret(_) => "create tokens",
+        Request::ListAmendments(_) => "see the history of policies",
+        Request::GetPolicies(_) | Request::AmendPolicies(_) => "manage policies",
+        Request::ListAudit(_) => "read the audit log",
+        Request::GetRecords(_) => "see the cluster's configuration",
+        Request::Submit(_) => "change the cluster's configuration",
+        _ => "do this",
+    }
 }
 
 fn may_list(standing: &Standing, list: &ListSnapshots) -> bool {

@@ -109,7 +109,7 @@ fn table() -> Vec<(Request, &'static str)> {
         (list(Some(client(1))), "AVU"),
         (Submit { records: vec![signed.clone()] }.into(), "A"),
         (PutEnrollmentSecret { token, value: [0; 32], expires: UnixMillis(1) }.into(), "OA"),
-        (Status {}.into(), "AVU"),
+        (Status {}.into(), "OAVU"),
         (ListClients { after: None }.into(), "AVUW"),
         (ListTokens { after: None }.into(), "AVU"),
         (GetRecords::about(vec![]).into(), "OAVUW"),
@@ -123,8 +123,8 @@ fn table() -> Vec<(Request, &'static str)> {
         (Moved { to: "192.0.2.9:7300".into() }.into(), "O"),
         (BeginRebuild { charter: signed.head.clone() }.into(), "A"),
         (Import { from: 0, items: vec![] }.into(), "A"),
-        (Inspect {}.into(), "AVU"),
-        (GetDiagnostics {}.into(), "AVU"),
+        (Inspect {}.into(), "OAVU"),
+        (GetDiagnostics {}.into(), "OAVU"),
         (ListAudit { after: 0 }.into(), "A"),
         (SetTime { check: signed.head.clone() }.into(), "A"),
         (DepositKeyRing { deposition: signed.head.clone() }.into(), "C"),
@@ -152,7 +152,18 @@ fn table() -> Vec<(Request, &'static str)> {
         (GetPruning {}.into(), "AVU"),
         (ListUsage { repository, after: None }.into(), "AVU"),
         (protocol::wire::GetUsageHistory { repository }.into(), "AVU"),
+        (protocol::wire::GetCopies {}.into(), "AVU"),
+        (run_copy(false), "AU"),
+        (run_copy(true), "A"),
+        (protocol::wire::MintCopyGets { slot: 1, gets: MintGets { repository, objects: Vec::new() } }.into(), "CG"),
+        (protocol::wire::ListCopySegments { repository, slot: 1, after: None }.into(), "CG"),
+        (ReportProgress { backups: vec![] }.into(), "OC"),
     ]
+}
+
+fn run_copy(prune: bool) -> Request {
+    let request = protocol::replicated::CopyRequest { prune, read: false };
+    protocol::wire::RunCopy { repository: RepositoryId([1; 16]), slot: 1, request }.into()
 }
 
 #[test]
@@ -175,7 +186,8 @@ fn permissions_match_the_table() {
             assert_eq!(outcome.is_ok(), allowed.contains(*letter), "{} by {standing:?}", request.name());
             let Err(failure) = outcome else { continue };
             assert_eq!(failure.code, Code::Denied);
-            let told = standing.refusal().unwrap_or(request.name());
+            let told = standing.refusal().unwrap_or(standing.description());
+            assert!(!failure.message.contains(request.name()), "people do not know the names of calls: {failure}");
             assert!(failure.message.contains(told), "{failure}");
         }
     }

@@ -15,6 +15,7 @@ use protocol::{
     codec::{self, DecodeError},
     ids::{ClientId, ClusterId, DomainId, Hash, LeaseId, OrderId, RepositoryId, TokenId},
     names::ObjectName,
+    record::Slot,
     replicated::{Enrollment, Extent, Mark, SnapshotRecord, audit::AuditEntry, cluster_version},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -72,6 +73,8 @@ pub enum PartKey {
     PruneOrders(RepositoryId),
     /// The space that a domain has used in a repository over time. Level 6.
     UsageDays(RepositoryId, DomainId),
+    /// The state of a location of a storage. Level 8.
+    Location(RepositoryId, Slot),
 }
 
 /// The parts of a client's state.
@@ -174,7 +177,11 @@ impl Ledger {
         let usage_days = each(before.map(|before| &before.usage_days), &self.usage_days, |(repository, domain)| {
             PartKey::UsageDays(repository, domain)
         });
-        first.chain(clients).chain(reuse).chain(of_keys).chain(fleet).chain(prune_orders).chain(usage_days)
+        let locations = each(before.map(|before| &before.locations), &self.locations, |(repository, slot)| {
+            PartKey::Location(repository, slot)
+        });
+        let storages = prune_orders.chain(usage_days).chain(locations);
+        first.chain(clients).chain(reuse).chain(of_keys).chain(fleet).chain(storages)
     }
 
     /// Loads a part. Loading all parts into an empty ledger reproduces the original, if each client's come in order.
@@ -235,6 +242,7 @@ impl Ledger {
                 self.chain_mut(&id, &repository)?.extents.extend(read::<Vec<(u64, Extent)>>(bytes)?);
             }
             PartKey::UsageDays(repository, domain) => _ = self.usage_days.insert((repository, domain), read(bytes)?),
+            PartKey::Location(repository, slot) => _ = self.locations.insert((repository, slot), read(bytes)?),
             PartKey::PruneOrders(repository) => _ = self.prune_orders.insert(repository, read(bytes)?),
             PartKey::Amendment(entry) => _ = self.fleet.amendments.insert(entry, read(bytes)?),
             PartKey::Order(id) => _ = self.fleet.orders.insert(id, read(bytes)?),

@@ -4,6 +4,7 @@
 //! Invariant: a failed backup is retried and reported. No storage waits for another.
 
 mod cleanup;
+mod copies;
 mod writing;
 
 use std::{
@@ -31,6 +32,7 @@ use tokio::{
 
 use self::{
     cleanup::Heads,
+    copies::CopyTargets,
     writing::{Content, Failed, Reason, Written},
 };
 use crate::orchestrator::{context::Context, rounds};
@@ -75,6 +77,7 @@ struct Work {
     /// The next backup to record in the ledger. `noting` holds the proposal in progress.
     to_note: Option<LedgerBackup>,
     noting: JoinSet<()>,
+    copies: CopyTargets,
 }
 
 /// The state of one storage's backups since this node became the leader.
@@ -128,9 +131,9 @@ impl BackupTarget {
 
 impl Work {
     fn new(context: Context, report: watch::Sender<Option<BackupStatus>>) -> Self {
-        let (places, busy, newest, troubles) = Default::default();
+        let (targets, busy, newest, troubles, copies) = Default::default();
         let (at_work, noting, to_note) = (JoinSet::new(), JoinSet::new(), None);
-        Self { context, report, targets: places, at_work, busy, newest, troubles, to_note, noting }
+        Self { context, report, targets, at_work, busy, newest, troubles, to_note, noting, copies }
     }
 
     /// Starts the backups that are due. Returns the delay before the next round.
@@ -151,9 +154,13 @@ impl Work {
         let mut pause = INTERVAL;
         if let Some(state) = self.fingerprint() {
             let due = self.due(&state, now);
-            if !due.is_empty() {
+            let copies = self.copies.due(&self.context, &state, !due.is_empty(), now);
+            if !due.is_empty() || !copies.is_empty() {
                 match self.content(state, now) {
-                    Some(content) => due.into_iter().for_each(|storage| self.begin(storage, &content)),
+                    Some(content) => {
+                        due.into_iter().for_each(|storage| self.begin(storage, &content));
+                        copies.into_iter().for_each(|copy| self.copies.begin(&self.context, copy, &content));
+                    }
                     None => pause = AFTER_TROUBLE,
                 }
             }

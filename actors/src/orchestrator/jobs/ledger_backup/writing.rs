@@ -151,7 +151,7 @@ impl Written {
     /// bring back what is no longer valid.
     fn fits(&self, content: &Content, storage: Option<Hash>) -> bool {
         let counts = |(id, hash): (&SecretId, &Hash)| {
-            content.secrets.contains_key(id) || content.records.commitment(id) == Some(hash)
+            content.secrets.contains_key(id) || content.records.commitment(id) == Some(*hash)
         };
         self.storage == storage && self.keyset == content.head.keyset.hash() && self.secrets.iter().all(counts)
     }

@@ -1,0 +1,48 @@
+//! Applies deletion records to the objects that only a copy has.
+//!
+//! Invariant: an object is due for deletion only if a record names it, and no record that names it is younger than the
+//! delay. The order in which records are applied does not matter.
+
+use protocol::{format::deleted::DeletionRecord, ids::DomainId, time::UnixMillis};
+
+use super::{Directory, Listing, Object};
+
+/// One domain's packs and index segments that a copy has and the primary lacks. Those whose delay is still running are
+/// in neither listing.
+#[derive(Debug)]
+pub struct Deletions {
+    /// The domain.
+    pub domain: DomainId,
+    /// The objects that no record names. The primary has lost them.
+    pub unrecorded: Listing,
+    /// The objects whose delay has passed.
+    pub due: Listing,
+    delay_secs: u64,
+    now: UnixMillis,
+}
+
+impl Deletions {
+    /// Takes a domain's packs and segments out of `only_copy`.
+    pub fn new(domain: DomainId, only_copy: &mut Listing, delay_secs: u64, now: UnixMillis) -> Self {
+        let unrecorded = only_copy.extract(|object| object.prunable_in() == Some(domain));
+        Self { domain, unrecorded, due: Listing::default(), delay_secs, now }
+    }
+
+    /// Applies one of the domain's records.
+    pub fn apply(&mut self, record: &DeletionRecord) {
+        let segments = record.segments.iter().map(|&name| Object { directory: Directory::Index(self.domain), name });
+        let packs = record.packs.iter().map(|&name| Object { directory: Directory::Pack(self.domain), name });
+        let named =
+            segments.chain(packs).filter(|object| self.unrecorded.contains(object) || self.due.contains(object));
+        let named: Listing = named.map(|object| (object, 0)).collect();
+        if named.is_empty() {
+            return;
+        }
+        let recorded = self.unrecorded.extract(|object| named.contains(object));
+        if record.at.plus_secs(self.delay_secs) <= self.now {
+            recorded.iter().for_each(|(object, len)| self.due.insert(object, len));
+        } else {
+            self.due.remove(|object| named.contains(object));
+        }
+    }
+}

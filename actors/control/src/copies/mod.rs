@@ -1,0 +1,107 @@
+//! Decisions about the copies of a storage: their status, the work that is due, and the objects to transfer or delete.
+//!
+//! `docs/design/copies.md` gives the reasons for the rules.
+
+mod deletions;
+mod listing;
+mod schedule;
+#[cfg(test)]
+mod tests;
+
+use protocol::{
+    failure::Failure,
+    ids::ClientId,
+    limits,
+    record::{Location, Storage, StorageFlag},
+    replicated::{CopyPhase, CopyRepairs, ForgottenBy, SnapshotRecord},
+    time::UnixMillis,
+    wire::{LocationStatus, StorageCopies},
+};
+
+pub use self::{
+    deletions::Deletions,
+    listing::{Difference, Directory, Listing, Object, Stages},
+    schedule::{Due, Facts, PREFIXES, is_just_promoted},
+};
+use crate::{Ledger, RecordSet};
+
+/// The locations of every storage, with their state.
+pub fn status(records: &RecordSet, ledger: &Ledger) -> Vec<StorageCopies> {
+    let location = |Location { slot, storage, settings, since }| {
+        let state = ledger.location_state(&storage.repository, slot);
+        LocationStatus { slot, url: storage.url(), name: storage.name, settings, since, state }
+    };
+    let storages = records.storages().map(|storage| StorageCopies {
+        repository: storage.repository,
+        name: storage.name.clone(),
+        primary: location(storage.primary()),
+        copies: storage.copies().into_iter().map(location).collect(),
+    });
+    storages.collect()
+}
+
+/// The time since a copy's last complete round began.
+pub fn age_secs(copy: &LocationStatus, now: UnixMillis) -> Option<u64> {
+    copy.state.round.map(|round| now.since(round.began) / 1000)
+}
+
+/// Whether a copy is older than its settings allow. Until its first round is complete, it ages from when it was added.
+pub fn is_late(copy: &LocationStatus, now: UnixMillis) -> bool {
+    let fresh_at = copy.state.round.map_or(copy.since, |round| round.began.max(copy.since));
+    fresh_at.plus_secs(copy.settings.max_age_secs) < now
+}
+
+/// The repairs in a location, if the last one is recent enough to be reported.
+pub fn recent_repairs(location: &LocationStatus, now: UnixMillis) -> Option<CopyRepairs> {
+    location.state.repairs.filter(|repairs| now < repairs.at.plus_secs(limits::REPAIRS_RECENT_SECS))
+}
+
+/// A client's newest complete and undamaged snapshot that some copy has.
+pub fn newest_copied<'a>(
+    storages: &[StorageCopies],
+    ledger: &'a Ledger,
+    client: &ClientId,
+) -> Option<&'a SnapshotRecord> {
+    let mut candidates = Vec::new();
+    for storage in storages {
+        let Some(began) = storage.copies.iter().filter_map(|copy| Some(copy.state.round?.began)).max() else {
+            continue;
+        };
+        let damaged = ledger.lacking_snapshots(client);
+        for snapshot in ledger.history_in(client, &storage.repository) {
+            // A snapshot may expire before its successor is copied. One that a person forgot may have been damaged.
+            let forgotten = ledger.mark_of(snapshot).and_then(|mark| mark.forgotten().copied());
+            let is_kept = forgotten.is_none_or(|it| it.purged.is_none() && matches!(it.by, ForgottenBy::Policy(_)));
+            let is_copied = ledger.corrected(snapshot.at) < began;
+            if is_copied && is_kept && snapshot.commit.complete && !damaged.contains(&snapshot.id) {
+                candidates.push(snapshot);
+                // Whatever was committed before the newest backup was also taken before it.
+                if snapshot.imported().is_none() {
+                    break;
+                }
+            }
+        }
+    }
+    candidates.into_iter().max_by_key(|snapshot| snapshot.taken_at())
+}
+
+/// Refuses a storage record that drops the locations, or that promotes a copy in which a sweep is deleting.
+pub fn check_change(ledger: &Ledger, known: &Storage, new: &Storage) -> Result<(), Failure> {
+    if known.has_locations() && !new.has_locations() && !new.has(StorageFlag::Removed) {
+        return Err(Failure::invalid(format!(
+            "this change would drop the copies and the scrub settings of the storage {:?}: upgrade nuthatch on this \
+             machine, and run the command again",
+            known.name
+        )));
+    }
+    let primary = new.primary();
+    let progress = ledger.location_state(&new.repository, primary.slot).progress;
+    if primary.slot != known.primary().slot && progress.is_some_and(|progress| progress.phase == CopyPhase::Deleting) {
+        return Err(Failure::retry(format!(
+            "pruned objects are being deleted from {:?}: promote it when `nuthatch storage copy list` shows that this \
+             has ended",
+            primary.storage.name
+        )));
+    }
+    Ok(())
+}

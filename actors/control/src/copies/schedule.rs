@@ -1,0 +1,98 @@
+//! The schedule of rounds, sweeps and scrubs in one location.
+
+use std::time::Duration;
+
+use protocol::{
+    limits,
+    record::{Location, StorageFlag},
+    replicated::LocationState,
+    time::UnixMillis,
+};
+
+/// The number of hash prefixes into which a scrub divides the objects.
+pub const PREFIXES: u16 = 256;
+/// The shortest time between two scheduled runs, however small the settings are.
+const PAUSE_SECS_MIN: u64 = 5;
+/// The time between two rounds is at least this multiple of a listing's duration.
+const LISTING_FACTOR: u64 = 10;
+/// The time between two urgent rounds, which a client can cause at will.
+const URGENT_PAUSE_SECS: u64 = 60;
+const DAY_SECS: u64 = 86_400;
+
+/// The inputs of the schedule besides a location's settings and state.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Facts {
+    /// The current time.
+    pub now: UnixMillis,
+    /// Whether the location is the primary, which is only scrubbed.
+    pub is_primary: bool,
+    /// Whether the primary has gained a commit since the last round began.
+    pub has_changed: bool,
+    /// Whether a repair waits for a round, or the primary has regained an object that the last round had to omit.
+    pub is_urgent: bool,
+    /// The duration of the listing in this leader's last round. A leader without one begins with a round, because its
+    /// predecessor may have died in the middle of a repair.
+    pub listing: Option<Duration>,
+}
+
+/// The work of one run, in the order in which it is done.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Due {
+    /// Whether a round is due.
+    pub round: bool,
+    /// The number of hash prefixes to scrub.
+    pub prefixes: u16,
+    /// Whether a sweep is due.
+    pub sweep: bool,
+}
+
+impl Due {
+    /// The work that is due in a location.
+    pub fn of(location: &Location, state: &LocationState, facts: Facts) -> Self {
+        let is_readable = !location.storage.has(StorageFlag::Archive);
+        let sweep = !facts.is_primary && is_readable && is_sweep_due(location, state, facts.now);
+        let round = !facts.is_primary && (sweep || is_round_due(location, state, facts));
+        Self { round, sweep, prefixes: if is_readable { prefixes_due(location, state, facts.now) } else { 0 } }
+    }
+}
+
+/// Whether the primary was promoted so recently that it is expected to lack objects.
+pub fn is_just_promoted(primary: &Location, now: UnixMillis) -> bool {
+    primary.since > UnixMillis(0) && now < primary.since.plus_secs(DAY_SECS)
+}
+
+fn is_round_due(location: &Location, state: &LocationState, facts: Facts) -> bool {
+    let (Some(round), Some(listing)) = (state.round, facts.listing) else { return true };
+    let pause = match facts {
+        Facts { is_urgent: true, .. } => URGENT_PAUSE_SECS,
+        Facts { has_changed: true, .. } => limits::COPY_ROUND_PAUSE_SECS,
+        _ => limits::COPY_ROUND_INTERVAL_SECS,
+    };
+    // A working copy must not become late merely because no round was due.
+    let pause = pause.min(location.settings.max_age_secs / 2);
+    let pause = pause.max(listing.as_secs() * LISTING_FACTOR).max(PAUSE_SECS_MIN);
+    state.requested > state.answered || state.error.is_some() || round.began.plus_secs(pause) <= facts.now
+}
+
+fn is_sweep_due(location: &Location, state: &LocationState, now: UnixMillis) -> bool {
+    let is_scheduled = match &state.sweep {
+        Some(last) if last.problem.is_some() => state.requested > state.answered || last.at.plus_secs(DAY_SECS) <= now,
+        Some(last) => last.at.plus_secs(limits::COPY_SWEEP_INTERVAL_SECS) <= now,
+        None => location.since.plus_secs(limits::COPY_SWEEP_INTERVAL_SECS) <= now,
+    };
+    is_scheduled || state.request.prune || state.request.read
+}
+
+/// A location that was offline catches up, so that a removable disk is read as often as any other.
+fn prefixes_due(location: &Location, state: &LocationState, now: UnixMillis) -> u16 {
+    match (location.settings.read_every_secs, state.scrub.at) {
+        _ if state.request.read => PREFIXES,
+        (None, _) => 0,
+        (Some(_), None) => 1,
+        (Some(_), Some(at)) if now < at.plus_secs(PAUSE_SECS_MIN) => 0,
+        (Some(every_secs), Some(at)) => {
+            let step_ms = (every_secs.saturating_mul(1000) / u64::from(PREFIXES)).max(1);
+            (now.since(at) / step_ms).min(PREFIXES.into()) as u16
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! The state of each location of a storage, and the facts that copying takes from the ledger. Cluster version 8.
+//!
+//! Invariant: only the last claim of a location takes steps, and a request is answered only by a run that began after it.
+
+use std::collections::BTreeSet;
+
+use protocol::{
+    failure::Failure,
+    ids::{ClientId, DomainId, LeaseId, RepositoryId},
+    limits,
+    names::{ObjectKey, ObjectName, ObjectPrefix},
+    record::Slot,
+    replicated::{
+        CopyError, CopyRepairs, CopyRequest, CopyRound, CopyStep, CopySweep, DeleteProtection, LocationState,
+        SnapshotRecord,
+    },
+    time::UnixMillis,
+};
+
+use super::{
+    Ledger, LogPosition,
+    pruning::{Phase, bounded},
+};
+
+/// A value that changes whenever a prune in a repository purges snapshots or condemns a batch.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PruneGeneration(Vec<DomainGeneration>);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct DomainGeneration {
+    purged: u64,
+    fence: Option<LeaseId>,
+    is_waiting: bool,
+}
+
+/// Corrects the dates of a location's state.
+pub(super) fn correct(state: &mut LocationState, correct: impl Fn(UnixMillis) -> UnixMillis) {
+    let dates = (state.round.iter_mut().flat_map(|round| [&mut round.began, &mut round.ended]))
+        .chain(state.error.iter_mut().map(|error| &mut error.since))
+        .chain(state.sweep.iter_mut().map(|sweep| &mut sweep.at))
+        .chain(state.repairs.iter_mut().map(|repairs| &mut repairs.at))
+        .chain(state.scrub.at.iter_mut())
+        .chain(state.scrub.completed.iter_mut());
+    dates.for_each(|date| *date = correct(*date));
+}
+
+fn finish(state: &mut LocationState, request: u64, error: Option<String>, now: UnixMillis) {
+    if (state.answered + 1..=state.requested).contains(&request) {
+        state.answered = request;
+        state.answer.clone_from(&error);
+    }
+    if state.answered == state.requested {
+        state.request = CopyRequest::default();
+    }
+    let since = state.error.as_ref().map_or(now, |error| error.since);
+    state.error = error.map(|message| CopyError { since, message });
+    state.progress = None;
+}
+
+fn count_repairs(state: &mut LocationState, objects: u64, now: UnixMillis) {
+    let recent = state.repairs.filter(|repairs| now < repairs.at.plus_secs(limits::REPAIRS_RECENT_SECS));
+    state.repairs = Some(CopyRepairs {
+        at: now,
+        recent: recent.map_or(0, |repairs| repairs.recent).saturating_add(objects),
+        total: state.repairs.map_or(0, |repairs| repairs.total).saturating_add(objects),
+    });
+}
+
+impl Ledger {
+    /// The state of a location, with corrected dates.
+    pub fn location_state(&self, repository: &RepositoryId, slot: Slot) -> LocationState {
+        let mut state = self.locations.get(&(*repository, slot)).cloned().unwrap_or_default();
+        correct(&mut state, |date| self.corrected(date));
+        state
+    }
+
+    fn location_mut(&mut self, repository: &RepositoryId, slot: Slot) -> Result<&mut LocationState, Failure> {
+        if self.locations.len() >= limits::LOCATIONS_MAX && !self.locations.contains_key(&(*repository, slot)) {
+            return Err(Failure::invalid(format!("a cluster can have at most {} locations", limits::LOCATIONS_MAX)));
+        }
+        Ok(self.locations.entry((*repository, slot)).or_default())
+    }
+
+    /// Records a request for a run, and returns its number.
+    pub(super) fn request_copy(
+        &mut self,
+        repository: &RepositoryId,
+        slot: Slot,
+        request: CopyRequest,
+    ) -> Result<u64, Failure> {
+        let state = self.location_mut(repository, slot)?;
+        state.request.prune |= request.prune;
+        state.request.read |= request.read;
+        state.requested += 1;
+        Ok(state.requested)
+    }
+
+    /// Ends the earlier claim of a location, and returns a new one.
+    pub(super) fn claim_location(
+        &mut self,
+        position: LogPosition,
+        repository: &RepositoryId,
+        slot: Slot,
+    ) -> Result<LeaseId, Failure> {
+        let claim = self.lease_id(position)?.of_claim();
+        let state = self.location_mut(repository, slot)?;
+        (state.claim, state.progress) = (Some(claim), None);
+        Ok(claim)
+    }
+
+    /// Applies a report of the leader that has claimed a location.
+    pub(super) fn copy_step(
+        &mut self,
+        (repository, slot): (&RepositoryId, Slot),
+        claim: &LeaseId,
+        step: &CopyStep,
+    ) -> Result<(), Failure> {
+        let now = self.cluster_time();
+        let state = self.locations.get_mut(&(*repository, slot)).filter(|state| state.claim == Some(*claim));
+        let state = state.ok_or_else(|| Failure::fenced("another leader has taken over this location"))?;
+        match step {
+            CopyStep::Progress(progress) => state.progress = Some(*progress),
+            // A round that began in the future would cover snapshots that do not exist yet.
+            CopyStep::Round(round) => {
+                state.round = Some(CopyRound { began: round.began.min(now), ended: now, ..*round })
+            }
+            CopyStep::Sweep(sweep) => {
+                state.sweep = Some(CopySweep { problem: sweep.problem.as_deref().map(bounded), ..*sweep });
+            }
+            CopyStep::Scrub(scrub) => state.scrub = *scrub,
+            CopyStep::Protection(protection) => {
+                state.protection = Some(match protection {
+                    DeleteProtection::Delayed => DeleteProtection::Delayed,
+                    DeleteProtection::Immediate(why) => DeleteProtection::Immediate(bounded(why)),
+                    DeleteProtection::Refused(why) => DeleteProtection::Refused(bounded(why)),
+                });
+            }
+            CopyStep::Repaired { slot, objects } => count_repairs(self.location_mut(repository, *slot)?, *objects, now),
+            CopyStep::Finish { request, error } => finish(state, *request, error.as_deref().map(bounded), now),
+        }
+        Ok(())
+    }
+
+    /// A client's snapshots in a repository, newest first, including the forgotten and purged ones.
+    pub fn history_in<'a>(
+        &'a self,
+        client: &ClientId,
+        repository: &RepositoryId,
+    ) -> impl Iterator<Item = &'a SnapshotRecord> + use<'a> {
+        let chain = self.clients.get(client).and_then(|client| client.chains.get(repository));
+        chain.into_iter().flat_map(|chain| chain.snapshots.values().rev())
+    }
+
+    /// The corrected time of the newest commit in a repository.
+    pub fn last_commit(&self, repository: &RepositoryId) -> Option<UnixMillis> {
+        let newest = self.clients.values().filter_map(|client| client.chains.get(repository)?.newest());
+        newest.map(|snapshot| snapshot.at).max().map(|at| self.corrected(at))
+    }
+
+    /// The progress of pruning in a repository, as far as it invalidates a listing.
+    pub fn prune_generation(&self, repository: &RepositoryId) -> PruneGeneration {
+        let domains = self.reuse.iter().filter(|((stored_in, _), _)| stored_in == repository);
+        let generations = domains.map(|(_, reuse)| DomainGeneration {
+            purged: reuse.pruning.totals().snapshots,
+            fence: reuse.pruning.state.fence,
+            is_waiting: reuse.pruning.batch().is_some_and(|batch| matches!(batch.phase, Phase::Fenced(_))),
+        });
+        PruneGeneration(generations.filter(|domain| domain.purged > 0 || domain.fence.is_some()).collect())
+    }
+
+    /// Whether a prune may have deleted this object on purpose.
+    pub fn may_be_pruned(&self, repository: &RepositoryId, domain: &DomainId, key: &ObjectKey) -> bool {
+        self.reuse(repository, domain).is_some_and(|reuse| reuse.may_be_deleted(key))
+    }
+
+    /// The objects that the primary must have, apart from packs: the index segments in use, and the commits of the
+    /// unpurged snapshots.
+    pub fn required_objects(&self, repository: &RepositoryId) -> BTreeSet<ObjectKey> {
+        let mut required = Vec::new();
+        for ((_, domain), reuse) in self.reuse.iter().filter(|((stored_in, _), _)| stored_in == repository) {
+            required.extend(reuse.segments_in_use().into_iter().map(|name| ObjectPrefix::Index(*domain).object(name)));
+            for member in self.mark_input(repository, domain, &[]).into_iter().flat_map(|input| input.members) {
+                let roots = member.roots.iter().filter(|root| !root.was_purged);
+                required.extend(roots.map(|root| ObjectPrefix::Snapshot(member.client).object(root.object)));
+            }
+        }
+        required.into_iter().collect()
+    }
+
+    /// Keeps the segments that a client may learn of: its own, and published ones that are not private to another member.
+    pub fn retain_usable_segments(&self, client: &ClientId, repository: &RepositoryId, segments: &mut Vec<ObjectName>) {
+        let named: BTreeSet<_> = self.history_in(client, repository).flat_map(|it| &it.commit.segments).collect();
+        let reuse = self.enrollment(client).and_then(|enrollment| self.reuse(repository, &enrollment.domain));
+        segments.retain(|name| {
+            let scope = reuse.and_then(|reuse| reuse.published().get(name)?.scope);
+            named.contains(name) || name.lease.is_claim() && scope.is_none_or(|scope| scope == *client)
+        });
+    }
+}

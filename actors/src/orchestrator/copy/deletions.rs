@@ -1,0 +1,52 @@
+//! Reads the deletion records of the primary and a copy.
+//!
+//! Invariant: the records are listed after the objects. A prune stores its record before its first delete, so every
+//! pruned object that the primary's listing lacks is named.
+
+use std::collections::BTreeSet;
+
+use control::copies::{Deletions, Listing, Object};
+use protocol::{
+    failure::Failure,
+    format::deleted::{self, DeletionRecord},
+    ids::DomainId,
+};
+
+use super::{Task, store::Content};
+
+impl Task {
+    /// Takes a domain's packs and segments out of `only_copy`, and sorts them by their deletion records.
+    pub(super) async fn deletions(&self, domain: DomainId, only_copy: &mut Listing) -> Result<Deletions, Failure> {
+        let mut deletions =
+            Deletions::new(domain, only_copy, self.own.location.settings.delay_secs, self.context.now());
+        if deletions.unrecorded.is_empty() {
+            return Ok(deletions);
+        }
+        let directory = [deleted::directory(&domain)];
+        let (primary, copy) = tokio::try_join!(self.primary.list(&directory), self.own.list(&directory))?;
+        let mut records: BTreeSet<Object> = primary.iter().chain(copy.iter()).map(|(record, _)| record).collect();
+        // Names begin with the claim of the prune, so the newest record of each object is read first.
+        while let Some(record) = records.pop_last().filter(|_| !deletions.unrecorded.is_empty()) {
+            if let Some(record) = self.read_deletion_record(record).await? {
+                deletions.apply(&record);
+            }
+        }
+        Ok(deletions)
+    }
+
+    /// Returns None if the record is lost on both sides. Its objects then go back to the primary, and are pruned again.
+    async fn read_deletion_record(&self, record: Object) -> Result<Option<DeletionRecord>, Failure> {
+        let mut outcome = Ok(None);
+        for side in [&self.primary, &self.own] {
+            match side.read(record).await? {
+                Content::Intact(bytes) => return Ok(DeletionRecord::decode(&bytes).ok()),
+                Content::Missing | Content::Corrupt => {}
+                Content::Unreadable => {
+                    let advice = "if this persists, delete that object, which holds no backup data";
+                    outcome = Err(Failure::retry(format!("{} cannot read {record}: {advice}", side.name())));
+                }
+            }
+        }
+        outcome
+    }
+}

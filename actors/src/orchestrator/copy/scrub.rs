@@ -1,0 +1,62 @@
+//! The scrub: reads and verifies the objects of a location, in the order of the first byte of their hashes.
+
+use std::ops::Range;
+
+use control::copies::{Listing, Object, PREFIXES};
+use protocol::{
+    failure::Failure,
+    format::{deleted, pruned},
+    replicated::{CopyPhase, CopyScrub, CopyStep},
+};
+
+use super::{Task, concurrent};
+
+/// The number of prefixes that are read between two updates of the position in the ledger.
+const PREFIXES_PER_STEP: u16 = 16;
+
+impl Task {
+    /// Reads the next `count` prefixes.
+    pub(super) async fn scrub(&self, count: u16) -> Result<(), Failure> {
+        if count == 0 {
+            return Ok(());
+        }
+        let mut position = CopyScrub { at: Some(self.context.now()), ..self.state()?.scrub };
+        let first = position.next;
+        let is_within = |object: &Object, offsets: Range<u16>| {
+            offsets.contains(&u16::from(object.name.hash.0[0].wrapping_sub(first)))
+        };
+        self.progress.begin_listing();
+        let mut objects = if count == 1 { self.list_prefix(first).await? } else { self.own.list_all().await? };
+        objects.remove(|object| !is_within(object, 0..count));
+        self.progress.begin(CopyPhase::Reading, objects.count(), objects.bytes());
+        for start in (0..count).step_by(PREFIXES_PER_STEP.into()) {
+            let end = count.min(start + PREFIXES_PER_STEP);
+            let some = objects.extract(|object| is_within(object, start..end));
+            concurrent::select(&some, self.own.bytes_in_flight(), |object, len| self.scrub_object(object, len)).await?;
+            let next = u16::from(position.next) + end - start;
+            if next >= PREFIXES {
+                position.completed = Some(self.context.now());
+            }
+            position.next = (next % PREFIXES) as u8;
+            self.step(CopyStep::Scrub(position)).await?;
+        }
+        Ok(())
+    }
+
+    async fn scrub_object(&self, object: Object, len: u64) -> Result<bool, Failure> {
+        self.own.admit(len).await;
+        let is_replaced = self.verify(&self.own, object).await?;
+        self.progress.advance(len);
+        Ok(is_replaced)
+    }
+
+    /// Lists the packs with one prefix, and all other objects, whose paths do not show their prefix.
+    async fn list_prefix(&self, prefix: u8) -> Result<Listing, Failure> {
+        let mut directories = vec!["client".to_owned()];
+        for domain in self.domains() {
+            directories.extend([format!("domain/{domain}/pack/{prefix:02x}"), format!("domain/{domain}/index")]);
+            directories.extend([pruned::directory(&domain), deleted::directory(&domain)]);
+        }
+        self.own.list(&directories).await
+    }
+}

@@ -1,0 +1,92 @@
+//! Sends objects from one location to another.
+//!
+//! Invariant: only bytes that match the hash in their name are written, and a stage ends only when the target shows all
+//! of them.
+
+use control::{
+    copies::{Listing, Object},
+    ledger::PruneGeneration,
+};
+use protocol::{failure::Failure, names::ObjectKey};
+
+use super::{
+    Task, concurrent,
+    store::{Content, LocationStore},
+};
+
+/// The result of a transfer.
+#[derive(Debug, Default)]
+pub struct Sent {
+    pub objects: u64,
+    pub bytes: u64,
+    /// The number of objects that are damaged in the source.
+    pub damaged: u64,
+    /// Those of them that are suspect.
+    pub suspects: Vec<ObjectKey>,
+}
+
+impl Task {
+    /// Sends these stages, which were listed in `generation`, in order. Objects for which `was_lost` is true count as
+    /// repairs of the target.
+    pub(super) async fn transfer<const N: usize>(
+        &self,
+        (source, target): (&LocationStore, &LocationStore),
+        stages: [Listing; N],
+        generation: &PruneGeneration,
+        was_lost: impl Fn(Object) -> bool,
+        sent: &mut Sent,
+    ) -> Result<(), Failure> {
+        for mut stage in stages {
+            if stage.is_empty() {
+                continue;
+            }
+            let send = |object, len| self.send((source, target), generation, object, len);
+            let skipped = concurrent::select(&stage, target.bytes_in_flight(), send).await?;
+            sent.suspects.extend(self.suspects().into_keys().filter(|key| skipped.contains(&Object::from(*key))));
+            stage.remove(|object| skipped.contains(object));
+            // Checking afterwards also notices a disk that was swapped or rolled back during the stage.
+            concurrent::for_each(&stage, |object, len| target.confirm(object, len)).await?;
+            target.check_marker().await?;
+            sent.objects += stage.count();
+            sent.bytes += stage.bytes();
+            sent.damaged += skipped.iter().filter(|(object, _)| !self.may_be_pruned(*object)).count() as u64;
+            let repaired = stage.iter().filter(|(object, _)| was_lost(*object)).count() as u64;
+            self.record_repairs(target, repaired).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends one object. Returns true if it was skipped, because the source no longer has it intact.
+    async fn send(
+        &self,
+        (source, target): (&LocationStore, &LocationStore),
+        generation: &PruneGeneration,
+        object: Object,
+        len: u64,
+    ) -> Result<bool, Failure> {
+        let content = source.read(object).await?;
+        match &content {
+            Content::Intact(bytes) => _ = target.write(object, bytes).await?,
+            Content::Missing if source.is_primary && !self.may_be_pruned(object) => {
+                // A later prune may have replaced the ledger's list of condemned packs.
+                if self.prune_generation() == *generation {
+                    self.mark_suspect(&[object], true).await?;
+                }
+            }
+            Content::Missing => {}
+            Content::Corrupt | Content::Unreadable => self.report_damage(source, object).await?,
+        }
+        self.progress.advance(len);
+        Ok(!matches!(content, Content::Intact(_)))
+    }
+
+    pub(super) fn prune_generation(&self) -> PruneGeneration {
+        self.context.log.ledger().read().prune_generation(&self.repository())
+    }
+
+    fn may_be_pruned(&self, object: Object) -> bool {
+        let ledger = self.context.log.ledger().read();
+        let prunable = object.key().zip(object.prunable_in());
+        prunable.is_some_and(|(key, domain)| ledger.may_be_pruned(&self.repository(), &domain, &key))
+    }
+}
