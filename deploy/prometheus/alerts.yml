@@ -24,6 +24,20 @@ groups:
         annotations:
           summary: "{{ $labels.name }} needs attention: {{ $labels.kind }}"
           description: "For the cause and next steps, run `nuthatch client show {{ $labels.client }}`."
+      - alert: NuthatchClusterFailing
+        expr: max by (about, kind) (nuthatch_cluster_concern{severity="critical"})
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Backups are at risk: {{ $labels.kind }} ({{ $labels.about }})"
+          description: "For the cause and next steps, run `nuthatch status`."
+      - alert: NuthatchClusterNeedsAttention
+        expr: max by (about, kind) (nuthatch_cluster_concern{severity="warning"})
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.about }} needs attention: {{ $labels.kind }}"
+          description: "For the cause and next steps, run `nuthatch status`."
       - alert: NuthatchNoLeader
         expr: absent(nuthatch_orchestrator_leads == 1)
         for: 5m

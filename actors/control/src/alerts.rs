@@ -9,7 +9,7 @@ use protocol::{
     ids::{ClientId, Hash},
     limits,
     record::{Channel, Payload, Silence, Subject, Target},
-    replicated::{Alert, AlertChange, Condition, Severity},
+    replicated::{Alert, AlertChange, Condition, IssueKind, Severity},
     time::UnixMillis,
 };
 
@@ -20,10 +20,11 @@ const OVER_SECS: u64 = 7 * 24 * 3600;
 /// The bounds of the reminder interval. The minimum lets a node that was offline catch up.
 const WAIT_SECS: std::ops::RangeInclusive<u64> = 60..=24 * 3600;
 /// The kinds of issue that, when critical, prevent the detection of late clients.
-const HIDING: [&str; 3] = ["unfounded", "orchestrator_down", "clocks"];
+const HIDING: [IssueKind; 3] = [IssueKind::Unfounded, IssueKind::OrchestratorDown, IssueKind::Clocks];
 /// The kinds that a silence does not hold back: they are about the stored snapshots, which a machine's absence does not
 /// explain, and waiting can make the loss permanent.
-pub const NEVER_SILENCED: [&str; 5] = ["damaged", "unfounded", "forgotten", "held", "copied"];
+pub const NEVER_SILENCED: [IssueKind; 5] =
+    [IssueKind::Damaged, IssueKind::Unfounded, IssueKind::Forgotten, IssueKind::Held, IssueKind::Copied];
 /// The limit on the targets that one alert names.
 const NOTIFIED_MAX: usize = 16;
 
@@ -39,7 +40,7 @@ impl RecordSet {
     /// Whether a silence holds back the alert about a condition.
     pub fn is_silenced(&self, condition: &Condition, now: UnixMillis) -> bool {
         condition.client.is_some_and(|client| self.silence(&client, now).is_some())
-            && !NEVER_SILENCED.contains(&condition.concern.kind.as_str())
+            && !NEVER_SILENCED.contains(&condition.concern.kind)
     }
 
     /// Whether a silence suppresses the notifications of an alert. Its resolution is always sent.
@@ -69,13 +70,13 @@ pub fn is_routed_to(target: &Target, condition: &Condition) -> bool {
     let (matcher, concern) = (&target.matcher, &condition.concern);
     let is_anybodys = condition.client.is_none() || condition.notify.iter().any(|name| name == "*");
     // These can conceal late clients, so they match `late`. Cluster-wide ones bypass the tag and name filters.
-    let hides = concern.severity == Severity::Critical && HIDING.contains(&concern.kind.as_str());
-    let is_of_kind = |kind: &String| *kind == concern.kind || kind == "late" && hides;
+    let hides = concern.severity == Severity::Critical && HIDING.contains(&concern.kind);
+    let is_of_kind = |kind: IssueKind| kind == concern.kind || kind == IssueKind::Late && hides;
     let is_in_scope = (matcher.tags.is_empty() || matcher.tags.iter().any(|tag| condition.tags.contains(tag)))
         && (condition.notify.contains(&target.name) || is_anybodys && !matcher.only_named);
     !matches!(target.channel, None | Some(Channel::Heartbeat { .. }))
         && concern.severity >= matcher.severity
-        && (matcher.kinds.is_empty() || matcher.kinds.iter().any(is_of_kind))
+        && (matcher.kinds.is_empty() || matcher.kinds.iter().any(|name| is_of_kind(name.as_str().into())))
         && (is_in_scope || hides && condition.client.is_none())
 }
 
@@ -90,7 +91,7 @@ pub fn changes(
     ledger: &Ledger,
     records: &RecordSet,
     mut holding: BTreeMap<Hash, Condition>,
-    unknown: &[&str],
+    unknown: &[IssueKind],
     now: UnixMillis,
 ) -> Vec<AlertChange> {
     let (mut changes, mut room) = (Vec::new(), limits::ALERTS_MAX);
@@ -105,9 +106,7 @@ pub fn changes(
             (Some(same), None) if same == alert.condition => None,
             (Some(condition), _) if records.is_silenced(&condition, now) => None,
             (Some(condition), _) => Some(AlertChange::Holds(condition)),
-            (None, None) => {
-                (!unknown.contains(&alert.condition.concern.kind.as_str())).then_some(AlertChange::Over(*key))
-            }
+            (None, None) => (!unknown.contains(&alert.condition.concern.kind)).then_some(AlertChange::Over(*key)),
             (None, Some(over)) => {
                 let is_owed = records.targets().any(|(target, _)| is_owed(target, alert));
                 (!is_owed || over.plus_secs(OVER_SECS) < now).then_some(AlertChange::Forget(*key))
@@ -218,7 +217,7 @@ mod tests {
 
     fn late(notify: &str) -> Condition {
         let concern = HealthIssue {
-            kind: "late".into(),
+            kind: IssueKind::Late,
             severity: Severity::Warning,
             text: "It is.".into(),
             advice: String::new(),
@@ -258,7 +257,7 @@ mod tests {
         let scoped =
             Matcher { kinds: vec!["late".into()], tags: vec!["db".into()], only_named: true, ..Matcher::default() };
         let heard = [Severity::Warning, Severity::Critical].map(|severity| {
-            let concern = crate::health::issues::of_cluster("orchestrator_down", severity, "");
+            let concern = crate::health::issues::of_cluster(IssueKind::OrchestratorDown, severity, "");
             is_routed_to(&target(scoped.clone()), &Condition { client: None, tags: Vec::new(), concern, ..late("*") })
         });
         assert_eq!(heard, [false, true]);
@@ -306,7 +305,7 @@ mod tests {
             changes(ledger, &records, [(condition.key(), condition)].into(), &[], UnixMillis(now))
         };
         let mut damaged = late("*");
-        damaged.concern.kind = "damaged".into();
+        damaged.concern.kind = IssueKind::Damaged;
         let other_client = Condition { client: Some(client(1)), ..late("*") };
         assert_eq!([late("*"), damaged, other_client].map(|it| changed(&ledger, it, 8).len()), [0, 1, 1]);
 

@@ -27,7 +27,8 @@ pub fn exceeded(ledger: &Ledger, client: &Enrollment, own: Option<u64>, domain: 
     })
 }
 
-fn size(bytes: u64) -> String {
+/// A size for messages, in decimal units.
+pub(crate) fn size(bytes: u64) -> String {
     let units = [(1e12, "TB"), (1e9, "GB"), (1e6, "MB")];
     let (each, unit) = units.into_iter().find(|(each, _)| bytes as f64 >= *each).unwrap_or((1e3, "kB"));
     format!("{:.1} {unit}", bytes as f64 / each)

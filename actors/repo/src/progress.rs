@@ -9,6 +9,8 @@ use std::{
     },
 };
 
+use protocol::replicated::Cause;
+
 /// The number of different warnings that one job keeps. More would bury the result.
 const WARNINGS_MAX: usize = 50;
 
@@ -57,6 +59,7 @@ pub struct Progress {
     /// Zero if nothing is known.
     bytes_expected: AtomicU64,
     waiting: Mutex<Option<String>>,
+    wait_cause: Mutex<Option<Cause>>,
     warnings: Mutex<BTreeSet<String>>,
     access: Mutex<Access>,
 }
@@ -125,8 +128,21 @@ impl Progress {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    /// The code for that reason, which orchestrators may see. Unless one was set, something did not answer.
+    pub fn wait_cause(&self) -> Cause {
+        self.wait_cause.lock().unwrap_or_else(PoisonError::into_inner).unwrap_or(Cause::UNREACHABLE)
+    }
+
+    /// Sets that code until the wait ends.
+    pub fn set_wait_cause(&self, cause: Option<Cause>) {
+        *self.wait_cause.lock().unwrap_or_else(PoisonError::into_inner) = cause;
+    }
+
     /// Sets the reason why the job is stalled, or clears it with `None`.
     pub fn wait_for(&self, what: Option<String>) {
+        if what.is_none() {
+            self.set_wait_cause(None);
+        }
         *self.waiting.lock().unwrap_or_else(PoisonError::into_inner) = what;
     }
 }

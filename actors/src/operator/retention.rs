@@ -4,7 +4,7 @@ use protocol::{
     failure::{Code, Failure},
     ids::{ClientId, LeaseId, RepositoryId, SnapshotId},
     limits,
-    record::{AcceptedImports, Payload, ReleasedHolds},
+    record::{AcceptedImports, Payload, ReleasedHolds, Storage},
     replicated::{MarkAction, MarkStatement, PruneAction, PruneStatement},
     wire,
 };
@@ -50,6 +50,12 @@ impl Operator {
     /// Releases the holds that a client's snapshots have caused, up to the one under the lease `through`.
     pub async fn release_holds(&self, client: ClientId, through: LeaseId) -> Result<(), Failure> {
         self.submit(vec![Payload::ReleasedHolds(ReleasedHolds { client, through, more: Default::default() })]).await
+    }
+
+    /// States the capacity of a storage, or withdraws it.
+    pub async fn set_capacity(&self, mut storage: Storage, capacity: Option<u64>) -> Result<(), Failure> {
+        storage.set_capacity(capacity);
+        self.submit(vec![Payload::Storage(storage)]).await
     }
 
     /// The state of pruning in every storage.

@@ -1,8 +1,9 @@
 //! An orchestrator's metrics: its own state, and each client's state according to the ledger that it has applied.
 
-use control::{alerts, health::Judge};
+use control::{alerts, cluster_health::Watchlist};
+use protocol::{replicated::HealthIssue, wire::StorageHealth};
 
-use super::context::Context;
+use super::{context::Context, health};
 use crate::metrics::Page;
 
 /// The number of clients evaluated for each hold of the ledger's lock.
@@ -79,8 +80,44 @@ pub fn measure(context: Option<Context>, page: &mut Page) {
             );
         }
     }
+    cluster_issues(&context.health.findings.read(), page);
+    health::storages::describe(&context).iter().for_each(|state| storage(state, page));
     usage(&context, page);
     clients(&context, page);
+}
+
+fn cluster_issues(findings: &Watchlist, page: &mut Page) {
+    for condition in findings.current() {
+        let issue = &condition.concern;
+        let labels = [("about", &*condition.about), ("kind", issue.kind.name()), ("severity", issue.severity.name())];
+        page.gauge(
+            "cluster_concern",
+            "A current health issue of the cluster; the value is always 1.",
+            &labels,
+            Some(1),
+        );
+    }
+}
+
+fn client_issues(who: [(&str, &str); 2], issues: &[HealthIssue], page: &mut Page) {
+    for issue in issues {
+        let labels = [who[0], who[1], ("kind", issue.kind.name()), ("severity", issue.severity.name())];
+        page.gauge("client_concern", "A current health issue of the client; the value is always 1.", &labels, Some(1));
+    }
+}
+
+/// The space of a storage, and the age of its copies.
+fn storage(storage: &StorageHealth, page: &mut Page) {
+    let (labels, space) = ([("storage", &*storage.name)], storage.space);
+    let help = "Space that the storage has for backups, as measured or as stated by an admin.";
+    page.gauge("storage_capacity_bytes", help, &labels, space.map(|it| it.capacity));
+    page.gauge("storage_free_bytes", "Space that is left for backups.", &labels, space.map(|it| it.free));
+    let left = space.and_then(|it| it.days_left()).map(|days| days.saturating_mul(86_400));
+    page.gauge("storage_full_in_seconds", "Time until the storage is full, at its recent growth.", &labels, left);
+    for (copy, complete) in &storage.copies {
+        let help = "Start time of the copy's last complete round. The copy has all earlier backups.";
+        page.time("copy_complete_timestamp_seconds", help, &[labels[0], ("copy", copy.as_str())], *complete);
+    }
 }
 
 /// The figures of `storage usage`, and the results of pruning.
@@ -125,7 +162,7 @@ fn usage(context: &Context, page: &mut Page) {
 }
 
 fn clients(context: &Context, page: &mut Page) {
-    let (mut judge, now, mut after) = (Judge::default(), context.now(), None);
+    let (mut judge, now, mut after) = (health::judge(context), context.now(), None);
     loop {
         let (records, ledger, before) = (context.records.set().read(), context.log.ledger().read(), after);
         for enrollment in ledger.enrollments_after(before).take(AT_ONCE) {
@@ -168,18 +205,49 @@ fn clients(context: &Context, page: &mut Page) {
                     usage.map(|it| it.shared),
                 );
             }
-            for concern in &health.concerns {
-                let labels = [who[0], who[1], ("kind", &concern.kind), ("severity", concern.severity.name())];
-                page.gauge(
-                    "client_concern",
-                    "A current health issue of the client; the value is always 1.",
-                    &labels,
-                    Some(1),
-                );
-            }
+            let help = "Time of the client's newest snapshot that a copy of the storage holds.";
+            page.time("client_last_copied_timestamp_seconds", help, &who, health.newest_copied().flatten());
+            client_issues(who, &health.concerns, page);
         }
         if after == before {
             return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use control::cluster_health::{Finding, Findings};
+    use protocol::replicated::{IssueKind, Severity};
+
+    use super::*;
+    use crate::metrics::Metrics;
+
+    #[test]
+    fn every_kind_has_a_series() {
+        let issues = IssueKind::ALL.map(|kind| HealthIssue {
+            kind,
+            severity: Severity::Critical,
+            text: String::new(),
+            advice: String::new(),
+        });
+        let findings: Findings = issues.iter().map(|issue| Finding::of("main", issue.clone())).collect();
+        let (metrics, mut watchlist) = (Metrics::default(), Watchlist::default());
+        watchlist.update(&findings, "home", Duration::ZERO);
+        metrics.set("test", move |page| {
+            cluster_issues(&watchlist, page);
+            client_issues([("client", "1"), ("name", "a")], &issues, page);
+        });
+        let text = metrics.text();
+        for kind in IssueKind::NAMES {
+            for series in [r#"cluster_concern{about="main""#, r#"client_concern{client="1",name="a""#] {
+                assert!(
+                    text.contains(&format!(r#"nuthatch_{series},kind="{kind}",severity="critical"}} 1"#)),
+                    "{kind}"
+                );
+            }
         }
     }
 }

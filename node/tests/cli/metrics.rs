@@ -15,7 +15,7 @@ use super::{
     shared::number,
 };
 
-fn scrape(url: &str) -> String {
+pub fn scrape(url: &str) -> String {
     let (address, _) = url.trim_start_matches("http://").split_once('/').unwrap();
     let (mut stream, mut answer) = (TcpStream::connect(address).unwrap(), String::new());
     stream
@@ -25,14 +25,19 @@ fn scrape(url: &str) -> String {
     answer.split_once("\r\n\r\n").unwrap().1.into()
 }
 
-#[test]
-fn metrics_report_protected_clients_and_omit_unknown_values() {
-    let mut fleet = Fleet::ready().with_source(&[]);
+/// Restarts the orchestrator with metrics, whose address is then the third thing that it has said.
+pub fn serve_metrics(fleet: &mut Fleet) {
     let config = fleet.path("orchestrator.toml");
     stay(&config, &fleet.orchestrator.said[0]);
     put(&config, &(fs::read_to_string(&config).unwrap() + "metrics_listen = \"127.0.0.1:0\"\n"));
     fleet.orchestrator.kill();
     fleet.orchestrator = Node::start(&config, &["listening on ", "code ", "metrics "]);
+}
+
+#[test]
+fn metrics_report_protected_clients_and_omit_unknown_values() {
+    let mut fleet = Fleet::ready().with_source(&[]);
+    serve_metrics(&mut fleet);
     let token = fleet.token(&["--uses", "2"]);
     ["a", "ne\"ver"].iter().for_each(|name| _ = fleet.enroll(name, &token).well());
     fleet.set("client:ne\"ver", &["overdue=1s"]);
@@ -43,6 +48,7 @@ fn metrics_report_protected_clients_and_omit_unknown_values() {
         &format!("name=\"a\"}} {newest}\n"),
         r#"name="ne\"ver",kind="late",severity="critical"} 1"#,
         "nuthatch_ledger_backup",
+        r#"nuthatch_cluster_concern{about="main",kind="no_copy",severity="info"} 1"#,
     ];
     let text =
         eventually(|| scrape(&fleet.orchestrator.said[2]), |text| expected.iter().all(|part| text.contains(part)));

@@ -179,7 +179,7 @@ async fn root_restores_as_the_owner_of_the_storage() {
 }
 
 /// A fleet with the client `c`, whose storage has a disk of 40 MiB. None if this process may not mount one.
-fn fleet_on_small_disk() -> Option<(Fleet, SmallDisk)> {
+pub fn fleet_on_small_disk() -> Option<(Fleet, SmallDisk)> {
     let mut fleet = Fleet::waiting();
     let disk = SmallDisk::mount(fleet.path("disk"), "40m")?;
     fleet.storage.kill();
@@ -209,7 +209,7 @@ fn prune_does_not_wait_for_a_backup_that_waits_for_space() {
     let mut backup = backup.arg(fleet.path("source")).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut log = BufReader::new(backup.stderr.take().unwrap()).lines().map(Result::unwrap);
     let waiting = log.find(|line| line.contains("the backup is waiting, and keeps retrying"));
-    assert!(waiting.as_ref().is_some_and(|line| line.contains("nuthatch storage prune --now")), "{waiting:?}");
+    assert!(waiting.as_ref().is_some_and(|line| line.contains("nuthatch storage free")), "{waiting:?}");
 
     fleet.operator(&["snapshot", "forget", "--client", "c", &old, "--now", "--yes"]).well();
     let pruned = fleet.operator(&["storage", "prune", "--now"]).well();
@@ -236,15 +236,10 @@ async fn full_storage_refuses_backups_but_accepts_the_writes_of_pruning() {
     assert_eq!(store.is_full().await, Ok(true));
     store.put_new("filler", vec![1; 39 * MIB].into()).await.unwrap();
 
-    let ways_out = [
-        "nuthatch snapshot forget --client NAME --expired --now",
-        "nuthatch storage prune --now",
-        "nuthatch node empty-trash",
-    ];
     let backup = fleet.client("c", &["snapshot", "create", "--retry-for", "1s", &fleet.file("source")]);
     let status = fleet.operator(&["cluster", "status"]);
     for done in [backup, status] {
-        assert!(done.code == 1 && ways_out.iter().all(|command| done.stdout.contains(command)), "{done:?}");
+        assert!(done.code == 1 && done.stdout.contains("nuthatch storage free"), "{done:?}");
     }
     let claimed = ObjectName { lease: name.lease.of_claim(), ..name };
     for path in [ObjectPrefix::Index(domain).object(claimed).to_string(), format!("domain/{domain}/pruned/{claimed}")] {

@@ -1,8 +1,8 @@
 //! Health checks of the Raft group: membership, replication, connectivity and the cluster version.
 
-use protocol::{ids::NodeId, wire::NodeStatus};
+use protocol::{ids::NodeId, replicated::IssueKind, wire::NodeStatus};
 
-use super::{Answers, ClusterView, Findings, Kind, Wording};
+use super::{Answers, ClusterView, Findings, Wording};
 
 /// The number of log entries by which an orchestrator may trail the newest without counting as slow.
 const LAG_ENTRIES_MAX: u64 = 200;
@@ -14,7 +14,7 @@ pub(super) fn is_lagging(status: &NodeStatus, newest: u64) -> bool {
 pub(super) fn membership(view: &ClusterView<'_>, wording: &Wording, findings: &mut Findings) {
     for (node, _) in view.statuses().filter(|(node, _)| !view.voters.contains(&node.id())) {
         findings.warn(
-            Kind::MembershipChange,
+            IssueKind::Membership,
             format!("{} does not vote yet. It will once it has caught up.", node.name),
             "If that takes long, read its log.",
         );
@@ -23,14 +23,14 @@ pub(super) fn membership(view: &ClusterView<'_>, wording: &Wording, findings: &m
     let removed = view.voters.iter().filter(is_removed).count() as u64;
     if removed > 0 {
         findings.warn(
-            Kind::MembershipChange,
+            IssueKind::Membership,
             format!("The voters still include {}.", (wording.counted)(removed, "removed orchestrator")),
             "Wait for the change to finish.",
         );
     }
     for (node, status) in view.statuses().filter(|(_, status)| status.keyset < view.keyset_number) {
         findings.warn(
-            Kind::MembershipChange,
+            IssueKind::Membership,
             format!("{} still has keyset {}; the newest is {}.", node.name, status.keyset, view.keyset_number),
             "Wait for it to catch up.",
         );
@@ -42,7 +42,7 @@ pub(super) fn replication(view: &ClusterView<'_>, wording: &Wording, findings: &
     digests.dedup();
     if digests.len() > 1 {
         findings.warn(
-            Kind::Lagging,
+            IssueKind::Lagging,
             "The orchestrators' records differ. They normally synchronize within seconds.",
             "If this persists, check the network between the orchestrators.",
         );
@@ -50,7 +50,7 @@ pub(super) fn replication(view: &ClusterView<'_>, wording: &Wording, findings: &
     let newest = view.highest(|status| status.applied);
     for (node, status) in view.statuses().filter(|(_, status)| is_lagging(status, newest)) {
         findings.warn(
-            Kind::Lagging,
+            IssueKind::Lagging,
             format!("{} is {} behind the others.", node.name, (wording.counted)(newest - status.applied, "change")),
             "Unless it has just started, check whether its disk or its network is slow.",
         );
@@ -65,7 +65,7 @@ pub(super) fn connectivity(view: &ClusterView<'_>, findings: &mut Findings) {
         let unheard = status.peers.iter().filter(|peer| !peer.alive && answering.contains(&peer.node));
         for other in unheard.filter_map(|peer| by_id(&peer.node)) {
             findings.warn(
-                Kind::Network,
+                IssueKind::Network,
                 format!("{} cannot reach {}, although both answer this machine.", node.name, other.name),
                 format!("Check the network between them (UDP to {}).", other.address),
             );
@@ -80,14 +80,16 @@ pub(super) fn cluster_version(view: &ClusterView<'_>, answers: &Answers, finding
     let (mut obstacles, mut is_upgrading) = (Vec::new(), false);
     for ((node, _), speech) in view.nodes.iter().zip(&answers.speeches) {
         match speech {
-            Ok(speech) if !speech.levels.speaks(active) => findings.warn(
-                Kind::Version,
-                format!(
-                    "{} cannot take part: the cluster version is {active}, and its program supports {} to {}.",
-                    node.name, speech.levels.first, speech.levels.last
-                ),
-                "Upgrade Nuthatch on that machine.",
-            ),
+            Ok(speech) if !speech.levels.speaks(active) => {
+                findings.warn(
+                    IssueKind::Versions,
+                    format!(
+                        "{} cannot take part: the cluster version is {active}, and its program supports {} to {}.",
+                        node.name, speech.levels.first, speech.levels.last
+                    ),
+                    "Upgrade Nuthatch on that machine.",
+                );
+            }
             Ok(speech) if speech.levels.speaks(next) => is_upgrading = true,
             Ok(_) => obstacles.push(format!("{} is not up to date", node.name)),
             Err(_) => obstacles.push(format!("{} does not answer", node.name)),
@@ -95,7 +97,7 @@ pub(super) fn cluster_version(view: &ClusterView<'_>, answers: &Answers, finding
     }
     if is_upgrading && !obstacles.is_empty() {
         findings.warn(
-            Kind::Version,
+            IssueKind::Versions,
             format!(
                 "The cluster version stays at {active} until all orchestrators support version {next}: {}.",
                 obstacles.join(", ")

@@ -2,91 +2,38 @@
 
 use std::fmt;
 
-use protocol::replicated::Severity;
+use protocol::replicated::{HealthIssue, IssueKind, Severity};
 
 use super::Coverage;
-
-/// The health check that failed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
-    /// Too few voters answer.
-    NoQuorum,
-    /// Enough voters answer, but they agree on no leader.
-    NoLeader,
-    /// The ledger is being restored from its backup.
-    Rebuilding,
-    /// An orchestrator does not answer, and the others do not hear it either.
-    Offline,
-    /// An orchestrator runs but refuses to take part, or was removed.
-    NotParticipating,
-    /// An orchestrator is starting, or has an empty disk.
-    Starting,
-    /// The network between two machines fails.
-    Network,
-    /// A change of orchestrators is in progress.
-    MembershipChange,
-    /// An orchestrator lacks recent records or log entries.
-    Lagging,
-    /// A clock, or the cluster's time, is wrong.
-    Clock,
-    /// An orchestrator's disk is nearly full.
-    DiskSpace,
-    /// The orchestrators run different versions.
-    Version,
-    /// The cluster has no storage.
-    NoStorage,
-    /// A storage is full.
-    StorageFull,
-    /// No orchestrator reaches a storage.
-    StorageUnreachable,
-    /// Some orchestrators do not reach a storage.
-    StoragePartlyReachable,
-    /// The ledger backup failed.
-    LedgerBackup,
-    /// Too many machines presented one token.
-    TokenOverused,
-    /// Several machines use one client's keys.
-    Clones,
-    /// Leases stay open after they expired.
-    LeasesOverdue,
-    /// Objects in a storage are missing or damaged.
-    Damage,
-    /// An issue that an orchestrator or the caller found and described itself.
-    Reported,
-}
-
-impl Kind {
-    /// Whether the cluster can commit nothing while this lasts.
-    pub fn blocks_commits(self) -> bool {
-        matches!(self, Self::NoQuorum | Self::NoLeader | Self::Rebuilding)
-    }
-
-    /// Whether this often ends by itself within seconds, as an election does.
-    pub fn is_transient(self) -> bool {
-        matches!(
-            self,
-            Self::NoLeader
-                | Self::Rebuilding
-                | Self::Starting
-                | Self::Network
-                | Self::MembershipChange
-                | Self::Lagging
-                | Self::LeasesOverdue
-        )
-    }
-}
 
 /// One health issue of the cluster. It displays as its text, followed by its next step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
     /// The check that failed.
-    pub kind: Kind,
-    /// `Critical` for a problem, and lower for a warning.
+    pub kind: IssueKind,
+    /// The storage or orchestrator that has the issue. It is empty for the cluster as a whole.
+    pub about: String,
+    /// `Critical` for a problem, `Warning`, or `Info` for a note.
     pub severity: Severity,
     /// The issue, in whole sentences.
     pub text: String,
     /// The remedy. It is empty if the text already contains it.
     pub next_step: String,
+    /// Whether it often ends by itself within seconds, as an election does.
+    pub is_transient: bool,
+}
+
+impl Finding {
+    /// A health issue of a storage or an orchestrator.
+    pub fn of(about: &str, HealthIssue { kind, severity, text, advice }: HealthIssue) -> Self {
+        use IssueKind::{Lagging, LeasesOverdue, Membership, Network, NoLeader, Rebuilding};
+        let is_transient = matches!(kind, NoLeader | Rebuilding | Network | Membership | Lagging | LeasesOverdue);
+        Self { kind, about: about.into(), severity, text, next_step: advice, is_transient }
+    }
+
+    pub(super) fn about(&mut self, name: &str) {
+        self.about = name.into();
+    }
 }
 
 impl fmt::Display for Finding {
@@ -107,65 +54,109 @@ pub enum Verdict {
     Failing,
     /// There is no storage to back up to.
     NoStorage,
+    /// The cluster works, but a machine has a critical issue.
+    Unprotected,
     /// Backups work, but the cluster or a client has a warning.
     NeedsAttention,
-    /// No check failed.
+    /// No check failed, but a machine has no snapshot yet.
+    AwaitingBackups,
+    /// No check failed, and every machine is protected.
     Healthy,
+}
+
+impl Verdict {
+    /// The severity with which the headline is shown. None if all is well.
+    pub fn severity(self) -> Option<Severity> {
+        match self {
+            Self::Rebuilding | Self::NoQuorum | Self::Failing | Self::Unprotected => Some(Severity::Critical),
+            Self::NoStorage | Self::NeedsAttention => Some(Severity::Warning),
+            Self::AwaitingBackups => Some(Severity::Info),
+            Self::Healthy => None,
+        }
+    }
 }
 
 /// All health issues of a cluster, in the order of the checks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Findings(Vec<Finding>);
 
+impl FromIterator<Finding> for Findings {
+    fn from_iter<I: IntoIterator<Item = Finding>>(findings: I) -> Self {
+        Self(findings.into_iter().collect())
+    }
+}
+
 impl Findings {
+    /// All findings.
+    pub fn iter(&self) -> impl Iterator<Item = &Finding> {
+        self.0.iter()
+    }
+
     /// The findings that stop some or all backups.
     pub fn problems(&self) -> impl Iterator<Item = &Finding> {
         self.0.iter().filter(|finding| finding.severity == Severity::Critical)
     }
 
-    /// The other findings.
+    /// The findings that need attention although backups work.
     pub fn warnings(&self) -> impl Iterator<Item = &Finding> {
-        self.0.iter().filter(|finding| finding.severity != Severity::Critical)
+        self.0.iter().filter(|finding| finding.severity == Severity::Warning)
+    }
+
+    /// The findings that do not affect the verdict.
+    pub fn notes(&self) -> impl Iterator<Item = &Finding> {
+        self.0.iter().filter(|finding| finding.severity == Severity::Info)
     }
 
     /// Whether the cluster can commit changes.
     pub fn can_commit(&self) -> bool {
-        !self.0.iter().any(|finding| finding.kind.blocks_commits())
+        !self.0.iter().any(|it| matches!(it.kind, IssueKind::NoQuorum | IssueKind::NoLeader | IssueKind::Rebuilding))
     }
 
     /// Whether some finding may be gone in a few seconds, so that checking again is worthwhile.
     pub fn is_transient(&self) -> bool {
-        self.0.iter().any(|finding| finding.kind.is_transient())
+        self.0.iter().any(|finding| finding.is_transient)
     }
 
     /// Sums up the findings, and the clients' health if that is known.
     pub fn verdict(&self, coverage: Option<Coverage>) -> Verdict {
-        let has = |kind| self.0.iter().any(|finding| finding.kind == kind);
-        if has(Kind::Rebuilding) {
+        let coverage = coverage.unwrap_or_default();
+        let has = |kind: IssueKind| self.0.iter().any(|finding| finding.kind == kind);
+        if has(IssueKind::Rebuilding) {
             Verdict::Rebuilding
         } else if !self.can_commit() {
             Verdict::NoQuorum
         } else if self.problems().next().is_some() {
             Verdict::Failing
-        } else if has(Kind::NoStorage) {
+        } else if has(IssueKind::NoStorage) {
             Verdict::NoStorage
-        } else if !self.0.is_empty() || coverage.is_some_and(|coverage| coverage.with_issues > 0) {
+        } else if coverage.critical > 0 {
+            Verdict::Unprotected
+        } else if self.warnings().next().is_some() || coverage.with_issues > 0 {
             Verdict::NeedsAttention
+        } else if coverage.protected < coverage.total {
+            Verdict::AwaitingBackups
         } else {
             Verdict::Healthy
         }
     }
 
     /// Adds a warning.
-    pub fn warn(&mut self, kind: Kind, text: impl Into<String>, next_step: impl Into<String>) {
-        self.add(kind, Severity::Warning, text.into(), next_step.into());
+    pub fn warn(&mut self, kind: IssueKind, text: impl Into<String>, next_step: impl Into<String>) -> &mut Finding {
+        self.add(kind, Severity::Warning, text.into(), next_step.into())
     }
 
-    pub(super) fn problem(&mut self, kind: Kind, text: impl Into<String>, next_step: impl Into<String>) {
-        self.add(kind, Severity::Critical, text.into(), next_step.into());
+    pub(super) fn problem(
+        &mut self,
+        kind: IssueKind,
+        text: impl Into<String>,
+        next_step: impl Into<String>,
+    ) -> &mut Finding {
+        self.add(kind, Severity::Critical, text.into(), next_step.into())
     }
 
-    pub(super) fn add(&mut self, kind: Kind, severity: Severity, text: String, next_step: String) {
-        self.0.push(Finding { kind, severity, text, next_step });
+    pub(super) fn add(&mut self, kind: IssueKind, severity: Severity, text: String, advice: String) -> &mut Finding {
+        let index = self.0.len();
+        self.0.push(Finding::of("", HealthIssue { kind, severity, text, advice }));
+        &mut self.0[index]
     }
 }

@@ -1,35 +1,30 @@
 //! Health checks of the ledger: its backup, and its counts of tokens, clones, leases and damaged objects.
 
-use super::{Answers, ClusterView, Findings, Kind, Wording, storages::CHECK_STORAGE};
+use protocol::replicated::IssueKind;
+
+use super::{Answers, ClusterView, Findings, Wording, storages::CHECK_STORAGE};
 
 /// Checks the ledger backup, which is all that remains if every orchestrator is lost.
 pub(super) fn backup(answers: &Answers, wording: &Wording, findings: &mut Findings) {
     if answers.inspections.iter().flatten().any(|seen| seen.importing) {
         findings.problem(
-            Kind::Rebuilding,
+            IssueKind::Rebuilding,
             "The ledger is being rebuilt from its backup. Backups are blocked until that has finished.",
             "If `nuthatch cluster rebuild` was interrupted, run it again.",
         );
         return;
     }
     let Some(backup) = answers.ledger_backup() else { return };
-    for storage in &backup.full {
-        findings.problem(
-            Kind::StorageFull,
-            format!("The storage {storage} is full and accepts no backups."),
-            format!("{}.", wording.how_to_free_space),
-        );
-    }
     if let Some(error) = &backup.trouble {
         let last = match backup.at {
             Some(at) => format!("The last ledger backup was at {}.", (wording.time)(at)),
             None => "The leader knows of no earlier ledger backup.".to_owned(),
         };
-        findings.warn(
-            Kind::LedgerBackup,
+        findings.problem(
+            IssueKind::LedgerBackup,
             format!(
                 "The ledger could not be backed up to every storage, or its backup lacks a secret ({error}). {last} \
-                 The leader keeps retrying. Losing all orchestrators now would lose the changes since then."
+                 Client backups may be failing too. Losing all orchestrators now would lose the changes since then."
             ),
             CHECK_STORAGE,
         );
@@ -41,7 +36,7 @@ pub(super) fn counters(view: &ClusterView<'_>, wording: &Wording, findings: &mut
     let overused = view.highest(|status| status.tokens_overused);
     if overused > 0 {
         findings.warn(
-            Kind::TokenOverused,
+            IssueKind::TokenOverused,
             format!("{} may have been stolen: more machines tried to enroll than allowed.", counted(overused, "token")),
             "Run `nuthatch token list` to see which, and `nuthatch token revoke` to revoke a token.",
         );
@@ -50,7 +45,7 @@ pub(super) fn counters(view: &ClusterView<'_>, wording: &Wording, findings: &mut
     if cloned > 0 {
         let subject = if cloned == 1 { "A client is".to_owned() } else { format!("{} are", counted(cloned, "client")) };
         findings.warn(
-            Kind::Clones,
+            IssueKind::Copied,
             format!("{subject} used by several machines. They are clones of one disk, and their snapshots are mixed."),
             "Run `nuthatch client list` to see which, then `nuthatch separate` on one of the clones.",
         );
@@ -58,7 +53,7 @@ pub(super) fn counters(view: &ClusterView<'_>, wording: &Wording, findings: &mut
     let overdue = view.statuses().map(|(_, status)| status.leases_overdue).min().unwrap_or(0);
     if overdue > 0 {
         findings.warn(
-            Kind::LeasesOverdue,
+            IssueKind::LeasesOverdue,
             format!("{} expired without being closed.", counted(overdue, "lease")),
             "Check that the cluster has a quorum and that the clocks are right.",
         );
@@ -66,7 +61,7 @@ pub(super) fn counters(view: &ClusterView<'_>, wording: &Wording, findings: &mut
     let suspect = view.highest(|status| status.objects_doubted);
     if suspect > 0 {
         findings.warn(
-            Kind::Damage,
+            IssueKind::ObjectsDamaged,
             format!(
                 "{} {} missing or damaged in the storage. New backups do not rely on such objects, and each client's \
                  next backup uploads the data again if its files still have it.",

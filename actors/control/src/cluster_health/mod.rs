@@ -1,17 +1,21 @@
 //! Cluster health: turns the orchestrators' answers into findings, each with a severity and a next step.
 //!
 //! Invariant: a problem means that some or all backups cannot be made now, or not be relied on; everything else
-//! is a warning.
+//! is a warning or a note. `nuthatch status`, the web page and every orchestrator run the same `check`.
 
+mod configuration;
 mod consensus;
 mod finding;
 mod ledger;
 mod orchestrators;
 pub mod quorum;
+pub mod space;
+mod storage_state;
 mod storages;
 #[cfg(test)]
 mod tests;
 pub mod time;
+mod watchlist;
 
 use std::collections::BTreeSet;
 
@@ -21,10 +25,18 @@ use protocol::{
     record::{Keyset, Orchestrator, Record},
     replicated::Severity,
     time::UnixMillis,
-    wire::{BackupStatus, ClientStatus, Health, Inspection, NodeDiagnostics, NodeStatus, SupportedVersions},
+    wire::{
+        BackupStatus, ClientStatus, Health, Inspection, NodeDiagnostics, NodeStatus, StorageHealth, SupportedVersions,
+    },
 };
 
-pub use self::finding::{Finding, Findings, Kind, Verdict};
+pub use self::{
+    configuration::{shared_domain_names, shared_names, shared_storage_names},
+    finding::{Finding, Findings, Verdict},
+    storage_state::describe_storages,
+    watchlist::Watchlist,
+};
+use crate::{health, quota};
 
 /// The orchestrators of the newest keyset, and the status that each returned.
 #[derive(Debug)]
@@ -44,6 +56,14 @@ impl<'a> ClusterView<'a> {
         voters: BTreeSet<NodeId>,
     ) -> Self {
         Self { keyset_number: record.version().keyset, keyset, nodes, voters }
+    }
+
+    /// The state of the storages, as the leader or else the most up-to-date orchestrator reports it.
+    pub fn storages(&self) -> Vec<StorageHealth> {
+        let reports = self
+            .statuses()
+            .filter_map(|(node, it)| Some(((it.leader == Some(node.voter), it.applied), it.storages()?)));
+        reports.max_by_key(|(rank, _)| *rank).map(|(_, storages)| storages).unwrap_or_default()
     }
 
     fn statuses(&self) -> impl Iterator<Item = (&'a Orchestrator, &'a NodeStatus)> + use<'a> {
@@ -112,6 +132,9 @@ impl Wording {
         shell_word: |name| name.to_owned(),
         how_to_free_space: "Free space on it",
     };
+
+    /// UTC and rounded sizes, for alerts.
+    pub const ALERT: Self = Self { time: UnixMillis::utc, bytes: quota::size, ..Self::PLAIN };
 }
 
 /// Runs every health check. `now` is the caller's clock.
@@ -125,6 +148,7 @@ pub fn check(view: &ClusterView<'_>, answers: &Answers, now: UnixMillis, wording
     consensus::connectivity(view, &mut findings);
     ledger::counters(view, wording, &mut findings);
     orchestrators::reported(view, &mut findings);
+    storages::state(view, answers, wording, &mut findings);
     ledger::backup(answers, wording, &mut findings);
     orchestrators::disks(view, answers, wording, &mut findings);
     storages::reachability(view, answers, &mut findings);
@@ -142,6 +166,10 @@ pub struct Coverage {
     pub total: u64,
     /// The clients with a health issue that needs attention.
     pub with_issues: u64,
+    /// The clients with a critical health issue.
+    pub critical: u64,
+    /// The protected clients on which nothing is scheduled.
+    pub manual: u64,
 }
 
 impl Coverage {
@@ -157,7 +185,10 @@ impl Coverage {
     fn add(&mut self, health: &Health) {
         let worst = health.concerns.iter().map(|concern| concern.severity).max().unwrap_or(Severity::Info);
         self.total += 1;
-        self.protected += u64::from(health.newest.is_some() && worst < Severity::Critical);
+        let is_protected = health.newest.is_some() && worst < Severity::Critical;
+        self.protected += u64::from(is_protected);
+        self.manual += u64::from(is_protected && health::is_manual(health));
+        self.critical += u64::from(worst == Severity::Critical);
         self.with_issues += u64::from(worst > Severity::Info);
     }
 }

@@ -2,11 +2,14 @@
 
 use protocol::{
     record::Orchestrator,
+    replicated::IssueKind,
     wire::{DiskSpaceReport, Readiness},
 };
 
-use super::{Answers, ClusterView, Findings, Kind, Wording};
+use super::{Answers, ClusterView, Findings, Wording};
 
+/// The number of issues that are taken from one orchestrator.
+const REPORTED_MAX: usize = 32;
 /// A disk is nearly full if it has less free space than both this and a tenth of its size.
 const FREE_BYTES_MIN: u64 = 512 << 20;
 
@@ -17,34 +20,36 @@ pub(super) fn offline(view: &ClusterView<'_>, answers: &Answers, wording: &Wordi
         let (name, error) = (&node.name, &failure.message);
         let flag = format!("--replace {}", (wording.shell_word)(name));
         let replace = format!("`nuthatch orchestrator add NAME=HOST:PORT#CODE {flag}`");
-        match seen {
+        let finding = match seen {
             Ok(seen) if seen.readiness == Readiness::Unfit => findings.warn(
-                Kind::NotParticipating,
+                IssueKind::OrchestratorDown,
                 format!("{name} runs and does not take part: {}.", seen.why.replace("--replace NAME", &flag)),
                 "",
             ),
             Ok(seen) if seen.readiness == Readiness::Waiting && !view.keyset.orchestrators.is_empty() => findings.warn(
-                Kind::Starting,
+                IssueKind::OrchestratorDown,
                 format!("{name} runs, but is still starting or has an empty disk."),
                 format!("If its data was lost, run {replace} with the code that it printed at startup."),
             ),
             Ok(seen) if seen.readiness == Readiness::Removed => findings.warn(
-                Kind::NotParticipating,
+                IssueKind::OrchestratorDown,
                 format!("{name} reports that it was removed, but the keyset still lists it."),
                 format!("Replace it with {replace}."),
             ),
             // A running orchestrator must not be replaced. Its peers notice within seconds if it has stopped.
             _ if is_seen_alive(view, node) => findings.warn(
-                Kind::Network,
+                IssueKind::Network,
                 format!("{name} does not answer this machine ({error}), but the other orchestrators reach it."),
                 "Unless it has just stopped, check the network and the routers between this machine and it.",
             ),
             _ => findings.warn(
-                Kind::Offline,
+                IssueKind::OrchestratorDown,
                 format!("{name} does not answer ({error})."),
                 format!("Start it, or read its log. If its disk is lost, replace it with {replace}."),
             ),
-        }
+        };
+        finding.is_transient |= seen.as_ref().is_ok_and(|seen| seen.readiness == Readiness::Waiting);
+        finding.about(name);
     }
 }
 
@@ -54,9 +59,13 @@ fn is_seen_alive(view: &ClusterView<'_>, node: &Orchestrator) -> bool {
 
 /// Passes on the health issues that only one orchestrator can detect.
 pub(super) fn reported(view: &ClusterView<'_>, findings: &mut Findings) {
+    let has_storages = !view.storages().is_empty();
     for (node, status) in view.statuses() {
-        for concern in status.health_issues() {
-            findings.add(Kind::Reported, concern.severity, format!("{}: {}", node.name, concern.text), concern.advice);
+        // A lifecycle rule is an issue of its storage, and is repeated here only for older programs.
+        let own = status.health_issues().into_iter().filter(|it| it.kind != IssueKind::Lifecycle || !has_storages);
+        for issue in own.take(REPORTED_MAX) {
+            let text = format!("{}: {}", node.name, issue.text);
+            findings.add(issue.kind, issue.severity, text, issue.advice).about(&node.name);
         }
     }
 }
@@ -68,11 +77,13 @@ pub(super) fn disks(view: &ClusterView<'_>, answers: &Answers, wording: &Wording
             continue;
         };
         let (free, total) = ((wording.bytes)(disk.free), (wording.bytes)(disk.total));
-        findings.warn(
-            Kind::DiskSpace,
-            format!("{} has {free} left of {total} on the disk of its data directory ({}).", node.name, disk.place),
-            "Free some space there. An orchestrator stops taking part while its disk is full.",
-        );
+        findings
+            .warn(
+                IssueKind::OrchestratorDisk,
+                format!("{} has {free} left of {total} on the disk of its data directory ({}).", node.name, disk.place),
+                "Free some space there. An orchestrator stops taking part while its disk is full.",
+            )
+            .about(&node.name);
     }
 }
 
@@ -85,7 +96,7 @@ pub(super) fn versions(view: &ClusterView<'_>, answers: &Answers, findings: &mut
         let outdated = nodes.filter(|(_, seen)| seen.as_ref().is_ok_and(|seen| seen.agent == oldest));
         let names: Vec<&str> = outdated.map(|((node, _), _)| node.name.as_str()).collect();
         findings.warn(
-            Kind::Version,
+            IssueKind::Versions,
             format!("The orchestrators run different versions, {oldest} and {newest}."),
             format!("Upgrade {}, one orchestrator at a time.", names.join(", ")),
         );

@@ -1,8 +1,8 @@
 //! Quorum arithmetic, and the check that a quorum follows one leader.
 
-use protocol::wire::NodeStatus;
+use protocol::{replicated::IssueKind, wire::NodeStatus};
 
-use super::{ClusterView, Findings, Kind, consensus::is_lagging};
+use super::{ClusterView, Findings, consensus::is_lagging};
 
 /// The number of orchestrators that form a quorum of `voters`.
 pub fn size(voters: usize) -> usize {
@@ -26,7 +26,7 @@ pub(super) fn check(view: &ClusterView<'_>, findings: &mut Findings) {
     let (online, needed) = (view.voters.intersection(&view.answering()).count(), size(view.voters.len()));
     if online < needed {
         findings.problem(
-            Kind::NoQuorum,
+            IssueKind::NoQuorum,
             format!(
                 "The cluster has no quorum: it has {online} of {} voting orchestrators online and needs {} more. \
                  Backups and restores are blocked, but no stored data is lost.",
@@ -43,7 +43,7 @@ pub(super) fn check(view: &ClusterView<'_>, findings: &mut Findings) {
     };
     if view.statuses().filter(|(_, status)| follows_a_voter(status)).count() < needed {
         findings.problem(
-            Kind::NoLeader,
+            IssueKind::NoLeader,
             "The orchestrators have not elected a leader. An election takes a few seconds after a failure.",
             "If this persists, check the network between the orchestrators (UDP).",
         );

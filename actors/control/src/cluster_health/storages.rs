@@ -2,24 +2,29 @@
 
 use std::collections::BTreeMap;
 
-use protocol::record::Storage;
+use protocol::replicated::IssueKind;
 
-use super::{Answers, ClusterView, Findings, Kind};
+use super::{Answers, ClusterView, Findings, Wording};
 
 /// The next step for a storage that fails.
 pub(super) const CHECK_STORAGE: &str =
     "Check the storage, or renew its credential with `nuthatch storage add --adopt`.";
 
-impl Findings {
-    /// Warns if the cluster has no storage. This is separate from the other checks, because the list of storages may
-    /// be unavailable when the cluster is unwell.
-    pub fn check_has_storage(&mut self, storages: &[Storage]) {
-        if storages.is_empty() {
-            self.warn(
-                Kind::NoStorage,
-                "The cluster has no storage for backups.",
-                "Add one with `nuthatch storage add`.",
-            );
+/// Reports the storages that are full, and the issues that an orchestrator has found for each storage.
+pub(super) fn state(view: &ClusterView<'_>, answers: &Answers, wording: &Wording, findings: &mut Findings) {
+    let storages = view.storages();
+    // The leader's list is fresher, and also has the buckets that refuse the ledger's backups.
+    let full: Vec<String> = match answers.ledger_backup() {
+        Some(backup) => backup.full.clone(),
+        None => storages.iter().filter(|it| it.is_full).map(|it| it.name.clone()).collect(),
+    };
+    for name in &full {
+        let text = format!("The storage {name} is full and accepts no backups.");
+        findings.problem(IssueKind::StorageFull, text, format!("{}.", wording.how_to_free_space)).about(name);
+    }
+    for (about, issue) in storages.into_iter().flat_map(|storage| storage.issues) {
+        if !(matches!(issue.kind, IssueKind::StorageLow | IssueKind::StorageFull) && full.contains(&about)) {
+            findings.add(issue.kind, issue.severity, issue.text, issue.advice).about(&about);
         }
     }
 }
@@ -35,18 +40,25 @@ pub(super) fn reachability(view: &ClusterView<'_>, answers: &Answers, findings: 
     let asked = answers.examinations.iter().flatten().count();
     for (storage, (error, names)) in unreachable {
         if names.len() == asked {
-            findings.problem(
-                Kind::StorageUnreachable,
-                format!("No orchestrator reaches the storage {storage} ({error}). Backups to it cannot be committed."),
-                CHECK_STORAGE,
-            );
+            findings
+                .problem(
+                    IssueKind::StorageUnreachable,
+                    format!(
+                        "No orchestrator reaches the storage {storage} ({error}). Backups to it cannot be committed."
+                    ),
+                    CHECK_STORAGE,
+                )
+                .about(storage);
         } else {
             let names = names.join(", ");
-            findings.warn(
-                Kind::StoragePartlyReachable,
+            let finding = findings.warn(
+                IssueKind::Network,
                 format!("The storage {storage} is unreachable from {names} ({error}). Other orchestrators reach it."),
                 format!("Check the network of {names}."),
             );
+            // Each check of it may take until a timeout.
+            finding.is_transient = false;
+            finding.about(storage);
         }
     }
 }

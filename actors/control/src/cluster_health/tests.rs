@@ -246,15 +246,10 @@ fn self_reported_issues_become_findings() {
     warns(&inspect(&[2], |seen| seen.readiness = Readiness::Waiting), &["o3 runs", "empty disk", "--replace o3"]);
     warns(&inspect(&[2], |seen| seen.readiness = Readiness::Removed), &["o3 reports that it was removed"]);
     let trouble = |seen: &mut Inspection| seen.backup.as_mut().unwrap().trouble = Some("s3: no answer".into());
-    warns(
-        &inspect(&[], trouble),
-        &[
-            "could not be backed up to every storage",
-            "s3: no answer",
-            "last ledger backup was at 2023-11-14",
-            "storage add --adopt",
-        ],
-    );
+    let problem = problems(&inspect(&[], trouble)).remove(0);
+    for words in ["could not be backed up to every storage", "s3: no answer", "was at 2023-11-14", "--adopt"] {
+        assert!(problem.contains(words), "{problem}");
+    }
     warns(&inspect(&[], |seen| seen.agent = "nuthatch/0".into()), &["nuthatch/0 and nuthatch/1", "Upgrade o1,"]);
     let importing = inspect(&[], |seen| seen.importing = true);
     assert!(problems(&importing)[0].contains("being rebuilt") && importing.is_transient(), "{importing:?}");
@@ -349,11 +344,15 @@ fn one_may_be_stopped_only_if_an_up_to_date_quorum_remains() {
 fn verdict_is_that_of_the_worst_finding() {
     let mut findings = without(&[]);
     assert_eq!(findings.verdict(None), Verdict::Healthy);
-    assert_eq!(findings.verdict(Some(Coverage { protected: 1, total: 2, with_issues: 1 })), Verdict::NeedsAttention);
+    let one_of_two =
+        |with_issues, critical| Some(Coverage { protected: 1, total: 2, with_issues, critical, manual: 0 });
+    assert_eq!(findings.verdict(one_of_two(0, 0)), Verdict::AwaitingBackups);
+    assert_eq!(findings.verdict(one_of_two(1, 0)), Verdict::NeedsAttention);
+    assert_eq!(findings.verdict(one_of_two(1, 1)), Verdict::Unprotected);
     assert_eq!(without(&[2]).verdict(None), Verdict::NeedsAttention);
     assert_eq!(without(&[1, 2]).verdict(None), Verdict::NoQuorum);
     assert_eq!(inspect(&[], |seen| seen.importing = true).verdict(None), Verdict::Rebuilding);
-    findings.check_has_storage(&[]);
+    findings.check_configuration(&[], &[]);
     assert_eq!(findings.verdict(None), Verdict::NoStorage);
     warns(&findings, &["no storage", "nuthatch storage add"]);
 }
@@ -368,5 +367,5 @@ fn protected_clients_have_a_snapshot_and_no_critical_issue() {
         let concern = HealthIssue { kind: "late".into(), severity, text: String::new(), advice: String::new() };
         coverage.add(&Health { newest, concerns: vec![concern], ..Health::default() });
     }
-    assert_eq!(coverage, Coverage { protected: 2, total: 4, with_issues: 2 });
+    assert_eq!(coverage, Coverage { protected: 2, total: 4, with_issues: 2, critical: 1, manual: 0 });
 }

@@ -2,11 +2,12 @@
 
 use protocol::{
     limits,
+    replicated::IssueKind,
     time::UnixMillis,
     wire::{NodeStatus, TimeAhead},
 };
 
-use super::{ClusterView, Findings, Kind, Wording};
+use super::{ClusterView, Findings, Wording};
 
 /// The clock skew that causes a warning, in milliseconds. Storages refuse tickets at 15 minutes.
 const SKEW_MS_MAX: u64 = 60_000;
@@ -49,7 +50,7 @@ pub(super) fn check(view: &ClusterView<'_>, now: UnixMillis, wording: &Wording, 
         let redirects = skew(status.clock) > limits::CLOCKS_APART_MS_MAX;
         let effect = if redirects { " It redirects backups and restores to the other orchestrators." } else { "" };
         findings.warn(
-            Kind::Clock,
+            IssueKind::Clocks,
             format!("{}'s clock is {} the others.{effect}", node.name, offset(status.clock, reference)),
             "Set its clock with NTP.",
         );
@@ -57,7 +58,7 @@ pub(super) fn check(view: &ClusterView<'_>, now: UnixMillis, wording: &Wording, 
     if skew(now) > SKEW_MS_MAX {
         let whose = if view.statuses().count() == 1 { "orchestrator's" } else { "orchestrators'" };
         findings.warn(
-            Kind::Clock,
+            IssueKind::Clocks,
             format!(
                 "This machine's clock is {} the {whose}. Storages refuse requests whose time is 15 minutes off.",
                 offset(now, reference)
@@ -67,7 +68,7 @@ pub(super) fn check(view: &ClusterView<'_>, now: UnixMillis, wording: &Wording, 
     }
     if let Some((status, ahead)) = ahead(view) {
         findings.warn(
-            Kind::Clock,
+            IssueKind::Clocks,
             format!(
                 "The cluster's time is {}, which is {} the clocks, because most of them were once wrong. New tokens \
                  expire before they can be used. The date is wrong on {}.",

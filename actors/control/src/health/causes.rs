@@ -39,7 +39,9 @@ pub fn words(cause: Cause) -> (&'static str, &'static str) {
         ),
         Cause::BATTERY => ("the machine is on battery power", "Plug the machine in, or change `on_battery`."),
         Cause::METERED => ("the network is metered", "Connect the machine to another network, or change `on_metered`."),
-        Cause::BUSY => ("another backup is running on the machine", "Wait for it to finish."),
+        Cause::BUSY => {
+            ("another backup of the machine has not finished", "`nuthatch client show CLIENT` shows its state.")
+        }
         Cause::CHECKING => (
             "a verification is running",
             "Wait for it to finish, or stop it with `nuthatch order pause` and then `resume`. A lower `verify_read` \
@@ -79,6 +81,10 @@ pub fn words(cause: Cause) -> (&'static str, &'static str) {
             "Check that `restore_dir` on the machine has free space, and that only the agent's user can write to it. \
              The agent's log has the details.",
         ),
+        Cause::STORAGE_FULL => {
+            ("the storage is full", "Enlarge the storage, or run `nuthatch storage free` on the server.")
+        }
+        Cause::FS_SNAPSHOT => ("a file system snapshot could not be taken or became invalid", DIAGNOSE),
         _ => ("an error occurred on the machine", DIAGNOSE),
     }
 }

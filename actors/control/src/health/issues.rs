@@ -3,19 +3,25 @@
 use std::{net::SocketAddr, time::Duration};
 
 use protocol::{
-    replicated::{HealthIssue, Severity},
+    replicated::{HealthIssue, IssueKind, Severity},
     time::UnixMillis,
 };
 
 use crate::units::duration_text;
 
-fn health_issue(kind: &str, severity: Severity, text: String, advice: String) -> HealthIssue {
-    HealthIssue { kind: kind.into(), severity, text, advice }
+fn health_issue(kind: IssueKind, severity: Severity, text: String, advice: String) -> HealthIssue {
+    HealthIssue { kind, severity, text, advice }
 }
 
 /// A cluster issue whose advice refers to `cluster status`.
-pub fn of_cluster(kind: &str, severity: Severity, text: &str) -> HealthIssue {
+pub fn of_cluster(kind: IssueKind, severity: Severity, text: &str) -> HealthIssue {
     health_issue(kind, severity, text.into(), "For details and next steps, run `nuthatch cluster status`.".into())
+}
+
+/// The leader finds no time on which most clocks agree.
+pub fn clocks_disagree() -> HealthIssue {
+    let text = "The orchestrators' clocks disagree, so late backups cannot be detected.";
+    health_issue(IssueKind::Clocks, Severity::Critical, text.into(), "Set their clocks with NTP.".into())
 }
 
 /// The storage or the clocks contradict the ledger's record of a client's newest snapshot.
@@ -24,7 +30,7 @@ pub fn unfounded() -> HealthIssue {
                 in the future.";
     let advice = "Run `nuthatch verify` on the machine. If the storage has lost nothing, an orchestrator is reporting \
                   false data and may be compromised.";
-    health_issue("unfounded", Severity::Critical, text.into(), advice.into())
+    health_issue(IssueKind::Unfounded, Severity::Critical, text.into(), advice.into())
 }
 
 /// No new commit was seen for so long, though the ledger may say otherwise.
@@ -36,7 +42,7 @@ pub fn unseen(overdue: Duration) -> HealthIssue {
     let advice = "Run `nuthatch schedule status` on the machine. If `nuthatch client list` shows the client as good \
                   and `nuthatch cluster status` shows the storage as healthy, an orchestrator is reporting false data \
                   and may be compromised.";
-    health_issue("late", Severity::Critical, text, advice.into())
+    health_issue(IssueKind::Late, Severity::Critical, text, advice.into())
 }
 
 /// A leader sent a ledger with `count` contradictions. `by` is its name, if it is still in the roster.
@@ -47,7 +53,7 @@ pub fn forged(by: Option<&str>, at: UnixMillis, first: &str, count: u64) -> Heal
         format!("At {at}, {by} sent this orchestrator a ledger that contradicts committed entries: {first}{more}.");
     let advice = "The sender or an earlier leader is compromised. Do not trust the list of clients, and follow \
                   \"Forged ledger\" in THREATS.md.";
-    health_issue("unfounded", Severity::Critical, text, advice.into())
+    health_issue(IssueKind::Unfounded, Severity::Critical, text, advice.into())
 }
 
 /// A second process with the keys of this orchestrator runs at this address.
@@ -57,14 +63,14 @@ pub fn copied_orchestrator(name: &str, at: &SocketAddr) -> HealthIssue {
     );
     let advice = "Stop the one that you do not want, and delete its data directory. Restart the other if it does not \
                   rejoin the cluster. To add an orchestrator, start it with an empty data directory.";
-    health_issue("copied", Severity::Warning, text, advice.into())
+    health_issue(IssueKind::Copied, Severity::Warning, text, advice.into())
 }
 
 /// Alert delivery to a target fails. The error is omitted: it may reveal the address, which only admins may see.
 pub fn unreached(target: &str) -> HealthIssue {
     let text = format!("Alerts cannot be delivered to {target:?}. Delivery is being retried.");
     health_issue(
-        "unreached",
+        IssueKind::Unreached,
         Severity::Warning,
         text,
         "To see the cause, run `nuthatch alert test NAME` or read this orchestrator's log.".into(),
@@ -74,7 +80,12 @@ pub fn unreached(target: &str) -> HealthIssue {
 /// A prune run in this storage has stopped early.
 pub fn prune_stopped(storage: &str, problem: &str) -> HealthIssue {
     let advice = "No space is freed until that is fixed. `nuthatch storage prune` tries again.";
-    health_issue("prune", Severity::Warning, format!("Pruning of {storage:?} has stopped: {problem}"), advice.into())
+    health_issue(
+        IssueKind::Prune,
+        Severity::Warning,
+        format!("Pruning of {storage:?} has stopped: {problem}"),
+        advice.into(),
+    )
 }
 
 /// An orchestrator's own audit has found that data was deleted, or expired, that should have stayed.
@@ -82,7 +93,7 @@ pub fn audit_failed(finding: &str) -> HealthIssue {
     let advice = "Run `nuthatch storage prune --disable` now. The storage keeps deleted objects for 14 days: see \"Undoing a \
                   prune\" in docs/retention.md.";
     health_issue(
-        "audit",
+        IssueKind::Audit,
         Severity::Critical,
         format!("An orchestrator's audit has found that {finding}."),
         advice.into(),
@@ -94,7 +105,7 @@ pub fn expiring(storage: &str, rule: &str) -> HealthIssue {
     let text = format!("The storage {storage:?} is set to destroy backups. {rule}");
     let advice = "Remove that expiration from the bucket: even the newest snapshots reuse old objects. On a versioned \
                   bucket, `nuthatch storage undelete` brings back the objects that have expired.";
-    health_issue("lifecycle", Severity::Critical, text, advice.into())
+    health_issue(IssueKind::Lifecycle, Severity::Critical, text, advice.into())
 }
 
 /// A storage refuses to read this object, because it is in an archive class.
@@ -103,5 +114,5 @@ pub fn archived(example: &str) -> HealthIssue {
         format!("A storage has moved objects to an archive class, such as {example}. They cannot be restored now.");
     let advice = "Remove the bucket's transition rule and thaw the objects. If they are archived on purpose, run \
                   `nuthatch storage add` with --adopt --allow-archive.";
-    health_issue("archived", Severity::Critical, text, advice.into())
+    health_issue(IssueKind::Archived, Severity::Critical, text, advice.into())
 }

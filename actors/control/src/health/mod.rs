@@ -5,6 +5,8 @@
 
 mod causes;
 pub mod issues;
+mod observed;
+mod reported;
 pub mod sighting;
 #[cfg(test)]
 mod tests;
@@ -15,51 +17,24 @@ use protocol::{
     ids::{ClientId, Hash, SnapshotId},
     limits,
     record::Silence,
-    replicated::{Cause, ClientReport, Enrollment, ForgottenBy, HealthIssue, Severity},
+    replicated::{Cause, ClientReport, Enrollment, ForgottenBy, HealthIssue, IssueKind, Severity},
     time::UnixMillis,
-    wire::Health,
+    wire::{Health, RunningBackup},
 };
 
-pub use self::causes::words;
+pub use self::{
+    causes::words,
+    observed::{Observed, StorageState, is_of_storage},
+};
 use crate::{
-    Ledger, RecordSet,
+    Ledger, RecordSet, copies,
     ledger::Protection,
-    policy::{self, FileErrors, Layers, Selection, Values},
+    policy::{self, FsSnapshot, Layers, Selection, Values},
     quota,
     retention::{self, Holds},
     units::duration_text,
 };
 
-/// The kinds of health issues: first those of clients, then those of the cluster.
-pub const KINDS: [&str; 27] = [
-    "late",
-    "damaged",
-    "unfounded",
-    "failing",
-    "outdated",
-    "quota",
-    "held",
-    "unscheduled",
-    "file_errors",
-    "empty",
-    "check_failed",
-    "upgrade_failed",
-    "no_kit",
-    "copied",
-    "forgotten",
-    "policy",
-    "paused",
-    "silenced",
-    "missed",
-    "behind",
-    "orchestrator_down",
-    "ledger_backup",
-    "clocks",
-    "prune",
-    "audit",
-    "archived",
-    "lifecycle",
-];
 /// The time after which a missing recovery kit needs attention.
 const KIT_SECS: u64 = 24 * 3600;
 /// The time for which admins are warned that an owner has forgotten snapshots.
@@ -74,13 +49,16 @@ pub struct Terms {
     /// All fields.
     pub values: Values,
     overdue: Option<Duration>,
-    /// For each setting that only orchestrators apply, the first version that does not report it as not understood.
+    /// For each setting that a client may ignore, the first version that does not report it as not understood.
     central: Vec<semver::Version>,
 }
 
 /// Evaluates client health. Effective policies are cached, because most clients share theirs.
 #[derive(Debug, Default)]
-pub struct Judge(BTreeMap<Vec<Hash>, Arc<Terms>>);
+pub struct Judge {
+    cache: BTreeMap<Vec<Hash>, Arc<Terms>>,
+    observed: Observed,
+}
 
 /// The inputs of one client's health checks.
 struct Case<'a> {
@@ -100,10 +78,17 @@ struct Case<'a> {
     failing: Option<UnixMillis>,
     joined: UnixMillis,
     is_at_work: bool,
+    /// The progress that its running backup has reported.
+    running: Option<RunningBackup>,
     now: UnixMillis,
 }
 
 impl Judge {
+    /// Replaces the observations by which clients are judged.
+    pub fn observe(&mut self, observed: Observed) {
+        self.observed = observed;
+    }
+
     /// A client's health and effective policy. None if it is permanently revoked, so that no backups are expected.
     pub fn health(
         &mut self,
@@ -119,6 +104,7 @@ impl Judge {
         let selection = Selection::of(records, enrollment);
         let terms = self.terms(selection.as_ref().ok());
         let (reported, protection) = (ledger.reported(client), ledger.protection(client));
+        let is_at_work = ledger.leases(client).next().is_some();
         let case = Case {
             name: records.client_name(enrollment),
             enrollment,
@@ -132,11 +118,12 @@ impl Judge {
             }),
             failing: reported.and_then(|it| it.failing).map(|since| ledger.corrected(since)),
             joined: ledger.corrected(enrollment.at),
-            is_at_work: ledger.leases(client).next().is_some(),
+            is_at_work,
+            running: self.observed.running.get(client).copied().filter(|_| is_at_work),
             now,
         };
         let mut concerns: Vec<HealthIssue> =
-            [case.late().or_else(|| case.unscheduled()), case.damaged(), case.outdated()]
+            [case.late().or_else(|| case.unscheduled()), case.damaged(), case.outdated(), case.manual()]
                 .into_iter()
                 .flatten()
                 .collect();
@@ -148,7 +135,7 @@ impl Judge {
             let severity = if case.joined.plus_secs(KIT_SECS) < now { Severity::Warning } else { Severity::Info };
             let text = "The client has no recovery kit. If the machine is lost, nobody can decrypt its backups.";
             concerns.push(case.health_issue(
-                "no_kit",
+                IssueKind::NoKit,
                 severity,
                 text,
                 "On the machine, run `nuthatch key export`, then `nuthatch key check`.",
@@ -157,7 +144,7 @@ impl Judge {
         if !ledger.machines(client).is_empty() {
             let text = "Several machines are using this client's keys, so their snapshots are mixed.";
             concerns.push(case.health_issue(
-                "copied",
+                IssueKind::Copied,
                 Severity::Warning,
                 text,
                 "Run `nuthatch separate` on one of them.",
@@ -165,7 +152,7 @@ impl Judge {
         }
         if let Some(text) = quota::exceeded(ledger, enrollment, terms.values.quota, terms.values.domain_quota) {
             let text = format!("{text} New backups are refused.");
-            concerns.push(case.health_issue("quota", Severity::Critical, &text, quota::ADVICE));
+            concerns.push(case.health_issue(IssueKind::Quota, Severity::Critical, &text, quota::ADVICE));
         }
         let by_owner = ledger.forgotten(client).filter(|it| it.by == ForgottenBy::Owner && it.purged.is_none());
         let recent = by_owner.filter(|it| ledger.corrected(it.at).plus_secs(OWNER_ALERT_SECS) > now).count();
@@ -175,15 +162,21 @@ impl Judge {
             );
             let advice =
                 "`nuthatch snapshot retention CLIENT` lists them; `nuthatch snapshot undelete` brings one back.";
-            concerns.push(case.health_issue("forgotten", Severity::Warning, &text, advice));
+            concerns.push(case.health_issue(IssueKind::Forgotten, Severity::Warning, &text, advice));
         }
-        if let Err(failure) = selection.as_ref().map_err(Clone::clone).and_then(|selection| selection.storage(records))
-        {
-            concerns.retain(|concern| concern.kind != "policy");
+        let storage = selection.as_ref().map_err(Clone::clone).and_then(|selection| selection.storage(records));
+        let blocked =
+            storage.as_ref().ok().and_then(|it| case.blocked(it, self.observed.storages.get(&it.repository).copied()));
+        if let Some(blocked) = blocked {
+            concerns.retain(|issue| issue.kind != blocked.kind);
+            concerns.push(blocked);
+        }
+        if let Err(failure) = storage {
+            concerns.retain(|concern| concern.kind != IssueKind::Policy);
             let advice =
                 "If this persists, find a working revision with `nuthatch policy history` and roll back to it.";
             concerns.push(case.health_issue(
-                "policy",
+                IssueKind::Policy,
                 Severity::Critical,
                 &format!("The client cannot back up: {failure}."),
                 advice,
@@ -191,9 +184,7 @@ impl Judge {
         }
         let silence = records.silence(client, now);
         concerns.extend(silence.map(|silence| case.silenced(silence)));
-        concerns.sort_by_key(|concern| {
-            (std::cmp::Reverse(concern.severity), KINDS.iter().position(|kind| *kind == concern.kind))
-        });
+        concerns.sort_by_key(|issue| (std::cmp::Reverse(issue.severity), issue.kind.clone()));
         let health = Health {
             tags: selection.map_or_else(|_| enrollment.tags.clone(), |selection| selection.member.tags),
             newest: protection.newest,
@@ -205,17 +196,22 @@ impl Judge {
                 .map(|it| (ledger.corrected(it.at), ClientReport { answers: Vec::new(), ..it.report.clone() })),
             more: Default::default(),
         };
-        Some((health.with_silence(silence), terms))
+        let locations = &self.observed.copies;
+        let copied = (!locations.is_empty())
+            .then(|| copies::newest_copied(locations, ledger, client).map(|it| ledger.corrected(it.taken_at())));
+        Some((health.with_silence(silence).with_running(case.running).with_newest_copied(copied), terms))
     }
 
     fn terms(&mut self, selection: Option<&Selection<'_>>) -> Arc<Terms> {
         let policies = selection.iter().flat_map(|selection| &selection.policies);
-        let terms = self.0.entry(policies.map(|(_, record, _)| *record.hash()).collect()).or_insert_with(|| {
+        let terms = self.cache.entry(policies.map(|(_, record, _)| *record.hash()).collect()).or_insert_with(|| {
             let values = selection.map_or_else(Layers::default, Selection::layers).resolve().values();
             let layers = selection.iter().flat_map(|selection| &selection.policies);
             let fields = layers.flat_map(|(_, _, layer)| layer.settings.keys());
+            let is_snapshot_optional = values.fs_snapshot != FsSnapshot::Required;
             let central = fields.filter_map(|name| match name.as_str() {
                 retention::HOLDS_FIELD => Some(semver::Version::new(0, 3, 0)),
+                "fs_snapshot" => is_snapshot_optional.then(|| semver::Version::new(0, 3, 0)),
                 _ => (retention::is_field(name) || quota::is_field(name)).then(|| semver::Version::new(0, 2, 0)),
             });
             Arc::new(Terms { overdue: values.overdue_after(), values, central: central.collect() })
@@ -225,15 +221,16 @@ impl Judge {
 
     /// Clears the policy cache if it has grown too large.
     pub fn tidy(&mut self) {
-        if self.0.len() > 4096 {
-            self.0.clear();
+        if self.cache.len() > 4096 {
+            self.cache.clear();
         }
     }
 }
 
 /// Whether a client that goes on trying has failed for something that a snapshot of other paths says nothing of.
 fn is_of_policy(report: &ClientReport) -> bool {
-    let own = [Cause::SOURCE_MISSING, Cause::FILE_ERRORS, Cause::BEFORE, Cause::AFTER, Cause::STALLED];
+    let own =
+        [Cause::SOURCE_MISSING, Cause::FILE_ERRORS, Cause::BEFORE, Cause::AFTER, Cause::STALLED, Cause::FS_SNAPSHOT];
     report.next_run.is_some() && report.backup.and_then(|run| run.failed).is_some_and(|cause| own.contains(&cause))
 }
 
@@ -248,20 +245,25 @@ fn overtaken(ledger: &Ledger, client: &ClientId, id: SnapshotId) -> Option<UnixM
 /// Summarizes a client's health in one word.
 pub fn verdict(health: &Health) -> &str {
     match health.concerns.first().filter(|worst| worst.severity > Severity::Info) {
-        Some(worst) => &worst.kind,
+        Some(worst) => worst.kind.name(),
         None if health.newest.is_none() => "new",
         None => "good",
     }
 }
 
+/// Whether nothing is scheduled on a client, so that it is backed up only when somebody starts a backup.
+pub fn is_manual(health: &Health) -> bool {
+    health.concerns.iter().any(|issue| issue.kind == IssueKind::Manual)
+}
+
 impl Case<'_> {
-    fn health_issue(&self, kind: &str, severity: Severity, text: &str, advice: &str) -> HealthIssue {
+    fn health_issue(&self, kind: IssueKind, severity: Severity, text: &str, advice: &str) -> HealthIssue {
         let name = self.name;
         // The client chooses its own name, which appears in commands that people copy.
         let is_plain =
             name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte)) && !name.starts_with('-');
         let name = if is_plain { name.to_owned() } else { self.enrollment.client.short() };
-        HealthIssue { kind: kind.into(), severity, text: text.into(), advice: advice.replace("CLIENT", &name) }
+        HealthIssue { kind, severity, text: text.into(), advice: advice.replace("CLIENT", &name) }
     }
 
     fn late(&self) -> Option<HealthIssue> {
@@ -285,7 +287,10 @@ impl Case<'_> {
         let silent =
             self.reported_at.filter(|at| is_scheduled && at.plus_secs(2 * REPORT_INTERVAL.as_secs()) < self.now);
         let (reason, advice) = match (silent, self.report.and_then(|report| report.waits), failed) {
-            _ if self.is_at_work => (" A backup is running now.".into(), "Wait for it to finish."),
+            _ if self.is_at_work => match self.waits_for().map(words) {
+                Some((why, advice)) => (format!(" The running backup is waiting because {why}."), advice),
+                None => (" A backup is running now.".into(), "Wait for it to finish."),
+            },
             (Some(at), ..) => (
                 format!(" The client last reported at {}.", at.utc()),
                 "Check whether the machine is off or offline. If it is gone for good, run `nuthatch client revoke \
@@ -302,7 +307,7 @@ impl Case<'_> {
                 "Check whether the machine is off or offline. If it is online, run `nuthatch order diagnose CLIENT`.",
             ),
         };
-        Some(self.health_issue("late", Severity::Critical, &(text + &reason), advice))
+        Some(self.health_issue(IssueKind::Late, Severity::Critical, &(text + &reason), advice))
     }
 
     /// Detects overdue scheduled backups, which manual snapshots of any path would hide from the lateness check.
@@ -315,14 +320,28 @@ impl Case<'_> {
         );
         let advice = "Check that the agent is running on the machine. If the machine should back up only by hand, run \
                       `nuthatch policy set client:CLIENT schedule=manual`.";
-        Some(self.health_issue("unscheduled", Severity::Warning, &text, advice))
+        Some(self.health_issue(IssueKind::Unscheduled, Severity::Warning, &text, advice))
+    }
+
+    /// A machine without a snapshot is shown as new instead.
+    fn manual(&self) -> Option<HealthIssue> {
+        self.protection.newest?;
+        let advice = if self.terms.values.schedule.is_manual() {
+            "If that is not intended, run `nuthatch policy set client:CLIENT schedule=daily`."
+        } else if self.report.is_none_or(|report| report.next_run.is_none()) {
+            "Start the agent on the machine with `systemctl enable --now nuthatch-client`."
+        } else {
+            return None;
+        };
+        let text = "Nothing is scheduled on the machine. It is backed up only when somebody starts a backup.";
+        Some(self.health_issue(IssueKind::Manual, Severity::Info, text, advice))
     }
 
     fn silenced(&self, silence: &Silence) -> HealthIssue {
         let reason = if silence.reason.is_empty() { String::new() } else { format!(" ({})", silence.reason) };
         let text = format!("Alerts are silenced until {}{reason}.", silence.until.utc());
         self.health_issue(
-            "silenced",
+            IssueKind::Silenced,
             Severity::Info,
             &text,
             "To end the silence, run `nuthatch alert unsilence CLIENT`.",
@@ -338,7 +357,7 @@ impl Case<'_> {
         let text =
             format!("{which} cannot be fully restored, because the storage has lost or archived some of its data.");
         let advice = "Run `nuthatch order back-up client:CLIENT` to upload again the data that the machine still has.";
-        Some(self.health_issue("damaged", severity, &text, advice))
+        Some(self.health_issue(IssueKind::Damaged, severity, &text, advice))
     }
 
     fn held(&self, holds: &Holds) -> Option<HealthIssue> {
@@ -350,7 +369,7 @@ impl Case<'_> {
         let text = format!("The backups {loss}. A hold keeps the data from expiring, in snapshot {}.", ids.join(", "));
         let advice = "Check the machine's disks and exclusions, and restore any lost files. If the change is intended, \
                       run `nuthatch snapshot retention CLIENT --release-holds`.";
-        Some(self.health_issue("held", Severity::Warning, &text, advice))
+        Some(self.health_issue(IssueKind::Held, Severity::Warning, &text, advice))
     }
 
     fn outdated(&self) -> Option<HealthIssue> {
@@ -363,82 +382,15 @@ impl Case<'_> {
         let (kind, severity, text) =
             match (values.least_version.as_ref().filter(is_older), values.wanted_version.as_ref().filter(is_older)) {
                 (Some(least), _) => (
-                    "outdated",
+                    IssueKind::Outdated,
                     Severity::Critical,
                     format!("{has}; the policy requires {least} or later for backups."),
                 ),
                 (_, Some(wanted)) => {
-                    ("behind", Severity::Info, format!("{has}; the policy recommends {wanted} or later."))
+                    (IssueKind::Behind, Severity::Info, format!("{has}; the policy recommends {wanted} or later."))
                 }
                 _ => return None,
             };
         Some(self.health_issue(kind, severity, &text, "Upgrade nuthatch on the machine."))
-    }
-
-    /// The health issues that come from the client's own report.
-    fn reported(&self) -> Vec<HealthIssue> {
-        let Some(report) = self.report else { return Vec::new() };
-        let mut concerns = Vec::new();
-        let mut add =
-            |kind, severity, text: String, advice| concerns.push(self.health_issue(kind, severity, &text, advice));
-        if let Some(run) = report.backup.filter(|_| !self.has_recovered) {
-            match run.failed.map(words) {
-                Some((why, advice)) => {
-                    // Snapshots of the rest keep it from being late.
-                    let limit = self.failing.zip(self.terms.overdue).map(|(since, it)| since.plus_secs(it.as_secs()));
-                    let is_overdue = limit.is_some_and(|limit| limit < self.now);
-                    let severity = if is_overdue { Severity::Critical } else { Severity::Warning };
-                    add("failing", severity, format!("The last backup failed: {why}."), advice)
-                }
-                None if run.files == 0 => {
-                    let advice = "Check that the disk is mounted. `nuthatch policy test CLIENT PATH` shows why a file \
-                                  is excluded.";
-                    add("empty", Severity::Warning, "The last backup contains no files.".into(), advice);
-                }
-                None if run.problems > 0 && self.terms.values.file_errors != FileErrors::Ignore => {
-                    let text = format!("The last backup could not read {} of the files.", run.problems);
-                    add("file_errors", Severity::Warning, text, "To list them, run `nuthatch order diagnose CLIENT`.");
-                }
-                None => {}
-            }
-            if run.missed > 0 {
-                add(
-                    "missed",
-                    Severity::Info,
-                    format!("The client missed {} of its scheduled backups; the last backup caught up.", run.missed),
-                    "",
-                );
-            }
-        }
-        if let Some((why, advice)) = report.check.and_then(|run| run.failed).map(words) {
-            add(
-                "check_failed",
-                Severity::Warning,
-                format!("The last verification or test restore failed: {why}."),
-                advice,
-            );
-        }
-        // The version is the policy's, not what a client has made up.
-        let wanted = self.terms.values.upgrade_of(&self.enrollment.client).map(ToString::to_string);
-        if let Some(failed) = report.failed_upgrade().filter(|failed| Some(&failed.version) == wanted.as_ref()) {
-            let severity = if failed.cause == Cause::NOT_ALLOWED { Severity::Info } else { Severity::Warning };
-            let (why, advice) = words(failed.cause);
-            add("upgrade_failed", severity, format!("The upgrade to {} failed: {why}.", failed.version), advice);
-        }
-        let harmless = self.terms.central.iter().filter(|since| policy::is_older(Some(&report.agent), since));
-        if report.not_understood as usize > harmless.count() {
-            let text =
-                "The client's version of nuthatch does not understand some policy settings, and ignores them.".into();
-            add("policy", Severity::Warning, text, "Upgrade nuthatch on the machine.");
-        }
-        if let Some(until) = report.paused.filter(|until| *until > self.now) {
-            add(
-                "paused",
-                Severity::Info,
-                format!("The client is paused until {}.", until.utc()),
-                "To resume, run `nuthatch order resume client:CLIENT`.",
-            );
-        }
-        concerns
     }
 }

@@ -1,6 +1,6 @@
 use protocol::{
     record::{Layer, Selector},
-    replicated::{Cause, Command, Run},
+    replicated::{Cause, Command, Run, TornFiles},
 };
 
 use super::*;
@@ -49,10 +49,11 @@ impl World {
         Some(Judge::default().health(&self.records, &self.ledger, enrollment, UnixMillis(hour * HOUR))?.0)
     }
 
-    /// The kinds of its health issues, except those about the kit and the storage, which this fixture lacks.
+    /// The kinds of its health issues, except those about the kit, the storage and the agent, which this fixture lacks.
     fn kinds(&self, hour: u64) -> String {
         let kinds = self.health(hour).unwrap().concerns.into_iter().map(|concern| concern.kind);
-        kinds.filter(|kind| !["no_kit", "policy"].contains(&kind.as_str())).collect::<Vec<_>>().join(" ")
+        let kinds = kinds.filter(|kind| !matches!(kind, IssueKind::NoKit | IssueKind::Policy | IssueKind::Manual));
+        kinds.map(|kind| kind.to_string()).collect::<Vec<_>>().join(" ")
     }
 }
 
@@ -147,9 +148,30 @@ fn a_dump_that_fails_each_night_is_not_made_good_by_snapshots_of_something_else(
     for (hour, severity) in [(1, Severity::Warning), (25, Severity::Warning), (49, Severity::Critical)] {
         world.tell(hour, ClientReport { next_run: Some(UnixMillis(1)), ..ran(hour, Some(Cause::BEFORE), 0) });
         world.back_up(hour + 1, true);
-        let failing = world.health(hour + 1).unwrap().concerns.into_iter().find(|concern| concern.kind == "failing");
+        let failing =
+            world.health(hour + 1).unwrap().concerns.into_iter().find(|concern| concern.kind == IssueKind::Failing);
         assert_eq!(failing.map(|concern| concern.severity), Some(severity));
     }
     world.tell(51, ran(51, None, 0));
     assert_eq!(world.kinds(51), "");
+}
+
+#[test]
+fn machine_without_an_agent_or_a_schedule_is_marked_as_manual() {
+    for (settings, with_agent) in [(&[][..], false), (&["schedule=manual"], true)] {
+        let mut world = World::new(settings);
+        world.back_up(1, true);
+        assert!(is_manual(&world.health(1).unwrap()));
+        world.tell(1, ClientReport { next_run: Some(UnixMillis(2 * HOUR)), ..ran(1, None, 0) });
+        assert_eq!(is_manual(&world.health(1).unwrap()), with_agent);
+    }
+}
+
+#[test]
+fn files_that_changed_are_not_counted_as_unreadable() {
+    let mut world = World::new(&[]);
+    for (problems, expected) in [(2, "inconsistent"), (3, "file_errors inconsistent")] {
+        world.tell(1, ran(1, None, problems).with_torn_files(TornFiles { by_policy: 2, named: 0 }));
+        assert_eq!(world.kinds(1), expected);
+    }
 }

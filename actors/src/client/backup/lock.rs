@@ -9,6 +9,7 @@ use env::{Env, disk::Guard};
 use protocol::failure::Failure;
 use repo::{CancellationToken, Kind, Progress, RepoError};
 
+use super::running::LocalBackup;
 use crate::small_file;
 
 const LOCK: &str = "backup";
@@ -53,7 +54,7 @@ pub async fn take(
             progress.wait_for(None);
             return Ok(guard);
         }
-        progress.wait_for(Some(format!("another backup of this machine is running ({})", holder(env))));
+        progress.wait_for(Some(other_backup(env)));
         tokio::select! {
             () = env.clock.sleep(PAUSE) => {}
             () = cancel.cancelled() => return Err(RepoError::cancelled()),
@@ -63,7 +64,18 @@ pub async fn take(
 
 /// The error for a lock that is already held.
 pub fn taken(env: &Env) -> RepoError {
-    RepoError::new(Kind::Busy, format!("another backup of this machine is running ({})", holder(env)))
+    RepoError::new(Kind::Busy, other_backup(env))
+}
+
+/// Says who holds the lock, and why that backup waits if it does.
+fn other_backup(env: &Env) -> String {
+    let holder = holder(env);
+    match LocalBackup::load(env).and_then(|backup| backup.progress.waits) {
+        Some((cause, _)) => {
+            format!("another backup of this machine ({holder}) is waiting because {}", control::health::words(cause).0)
+        }
+        None => format!("another backup of this machine is running ({holder})"),
+    }
 }
 
 fn holder(env: &Env) -> String {

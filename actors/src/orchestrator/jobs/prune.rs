@@ -104,7 +104,7 @@ fn due(context: &Context, (repository, domain): DomainKey, may_measure: bool) ->
 /// Closes the leases that a run waits for, if the storage is full. Their backups wait for the space that the run would
 /// free, so both would wait until the leases expire. Each backup starts again under a lease from after the fence.
 async fn restart_stuck_backups(context: &Context, key: DomainKey, memory: &mut Memory) -> Result<(), Failure> {
-    let closes = blocking_leases(context, key);
+    let mut closes = blocking_leases(context, key);
     if closes.is_empty() {
         memory.full_check_at = None;
         return Ok(());
@@ -114,7 +114,11 @@ async fn restart_stuck_backups(context: &Context, key: DomainKey, memory: &mut M
         return Ok(());
     }
     memory.full_check_at = None;
-    if context.secrets.store(&key.0)?.is_full().await.unwrap_or(false) {
+    let is_full = context.secrets.store(&key.0)?.is_full().await.unwrap_or(false);
+    // A bucket does not say that it is full, so there each client's own report decides about its lease.
+    let is_stuck = |client| crate::orchestrator::health::progress::waits_for_space(context, &client);
+    closes.retain(|close| is_full || matches!(close, Command::CloseLease { client, .. } if is_stuck(*client)));
+    if !closes.is_empty() {
         let (domain, backups) = (key.1.short(), closes.len());
         tracing::warn!(domain, backups, "the storage is full, so the prune restarts the backups that it waits for");
         for close in closes {

@@ -3,7 +3,6 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::ArgGroup;
-use control::health::KINDS;
 use node_host::{notify, notify::message, text};
 use node_session::{
     error::CliError,
@@ -17,7 +16,7 @@ use node_session::{
 };
 use protocol::{
     record::{Channel, Matcher, Payload, Target},
-    replicated::Severity,
+    replicated::{IssueKind, Severity},
 };
 
 use super::targets::TargetReport;
@@ -91,7 +90,7 @@ pub struct Args {
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = lifetime, help_heading = "Heartbeat")]
     every: Duration,
     /// Send only alerts of this kind. Can be repeated.
-    #[arg(long = "kind", value_name = "KIND", value_parser = keyword(KINDS), ignore_case = true)]
+    #[arg(long = "kind", value_name = "KIND", value_parser = keyword(IssueKind::NAMES), ignore_case = true)]
     #[arg(help_heading = "Filters")]
     kinds: Vec<String>,
     /// Send only alerts of this severity or higher.

@@ -13,6 +13,7 @@ use node_session::{
     session::OperatorSession,
     terminal::{json_help, output::Output},
 };
+use protocol::record::Payload;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -40,20 +41,29 @@ struct AlertReport {
 }
 
 pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
-    let mut alerts = OperatorSession::with(&args.home, async |session| Ok(session.operator.alerts().await?)).await?;
+    let (mut alerts, has_target) = OperatorSession::with(&args.home, async |session| {
+        let records = session.operator.records(Vec::new()).await?;
+        let has_target = records.iter().any(|it| matches!(it.payload(), Payload::Target(to) if to.channel.is_some()));
+        Ok((session.operator.alerts().await?, has_target))
+    })
+    .await?;
     alerts.sort_by_key(|alert| (Reverse(alert.condition.concern.severity), alert.since));
     let reports = alerts.iter().map(|alert| AlertReport { alert: AlertJson::new(alert), told: alert.told.clone() });
     output.result(Report { alerts: reports.collect() }, || {
+        if alerts.is_empty() && has_target {
+            return "There are no alerts.".into();
+        }
         if alerts.is_empty() {
-            return "There are no alerts. Alerts are raised only if a target exists; `nuthatch client list` always \
-                    shows the health of the clients."
+            return "There are no alerts. Alerts are raised only if a target exists; `nuthatch status` always shows \
+                    all health issues."
                 .into();
         }
         let mut rows = vec![["SINCE", "ABOUT", "KIND", "SEVERITY", "NOTIFIED", "MESSAGE"].map(String::from).to_vec()];
         for alert in &alerts {
             let (about, issue) = (&alert.condition.about, &alert.condition.concern);
             let notified = if alert.told.is_empty() { "none".into() } else { alert.told.join(",") };
-            let cells = [&human::time(alert.since), about, &issue.kind, message::label(alert), &notified, &issue.text];
+            let cells =
+                [&human::time(alert.since), about, issue.kind.name(), message::label(alert), &notified, &issue.text];
             rows.push(cells.map(|cell| text::safe(cell).into()).to_vec());
         }
         human::columns(&rows, &[])

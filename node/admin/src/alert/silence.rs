@@ -102,7 +102,7 @@ pub async fn begin(args: Args, output: Output) -> Result<(), CliError> {
              nuthatch alert unsilence {}",
             client.name,
             human::time(until),
-            NEVER_SILENCED.join(", "),
+            NEVER_SILENCED.map(|kind| kind.to_string()).join(", "),
             word(&client.name)
         )
     });

@@ -1,10 +1,10 @@
 //! The `client list` command.
 
+use control::cluster_health::shared_names;
 use node_host::human;
 use node_session::{
     error::CliError,
     keys::custody,
-    lookup::choose,
     options::args::HomeArgs,
     render::protection,
     session::OperatorSession,
@@ -18,11 +18,12 @@ use super::summary::{self, Summary};
 
 /// List the enrolled machines and their health.
 ///
-/// The health is `good`, `new` before the first snapshot, or the kind of the worst health issue. The newest snapshot is
-/// `stored` once it is committed, and `present` once the orchestrators have found all its chunks in the storage. A
-/// client is `connected` if it has a connection to any orchestrator.
+/// The health is `good`, `new` before the first snapshot, or the kind of the worst health issue. `(manual)` marks a
+/// machine on which nothing is scheduled. COPIED is the age of its newest snapshot in a copy of the storage. A client
+/// is `connected` if it has a connection to any orchestrator.
 ///
-/// In JSON, `snapshots_lacking` counts the snapshots that cannot be restored completely, `machines` lists the clones
+/// In JSON, `sure` is `stored`, or `present` once the orchestrators have found all chunks of the newest snapshot.
+/// `snapshots_lacking` counts the snapshots that cannot be restored completely, `machines` lists the clones
 /// if several machines use one client's keys, and `was` is the client that this one separated from.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Report>("\
@@ -49,7 +50,7 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
     protection::issues(&clients).iter().for_each(|issue| output.note(&issue.line()));
     let present = clients.iter().filter(|client| !client.is_ended()).map(|client| &client.enrollment);
     let named = present.map(|enrollment| (enrollment.name.as_str(), enrollment.client.to_string()));
-    let shared = choose::shared_names("client", named, "Rename one with `nuthatch client rename ID NAME`.");
+    let shared = shared_names("client", named, "Rename one with `nuthatch client rename ID NAME`.");
     shared.iter().for_each(|note| output.note(note));
     Ok(())
 }
@@ -62,7 +63,18 @@ pub fn list_text(clients: &[ClientStatus], now: UnixMillis) -> String {
     let head = ["NAME", "CLIENT", "HEALTH", "NEWEST", "NEXT", "STATE", "SNAPSHOTS", "RECOVERY", "TAGS"];
     let mut rows = vec![head.map(String::from).to_vec()];
     rows.extend(clients.iter().map(|client| row(client, now)));
-    format!("{}\n{}", human::columns(&rows, &[6]), protection::summary(&protection::counts(clients)))
+    let copied: Vec<_> = clients.iter().map(|client| summary::copied_cell(client, now)).collect();
+    let has_copies = copied.iter().any(Option::is_some);
+    if has_copies {
+        for (row, cell) in rows.iter_mut().zip([Some("COPIED".to_owned())].into_iter().chain(copied)) {
+            row.insert(4, cell.unwrap_or_else(|| "-".into()));
+        }
+    }
+    format!(
+        "{}\n{}",
+        human::columns(&rows, &[6 + usize::from(has_copies)]),
+        protection::summary(&protection::counts(clients))
+    )
 }
 
 fn row(client: &ClientStatus, now: UnixMillis) -> Vec<String> {

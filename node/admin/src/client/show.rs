@@ -6,6 +6,7 @@ use node_session::{
     keys::custody,
     lookup::{clients, domain::domains},
     options::args::HomeArgs,
+    render::activity,
     session::OperatorSession,
     terminal::{json_help, output::Output},
 };
@@ -86,7 +87,9 @@ fn details(client: &ClientStatus, domain: Option<&str>, now: UnixMillis) -> Stri
         ("name", enrollment.name.clone()),
         ("client", enrollment.client.to_string()),
         ("health", verdict),
-        ("newest", newest),
+        ("now", activity::of_client(client, now).unwrap_or_default()),
+        ("newest", if health.is_present { format!("{newest}; all its data was found in the storage") } else { newest }),
+        ("newest copied", summary::copied_cell(client, now).unwrap_or_default()),
         ("late after", late_after.unwrap_or_default()),
         ("next run", next),
         ("last report", report.unwrap_or_default()),
@@ -102,7 +105,7 @@ fn details(client: &ClientStatus, domain: Option<&str>, now: UnixMillis) -> Stri
     ]
     .map(|(label, value)| vec![label.to_owned(), value])
     .to_vec();
-    rows.extend(health.concerns.iter().map(|it| vec![it.kind.clone(), format!("{} {}", it.text, it.advice)]));
+    rows.extend(health.concerns.iter().map(|it| vec![it.kind.to_string(), format!("{} {}", it.text, it.advice)]));
     rows.retain(|row| !row[1].is_empty());
     human::columns(&rows, &[])
 }

@@ -1,7 +1,8 @@
 //! The description of a client that `client list` and `client show` share, as JSON and as table cells.
 
-use control::health::verdict;
+use control::health::{is_manual, verdict};
 use node_host::human;
+use node_session::render::activity::{self, RunningJson};
 use protocol::{
     replicated::{HealthIssue, Machine, Ownership},
     time::UnixMillis,
@@ -39,6 +40,8 @@ pub(super) struct Summary {
     policy: Option<u64>,
     agent: Option<String>,
     silenced_until_ms: Option<u64>,
+    newest_copied_ms: Option<u64>,
+    running: Option<RunningJson>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -63,7 +66,7 @@ impl Summary {
         let report = health.and_then(|health| health.report.as_ref());
         let machine = |it: &Machine| MachineJson { host: it.host.clone(), since_ms: it.since.0, seen_ms: it.seen.0 };
         let concern = |it: &HealthIssue| ConcernJson {
-            kind: it.kind.clone(),
+            kind: it.kind.to_string(),
             severity: it.severity.name(),
             text: it.text.clone(),
             advice: it.advice.clone(),
@@ -96,6 +99,8 @@ impl Summary {
             policy: report.map(|(_, report)| report.policy),
             agent: report.map(|(_, report)| report.agent.clone()),
             silenced_until_ms: health.and_then(Health::silence).map(|silence| silence.until.0),
+            newest_copied_ms: health.and_then(Health::newest_copied).flatten().map(|at| at.0),
+            running: health.and_then(Health::running).map(RunningJson::from),
         }
     }
 }
@@ -115,12 +120,19 @@ pub(super) fn health_cells(client: &ClientStatus, now: UnixMillis) -> [String; 3
     let Some(health) = client.health() else {
         return ["-".into(), client.newest.map_or_else(|| "-".into(), human::time), "-".into()];
     };
-    let newest = health.newest.zip(assurance(&health));
-    let newest = newest.map(|(at, assurance)| format!("{} ago, {assurance}", human::roughly(now.since(at))));
-    let next = next_run(&health)
-        .map(|at| if at > now { format!("in {}", human::roughly(at.since(now))) } else { "due".into() });
+    let newest = health.newest.map_or_else(|| "-".into(), |at| age(at, now));
+    let manual = if is_manual(&health) { " (manual)" } else { "" };
     let silenced = if health.silence().is_some() { ", silenced" } else { "" };
-    [Some(format!("{}{silenced}", verdict(&health))), newest, next].map(|cell| cell.unwrap_or_else(|| "-".into()))
+    [format!("{}{manual}{silenced}", verdict(&health)), newest, activity::next_backup(client, now)]
+}
+
+/// The age of the client's newest snapshot in a copy. None if the cluster has no copy.
+pub(super) fn copied_cell(client: &ClientStatus, now: UnixMillis) -> Option<String> {
+    Some(client.health()?.newest_copied()?.map_or_else(|| "none".into(), |at| age(at, now)))
+}
+
+fn age(at: UnixMillis, now: UnixMillis) -> String {
+    format!("{} ago", human::roughly(now.since(at)))
 }
 
 /// The client's tags, including the changes that its own policy makes.

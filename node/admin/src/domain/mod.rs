@@ -6,11 +6,7 @@ mod rotate;
 use node_host::{human, text};
 use node_session::{
     error::{CliError, Exit},
-    lookup::{
-        choose,
-        choose::Preview,
-        domain::{domains, shared_names},
-    },
+    lookup::{choose, choose::Preview, domain::domains},
     options::{args::HomeArgs, value_parsers},
     session::OperatorSession,
     storage::storages,
@@ -187,7 +183,7 @@ async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
         }));
         human::columns(&rows, &[])
     });
-    shared_names(&domains).iter().for_each(|warning| output.note(warning));
+    control::cluster_health::shared_domain_names(&domains).iter().for_each(|warning| output.note(warning));
     Ok(())
 }
 

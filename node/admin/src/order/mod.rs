@@ -1,5 +1,6 @@
 //! `nuthatch order`: one-time instructions to clients, and their results.
 
+mod progress;
 mod restore;
 
 use std::time::Duration;
@@ -266,6 +267,7 @@ async fn await_results(
 ) -> Result<Exit, CliError> {
     let clock = &session.env().clock;
     let (give_up, mut pause) = (clock.monotonic().saturating_add(wait), POLL_FIRST);
+    let mut display = progress::Display::new(clock.monotonic());
     loop {
         let found = session.operator.orders(Some(order.id)).await?.pop();
         let (_, status) = found.ok_or_else(|| {
@@ -276,7 +278,10 @@ async fn await_results(
                 .hint("`nuthatch client list` lists the clients and their tags."));
         }
         if status.waiting == 0 || clock.monotonic() >= give_up {
-            return Ok(print_results(session, order, &status, output));
+            return Ok(print_results(session, order, &status, output).await);
+        }
+        if order.task == Task::BackUp && !output.is_json() {
+            display.update(session, &status, output).await;
         }
         clock.sleep(pause).await;
         pause = POLL_MAX.min(pause * 3 / 2);
@@ -287,7 +292,7 @@ async fn show(session: &OperatorSession, args: &ShowArgs, output: Output) -> Res
     let all = session.operator.orders(None).await?;
     let (order, status) =
         choose::choose(&all, &args.order, "order", "nuthatch order list", |_| "\n", |(order, _)| order.id.to_string())?;
-    Ok(print_results(session, order, status, output))
+    Ok(print_results(session, order, status, output).await)
 }
 
 async fn list(session: &OperatorSession, output: Output) -> Result<Exit, CliError> {
@@ -328,13 +333,15 @@ fn state(answer: Option<&OrderAnswer>) -> &'static str {
 }
 
 /// Prints the results of one order, and returns the exit code.
-fn print_results(session: &OperatorSession, order: &Order, status: &OrderStatus, output: Output) -> Exit {
+async fn print_results(session: &OperatorSession, order: &Order, status: &OrderStatus, output: Output) -> Exit {
     let id = order.id.short();
     let report = ResultReport { ok: status.failed == 0, order: OrderReport::new(session, order, status) };
+    let activities = if output.is_json() { Default::default() } else { progress::activities(session, status).await };
     output.result(&report, || {
         let OrderReport { task, done, failed, waiting, clients, restore, .. } = &report.order;
-        let rows = status.clients.iter().map(|(_, name, answer)| {
-            let outcome = answer.as_ref().map(|answer| outcome(answer.run)).unwrap_or_default();
+        let rows = status.clients.iter().map(|(client, name, answer)| {
+            let outcome = answer.as_ref().map(|answer| outcome(answer.run));
+            let outcome = outcome.or_else(|| activities.get(client).cloned()).unwrap_or_default();
             vec![text::safe(name).into(), state(answer.as_ref()).into(), outcome]
         });
         let table = human::columns(&rows.collect::<Vec<_>>(), &[]);

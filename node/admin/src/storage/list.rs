@@ -5,7 +5,7 @@ use node_session::{
     error::CliError,
     options::args::HomeArgs,
     session::OperatorSession,
-    storage::{StorageJson, object, shared_names, storages},
+    storage::{StorageJson, object, storages},
     terminal::{json_help, output::Output},
 };
 use protocol::record::Storage;
@@ -37,7 +37,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         rows.extend(found.iter().map(row));
         human::columns(&rows, &[])
     });
-    shared_names(&found).iter().for_each(|warning| output.note(warning));
+    control::cluster_health::shared_storage_names(&found).iter().for_each(|warning| output.note(warning));
     Ok(())
 }
 

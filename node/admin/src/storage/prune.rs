@@ -31,9 +31,9 @@ const POLL_MAX: Duration = Duration::from_millis(500);
 /// The interval between two lines about the same activity.
 const REPEAT: Duration = Duration::from_secs(10);
 /// A backup that waits for space and a prune that waits for that backup would block each other until its lease ends. The
-/// leader resolves this only on the built-in storage, because no other reports that it is full.
-const STUCK_BACKUPS: &str = "  If the built-in storage is full, the prune interrupts these backups in a moment. If a \
-    provider's bucket is full, stop them yourself: press Ctrl-C, or run `nuthatch schedule pause --for 1h` on each machine.";
+/// leader resolves this if the storage or the client reports the lack of space.
+const STUCK_BACKUPS: &str = "  Backups that wait for space are restarted in a moment. To stop the others, press Ctrl-C \
+    or run `nuthatch schedule pause --for 1h` on their machines.";
 
 /// Delete the data that no snapshot needs any more.
 ///
@@ -167,15 +167,60 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         if args.enable || args.disable {
             return schedule(session, &args, &before, options, output).await;
         }
-        session.operator.order_prune(before.repository, PruneAction::Run(options)).await?;
-        let is_busy = |domain: &DomainPruning| {
-            let has_failed = domain.progress.as_ref().is_some_and(|progress| progress.error.is_some());
-            domain.is_pruning && !has_failed && domain.wait.is_none_or(|wait| wait.until.is_none())
-        };
-        report(&before, &follow(session, before.repository, output, is_busy).await?, options, output)
+        report(&before, &run_once(session, before.repository, options, output).await?, options, output)
     })
     .await?;
     Ok(Exit::Success)
+}
+
+/// Starts a run, and follows it until it has ended, keeps failing or waits for its day to pass.
+pub(super) async fn run_once(
+    session: &OperatorSession,
+    repository: RepositoryId,
+    options: PruneOptions,
+    output: Output,
+) -> Result<StoragePruning, CliError> {
+    session.operator.order_prune(repository, PruneAction::Run(options)).await?;
+    let is_busy = |domain: &DomainPruning| {
+        let has_failed = domain.progress.as_ref().is_some_and(|progress| progress.error.is_some());
+        domain.is_pruning && !has_failed && domain.wait.is_none_or(|wait| wait.until.is_none())
+    };
+    follow(session, repository, output, is_busy).await
+}
+
+/// The work in one domain since an earlier state of its storage.
+fn work_since(before: &StoragePruning, domain: &DomainPruning) -> PruneTotals {
+    let earlier = before.domains.iter().find(|it| it.domain == domain.domain);
+    domain.totals.since(&earlier.map(|it| it.totals).unwrap_or_default())
+}
+
+/// The work in all domains between two states of a storage.
+pub(super) fn work_between(before: &StoragePruning, after: &StoragePruning) -> PruneTotals {
+    let each = after.domains.iter().map(|domain| work_since(before, domain));
+    each.fold(PruneTotals::default(), |sum, done| PruneTotals {
+        snapshots: sum.snapshots + done.snapshots,
+        objects: sum.objects + done.objects,
+        bytes_deleted: sum.bytes_deleted + done.bytes_deleted,
+        bytes_copied: sum.bytes_copied + done.bytes_copied,
+    })
+}
+
+/// Fails if a run, which has freed so many bytes, has stopped early or keeps failing.
+pub(super) fn check_finished(after: &StoragePruning, freed: u64) -> Result<(), CliError> {
+    let mut problems = Vec::new();
+    for domain in &after.domains {
+        let error = domain.progress.as_ref().and_then(|progress| progress.error.as_ref());
+        let stopped = domain.last.as_ref().and_then(|last| last.problem.as_ref()).filter(|_| !domain.is_pruning);
+        problems.extend(
+            error.map(|error| format!("in the domain {:?} it keeps failing, and is retried: {error}", domain.name)),
+        );
+        problems.extend(stopped.map(|problem| format!("in the domain {:?} it stopped: {problem}", domain.name)));
+    }
+    if problems.is_empty() {
+        return Ok(());
+    }
+    let error = CliError::invalid(format!("the prune did not finish: {}", problems.join("; ")));
+    Err(if freed > 0 { error.hint(format!("It has freed {} so far.", human::bytes(freed))) } else { error })
 }
 
 async fn schedule(
@@ -219,30 +264,9 @@ fn report(
     options: PruneOptions,
     output: Output,
 ) -> Result<(), CliError> {
-    let mut sum = PruneTotals::default();
-    let (mut lines, mut problems) = (Vec::new(), Vec::new());
-    for domain in &after.domains {
-        let earlier = before.domains.iter().find(|it| it.domain == domain.domain);
-        let done = domain.totals.since(&earlier.map(|it| it.totals).unwrap_or_default());
-        sum = PruneTotals {
-            snapshots: sum.snapshots + done.snapshots,
-            objects: sum.objects + done.objects,
-            bytes_deleted: sum.bytes_deleted + done.bytes_deleted,
-            bytes_copied: sum.bytes_copied + done.bytes_copied,
-        };
-        let error = domain.progress.as_ref().and_then(|progress| progress.error.as_ref());
-        let stopped = domain.last.as_ref().and_then(|last| last.problem.as_ref()).filter(|_| !domain.is_pruning);
-        problems.extend(
-            error.map(|error| format!("in the domain {:?} it keeps failing, and is retried: {error}", domain.name)),
-        );
-        problems.extend(stopped.map(|problem| format!("in the domain {:?} it stopped: {problem}", domain.name)));
-        lines.push(domain_text(domain, done));
-    }
-    if !problems.is_empty() {
-        let freed = format!("It has freed {} so far.", human::bytes(sum.bytes_freed()));
-        let error = CliError::invalid(format!("the prune did not finish: {}", problems.join("; ")));
-        return Err(if sum.objects > 0 { error.hint(freed) } else { error });
-    }
+    let sum = work_between(before, after);
+    check_finished(after, sum.bytes_freed())?;
+    let mut lines: Vec<String> = after.domains.iter().map(|it| domain_text(it, work_since(before, it))).collect();
     let waiting = after.domains.iter().filter_map(|domain| domain.wait?.until).max();
     let report = Report {
         storage: StorageUsageJson::new(after),
@@ -261,7 +285,7 @@ fn report(
         if sum.objects > 0 && !options.irreversible && !after.schedule.is_some_and(|it| it.irreversible) {
             lines.push(
                 "The storage keeps deleted objects for a while, so that a prune can be undone, and frees their space \
-                 afterwards. If you cannot wait for the space, `nuthatch node empty-trash --config FILE` on the built-in \
+                 afterwards. If you cannot wait for the space, `nuthatch storage free` on the built-in \
                  storage, or removing the old versions at your provider, makes all recent prunes final."
                     .into(),
             );

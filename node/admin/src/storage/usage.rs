@@ -4,14 +4,16 @@ use node_host::human;
 use node_session::{
     error::CliError,
     options::args::HomeArgs,
+    render::space::{self, SpaceJson},
     session::OperatorSession,
-    storage::pruning::StorageUsageJson,
+    settings::units,
+    storage::{among, pruning::StorageUsageJson, storages},
     terminal::{json_help, output::Output},
 };
 use protocol::{
-    failure::Code,
+    ids::RepositoryId,
     replicated::{PruneAction, PruneOptions, Usage},
-    wire::{DomainPruning, NamedUsage, StoragePruning},
+    wire::{self, DomainPruning, NamedUsage, StorageHealth, StoragePruning},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -24,16 +26,36 @@ use super::prune::{follow, named};
 /// reads the index instead.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Report>("\
-Example:
-  nuthatch storage usage"))]
+Examples:
+  nuthatch storage usage
+  nuthatch storage usage main --capacity 2TB"))]
 pub struct Args {
     /// The storage. Default: the only one.
     name: Option<String>,
     /// Show the last measurement instead of making a new one. This is always the case for non-admins.
     #[arg(long)]
     cached: bool,
+    /// State how much the storage may hold, to get a gauge and warnings for a bucket. `none` withdraws it.
+    #[arg(long, value_name = "SIZE", value_parser = capacity)]
+    capacity: Option<Capacity>,
     #[command(flatten)]
     home: HomeArgs,
+}
+
+/// A size in bytes, or `none`.
+#[derive(Debug, Clone, Copy)]
+struct Capacity(Option<u64>);
+
+fn capacity(text: &str) -> Result<Capacity, String> {
+    Ok(Capacity(if text.eq_ignore_ascii_case("none") { None } else { Some(positive_size(text)?) }))
+}
+
+/// Parses a size that is not zero.
+pub(super) fn positive_size(text: &str) -> Result<u64, String> {
+    match units::size(text)? {
+        0 => Err("the size must be greater than zero, such as 500GB".into()),
+        bytes => Ok(bytes),
+    }
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -41,6 +63,7 @@ struct Report {
     #[serde(flatten)]
     storage: StorageUsageJson,
     clients: Vec<ClientReport>,
+    space: Option<SpaceJson>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -56,6 +79,15 @@ struct ClientReport {
 pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     OperatorSession::with(&args.home, async |session| {
         let storage = named(session, args.name.as_deref()).await?;
+        if let Some(Capacity(bytes)) = args.capacity {
+            if current_space(session, storage.repository).await?.is_none() {
+                return Err(
+                    CliError::invalid("the orchestrators are too old to watch a capacity").hint("Upgrade them.")
+                );
+            }
+            let record = among(&storages(session).await?, &storage.repository.to_string())?.clone();
+            session.operator.set_capacity(record, bytes).await?;
+        }
         let options = (!args.cached).then(|| storage.schedule.unwrap_or_default());
         show(session, storage, options, output).await
     })
@@ -70,32 +102,55 @@ pub(super) async fn show(
     output: Output,
 ) -> Result<(), CliError> {
     if let Some(options) = options {
-        match session.operator.order_prune(storage.repository, PruneAction::Measure(options)).await {
-            Err(failure) if failure.code == Code::Denied => {
+        match measure(session, storage.repository, options, output).await {
+            Err(error) if error.code == "denied" => {
                 output.note("Only an admin can start a new measurement. These figures are from the last one.")
             }
-            ordered => {
-                ordered?;
-                storage = follow(session, storage.repository, output, |domain| domain.is_measuring).await?;
-                if let Some((name, error)) =
-                    storage.domains.iter().find_map(|it| Some((&it.name, it.measure_error.as_ref()?)))
-                {
-                    return Err(CliError::invalid(format!("the domain {name:?} could not be measured: {error}")));
-                }
-            }
+            measured => storage = measured?,
         }
     }
     let mut clients = session.operator.usage(storage.repository).await?;
     clients.sort_by_key(|client| std::cmp::Reverse(client.usage.own.saturating_add(client.usage.shared)));
-    let report =
-        Report { storage: StorageUsageJson::new(&storage), clients: clients.iter().map(client_report).collect() };
-    output.result(report, || match &storage.domains[..] {
-        [] => format!("Nothing is stored in {:?} yet.", storage.name),
-        domains => {
-            domains.iter().map(|domain| domain_text(&storage.name, domain, &clients)).collect::<Vec<_>>().join("\n")
-        }
+    let state = current_space(session, storage.repository).await?;
+    let report = Report {
+        storage: StorageUsageJson::new(&storage),
+        clients: clients.iter().map(client_report).collect(),
+        space: state.as_ref().map(SpaceJson::of),
+    };
+    output.result(report, || {
+        let mut parts: Vec<String> =
+            storage.domains.iter().map(|it| domain_text(&storage.name, it, &clients)).collect();
+        parts.extend(storage.domains.is_empty().then(|| format!("Nothing is stored in {:?} yet.", storage.name)));
+        parts.extend(state.as_ref().map(space::line));
+        parts.join("\n")
     });
     Ok(())
+}
+
+/// Has the leader measure a storage, and what a run with these options would free.
+pub(super) async fn measure(
+    session: &OperatorSession,
+    repository: RepositoryId,
+    options: PruneOptions,
+    output: Output,
+) -> Result<StoragePruning, CliError> {
+    session.operator.order_prune(repository, PruneAction::Measure(options)).await?;
+    let storage = follow(session, repository, output, |domain| domain.is_measuring).await?;
+    if let Some((name, error)) = storage.domains.iter().find_map(|it| Some((&it.name, it.measure_error.as_ref()?))) {
+        return Err(CliError::invalid(format!("the domain {name:?} could not be measured: {error}")));
+    }
+    Ok(storage)
+}
+
+/// The space of a storage. None if the orchestrator runs an older program.
+pub(super) async fn current_space(
+    session: &OperatorSession,
+    repository: RepositoryId,
+) -> Result<Option<StorageHealth>, CliError> {
+    // This call makes the orchestrator ask the storage again.
+    session.operator.call(wire::GetDiagnostics {}).await?;
+    let all = session.operator.call(wire::Status {}).await?.storages().unwrap_or_default();
+    Ok(all.into_iter().find(|storage| storage.repository == repository))
 }
 
 /// The unneeded bytes that a run leaves, each with the reason.

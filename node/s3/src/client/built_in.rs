@@ -5,3 +5,9 @@ pub const TRASH_HEADER: &str = "x-nuthatch-trash-days";
 
 /// Present in the answer to a HEAD while the storage refuses backups for lack of space.
 pub const FULL_HEADER: &str = "x-nuthatch-full";
+
+/// In the answer to a HEAD, the bytes that the storage's disk has for backups in all.
+pub const CAPACITY_HEADER: &str = "x-nuthatch-capacity";
+
+/// In the answer to a HEAD, the part of that which is free.
+pub const FREE_HEADER: &str = "x-nuthatch-free";

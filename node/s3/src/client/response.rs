@@ -275,7 +275,7 @@ mod tests {
             (501, "NotImplemented", "an S3"),
             (403, "QuotaExceeded", "quota"),
             (507, "", "quota"),
-            (507, "", "nuthatch storage prune --now"),
+            (507, "", "nuthatch storage free"),
         ] {
             let error =
                 upload_failure("a", status, if code.is_empty() { Vec::new() } else { body(code).into() }.as_slice());

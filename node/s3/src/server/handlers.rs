@@ -34,7 +34,7 @@ use super::{
     temp_file::TempFile,
     trash::Trash,
 };
-use crate::client::built_in::FULL_HEADER;
+use crate::client::built_in::{CAPACITY_HEADER, FREE_HEADER, FULL_HEADER};
 
 /// Bytes gathered before they are written, and read at once: few enough hops
 /// between threads that their cost vanishes beside the disk.
@@ -181,9 +181,9 @@ impl S3 for Handlers {
         refuse_any(&conditions)?;
         let key = key_of(&input.key)?;
         let stat = move |directory: &Directory, bucket: &str| {
-            Ok((directory.facts(bucket, &key)?, directory.reserve.is_reached()))
+            Ok((directory.facts(bucket, &key)?, directory.reserve.is_reached(), directory.reserve.space()))
         };
-        let (facts, is_full) = self.with(&input.bucket, stat).await?;
+        let (facts, is_full, space) = self.with(&input.bucket, stat).await?;
         let mut response = S3Response::new(HeadObjectOutput {
             accept_ranges: Some("bytes".into()),
             content_length: Some(signed(facts.len)),
@@ -191,6 +191,10 @@ impl S3 for Handlers {
             last_modified: Some(facts.written.into()),
             ..Default::default()
         });
+        if let Some(space) = space {
+            response.headers.insert(CAPACITY_HEADER, HeaderValue::from(space.total));
+            response.headers.insert(FREE_HEADER, HeaderValue::from(space.free));
+        }
         if is_full {
             response.headers.insert(FULL_HEADER, HeaderValue::from_static("true"));
         }

@@ -9,6 +9,7 @@ use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
 };
 
+use ::env::disk::DiskSpace;
 use protocol::names::{ObjectKey, ObjectPrefix};
 
 use super::directory::Key;
@@ -48,6 +49,18 @@ impl Reserve {
             self.refused_bytes.store(0, Relaxed);
         }
         !fits
+    }
+
+    /// The space outside the reserve. As in `df`, blocks that only root may use do not count.
+    pub fn space(&self) -> Option<DiskSpace> {
+        let space = rustix::fs::statvfs(&self.directory).ok().filter(|space| space.f_blocks > 0)?;
+        let bytes = |blocks: u64| blocks.saturating_mul(space.f_frsize);
+        let usable = space.f_blocks.saturating_sub(space.f_bfree).saturating_add(space.f_bavail);
+        let reserve = reserve_bytes(bytes(space.f_blocks));
+        Some(DiskSpace {
+            free: bytes(space.f_bavail).saturating_sub(reserve),
+            total: bytes(usable).saturating_sub(reserve),
+        })
     }
 
     /// A file system that does not report its size has no reserve.

@@ -1,7 +1,5 @@
 //! Lookup of items by name or id prefix, and the preview that a command shows unless it is given `--yes`.
 
-use std::collections::BTreeMap;
-
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -15,7 +13,7 @@ use crate::{
 
 /// The shortest prefix that selects an id.
 const DIGITS_MIN: usize = 4;
-/// The most ids that a message lists, and the most shared names that are reported.
+/// The most ids that a message lists.
 const LISTED_MAX: usize = 5;
 /// The digits of an id that a message shows.
 const DIGITS_SHOWN: usize = 12;
@@ -47,17 +45,6 @@ pub fn choose<'a, T>(
                 .hint(format!("Use one of these ids: {}.", ids.join(", "))))
         }
     }
-}
-
-/// Returns a warning for each name that several of these have. Each item is a name and an id.
-pub fn shared_names<'a>(kind: &str, items: impl Iterator<Item = (&'a str, String)>, advice: &str) -> Vec<String> {
-    let mut by_name: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    items.for_each(|(name, id)| by_name.entry(name).or_default().push(id));
-    let warning = |(name, ids): (&str, Vec<String>)| {
-        let shown: Vec<&str> = ids.iter().take(LISTED_MAX).map(|id| &id[..DIGITS_SHOWN]).collect();
-        format!("{} {kind}s are called {name:?} ({}). {advice}", ids.len(), shown.join(", "))
-    };
-    by_name.into_iter().filter(|(_, ids)| ids.len() > 1).take(LISTED_MAX).map(warning).collect()
 }
 
 /// The JSON of a preview. Its `acted` replaces a field of that name in `T`.
@@ -131,14 +118,22 @@ mod tests {
 
     #[test]
     fn a_preview_never_claims_to_have_acted() {
-        let preview = Preview { object: BTreeMap::from([("acted", true)]), acted: false, would: vec!["x".into()] };
+        let preview = Preview {
+            object: std::collections::BTreeMap::from([("acted", true)]),
+            acted: false,
+            would: vec!["x".into()],
+        };
         assert_eq!(serde_json::to_value(preview).unwrap().to_string(), r#"{"acted":false,"would":["x"]}"#);
     }
 
     #[test]
     fn only_shared_names_are_warned_of() {
         let all = [("ada", "aaaa00000000ff"), ("bob", "abcd00000000ff"), ("bob", "abce00000000ff")];
-        let warnings = shared_names("domain", all.into_iter().map(|(name, id)| (name, id.into())), "Use an id.");
+        let warnings = control::cluster_health::shared_names(
+            "domain",
+            all.into_iter().map(|(name, id)| (name, id.into())),
+            "Use an id.",
+        );
         assert_eq!(warnings, ["2 domains are called \"bob\" (abcd00000000, abce00000000). Use an id."]);
     }
 

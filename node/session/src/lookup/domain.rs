@@ -71,9 +71,3 @@ pub async fn domains(session: &OperatorSession) -> Result<Vec<Domain>, CliError>
 pub fn among<'a>(domains: &'a [Domain], wanted: &str) -> Result<&'a Domain, CliError> {
     choose::choose(domains, wanted, "domain", "nuthatch domain list", |it| &it.name, |it| it.id.to_string())
 }
-
-/// Returns a warning for each name that several domains have.
-pub fn shared_names(domains: &[Domain]) -> Vec<String> {
-    let named = domains.iter().map(|domain| (domain.name.as_str(), domain.id.to_string()));
-    choose::shared_names("domain", named, "Commands need the id in place of that name.")
-}

@@ -42,9 +42,12 @@ impl Serialize for CauseText {
             Cause::NOT_SIGNED => "the cluster's release key has not signed what is served",
             Cause::TAKEN_BACK => "the new program did not work, and was taken back",
             Cause::NOT_INSTALLED => "the new program could not be installed",
-            Cause::NO_RESTORE_DIRECTORY | Cause::SNAPSHOT_NOT_FOUND | Cause::PATH_NOT_FOUND | Cause::NOT_RESTORED => {
-                control::health::words(self.0).0
-            }
+            Cause::NO_RESTORE_DIRECTORY
+            | Cause::SNAPSHOT_NOT_FOUND
+            | Cause::PATH_NOT_FOUND
+            | Cause::NOT_RESTORED
+            | Cause::STORAGE_FULL
+            | Cause::FS_SNAPSHOT => control::health::words(self.0).0,
             _ => "something went wrong on the machine",
         })
     }

@@ -1,8 +1,10 @@
 //! The text and JSON forms that several commands share.
 
+pub mod activity;
 pub mod cause;
 pub mod job_result;
 pub mod json_lines;
 pub mod policy_text;
 pub mod protection;
+pub mod space;
 pub mod trash;

@@ -5,7 +5,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 use control::health::verdict;
 use node_host::{human, text};
 use protocol::{
-    replicated::{HealthIssue, Severity},
+    replicated::{HealthIssue, IssueKind, Severity},
     wire::ClientStatus,
 };
 
@@ -32,7 +32,8 @@ impl Issue {
 pub fn issues(clients: &[ClientStatus]) -> Vec<Issue> {
     let mut all: Vec<(&str, HealthIssue)> = Vec::new();
     for (client, health) in clients.iter().filter_map(|client| Some((client, client.health()?))) {
-        let serious = health.concerns.into_iter().filter(|it| it.severity > Severity::Info || it.kind == "silenced");
+        let serious =
+            health.concerns.into_iter().filter(|it| it.severity > Severity::Info || it.kind == IssueKind::Silenced);
         all.extend(serious.map(|concern| (client.enrollment.name.as_str(), concern)));
     }
     all.sort_by_key(|(_, concern)| Reverse(concern.severity));

@@ -19,6 +19,7 @@ pub mod separate;
 pub mod setup;
 pub mod share;
 pub mod snapshot;
+pub mod status;
 pub mod verify;
 pub mod version;
 pub mod versions;
@@ -132,7 +133,7 @@ impl Command {
             Self::Recover(args) => Box::pin(recover::run(args, output)).await,
             Self::Reconnect(args) => Box::pin(reconnect::run(args, output)).await,
             Self::Separate(args) => Box::pin(separate::run(args, output)).await,
-            Self::Status(args) => Box::pin(cluster::status::run(args, output)).await,
+            Self::Status(args) => Box::pin(status::run(args, output)).await,
             Self::Client(command) => Box::pin(client::run(command, output)).await,
             Self::Token(command) => Box::pin(token::run(command, output)).await,
             Self::Policy(command) => Box::pin(policy::run(command, output)).await,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use actors::client::{
+    LocalBackup,
     agent::{
         run_log::{Finished, RunLog},
         upgrade,
@@ -15,7 +16,10 @@ use node_host::{human, text};
 use node_session::{
     error::{CliError, Exit},
     options::args::DataArgs,
-    render::cause::CauseText,
+    render::{
+        activity::{self, RunningJson},
+        cause::CauseText,
+    },
     settings::units::lifetime,
     terminal::{json_help, output::Output},
 };
@@ -26,7 +30,7 @@ use serde::Serialize;
 /// Show or pause this machine's scheduled backups.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Show the time of the next backup and the result of the last one.
+    /// Show the running backup, the time of the next one and the result of the last one.
     ///
     /// This reads only local state, so it works offline. To back up now, run `nuthatch snapshot create`.
     #[command(alias = "show", after_long_help = json_help::with_keys::<StatusReport>("\
@@ -64,6 +68,7 @@ struct PauseReport {
 struct StatusReport {
     /// Whether the agent is running.
     resident: bool,
+    running: Option<RunningJson>,
     next_run_ms: Option<u64>,
     waits: Option<CauseText>,
     paused_ms: Option<u64>,
@@ -134,6 +139,17 @@ pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
     session.close(done).await.map(|()| Exit::Success)
 }
 
+/// Runs `nuthatch status` on a machine that has no operator's directory.
+pub async fn machine_status(data: &DataArgs, output: Output) -> Result<Exit, CliError> {
+    let session = data.open().await?;
+    status(session.env(), output);
+    output.note(
+        "This is the schedule of this machine, and `nuthatch snapshots` lists its backups. For the health of the whole \
+         cluster, run `nuthatch status` on the server.",
+    );
+    session.close(Ok(Exit::Success)).await
+}
+
 async fn pause(env: &Env, until: Option<UnixMillis>, output: Output) -> Result<(), CliError> {
     RunLog::change(env, |log| log.paused = until).await?;
     output.result(PauseReport { paused_ms: until.map(|until| until.0) }, || match until.map(human::time) {
@@ -149,10 +165,12 @@ fn status(env: &Env, output: Output) {
     let (log, now, has_agent) = (RunLog::load(env), env.clock.now(), is_scheduled(env));
     let (outlook, paused) =
         (if has_agent { log.outlook } else { Default::default() }, log.paused.filter(|_| log.is_paused(now)));
+    let running = LocalBackup::load(env);
     let upgrades = upgrade::remembered(&*env.disk);
     let failure = upgrades.failure().map(|(failed, details)| (CauseText(failed.cause), details));
     let report = StatusReport {
         resident: has_agent,
+        running: running.as_ref().map(|backup| backup.progress.into()),
         next_run_ms: outlook.next_run.map(|at| at.0),
         waits: outlook.waits.map(CauseText),
         paused_ms: paused.map(|until| until.0),
@@ -166,14 +184,20 @@ fn status(env: &Env, output: Output) {
         }),
     };
     output.result(&report, || {
-        let next = match (outlook.next_run, report.waits) {
+        let next = match (outlook.next_run, outlook.waits) {
             _ if !has_agent => "none: the agent is not running (systemctl enable --now nuthatch-client)".into(),
-            (Some(at), Some(why)) => format!("{}; waiting because {why}", human::time(at)),
-            (Some(at), None) if at <= now => format!("now (due at {})", human::time(at)),
+            (Some(at), _) if at <= now && running.is_some() => "scheduled when this one has ended".into(),
+            (Some(at), Some(cause)) => activity::waiting(cause, Some(at), now),
+            (Some(at), None) if at <= now => "due now".into(),
             (Some(at), None) => format!("{}, in {}", human::time(at), human::span(at.since(now))),
             (None, _) => "none: the policy has no schedule, or has not been received yet".into(),
         };
-        let mut rows = vec![vec!["Next backup".into(), next]];
+        let mut rows: Vec<Vec<String>> = Vec::new();
+        if let Some(LocalBackup { progress, error }) = &running {
+            rows.push(vec!["Current backup".into(), activity::of_backup(progress, now)]);
+            rows.extend(error.iter().map(|error| vec![String::new(), error.clone()]));
+        }
+        rows.push(vec!["Next backup".into(), next]);
         rows.extend(paused.map(|until| vec!["Paused until".into(), human::time(until)]));
         for (label, run) in [("Last backup", &report.backup), ("Last check", &report.check)] {
             let Some(run) = run else { continue };

@@ -96,7 +96,7 @@ impl Machine {
     fn is_reported(&self) -> bool {
         let enrollment = self.ledger.enrollment(&client(0)).unwrap();
         let (health, _) = Judge::default().health(&self.records, &self.ledger, enrollment, UnixMillis(1)).unwrap();
-        health.concerns.iter().any(|it| it.kind == "held")
+        health.concerns.iter().any(|it| it.kind == protocol::replicated::IssueKind::Held)
     }
 }
 

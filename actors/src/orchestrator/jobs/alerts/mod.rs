@@ -9,30 +9,30 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use control::{
     RecordSet, alerts,
-    health::{Judge, KINDS, Terms, issues},
+    health::{Judge, Terms, is_of_storage},
 };
 use env::notifier::Notice;
 use futures_util::future::join_all;
 use protocol::{
     failure::Failure,
-    ids::{Hash, LeaseId, NodeId},
+    ids::{Hash, LeaseId},
     limits,
     record::{Channel, Target},
-    replicated::{Alert, AlertChange, Command, Condition, Enrollment, HealthIssue, Severity, cluster_version},
+    replicated::{
+        Alert, AlertChange, Command, Condition, Enrollment, HealthIssue, IssueKind, Severity, cluster_version,
+    },
     time::UnixMillis,
     wire::Health,
 };
 use tokio::sync::Mutex;
 
-use crate::orchestrator::{context::Context, rounds};
+use crate::orchestrator::{context::Context, health::observed, rounds};
 
 /// The pause between two rounds: about this long, or this many times as long as a round took if that is longer.
 const INTERVAL: Duration = Duration::from_secs(3);
 const REST_FACTOR: u32 = 20;
 /// The number of clients evaluated under one lock of the ledger.
 const AT_ONCE: usize = 500;
-/// The time for which an orchestrator may be offline without an alert, to allow for a restart.
-const DOWN: Duration = Duration::from_secs(60);
 /// The delivery timeout, and the initial and maximum backoff for a failing target.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE_FIRST: Duration = Duration::from_secs(5);
@@ -48,8 +48,8 @@ pub struct Seen(Arc<Mutex<reminders::State>>);
 
 /// Runs the job.
 pub async fn run(context: Context, seen: Seen) {
-    let (judge, gone, rests) = Default::default();
-    let mut watch = Watch { context, judge, gone, rests };
+    let (judge, rests) = Default::default();
+    let mut watch = Watch { context, judge, rests };
     let mut seen = seen.0.lock().await;
     loop {
         let rest = watch.round(&mut seen).await.inspect_err(|failure| tracing::warn!(%failure, "cannot update alerts"));
@@ -60,8 +60,6 @@ pub async fn run(context: Context, seen: Seen) {
 struct Watch {
     context: Context,
     judge: Judge,
-    /// The time since which each orchestrator has been offline.
-    gone: BTreeMap<NodeId, Duration>,
     /// The end of each target's backoff, and the length of its next one.
     rests: BTreeMap<String, (Duration, Duration)>,
 }
@@ -93,9 +91,6 @@ impl Watch {
     /// Runs one round, and returns the pause before the next.
     async fn round(&mut self, seen: &mut reminders::State) -> Result<Duration, Failure> {
         let context = self.context.clone();
-        let (began, alive) = (context.env.clock.monotonic(), context.gossip.alive());
-        let gone = context.peers.others().into_iter().map(|node| node.id()).filter(|node| !alive.contains(node));
-        self.gone = gone.map(|node| (node, self.gone.get(&node).copied().unwrap_or(began))).collect();
         let is_wanted = {
             let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
             let has_any = records.targets().next().is_some() || ledger.alerts(None).next().is_some();
@@ -128,7 +123,7 @@ impl Watch {
                 })
                 .await;
             }
-            None => unknown.extend(KINDS),
+            None => unknown.extend(IssueKind::ALL),
         }
         let holding = holding.into_iter().map(|condition| (condition.key(), condition)).collect();
         let changes = alerts::changes(
@@ -149,6 +144,7 @@ impl Watch {
     async fn each_client(&mut self, now: UnixMillis, mut judged: impl FnMut(&RecordSet, Case<'_>, Health)) {
         let mut after = None;
         self.judge.tidy();
+        self.judge.observe(observed(&self.context));
         loop {
             let before = after;
             {
@@ -156,6 +152,7 @@ impl Watch {
                 for enrollment in ledger.enrollments_after(before).take(AT_ONCE) {
                     after = Some(enrollment.client);
                     if let Some((mut health, terms)) = self.judge.health(&records, &ledger, enrollment, now) {
+                        health.concerns.retain(|issue| !is_of_storage(issue));
                         let tags = std::mem::take(&mut health.tags);
                         let joined = ledger.corrected(enrollment.at);
                         let newest = ledger.snapshot_newest(&enrollment.client).map(|newest| newest.commit.lease);
@@ -171,46 +168,24 @@ impl Watch {
     }
 
     /// The cluster's health issues, and the kinds that this node cannot evaluate.
-    fn of_cluster(&self) -> (Vec<Condition>, Vec<&'static str>) {
-        let (context, mut holding, mut unknown) = (&self.context, Vec::new(), Vec::new());
-        let (cluster, now) = (self.cluster(), context.env.clock.monotonic());
-        let condition = |kind: &str, severity, about: &str, text: &str| {
-            unowned(about.into(), issues::of_cluster(kind, severity, text))
+    fn of_cluster(&self) -> (Vec<Condition>, Vec<IssueKind>) {
+        let context = &self.context;
+        let open: BTreeMap<Hash, Condition> = {
+            let ledger = context.log.ledger().read();
+            let open = ledger.alerts(None).filter(|(_, it)| it.condition.client.is_none() && it.over.is_none());
+            open.map(|(key, alert)| (*key, alert.condition.clone())).collect()
         };
-        for (node, since) in context.peers.others().iter().filter_map(|node| Some((node, self.gone.get(&node.id())?))) {
-            let down =
-                condition("orchestrator_down", Severity::Warning, &node.name, "This orchestrator is not responding.");
-            let is_open =
-                context.log.ledger().read().alerts(None).any(|(key, it)| *key == down.key() && it.over.is_none());
-            holding.extend((now >= *since + DOWN || is_open).then_some(down));
+        let mut holding = context.health.findings.read().alerted(&open, context.env.clock.monotonic());
+        let targets = self.targets();
+        holding.retain(|it| {
+            it.concern.severity > Severity::Info || targets.iter().any(|(to, _)| alerts::is_routed_to(to, it))
+        });
+        let mut unknown = Vec::new();
+        if context.backups.borrow().as_ref().is_none_or(|status| status.at.is_none() || status.trouble.is_some()) {
+            unknown.push(IssueKind::LedgerBackup);
         }
-        match context.backups.borrow().as_ref().map(|status| (status.trouble.is_some(), status.at)) {
-            Some((true, _)) => {
-                let text = "The ledger could not be backed up to every storage. Client backups may be failing too.";
-                holding.push(condition("ledger_backup", Severity::Critical, &cluster, text));
-            }
-            Some((false, Some(_))) => {}
-            _ => unknown.push("ledger_backup"),
-        }
-        {
-            let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
-            for ((repository, domain), reuse) in ledger.reuses() {
-                // A run that an admin started by hand reports to that admin.
-                let last = reuse.pruning().last().filter(|_| ledger.prune_schedule(repository).1.is_some());
-                let stopped = last.and_then(|last| last.problem.as_ref()).zip(records.storage(repository));
-                if let Some(((problem, storage), domain)) = stopped.zip(records.domain(domain)) {
-                    let about = format!("{}/{}", storage.name, domain.name);
-                    holding.push(unowned(about, issues::prune_stopped(&storage.name, problem)));
-                }
-            }
-        }
-        for store in context.secrets.stores() {
-            holding.extend(store.expiry_issue().map(|(storage, issue)| unowned(storage, issue)));
-            unknown.extend((!store.is_expiry_known()).then_some("lifecycle"));
-        }
-        if context.log.time().is_none() {
-            let text = "The orchestrators' clocks disagree, so late backups cannot be detected.";
-            holding.push(condition("clocks", Severity::Critical, &cluster, text));
+        if context.secrets.stores().iter().any(|store| !store.is_expiry_known()) {
+            unknown.push(IssueKind::Lifecycle);
         }
         (holding, unknown)
     }

@@ -20,7 +20,7 @@ use protocol::{
     ids::{ClientId, Hash},
     limits,
     names::ObjectPrefix,
-    replicated::{Alert, Condition, HealthIssue, Severity},
+    replicated::{Alert, Condition, HealthIssue, IssueKind, Severity},
     time::UnixMillis,
 };
 
@@ -56,7 +56,7 @@ impl Watch {
         let rank = context.peers.others().iter().filter(|node| node.id() < context.me).count();
         let (time, mut rest) = (context.log.sync().await.ok().and(context.log.time()), INTERVAL);
         let text = "This orchestrator cannot reach a quorum, so it cannot check whether clients are backed up.";
-        let cut_off = self.of_itself(issues::of_cluster("orchestrator_down", Severity::Critical, text));
+        let cut_off = self.of_itself(issues::of_cluster(IssueKind::OrchestratorDown, Severity::Critical, text));
         let cut_off = cut_off.filter(|_| time.is_none()).map(|condition| (condition, CUT_OFF));
         state.of_itself.note(cut_off.into_iter().collect(), 0, (began, context.now()));
         self.send_reminders(&mut state.of_itself, |_| true).await;
@@ -95,7 +95,7 @@ impl Watch {
             let due = sighting.due(case.newest, overdue, wait);
             unread.extend((due <= began).then_some((due, client)));
             // Known damage has its own alert.
-            if sighting.is_unfounded() && !health.concerns.iter().any(|concern| concern.kind == "damaged") {
+            if sighting.is_unfounded() && !health.concerns.iter().any(|concern| concern.kind == IssueKind::Damaged) {
                 unfounded.push((client, waiting(issues::unfounded())));
             }
             if let Some(limit) = overdue.filter(|_| sighting.is_late(overdue)) {

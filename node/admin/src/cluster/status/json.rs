@@ -3,16 +3,19 @@
 use std::collections::BTreeMap;
 
 use actors::operator::Roster;
-use control::cluster_health::time;
-use node_session::{render::protection::Issue, storage};
+use control::cluster_health::{Finding, time};
+use node_session::{
+    render::{protection::Issue, space::SpaceJson},
+    storage,
+};
 use protocol::{
     record::Orchestrator,
-    wire::{BackupStatus, Inspection, NodeDiagnostics, NodeStatus, Readiness, TimeAhead},
+    wire::{BackupStatus, Inspection, NodeDiagnostics, NodeStatus, Readiness, StorageHealth, TimeAhead},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{Status, line, view};
+use super::{Status, line, storages, view};
 
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Report<'a> {
@@ -33,6 +36,53 @@ pub(super) struct Report<'a> {
     pruning: Option<storage::pruning::PruningJson>,
     backup: Option<LedgerBackup<'a>>,
     orchestrators: Vec<Node<'a>>,
+    issues: Vec<FindingJson<'a>>,
+    storages: Vec<StorageJson>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct FindingJson<'a> {
+    kind: &'a str,
+    severity: &'static str,
+    about: Option<&'a str>,
+    text: &'a str,
+    advice: &'a str,
+}
+
+impl<'a> FindingJson<'a> {
+    fn of(finding: &'a Finding) -> Self {
+        Self {
+            kind: finding.kind.name(),
+            severity: finding.severity.name(),
+            about: Some(finding.about.as_str()).filter(|about| !about.is_empty()),
+            text: &finding.text,
+            advice: &finding.next_step,
+        }
+    }
+}
+
+#[derive(Serialize, JsonSchema)]
+struct StorageJson {
+    name: String,
+    bytes_stored: u64,
+    #[serde(flatten)]
+    space: SpaceJson,
+    copies: Vec<CopyJson>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct CopyJson {
+    name: String,
+    /// The start of the last complete round.
+    complete_ms: Option<u64>,
+}
+
+impl StorageJson {
+    fn of(storage: StorageHealth) -> Self {
+        let space = SpaceJson::of(&storage);
+        let copies = storage.copies.into_iter().map(|(name, at)| CopyJson { name, complete_ms: at.map(|at| at.0) });
+        Self { name: storage.name, bytes_stored: storage.stored, space, copies: copies.collect() }
+    }
 }
 
 /// The keys that every failed command prints.
@@ -62,6 +112,8 @@ impl<'a> Report<'a> {
             pruning: status.pruning.as_ref().map(storage::pruning::status_json),
             backup: status.answers.ledger_backup().map(LedgerBackup::of),
             orchestrators: nodes(status),
+            issues: status.findings.iter().map(FindingJson::of).collect(),
+            storages: storages(&status.roster).into_iter().map(StorageJson::of).collect(),
         }
     }
 }

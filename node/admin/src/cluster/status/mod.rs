@@ -1,12 +1,14 @@
 //! The `cluster status` command: queries the orchestrators and prints what `control::cluster_health` finds.
 
 mod json;
+#[cfg(test)]
+mod tests;
 mod text;
 
 use std::{collections::BTreeMap, time::Duration};
 
 use actors::operator::Roster;
-use control::cluster_health::{self, Answers, Coverage, Finding, Findings, Kind, Wording, quorum};
+use control::cluster_health::{self, Answers, Coverage, Finding, Findings, Wording, quorum};
 use node_host::text::safe;
 use node_session::{
     error::{CliError, Exit},
@@ -19,7 +21,10 @@ use node_session::{
 };
 use protocol::{
     ids::ClusterId,
-    wire::{self, PruningStatus},
+    record::Storage,
+    replicated::IssueKind,
+    time::UnixMillis,
+    wire::{self, PruningStatus, StorageHealth},
 };
 
 use super::{view, wording};
@@ -32,7 +37,9 @@ const PAUSE: Duration = Duration::from_millis(500);
 ///
 /// The first line gives the overall health and the number of protected machines. A machine is protected if it has a
 /// complete snapshot and no critical health issue, such as a late backup. Each issue follows with its remedy, and then
-/// the list of orchestrators.
+/// the space of each storage, the age of its copies and the list of orchestrators.
+///
+/// On an enrolled machine without an operator's directory, `nuthatch status` shows that machine's backups instead.
 ///
 /// The exit code is 1 if a problem stops some or all backups, for example if there is no quorum or a storage is full
 /// or unreachable. With only warnings it is 0.
@@ -45,8 +52,9 @@ pub struct Args {
     /// Also show the keyset, the cluster version and the Raft state of each orchestrator.
     #[arg(short, long)]
     verbose: bool,
+    /// The operator's directory.
     #[command(flatten)]
-    home: HomeArgs,
+    pub home: HomeArgs,
 }
 
 /// Everything that the command reports.
@@ -61,6 +69,8 @@ struct Status {
     client_counts: Option<BTreeMap<String, u64>>,
     client_issues: Vec<Issue>,
     pruning: Option<PruningStatus>,
+    storages: Vec<Storage>,
+    now: UnixMillis,
 }
 
 /// Runs `cluster status`. It fails if some or all backups cannot be made now.
@@ -87,12 +97,14 @@ pub async fn check_cluster(session: &OperatorSession) -> Result<(Roster, Answers
     let (roster, answers, mut findings) = check_until_stable(session, &wording()).await?;
     // The status is most needed when little answers, so a failure here is no reason to withhold it.
     if let (Ok(domains), Ok(storages)) = tokio::join!(domain::domains(session), storage::storages(session)) {
-        findings.check_has_storage(&storages);
-        let warnings =
-            [domain::shared_names(&domains), storage::shared_names(&storages), storage::weaknesses(&storages)];
-        warnings.into_iter().flatten().for_each(|warning| findings.warn(Kind::Reported, warning, ""));
+        findings.check_configuration(&storages, &domains);
     }
     Ok((roster, answers, findings))
+}
+
+/// The space and the copies of each storage. The list is empty if the orchestrators run an older program.
+pub fn storages(roster: &Roster) -> Vec<StorageHealth> {
+    view(roster).storages()
 }
 
 /// Says whether an orchestrator can be stopped now.
@@ -113,11 +125,13 @@ async fn gather(session: &OperatorSession) -> Result<Status, CliError> {
     if findings.can_commit() {
         match session.operator.clients().await {
             Ok(all) => clients = Some(all),
-            Err(failure) => findings.warn(
-                Kind::Reported,
-                format!("The health of the clients is unknown ({failure})."),
-                "Run this command again.",
-            ),
+            Err(failure) => {
+                findings.warn(
+                    IssueKind::Network,
+                    format!("The health of the clients is unknown ({failure})."),
+                    "Run this command again.",
+                );
+            }
         }
         // Older orchestrators do not know this call.
         pruning = session.operator.pruning().await.ok();
@@ -133,6 +147,8 @@ async fn gather(session: &OperatorSession) -> Result<Status, CliError> {
         client_counts: clients.as_deref().map(protection::counts),
         client_issues: clients.as_deref().map(protection::issues).unwrap_or_default(),
         pruning,
+        storages: storage::storages(session).await.unwrap_or_default(),
+        now: session.env().clock.now(),
     })
 }
 
@@ -143,12 +159,18 @@ async fn check_until_stable(
 ) -> Result<(Roster, Answers, Findings), CliError> {
     let mut attempt = 1;
     loop {
-        let roster = session.operator.roster().await?;
+        let mut roster = session.operator.roster().await?;
         let (inspections, speeches, examinations) = tokio::join!(
             session.operator.ask_each(&roster, wire::Inspect {}),
             session.operator.ask_each(&roster, wire::GetVersions {}),
             session.operator.ask_each(&roster, wire::GetDiagnostics {}),
         );
+        // Those calls have made the orchestrators ask the storages, so a second status has their current space. It is
+        // not worth waiting again for an orchestrator that is offline.
+        if roster.nodes.iter().all(|(_, status)| status.is_ok()) {
+            let statuses = session.operator.ask_each(&roster, wire::Status {}).await;
+            roster.nodes.iter_mut().zip(statuses).for_each(|((_, known), status)| *known = status);
+        }
         let answers = Answers { inspections, speeches, examinations };
         let findings = cluster_health::check(&view(&roster), &answers, session.env().clock.now(), wording);
         if !findings.is_transient() || attempt >= ATTEMPTS {

@@ -1,9 +1,15 @@
 //! The text output of `cluster status`.
 
 use actors::operator::Roster;
-use control::cluster_health::{Coverage, Verdict};
+use control::cluster_health::{Coverage, Findings, Verdict};
 use node_host::{human, text::safe};
-use node_session::{render::protection, storage};
+use node_session::{
+    render::{
+        protection::{self, Issue},
+        space,
+    },
+    storage,
+};
 
 use super::{Status, maintenance_advice};
 use crate::orchestrator;
@@ -11,31 +17,48 @@ use crate::orchestrator;
 /// The overall health, the issues, the orchestrators and the remaining details, separated by empty lines.
 pub(super) fn render(status: &Status, verbose: bool) -> String {
     let headline = headline(&status.roster.keyset.name, status.findings.verdict(status.coverage), status.coverage);
-    let sections = [headline, issues(status), orchestrators(&status.roster, verbose), details(status, verbose)];
+    let sections = [
+        headline,
+        issues(&status.findings, &status.client_issues, status.coverage),
+        storages(status),
+        orchestrators(&status.roster, verbose),
+        details(status, verbose),
+    ];
     let sections: Vec<&str> = sections.iter().map(|it| it.trim_end()).filter(|it| !it.is_empty()).collect();
     sections.join("\n\n")
 }
 
-fn headline(name: &str, verdict: Verdict, coverage: Option<Coverage>) -> String {
+pub(super) fn headline(name: &str, verdict: Verdict, coverage: Option<Coverage>) -> String {
     let health = match verdict {
         Verdict::Rebuilding => return format!("Cluster {name:?} is being rebuilt; backups are blocked."),
         Verdict::NoQuorum => return format!("Cluster {name:?} has no quorum; backups are blocked."),
         Verdict::NoStorage => return format!("Cluster {name:?} has no storage, so nothing can be backed up yet."),
         Verdict::Failing => "has a problem that stops some or all backups",
-        Verdict::NeedsAttention => "works but needs attention",
+        Verdict::AwaitingBackups => "is ready and waits for first backups",
+        Verdict::Unprotected | Verdict::NeedsAttention => "works but needs attention",
         Verdict::Healthy => "is healthy",
     };
     match coverage {
         None => format!("Cluster {name:?} {health}."),
         Some(Coverage { total: 0, .. }) => format!("Cluster {name:?} {health}; it has no machines to protect."),
-        Some(Coverage { protected, total, .. }) => {
+        Some(Coverage { protected: 0, total: 1, .. }) => {
+            format!("Cluster {name:?} {health}; its machine is not protected.")
+        }
+        Some(Coverage { protected, total, manual, .. }) => {
             let (protected, total) = (human::count(protected), human::counted(total, "machine"));
-            format!("Cluster {name:?} {health}; it protects {protected} of {total}.")
+            let mut text = format!("Cluster {name:?} {health}; it protects {protected} of {total}.");
+            if manual > 0 {
+                text += &format!(
+                    "\nNo backup is scheduled on {}; see `nuthatch client list`.",
+                    human::counted(manual, "machine")
+                );
+            }
+            text
         }
     }
 }
 
-fn issues(status: &Status) -> String {
+pub(super) fn issues(findings: &Findings, of_clients: &[Issue], coverage: Option<Coverage>) -> String {
     let mut lines = Vec::new();
     let mut add = |label: &str, text: &str, next_step: &str| {
         lines.push(format!("{label}{}", safe(text)));
@@ -43,11 +66,24 @@ fn issues(status: &Status) -> String {
             lines.push(format!("  {}", safe(next_step)));
         }
     };
-    status.findings.problems().for_each(|it| add("Problem: ", &it.text, &it.next_step));
-    status.findings.warnings().for_each(|it| add("Warning: ", &it.text, &it.next_step));
-    status.client_issues.iter().for_each(|it| add("", &it.text, &it.next_step));
-    if lines.is_empty() && status.coverage.is_some_and(|coverage| coverage.total == 0) {
-        return "To enroll a machine, run `nuthatch token create` here, then `nuthatch enroll` on the machine.".into();
+    findings.problems().for_each(|it| add("Problem: ", &it.text, &it.next_step));
+    findings.warnings().for_each(|it| add("Warning: ", &it.text, &it.next_step));
+    of_clients.iter().for_each(|it| add("", &it.text, &it.next_step));
+    findings.notes().for_each(|it| add("Note: ", &it.text, &it.next_step));
+    if findings.verdict(coverage) == Verdict::Healthy && coverage.is_some_and(|coverage| coverage.total == 0) {
+        lines.insert(
+            0,
+            "To enroll a machine, run `nuthatch token create` here, then `nuthatch enroll` on the machine.".into(),
+        );
+    }
+    lines.join("\n")
+}
+
+fn storages(status: &Status) -> String {
+    let mut lines = Vec::new();
+    for storage in super::storages(&status.roster) {
+        lines.push(space::line(&storage));
+        lines.extend(space::copy_lines(&storage, status.now));
     }
     lines.join("\n")
 }
@@ -81,20 +117,6 @@ fn details(status: &Status, verbose: bool) -> String {
         lines.push(format!("Keyset {}, cluster version {version}.", status.roster.record.version().keyset));
         lines.extend(status.client_counts.as_ref().map(protection::summary));
     }
-    lines.extend(status.pruning.as_ref().map(storage::pruning::status_text));
+    lines.extend(status.pruning.as_ref().map(|it| storage::pruning::status_text(it, &status.storages)));
     lines.join("\n")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn headline_counts_protected_machines_if_they_are_known() {
-        let of = |protected, total| Some(Coverage { protected, total, with_issues: 0 });
-        assert_eq!(headline("c", Verdict::Healthy, of(2, 3)), "Cluster \"c\" is healthy; it protects 2 of 3 machines.");
-        assert_eq!(headline("c", Verdict::NeedsAttention, None), "Cluster \"c\" works but needs attention.");
-        assert!(headline("c", Verdict::Healthy, of(0, 0)).contains("no machines"));
-        assert!(headline("c", Verdict::NoStorage, of(0, 0)).contains("has no storage"));
-    }
 }

@@ -10,7 +10,14 @@ use std::{
 };
 
 use node_host::{private_dir, sync_dir};
-use protocol::{ids::Sha256, limits::OBJECT_BYTES_MAX, names::ObjectName, time::UnixMillis};
+use protocol::{
+    format::marker,
+    ids::Sha256,
+    limits::{MARKER_BYTES_MAX, OBJECT_BYTES_MAX},
+    names::{MARKER, ObjectName},
+    record::Storage,
+    time::UnixMillis,
+};
 
 use super::layout::{Entry, TRASH, batches, for_each_entry, if_found};
 use crate::{
@@ -46,6 +53,18 @@ pub struct RestoreStats {
 /// Whether a storage has ever served the directory `root`.
 pub fn is_storage(root: &Path) -> io::Result<bool> {
     root.join(BUCKETS).try_exists()
+}
+
+/// Whether the storage directory `root` has the marker of this storage's repository, in its bucket and prefix.
+pub fn holds(root: &Path, storage: &Storage) -> io::Result<bool> {
+    let Some(key) = Key::parse(format!("{}/{MARKER}", storage.prefix).trim_start_matches('/')) else {
+        return Ok(false);
+    };
+    let path = key.file_in(&root.join(BUCKETS).join(&storage.bucket));
+    let Some(file) = if_found(fs::OpenOptions::new().read(true).open(path))? else { return Ok(false) };
+    let mut bytes = Vec::new();
+    file.take(MARKER_BYTES_MAX as u64).read_to_end(&mut bytes)?;
+    Ok(marker::decode(&bytes).is_ok_and(|found| found == storage.repository))
 }
 
 /// Removes every object from the trash of the storage directory `root`. With `dry_run` it only counts them.

@@ -1,0 +1,62 @@
+//! Health checks of the records that describe storages and domains.
+
+use std::collections::BTreeMap;
+
+use protocol::{
+    record::{Domain, Storage, StorageFlag},
+    replicated::IssueKind,
+};
+
+use super::Findings;
+
+/// The most names that are reported, and the most ids for each.
+const LISTED_MAX: usize = 5;
+
+impl Findings {
+    /// Checks the storages and domains. This is separate from the other checks, because their records may be
+    /// unavailable when the cluster is unwell.
+    pub fn check_configuration(&mut self, storages: &[Storage], domains: &[Domain]) {
+        if storages.is_empty() {
+            let text = "The cluster has no storage for backups.";
+            self.warn(IssueKind::NoStorage, text, "Add one with `nuthatch storage add`.");
+        }
+        for text in shared_domain_names(domains).into_iter().chain(shared_storage_names(storages)) {
+            self.warn(IssueKind::Configuration, text, "");
+        }
+        for storage in storages.iter().filter(|storage| storage.has(StorageFlag::CopiesUnsigned)) {
+            let text = format!(
+                "On the storage {:?}, a client can copy any object that the cluster's key may read, because the server \
+                 obeys an unsigned x-amz-copy-source.",
+                storage.name
+            );
+            let advice =
+                "Apply the policy from `nuthatch storage policy`, then run `nuthatch storage add` again with --adopt.";
+            self.warn(IssueKind::Configuration, text, advice).about(&storage.name);
+        }
+    }
+}
+
+/// A warning for each name that several domains have.
+pub fn shared_domain_names(domains: &[Domain]) -> Vec<String> {
+    let named = domains.iter().map(|domain| (domain.name.as_str(), domain.id.to_string()));
+    shared_names("domain", named, "Commands need the id in place of that name.")
+}
+
+/// A warning for each name that several storages have.
+pub fn shared_storage_names(storages: &[Storage]) -> Vec<String> {
+    let named = storages.iter().map(|storage| (storage.name.as_str(), storage.repository.to_string()));
+    let advice =
+        "Commands need the id in place of that name. A policy that gives the name uses the one with the lowest id.";
+    shared_names("storage", named, advice)
+}
+
+/// A warning for each name that several items have. An item is a name and an id.
+pub fn shared_names<'a>(noun: &str, items: impl Iterator<Item = (&'a str, String)>, advice: &str) -> Vec<String> {
+    let mut by_name: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    items.for_each(|(name, id)| by_name.entry(name).or_default().push(id));
+    let sentence = |(name, ids): (&str, Vec<String>)| {
+        let shown: Vec<String> = ids.iter().take(LISTED_MAX).map(|id| format!("{id:.12}")).collect();
+        format!("{} {noun}s are called {name:?} ({}). {advice}", ids.len(), shown.join(", "))
+    };
+    by_name.into_iter().filter(|(_, ids)| ids.len() > 1).take(LISTED_MAX).map(sentence).collect()
+}

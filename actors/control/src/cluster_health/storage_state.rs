@@ -1,0 +1,114 @@
+//! Describes a storage from the ledger and its last reading: its space, its prune runs and its copies.
+
+use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
+
+use protocol::{
+    ids::RepositoryId,
+    replicated::{HealthIssue, IssueKind, Severity},
+    time::UnixMillis,
+    wire::{LocationStatus, StorageCopies, StorageHealth},
+};
+
+use super::space::{self, Reading};
+use crate::{Ledger, RecordSet, copies, health::issues, units::duration_text};
+
+/// The number of stopped prune runs that are reported for a storage. They usually have one cause.
+const PRUNES_MAX: usize = 8;
+
+/// The state of every storage, the most troubled first.
+pub fn describe_storages(
+    (records, ledger): (&RecordSet, &Ledger),
+    readings: &BTreeMap<RepositoryId, Reading>,
+    now: UnixMillis,
+) -> Vec<StorageHealth> {
+    let describe = |locations: StorageCopies| {
+        let repository = locations.repository;
+        let reading = readings.get(&repository).copied().unwrap_or_default();
+        let history = ledger.usage_history(&repository, now);
+        let stated = records.storage(&repository).and_then(|storage| storage.capacity());
+        let copied = |copy: &LocationStatus| (copy.name.clone(), copy.state.round.map(|round| round.began));
+        let mut storage = StorageHealth {
+            repository,
+            name: locations.name.clone(),
+            stored: history.last().map_or(0, |sample| sample.stored),
+            space: space::of(reading, stated, &history),
+            is_full: reading.is_full,
+            copies: locations.copies.iter().map(copied).collect(),
+            issues: stopped_prunes((records, ledger), &locations),
+            more: Default::default(),
+        };
+        let shortage = space::issue(&storage).map(|issue| (locations.name.clone(), issue));
+        storage.issues.extend(shortage.into_iter().chain(copy_issues(&locations, now)));
+        storage
+    };
+    let mut storages: Vec<StorageHealth> = copies::status(records, ledger).into_iter().map(describe).collect();
+    storages.sort_by_key(|it| Reverse((it.is_full, it.issues.iter().map(|(_, issue)| issue.severity).max())));
+    storages
+}
+
+fn stopped_prunes((records, ledger): (&RecordSet, &Ledger), storage: &StorageCopies) -> Vec<(String, HealthIssue)> {
+    // A run that an admin started by hand reports to that admin.
+    if ledger.prune_schedule(&storage.repository).1.is_none() {
+        return Vec::new();
+    }
+    let domains = ledger.reuses().filter(|((repository, _), _)| *repository == storage.repository);
+    let stopped = domains.filter_map(|((_, domain), reuse)| {
+        let problem = reuse.pruning().last()?.problem.as_ref()?;
+        let about = format!("{}/{}", storage.name, records.domain(domain)?.name);
+        Some((about, issues::prune_stopped(&storage.name, problem)))
+    });
+    stopped.take(PRUNES_MAX).collect()
+}
+
+fn copy_issues(storage: &StorageCopies, now: UnixMillis) -> Vec<(String, HealthIssue)> {
+    let (name, mut found) = (&storage.name, Vec::new());
+    let mut add = |about: String, kind, severity, text: String, advice: &str| {
+        found.push((about, HealthIssue { kind, severity, text, advice: advice.into() }));
+    };
+    let about = |location: &LocationStatus| format!("{name}/{}", location.name);
+    if storage.copies.is_empty() {
+        let text = format!("The storage {name} has no second copy. If it is lost, all backups in it are lost.");
+        add(name.clone(), IssueKind::NoCopy, Severity::Info, text, "Add one with `nuthatch storage copy add`.");
+    }
+    for copy in &storage.copies {
+        if copies::is_late(copy, now) {
+            let advice = match copy.settings.is_removable {
+                true => "Plug its disk in, and run `nuthatch storage copy run NAME`.",
+                false => {
+                    "`nuthatch storage copy list` shows its state, and `nuthatch storage copy run NAME` tries again."
+                }
+            };
+            add(about(copy), IssueKind::CopyLate, Severity::Warning, late_text(name, copy), advice);
+        }
+        if let Some(problem) = copy.state.sweep.as_ref().and_then(|sweep| sweep.problem.as_ref()) {
+            let problem = problem.trim_end_matches('.');
+            let text = format!("The copy {} of the storage {name} has failed its check: {problem}.", copy.name);
+            let advice = "Once the cause is fixed, `nuthatch storage copy run NAME --prune` checks it again.";
+            add(about(copy), IssueKind::CopyDamaged, Severity::Warning, text, advice);
+        }
+    }
+    for location in std::iter::once(&storage.primary).chain(&storage.copies) {
+        let Some(repairs) = copies::recent_repairs(location, now) else { continue };
+        let objects = if repairs.recent == 1 { "object was" } else { "objects were" };
+        let (count, at) = (repairs.recent, repairs.at.utc());
+        let text =
+            format!("{count} missing or damaged {objects} repaired in {}, most recently at {at}.", location.name);
+        let advice =
+            "Check that disk or bucket, because it may be failing. This warning ends after a week without repairs.";
+        add(about(location), IssueKind::Repaired, Severity::Warning, text, advice);
+    }
+    found
+}
+
+fn late_text(storage: &str, copy: &LocationStatus) -> String {
+    let state = match copy.state.round {
+        Some(round) => format!("has no backups from after {}", round.began.utc()),
+        None => "is not complete yet".to_owned(),
+    };
+    let limit = duration_text(Duration::from_secs(copy.settings.max_age_secs));
+    let mut text = format!("The copy {} of the storage {storage} {state}; its age limit is {limit}.", copy.name);
+    if let Some(error) = &copy.state.error {
+        text += &format!(" The last attempt failed: {}.", error.message.trim_end_matches('.'));
+    }
+    text
+}

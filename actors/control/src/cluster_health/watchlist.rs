@@ -1,0 +1,154 @@
+//! Follows the cluster's findings over time, and turns those that last into the conditions of alerts.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use protocol::{
+    ids::Hash,
+    replicated::{Condition, HealthIssue, IssueKind},
+};
+
+use super::{Finding, Findings};
+
+/// The time for which most issues may last without an alert, to allow for a restart or an election.
+const GRACE: Duration = Duration::from_secs(60);
+/// A text with figures is replaced at most this often, because each change of an alert is a log entry.
+const REFRESH: Duration = Duration::from_secs(600);
+/// The limit on a text, of which other machines supply parts.
+const TEXT_BYTES_MAX: usize = 2000;
+
+/// The current findings, one for each kind and subject. Times are by the local monotonic clock.
+#[derive(Debug, Default)]
+pub struct Watchlist {
+    entries: BTreeMap<Hash, Entry>,
+    has_quorum: bool,
+}
+
+#[derive(Debug)]
+struct Entry {
+    condition: Condition,
+    /// The time from which it is alerted. None if the alerts of machines already say the same.
+    due: Option<Duration>,
+    refreshed: Duration,
+}
+
+impl Watchlist {
+    /// Replaces the findings. `cluster` is the cluster's name.
+    pub fn update(&mut self, findings: &Findings, cluster: &str, now: Duration) {
+        let mut before = std::mem::take(&mut self.entries);
+        for finding in findings.problems().chain(findings.warnings()).chain(findings.notes()) {
+            let condition = condition(finding, cluster);
+            let (key, severity) = (condition.key(), finding.severity);
+            let entry = match before.remove(&key) {
+                Some(known) if known.condition.concern.severity == severity && now < known.refreshed + REFRESH => known,
+                Some(known) => Entry { condition, due: known.due, refreshed: now },
+                None => Entry { condition, due: grace(finding).map(|grace| now + grace), refreshed: now },
+            };
+            self.entries.entry(key).or_insert(entry);
+        }
+        self.has_quorum = findings.can_commit();
+    }
+
+    /// All current conditions.
+    pub fn current(&self) -> impl Iterator<Item = &Condition> {
+        self.entries.values().map(|entry| &entry.condition)
+    }
+
+    /// Whether there is an issue of this kind about this subject.
+    pub fn has(&self, kind: &IssueKind, about: &str) -> bool {
+        self.current().any(|it| it.concern.kind == *kind && it.about == about)
+    }
+
+    /// The conditions that should have an alert now, given those of the cluster's `open` alerts.
+    pub fn alerted(&self, open: &BTreeMap<Hash, Condition>, now: Duration) -> Vec<Condition> {
+        // Only a leader with a quorum asks, so these findings are from before its election.
+        if !self.has_quorum {
+            return open.values().cloned().collect();
+        }
+        let due =
+            self.entries.iter().filter(|(key, it)| it.due.is_some_and(|due| due <= now) || open.contains_key(*key));
+        // The warning about space is not resolved by the storage filling up, or by its going offline.
+        let has_worsened = |it: &&Condition| {
+            it.concern.kind == IssueKind::StorageLow
+                && !self.entries.contains_key(&it.key())
+                && (self.has(&IssueKind::StorageFull, &it.about) || self.has(&IssueKind::StorageUnreachable, &it.about))
+        };
+        due.map(|(_, entry)| &entry.condition).chain(open.values().filter(has_worsened)).cloned().collect()
+    }
+}
+
+fn grace(finding: &Finding) -> Option<Duration> {
+    match finding.kind {
+        IssueKind::Copied if finding.about.is_empty() => None,
+        IssueKind::StorageFull
+        | IssueKind::StorageLow
+        | IssueKind::LedgerBackup
+        | IssueKind::Lifecycle
+        | IssueKind::Prune
+        | IssueKind::CopyLate
+        | IssueKind::CopyDamaged
+        | IssueKind::Repaired => Some(Duration::ZERO),
+        _ => Some(GRACE),
+    }
+}
+
+fn condition(finding: &Finding, cluster: &str) -> Condition {
+    let bounded = |text: &str| text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned();
+    let concern = HealthIssue {
+        kind: finding.kind.clone(),
+        severity: finding.severity,
+        text: bounded(&finding.text),
+        advice: bounded(&finding.next_step),
+    };
+    let about = if finding.about.is_empty() { cluster.to_owned() } else { bounded(&finding.about) };
+    Condition { client: None, about, tags: Vec::new(), notify: Vec::new(), concern }
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::replicated::Severity;
+
+    use super::*;
+
+    fn update(list: &mut Watchlist, kind: IssueKind, text: &str, now: Duration) {
+        let issue = HealthIssue { kind, severity: Severity::Warning, text: text.into(), advice: String::new() };
+        list.update(&Findings::from_iter([Finding::of("main", issue)]), "home", now);
+    }
+
+    fn opened(list: &Watchlist) -> BTreeMap<Hash, Condition> {
+        list.current().map(|it| (it.key(), it.clone())).collect()
+    }
+
+    #[test]
+    fn every_kind_is_alerted_unless_it_leaves_no_leader_to_do_so() {
+        for kind in IssueKind::ALL {
+            let mut list = Watchlist::default();
+            update(&mut list, kind.clone(), "", Duration::ZERO);
+            let has_leader = !matches!(kind, IssueKind::NoQuorum | IssueKind::NoLeader | IssueKind::Rebuilding);
+            assert_eq!(list.alerted(&BTreeMap::new(), GRACE).len(), usize::from(has_leader), "{kind}");
+            assert!(list.has(&kind, "main"), "{kind}");
+        }
+    }
+
+    #[test]
+    fn brief_issues_and_changing_figures_cause_no_log_entries() {
+        let mut list = Watchlist::default();
+        update(&mut list, IssueKind::Lagging, "by 300", Duration::ZERO);
+        assert!(list.alerted(&BTreeMap::new(), GRACE / 2).is_empty());
+        for (now, expected) in [(GRACE, "by 300"), (REFRESH, "by 400")] {
+            update(&mut list, IssueKind::Lagging, "by 400", now);
+            assert_eq!(list.alerted(&BTreeMap::new(), now)[0].concern.text, expected);
+        }
+    }
+
+    #[test]
+    fn neither_a_restart_nor_a_full_storage_resolves_the_warning() {
+        let mut list = Watchlist::default();
+        update(&mut list, IssueKind::StorageLow, "", Duration::ZERO);
+        let open = opened(&list);
+        assert_eq!(Watchlist::default().alerted(&open, Duration::ZERO).len(), 1);
+        update(&mut list, IssueKind::StorageFull, "", Duration::ZERO);
+        assert_eq!(list.alerted(&open, Duration::ZERO).len(), 2);
+        list.update(&Findings::default(), "home", Duration::ZERO);
+        assert!(list.alerted(&open, Duration::ZERO).is_empty());
+    }
+}

@@ -1,0 +1,63 @@
+//! The inputs of a client's health that are not in the ledger: the state of its storage, and its running backup.
+
+use std::collections::BTreeMap;
+
+use protocol::{
+    ids::{ClientId, RepositoryId},
+    record::Storage,
+    replicated::{Cause, HealthIssue, IssueKind, Severity},
+    wire::{RunningBackup, StorageCopies},
+};
+
+use super::{Case, words};
+
+/// An orchestrator's recent observations.
+#[derive(Debug, Default)]
+pub struct Observed {
+    /// The storages whose state is known.
+    pub storages: BTreeMap<RepositoryId, StorageState>,
+    /// The progress that clients have reported.
+    pub running: BTreeMap<ClientId, RunningBackup>,
+    /// The storages that have copies.
+    pub copies: Vec<StorageCopies>,
+}
+
+/// Whether a storage accepts backups.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StorageState {
+    /// It reports free space.
+    HasSpace,
+    /// It refuses backups for lack of space.
+    Full,
+    /// No orchestrator reaches it.
+    Unreachable,
+}
+
+/// Whether a client's issue only repeats an issue of its storage, which has one alert for all clients.
+pub fn is_of_storage(issue: &HealthIssue) -> bool {
+    matches!(issue.kind, IssueKind::StorageFull | IssueKind::StorageUnreachable)
+}
+
+impl Case<'_> {
+    /// The issue of a client whose storage accepts no backups.
+    pub(super) fn blocked(&self, storage: &Storage, state: Option<StorageState>) -> Option<HealthIssue> {
+        let (kind, why, advice) = match state {
+            Some(StorageState::Full) => (IssueKind::StorageFull, "is full", words(Cause::STORAGE_FULL).1),
+            Some(StorageState::Unreachable) => {
+                (IssueKind::StorageUnreachable, "is unreachable", "For the cause, run `nuthatch status`.")
+            }
+            // A bucket shows that it is full only to those who upload. One client's word counts for that client alone.
+            None if self.waits_for() == Some(Cause::STORAGE_FULL) => {
+                (IssueKind::Failing, "has no space for its uploads", words(Cause::STORAGE_FULL).1)
+            }
+            Some(StorageState::HasSpace) | None => return None,
+        };
+        let text = format!("The machine is not protected, because its storage {} {why}.", storage.name);
+        Some(self.health_issue(kind, Severity::Critical, &text, advice))
+    }
+
+    /// The reason why the running backup waits.
+    pub(super) fn waits_for(&self) -> Option<Cause> {
+        self.running?.waits.map(|(cause, _)| cause)
+    }
+}

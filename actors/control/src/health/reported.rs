@@ -1,0 +1,107 @@
+//! The health issues that follow from a client's report about its runs.
+
+use protocol::replicated::{Cause, HealthIssue, IssueKind, Severity};
+
+use super::{Case, words};
+use crate::policy::{self, FileErrors, FsSnapshot};
+
+const ENABLE_SNAPSHOTS: &str = "Run `nuthatch policy set client:CLIENT fs_snapshot=auto`, or dump databases with a hook \
+    and exclude their files. `nuthatch snapshot show latest` on the machine lists the files.";
+const MOVE_OR_DUMP: &str = "Move the files to Btrfs, LVM or ZFS, or dump them with a hook and exclude them. `nuthatch \
+    snapshot show latest` on the machine lists them, and says why no file system snapshot was used.";
+
+fn torn_text(files: u64) -> Option<String> {
+    match files {
+        0 => None,
+        1 => Some("1 file changed while it was backed up, and may be unusable after a restore.".into()),
+        _ => Some(format!("{files} files changed while they were backed up, and may be unusable after a restore.")),
+    }
+}
+
+impl Case<'_> {
+    /// The health issues that come from the client's own report.
+    pub(super) fn reported(&self) -> Vec<HealthIssue> {
+        let Some(report) = self.report else { return Vec::new() };
+        let mut concerns = Vec::new();
+        let mut add =
+            |kind, severity, text: String, advice| concerns.push(self.health_issue(kind, severity, &text, advice));
+        let (torn, ignores_errors) = (report.torn_files(), self.terms.values.file_errors == FileErrors::Ignore);
+        if let Some(text) = torn_text(torn.by_policy.saturating_add(torn.named)) {
+            let severity = if ignores_errors { Severity::Info } else { Severity::Warning };
+            let advice = if self.terms.values.fs_snapshot == FsSnapshot::Off { ENABLE_SNAPSHOTS } else { MOVE_OR_DUMP };
+            add(IssueKind::Inconsistent, severity, text, advice);
+        }
+        if let Some(run) = report.backup.filter(|_| !self.has_recovered) {
+            let unread = run.problems.saturating_sub(torn.by_policy);
+            match run.failed.map(words) {
+                Some((why, advice)) => {
+                    // Snapshots of the rest keep it from being late.
+                    let limit = self.failing.zip(self.terms.overdue).map(|(since, it)| since.plus_secs(it.as_secs()));
+                    let is_overdue = limit.is_some_and(|limit| limit < self.now);
+                    let severity = if is_overdue { Severity::Critical } else { Severity::Warning };
+                    add(IssueKind::Failing, severity, format!("The last backup failed: {why}."), advice)
+                }
+                None if run.files == 0 => {
+                    let advice = "Check that the disk is mounted. `nuthatch policy test CLIENT PATH` shows why a file \
+                                  is excluded.";
+                    add(IssueKind::Empty, Severity::Warning, "The last backup contains no files.".into(), advice);
+                }
+                None if unread > 0 && !ignores_errors => {
+                    let text = match unread {
+                        1 => "The last backup lacks a file, a directory or a disk that it could not read.".into(),
+                        _ => format!(
+                            "The last backup lacks {unread} files, directories or disks that it could not read."
+                        ),
+                    };
+                    let advice =
+                        "Check that all disks are mounted. For the paths, run `nuthatch order diagnose CLIENT`.";
+                    add(IssueKind::FileErrors, Severity::Warning, text, advice);
+                }
+                None => {}
+            }
+            if run.missed > 0 {
+                add(
+                    IssueKind::Missed,
+                    Severity::Info,
+                    format!("The client missed {} of its scheduled backups; the last backup caught up.", run.missed),
+                    "",
+                );
+            }
+        }
+        if let Some((why, advice)) = report.check.and_then(|run| run.failed).map(words) {
+            add(
+                IssueKind::CheckFailed,
+                Severity::Warning,
+                format!("The last verification or test restore failed: {why}."),
+                advice,
+            );
+        }
+        // The version is the policy's, not what a client has made up.
+        let wanted = self.terms.values.upgrade_of(&self.enrollment.client).map(ToString::to_string);
+        if let Some(failed) = report.failed_upgrade().filter(|failed| Some(&failed.version) == wanted.as_ref()) {
+            let severity = if failed.cause == Cause::NOT_ALLOWED { Severity::Info } else { Severity::Warning };
+            let (why, advice) = words(failed.cause);
+            add(
+                IssueKind::UpgradeFailed,
+                severity,
+                format!("The upgrade to {} failed: {why}.", failed.version),
+                advice,
+            );
+        }
+        let harmless = self.terms.central.iter().filter(|since| policy::is_older(Some(&report.agent), since));
+        if report.not_understood as usize > harmless.count() {
+            let text =
+                "The client's version of nuthatch does not understand some policy settings, and ignores them.".into();
+            add(IssueKind::Policy, Severity::Warning, text, "Upgrade nuthatch on the machine.");
+        }
+        if let Some(until) = report.paused.filter(|until| *until > self.now) {
+            add(
+                IssueKind::Paused,
+                Severity::Info,
+                format!("The client is paused until {}.", until.utc()),
+                "To resume, run `nuthatch order resume client:CLIENT`.",
+            );
+        }
+        concerns
+    }
+}

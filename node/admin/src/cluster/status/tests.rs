@@ -1,0 +1,87 @@
+use control::cluster_health::{Coverage, Finding, Findings, Verdict};
+use node_session::render::{activity, protection};
+use protocol::{
+    format::kit::KitKeys,
+    ids::{ClientId, DomainId, EncryptionKey, PublicKey, TokenId},
+    replicated::{Cause, ClientKeys, ClientReport, Enrollment, HealthIssue, IssueKind, Severity},
+    time::UnixMillis,
+    wire::{ClientStatus, Health},
+};
+
+use super::text::{headline, issues};
+use crate::client::list_text;
+
+const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
+
+fn client(health: Health) -> ClientStatus {
+    let (key, sealing) = (PublicKey([1; 32]), EncryptionKey([2; 32]));
+    let enrollment = Enrollment {
+        client: ClientId([5; ClientId::LEN]),
+        keys: ClientKeys { tls: key, commit: key, sealing },
+        kit: KitKeys { opening: sealing, signing: key },
+        authority: 1,
+        name: "a".into(),
+        token: TokenId([3; TokenId::LEN]),
+        domain: DomainId([4; DomainId::LEN]),
+        tags: Vec::new(),
+        at: NOW,
+        former: None,
+        more: Default::default(),
+    };
+    let (revoked, connected, snapshots, newest, lease, machines, more) = Default::default();
+    let mut status = ClientStatus { enrollment, revoked, connected, snapshots, newest, lease, machines, more };
+    status.more.set(ClientStatus::HEALTH, &Health { newest: Some(NOW), ..health });
+    status
+}
+
+#[test]
+fn every_kind_is_shown_and_decides_the_verdict() {
+    for kind in IssueKind::ALL {
+        let issue = HealthIssue {
+            kind: kind.clone(),
+            severity: Severity::Critical,
+            text: "Broken.".into(),
+            advice: "Fix it.".into(),
+        };
+        let findings = Findings::from_iter([Finding::of("main", issue.clone())]);
+        assert_eq!(issues(&findings, &[], None), "Problem: Broken.\n  Fix it.", "{kind}");
+        assert_eq!(findings.verdict(None).severity(), Some(Severity::Critical), "{kind}");
+
+        let (clients, none) = ([client(Health { concerns: vec![issue], ..Health::default() })], Findings::default());
+        assert_eq!(issues(&none, &protection::issues(&clients), None), "a: Broken.\n  Fix it.", "{kind}");
+        assert_eq!(none.verdict(Coverage::of(&clients)).severity(), Some(Severity::Critical), "{kind}");
+        assert!(list_text(&clients, NOW).ends_with(&format!("Clients: 1 {kind}.")), "{kind}");
+    }
+}
+
+#[test]
+fn headline_is_healthy_only_if_every_machine_is_protected() {
+    let of = |protected, total, manual| {
+        let coverage = Some(Coverage { protected, total, manual, ..Coverage::default() });
+        headline("c", Findings::default().verdict(coverage), coverage)
+    };
+    assert_eq!(of(3, 3, 0), "Cluster \"c\" is healthy; it protects 3 of 3 machines.");
+    assert_eq!(of(0, 1, 0), "Cluster \"c\" is ready and waits for first backups; its machine is not protected.");
+    assert!(of(3, 3, 1).contains("No backup is scheduled on 1 machine"));
+    assert!(of(0, 0, 0).contains("no machines"));
+    assert_eq!(headline("c", Verdict::NeedsAttention, None), "Cluster \"c\" works but needs attention.");
+}
+
+#[test]
+fn next_backup_is_never_in_the_past() {
+    let next = |next_run, waits| {
+        let report = Some((NOW, ClientReport { next_run, waits, ..ClientReport::default() }));
+        activity::next_backup(&client(Health { report, ..Health::default() }), NOW)
+    };
+    assert_eq!(next(Some(NOW.plus_secs(600)), None), "in 10 min");
+    assert_eq!(next(Some(UnixMillis(1)), None), "due");
+    assert_eq!(next(Some(UnixMillis(1)), Some(Cause::BATTERY)), "waiting");
+    assert_eq!(next(None, None), "not scheduled");
+}
+
+#[test]
+fn client_list_shows_the_age_of_the_copy_if_there_is_one() {
+    let list = |copied| list_text(&[client(Health::default().with_newest_copied(copied))], NOW);
+    assert!(!list(None).contains("COPIED"));
+    assert!(list(Some(Some(UnixMillis(NOW.0 - 600_000)))).contains("10 min ago"));
+}

@@ -1,0 +1,51 @@
+//! Shows what the machines that have not answered an order are doing.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use node_host::text::safe;
+use node_session::{render::activity, session::OperatorSession, terminal::output::Output};
+use protocol::{ids::ClientId, wire::OrderStatus};
+
+/// The first and the longest pause between two updates. Each lists all clients, and prints new lines.
+const PAUSE_FIRST: Duration = Duration::from_secs(5);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The number of machines in one update.
+const SHOWN_MAX: usize = 5;
+
+/// The activity of each busy machine. It is empty if the clients cannot be listed, because the order matters more.
+pub async fn activities(session: &OperatorSession, status: &OrderStatus) -> BTreeMap<ClientId, String> {
+    if status.waiting == 0 {
+        return BTreeMap::new();
+    }
+    let (clients, now) = (session.operator.clients().await.unwrap_or_default(), session.env().clock.now());
+    clients.iter().filter_map(|client| Some((client.enrollment.client, activity::of_client(client, now)?))).collect()
+}
+
+/// Prints the activities that have changed. Times are by the monotonic clock.
+pub struct Display {
+    due: Duration,
+    pause: Duration,
+    shown: BTreeMap<ClientId, String>,
+}
+
+impl Display {
+    pub fn new(now: Duration) -> Self {
+        Self { due: now + PAUSE_FIRST, pause: PAUSE_FIRST, shown: BTreeMap::new() }
+    }
+
+    pub async fn update(&mut self, session: &OperatorSession, status: &OrderStatus, output: Output) {
+        let now = session.env().clock.monotonic();
+        if now < self.due {
+            return;
+        }
+        (self.due, self.pause) = (now + self.pause, PAUSE_MAX.min(self.pause * 5 / 4));
+        let current = activities(session, status).await;
+        let unanswered = status.clients.iter().filter(|(.., answer)| answer.is_none());
+        let changed = unanswered.filter_map(|(client, name, _)| {
+            let activity = current.get(client).filter(|activity| self.shown.get(client) != Some(*activity))?;
+            Some(format!("{}: {activity}", safe(name)))
+        });
+        changed.take(SHOWN_MAX).for_each(|line| output.status(&line));
+        self.shown = current;
+    }
+}

@@ -1,0 +1,62 @@
+//! The space of a storage and the age of its copies, in text and in JSON.
+
+use control::cluster_health::space::forecast;
+use node_host::{human, text::safe};
+use protocol::{time::UnixMillis, wire::StorageHealth};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// The width of the gauge in characters.
+const GAUGE_WIDTH: usize = 20;
+
+/// The space of a storage. All but `full` are null if they are unknown.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct SpaceJson {
+    bytes_capacity: Option<u64>,
+    bytes_free: Option<u64>,
+    full: bool,
+    days_until_full: Option<u64>,
+}
+
+impl SpaceJson {
+    /// The figures of a storage.
+    pub fn of(storage: &StorageHealth) -> Self {
+        Self {
+            bytes_capacity: storage.space.map(|space| space.capacity),
+            bytes_free: storage.space.map(|space| space.free),
+            full: storage.is_full,
+            days_until_full: storage.space.and_then(|space| space.days_left()),
+        }
+    }
+}
+
+/// The space as a phrase, such as `62% of 2.00 TB used, 760 GB free; full in about 41 days`.
+pub fn summary(storage: &StorageHealth) -> String {
+    let Some(space) = storage.space else {
+        return format!("{} stored; its capacity is unknown", human::bytes(storage.stored));
+    };
+    let (capacity, free) = (human::bytes(space.capacity), human::bytes(space.free));
+    if space.free == 0 {
+        return format!("full, with a capacity of {capacity}");
+    }
+    let forecast = forecast(&space).map(|phrase| format!("; {phrase}")).unwrap_or_default();
+    format!("{}% of {capacity} used, {free} free{forecast}", space.percent_used())
+}
+
+/// One line with the storage's name, a gauge and the summary.
+pub fn line(storage: &StorageHealth) -> String {
+    let gauge = storage.space.map(|space| {
+        let used = space.percent_used() as usize * GAUGE_WIDTH / 100;
+        format!("[{}{}] ", "#".repeat(used), ".".repeat(GAUGE_WIDTH - used))
+    });
+    format!("Storage {}: {}{}.", safe(&storage.name), gauge.unwrap_or_default(), summary(storage))
+}
+
+/// One line for each copy of the storage, with its age.
+pub fn copy_lines(storage: &StorageHealth, now: UnixMillis) -> Vec<String> {
+    let line = |(name, complete): &(String, Option<UnixMillis>)| match complete {
+        Some(at) => format!("  The copy {} has all backups until {} ago.", safe(name), human::roughly(now.since(*at))),
+        None => format!("  The copy {} is not complete yet.", safe(name)),
+    };
+    storage.copies.iter().map(line).collect()
+}

@@ -1,0 +1,164 @@
+//! The space of storages and the progress of running backups. Neither is replicated: orchestrators keep both in memory.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Health, NodeStatus};
+use crate::{
+    codec::{self, extensions::Extensions},
+    ids::{ClientId, RepositoryId},
+    record::Storage,
+    replicated::{Cause, HealthIssue},
+    time::UnixMillis,
+};
+
+/// Reports the progress of running backups.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportProgress {
+    /// A client's own backup, or those that an orchestrator has received since its last report.
+    pub backups: Vec<(ClientId, RunningBackup)>,
+}
+
+/// The progress of a backup. Like a report, it holds only codes and counts. Times are by the client's clock.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunningBackup {
+    /// The start time.
+    pub started: UnixMillis,
+    /// The number of files processed.
+    pub files: u64,
+    /// Their size in bytes.
+    pub bytes: u64,
+    /// The expected size of all files, if it is known.
+    pub bytes_expected: Option<u64>,
+    /// The bytes that were uploaded.
+    pub uploaded: u64,
+    /// The reason why it makes no progress, and the start of the wait.
+    pub waits: Option<(Cause, UnixMillis)>,
+}
+
+impl RunningBackup {
+    /// The share that is done. It is unknown once the backup has outgrown its estimate.
+    pub fn percent(&self) -> Option<u64> {
+        self.bytes_expected.filter(|expected| *expected > self.bytes).map(|expected| percent(self.bytes, expected))
+    }
+}
+
+/// The state of a storage, as one orchestrator sees it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StorageHealth {
+    /// Its repository.
+    pub repository: RepositoryId,
+    /// Its name.
+    pub name: String,
+    /// The bytes in the repository: the last measurement, and all that was committed since.
+    pub stored: u64,
+    /// Its space, if it reports that or an admin has stated its capacity.
+    pub space: Option<StorageSpace>,
+    /// Whether it refuses backups for lack of space.
+    pub is_full: bool,
+    /// The name of each copy, and the start of its last complete round.
+    pub copies: Vec<(String, Option<UnixMillis>)>,
+    /// Its other health issues, each with the name of the storage, domain or copy that has it.
+    pub issues: Vec<(String, HealthIssue)>,
+    /// Extension fields.
+    pub more: Extensions,
+}
+
+/// The space that a storage has for backups, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StorageSpace {
+    /// The total.
+    pub capacity: u64,
+    /// The part that is still free.
+    pub free: u64,
+    /// Whether an admin has stated the capacity. Otherwise the storage has measured its disk.
+    pub is_stated: bool,
+    /// The repository's recent average growth, if it has enough history.
+    pub growth_per_day: Option<u64>,
+}
+
+impl StorageSpace {
+    /// The part that is in use.
+    pub fn used(&self) -> u64 {
+        self.capacity.saturating_sub(self.free)
+    }
+
+    /// The same as a share of the capacity, from 0 to 100.
+    pub fn percent_used(&self) -> u64 {
+        percent(self.used(), self.capacity)
+    }
+
+    /// The whole days until it is full, if it grows.
+    pub fn days_left(&self) -> Option<u64> {
+        self.free.checked_div(self.growth_per_day?)
+    }
+}
+
+fn percent(part: u64, whole: u64) -> u64 {
+    (u128::from(part) * 100).checked_div(whole.into()).map_or(100, |share| share.min(100) as u64)
+}
+
+impl NodeStatus {
+    const STORAGES: u32 = 6;
+    /// Half of what the extensions of a status may hold.
+    const STORAGES_BYTES_MAX: usize = 32 << 10;
+
+    /// The state of each storage. None if the orchestrator runs an older program.
+    pub fn storages(&self) -> Option<Vec<StorageHealth>> {
+        self.more.read("status", Self::STORAGES).ok().flatten()
+    }
+
+    /// The same status with these storages, or with as many of the first ones as fit.
+    pub fn with_storages(mut self, mut storages: Vec<StorageHealth>) -> Self {
+        let mut bytes = 0;
+        storages.retain(|storage| {
+            bytes += codec::encode(storage).len();
+            bytes <= Self::STORAGES_BYTES_MAX
+        });
+        self.more.set(Self::STORAGES, &storages);
+        self
+    }
+}
+
+impl Health {
+    const RUNNING: u32 = 4;
+    const NEWEST_COPIED: u32 = 6;
+
+    /// The progress of the client's running backup, if it reports that.
+    pub fn running(&self) -> Option<RunningBackup> {
+        self.more.read("health", Self::RUNNING).ok().flatten()
+    }
+
+    /// The same health, with a running backup if one is given.
+    pub fn with_running(mut self, running: Option<RunningBackup>) -> Self {
+        running.iter().for_each(|running| self.more.set(Self::RUNNING, running));
+        self
+    }
+
+    /// The time of the client's newest snapshot that a copy holds. The outer option is none if there are no copies.
+    pub fn newest_copied(&self) -> Option<Option<UnixMillis>> {
+        self.more.read("health", Self::NEWEST_COPIED).ok().flatten()
+    }
+
+    /// The same health, with that time.
+    pub fn with_newest_copied(mut self, newest: Option<Option<UnixMillis>>) -> Self {
+        newest.iter().for_each(|newest| self.more.set(Self::NEWEST_COPIED, newest));
+        self
+    }
+}
+
+impl Storage {
+    const CAPACITY: u32 = 6;
+
+    /// The capacity in bytes that an admin has stated. It causes warnings, and refuses nothing.
+    pub fn capacity(&self) -> Option<u64> {
+        self.more.read("storage", Self::CAPACITY).ok().flatten()
+    }
+
+    /// Sets or clears the stated capacity.
+    pub fn set_capacity(&mut self, capacity: Option<u64>) {
+        match capacity {
+            Some(bytes) => self.more.set(Self::CAPACITY, &bytes),
+            None => self.more.remove(Self::CAPACITY),
+        }
+    }
+}
