@@ -7,6 +7,7 @@ use protocol::{
     codec::blob::Blob,
     format::tree::{Entry, What},
 };
+use unicode_normalization::UnicodeNormalization as _;
 
 use crate::error::RepoError;
 
@@ -16,11 +17,11 @@ const WILDCARDS: [char; 5] = ['*', '?', '[', '{', '\\'];
 /// A pattern for the names or paths to find.
 ///
 /// A plain word matches every name that contains it, and ignores case unless it has a capital letter. A glob must match
-/// the whole name. A pattern with a slash matches the end of a path, or all of it if it starts with a slash. A trailing
-/// slash matches only directories.
+/// the whole name. With a slash, plain text matches a part of a path, and a glob its end. A pattern that starts with a
+/// slash matches the whole path. A trailing slash matches only directories. Composed and decomposed letters are equal.
 #[derive(Debug, Clone)]
 pub struct NamePattern {
-    /// In lower case if case is ignored.
+    /// In Unicode normalization form C, and in lower case if case is ignored.
     text: String,
     /// `None` for a plain word.
     glob: Option<GlobMatcher>,
@@ -37,10 +38,10 @@ impl NamePattern {
             return Err(RepoError::invalid("the pattern is empty: give a part of a name, or a glob such as '*.pdf'"));
         }
         let is_path = text.contains('/');
-        let is_word = !is_path && !text.contains(WILDCARDS);
+        let is_word = !text.starts_with('/') && !text.contains(WILDCARDS);
         let ignores_case = ignore_case || (is_word && !text.chars().any(char::is_uppercase));
         // The glob library folds only ASCII letters, so both sides are converted to lower case instead.
-        let text = if ignores_case { lower_case(text) } else { text.to_owned() };
+        let text = comparable(text.into(), ignores_case).into_owned();
         let glob = if is_path && !text.starts_with('/') { format!("**/{text}") } else { text.clone() };
         let glob = (!is_word).then(|| GlobBuilder::new(&glob).literal_separator(true).backslash_escape(true).build());
         let glob = glob.transpose().map_err(|error| {
@@ -59,12 +60,13 @@ impl NamePattern {
             return false;
         }
         let subject = if self.is_path { path } else { &entry.name.0[..] };
-        let text = match self.ignores_case {
-            true => Cow::Owned(lower_case(&String::from_utf8_lossy(subject))),
-            false => String::from_utf8_lossy(subject),
-        };
+        let text = comparable(String::from_utf8_lossy(subject), self.ignores_case);
         match &self.glob {
-            None => text.contains(&self.text),
+            None => match (self.text.rsplit_once('/'), text.rsplit_once('/')) {
+                // The match must end in the entry's own name, so that a directory is found without all its contents.
+                (Some((before, start)), Some((parent, name))) => parent.ends_with(before) && name.starts_with(start),
+                _ => text.contains(&self.text),
+            },
             // A pasted name such as `notes [old].txt` finds itself, although it looks like a glob.
             Some(glob) => *text == *self.text || glob.is_match(OsStr::from_bytes(text.as_bytes())),
         }
@@ -73,9 +75,16 @@ impl NamePattern {
     /// The names with which every matching path starts.
     pub(super) fn fixed_names(&self) -> Vec<Blob> {
         let Some(anchored) = self.text.strip_prefix('/').filter(|_| !self.ignores_case) else { return Vec::new() };
-        let names = anchored.split('/').take_while(|name| !name.contains(WILDCARDS));
+        // A name outside ASCII may be stored in another Unicode form.
+        let names = anchored.split('/').take_while(|name| name.is_ascii() && !name.contains(WILDCARDS));
         names.map(|name| Blob(name.as_bytes().to_vec())).collect()
     }
+}
+
+/// The form in which patterns and names are compared. macOS writes `é` as two code points, and keyboards as one.
+fn comparable(text: Cow<'_, str>, ignores_case: bool) -> Cow<'_, str> {
+    let text: Cow<'_, str> = if ignores_case { Cow::Owned(lower_case(&text)) } else { text };
+    if text.is_ascii() { text } else { Cow::Owned(text.chars().nfc().collect()) }
 }
 
 /// Converts each letter by itself. `str::to_lowercase` treats a final sigma differently in a word and in its parts.
@@ -113,6 +122,13 @@ mod tests {
             ("docs/**/*.txt", "/home/docs/old/a.txt", true),
             ("/docs/*.txt", "/home/docs/a.txt", false),
             ("/docs/*.txt", "/docs/a.txt", true),
+            ("caf\u{e9}", "/Cafe\u{301}.txt", true),
+            ("cafe\u{301}", "/caf\u{e9}.txt", true),
+            ("/caf\u{e9}/*.txt", "/cafe\u{301}/a.txt", true),
+            ("Documents/thesis", "/home/Documents/thesis-final.odt", true),
+            ("documents/thesis", "/home/My Documents/Thesis/", true),
+            ("Documents/thesis", "/home/Documents/thesis/a.tex", false),
+            ("Documents/thesis", "/home/Documents/old/thesis", false),
             ("build/", "/src/build", false),
             ("build/", "/src/build/", true),
         ] {
@@ -132,5 +148,6 @@ mod tests {
     fn only_an_anchored_pattern_with_exact_case_narrows_the_search() {
         let fixed = |pattern, ignore_case| NamePattern::parse(pattern, ignore_case).unwrap().fixed_names().len();
         assert_eq!([fixed("/a/b/*/c", false), fixed("/a/b/*/c", true), fixed("a/b", false)], [2, 0, 0]);
+        assert_eq!(fixed("/a/caf\u{e9}/c", false), 1);
     }
 }

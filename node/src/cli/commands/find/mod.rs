@@ -29,8 +29,9 @@ const PATHS_MAX: usize = 1_000_000;
 /// Search all snapshots for files by name.
 ///
 /// A plain word matches every name that contains it, and ignores case unless it has a capital letter. A glob with *, ?,
-/// [abc] or {a,b} must match the whole name. A pattern with a slash matches the end of a path, or the whole path if it
-/// starts with a slash; ** stands for any number of directories. A trailing slash matches only directories.
+/// [abc] or {a,b} must match the whole name. With a slash, plain text such as Documents/thesis matches a part of a path,
+/// and a glob matches its end; ** stands for any number of directories. A pattern that starts with a slash must match
+/// the whole path. A trailing slash matches only directories. Accented letters match in either Unicode form.
 ///
 /// Each distinct version of a file is printed once, with the newest snapshot that has it. The exit code is 0 even if
 /// nothing matches, and 3 if some snapshots could not be searched completely.
