@@ -5,6 +5,11 @@ use std::{io, path::PathBuf, time::Duration};
 use async_trait::async_trait;
 use jiff::tz::TimeZone;
 
+use crate::{
+    Disk,
+    fs_snapshot::{Scope, Snapshots},
+};
+
 /// A machine.
 #[async_trait]
 pub trait Host: Send + Sync {
@@ -22,6 +27,14 @@ pub trait Host: Send + Sync {
     async fn run(&self, action: Hook<'_>) -> Result<(), String>;
     /// Empties the private scratch directory and returns its path. Blocks.
     fn scratch(&self) -> io::Result<PathBuf>;
+    /// Takes a snapshot of each volume in the scope that can have one, and lists them in a journal on `disk`. Blocks.
+    fn take_snapshots(&self, _disk: &dyn Disk, _scope: Scope<'_>) -> Snapshots {
+        Snapshots::default()
+    }
+    /// Removes the snapshots in that journal unless they are in use, and returns warnings about the rest. Blocks.
+    fn remove_snapshots(&self, _disk: &dyn Disk) -> Vec<String> {
+        Vec::new()
+    }
 }
 
 /// A program in the machine's `actions` directory, which only root can write to.

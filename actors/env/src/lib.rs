@@ -10,6 +10,7 @@ pub mod cache;
 pub mod clock;
 pub mod disk;
 pub mod files;
+pub mod fs_snapshot;
 pub mod host;
 pub mod installer;
 pub mod net;

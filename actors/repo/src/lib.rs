@@ -31,8 +31,8 @@ pub mod view;
 
 pub use backup::{
     BackupJob, Checkpoint, DryRunOutcome, EntrySource, Finding, FindingListener, ImportEntry, ImportKind,
-    ImportMetadata, ImportOrigin, Journal, NoJournal, Outcome, ProtectedDirs, Rules, StoredPack, Stream, backup, count,
-    dry_run,
+    ImportMetadata, ImportOrigin, Journal, NoJournal, Outcome, ProtectedDirs, Rules, SnapshotFiles, SnapshotPlan,
+    StoredPack, Stream, backup, count, dry_run,
 };
 pub use chunker::Cutter;
 pub use contains::{PathSearch, search_path};

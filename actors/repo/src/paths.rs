@@ -16,7 +16,7 @@ use protocol::codec::blob::Blob;
 use crate::error::RepoError;
 
 /// The number of symbolic links that Linux follows in one path.
-const LINKS_MAX: usize = 40;
+pub const LINKS_MAX: usize = 40;
 
 /// The components of an absolute path. `..` is refused: what it means depends on
 /// links that only the file system knows.

@@ -40,6 +40,21 @@ async fn file_that_grows_and_is_rewritten_is_a_problem() {
 }
 
 #[tokio::test]
+async fn large_busy_file_is_read_once_and_its_restore_warns() {
+    let mut world = World::new();
+    world.files.write("/src/quiet/note", "text");
+    world.files.write_sparse("/src/database", 9 << 20, &[(0, noise(1, 100_000))]);
+    let now = (world.context.clock.now().0 / 1000).cast_signed();
+    world.files.change("/src/database", |metadata| metadata.ctime.secs = now + 3600);
+    world.files.when_read("/src/database", u32::MAX, Happening::Touched);
+    assert_eq!(world.backup(&["/src"]).await.problems.count, 1);
+    assert_eq!(world.files.opens(), 2);
+    let torn = world.restore(Some("/src"), "/all").await.unwrap().torn_files;
+    assert_eq!(torn, [std::path::PathBuf::from("/src/database")]);
+    assert!(world.restore(Some("/src/quiet"), "/part").await.unwrap().torn_files.is_empty());
+}
+
+#[tokio::test]
 async fn excluded_path_is_not_touched() {
     let patterns = |pattern: &str| Rules { patterns: vec![pattern.into()], ..Rules::default() };
     for (rules, ignore_file) in [

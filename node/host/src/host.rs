@@ -9,12 +9,16 @@ use std::{
     time::Duration,
 };
 
-use ::env::{Host, host::Hook};
+use ::env::{
+    Disk, Host,
+    fs_snapshot::{Scope, Snapshots},
+    host::Hook,
+};
 use async_trait::async_trait;
 use jiff::tz::TimeZone;
 use rustix::process::{Pid, setpriority_process};
 
-use super::{Hooks, private_dir};
+use super::{Hooks, fs_snapshot, private_dir};
 
 const SUPPLIES: &str = "/sys/class/power_supply";
 const NETWORK_MANAGER: &str = "org.freedesktop.NetworkManager";
@@ -68,6 +72,14 @@ impl Host for ThisHost {
 
     async fn run(&self, action: Hook<'_>) -> Result<(), String> {
         self.actions.run(action).await
+    }
+
+    fn take_snapshots(&self, disk: &dyn Disk, scope: Scope<'_>) -> Snapshots {
+        fs_snapshot::take(disk, scope)
+    }
+
+    fn remove_snapshots(&self, disk: &dyn Disk) -> Vec<String> {
+        fs_snapshot::remove_all(disk)
     }
 
     fn scratch(&self) -> io::Result<PathBuf> {

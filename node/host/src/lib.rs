@@ -6,6 +6,7 @@ mod clock;
 mod directory;
 mod disk;
 mod files;
+mod fs_snapshot;
 mod hooks;
 mod host;
 mod http_client;

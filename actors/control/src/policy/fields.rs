@@ -7,7 +7,7 @@ use semver::Version;
 
 use super::{
     spelling,
-    values::{self as parse, Bandwidth, Battery, FileErrors, Overdue},
+    values::{self as parse, Bandwidth, Battery, FileErrors, FsSnapshot, Overdue},
 };
 use crate::{
     schedule::{self, Schedule, Window},
@@ -220,12 +220,17 @@ fields! {
     Machine transfers: u8 = one(parse::transfers, ["4"]);
     /// How to treat unreadable files: ignore, warn or fail. The other files are always backed up.
     Machine file_errors: FileErrors = one(FileErrors::parse, ["warn"]);
+    /// Reads the sources from Btrfs, LVM or ZFS snapshots: off, auto (wherever possible), or required (or else fail).
+    Machine fs_snapshot: FsSnapshot = one(FsSnapshot::parse, ["off"]) since "0.3.0";
     /// The delay before a failed run is retried. It doubles after each failure, up to 6h.
     Machine retry: Duration = one(parse::positive_span, ["15m"]) from duration;
     /// Hooks to run before a backup: names of programs in /etc/nuthatch/actions. If one fails, no backup is made.
     Machine before: Vec<String> = list(parse::action, []);
-    /// Hooks to run after a backup, whether it succeeded or failed.
+    /// Hooks to run after a backup, whether it succeeded or failed. If there are before hooks and all sources have file
+    /// system snapshots, they run as soon as those are taken.
     Machine after: Vec<String> = list(parse::action, []);
+    /// Hooks that always run at the very end of a backup, and get its result.
+    Machine after_upload: Vec<String> = list(parse::action, []) since "0.3.0";
     /// The timeout for each hook.
     Machine action_timeout: Duration = one(parse::positive_span, ["10m"]) from duration;
     /// When to verify the newest snapshot. It takes the same values as schedule.

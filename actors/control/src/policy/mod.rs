@@ -29,7 +29,7 @@ pub use self::{
     fields::{FIELDS, Field, Scope, Values},
     resolved::{Item, Layers, Origin, Resolved, Unheeded},
     review::{Requirement, abbreviate, normalize, normalize_path, requirements, warnings},
-    values::{Bandwidth, Battery, FileErrors, Overdue, action, percent},
+    values::{Bandwidth, Battery, FileErrors, FsSnapshot, Overdue, action, percent},
 };
 use crate::{
     Inserted, RecordSet,

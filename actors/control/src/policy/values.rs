@@ -80,6 +80,29 @@ impl FileErrors {
     }
 }
 
+/// The use of file system snapshots.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum FsSnapshot {
+    /// All files are read live.
+    #[default]
+    Off,
+    /// A volume is read live if it cannot have a snapshot.
+    Auto,
+    /// The backup fails if a volume cannot have a snapshot.
+    Required,
+}
+
+impl FsSnapshot {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        match text {
+            "off" => Ok(Self::Off),
+            "auto" => Ok(Self::Auto),
+            "required" => Ok(Self::Required),
+            _ => Err("write off, auto or required".into()),
+        }
+    }
+}
+
 /// The rule by which a client counts as late.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Overdue {

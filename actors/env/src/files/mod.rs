@@ -17,7 +17,7 @@ use std::{
     sync::Arc,
 };
 
-use protocol::codec::blob::Blob;
+use protocol::{codec::blob::Blob, format::reading::Reading, time::UnixMillis};
 pub use protocol::{format::tree::Xattr, time::FileTime};
 
 pub use self::names::{Name, Names};
@@ -242,6 +242,10 @@ pub trait Directory: Handle {
     fn directory(&self, name: Name<'_>) -> io::Result<Arc<dyn Directory>>;
     /// Opens a regular file for reading; refuses anything else, without blocking on it.
     fn file(&self, name: Name<'_>) -> io::Result<Box<dyn SourceFile>>;
+    /// Opens a temporary reflink copy of a regular file, which has the file's attributes and does not change.
+    fn clone_file(&self, _name: Name<'_>) -> io::Result<Box<dyn SourceFile>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
     /// Reads the target of a symbolic link.
     fn read_link(&self, name: Name<'_>) -> io::Result<OsString>;
 
@@ -284,6 +288,16 @@ pub trait Files: Send + Sync {
     /// size of the device. Anything else is refused.
     fn block_device(&self, _path: &Path) -> io::Result<Box<dyn SourceFile>> {
         Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// The time just before the file system snapshots were taken. `None` if none were asked for.
+    fn snapshot_time(&self) -> Option<UnixMillis> {
+        None
+    }
+    /// Returns how the sources have been read. Fails, with a message for the user, if a file system snapshot has become
+    /// invalid or a required one is missing.
+    fn confirm_readings(&self) -> Result<Vec<Reading>, String> {
+        Ok(Vec::new())
     }
 
     /// The user that this process runs as, if that is known.

@@ -12,6 +12,7 @@ mod assembly;
 mod batch;
 mod checkpoint;
 mod encrypt_worker;
+mod fs_snapshot;
 mod import;
 mod journal;
 mod known_chunks;
@@ -41,7 +42,7 @@ use std::{collections::BTreeSet, fmt, path::PathBuf, sync::Arc};
 
 use protocol::{
     codec::blob::Blob,
-    format::{commit::CommitFacts, manifest::Stats, tree::Directory},
+    format::{commit::CommitFacts, manifest::Stats, reading::Reading, tree::Directory},
     ids::SnapshotId,
     limits,
     names::ObjectName,
@@ -64,6 +65,7 @@ use self::{
 };
 pub use self::{
     checkpoint::Checkpoint,
+    fs_snapshot::{SnapshotFiles, SnapshotPlan},
     import::{EntrySource, ImportEntry, ImportKind, ImportMetadata, ImportOrigin},
     journal::{Journal, NoJournal, StoredPack},
     protected::ProtectedDirs,
@@ -139,6 +141,8 @@ pub struct Outcome {
     pub stats: Stats,
     /// The paths that could not be read.
     pub problems: Problems,
+    /// The way in which each source was read. It is empty if no file system snapshots were asked for.
+    pub readings: Vec<Reading>,
 }
 
 /// Ends the actors of a backup when its caller goes away.

@@ -119,7 +119,7 @@ impl Rules {
     }
 }
 
-fn decide_within<'a>(matcher: &'a Matcher, source: &Path, path: &Path, is_dir: bool) -> Option<&'a Pattern> {
+pub(super) fn decide_within<'a>(matcher: &'a Matcher, source: &Path, path: &Path, is_dir: bool) -> Option<&'a Pattern> {
     let sources: [Source; 1] = [matcher.source(source, &[])];
     let steps: Vec<&Path> = path.ancestors().take_while(|above| *above != source).collect();
     let mut decided = None;

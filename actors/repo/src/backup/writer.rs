@@ -341,13 +341,17 @@ impl WriterState {
         recheck::recheck(&self.context, &stored).await?;
         let import = job.stream.as_ref().and_then(Stream::as_import);
         let (files, imported) = (self.context.files.clone(), import.cloned());
-        let look_up = move || imported.map_or_else(|| names(&*files, &owners), |import| import.names(&owners));
-        let (users, groups) = self.context.run(look_up).await;
+        let look_up = move || {
+            let names = imported.map_or_else(|| names(&*files, &owners), |import| import.names(&owners));
+            (names, files.confirm_readings())
+        };
+        let ((users, groups), readings) = self.context.run(look_up).await;
+        let readings = readings.map_err(RepoError::invalid)?;
         let sources = import.and_then(|import| import.sources.get()).unwrap_or(&job.sources);
         stats.bytes_stored = self.bytes_stored;
         stats.packs = (self.packs.len() - self.packs_left) as u64;
         let finished = self.context.clock.now();
-        let manifest = Manifest {
+        let mut manifest = Manifest {
             host: job.host.clone(),
             paths: sources.iter().map(|path| paths::blob(path.as_os_str())).collect(),
             started: job.started,
@@ -364,6 +368,7 @@ impl WriterState {
             more: job.rules.extensions(),
             root,
         };
+        manifest.set_readings(&readings);
         let (manifest, nodes) =
             ChunkEncryptor::new(keys.domain.codec)?.encrypt_manifest(keys, &job.lease.id, &manifest);
         let WrappedRing { authority, ring, .. } = keys.for_kit()?.clone();
@@ -397,7 +402,7 @@ impl WriterState {
         let parent = self.parent.map(|parent| ExpectedObject { key: keys.commit(parent), len: None });
         let newest = self.segments.last().copied().or(parent);
         recheck::recheck(&self.context, newest.as_slice()).await?;
-        let outcome = Outcome { facts: body.facts(name), snapshot: SnapshotId(name.hash.0), stats, problems };
+        let outcome = Outcome { facts: body.facts(name), snapshot: SnapshotId(name.hash.0), stats, problems, readings };
         self.end(Ok(outcome))
     }
 }

@@ -25,6 +25,7 @@ mod select;
 mod steps;
 mod survey;
 mod toctou_guard;
+mod torn_files;
 mod wave;
 mod write;
 mod write_failures;
@@ -197,6 +198,8 @@ pub struct RestoreOutcome {
     pub no_room: u64,
     /// The number of files that the snapshot lacks because the backup could not read them.
     pub never_saved: u64,
+    /// The selected files that changed while the backup read them, by their paths in the snapshot.
+    pub torn_files: Vec<PathBuf>,
     /// Paths that were skipped because a data directory in use is there.
     pub skipped_data_dirs: Vec<PathBuf>,
 }
@@ -232,6 +235,7 @@ impl RestoreOutcome {
     fn merge(&mut self, more: Self) {
         self.no_room += more.no_room;
         self.never_saved += more.never_saved;
+        self.torn_files.extend(more.torn_files);
         self.renumbered += more.renumbered;
         self.mistaken += more.mistaken;
         self.files += more.files;

@@ -78,6 +78,7 @@ pub async fn run(
     target.outcome =
         parents::restore(&context, (&view, &snapshot), &job, &owners, &mut prepared, is_single_file).await?;
     target.outcome.never_saved = snapshot.manifest.stats.problems;
+    target.outcome.torn_files = super::torn_files::selected(&snapshot.manifest.problems, job.path.as_deref(), &chooser);
     target.outcome.renumbered = if prepared.rights.all { owners.renumbered() } else { 0 };
     target.outcome.mistaken = if prepared.rights.all { owners.mistaken() } else { 0 };
     let planner = Planner::new(

@@ -136,10 +136,14 @@ impl Scheduler {
 
     async fn run_what_is_due(&self, upgrader: Option<&Upgrader>) {
         let (mut news, mut may_settle) = (self.policy.clone(), true);
+        let mut is_starting = true;
         while !self.stop.is_cancelled() {
             let followed = news.borrow_and_update().clone();
             // Pending after-backup hooks must not be delayed: they may have to restart a database.
             may_settle = may_settle && settle(&self.env).await;
+            if std::mem::take(&mut is_starting) {
+                crate::client::backup::fs_snapshot::remove_leftovers(&self.env).await;
+            }
             let pause = match followed {
                 // Upgrade first, in case this version crashes during backups.
                 Some(followed) if self.upgrade(upgrader, &followed).await => Duration::ZERO,

@@ -10,7 +10,10 @@ use env::{Env, host::Hook, run_blocking};
 use protocol::{failure::Failure, replicated::Cause, wire};
 use repo::{CancellationToken, DryRunOutcome, FindingListener, Kind, Outcome, Progress, ProtectedDirs, RepoError};
 
-use super::{lock, stall};
+use super::{
+    fs_snapshot::{self, FsSnapshots},
+    lock, stall, torn_files,
+};
 use crate::client::{
     BackupRequest, Client, Configuration,
     agent::run_log::{Finished, Owed, RunLog},
@@ -66,18 +69,38 @@ impl Client {
         let mut finished = Finished::at(env.clock.now());
         env.host.set_nice(values.nice);
         run_after_hooks(&env, &RunLog::load(&env).owed, None, &mut Finished::default()).await;
+        // The removal at the end repeats any warning of this one.
+        fs_snapshot::remove(&env, &Progress::default()).await;
         let made = match self.may_begin(&configuration, &values, &cancel).await {
             Err(refusal) => Err(refusal),
             Ok(()) => {
-                let made =
-                    Box::pin(self.act_and_back_up(&configuration, request, &mut finished, progress.clone(), cancel))
-                        .await;
-                run_after_hooks(&env, &owed(&values), made.as_ref().ok(), &mut finished).await;
+                let mut snapshots = FsSnapshots::default();
+                let made = Box::pin(self.act_and_back_up(
+                    &configuration,
+                    request,
+                    &mut snapshots,
+                    &mut finished,
+                    progress.clone(),
+                    cancel,
+                ))
+                .await;
+                let pending = match snapshots.resumed.take() {
+                    Some(resumed) => {
+                        resumed.details.lines().for_each(|why| finished.fail(Cause::AFTER, why));
+                        owed_after_upload(&values)
+                    }
+                    None => owed(&values),
+                };
+                // The snapshots go first, because a hook may unmount or detach their volume.
+                drop(snapshots);
+                fs_snapshot::remove(&env, &progress).await;
+                run_after_hooks(&env, &pending, made.as_ref().ok(), &mut finished).await;
                 made
             }
         };
         match &made {
             Ok(outcome) => {
+                Box::pin(self.record_torn_files((!is_plain).then(|| torn_files::series(&[])), outcome)).await;
                 finished.run.files = outcome.stats.files;
                 finished.add_problems(&outcome.problems);
                 if outcome.problems.count > 0 && values.file_errors == FileErrors::Fail {
@@ -180,6 +203,7 @@ impl Client {
         &mut self,
         configuration: &Configuration,
         request: BackupRequest,
+        snapshots: &mut FsSnapshots,
         finished: &mut Finished,
         progress: Arc<Progress>,
         cancel: CancellationToken,
@@ -194,10 +218,22 @@ impl Client {
             done.ok_or_else(|| failed(RepoError::cancelled()))?
                 .map_err(|why| (Cause::BEFORE, RepoError::invalid(why)))?;
         }
+        if !values.before.is_empty() && !values.after.is_empty() {
+            snapshots.paused_by = Some(Box::new(values));
+        }
         let cancel = cancel.child_token();
         let _given_up = cancel.clone().drop_guard();
+        let backup = Box::pin(self.back_up_sources(
+            configuration,
+            &layers,
+            request,
+            snapshots,
+            finished,
+            progress.clone(),
+            cancel,
+        ));
         tokio::select! {
-            made = Box::pin(self.back_up_sources(configuration, &layers, request, finished, progress.clone(), cancel)) => made,
+            made = backup => made,
             error = stall::give_up(&*env.clock, &progress) => Err((Cause::STALLED, error)),
         }
     }
@@ -207,6 +243,7 @@ impl Client {
         configuration: &Configuration,
         layers: &Layers,
         mut request: BackupRequest,
+        snapshots: &mut FsSnapshots,
         finished: &mut Finished,
         progress: Arc<Progress>,
         cancel: CancellationToken,
@@ -215,7 +252,8 @@ impl Client {
         let missing = sources.missing.clone();
         sources.apply(&mut request).map_err(|error| (Cause::SOURCE_MISSING, error))?;
         missing.iter().for_each(|why| finished.fail(Cause::SOURCE_MISSING, why));
-        self.back_up_in_turn(request, progress, cancel).await.map_err(failed)
+        let made = self.back_up_in_turn(request, snapshots, progress, cancel).await;
+        made.map_err(|error| if snapshots.has_failed() { (Cause::FS_SNAPSHOT, error) } else { failed(error) })
     }
 }
 
@@ -250,20 +288,38 @@ pub(in crate::client) async fn settle(env: &Env) -> bool {
 }
 
 fn owed(values: &Values) -> Owed {
-    Owed { actions: values.after.clone(), timeout: values.action_timeout }
+    Owed { actions: [&values.after[..], &values.after_upload[..]].concat(), timeout: values.action_timeout }
 }
 
-/// Runs every `after` hook, even if some fail.
+fn owed_after_upload(values: &Values) -> Owed {
+    Owed { actions: values.after_upload.clone(), timeout: values.action_timeout }
+}
+
+/// Runs the `after` hooks ahead of the upload, once all sources are in file system snapshots.
+pub(super) async fn resume(env: &Env, values: &Values) -> Finished {
+    let hooks = Owed { actions: values.after.clone(), timeout: values.action_timeout };
+    let mut finished = Finished::default();
+    run_hooks(env, &hooks, &[("NUTHATCH_RESULT", "pending".to_owned())], owed_after_upload(values), &mut finished)
+        .await;
+    finished
+}
+
+/// Runs the pending hooks at the end of a backup, with its result.
 async fn run_after_hooks(env: &Env, owed: &Owed, made: Option<&Outcome>, finished: &mut Finished) {
     let mut variables = vec![("NUTHATCH_RESULT", if made.is_some() { "stored" } else { "failed" }.to_owned())];
     variables.extend(made.map(|made| ("NUTHATCH_SNAPSHOT", made.snapshot.to_string())));
+    run_hooks(env, owed, &variables, Owed::default(), finished).await;
+}
+
+/// Runs every hook of `owed`, even if some fail, and records that only `rest` is still pending.
+async fn run_hooks(env: &Env, owed: &Owed, variables: &[(&'static str, String)], rest: Owed, finished: &mut Finished) {
     for name in &owed.actions {
-        let action = Hook { name, variables: &variables, input: &[], timeout: owed.timeout };
+        let action = Hook { name, variables, input: &[], timeout: owed.timeout };
         if let Err(why) = env.host.run(action).await {
             tracing::warn!("{why}");
             finished.fail(Cause::AFTER, &why);
         }
     }
     // If this is lost, they run once more.
-    let _ = RunLog::change(env, |log| log.owed = Owed::default()).await;
+    let _ = RunLog::change(env, |log| log.owed = rest).await;
 }

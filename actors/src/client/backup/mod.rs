@@ -7,16 +7,19 @@
 
 pub(super) mod by_policy;
 mod dry_run;
+pub(super) mod fs_snapshot;
 mod journal;
 pub(super) mod lock;
 mod parts;
 pub(super) mod request;
+pub(super) mod running;
 mod stall;
 mod throttle;
+pub(super) mod torn_files;
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
-use env::store::Throttle;
+use env::{Files, store::Throttle};
 use protocol::{
     failure::{Code, Failure},
     format::keys::KeeperKey,
@@ -57,6 +60,8 @@ pub struct Run<'a> {
     pub client: &'a Client,
     pub configuration: Configuration,
     pub request: BackupRequest,
+    /// The files to read, which may be in file system snapshots.
+    pub files: Arc<dyn Files>,
     pub throttle: Option<Arc<dyn Throttle>>,
     pub journal: Journal,
     pub progress: Arc<Progress>,
@@ -264,6 +269,7 @@ impl Run<'_> {
         };
         let whose = (&client.enrollment.client, &lease.repository);
         let mut context = client.context(&self.configuration, whose, Some(writing))?;
+        context.files = self.files.clone();
         context.damaged = self.distrust.clone();
         // What is published after a rotation is under another key, and a stream cannot begin anew.
         if checkpoint.is_some()

@@ -155,7 +155,7 @@ mod tests {
             segments: Vec::new(),
             bytes_stored: 0,
         };
-        Outcome { facts, snapshot: SnapshotId([0; 32]), stats, problems: Problems::default() }
+        Outcome { facts, snapshot: SnapshotId([0; 32]), stats, problems: Problems::default(), readings: Vec::new() }
     }
 
     fn stats(files: u64, files_unchanged: u64, bytes_source: u64, bytes_read: u64) -> Stats {

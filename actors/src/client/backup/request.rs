@@ -17,9 +17,10 @@ use repo::{
 
 use super::{
     PERSIST_PAUSE, Run,
+    fs_snapshot::{self, FsSnapshots},
     journal::Journal,
     lock::{self, Contention},
-    stall, throttle,
+    stall, throttle, torn_files,
 };
 use crate::{
     AGENT,
@@ -113,18 +114,28 @@ impl Client {
         cancel: CancellationToken,
     ) -> Result<Outcome, RepoError> {
         let _turn = self.take_turn(&request, &progress, &cancel).await?;
-        self.back_up_in_turn(request, progress, cancel).await
+        let series = request.stream.is_none().then(|| torn_files::series(&request.sources));
+        // The removal at the end repeats any warning of this one.
+        fs_snapshot::remove(&self.env, &Progress::default()).await;
+        let mut snapshots = FsSnapshots::default();
+        let done = Box::pin(self.back_up_in_turn(request, &mut snapshots, progress.clone(), cancel)).await;
+        drop(snapshots);
+        fs_snapshot::remove(&self.env, &progress).await;
+        if let (Ok(outcome), Some(_)) = (&done, series) {
+            Box::pin(self.record_torn_files(series, outcome)).await;
+        }
+        done
     }
 
     /// Waits until no other backup of this client is under way, or has that one stop, or fails.
     pub(in crate::client) async fn take_turn(
         &mut self,
         request: &BackupRequest,
-        progress: &Progress,
+        progress: &Arc<Progress>,
         cancel: &CancellationToken,
     ) -> Result<Box<dyn Guard>, RepoError> {
         if let Some(lock) = lock::try_take(&self.env, &request.retry_policy.me)? {
-            return Ok(lock);
+            return Ok(self.publish_progress(lock, progress.clone()));
         }
         match request.retry_policy.contention {
             Contention::Refuse => return Err(lock::taken(&self.env)),
@@ -136,12 +147,14 @@ impl Client {
                 self.link.call(self.wish(&configuration, request, None)?).await?;
             }
         }
-        lock::take(&self.env, &request.retry_policy.me, progress, cancel).await
+        let lock = lock::take(&self.env, &request.retry_policy.me, progress, cancel).await?;
+        Ok(self.publish_progress(lock, progress.clone()))
     }
 
-    pub(in crate::client) async fn back_up_in_turn(
+    pub(super) async fn back_up_in_turn(
         &mut self,
         request: BackupRequest,
+        snapshots: &mut FsSnapshots,
         progress: Arc<Progress>,
         cancel: CancellationToken,
     ) -> Result<Outcome, RepoError> {
@@ -163,17 +176,30 @@ impl Client {
             }
             let journal = Journal::open(&env, configuration.storage.repository).await;
             let (request, throttle) = self.under_policy(&configuration, request.clone()).await?;
+            let mode = configuration.followed.with(&request.overrides).resolve().values().fs_snapshot;
+            let files = Box::pin(snapshots.files(&env, mode, &request, &progress, &cancel)).await?;
             let (progress, cancel) = (progress.clone(), cancel.clone());
             let can_begin_anew = request.stream.is_none() && moves < MOVES_MAX;
             let distrust = Arc::<DamagedObjects>::default();
             damage::load_unconfirmed(&env, configuration.storage.repository, &distrust);
-            let run =
-                Run { client: self, configuration, request, throttle, journal, progress, started, distrust, cancel };
+            let run = Run {
+                client: self,
+                configuration,
+                request,
+                files,
+                throttle,
+                journal,
+                progress,
+                started,
+                distrust,
+                cancel,
+            };
             let done = tokio::select! {
                 // Boxed because the future holds a whole checkpoint.
                 done = Box::pin(run.whole()) => done,
                 never = Box::pin(run.count()) => match never {},
                 never = stall::warn(&*env.clock, &run.progress) => match never {},
+                error = snapshots.until_failed(&env) => Err(error),
                 () = run.until_moved() => {
                     Err(RepoError::new(Kind::Retry, "the storage has moved: run the command again"))
                 }

@@ -1,6 +1,6 @@
 //! Limits uploads to the rate that the policy allows at the current time of day.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use control::{
@@ -9,36 +9,28 @@ use control::{
 };
 use env::{Clock, Env, store::Throttle};
 use jiff::tz::TimeZone;
-use tokio::sync::Mutex;
 
-/// The most credit that accrues while idle, to make up for imprecise timers.
-const SAVED_MAX: Duration = Duration::from_millis(50);
+use crate::throttle::Pacer;
 
 struct ByTheHour {
     clock: Arc<dyn Clock>,
     zone: TimeZone,
     bandwidth: Vec<Bandwidth>,
-    /// The time at which more bytes may be sent. A waiter holds the mutex, so uploads take turns.
-    free_at: Mutex<Duration>,
+    pacer: Pacer,
 }
 
 /// None if the policy sets no limit.
 pub fn of(env: &Env, values: &Values) -> Option<Arc<dyn Throttle>> {
     let bandwidth = Some(values.bandwidth.clone()).filter(|all| !all.is_empty())?;
     let zone = values.time_zone.clone().unwrap_or_else(|| env.host.time_zone());
-    Some(Arc::new(ByTheHour { clock: env.clock.clone(), zone, bandwidth, free_at: Mutex::default() }))
+    Some(Arc::new(ByTheHour { clock: env.clock.clone(), zone, bandwidth, pacer: Pacer::default() }))
 }
 
 #[async_trait]
 impl Throttle for ByTheHour {
     async fn admit(&self, bytes: usize) {
         let Some(rate) = Bandwidth::at(&self.bandwidth, schedule::civil(&self.zone, self.clock.now())) else { return };
-        let mut free_at = self.free_at.lock().await;
-        let now = self.clock.monotonic();
-        *free_at = now.saturating_sub(SAVED_MAX).max(*free_at) + Duration::from_secs_f64(bytes as f64 / rate as f64);
-        if let Some(wait) = free_at.checked_sub(now) {
-            self.clock.sleep(wait).await;
-        }
+        self.pacer.admit(&*self.clock, bytes, rate).await;
     }
 }
 

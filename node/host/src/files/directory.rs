@@ -32,12 +32,11 @@ use super::{
     descriptors::{Descriptor, Descriptors, lock},
     handle::HostHandle,
     open_path,
-    regular::{HostSource, HostTarget},
+    reflink::Reflink,
+    regular::{self, HostSource, HostTarget},
     snapshot_mounts, stat,
 };
 
-/// Files at least this long are read ahead further: they are read to the end.
-const READ_AHEAD_BYTES_MIN: u64 = 1 << 20;
 /// Bytes of directory entries fetched by one system call.
 const DIRECTORY_BYTES: usize = 32 << 10;
 /// The `statfs` types of the kernel's virtual file systems: procfs, sysfs, cgroup, cgroup2, debugfs, tracefs,
@@ -229,6 +228,9 @@ impl Directory for HostDirectory {
         while let Some(entry) = entries.next() {
             let entry = entry?;
             let name = entry.file_name().to_bytes();
+            if snapshot_mounts::holds_fs_snapshots(descriptor.fd(), OsStr::from_bytes(name)) {
+                continue;
+            }
             if name != b"." && name != b".." && !names.push(OsStr::from_bytes(name)) {
                 return Err(io::Error::new(io::ErrorKind::FileTooLarge, "it has more than 4 GiB of names"));
             }
@@ -288,21 +290,12 @@ impl Directory for HostDirectory {
 
     fn file(&self, name: Name<'_>) -> io::Result<Box<dyn SourceFile>> {
         let at = self.0.descriptor()?;
-        let flags = OFlags::NONBLOCK | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let file = match open_path::retry_while_leased(|| open_path::quietly(at.fd(), name.as_os(), flags)) {
-            // The errors for a symlink and for a socket.
-            Err(Errno::LOOP | Errno::NXIO) => return Err(not_regular()),
-            opened => opened?,
-        };
-        let stat = rustix::fs::fstat(&file)?;
-        if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
-            return Err(not_regular());
-        }
-        if u64::try_from(stat.st_size).is_ok_and(|len| len >= READ_AHEAD_BYTES_MIN) {
-            // Advice only: a file system that knows none reads as before.
-            let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::Sequential);
-        }
-        Ok(Box::new(HostSource::new(file)))
+        Ok(Box::new(HostSource::new(regular::open(at.fd(), name)?)))
+    }
+
+    fn clone_file(&self, name: Name<'_>) -> io::Result<Box<dyn SourceFile>> {
+        let at = self.0.descriptor()?;
+        Ok(Box::new(Reflink::new(at.fd(), name)?))
     }
 
     fn read_link(&self, name: Name<'_>) -> io::Result<OsString> {
@@ -387,10 +380,6 @@ impl Directory for HostDirectory {
             removed => Ok(removed?),
         }
     }
-}
-
-fn not_regular() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidInput, "it is not a regular file")
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ mod directory;
 mod handle;
 mod memory_maps;
 mod open_path;
+mod reflink;
 mod regular;
 mod snapshot_mounts;
 mod stat;

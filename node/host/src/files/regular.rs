@@ -4,21 +4,46 @@ use std::{
     io,
     num::NonZero,
     ops::Range,
-    os::fd::{AsFd as _, OwnedFd},
+    os::fd::{AsFd as _, BorrowedFd, OwnedFd},
 };
 
-use ::env::files::{Attributes, FLAGS, Metadata, SourceFile, TargetFile, Xattr};
+use ::env::files::{Attributes, FLAGS, Metadata, Name, SourceFile, TargetFile, Xattr};
 use rustix::{
-    fs::{Advice, SeekFrom},
+    fs::{Advice, FileType, OFlags, SeekFrom},
     io::Errno,
 };
 
-use super::{attributes::Of, stat};
+use super::{attributes::Of, open_path, stat};
 
+/// Files at least this long are read ahead further: they are read to the end.
+const READ_AHEAD_BYTES_MIN: u64 = 1 << 20;
 /// Write-back of a large file starts each time that so many bytes were written to it.
 const WRITE_BACK_BYTES: u64 = 8 << 20;
 /// Written pages are released within this distance of the last write, which is more than a disk has in its queue.
 const RELEASE_BYTES: u64 = 128 << 20;
+
+/// Opens a regular file for reading, and refuses anything else without blocking on it.
+pub fn open(directory: BorrowedFd<'_>, name: Name<'_>) -> io::Result<OwnedFd> {
+    let flags = OFlags::NONBLOCK | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let file = match open_path::retry_while_leased(|| open_path::quietly(directory, name.as_os(), flags)) {
+        // The errors for a symlink and for a socket.
+        Err(Errno::LOOP | Errno::NXIO) => return Err(not_regular()),
+        opened => opened?,
+    };
+    let stat = rustix::fs::fstat(&file)?;
+    if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
+        return Err(not_regular());
+    }
+    if u64::try_from(stat.st_size).is_ok_and(|len| len >= READ_AHEAD_BYTES_MIN) {
+        // Advice only: a file system that knows none reads as before.
+        let _ = rustix::fs::fadvise(&file, 0, None, Advice::Sequential);
+    }
+    Ok(file)
+}
+
+fn not_regular() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, "it is not a regular file")
+}
 
 /// A file being read.
 pub struct HostSource {

@@ -1,4 +1,5 @@
-//! Recognises the file systems of `nuthatch mount`, so that a backup does not read all snapshots back in.
+//! Recognises the file systems of `nuthatch mount` and the directories of file system snapshots, so that a backup does
+//! not read them back in.
 
 use std::{
     ffi::OsStr,
@@ -8,6 +9,9 @@ use std::{
 };
 
 use rustix::fs::{AtFlags, StatxFlags};
+
+use super::stat;
+use crate::fs_snapshot::DIRECTORY_PREFIX;
 
 /// The source of such a mount in the mount table.
 pub const SNAPSHOT_MOUNT_SOURCE: &str = "nuthatch";
@@ -27,6 +31,12 @@ pub fn contains(directory: BorrowedFd<'_>, name: &OsStr) -> bool {
     let device = format!("0:{}", found.stx_dev_minor);
     let mut lines = BufReader::new(table).split(b'\n').map_while(Result::ok);
     lines.any(|line| is_snapshot_mount(&String::from_utf8_lossy(&line), &device))
+}
+
+/// Whether `name` in a directory holds the file system snapshots of a backup. Only root can make such an entry.
+pub fn holds_fs_snapshots(directory: BorrowedFd<'_>, name: &OsStr) -> bool {
+    name.as_encoded_bytes().strip_prefix(DIRECTORY_PREFIX.as_bytes()).is_some_and(|id| id.len() == 16)
+        && stat::at(directory, name).is_ok_and(|found| found.uid == 0 && found.mode & 0o777 == 0o700)
 }
 
 /// Parses `ID PARENT DEVICE ROOT POINT OPTIONS [TAGS] - TYPE SOURCE OPTIONS`, in which paths have no blanks.

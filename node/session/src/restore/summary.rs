@@ -33,6 +33,7 @@ pub struct RestoreStats {
     problem_list: Vec<FileError>,
     no_room: u64,
     never_saved: u64,
+    torn_files: Vec<String>,
     skipped_data_dirs: Vec<String>,
 }
 
@@ -59,6 +60,7 @@ pub fn json(outcome: &RestoreOutcome, seconds: f64) -> RestoreStats {
         problem_list: FileError::list(&outcome.problems.named),
         no_room: outcome.no_room,
         never_saved: outcome.never_saved,
+        torn_files: outcome.torn_files.iter().map(|path| path.to_string_lossy().into_owned()).collect(),
         skipped_data_dirs: outcome.skipped_data_dirs.iter().map(|path| path.to_string_lossy().into_owned()).collect(),
     }
 }
@@ -90,6 +92,12 @@ pub fn left(outcome: &RestoreOutcome, output: Output) {
 /// The notes that [`left`] prints.
 pub fn notes(outcome: &RestoreOutcome) -> Vec<String> {
     let mut notes = Vec::new();
+    for path in &outcome.torn_files {
+        notes.push(format!(
+            "Warning: {} changed while it was backed up, and may be inconsistent. Check it before you use it.",
+            safe_path(path)
+        ));
+    }
     for path in &outcome.skipped_data_dirs {
         notes.push(format!(
             "Note: {} was skipped, because it is the data directory in use. This machine keeps its current keys.",

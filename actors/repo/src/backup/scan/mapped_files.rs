@@ -45,11 +45,13 @@ impl Settling {
     pub fn is_settled(&mut self, files: &dyn Files, clock: &dyn Clock, metadata: &Metadata, began: UnixMillis) -> bool {
         let changed_ms = i128::from(metadata.ctime.secs) * 1000 + i128::from(metadata.ctime.nanos / 1_000_000);
         let rested = |since: u64, until: UnixMillis| changed_ms + i128::from(since) <= i128::from(until.0);
-        if metadata.allocated < metadata.len && !rested(HOLES_MS, began) {
+        // A snapshot has the content of its own time, however much later it is read.
+        let content_at = files.snapshot_time().map_or(began, |taken| taken.min(began));
+        if metadata.allocated < metadata.len && !rested(HOLES_MS, content_at) {
             return false;
         }
-        if !rested(TICK_MS, began) || rested(WRITTEN_MS, began) {
-            return rested(TICK_MS, began);
+        if !rested(TICK_MS, content_at) || rested(WRITTEN_MS, content_at) {
+            return rested(TICK_MS, content_at);
         }
         let is_stale = |look: &MapsSample| {
             let age = began.0.checked_sub(look.at.0);

@@ -1,6 +1,9 @@
 //! Reads one file and splits it into chunks.
 
-use std::{io, path::PathBuf};
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
 
 use env::files::{Metadata, SourceFile};
 use probe::Point;
@@ -8,6 +11,7 @@ use protocol::{
     codec::blob::Blob,
     format::{
         content::{Content, Piece},
+        manifest::Problem,
         tree::{Entry, What},
     },
     limits,
@@ -26,8 +30,10 @@ use crate::{backup::parent::Before, paths};
 const RETRIES: u32 = 2;
 /// A longer file would most likely change again. It is read again only once, to verify that it is only appended to.
 const RETRY_BYTES_MAX: u64 = 64 << 20;
-/// A long file that changed less than this before it was opened is expected to grow, which saves that retry.
+/// A file that changed less than this before it was opened is expected to change again.
 const BUSY_SECS: i64 = 5;
+/// Such a file gets no retry if it is longer than this, because every attempt would upload its changed chunks.
+const BUSY_BYTES_MAX: u64 = 8 << 20;
 /// Shorter holes are read as zeros, which compress well and avoid fragmenting the file into many pieces.
 const HOLE_BYTES_MIN: u64 = 64 << 10;
 
@@ -38,6 +44,8 @@ pub(super) struct Open {
     file: Box<dyn SourceFile>,
     /// Whether the input can be read only once, as a stream or an import.
     is_stream: bool,
+    /// Whether the input is a reflink copy of the file.
+    is_clone: bool,
     metadata: Metadata,
     /// Whether any later change will show in its timestamps.
     settled: bool,
@@ -83,6 +91,7 @@ impl Open {
             name,
             file,
             is_stream: false,
+            is_clone: false,
             data_end: if has_holes { 0 } else { u64::MAX },
             metadata,
             settled,
@@ -141,10 +150,25 @@ impl Scanner {
         // The times of a device node do not follow its content.
         let settled = !is_device && self.settling.is_settled(&*self.files, &*self.clock, &metadata, began);
         let is_busy = metadata.ctime.secs.saturating_add(BUSY_SECS) >= (began.0 / 1000).cast_signed();
-        let retries_left = if is_busy && metadata.len > RETRY_BYTES_MAX { 0 } else { retries_left };
+        let is_long = metadata.len > BUSY_BYTES_MAX;
+        if is_long
+            && (is_busy || !settled)
+            && let Some(clone) = self.open_clone(&path, &name)
+        {
+            return self.begin(Open { former: Some(former), ..clone });
+        }
+        let retries_left = if is_busy && is_long { 0 } else { retries_left };
         let digest = (retries_left == 0).then(Box::default);
         let open = Open::new(path, name, file, metadata, settled);
         self.begin(Open { former: Some(former), retries_left, digest, ..open });
+    }
+
+    /// Opens a reflink copy of a file, if file system snapshots were asked for and its file system can make one.
+    fn open_clone(&self, path: &Path, name: &Blob) -> Option<Open> {
+        self.files.snapshot_time()?;
+        let file = self.here().and_then(|here| here.clone_file(paths::name(name)?)).ok()?;
+        let metadata = file.metadata().ok().filter(|metadata| metadata.len <= limits::FILE_BYTES_MAX)?;
+        Some(Open { is_clone: true, retries_left: 0, ..Open::new(path.into(), name.clone(), file, metadata, false) })
     }
 
     /// The next steps read this file from its start.
@@ -320,6 +344,12 @@ impl Scanner {
             return self.store_file(open, Change::None);
         }
         let has_grown = open.read == before.len && after.is_some_and(|after| after.len > open.read);
+        if !open.is_clone
+            && let Some(clone) = self.open_clone(&open.path, &open.name)
+        {
+            self.forget(&open);
+            return self.begin(Open { former: Some(PreviousChunks::default()), ..clone });
+        }
         let is_short = open.read <= RETRY_BYTES_MAX;
         if open.retries_left > 0 && (is_short || has_grown) {
             self.forget(&open);
@@ -346,7 +376,7 @@ impl Scanner {
         }
         let xattrs = open.file.xattrs();
         if change == Change::Modified {
-            self.problem(&open.path, "it changed while it was being read; the backup contains the data as it was read");
+            self.problem(&open.path, Problem::TORN);
         }
         // If the extended attributes are missing, the next backup must not reuse this entry either.
         let unsettled = change != Change::None || !open.settled || xattrs.is_err();

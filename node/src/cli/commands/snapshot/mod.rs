@@ -8,6 +8,7 @@ pub mod forget;
 pub mod list;
 pub mod ls;
 mod marks;
+mod readings;
 mod release_holds;
 mod retention;
 mod review;

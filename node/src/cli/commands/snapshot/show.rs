@@ -13,7 +13,10 @@ use repo::Snapshot;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::describe::{DetailedStats, SnapshotInfo, contents_text, escaped};
+use super::{
+    describe::{DetailedStats, SnapshotInfo, contents_text, escaped},
+    readings::{self, ReadingInfo},
+};
 
 /// Show the details of a snapshot.
 #[derive(Debug, clap::Args)]
@@ -39,6 +42,7 @@ struct Report {
     previous: Option<String>,
     excludes: Vec<String>,
     program: String,
+    read: Vec<ReadingInfo>,
     problem_list: Vec<FileError>,
     started_ms: u64,
     finished_ms: u64,
@@ -62,6 +66,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         previous: commit.previous.map(|previous| previous.to_string()),
         excludes: manifest.excludes.clone(),
         program: manifest.program.clone(),
+        read: readings::json(&readings::of_manifest(manifest, record.imported().is_some())),
         problem_list: FileError::list(&manifest.problems),
         started_ms: manifest.started.0,
         finished_ms: manifest.finished.0,
@@ -79,6 +84,9 @@ fn text(record: &SnapshotRecord, Snapshot { id, manifest, commit, .. }: &Snapsho
     ];
     let paths = manifest.paths.iter().enumerate();
     rows.extend(paths.map(|(number, path)| (if number == 0 { "Paths" } else { "" }, escaped(path))));
+    for (number, reading) in readings::of_manifest(manifest, record.imported().is_some()).iter().enumerate() {
+        rows.push((if number == 0 { "Read" } else { "" }, readings::text(reading)));
+    }
     rows.extend([
         ("Contents", contents_text(stats)),
         ("Stored", format!("{} for {} of new data", human::bytes(stats.bytes_stored), human::bytes(stats.bytes_new))),

@@ -35,7 +35,10 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use self::sources::{SourceArgs, sources};
-use super::describe::{DetailedStats, contents_text};
+use super::{
+    describe::{DetailedStats, contents_text},
+    readings::{self, ReadingInfo},
+};
 
 /// Back up files and directories.
 ///
@@ -60,6 +63,10 @@ pub struct Args {
     /// Override a policy field for this run, with the syntax of `policy set`.
     #[arg(long = "set", value_name = "FIELD=VALUE", value_parser = Change::parse)]
     overrides: Vec<Change>,
+    /// Read the sources from Btrfs, LVM or ZFS snapshots: off, auto (wherever possible), or required (or else fail).
+    /// It overrides the policy's fs_snapshot.
+    #[arg(long, value_name = "MODE", value_parser = fs_snapshot, conflicts_with_all = ["stdin", "stdin_from_command"])]
+    fs_snapshot: Option<Change>,
     /// List what would be backed up and what would be excluded, with reasons and sizes. No file content is read,
     /// nothing is stored, and no hook runs.
     #[arg(long, short = 'n', conflicts_with_all = ["stdin", "stdin_from_command", "take_over"])]
@@ -75,6 +82,10 @@ pub struct Args {
     data: DataArgs,
 }
 
+fn fs_snapshot(mode: &str) -> Result<Change, String> {
+    Change::parse(&format!("fs_snapshot={mode}"))
+}
+
 fn help() -> String {
     let help = json_help::with_keys::<Report>(
         "\
@@ -82,6 +93,7 @@ Examples:
   nuthatch snapshot create
   nuthatch snapshot create --set bandwidth=none --set before=
   nuthatch snapshot create /home /etc
+  nuthatch snapshot create /var/lib/postgresql --fs-snapshot required
   nuthatch snapshot create /home --iexclude '*.iso' --dry-run
   nuthatch snapshot create --files-from paths.txt --quiet
   nuthatch snapshot create --read-special /dev/vg0/vm-snapshot
@@ -146,6 +158,7 @@ struct Report {
     seconds: f64,
     problems: u64,
     problem_list: Vec<FileError>,
+    read: Vec<ReadingInfo>,
     has_kit: bool,
     in_escrow: bool,
     overridden: Vec<String>,
@@ -217,6 +230,10 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let has_kit = session.client.profile().present().is_kit_kept();
     let is_in_escrow = session.client.deposited().is_some_and(|custody| custody.escrow.is_some());
     let outcome = session.close(done).await?;
+    if !args.quiet {
+        readings::note(&outcome, output);
+    }
+    readings::note_torn_files(&outcome, output);
     let seconds = (clock.monotonic() - started).as_secs_f64();
     let failed = finished.and_then(|finished| Some((control::health::words(finished.run.failed?).0, finished.details)));
     let report = Report {
@@ -228,6 +245,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         seconds,
         problems: outcome.problems.count,
         problem_list: FileError::list(&outcome.problems.named),
+        read: readings::json(&outcome.readings),
         has_kit,
         in_escrow: is_in_escrow,
         overridden,
@@ -270,6 +288,7 @@ async fn follow_backup<F: Future>(
 fn overrides(args: &Args) -> Result<Layer, CliError> {
     let mut layer = Layer::default();
     Change::apply_all(&args.overrides, &mut layer, None, None);
+    Change::apply_all(args.fs_snapshot.as_slice(), &mut layer, None, None);
     control::policy::check(&Selector::Cluster, &layer, None).map_err(CliError::usage)?;
     patterns::check_policy(&layer, None).map_err(CliError::usage)?;
     match ["storage", "least_version"].into_iter().find(|field| layer.settings.contains_key(*field)) {

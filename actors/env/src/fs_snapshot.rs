@@ -1,0 +1,58 @@
+//! File system snapshots: what a backup asks of the host, and what it gets.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::{Path, PathBuf},
+};
+
+/// The file in the data directory that lists the snapshots which may exist. It is absent if there are none.
+pub const JOURNAL: &str = "fs-snapshots";
+
+/// The paths that a backup will read.
+#[derive(Clone, Copy)]
+pub struct Scope<'a> {
+    /// The sources, without symbolic links among their parents.
+    pub sources: &'a BTreeSet<PathBuf>,
+    /// Whether the walk of a source enters another file system at this path.
+    pub enters: &'a dyn Fn(&Path) -> bool,
+}
+
+/// The state of the files at a mount point or subvolume, down to the next one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Volume {
+    /// They are in a snapshot.
+    Snapshot {
+        /// The kind of snapshot, such as `btrfs`.
+        method: &'static str,
+        /// The path at which the snapshot has them. It contains no symbolic link.
+        location: PathBuf,
+    },
+    /// The backup does not read them.
+    Unneeded,
+    /// They need no snapshot, for this reason.
+    Exempt(&'static str),
+    /// They cannot have a snapshot, for this reason.
+    Unsupported(String),
+    /// Taking the snapshot has failed with this error.
+    Failed(String),
+}
+
+/// The snapshots of one backup.
+#[derive(Default)]
+pub struct Snapshots {
+    /// The machine's volumes by path. Those without a snapshot are included, because no snapshot shows their files.
+    pub volumes: BTreeMap<PathBuf, Volume>,
+    /// Protects the snapshots from removal.
+    pub guard: Option<Box<dyn SnapshotGuard>>,
+}
+
+/// Marks snapshots as in use until it is dropped.
+pub trait SnapshotGuard: Send + Sync {
+    /// Fails, with a message for the user, if a snapshot has become invalid. Blocks.
+    fn check(&self) -> Result<(), String>;
+}
+
+/// The entry of a table of volumes that contains `path`.
+pub fn containing<'a, T>(volumes: &'a BTreeMap<PathBuf, T>, path: &Path) -> Option<(&'a PathBuf, &'a T)> {
+    path.ancestors().find_map(|above| volumes.get_key_value(above))
+}

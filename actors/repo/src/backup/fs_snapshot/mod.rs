@@ -1,0 +1,215 @@
+//! Backups through file system snapshots. The host takes the snapshots; this module tells it what the backup will read,
+//! and presents the result as the machine's ordinary file tree. Everything here blocks.
+
+mod redirect;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ffi::OsString,
+    io,
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use env::{
+    Env, Files,
+    files::{Directory, SourceFile},
+    fs_snapshot::{Scope, Snapshots, Volume, containing},
+};
+use protocol::{format::reading::Reading, time::UnixMillis};
+
+use self::redirect::Redirects;
+use super::{
+    matcher::Matcher,
+    rules::{Rules, decide_within},
+    sources,
+};
+use crate::{error::RepoError, paths, progress::Progress};
+
+/// The sources of a backup, resolved so that they can be compared with the mount table.
+pub struct SnapshotPlan {
+    matcher: Matcher,
+    /// The sources as they were named, by their real paths.
+    sources: BTreeMap<PathBuf, Vec<PathBuf>>,
+    /// The sources whose content is in no mounted volume.
+    outside: Vec<PathBuf>,
+}
+
+impl SnapshotPlan {
+    /// Resolves the sources. This changes nothing, so the caller may abandon it if a source hangs.
+    pub fn new(files: &dyn Files, named: &[PathBuf], rules: &Rules, progress: &Progress) -> Result<Self, RepoError> {
+        let (matcher, _) = sources::prepare(files, named, rules, progress)?;
+        let mut plan = Self { matcher, sources: BTreeMap::new(), outside: Vec::new() };
+        let identity = |path: &Path| files.stat(path).ok().map(|found| (found.device, found.inode));
+        for source in named {
+            progress.access(Some(source));
+            // Opening a source triggers its automount, which puts it into the mount table.
+            if files.stat(source).is_ok_and(|found| found.kind == env::files::Kind::Directory) {
+                let _ = files.directory(source);
+            }
+            let real = paths::resolve_parents(files, source);
+            // A link such as /proc/PID/root does not lead where its text says.
+            if rules.devices.contains(source) || real != *source && identity(&real) != identity(source) {
+                plan.outside.push(source.clone());
+            } else {
+                plan.sources.entry(real).or_default().push(source.clone());
+            }
+        }
+        progress.access(None);
+        Ok(plan)
+    }
+
+    /// Has the host take the snapshots. The caller must hold the backup lock, and have the host remove them later.
+    pub fn take(self, env: &Env, is_required: bool, progress: &Progress) -> SnapshotFiles {
+        let (taken_at, mapped) = (env.clock.now(), env.files.mapped());
+        let real_paths: BTreeSet<PathBuf> = self.sources.keys().cloned().collect();
+        let enters = |path: &Path| self.entered_as(path).is_some();
+        let scope = Scope { sources: &real_paths, enters: &enters };
+        let Snapshots { mut volumes, guard } = env.host.take_snapshots(&*env.disk, scope);
+        let redirects = Arc::new(Redirects::new(env.files.clone(), &mut volumes, guard));
+        let volumes = self.volumes_read(&volumes);
+        for (path, volume) in volumes.iter().filter(|_| !is_required) {
+            if let Volume::Failed(error) = volume {
+                progress.warn(format!("The file system snapshot of {} failed: {error}.", path.display()));
+            }
+        }
+        SnapshotFiles { redirects, volumes, taken_at, mapped, is_required, has_failed: AtomicBool::new(false) }
+    }
+
+    /// The path under which the walk enters a file system that is mounted below a source, unless that is excluded.
+    fn entered_as(&self, mount: &Path) -> Option<PathBuf> {
+        let (real, sources) = containing(&self.sources, mount.parent()?)?;
+        sources.iter().find_map(|source| {
+            let path = source.join(mount.strip_prefix(real).ok()?);
+            let is_excluded = self.matcher.rules_at(&path).any(|rules| rules.one_file_system)
+                || decide_within(&self.matcher, source, &path, true).is_some_and(|pattern| !pattern.is_negated);
+            (!is_excluded).then_some(path)
+        })
+    }
+
+    /// The volume of each source, and the volumes that the walk enters, by the paths that the backup stores.
+    fn volumes_read(&self, volumes: &BTreeMap<PathBuf, Volume>) -> BTreeMap<PathBuf, Volume> {
+        let unknown = Volume::Unsupported("it is not on a mounted volume".into());
+        let needed = volumes.iter().filter(|(_, volume)| **volume != Volume::Unneeded);
+        let mut read: BTreeMap<PathBuf, Volume> =
+            needed.filter_map(|(path, volume)| Some((self.entered_as(path)?, volume.clone()))).collect();
+        for (real, sources) in &self.sources {
+            let volume = containing(volumes, real).map_or(&unknown, |(_, volume)| volume);
+            read.extend(sources.iter().map(|source| (source.clone(), volume.clone())));
+        }
+        read.extend(self.outside.iter().map(|source| (source.clone(), unknown.clone())));
+        read
+    }
+}
+
+/// The machine's files, read-only, with each volume that has a snapshot replaced by that snapshot.
+pub struct SnapshotFiles {
+    redirects: Arc<Redirects>,
+    /// The volumes that the backup reads.
+    volumes: BTreeMap<PathBuf, Volume>,
+    taken_at: UnixMillis,
+    /// The files that were mapped for writing at that time.
+    mapped: Option<BTreeSet<u64>>,
+    is_required: bool,
+    has_failed: AtomicBool,
+}
+
+impl SnapshotFiles {
+    /// Whether any snapshot was taken.
+    pub fn has_snapshots(&self) -> bool {
+        self.volumes.values().any(|volume| matches!(volume, Volume::Snapshot { .. }))
+    }
+
+    /// A path that the backup reads live, if there is one. Exempt volumes count, because a hook may have mounted them and
+    /// another may remove them. Snapper's read-only subvolumes do not.
+    pub fn live_path(&self) -> Option<&Path> {
+        let live = self.volumes.iter().find(|(path, volume)| match volume {
+            Volume::Snapshot { .. } => false,
+            Volume::Exempt(_) => !path.iter().any(|name| name == ".snapshots") || !path.ends_with("snapshot"),
+            _ => true,
+        });
+        live.map(|(path, _)| path.as_path())
+    }
+
+    /// Whether [`Files::confirm_readings`] has failed.
+    pub fn has_failed(&self) -> bool {
+        self.has_failed.load(Ordering::Relaxed)
+    }
+
+    fn readings(&self) -> Result<Vec<Reading>, String> {
+        self.redirects.check()?;
+        let missed = Volume::Failed("it was not known to be in the backup when the snapshots were taken".into());
+        let noted = self.redirects.noted();
+        let (mut readings, mut exempt) = (Vec::new(), Vec::new());
+        for (path, volume) in self.volumes.iter().chain(noted.missed.iter().map(|path| (path, &missed))) {
+            let (method, reason) = match volume {
+                Volume::Unsupported(reason) | Volume::Failed(reason) if self.is_required => {
+                    return Err(format!(
+                        "fs_snapshot is required, but {} has no file system snapshot: {reason}. Exclude the path, or \
+                         set fs_snapshot=auto",
+                        path.display()
+                    ));
+                }
+                Volume::Unsupported(reason) | Volume::Failed(reason) => (Reading::LIVE, reason.as_str()),
+                Volume::Exempt(reason) => {
+                    exempt.push(reading(path, Reading::LIVE, reason));
+                    continue;
+                }
+                Volume::Snapshot { method, .. } => (*method, ""),
+                Volume::Unneeded => continue,
+            };
+            readings.push(reading(path, method, reason));
+        }
+        // A long list is cut short, so the paths that lack a snapshot come first, and those that need none last.
+        readings.sort_by_key(|reading| reading.method != Reading::LIVE);
+        readings.extend(noted.cloned.iter().map(|path| reading(path, Reading::REFLINK, "")));
+        readings.append(&mut exempt);
+        Ok(readings)
+    }
+}
+
+fn reading(path: &Path, method: &str, reason: &str) -> Reading {
+    Reading { path: path.to_string_lossy().into_owned(), method: method.into(), reason: reason.into() }
+}
+
+impl Files for SnapshotFiles {
+    fn directory(&self, path: &Path) -> io::Result<Arc<dyn Directory>> {
+        self.redirects.open(path)
+    }
+
+    fn snapshot_time(&self) -> Option<UnixMillis> {
+        Some(self.taken_at)
+    }
+
+    fn confirm_readings(&self) -> Result<Vec<Reading>, String> {
+        self.readings().inspect_err(|_| self.has_failed.store(true, Ordering::Relaxed))
+    }
+
+    /// A mapping that has ended since the snapshot may have changed its file without a trace, so it still counts.
+    fn mapped(&self) -> Option<BTreeSet<u64>> {
+        Some(self.mapped.as_ref()? | &self.redirects.live.mapped()?)
+    }
+
+    fn may_set_owner(&self) -> bool {
+        self.redirects.live.may_set_owner()
+    }
+
+    fn block_device(&self, path: &Path) -> io::Result<Box<dyn SourceFile>> {
+        self.redirects.live.block_device(path)
+    }
+
+    fn own_user(&self) -> Option<u32> {
+        self.redirects.live.own_user()
+    }
+
+    fn user(&self, id: u32) -> Option<OsString> {
+        self.redirects.live.user(id)
+    }
+
+    fn group(&self, id: u32) -> Option<OsString> {
+        self.redirects.live.group(id)
+    }
+}

@@ -1,0 +1,384 @@
+//! Redirects paths into file system snapshots.
+//!
+//! A snapshot has only an empty directory where another volume is mounted or nested. Each open directory therefore
+//! knows its path, and continues at such a name in the other volume's snapshot, or in the live volume.
+//!
+//! Invariant: files show the device numbers of their live volumes, and no redirection follows a symbolic link.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ffi::{OsStr, OsString},
+    io,
+    ops::Range,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use env::{
+    Files,
+    files::{Attributes, Directory, Handle, Kind, Metadata, Name, Names, SourceFile, TargetFile, Xattr},
+    fs_snapshot::{SnapshotGuard, Volume, containing},
+};
+
+use crate::paths::LINKS_MAX;
+
+/// The limit on each list of noted paths. The manifest has no space for many more.
+const NOTED_MAX: usize = 100;
+
+/// The table of redirections. Every open directory refers to it, which keeps the snapshots from being removed.
+pub struct Redirects {
+    pub live: Arc<dyn Files>,
+    /// The snapshot of each volume, or `None` if it is read live.
+    volumes: BTreeMap<PathBuf, Option<(PathBuf, Renumbering)>>,
+    /// The directories that have a volume among their entries. No other needs to consult the table.
+    parents: BTreeSet<PathBuf>,
+    /// The volumes that the walk is not expected to enter. An ignore file can include one again.
+    unneeded: BTreeSet<PathBuf>,
+    noted: Mutex<Noted>,
+    guard: Option<Box<dyn SnapshotGuard>>,
+}
+
+/// The paths that the walk did not read in the same way as their volume.
+#[derive(Default)]
+pub struct Noted {
+    /// Volumes that the walk has entered unexpectedly, and read live.
+    pub missed: BTreeSet<PathBuf>,
+    /// Files that were read from a reflink copy.
+    pub cloned: BTreeSet<PathBuf>,
+}
+
+fn note(paths: &mut BTreeSet<PathBuf>, path: PathBuf) {
+    if paths.len() < NOTED_MAX {
+        paths.insert(path);
+    }
+}
+
+/// The device and inode numbers of a volume's top directory, in its snapshot and live.
+#[derive(Clone, Copy)]
+struct Renumbering {
+    snapshot: (u64, u64),
+    live: (u64, u64),
+}
+
+fn renumber(mut metadata: Metadata, renumbering: Option<Renumbering>) -> Metadata {
+    if let Some(Renumbering { snapshot, live }) = renumbering {
+        metadata.device = live.0;
+        // ZFS gives the top directory of each snapshot its own inode number.
+        if metadata.inode == snapshot.1 {
+            metadata.inode = live.1;
+        }
+    }
+    metadata
+}
+
+/// Opens a directory without following any symbolic link, which a user may have put in the place of a directory.
+fn open_exact(files: &dyn Files, path: &Path) -> io::Result<Arc<dyn Directory>> {
+    path.iter().skip(1).try_fold(files.directory(Path::new("/"))?, |above, name| above.directory(Name::new(name)?))
+}
+
+fn numbers(files: &dyn Files, path: &Path) -> io::Result<(u64, u64)> {
+    let found = match path.parent() {
+        Some(parent) => open_exact(files, parent)?.stat(Name::last_of(path)?)?,
+        None => files.stat(path)?,
+    };
+    Ok((found.device, found.inode))
+}
+
+impl Redirects {
+    /// Builds the table. A volume whose snapshot cannot be opened is marked as failed.
+    pub fn new(
+        live: Arc<dyn Files>,
+        volumes: &mut BTreeMap<PathBuf, Volume>,
+        guard: Option<Box<dyn SnapshotGuard>>,
+    ) -> Self {
+        let unneeded =
+            volumes.iter().filter(|(_, it)| **it == Volume::Unneeded).map(|(path, _)| path.clone()).collect();
+        let mut table = BTreeMap::new();
+        for (path, volume) in volumes {
+            let mut redirect = None;
+            if let Volume::Snapshot { location, .. } = &*volume {
+                match (numbers(&*live, location), numbers(&*live, path)) {
+                    (Ok(snapshot), Ok(live)) => redirect = Some((location.clone(), Renumbering { snapshot, live })),
+                    (Err(error), _) | (_, Err(error)) => {
+                        *volume = Volume::Failed(format!("it cannot be opened: {error}"));
+                    }
+                }
+            }
+            table.insert(path.clone(), redirect);
+        }
+        if table.values().all(Option::is_none) {
+            table.clear();
+        }
+        let parents = table.keys().filter_map(|path| path.parent()).map(Path::to_owned).collect();
+        Self { live, volumes: table, parents, unneeded, noted: Mutex::default(), guard }
+    }
+
+    /// Fails if a snapshot has become invalid.
+    pub fn check(&self) -> Result<(), String> {
+        self.guard.as_ref().map_or(Ok(()), |guard| guard.check())
+    }
+
+    pub fn noted(&self) -> MutexGuard<'_, Noted> {
+        self.noted.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Opens a path. Symbolic links are resolved here, because an absolute one would lead the kernel to live files.
+    pub fn open(self: &Arc<Self>, path: &Path) -> io::Result<Arc<dyn Directory>> {
+        let open_live = |path: &Path| self.live.directory(path).map(|inner| self.wrap(path.into(), inner, None));
+        if self.volumes.is_empty() || path.is_relative() {
+            return open_live(path);
+        }
+        let root = match self.volumes.get(Path::new("/")) {
+            Some(Some((location, renumbering))) => {
+                self.wrap("/".into(), open_exact(&*self.live, location)?, Some(*renumbering))
+            }
+            _ => open_live(Path::new("/"))?,
+        };
+        let mut waiting: Vec<OsString> = path.iter().rev().map(OsStr::to_owned).collect();
+        let mut opened: Vec<Arc<dyn Directory>> = Vec::new();
+        let mut links = 0;
+        while let Some(name) = waiting.pop() {
+            let here = opened.last().unwrap_or(&root).clone();
+            match Name::new(&name) {
+                Err(_) if name == "/" => opened.clear(),
+                Err(_) if name == ".." => drop(opened.pop()),
+                Err(_) if name == "." => {}
+                Err(error) => return Err(error),
+                Ok(name) if here.stat(name)?.kind != Kind::Symlink => opened.push(here.directory(name)?),
+                // Only the kernel can follow the links in /proc.
+                Ok(_) if here.is_virtual()? => return open_live(path),
+                Ok(_) if links == LINKS_MAX => return Err(io::Error::other("too many levels of symbolic links")),
+                Ok(name) => {
+                    links += 1;
+                    waiting.extend(Path::new(&here.read_link(name)?).iter().rev().map(OsStr::to_owned));
+                }
+            }
+        }
+        Ok(opened.pop().unwrap_or(root))
+    }
+
+    fn wrap(
+        self: &Arc<Self>,
+        path: PathBuf,
+        inner: Arc<dyn Directory>,
+        renumbering: Option<Renumbering>,
+    ) -> Arc<dyn Directory> {
+        let has_volumes = self.parents.contains(&path);
+        Arc::new(RedirectedDirectory { inner, path, renumbering, has_volumes, redirects: self.clone() })
+    }
+}
+
+struct RedirectedDirectory {
+    inner: Arc<dyn Directory>,
+    path: PathBuf,
+    /// `None` if the directory is live.
+    renumbering: Option<Renumbering>,
+    has_volumes: bool,
+    redirects: Arc<Redirects>,
+}
+
+/// The real position of a directory entry.
+struct Position<'a> {
+    parent: Arc<dyn Directory>,
+    name: Name<'a>,
+    renumbering: Option<Renumbering>,
+}
+
+impl RedirectedDirectory {
+    fn locate<'a>(&'a self, name: Name<'a>) -> io::Result<Position<'a>> {
+        let volume = if self.has_volumes { self.redirects.volumes.get(&self.path.join(name.as_os())) } else { None };
+        let elsewhere = match volume {
+            Some(Some((location, renumbering))) => Some(Position {
+                parent: open_exact(&*self.redirects.live, location.parent().unwrap_or(location))?,
+                name: Name::last_of(location)?,
+                renumbering: Some(*renumbering),
+            }),
+            Some(None) if self.renumbering.is_some() => {
+                self.live_parent(name)?.map(|parent| Position { parent, name, renumbering: None })
+            }
+            _ => None,
+        };
+        Ok(elsewhere.unwrap_or_else(|| Position { parent: self.inner.clone(), name, renumbering: self.renumbering }))
+    }
+
+    /// The live counterpart of this directory, unless it has lost the entry since the snapshot.
+    fn live_parent(&self, name: Name<'_>) -> io::Result<Option<Arc<dyn Directory>>> {
+        let is_gone = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
+        match open_exact(&*self.redirects.live, &self.path) {
+            Err(error) if is_gone(&error) => Ok(None),
+            Ok(parent) if parent.stat_cached(name).is_err_and(|error| is_gone(&error)) => Ok(None),
+            opened => opened.map(Some),
+        }
+    }
+
+    /// The live parent, if `found` is the placeholder that a snapshot has for a nested volume which the table lacks.
+    fn parent_of_missed(&self, at: &Position<'_>, found: &Metadata) -> io::Result<Option<Arc<dyn Directory>>> {
+        match at.renumbering {
+            Some(renumbering) if found.device != renumbering.snapshot.0 => self.live_parent(at.name),
+            _ => Ok(None),
+        }
+    }
+
+    fn stat_with(
+        &self,
+        name: Name<'_>,
+        stat: impl Fn(&dyn Directory, Name<'_>) -> io::Result<Metadata>,
+    ) -> io::Result<Metadata> {
+        let at = self.locate(name)?;
+        let found = stat(&*at.parent, at.name)?;
+        match self.parent_of_missed(&at, &found)? {
+            Some(live) => stat(&*live, name),
+            None => Ok(renumber(found, at.renumbering)),
+        }
+    }
+}
+
+fn read_only<T>() -> io::Result<T> {
+    Err(io::ErrorKind::ReadOnlyFilesystem.into())
+}
+
+impl Handle for RedirectedDirectory {
+    fn metadata(&self) -> io::Result<Metadata> {
+        Ok(renumber(self.inner.metadata()?, self.renumbering))
+    }
+
+    fn xattrs(&self) -> io::Result<Vec<Xattr>> {
+        self.inner.xattrs()
+    }
+
+    fn set_attributes(&self, _: &Attributes) -> io::Result<()> {
+        read_only()
+    }
+}
+
+impl Directory for RedirectedDirectory {
+    fn names(&self) -> io::Result<Names> {
+        self.inner.names()
+    }
+
+    fn is_virtual(&self) -> io::Result<bool> {
+        self.inner.is_virtual()
+    }
+
+    fn flags(&self) -> u32 {
+        self.inner.flags()
+    }
+
+    fn stat(&self, name: Name<'_>) -> io::Result<Metadata> {
+        self.stat_with(name, |parent, name| parent.stat(name))
+    }
+
+    fn stat_cached(&self, name: Name<'_>) -> io::Result<Metadata> {
+        self.stat_with(name, |parent, name| parent.stat_cached(name))
+    }
+
+    /// A backup reads only extended attributes through a handle, so it is not renumbered.
+    fn open_handle(&self, name: Name<'_>) -> io::Result<Box<dyn Handle>> {
+        let at = self.locate(name)?;
+        at.parent.open_handle(at.name)
+    }
+
+    fn directory(&self, name: Name<'_>) -> io::Result<Arc<dyn Directory>> {
+        let (at, path) = (self.locate(name)?, self.path.join(name.as_os()));
+        let opened = at.parent.directory(at.name)?;
+        if at.renumbering.is_some()
+            && let Some(parent) = self.parent_of_missed(&at, &opened.metadata()?)?
+        {
+            let live = parent.directory(name)?;
+            // A live volume that began as a snapshot has empty placeholders too.
+            if !live.names()?.is_empty() {
+                note(&mut self.redirects.noted().missed, path.clone());
+            }
+            return Ok(self.redirects.wrap(path, live, None));
+        }
+        Ok(self.redirects.wrap(path, opened, at.renumbering))
+    }
+
+    fn file(&self, name: Name<'_>) -> io::Result<Box<dyn SourceFile>> {
+        let at = self.locate(name)?;
+        if at.renumbering.is_none()
+            && let Some((volume, _)) = containing(&self.redirects.volumes, &self.path)
+            && self.redirects.unneeded.contains(volume)
+        {
+            note(&mut self.redirects.noted().missed, volume.clone());
+        }
+        Ok(Box::new(RedirectedFile { inner: at.parent.file(at.name)?, renumbering: at.renumbering }))
+    }
+
+    fn clone_file(&self, name: Name<'_>) -> io::Result<Box<dyn SourceFile>> {
+        let at = self.locate(name)?;
+        if at.renumbering.is_some() {
+            return read_only();
+        }
+        let clone = at.parent.clone_file(at.name)?;
+        note(&mut self.redirects.noted().cloned, self.path.join(name.as_os()));
+        Ok(clone)
+    }
+
+    fn read_link(&self, name: Name<'_>) -> io::Result<OsString> {
+        self.inner.read_link(name)
+    }
+
+    fn create_dir(&self, _: Name<'_>) -> io::Result<Arc<dyn Directory>> {
+        read_only()
+    }
+
+    fn create_file(&self, _: Name<'_>) -> io::Result<Box<dyn TargetFile>> {
+        read_only()
+    }
+
+    fn create_node(&self, _: Name<'_>, _: Kind, _: u64) -> io::Result<Box<dyn Handle>> {
+        read_only()
+    }
+
+    fn symlink(&self, _: Name<'_>, _: &OsStr) -> io::Result<Box<dyn Handle>> {
+        read_only()
+    }
+
+    fn hard_link(&self, _: Name<'_>, _: &dyn Handle) -> io::Result<()> {
+        read_only()
+    }
+
+    fn rename(&self, _: Name<'_>, _: Name<'_>) -> io::Result<()> {
+        read_only()
+    }
+
+    fn rename_new(&self, _: Name<'_>, _: Name<'_>) -> io::Result<()> {
+        read_only()
+    }
+
+    fn remove(&self, _: Name<'_>) -> io::Result<()> {
+        read_only()
+    }
+}
+
+struct RedirectedFile {
+    inner: Box<dyn SourceFile>,
+    renumbering: Option<Renumbering>,
+}
+
+impl SourceFile for RedirectedFile {
+    fn metadata(&self) -> io::Result<Metadata> {
+        Ok(renumber(self.inner.metadata()?, self.renumbering))
+    }
+
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.inner.read(buffer)
+    }
+
+    fn data_after(&self, offset: u64) -> io::Result<Option<Range<u64>>> {
+        self.inner.data_after(offset)
+    }
+
+    fn seek(&mut self, offset: u64) {
+        self.inner.seek(offset);
+    }
+
+    fn xattrs(&self) -> io::Result<Vec<Xattr>> {
+        self.inner.xattrs()
+    }
+
+    fn flags(&self) -> u32 {
+        self.inner.flags()
+    }
+}

@@ -1,0 +1,25 @@
+//! Finds the files of a restore that were stored although they changed while the backup read them.
+
+use std::path::{Path, PathBuf};
+
+use super::select::{Chooser, Verdict};
+use crate::problems::Problem;
+
+/// The paths in the snapshot of the torn files that a restore from `start` selects.
+pub fn selected(problems: &[Problem], start: Option<&Path>, chooser: &Chooser) -> Vec<PathBuf> {
+    let start = start.unwrap_or(Path::new("/")).to_string_lossy();
+    let torn = problems.iter().filter(|problem| problem.is_torn()).map(|problem| PathBuf::from(&problem.path));
+    torn.filter(|path| path.strip_prefix(&*start).is_ok_and(|below| is_selected(below, chooser))).collect()
+}
+
+fn is_selected(file: &Path, chooser: &Chooser) -> bool {
+    let (mut path, mut is_included) = (PathBuf::new(), false);
+    for name in file {
+        path.push(name);
+        match chooser.evaluate(&path, path != file, is_included) {
+            (Verdict::Out, _) => return false,
+            (_, by_pattern) => is_included = by_pattern,
+        }
+    }
+    true
+}

@@ -1,0 +1,192 @@
+//! Btrfs snapshots, one for each subvolume that a backup reads.
+//!
+//! The file system's top level is mounted in the workspace, because only from there can every subvolume be reached,
+//! including one of which just a directory is mounted. The snapshots go into a directory there that only root can open.
+//!
+//! Invariant: users may own directories on the way to a subvolume, so `btrfs` gets open descriptors instead of paths.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ffi::OsStr,
+    fs::{self, File},
+    io,
+    os::{
+        fd::AsRawFd as _,
+        unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
+    },
+    path::{Path, PathBuf},
+};
+
+use ::env::{
+    files::Name,
+    fs_snapshot::{Volume, containing},
+};
+use rustix::{
+    fs::{Access, Mode, OFlags},
+    io::Errno,
+};
+
+use super::{Candidate, Job, READ_ONLY, mount_table, programs::command, with_sources, workspace::Workspace};
+
+/// The kernel's list of mounted Btrfs file systems, by UUID.
+const SYSFS: &str = "/sys/fs/btrfs";
+/// The inode number of every subvolume's top directory.
+const SUBVOLUME_INODE: u64 = 256;
+/// The limit on snapshots in one file system. Any user can create subvolumes, and each snapshot takes a transaction.
+const SNAPSHOTS_MAX: usize = 256;
+
+/// Takes the snapshots of one file system. An error means that none was taken.
+pub(super) fn take(job: &mut Job<'_>, candidate: &Candidate<'_>) -> io::Result<()> {
+    let uuid = uuid_of(&candidate.mount.source)?;
+    let top = job.workspace.mount(&uuid, "btrfs", "subvolid=5", &candidate.mount.source)?;
+    if mount_table::read()?.get(&top).is_none_or(|mount| mount.device != candidate.mount.device) {
+        return Err(io::Error::other(format!("{} holds another file system", candidate.mount.source)));
+    }
+    let subvolumes = list(&job.workspace, &top)?;
+    job.journal.record(|locations| locations.btrfs.insert(uuid))?;
+    let holder_path = top.join(job.workspace.directory_name());
+    keeping_mtime(&top, || Ok(rustix::fs::mkdir(&holder_path, Mode::RWXU)?))?;
+    let holder = open_holder(&job.workspace, &top)?;
+
+    let visible = visible_paths(job, candidate, &subvolumes);
+    job.volumes.extend(visible.iter().map(|it| (it.path.clone(), Volume::Unneeded)));
+    let with_sources = with_sources(&job.volumes, job.scope);
+    let mut needed: Vec<&Visible<'_>> =
+        visible.iter().filter(|it| with_sources.contains(&it.path) || (job.scope.enters)(&it.path)).collect();
+    // The limit must not cost the sources their snapshots.
+    needed.sort_by_key(|it| (!with_sources.contains(&it.path), it.path.iter().count()));
+    let mut numbers = 0..SNAPSHOTS_MAX;
+    let mut snapshot = |subvolume: &Path| -> io::Result<Volume> {
+        let source = open_below(&top, subvolume)?;
+        if rustix::fs::access(descriptor_path(&source), Access::WRITE_OK) == Err(Errno::ROFS) {
+            return Ok(READ_ONLY);
+        }
+        let too_many = || io::Error::other(format!("the backup has more than {SNAPSHOTS_MAX} subvolumes"));
+        let name = format!("{}-{}", job.workspace.snapshot_name(), numbers.next().ok_or_else(too_many)?);
+        let paths = [descriptor_path(&source), descriptor_path(&holder).join(&name)];
+        job.workspace.run(command("btrfs").args(["subvolume", "snapshot", "-r"]).args(paths))?;
+        Ok(Volume::Snapshot { method: "btrfs", location: holder_path.join(name) })
+    };
+    let mut taken: BTreeMap<&Path, Volume> = BTreeMap::new();
+    for it in needed {
+        let take = || snapshot(it.subvolume).unwrap_or_else(|error| Volume::Failed(error.to_string()));
+        taken.entry(it.subvolume).or_insert_with(take);
+    }
+    for it in &visible {
+        let Some(mut volume) = taken.get(it.subvolume).cloned() else { continue };
+        if let Volume::Snapshot { location, .. } = &mut volume {
+            location.extend(&it.inside);
+        }
+        job.volumes.insert(it.path.clone(), volume);
+    }
+    Ok(())
+}
+
+/// A path at which the machine shows a subvolume, or a part of one.
+struct Visible<'a> {
+    path: PathBuf,
+    /// The subvolume, relative to the top level.
+    subvolume: &'a Path,
+    /// The part, relative to the subvolume.
+    inside: PathBuf,
+}
+
+/// The file system's mount points, and the subvolumes that are nested below them.
+fn visible_paths<'a>(job: &Job<'_>, candidate: &Candidate<'_>, subvolumes: &'a BTreeSet<PathBuf>) -> Vec<Visible<'a>> {
+    let mut visible = Vec::new();
+    for mount in &candidate.mounts {
+        if let Some(subvolume) = mount.root.ancestors().find_map(|above| subvolumes.get(above)) {
+            let inside = mount.root.iter().skip(subvolume.iter().count()).collect();
+            visible.push(Visible { path: mount.point.clone(), subvolume, inside });
+        }
+        for subvolume in subvolumes.iter().filter(|subvolume| **subvolume != mount.root) {
+            let Ok(below) = subvolume.strip_prefix(&mount.root) else { continue };
+            let path = mount.point.join(below);
+            if containing(job.mounts, &path).is_some_and(|(point, _)| *point == mount.point) {
+                visible.push(Visible { path, subvolume, inside: PathBuf::new() });
+            }
+        }
+    }
+    visible
+}
+
+/// The paths of all subvolumes, with an empty one for the top level, but without the snapshots of other backups.
+fn list(workspace: &Workspace, top: &Path) -> io::Result<BTreeSet<PathBuf>> {
+    let output = workspace.run(command("btrfs").args(["subvolume", "list"]).arg(top))?;
+    // A line is `ID 257 gen 9 top level 5 path NAME`. A name can contain a newline, so each path is verified.
+    let names = output.split(|byte| *byte == b'\n').filter_map(|line| line.splitn(9, |byte| *byte == b' ').nth(8));
+    let names = names.filter(|name| !name.starts_with(super::DIRECTORY_PREFIX.as_bytes()));
+    let is_subvolume = |path: &PathBuf| {
+        open_below(top, path).and_then(|opened| opened.metadata()).is_ok_and(|found| found.ino() == SUBVOLUME_INODE)
+    };
+    Ok(names.map(|name| PathBuf::from(OsStr::from_bytes(name))).filter(is_subvolume).chain([PathBuf::new()]).collect())
+}
+
+/// Deletes the workspace's snapshots in one file system.
+pub fn remove(workspace: &Workspace, uuid: &str) -> io::Result<()> {
+    let top = workspace.path.join(Name::new(uuid)?.as_os());
+    if !mount_table::read()?.contains_key(&top) {
+        let mut devices = fs::read_dir(Path::new(SYSFS).join(uuid).join("devices")).into_iter().flatten().flatten();
+        let absent = || io::Error::other(format!("the Btrfs file system {uuid} is not mounted"));
+        let device = format!("/dev/{}", devices.next().ok_or_else(absent)?.file_name().to_string_lossy());
+        workspace.mount(uuid, "btrfs", "subvolid=5", &device)?;
+    }
+    let holder = match open_holder(workspace, &top) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        opened => opened?,
+    };
+    let mut snapshots = Vec::new();
+    for entry in fs::read_dir(descriptor_path(&holder))? {
+        let entry = entry?;
+        if entry.file_name().as_bytes().starts_with(workspace.snapshot_name().as_bytes()) {
+            snapshots.push(entry.path());
+        }
+    }
+    if !snapshots.is_empty() {
+        workspace.run(command("btrfs").args(["subvolume", "delete"]).args(snapshots))?;
+    }
+    keeping_mtime(&top, || fs::remove_dir(top.join(workspace.directory_name())))?;
+    // Otherwise a power loss could bring back snapshots that the journal no longer lists.
+    Ok(rustix::fs::syncfs(&holder)?)
+}
+
+fn uuid_of(device: &str) -> io::Result<String> {
+    let unknown = || io::Error::other(format!("its device {device} is not accessible"));
+    let real = fs::canonicalize(device).map_err(|_| unknown())?;
+    let name = real.file_name().ok_or_else(unknown)?;
+    let found = fs::read_dir(SYSFS)?.flatten().find(|entry| entry.path().join("devices").join(name).exists());
+    Ok(found.ok_or_else(unknown)?.file_name().to_string_lossy().into_owned())
+}
+
+/// Opens the directory of the workspace's snapshots.
+fn open_holder(workspace: &Workspace, top: &Path) -> io::Result<File> {
+    let holder = open_below(top, Path::new(&workspace.directory_name()))?;
+    let found = holder.metadata()?;
+    match found.uid() == 0 && found.mode() & 0o077 == 0 {
+        true => Ok(holder),
+        false => Err(io::Error::other(format!("users other than root can open {}", workspace.directory_name()))),
+    }
+}
+
+/// Opens a directory below the top level without following symbolic links.
+fn open_below(top: &Path, path: &Path) -> io::Result<File> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let mut directory = rustix::fs::open(top, flags, Mode::empty())?;
+    for name in path {
+        directory = rustix::fs::openat(&directory, Name::new(name)?.as_os(), flags, Mode::empty())?;
+    }
+    Ok(directory.into())
+}
+
+/// A path by which a child process reaches an open directory.
+fn descriptor_path(directory: &File) -> PathBuf {
+    format!("/proc/{}/fd/{}", std::process::id(), directory.as_raw_fd()).into()
+}
+
+/// Changes an entry of the top directory and resets that directory's modification time, which the backup may store.
+fn keeping_mtime(top: &Path, change: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    let directory = open_below(top, Path::new(""))?;
+    let modified = directory.metadata()?.modified()?;
+    change()?;
+    directory.set_modified(modified)
+}
