@@ -22,6 +22,11 @@ pub trait Objects: Send + Sync {
     /// Reads an object, or the bytes `range` of it. The result has exactly the
     /// length of the range, or is shorter only if the object is.
     async fn get(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError>;
+    /// Looks in the storage's copies for an object whose bytes have failed a check. Returns whether later reads of it
+    /// come from an intact copy.
+    async fn find_intact(&self, _key: &ObjectKey) -> bool {
+        false
+    }
     /// Returns those of these objects that are missing or have the wrong length. A storage that is
     /// out of order is waited for, because it would report every object as missing.
     async fn gone(&self, objects: &[ExpectedObject]) -> Result<Vec<ExpectedObject>, RepoError> {

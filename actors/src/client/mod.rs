@@ -38,6 +38,7 @@ pub use self::{
         by_policy::PolicyRun,
         lock::Contention,
         request::{BackupRequest, RetryPolicy},
+        running::LocalBackup,
     },
     identity::{enroll::enroll, profile::Profile, recovery::Recovery},
     read::{
@@ -89,6 +90,7 @@ pub struct Client {
     deposited: Shared<Option<Custody>>,
     /// The storage that was used last, so that the next job finds its connections open.
     last_store: Shared<Option<OpenStore>>,
+    copies: read::copies::CopyReads,
 }
 
 /// A job's resource limits.
@@ -133,6 +135,7 @@ impl Client {
             followed: None,
             deposited: Shared::new(None),
             last_store: Shared::new(None),
+            copies: Default::default(),
         })
     }
 

@@ -24,7 +24,8 @@ use protocol::{
     failure::{Code, Failure},
     ids::{LeaseId, RepositoryId},
     names::ObjectKey,
-    wire::{CheckStorage, GetView, MintGets, MintPuts, PutRequest, PutTicket, ReadTicket, Report},
+    record::{Location, Slot},
+    wire::{CheckStorage, GetView, MintCopyGets, MintGets, MintPuts, PutRequest, PutTicket, ReadTicket, Report},
 };
 use repo::{ExpectedObject, Kind, Objects, Progress, RepoError, not_found};
 
@@ -33,6 +34,10 @@ use crate::net::link::Link;
 
 /// Attempts at one object before the storage is given up: about a minute of pauses.
 pub(super) const ATTEMPTS_MAX: u32 = 10;
+/// Attempts at one object when another location may have it.
+const BRIEF_ATTEMPTS_MAX: u32 = 3;
+/// The time after which no further one of those is made.
+const BRIEF_TIMEOUT: Duration = Duration::from_secs(5);
 /// No further attempt is made after this long: attempts that stall are slow to fail.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(180);
 /// Retries with a fresh ticket, in case the last had expired. Beyond these, only a backup that may wait continues.
@@ -62,6 +67,8 @@ pub struct TicketedObjects {
     link: Link,
     ticketed: Arc<dyn TicketedStore>,
     repository: RepositoryId,
+    /// The copy that is read instead of the primary.
+    copy: Option<Slot>,
     writing: Option<Writing>,
     /// Whether a read-only job has logged its wait.
     is_wait_logged: AtomicBool,
@@ -87,12 +94,25 @@ impl TicketedObjects {
             link,
             ticketed,
             repository,
+            copy: None,
             writing,
             is_wait_logged: is_told,
             read_tickets,
             readable,
             reporting,
         }
+    }
+
+    /// The objects in a copy of a storage, which can only be read.
+    pub fn of_copy(env: &Env, link: Link, copy: &Location) -> Result<Self, RepoError> {
+        let ticketed = env.storages.ticketed(&copy.storage)?;
+        Ok(Self { copy: Some(copy.slot), ..Self::new(env, link, ticketed, copy.storage.repository, None) })
+    }
+
+    /// Reads with few retries, for a caller that has other locations to try.
+    pub async fn get_briefly(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError> {
+        let tries = Tries { max: BRIEF_ATTEMPTS_MAX, unclear_for: BRIEF_TIMEOUT, refused_for: Duration::ZERO };
+        self.persist_for(tries, || self.get_once(key, range.clone())).await.map_err(Attempt::error)
     }
 
     async fn put_once(&self, lease: LeaseId, key: ObjectKey, body: &Bytes) -> Result<(), Attempt> {
@@ -105,6 +125,13 @@ impl TicketedObjects {
             Some(throttle) => self.ticketed.put_throttled(ticket, body.clone(), throttle).await,
             None => self.ticketed.put(ticket, body.clone()).await,
         };
+        if let (Some(writing), Err(error)) = (&self.writing, &stored) {
+            writing.progress.set_wait_cause(match error {
+                StoreError::Full { .. } => Some(protocol::replicated::Cause::STORAGE_FULL),
+                StoreError::Refused { .. } => Some(protocol::replicated::Cause::REFUSED),
+                _ => None,
+            });
+        }
         match stored {
             Ok(()) => Ok(()),
             Err(StoreError::Exists { .. }) => self.verify_existing(&key, body).await,
@@ -180,12 +207,12 @@ impl TicketedObjects {
             return true;
         }
         let report = Report { repository: self.repository, objects: vec![*key] };
-        self.link.call_to_scrub(report).await.is_ok_and(|bad| bad.contains(key))
+        self.copy.is_none() && self.link.call_to_scrub(report).await.is_ok_and(|bad| bad.contains(key))
     }
 
     /// Whether an orchestrator says that the storage shows the repository.
     async fn is_in_order(&self) -> bool {
-        self.link.call(GetView { repository: self.repository }).await.is_ok()
+        self.copy.is_some() || self.link.call(GetView { repository: self.repository }).await.is_ok()
     }
 
     fn tickets<R>(&self, look: impl FnOnce(&mut BTreeMap<ObjectKey, ReadTicket>) -> R) -> R {
@@ -206,7 +233,11 @@ impl TicketedObjects {
             [ticket] if leads(ticket) => Ok(()),
             _ => Err(elsewhere(key)),
         };
-        let ticket = self.link.call_checked(call, check).await?.pop().ok_or_else(no_ticket)?;
+        let minted = match self.copy {
+            Some(slot) => self.link.call_checked(MintCopyGets { slot, gets: call }, check).await,
+            None => self.link.call_checked(call, check).await,
+        };
+        let ticket = minted?.pop().ok_or_else(no_ticket)?;
         self.tickets(|tickets| {
             if tickets.len() >= READ_TICKETS_MAX {
                 tickets.clear();

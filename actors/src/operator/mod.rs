@@ -7,6 +7,8 @@ mod addresses;
 mod admins;
 mod adoption;
 mod await_ledger_backup;
+mod copies;
+mod copy_checks;
 mod domains;
 mod fleet;
 mod names;
@@ -42,7 +44,7 @@ pub use admins::{ChangedAdmins, Leaving};
 pub use adoption::{Candidate, init};
 pub use domains::Delivered;
 pub use policies::{Amended, Revision};
-pub use rebuild::{Rebuilt, Remains, Without, survivor};
+pub use rebuild::{Rebuilt, Remains, Without, is_local, survivor};
 pub use roster::{Changed, Roster};
 pub use storages_and_tokens::{Expect, NewToken, mark, refuse_foreign};
 

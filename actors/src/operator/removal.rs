@@ -18,12 +18,17 @@ const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 impl Operator {
     /// Fails unless all orchestrators run 0.2.0 or later. `what` names the thing that needs them to.
     pub(super) async fn require_new_orchestrators(&self, what: &str) -> Result<(), Failure> {
+        self.require_cluster_version(cluster_version::RETENTION, &format!("{what} needs nuthatch 0.2.0 or later")).await
+    }
+
+    /// Fails unless the cluster has this version. `need` is the start of the error message.
+    pub(super) async fn require_cluster_version(&self, version: u8, need: &str) -> Result<(), Failure> {
         let give_up = self.env.clock.monotonic() + VERSION_TIMEOUT;
-        while self.call(wire::GetVersions {}).await?.active < Some(cluster_version::RETENTION) {
+        while self.call(wire::GetVersions {}).await?.active < Some(version) {
             if self.env.clock.monotonic() >= give_up {
                 return Err(Failure::invalid(format!(
-                    "{what} needs nuthatch 0.2.0 or later on every orchestrator: upgrade them, and check that all are \
-                     running with `nuthatch cluster status`"
+                    "{need} on every orchestrator: upgrade them, and check that all are running with `nuthatch \
+                     cluster status`"
                 )));
             }
             self.env.clock.sleep(PAUSE).await;
@@ -34,6 +39,12 @@ impl Operator {
     /// Fails if a domain, a policy or a snapshot that is not forgotten still needs this storage.
     pub async fn check_storage_unused(&self, storage: &Storage) -> Result<(), Failure> {
         let in_use = |why: String| Err(Failure::invalid(format!("the storage {:?} is in use: {why}", storage.name)));
+        if let Some(copy) = storage.copies().first() {
+            return in_use(format!(
+                "it has the copy {:?}. Run `nuthatch storage copy remove` first",
+                copy.storage.name
+            ));
+        }
         for client in self.clients().await?.iter().filter(|client| client.snapshots > 0) {
             let snapshots = self.snapshots(client.enrollment.client).await?;
             let count = snapshots.iter().filter(|snapshot| snapshot.repository == storage.repository).count();

@@ -269,12 +269,12 @@ impl Operator {
     /// Finds a shared secret that is not yet encrypted to every orchestrator.
     async fn unsealed(&self, keyset: &Keyset) -> Result<Option<String>, Failure> {
         let records = self.records(Vec::new()).await?;
-        let secrets = records.iter().filter_map(|record| match record.payload() {
+        let secrets = records.iter().flat_map(|record| match record.payload() {
             Payload::Storage(storage) if !storage.has(StorageFlag::Removed) => {
-                Some(Subject::Secret(SecretId::StorageMinting(storage.repository)))
+                storage.locations().iter().map(|location| Subject::Secret(location.secret())).collect()
             }
-            Payload::Domain(domain) => Some(Subject::Secret(SecretId::DomainIndex(domain.id))),
-            _ => None,
+            Payload::Domain(domain) => vec![Subject::Secret(SecretId::DomainIndex(domain.id))],
+            _ => Vec::new(),
         });
         let subjects: Vec<Subject> = secrets.collect();
         if subjects.is_empty() {

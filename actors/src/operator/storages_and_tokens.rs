@@ -11,7 +11,7 @@ use protocol::{
     ids::{ClusterId, DomainId, RepositoryId},
     limits,
     names::MARKER,
-    record::{Payload, Record, SecretId, Storage, StorageCredential, StorageFlag, Subject, TokenTerms},
+    record::{Payload, Record, Storage, StorageCredential, StorageFlag, Subject, TokenTerms},
     time::UnixMillis,
     token::{PolicyTerms, Token, Welcome},
     wire,
@@ -67,7 +67,10 @@ impl Operator {
         if expect == Expect::Another {
             self.refuse_copy(&storage).await?;
         }
-        let id = SecretId::StorageMinting(storage.repository);
+        if expect != Expect::Nothing {
+            self.keep_copies(&mut storage).await?;
+        }
+        let id = storage.secret();
         let credential = self.commit_to(codec::encode(credential));
         storage.credential = credential.hash(&id);
         let secret = self.seal(id, &credential).await?;
@@ -89,7 +92,7 @@ impl Operator {
             None => Ok(()),
             Some(name) => Err(Failure::invalid(format!(
                 "this is the storage {name:?}, or a copy of it. If it permanently replaces that storage, add it \
-                 under that name; a mere copy does not need to be added"
+                 under that name; to keep it as a copy, run `nuthatch storage copy add`"
             ))),
         }
     }
@@ -127,7 +130,7 @@ const HEADS_READ: usize = 4;
 /// The number of attempts on transient storage errors.
 const MARK_ATTEMPTS: u32 = 5;
 
-fn unusable(error: StoreError) -> Failure {
+pub(super) fn unusable(error: StoreError) -> Failure {
     let code = if matches!(error, StoreError::Unclear { .. }) { Code::Retry } else { Code::Invalid };
     Failure::new(code, format!("the storage cannot be used: {error}"))
 }
@@ -209,7 +212,8 @@ async fn mark_once(
         Err(StoreError::NotFound { .. }) if expect == Expect::Itself && !holds_backup(store, cluster).await? => {
             return Err(Failure::invalid(format!(
                 "{bucket}/{prefix} contains nothing of the storage {name:?}, not even its marker: check that its \
-                 disk is mounted and that the location is right. If its data is permanently lost, add --start-over"
+                 disk is mounted and that the location is right. If its data is permanently lost, add --start-over, \
+                 or --refill if it has a copy"
             )));
         }
         Err(StoreError::NotFound { .. }) => {

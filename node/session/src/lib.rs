@@ -15,4 +15,5 @@ pub mod selection;
 pub mod session;
 pub mod settings;
 pub mod storage;
+pub mod systemd;
 pub mod terminal;

@@ -50,6 +50,9 @@ pub struct ReadArgs {
     /// Read a shared snapshot. FILE holds the output of `nuthatch share create`; `-` reads it from standard input.
     #[arg(long, value_name = "FILE", conflicts_with = "endpoint", help_heading = "Location")]
     share_file: Option<PathBuf>,
+    /// Read only from this copy of the storage. `latest` is then the newest snapshot that the copy has.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["endpoint", "share_file"], help_heading = "Location")]
+    from_copy: Option<String>,
     #[command(flatten)]
     filter: FilterArgs,
     #[command(flatten)]
@@ -156,17 +159,20 @@ impl ReadArgs {
         let (location, share) = (self.storage.location()?, self.share_file.as_deref().map(read_share).transpose()?);
         if location.is_none() && share.is_none() {
             let path = self.data.path()?;
-            let (real, client) = match uses_disk_cache || !path.is_dir() {
+            let (real, mut client) = match uses_disk_cache || !path.is_dir() {
                 true => ClientSession::open(&path).await?.into_parts(),
                 false => ClientSession::of(reader_env(&path).await?)?.into_parts(),
             };
-            return Ok(ReaderSession {
-                real,
-                reader: Box::new(client),
-                filter,
-                gaps: ChainGaps::default(),
-                _scratch: None,
-            });
+            let chosen = match &self.from_copy {
+                Some(name) => client.read_from_copy(name).await,
+                None => Ok(()),
+            };
+            let (reader, gaps) = (Box::new(client), ChainGaps::default());
+            let session = ReaderSession { real, reader, filter, gaps, _scratch: None };
+            return match chosen {
+                Ok(()) => Ok(session),
+                Err(failure) => session.close(Err(failure.into())).await,
+            };
         }
         let source = match location {
             Some((address, options)) => Some(read_source(address, &options).await?),

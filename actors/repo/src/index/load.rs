@@ -14,7 +14,7 @@ use super::{
     lock,
     segments::{Named, Origin},
 };
-use crate::error::RepoError;
+use crate::error::{Kind, RepoError};
 
 /// The size of the first read of a segment: enough for the header of 90,000 chunks.
 const HEAD_GUESS: u64 = 128 << 10;
@@ -27,10 +27,20 @@ impl Index {
             return Ok(None);
         }
         let place = lock(&self.heads).cell(&named.name);
-        match place.get_or_try_init(|| self.read_head(&named)).await {
+        match place.get_or_try_init(|| self.read_intact_head(&named)).await {
             Ok(opened) => Ok(Some(opened.clone())),
             Err(error) => self.tolerate(named.name, error).map(|()| None),
         }
+    }
+
+    /// Reads a head, and reads it again if it is unusable and a copy of the storage has the segment intact.
+    async fn read_intact_head(&self, named: &Named) -> Result<Arc<Opened>, RepoError> {
+        let read = self.read_head(named).await;
+        let is_damaged = read.as_ref().is_err_and(|error| matches!(error.kind, Kind::Corrupt | Kind::Invalid));
+        if is_damaged && self.context.objects.find_intact(&self.context.keys.segment(named.name)).await {
+            return self.read_head(named).await;
+        }
+        read
     }
 
     async fn read_head(&self, named: &Named) -> Result<Arc<Opened>, RepoError> {
@@ -121,6 +131,7 @@ impl Index {
         let mut rows = opened.segment.open_block(number, &bytes);
         if rows.is_err() {
             // Retry once, in case the corruption was transient.
+            self.context.objects.find_intact(&key).await;
             bytes = self.context.objects.get(&key, opened.segment.block_range::<R>(number)).await?;
             rows = opened.segment.open_block(number, &bytes);
         }

@@ -167,6 +167,12 @@ impl Fetcher {
         home: Home,
         unread: Option<&RepoError>,
     ) -> Result<Option<(Bytes, ObjectName)>, RepoError> {
+        if unread.is_none()
+            && self.context.objects.find_intact(&self.context.keys.pack(home.pack.name)).await
+            && let Some(found) = self.first_whole(reference, &[home]).await?
+        {
+            return Ok(Some(found));
+        }
         let mut homes = self.index.homes(&reference.id).await?;
         // One index entry may have a false offset while another for the same pack is correct.
         homes.retain(|other| *other != home);

@@ -137,6 +137,7 @@ impl TreeReader {
         if opened.as_ref().is_err_and(|error| error.kind == Kind::Corrupt) {
             // Retry by range: the damage may be elsewhere in the pack, or only in the response.
             self.packs().read_in_parts(home.pack.name);
+            self.context.objects.find_intact(&pack).await;
             opened = self.open_once(home, id, open).await;
         }
         match opened {

@@ -263,6 +263,11 @@ impl FallbackIndex {
         Self { link, clock, client: snapshot.client, repository: snapshot.repository, known }
     }
 
+    /// The index of a reader that has no segments yet.
+    pub fn without_view(link: Link, clock: Arc<dyn Clock>, snapshot: &SnapshotRecord) -> Self {
+        Self { link, clock, client: snapshot.client, repository: snapshot.repository, known: Mutex::default() }
+    }
+
     async fn news(&self) -> Result<Vec<SharedSegment>, RepoError> {
         let view = self.link.call(wire::GetView { repository: self.repository }).await?;
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);

@@ -2,6 +2,7 @@
 //!
 //! Invariant: all readers run the same jobs, so a snapshot that restores with orchestrators also restores without.
 
+pub(super) mod copies;
 pub(crate) mod forgotten;
 pub(super) mod from_storage;
 pub(super) mod guest;
@@ -68,6 +69,14 @@ pub trait Reader: Send + Sync {
     }
     /// The index segments that locate a snapshot's chunks.
     async fn segments(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError>;
+    /// Like `reading`, without the fallback to a storage's copies, which would hide damage.
+    async fn context_to_verify(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError> {
+        self.reading(snapshot).await
+    }
+    /// The index segments for that context.
+    async fn segments_to_verify(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError> {
+        self.segments(snapshot).await
+    }
     /// Objects that earlier jobs found damaged. They are tried last.
     fn damaged(&self, _: RepositoryId) -> Vec<ObjectKey> {
         Vec::new()
@@ -179,9 +188,9 @@ pub trait Reader: Send + Sync {
         cancel: CancellationToken,
     ) -> Result<VerifyReport, RepoError> {
         let (Some(any), Some(last)) = (snapshots.first(), snapshots.last()) else { return Ok(VerifyReport::default()) };
-        let (mut segments, mut repeats) = (self.segments(any).await?, VERIFY_REPEATS_MAX);
+        let (mut segments, mut repeats) = (self.segments_to_verify(any).await?, VERIFY_REPEATS_MAX);
         loop {
-            let context = self.reading(last).await?;
+            let context = self.context_to_verify(last).await?;
             let distrust = context.damaged.clone();
             let job = VerifyJob {
                 snapshots: snapshots.iter().map(|snapshot| snapshot.commit.object).collect(),
@@ -199,7 +208,7 @@ pub trait Reader: Send + Sync {
             if let Ok(report) = &mut done
                 && !report.is_sound()
                 && report.damages.iter().all(|it| it.cost == repo::Cost::Nothing)
-                && let Ok(current) = self.segments(any).await
+                && let Ok(current) = self.segments_to_verify(any).await
                 && !current.includes(&segments)
             {
                 if repeats > 0 {
@@ -231,17 +240,25 @@ impl Reader for Client {
             let memory = Memory::load(&self.env);
             snapshots.retain(|snapshot| snapshot.client == self.enrollment.client || memory.made(snapshot));
         }
+        self.keep_copied(&mut snapshots).await?;
         Ok(snapshots)
     }
 
     async fn reading(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError> {
-        let configuration = self.configure_for(super::Need::Storage).await?;
-        self.context(&configuration, (&snapshot.client, &snapshot.repository), None)
+        self.read_context(snapshot, true).await
     }
 
     /// The segments in the client's current view.
     async fn segments(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError> {
-        segments(&self.link, &self.env.clock, snapshot).await
+        self.read_segments(snapshot, true).await
+    }
+
+    async fn context_to_verify(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError> {
+        self.read_context(snapshot, false).await
+    }
+
+    async fn segments_to_verify(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError> {
+        self.read_segments(snapshot, false).await
     }
 
     fn damaged(&self, repository: RepositoryId) -> Vec<ObjectKey> {
@@ -249,7 +266,9 @@ impl Reader for Client {
     }
 
     async fn report(&self, repository: RepositoryId, found: &[ObjectKey], cancel: &CancellationToken) {
-        self.report_with_retries(repository, found, cancel).await;
+        if self.has_read_primary() {
+            self.report_with_retries(repository, found, cancel).await;
+        }
     }
 
     async fn close(self: Box<Self>) -> Result<(), Failure> {

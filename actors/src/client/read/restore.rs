@@ -88,6 +88,10 @@ impl Objects for RetryingObjects {
         }
     }
 
+    async fn find_intact(&self, key: &ObjectKey) -> bool {
+        self.objects.find_intact(key).await
+    }
+
     async fn gone(&self, objects: &[repo::ExpectedObject]) -> Result<Vec<repo::ExpectedObject>, RepoError> {
         self.objects.gone(objects).await
     }

@@ -92,7 +92,7 @@ pub async fn read(
     let mut ledger = Ledger::new(cluster, root.public(), head.incarnation);
     parts.iter().try_for_each(|(key, part)| ledger.put_part(key, part))?;
     records.insert_all(kept);
-    let fits = |(id, secret): (&SecretId, &Committed)| records.commitment(id) == Some(&secret.hash(id));
+    let fits = |(id, secret): (&SecretId, &Committed)| records.commitment(id) == Some(secret.hash(id));
     if !secrets.iter().all(fits) {
         return Err(Failure::corrupt("a secret in it does not match the hash that an admin signed"));
     }
@@ -119,6 +119,8 @@ pub async fn read(
         same_credential: false,
         moved: None,
         new_ca: None,
+        promoted: None,
+        absent: Vec::new(),
         is_unmarked: false,
         level: head.level,
         records,

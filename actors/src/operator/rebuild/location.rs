@@ -94,7 +94,7 @@ pub fn is_alike(one: &Storage, other: &Storage) -> bool {
 }
 
 /// Whether an endpoint is this machine's own.
-fn is_local(endpoint: &str) -> bool {
+pub fn is_local(endpoint: &str) -> bool {
     let rest = endpoint.split_once("://").map_or(endpoint, |(_, rest)| rest);
     let authority = rest.split('/').next().unwrap_or(rest);
     let host = match authority.strip_prefix('[') {

@@ -4,9 +4,11 @@
 //! orchestrator in a root-signed keyset. Commits outside the backup need their client's signature.
 
 mod backup;
+mod lagging;
 mod location;
 mod new_cluster;
 mod objects;
+mod promotion;
 mod pruned;
 mod roots;
 mod search;
@@ -20,17 +22,17 @@ use protocol::{
     crypto::sign::Signer,
     failure::{Code, Failure},
     names::ObjectName,
-    record::{Committed, Keyset, SecretId, Storage, StorageCredential, StorageFlag},
-    replicated::{cluster_version, ledger::Item},
+    record::{Committed, Keyset, Location, SecretId, Storage, StorageCredential, StorageFlag},
+    replicated::{SnapshotRecord, cluster_version, ledger::Item},
     time::UnixMillis,
 };
 
-pub use self::new_cluster::survivor;
 use self::{
     location::Found,
     objects::{named, unusable},
     search::Search,
 };
+pub use self::{location::is_local, new_cluster::survivor};
 use super::{Roster, storages_and_tokens::marked};
 use crate::net::Trust;
 
@@ -73,6 +75,10 @@ pub struct Remains {
     pub moved: Option<Storage>,
     /// The storage, if it has kept its address and has another CA.
     pub new_ca: Option<Storage>,
+    /// The storage's new record, if the location that was read is a copy, which now becomes its primary.
+    pub promoted: Option<Storage>,
+    /// Snapshots that are in the backup and not in that copy, or in a storage that has moved. They are forgotten.
+    pub absent: Vec<SnapshotRecord>,
     /// Whether its marker is lost, or cannot be read.
     pub is_unmarked: bool,
     /// The lost log's cluster version.
@@ -138,7 +144,8 @@ impl Remains {
             Ok(repository) if all.iter().any(|known| known.repository == repository) => repository,
             unread => {
                 remains.is_unmarked = true;
-                let same = all.iter().find(|known| location::is_same(known, storage));
+                let is_there = |it: &Location| location::is_same(&it.storage, storage);
+                let same = all.iter().find(|known| known.locations().iter().any(is_there));
                 let alike = same.or_else(|| all.iter().find(|known| location::is_alike(known, storage)));
                 let unknown =
                     || Failure::invalid("the storage's marker names a repository that is not in the ledger backup");
@@ -176,7 +183,9 @@ impl Remains {
         let last = remains.incarnation.saturating_add(INCARNATIONS_LATER_MAX);
         for other in remains.storages().into_iter().filter(|other| !is_left_out(other)) {
             let store = if other.repository == repository {
-                remains.find(env, &other, (storage, credential)).await.unwrap_or_else(|| store.clone())
+                remains.promoted = remains.promote(&other, (storage, credential), env.clock.now())?;
+                let record = remains.promoted.clone().unwrap_or_else(|| other.clone());
+                remains.find(env, &record, (storage, credential)).await.unwrap_or_else(|| store.clone())
             } else {
                 remains.store(env, &other)?
             };
@@ -189,6 +198,10 @@ impl Remains {
             remains.damaged.extend_from_slice(&roots.damaged);
             roots.add_to(&mut remains.items);
             let domains: Vec<_> = remains.records.domains().map(|domain| domain.id).collect();
+            let is_lagging = remains.changed_storage().is_some_and(|it| it.repository == other.repository);
+            if is_lagging {
+                remains.absent = lagging::adjust(&*store, other.repository, &domains, &mut remains.items).await?;
+            }
             let adjusted = pruned::adjust(&*store, other.repository, &domains, &mut remains.items).await;
             adjusted.map_err(|failure| lost_too(&other, &failure))?;
         }
@@ -213,7 +226,7 @@ impl Remains {
     /// Another storage, with the credential that the lost orchestrators had.
     fn store(&self, env: &Env, other: &Storage) -> Result<Arc<dyn ObjectStore>, Failure> {
         let name = &other.name;
-        let sealed = self.secrets.get(&SecretId::StorageMinting(other.repository)).ok_or_else(|| {
+        let sealed = self.secrets.get(&other.secret()).ok_or_else(|| {
             Failure::corrupt(format!(
                 "the ledger backup has no credential for {name:?}: skip that storage with --without {name}"
             ))
@@ -229,7 +242,7 @@ impl Remains {
         known: &Storage,
         (named, credential): (&Storage, &StorageCredential),
     ) -> Option<Arc<dyn ObjectStore>> {
-        let secret = SecretId::StorageMinting(known.repository);
+        let secret = known.secret();
         let lost = self.secrets.get(&secret).cloned();
         self.same_credential = lost.as_ref().is_some_and(|lost| lost.secret() == codec::encode(credential));
         let lost = lost.and_then(|lost| codec::decode::<StorageCredential>("storage credential", lost.secret()).ok());
@@ -264,7 +277,7 @@ impl Remains {
 
     /// Each storage with its credential.
     fn storage_accesses(&self) -> Vec<StorageAccess> {
-        let secret = |storage: &Storage| self.secrets.get(&SecretId::StorageMinting(storage.repository)).cloned();
+        let secret = |storage: &Storage| self.secrets.get(&storage.secret()).cloned();
         self.records.storages().map(|storage| (storage.clone(), secret(storage))).collect()
     }
 
@@ -280,7 +293,7 @@ impl Remains {
 
     /// The number of snapshots, including those committed after the backup.
     pub fn snapshots(&self) -> usize {
-        self.items.iter().filter(|item| matches!(item, Item::Snapshot(_))).count()
+        self.items.iter().filter(|item| matches!(item, Item::Snapshot(_))).count() - self.absent.len()
     }
 }
 

@@ -135,6 +135,8 @@ impl Remains {
             probe::sometimes("a rebuild finds that an earlier one has handed over everything");
             return Self::finish(operator, root).await;
         }
+        // Orchestrators refuse a storage with copies until the cluster version allows them.
+        self.await_cluster_version(operator).await?;
         for records in batches(self.handed_over(operator).into_iter()) {
             operator.call(wire::Submit { records }).await?;
         }
@@ -148,11 +150,16 @@ impl Remains {
             operator.submit(sealed).await?;
         }
         // This also corrects a different location from an earlier attempt.
-        let changed = self.moved.as_ref().or(self.new_ca.as_ref());
+        let changed = self.changed_storage();
         let now = |known: &Storage| changed.filter(|changed| changed.repository == known.repository).cloned();
         for known in self.storages() {
-            let id = SecretId::StorageMinting(known.repository);
             let (mut storage, mut payloads) = (now(&known).unwrap_or(known), Vec::new());
+            for copy in storage.copies() {
+                if let Some(secret) = self.secrets.get(&copy.secret()) {
+                    payloads.push(Payload::Secret(operator.seal(copy.secret(), secret).await?));
+                }
+            }
+            let id = storage.secret();
             if let Some(secret) = self.secrets.get(&id) {
                 storage.credential = secret.hash(&id);
                 payloads.push(Payload::Secret(operator.seal(id, secret).await?));
@@ -160,7 +167,6 @@ impl Remains {
             payloads.push(Payload::Storage(storage));
             operator.submit(payloads).await?;
         }
-        self.await_cluster_version(operator).await?;
         self.import(operator, root).await?;
         Self::finish(operator, root).await
     }

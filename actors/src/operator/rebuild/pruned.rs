@@ -36,7 +36,8 @@ pub async fn adjust(
     Ok(())
 }
 
-fn apply(
+/// Drops the index segments that are not among `segments`, and forgets the `purged` snapshots.
+pub(super) fn apply(
     (repository, domain): (RepositoryId, DomainId),
     purged: &BTreeSet<SnapshotId>,
     segments: &BTreeSet<ObjectName>,

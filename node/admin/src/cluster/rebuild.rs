@@ -29,6 +29,9 @@ use serde::Serialize;
 /// backup and the snapshots made after it, and adopts nodes with empty data directories as the new orchestrators.
 /// Clients continue if they find them at the old addresses. Unused tokens become invalid.
 ///
+/// If the address is that of a copy, the copy becomes the primary and the old primary is dropped. Snapshots that had not
+/// been copied are forgotten.
+///
 /// Give a new credential for the storage and disable the old one, because it is on the disks of the lost orchestrators.
 ///
 /// Without --yes this only shows a preview. If it is interrupted, run it again to resume.
@@ -75,6 +78,8 @@ struct Plan<'a> {
     known_keyset: u64,
     incarnation: u32,
     moved: Option<String>,
+    promoted: Option<String>,
+    absent: Vec<String>,
     clients: usize,
     snapshots: usize,
     later: usize,
@@ -94,6 +99,8 @@ impl<'a> Plan<'a> {
             known_keyset,
             incarnation: remains.incarnation,
             moved: remains.moved.as_ref().map(location),
+            promoted: remains.promoted.as_ref().map(|storage| storage.primary().storage.name),
+            absent: remains.absent.iter().map(|snapshot| snapshot.id.to_string()).collect(),
             clients: remains.clients(),
             snapshots: remains.snapshots(),
             later: remains.later,
@@ -203,6 +210,16 @@ fn would(remains: &Remains, args: &Args) -> Vec<String> {
         let ca = if storage.authorities.is_empty() { "their system's CAs" } else { "the given CA" };
         would.push(format!("make all machines trust {ca} for the storage {}", text::safe(&storage.name)));
     }
+    if let Some(storage) = &remains.promoted {
+        let (copy, name) = (storage.primary().storage.name, &storage.name);
+        would.push(format!("make the copy {copy:?} the primary of the storage {name:?}, and drop the old primary"));
+    }
+    if !remains.absent.is_empty() {
+        would.push(format!(
+            "forget {} that this location lacks",
+            human::counted(remains.absent.len() as u64, "snapshot")
+        ));
+    }
     if remains.later > 0 {
         let later = human::counted(remains.later as u64, "snapshot");
         would.push(format!("import {later} made after the ledger backup, as found in the storage"));
@@ -236,6 +253,19 @@ fn advise(remains: &Remains, known_keyset: u64, output: Output) {
             moved.name,
             location(moved)
         ));
+    }
+    if let Some(oldest) = remains.absent.iter().map(|snapshot| snapshot.at).min() {
+        note(&format!(
+            "This location lacks {}, the oldest from {}. Back up the remaining machines soon.",
+            human::counted(remains.absent.len() as u64, "snapshot"),
+            human::time(oldest)
+        ));
+    }
+    if remains.promoted.is_some() {
+        note(
+            "After a rebuild from a copy, add a new one with `nuthatch storage copy add`, turn pruning on with \
+             `nuthatch storage prune --enable`, and print the recovery kits again.",
+        );
     }
     if remains.is_unmarked {
         note(

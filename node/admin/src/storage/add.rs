@@ -71,6 +71,9 @@ pub struct Args {
     /// backup.
     #[arg(long, conflicts_with = "adopt")]
     start_over: bool,
+    /// Accept an existing storage as empty, and fill it again from its copies. Use this after replacing its disk.
+    #[arg(long, conflicts_with = "start_over")]
+    refill: bool,
     /// Carry out --start-over instead of showing a preview.
     #[arg(long, requires = "start_over")]
     yes: bool,
@@ -105,13 +108,14 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     }
     let added = OperatorSession::with(&args.home, async |session| {
         // No bucket or key is created for a storage that cannot be added.
-        let may_exist = args.adopt || args.start_over;
+        let may_exist = args.adopt || args.start_over || args.refill;
         if let Some(same) = storages(session).await?.iter().find(|known| known.name == args.name && !may_exist) {
             return Err(name_taken(same));
         }
         let credential = keys.prepare(&mut storage, &args.place.options, output).await?;
-        let (adopt, start_over, allow_archive) = (args.adopt, args.start_over, args.allow_archive);
-        let added = NewStorage { storage, credential, adopt, start_over, allow_archive }.add(session).await?;
+        let (adopt, refill) = (args.adopt || args.refill, args.refill);
+        let (start_over, allow_archive) = (args.start_over, args.allow_archive);
+        let added = NewStorage { storage, credential, adopt, start_over, refill, allow_archive }.add(session).await?;
         let is_archive = added.is_known && added.storage.has(StorageFlag::Archive);
         let was_pruned = is_archive
             && end_pruning(session, &added.storage).await.map_err(|error| {
@@ -134,6 +138,14 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
                 "The storage {:?} has started over and is empty.\nEvery client uploads everything again in its next \
                  backup. Earlier snapshots can no longer be restored.",
                 storage.name
+            );
+        }
+        if let Some(copy) = storage.copies().first().filter(|_| args.refill) {
+            return format!(
+                "The storage {:?} is filled again from its copies.\nTo start now and follow it: nuthatch storage copy \
+                 run {}",
+                storage.name,
+                word(&copy.storage.name)
             );
         }
         if is_known {

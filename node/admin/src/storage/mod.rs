@@ -2,6 +2,8 @@
 
 mod add;
 mod check;
+pub mod copy;
+mod free;
 mod list;
 mod policy;
 pub mod prune;
@@ -15,7 +17,7 @@ use node_session::{
     terminal::output::Output,
 };
 
-/// Add, check and prune object storage.
+/// Add, check, copy and prune object storage.
 #[derive(Debug, Subcommand)]
 #[allow(missing_docs, reason = "the help is the documentation of each variant's arguments")]
 pub enum Command {
@@ -29,6 +31,9 @@ pub enum Command {
     Usage(usage::Args),
     #[command(alias = "gc")]
     Prune(prune::Args),
+    Free(free::Args),
+    #[command(subcommand, alias = "copies")]
+    Copy(copy::Command),
     Undelete(undelete::Args),
     Policy(policy::Args),
     #[command(alias = "rm")]
@@ -43,7 +48,9 @@ pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
         Command::Check(args) => return check::run(args, output).await,
         Command::Usage(args) => usage::run(args, output).await?,
         Command::Prune(args) => return prune::run(args, output).await,
+        Command::Free(args) => return Box::pin(free::run(args, output)).await,
         Command::Undelete(args) => return undelete::run(args, output).await,
+        Command::Copy(command) => copy::run(command, output).await?,
         Command::Policy(args) => policy::run(args, output).await?,
         Command::Remove(args) => remove::run(args, output).await?,
     }

@@ -1,7 +1,7 @@
 //! `storage undelete`, which removes recent delete markers from a versioned bucket.
 
-use env::store::StoreError;
-use node_host::{human, text::word};
+use env::{Clock as _, store::StoreError};
+use node_host::{SystemClock, human, text::word};
 use node_s3::client::{S3Storages, UndeleteError, UndeleteStats};
 use node_session::{
     error::{CliError, Exit},
@@ -9,16 +9,16 @@ use node_session::{
     options::{args::HomeArgs, since::SinceArgs, value_parsers::label},
     render::trash::{amount, reindex_advice},
     session::OperatorSession,
-    storage::{args::CredentialArgs, chosen, read_credential, storages},
+    storage::{args::BucketArgs, chosen, read_credential, read_place, storages},
     terminal::{json_help, output::Output},
 };
-use protocol::record::StorageCredential;
+use protocol::record::{Storage, StorageCredential};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 /// Restore objects that were deleted from a versioned bucket.
 ///
-/// Removes the delete markers below the repository's domain/ and client/ that were made
+/// Removes the delete markers of the repository's data, ledger backups and marker that were made
 /// since TIME. This needs the credential of the bucket's owner, which may list and delete
 /// versions. For the built-in storage, use `nuthatch node restore-trash`.
 #[derive(Debug, clap::Args)]
@@ -27,10 +27,13 @@ Examples:
   nuthatch storage undelete main --since 3d --credentials-file owner
   nuthatch storage undelete main --since 2026-01-31 \\
     --credentials-file owner --yes
+Without a cluster:
+  nuthatch storage undelete --endpoint https://s3.example.org/offsite \\
+    --since 3d --credentials-file owner --yes
 
 Exit code 3 if the bucket no longer keeps a version of some deleted objects."))]
 pub struct Args {
-    /// The storage. Default: the only one.
+    /// The storage or the copy. Default: the only storage.
     #[arg(value_parser = label)]
     name: Option<String>,
     #[command(flatten)]
@@ -38,8 +41,11 @@ pub struct Args {
     /// Remove the markers instead of showing a preview.
     #[arg(long)]
     yes: bool,
+    /// The address of the bucket, written as for `storage add`. With it, no cluster is needed.
+    #[arg(long, value_name = "URL", conflicts_with = "name")]
+    endpoint: Option<String>,
     #[command(flatten)]
-    credential: CredentialArgs,
+    options: BucketArgs,
     #[command(flatten)]
     home: HomeArgs,
 }
@@ -56,22 +62,39 @@ struct Report {
 }
 
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
-    let credential = read_credential(&args.credential)?;
-    let session = OperatorSession::open(&args.home.path()?).await?;
-    let done = undelete_in(&session, &args, &credential, output).await;
-    session.close(done).await
+    let options = &args.options;
+    if let Some(endpoint) = &args.endpoint {
+        let (storage, credential) = read_place(endpoint, options, endpoint).await?;
+        let next = "Next, restore files with --from-storage, or run `nuthatch cluster rebuild`.";
+        return undelete_in(&storage, &credential, &args, next, output).await;
+    }
+    if options.bucket.is_some() || !options.prefix.is_empty() || options.region.is_some() || options.ca_file.is_some() {
+        return Err(CliError::usage("--bucket, --prefix, --region and --ca-file need --endpoint"));
+    }
+    let credential = read_credential(&options.credential)?;
+    let known = OperatorSession::with(&args.home, storages).await;
+    let known = known.map_err(|error| error.hint("Without a cluster, give the bucket's address with --endpoint."))?;
+    let storage = match args.name.as_deref().and_then(|name| super::copy::among(&known, name)) {
+        Some((storage, copy)) if copy.slot != storage.primary().slot => {
+            let next = format!("Next, bring it up to date: nuthatch storage copy run {}", word(&copy.storage.name));
+            return undelete_in(&copy.storage, &credential, &args, &next, output).await;
+        }
+        Some((storage, primary)) if primary.storage.name != storage.name => storage,
+        _ => chosen(&known, args.name.as_deref())?,
+    };
+    undelete_in(&storage, &credential, &args, &reindex_advice(&word(&storage.name)), output).await
 }
 
+/// Undeletes in one location. `next` is the advice that follows a success.
 async fn undelete_in(
-    session: &OperatorSession,
-    args: &Args,
+    storage: &Storage,
     credential: &StorageCredential,
+    args: &Args,
+    next: &str,
     output: Output,
 ) -> Result<Exit, CliError> {
-    let env = session.env();
-    let since = args.since.time.resolve(env.clock.now())?;
-    let storage = chosen(&storages(session).await?, args.name.as_deref())?;
-    let s3 = S3Storages::new(env.clock.clone(), env.blocking.clone());
+    let since = args.since.time.resolve(SystemClock::new().now())?;
+    let s3 = S3Storages::standalone()?;
     let failed = |error| explain(error, &storage.name);
     let report = |UndeleteStats { markers, objects, bytes, expired }| Report {
         name: storage.name.clone(),
@@ -86,7 +109,11 @@ async fn undelete_in(
     let restored = |stats: UndeleteStats| format!("{} deleted since {since_text}", amount(stats.objects, stats.bytes));
 
     // The dry run also rejects an unsuitable storage or credential before anything is changed.
-    let preview = s3.undelete(&storage, credential, since, true).await.map_err(failed)?;
+    let preview = s3.undelete(storage, credential, since, true).await.map_err(failed)?;
+    if preview.markers == 0 {
+        output
+            .note(&format!("Note: Nothing was deleted at {} since then. Check the prefix and --since.", storage.url()));
+    }
     if preview.expired > 0 {
         let expired = human::counted(preview.expired, "deleted object");
         output.note(&format!("Warning: {expired} cannot be restored, because the bucket keeps no old version."));
@@ -99,8 +126,8 @@ async fn undelete_in(
         return Ok(Exit::Success);
     }
 
-    let stats = s3.undelete(&storage, credential, since, false).await.map_err(failed)?;
-    output.result(report(stats), || format!("Restored {}.\n{}", restored(stats), reindex_advice(&word(&storage.name))));
+    let stats = s3.undelete(storage, credential, since, false).await.map_err(failed)?;
+    output.result(report(stats), || format!("Restored {}.\n{next}", restored(stats)));
     Ok(if stats.expired == 0 { Exit::Success } else { Exit::FileErrors })
 }
 

@@ -134,7 +134,7 @@ impl S3Storages {
         Box::pin(probe::Probe::new(&store, &*self.clock, random).run()).await
     }
 
-    /// Removes the delete markers below the repository's `domain/` and `client/` that were made at or after `since`.
+    /// Removes the delete markers of the repository's objects that were made at or after `since`.
     /// With `dry_run` it only counts them. An interrupted call can be repeated.
     pub async fn undelete(
         &self,

@@ -7,7 +7,12 @@ use std::collections::BTreeMap;
 use ::env::store::StoreError;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use hyper::Method;
-use protocol::{limits::STORE_LIST_BYTES_MAX, time::UnixMillis};
+use protocol::{
+    format::ledger::{HEADS, VOLUMES},
+    limits::STORE_LIST_BYTES_MAX,
+    names::MARKER,
+    time::UnixMillis,
+};
 
 use super::{
     body::body_of,
@@ -19,8 +24,8 @@ use super::{
     versions::{self, Version, VersionPage},
 };
 
-/// The directories of a repository that hold backup data.
-const DIRECTORIES: [&str; 2] = ["domain", "client"];
+/// The directories of a repository that hold backup data and ledger backups.
+const DIRECTORIES: [&str; 4] = ["domain", "client", VOLUMES, HEADS];
 /// The number of concurrent delete requests, which stays far below the providers' rate limits.
 const REQUESTS_MAX: usize = 16;
 
@@ -72,6 +77,7 @@ pub async fn undelete(store: &S3ObjectStore, since: UnixMillis, dry_run: bool) -
     for directory in DIRECTORIES {
         list(store, &format!("{}/", store.line.place.key(directory)?), &mut plan).await?;
     }
+    list(store, &store.line.place.key(MARKER)?, &mut plan).await?;
     if plan.has_unmarked && plan.markers.is_empty() {
         return Err(UndeleteError::NoMarkers);
     }
@@ -91,7 +97,7 @@ async fn remove(store: &S3ObjectStore, marker: Version) -> Result<(), StoreError
     }
 }
 
-/// Adds all versions below `prefix` to the plan.
+/// Adds all versions below `prefix` to the plan. A prefix without a final slash names one object.
 async fn list(store: &S3ObjectStore, prefix: &str, plan: &mut Plan) -> Result<(), StoreError> {
     let what = format!("the listing of the versions below {prefix:?}");
     let max_keys = PAGE_KEYS.to_string();
@@ -111,7 +117,13 @@ async fn list(store: &S3ObjectStore, prefix: &str, plan: &mut Plan) -> Result<()
         if let Some(other) = page.versions.iter().chain(&page.markers).find(|entry| !entry.key.starts_with(prefix)) {
             return invalid(format!("asked for versions below {prefix:?}, the storage lists {:?}", other.key));
         }
-        let next = page.next.take();
+        let mut next = page.next.take();
+        if !prefix.ends_with('/') {
+            // Longer keys belong to somebody else, and are listed last.
+            page.versions.retain(|version| version.key == prefix);
+            page.markers.retain(|marker| marker.key == prefix);
+            next = next.filter(|_| !page.versions.is_empty() || !page.markers.is_empty());
+        }
         plan.add(page, next.is_none());
         let Some(next) = next else { return Ok(()) };
         let advances = after.as_ref().is_none_or(|(key, _)| *key < next.0);

@@ -29,7 +29,7 @@ pub struct StoragePlaceArgs {
 }
 
 /// The options that complete a storage's address.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub struct BucketArgs {
     /// The bucket, if the address does not include it.
     #[arg(long)]

@@ -7,6 +7,7 @@ pub mod location;
 mod new_storage;
 pub mod probe;
 pub mod pruning;
+pub mod recovery;
 
 use protocol::{
     failure::Failure,
@@ -18,7 +19,7 @@ use serde::Serialize;
 pub use self::{
     credential::{read_authorities, read_credential},
     location::read_place,
-    new_storage::{Added, NewStorage, name_taken},
+    new_storage::{Added, NewStorage, is_reachable, name_taken},
 };
 use super::session::OperatorSession;
 use crate::{error::CliError, lookup::choose};
@@ -72,29 +73,6 @@ pub fn check_policy_value(storages: &[Storage], value: &str) -> Result<(), Failu
         1 => Ok(()),
         count => Err(Failure::invalid(format!("{value:?} matches {count} storages: give an id ({})", ids.join(", ")))),
     }
-}
-
-/// Returns a warning for each name that several storages have.
-pub fn shared_names(storages: &[Storage]) -> Vec<String> {
-    let named = storages.iter().map(|storage| (storage.name.as_str(), storage.repository.to_string()));
-    choose::shared_names(
-        "storage",
-        named,
-        "Commands need the id in place of that name. A policy that gives the name uses the one with the lowest id.",
-    )
-}
-
-/// Returns a warning for each storage on which tickets can copy other objects.
-pub fn weaknesses(storages: &[Storage]) -> Vec<String> {
-    let warning = |storage: &Storage| {
-        format!(
-            "On the storage {:?}, a client can copy any object that the cluster's key may read, because the server \
-             obeys an unsigned x-amz-copy-source. Apply the policy from `nuthatch storage policy`, then run `nuthatch \
-             storage add` again with --adopt.",
-            storage.name
-        )
-    };
-    storages.iter().filter(|storage| storage.has(StorageFlag::CopiesUnsigned)).map(warning).collect()
 }
 
 /// A storage in JSON output.

@@ -21,6 +21,8 @@ pub struct NewStorage {
     pub adopt: bool,
     /// Whether a storage that is known begins again with nothing.
     pub start_over: bool,
+    /// Whether a known storage that is adopted may be empty, because its copies will fill it again.
+    pub refill: bool,
     /// Whether objects are archived on purpose. None keeps the setting of a known storage.
     pub allow_archive: Option<bool>,
 }
@@ -38,7 +40,7 @@ pub struct Added {
 impl NewStorage {
     /// A storage in which a new repository begins.
     pub fn new(storage: Storage, credential: StorageCredential) -> Self {
-        Self { storage, credential, adopt: false, start_over: false, allow_archive: None }
+        Self { storage, credential, adopt: false, start_over: false, refill: false, allow_archive: None }
     }
 
     /// Returns the known storage that is meant, if there is one. A renewal may name it by its id.
@@ -49,6 +51,29 @@ impl NewStorage {
         match among(known, &self.storage.name) {
             Err(error) if error.code == "not_found" => Ok(None),
             found => found.map(Some),
+        }
+    }
+
+    /// Refuses a name, a location or an option that conflicts with a copy. `same` is the storage that is updated.
+    fn check_copies(&self, known: &[Storage], same: Option<&Storage>) -> Result<(), CliError> {
+        let name = &self.storage.name;
+        if let Some(copy) = known.iter().flat_map(Storage::copies).find(|copy| copy.storage.is_at(&self.storage)) {
+            return Err(CliError::invalid(format!("the copy {:?} already uses this location", copy.storage.name))
+                .hint("To store backups there, run `nuthatch storage copy promote`."));
+        }
+        let has_name = |storage: &&Storage| storage.locations().iter().any(|it| it.storage.name == *name);
+        if let Some(storage) = known.iter().find(has_name).filter(|_| same.is_none()) {
+            return Err(CliError::invalid(format!("{name:?} is a location of the storage {:?}", storage.name)).hint(
+                "Give the storage's name to update its primary. `nuthatch storage copy add --adopt` updates a copy.",
+            ));
+        }
+        match same.is_some_and(|same| !same.copies().is_empty()) {
+            true if self.start_over => Err(CliError::invalid(format!("the storage {name:?} has a copy")).hint(
+                "Use --refill to fetch its data from there. If the copy is lost too, run `nuthatch storage copy remove`.",
+            )),
+            false if self.refill => Err(CliError::invalid(format!("there is no copy from which to refill {name:?}"))
+                .hint("`nuthatch storage copy list` lists the copies.")),
+            _ => Ok(()),
         }
     }
 
@@ -69,9 +94,11 @@ impl NewStorage {
             return Err(CliError::invalid(format!("the storage {:?} already uses this location", other.name))
                 .hint("Choose another prefix. To update that storage instead, give its name and add --adopt."));
         }
+        self.check_copies(&known, same)?;
         let chosen = Some(self.storage.repository).filter(|id| id.0 != [0; 16]);
         self.storage.repository =
             same.map(|same| same.repository).or(chosen).unwrap_or_else(|| RepositoryId(env.rng.array()));
+        self.storage.set_capacity(same.and_then(Storage::capacity));
         let was_archive = same.is_some_and(|same| same.has(StorageFlag::Archive));
         self.storage.set(StorageFlag::Archive, self.allow_archive.unwrap_or(was_archive));
         let expect = match (same, self.adopt, self.start_over) {
@@ -79,6 +106,7 @@ impl NewStorage {
                 refuse_if_alive(session, same).await?;
                 Expect::ItselfOrNothing
             }
+            (Some(_), true, _) if self.refill => Expect::ItselfOrNothing,
             (Some(_), true, _) => Expect::Itself,
             (Some(same), ..) => return Err(name_taken(same)),
             (None, _, true) => {
@@ -121,12 +149,17 @@ pub fn name_taken(storage: &Storage) -> CliError {
         .hint("Choose another name, or add --adopt to update its credential or address.")
 }
 
-/// Nothing starts over that an orchestrator can still read.
-async fn refuse_if_alive(session: &OperatorSession, storage: &Storage) -> Result<(), CliError> {
+/// Whether any orchestrator can read the marker of a storage's primary.
+pub async fn is_reachable(session: &OperatorSession, storage: &Storage) -> Result<bool, CliError> {
     let roster = session.operator.roster().await?;
     let seen = session.operator.ask_each(&roster, wire::GetDiagnostics {}).await;
     let reaches = |seen: &wire::NodeDiagnostics| seen.unreachable.iter().all(|one| one.storage != storage.name);
-    if !seen.iter().flatten().any(reaches) {
+    Ok(seen.iter().flatten().any(reaches))
+}
+
+/// Nothing starts over that an orchestrator can still read.
+async fn refuse_if_alive(session: &OperatorSession, storage: &Storage) -> Result<(), CliError> {
+    if !is_reachable(session, storage).await? {
         return Ok(());
     }
     Err(CliError::invalid(format!(
@@ -135,6 +168,6 @@ async fn refuse_if_alive(session: &OperatorSession, storage: &Storage) -> Result
     ))
     .hint(
         "If some data is lost, back up again; `nuthatch verify` on a client reports what is missing. To move the \
-             storage, copy all of its objects to the new location, and add that location with --adopt.",
+             storage, add the new location with `nuthatch storage copy add`, and promote it.",
     ))
 }

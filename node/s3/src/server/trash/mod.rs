@@ -5,6 +5,9 @@
 //! Ages are measured on a clock of the trash's own, which follows the monotonic clock while the storage runs and is
 //! saved in `trash/clock`. A crash loses the time since the last save, which only keeps objects for longer. The wall
 //! clock merely labels each entry for `restore`.
+//!
+//! A removable disk runs for minutes at a time, so a part of each absence counts too. That part is less than the
+//! retention, so one wrong clock cannot expire a recent delete.
 
 mod layout;
 mod local;
@@ -23,7 +26,7 @@ use node_host::{DataDir, private_dir, sync_dir};
 use tokio::sync::watch;
 
 use self::layout::{TRASH, batches, entry_path, if_found};
-pub use self::local::{RestoreStats, TrashStats, empty, is_storage, restore};
+pub use self::local::{RestoreStats, TrashStats, empty, holds, is_storage, restore};
 use super::directory::{Key, parent};
 
 /// The days of running time for which a deleted object is kept.
@@ -34,8 +37,19 @@ const BATCH_SECS: u64 = 3600;
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
 /// The file with the running time in seconds.
 const CLOCK: &str = "clock";
+/// The file in the storage directory that marks a removable disk.
+const REMOVABLE: &str = "removable";
+/// The file with the Unix time, in seconds, at which a removable disk last saved its clock.
+const LAST_SEEN: &str = "last-seen";
+/// The most of one absence that counts as running time.
+const ABSENCE_SECS_MAX: u64 = 7 * 86_400;
 /// A delete is tried this often, because `empty` may remove the batch's directory under it.
 const TRIES_MAX: usize = 4;
+
+/// Marks the storage directory `root` as one on a removable disk.
+pub fn mark_removable(root: &Path) -> io::Result<()> {
+    DataDir::open(root)?.replace(REMOVABLE, b"")
+}
 
 /// The trash of a running storage. All its functions block, except the asynchronous one.
 pub struct Trash {
@@ -59,7 +73,10 @@ impl Trash {
     /// Opens the trash of the storage directory `root`. It writes nothing, because the disk may be full or read-only.
     pub(super) fn open(root: &Path, clock: Arc<dyn Clock>) -> io::Result<Self> {
         let path = root.join(TRASH);
-        let saved = fs::read_to_string(path.join(CLOCK)).ok().and_then(|text| text.trim().parse().ok());
+        let read = |name: &str| fs::read_to_string(path.join(name)).ok()?.trim().parse::<u64>().ok();
+        let last_seen = read(LAST_SEEN).filter(|_| root.join(REMOVABLE).exists());
+        let absence = last_seen.map_or(0, |last| (clock.now().0 / 1000).saturating_sub(last).min(ABSENCE_SECS_MAX));
+        let saved = read(CLOCK).map(|secs| secs.saturating_add(absence));
         // A batch is named after a time that the clock has reached, even if that time was never saved.
         let newest = batches(&path)?.last().map(|(start_secs, _)| *start_secs);
         let opened_secs = saved.max(newest).unwrap_or(0);
@@ -101,6 +118,10 @@ impl Trash {
     fn save_clock(&self) -> io::Result<()> {
         if batches(&self.path)?.is_empty() {
             return Ok(());
+        }
+        // This comes first, so that a crash in between cannot make an absence count twice.
+        if self.path.with_file_name(REMOVABLE).exists() {
+            DataDir::open(&self.path)?.replace(LAST_SEEN, format!("{}\n", self.clock.now().0 / 1000).as_bytes())?;
         }
         DataDir::open(&self.path)?.replace(CLOCK, format!("{}\n", self.running_secs()).as_bytes())
     }

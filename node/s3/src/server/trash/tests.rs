@@ -151,3 +151,18 @@ fn deleting_continues_after_the_trash_is_emptied() {
     storage.put_and_delete("b", "22");
     assert_eq!((storage.run_for(0), storage.get("kept")), (1, Some("1".into())));
 }
+
+#[test]
+fn a_removable_disk_counts_seven_days_of_each_absence() {
+    let mut storage = Storage::new();
+    mark_removable(storage.root.path()).unwrap();
+    storage.put_and_delete("a", "1");
+    storage.trash.save_clock().unwrap();
+    for _ in 0..3 {
+        storage.crash();
+        assert_eq!(storage.run_for(BATCH_SECS), 1, "an absence counts once, however often the storage starts");
+    }
+    storage.trash.save_clock().unwrap();
+    storage.crash();
+    assert_eq!(storage.run_for(0), 0);
+}

@@ -195,7 +195,7 @@ pub fn forgotten_text(forgotten: &Forgotten) -> String {
         ForgottenBy::Policy(_) => "expired",
         ForgottenBy::Admin | ForgottenBy::AdminNow => "forgotten by an admin",
         ForgottenBy::Owner => "forgotten by its owner",
-        ForgottenBy::Rebuild => "purged before the rebuild",
+        ForgottenBy::Rebuild => "purged or lost before the rebuild",
     };
     match (forgotten.purged, forgotten.by) {
         (Some(_), _) => format!("{how}; purged at {}", human::time(forgotten.at)),

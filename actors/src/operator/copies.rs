@@ -1,0 +1,182 @@
+//! Adds, changes, runs, promotes and removes the copies of a storage.
+//!
+//! Invariant: each change is one new version of the storage's record, built on a version that an admin has signed.
+
+use std::time::Duration;
+
+use protocol::{
+    codec,
+    failure::{Code, Failure},
+    ids::RepositoryId,
+    record::{Location, LocationSettings, Payload, Record, SecretId, Slot, Storage, StorageCredential, Subject},
+    replicated::{CopyPhase, CopyProgress, CopyRequest, LocationState, cluster_version},
+    wire,
+};
+
+use super::{Expect, Operator, PAUSE, copy_checks, mark};
+
+/// The first interval between two requests for a run's progress. It grows up to `PAUSE`.
+const POLL_FIRST: Duration = Duration::from_millis(50);
+/// The time that a promotion waits for a sweep to finish deleting.
+const SWEEP_TIMEOUT: Duration = Duration::from_secs(1800);
+
+impl Operator {
+    /// The newest record of a storage that a majority of the orchestrators can show.
+    pub async fn storage(&self, repository: RepositoryId) -> Result<Storage, Failure> {
+        let found = self.known_to_most(&self.roster().await?, vec![Subject::Storage(repository)]).await?;
+        let storage = self.verified(found).await?.storage(&repository).cloned();
+        storage.ok_or_else(|| Failure::not_found(format!("the cluster has no storage with repository {repository}")))
+    }
+
+    /// The locations of every storage, with their state. It is empty if the orchestrator does not support copies.
+    pub async fn copies(&self) -> Result<Vec<wire::StorageCopies>, Failure> {
+        match self.call(wire::GetCopies {}).await {
+            Err(failure) if failure.code == Code::Invalid => Ok(Vec::new()),
+            answer => answer,
+        }
+    }
+
+    /// Fails unless every orchestrator supports copies.
+    pub async fn require_copies(&self) -> Result<(), Failure> {
+        self.require_cluster_version(cluster_version::COPIES, "a copy needs a nuthatch newer than 0.2.0").await
+    }
+
+    /// Fails if `copy` cannot become a copy of its repository's storage. Nothing is written.
+    pub async fn check_copy(&self, copy: &Storage, credential: &StorageCredential) -> Result<(), Failure> {
+        self.plan_copy(copy.clone(), credential, LocationSettings::default()).await.map(drop)
+    }
+
+    /// Adds a copy of the storage of `copy.repository`, or updates the copy with that name.
+    pub async fn add_copy(
+        &self,
+        copy: Storage,
+        credential: &StorageCredential,
+        settings: LocationSettings,
+    ) -> Result<Location, Failure> {
+        self.require_copies().await?;
+        let (mut storage, mut location) = self.plan_copy(copy, credential, settings).await?;
+        copy_checks::refuse_alias(&self.env, &storage, &location, credential).await?;
+        mark(&self.env, &self.cluster, &location.storage, credential, Expect::ItselfOrNothing).await?;
+        let id = SecretId::of_location(storage.repository, location.slot);
+        let credential = self.commit_to(codec::encode(credential));
+        location.storage.credential = credential.hash(&id);
+        storage.set_location(location.clone())?;
+        let secret = self.seal(id, &credential).await?;
+        self.submit(vec![Payload::Storage(storage), Payload::Secret(secret)]).await?;
+        Ok(location)
+    }
+
+    /// Returns the storage's next record, and the copy in it.
+    async fn plan_copy(
+        &self,
+        copy: Storage,
+        credential: &StorageCredential,
+        settings: LocationSettings,
+    ) -> Result<(Storage, Location), Failure> {
+        let mut storage = self.storage(copy.repository).await?;
+        let earlier = storage.copies().into_iter().find(|known| known.storage.name == copy.name);
+        let is_known = earlier.as_ref().is_some_and(|earlier| earlier.storage.is_at(&copy));
+        let is_marked = copy_checks::check_contents(&self.env, &copy, credential, is_known).await?;
+        let mut location = Location { slot: storage.next_slot(), storage: copy, settings, since: self.env.clock.now() };
+        match earlier {
+            Some(earlier) if is_known && is_marked => (location.slot, location.since) = (earlier.slot, earlier.since),
+            // The rounds that the ledger has recorded for the old slot say nothing about what this location holds.
+            Some(earlier) => _ = storage.remove_copy(earlier.slot)?,
+            None => {}
+        }
+        storage.set_location(location.clone())?;
+        Ok((storage, location))
+    }
+
+    /// Carries a known storage's copies over to a record that updates its primary.
+    pub(super) async fn keep_copies(&self, storage: &mut Storage) -> Result<(), Failure> {
+        let found = self.records(vec![Subject::Storage(storage.repository)]).await?;
+        let records = self.verified(found).await?;
+        let known = match records.winner(&Subject::Storage(storage.repository)).map(Record::payload) {
+            Some(Payload::Storage(known)) if known.has_locations() => known,
+            _ => return Ok(()),
+        };
+        if let Some(copy) = known.copies().iter().find(|copy| copy.storage.is_at(storage)) {
+            return Err(Failure::invalid(format!(
+                "this is the copy {:?}: to store backups there, run `nuthatch storage copy promote`",
+                copy.storage.name
+            )));
+        }
+        storage.keep_locations_of(known);
+        Ok(())
+    }
+
+    /// Replaces the settings of a copy or of the primary.
+    pub async fn set_copy(
+        &self,
+        repository: RepositoryId,
+        slot: Slot,
+        settings: LocationSettings,
+    ) -> Result<(), Failure> {
+        self.require_copies().await?;
+        let mut storage = self.storage(repository).await?;
+        let location = storage.location(slot).ok_or_else(removed)?;
+        storage.set_location(Location { settings, ..location })?;
+        self.submit(vec![Payload::Storage(storage)]).await
+    }
+
+    /// Removes a copy from the storage's record. No object is deleted.
+    pub async fn remove_copy(&self, repository: RepositoryId, slot: Slot) -> Result<(), Failure> {
+        let mut storage = self.storage(repository).await?;
+        if storage.location(slot).is_some() {
+            storage.remove_copy(slot)?;
+        }
+        self.submit(vec![Payload::Storage(storage)]).await
+    }
+
+    /// Makes a copy the primary, and the primary a copy. The caller brings the copy up to date first, if it can.
+    pub async fn promote_copy(&self, repository: RepositoryId, slot: Slot) -> Result<(), Failure> {
+        let give_up = self.env.clock.monotonic() + SWEEP_TIMEOUT;
+        let is_deleting = |state: LocationState| state.progress.is_some_and(|it| it.phase == CopyPhase::Deleting);
+        while is_deleting(self.location_state(repository, slot).await?) && self.env.clock.monotonic() < give_up {
+            self.env.clock.sleep(PAUSE).await;
+        }
+        let mut storage = self.storage(repository).await?;
+        if storage.primary().slot != slot {
+            storage.promote(slot, self.env.clock.now())?;
+        }
+        self.submit(vec![Payload::Storage(storage)]).await
+    }
+
+    /// Asks the leader for a round, and waits until it has ended. A run that fails gives `Code::Unavailable`.
+    pub async fn run_copy(
+        &self,
+        repository: RepositoryId,
+        slot: Slot,
+        request: CopyRequest,
+        mut on_progress: impl FnMut(&CopyProgress) + Send,
+    ) -> Result<LocationState, Failure> {
+        let number = self.call(wire::RunCopy { repository, slot, request }).await?;
+        let mut pause = POLL_FIRST;
+        loop {
+            let state = self.location_state(repository, slot).await?;
+            if state.answered >= number {
+                return match state.answer {
+                    Some(error) => Err(Failure::new(Code::Unavailable, error)),
+                    None => Ok(state),
+                };
+            }
+            if let Some(progress) = &state.progress {
+                on_progress(progress);
+            }
+            self.env.clock.sleep(pause).await;
+            pause = PAUSE.min(pause * 9 / 8);
+        }
+    }
+
+    /// The ledger's state of a copy or of the primary.
+    pub async fn location_state(&self, repository: RepositoryId, slot: Slot) -> Result<LocationState, Failure> {
+        let storage = self.copies().await?.into_iter().find(|storage| storage.repository == repository);
+        let mut locations = storage.into_iter().flat_map(|storage| storage.copies.into_iter().chain([storage.primary]));
+        locations.find(|location| location.slot == slot).map(|location| location.state).ok_or_else(removed)
+    }
+}
+
+fn removed() -> Failure {
+    Failure::not_found("this copy has just been removed or replaced: `nuthatch storage copy list` shows the copies")
+}

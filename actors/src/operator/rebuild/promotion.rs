@@ -1,0 +1,42 @@
+//! Recognizes that a rebuild reads from a copy, and makes that copy the primary.
+
+use protocol::{
+    codec,
+    failure::Failure,
+    record::{Location, Storage, StorageCredential},
+    time::UnixMillis,
+};
+
+use super::{Remains, location};
+
+impl Remains {
+    /// Returns the storage's record with the `named` location as its primary, if that is one of its copies. The old
+    /// primary is dropped, because it may be in an attacker's hands.
+    pub(super) fn promote(
+        &self,
+        known: &Storage,
+        (named, credential): (&Storage, &StorageCredential),
+        now: UnixMillis,
+    ) -> Result<Option<Storage>, Failure> {
+        let (locations, encoded) = (known.locations(), codec::encode(credential));
+        let is_at_address = |it: &&Location| location::is_same(&it.storage, named);
+        let has_credential = |it: &&Location| {
+            let secret = self.secrets.get(&it.secret());
+            location::is_alike(&it.storage, named) && secret.is_some_and(|secret| secret.secret() == encoded)
+        };
+        // A disk carries its credential, and a new server may serve it at any address, even at the old primary's.
+        let disk = locations.iter().filter(has_credential).find(|it| it.settings.is_removable);
+        let found = disk.or(locations.iter().find(is_at_address)).or(locations.iter().find(has_credential));
+        let primary = known.primary().slot;
+        let Some(copy) = found.filter(|found| found.slot != primary) else { return Ok(None) };
+        let mut promoted = known.clone();
+        promoted.promote(copy.slot, now)?;
+        promoted.remove_copy(primary)?;
+        Ok(Some(promoted))
+    }
+
+    /// The new record of the storage that was read, if it differs from the one in the ledger backup.
+    pub(super) fn changed_storage(&self) -> Option<&Storage> {
+        self.moved.as_ref().or(self.new_ca.as_ref()).or(self.promoted.as_ref())
+    }
+}

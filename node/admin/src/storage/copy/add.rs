@@ -1,0 +1,296 @@
+//! `storage copy add`, which adds a bucket or a disk as a copy of a storage.
+
+use std::path::{Path, PathBuf};
+
+use node_host::text::word;
+use node_s3::client::{Address, Finding, PLAIN_HTTP_RISK, Verdict};
+use node_session::{
+    error::CliError,
+    options::{args::HomeArgs, value_parsers::label},
+    session::OperatorSession,
+    storage::{
+        args::{BucketArgs, ProvisionArgs},
+        chosen,
+        location::{self, Keys},
+        probe::{self, FindingJson, dangers},
+        storages,
+    },
+    terminal::{json_help, output::Output},
+};
+use protocol::{
+    limits,
+    record::{Location, LocationSettings, Storage, StorageCredential, StorageFlag},
+    replicated::CopyRequest,
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{
+    disk::{Disk, DiskArgs},
+    disk_service::DiskService,
+    set::{SettingsArgs, SettingsJson},
+    sheet,
+};
+
+/// Add a copy of a storage: a bucket, another machine's built-in storage, or a disk.
+///
+/// The leader then copies all backups there, keeps the copy up to date, and repairs either side from the other. It
+/// needs no key for that. The location must be empty or hold the same repository, and it is tested as by `nuthatch
+/// storage check`.
+///
+/// With --dir, run this on the machine with the disk. Where the systemd units are installed, root gets a service that
+/// serves the disk whenever it is mounted. Elsewhere the disk is served only during this command, which then waits for
+/// the first round, and during `nuthatch storage copy run`.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Examples:
+  nuthatch storage copy add b2 --endpoint https://s3.example.org/offsite \\
+    --credentials-file key --bandwidth 2MB
+  nuthatch storage copy add usb --dir /mnt/usb
+  nuthatch storage copy add nas --ca-file ca.pem --credentials-file key \\
+    --endpoint https://nas.lan:9300/nuthatch/copy"))]
+pub struct Args {
+    /// A name for the copy.
+    #[arg(value_parser = label)]
+    name: String,
+    /// The storage to copy. Default: the only one.
+    #[arg(long, value_name = "NAME")]
+    storage: Option<String>,
+    /// The address of the bucket, written as for `storage add`.
+    #[arg(long, value_name = "URL", required_unless_present = "dir", conflicts_with = "DiskArgs")]
+    endpoint: Option<String>,
+    /// The mount point of the disk. The copy goes into its subdirectory `nuthatch-copy`.
+    #[arg(long, value_name = "DIR", conflicts_with_all = [
+        "endpoint", "adopt", "bucket", "prefix", "region", "allow_http", "virtual_host", "ca_file", "access_key_file",
+        "credentials_file", "profile", "admin_credentials_file",
+    ])]
+    dir: Option<PathBuf>,
+    /// Update the credential, CA or address of an existing copy, or fill it again after it was emptied.
+    #[arg(long)]
+    adopt: bool,
+    #[command(flatten)]
+    settings: SettingsArgs,
+    #[command(flatten)]
+    home: HomeArgs,
+    #[command(flatten, next_help_heading = "S3")]
+    options: BucketArgs,
+    #[command(flatten)]
+    provision: ProvisionArgs,
+    #[command(flatten, next_help_heading = "Disk")]
+    disk: DiskArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    name: String,
+    repository: String,
+    url: String,
+    #[serde(flatten)]
+    settings: SettingsJson,
+    warnings: Vec<String>,
+    checks: Vec<FindingJson>,
+}
+
+/// The location of a new copy.
+pub enum Target {
+    /// A bucket, with the options that complete its address and its credentials.
+    Bucket(Box<(Storage, BucketArgs, Keys)>),
+    /// A disk of this machine.
+    Disk(Disk),
+}
+
+/// A copy that is to be added.
+pub struct NewCopy {
+    name: String,
+    storage: Option<String>,
+    adopt: bool,
+    settings: SettingsArgs,
+}
+
+/// A copy that was added.
+pub struct Added {
+    location: Location,
+    findings: Vec<Finding>,
+    /// What has happened and what comes next, for the user.
+    pub summary: String,
+}
+
+pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
+    let Args { name, storage, endpoint, dir, adopt, settings, home, options, provision, disk } = args;
+    let (home_path, endpoint) = (home.path()?, endpoint.unwrap_or_default());
+    let target = match dir {
+        Some(dir) => Target::Disk(Disk::check(&dir, disk, &home_path)?),
+        None if matches!(location::parse(&endpoint)?, Address::Directory(_)) => {
+            return Err(CliError::usage(format!("{endpoint} is a directory: give it with --dir")));
+        }
+        None => {
+            let (copy, keys) = (location::read_storage(&endpoint, &options, &name)?, Keys::read(&options, &provision)?);
+            Target::Bucket(Box::new((copy, options, keys)))
+        }
+    };
+    let new = NewCopy { name, storage, adopt, settings };
+    let added =
+        OperatorSession::with(&home, async |session| new.add(session, &home_path, target, output).await).await?;
+    let Added { location, findings, summary } = added;
+    let report = Report {
+        name: new.name.clone(),
+        repository: location.storage.repository.to_string(),
+        url: location.storage.url(),
+        settings: SettingsJson::new(&location.settings),
+        warnings: dangers(&findings).collect(),
+        checks: findings.iter().map(FindingJson::new).collect(),
+    };
+    output.result(report, || summary);
+    new.settings.warn(output);
+    output.note(sheet::OUTDATED);
+    Ok(())
+}
+
+impl NewCopy {
+    /// A copy of the only storage, with the default settings.
+    pub fn new(name: &str) -> Self {
+        Self { name: name.into(), storage: None, adopt: false, settings: SettingsArgs::default() }
+    }
+
+    /// Tests the location and adds it. `home` is the operator's directory.
+    pub async fn add(
+        &self,
+        session: &OperatorSession,
+        home: &Path,
+        target: Target,
+        output: Output,
+    ) -> Result<Added, CliError> {
+        // No bucket, key or directory is created for a copy that cannot be added.
+        let known = storages(session).await?;
+        let (storage, earlier) = self.choose(&known)?;
+        session.operator.require_copies().await?;
+        let (mut copy, options, keys) = match target {
+            Target::Bucket(bucket) => *bucket,
+            Target::Disk(disk) => {
+                disk.check_contents(&storage)?;
+                let service = DiskService::install(session, home, &disk, &known).await?;
+                return Box::pin(self.add_disk(session, &storage, service, output)).await;
+            }
+        };
+        let mut others = known.iter().flat_map(Storage::locations).filter(|other| other.storage.name != self.name);
+        if let Some(other) = others.find(|other| other.storage.is_at(&copy)) {
+            return Err(CliError::invalid(format!("{:?} already uses this location", other.storage.name))
+                .hint("A copy needs another bucket, at best at another provider."));
+        }
+        if let Some(earlier) = earlier.as_ref().filter(|it| it.storage.endpoint == copy.endpoint)
+            && copy.authorities.is_empty()
+        {
+            copy.authorities.clone_from(&earlier.storage.authorities);
+        }
+        let credential = keys.prepare(&mut copy, &options, output).await?;
+        let settings = earlier.map(|earlier| earlier.settings).unwrap_or_default();
+        Box::pin(self.test_and_submit(session, &storage, (copy, credential), settings, output)).await
+    }
+
+    /// Returns the storage to copy, and with `--adopt` the copy to update. Names are unique in the cluster, so that the
+    /// other commands need no storage.
+    fn choose(&self, known: &[Storage]) -> Result<(Storage, Option<Location>), CliError> {
+        let name = &self.name;
+        match super::among(known, name) {
+            Some((storage, location)) if location.slot == storage.primary().slot => {
+                return Err(CliError::invalid(format!("{name:?} is the name of a primary"))
+                    .hint("Choose another name for the copy. `nuthatch storage add --adopt` updates a primary."));
+            }
+            Some((storage, location)) if self.adopt => return Ok((storage, Some(location))),
+            Some(_) => {
+                return Err(CliError::invalid(format!("a copy named {name:?} already exists"))
+                    .hint("Choose another name, or add --adopt to update its credential or address."));
+            }
+            None if self.adopt => return Err(super::unknown(name).hint("To add a new copy, leave out --adopt.")),
+            None => {}
+        }
+        if self.storage.is_none() && known.len() > 1 {
+            return Err(CliError::usage("there are several storages: choose the one to copy with --storage"));
+        }
+        let storage = chosen(known, self.storage.as_deref())?;
+        if storage.copies().len() >= limits::COPIES_MAX {
+            return Err(CliError::invalid(format!("a storage can have at most {} copies", limits::COPIES_MAX))
+                .hint("Remove one with `nuthatch storage copy remove`."));
+        }
+        if storage.has(StorageFlag::Archive) {
+            return Err(CliError::invalid(format!(
+                "{:?} archives its objects, so they cannot be copied",
+                storage.name
+            ))
+            .hint("Use the provider's replication for this storage."));
+        }
+        Ok((storage, None))
+    }
+
+    async fn add_disk(
+        &self,
+        session: &OperatorSession,
+        storage: &Storage,
+        mut service: DiskService,
+        output: Output,
+    ) -> Result<Added, CliError> {
+        let added = async {
+            service.start(session).await?;
+            self.test_and_submit(session, storage, service.access(&self.name)?, LocationSettings::removable(), output)
+                .await
+        };
+        let added = Box::pin(added).await;
+        let mut added = match added {
+            Ok(added) => added,
+            Err(error) => {
+                service.uninstall(output).await;
+                return Err(error);
+            }
+        };
+        if service.is_child() {
+            let again = format!("`nuthatch storage copy run {}`", word(&self.name));
+            output.status(&format!("Added the copy {:?}. If you interrupt this round, {again} resumes it.", self.name));
+            let state = super::run::follow(session, &added.location, CopyRequest::default(), output).await;
+            service.stop().await;
+            let state = state.map_err(|error| error.hint(format!("The copy was added. Run {again} to fill it.")))?;
+            added.summary = format!(
+                "{}\nYou can unmount the disk. To update the copy, mount it and run {again}.",
+                super::run::round_text(&self.name, &state)
+            );
+        }
+        Ok(added)
+    }
+
+    async fn test_and_submit(
+        &self,
+        session: &OperatorSession,
+        storage: &Storage,
+        (mut copy, credential): (Storage, StorageCredential),
+        settings: LocationSettings,
+        output: Output,
+    ) -> Result<Added, CliError> {
+        let _guard = session.home.lock()?;
+        copy.repository = storage.repository;
+        let checked = session.operator.check_copy(&copy, &credential).await;
+        checked.map_err(|failure| CliError::from(failure).hint("Nothing was added."))?;
+        let findings = probe::adapt(session.env(), &mut copy, &credential).await.map_err(|error| {
+            error.hint("Check the address, and that the credential may put, get and list. Nothing was added.")
+        })?;
+        if let Some(broken) = findings.iter().find(|it| it.check == "read_after_write" && it.verdict == Verdict::Bad) {
+            return Err(CliError::new("denied", format!("{} {} Nothing was added.", broken.found, broken.follows)));
+        }
+        let location = session.operator.add_copy(copy, &credential, self.settings.apply(settings)).await?;
+        dangers(&findings).for_each(|danger| output.note(&format!("Note: {danger}")));
+        if location.storage.has(StorageFlag::PlainHttp) {
+            output.note(&format!("Note: {PLAIN_HTTP_RISK}"));
+        }
+        if location.storage.endpoint == storage.endpoint {
+            output.note("Note: The copy is on the same server as the primary, so one failure can take both.");
+        }
+        let summary = format!(
+            "{} the copy {:?} of the storage {:?}, at {}.\nThe leader is copying now. To follow it: nuthatch storage \
+             copy run {}",
+            if self.adopt { "Updated" } else { "Added" },
+            self.name,
+            storage.name,
+            location.storage.url(),
+            word(&self.name)
+        );
+        Ok(Added { location, findings, summary })
+    }
+}

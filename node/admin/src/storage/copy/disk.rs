@@ -1,0 +1,105 @@
+//! The checks that a directory is a mounted disk that can take a copy. They write nothing.
+
+use std::{
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
+
+use node_host::text_file;
+use node_s3::server::Access;
+use node_session::{
+    error::CliError,
+    settings::{Settings, is_host},
+    storage::{location::expand_home, read_authorities},
+    systemd::STORAGE_CONFIG,
+};
+use protocol::{format::marker, limits, names::MARKER, record::Storage};
+
+/// The copy's directory on the disk.
+const SUBDIRECTORY: &str = "nuthatch-copy";
+/// The bucket and the prefix in it, which are those of `setup --dir`.
+pub(super) const BUCKET: &str = "nuthatch";
+pub(super) const PREFIX: &str = "repository";
+
+/// The options for a copy on a disk.
+#[derive(Debug, Default, clap::Args)]
+pub struct DiskArgs {
+    /// The host name or IP address at which the other machines reach this one. Default: its address on the
+    /// orchestrators' network.
+    #[arg(long, value_name = "HOST", value_parser = host)]
+    pub address: Option<String>,
+    /// The TCP port that serves the disk; 0 picks any. Default: the first free one from 9301.
+    #[arg(long)]
+    pub port: Option<u16>,
+    /// Accept a directory that is not a mount point, or that is on the primary's disk.
+    #[arg(long)]
+    pub any_dir: bool,
+    /// Do not use systemd, even if the units are installed.
+    #[arg(long)]
+    pub no_service: bool,
+}
+
+fn host(text: &str) -> Result<String, String> {
+    if is_host(text) { Ok(text.into()) } else { Err("give a host name or an IP address, without a port".into()) }
+}
+
+/// A directory that has passed the checks.
+pub struct Disk {
+    /// The directory that the built-in storage serves. It need not exist yet.
+    pub(super) directory: PathBuf,
+    pub(super) mount_point: PathBuf,
+    pub(super) options: DiskArgs,
+}
+
+impl Disk {
+    /// Checks that a disk other than the primary's is mounted at `path`. `home` is the operator's directory.
+    pub fn check(path: &Path, options: DiskArgs, home: &Path) -> Result<Self, CliError> {
+        let path = expand_home(path.into());
+        let path =
+            path.canonicalize().map_err(|error| CliError::file("find", &path, &error).hint("Mount the disk."))?;
+        let shown = path.display();
+        if !path.is_dir() || path.to_str().is_none() {
+            return Err(CliError::invalid(format!("{shown} is not a directory with a name in UTF-8")));
+        }
+        let mount_point = path.ancestors().take_while(|above| device(above) == device(&path)).last().unwrap_or(&path);
+        if !options.any_dir && (mount_point != path || path.parent().is_none()) {
+            return Err(CliError::invalid(format!("no disk is mounted at {shown}"))
+                .hint("Mount the disk, and give its mount point. To use this directory all the same, add --any-dir."));
+        }
+        let configs = [PathBuf::from(STORAGE_CONFIG), home.join("server.toml")];
+        let mut served = configs.iter().filter_map(|config| Some(Settings::load(config).ok()?.storage?.dir));
+        let disk = Self { directory: path.join(SUBDIRECTORY), mount_point: mount_point.into(), options };
+        served.try_for_each(|primary| disk.refuse_same_disk(&primary))?;
+        Ok(disk)
+    }
+
+    /// Fails if the directory of a built-in storage is on this disk.
+    pub fn refuse_same_disk(&self, primary: &Path) -> Result<(), CliError> {
+        if self.options.any_dir || device(primary) != device(&self.mount_point) {
+            return Ok(());
+        }
+        Err(CliError::invalid(format!("the storage in {} is on this disk too", primary.display()))
+            .hint("One failure would take both. Choose another disk, or add --any-dir."))
+    }
+
+    /// Fails if the disk holds another repository, or is a location of this storage already.
+    pub(super) fn check_contents(&self, storage: &Storage) -> Result<(), CliError> {
+        let shown = self.directory.display();
+        let file = self.directory.join(format!("buckets/{BUCKET}/{PREFIX}/{MARKER}="));
+        let found = text_file::read_bytes(&file, limits::MARKER_BYTES_MAX as u64).ok();
+        if found.is_some_and(|bytes| marker::decode(&bytes).is_ok_and(|found| found != storage.repository)) {
+            return Err(CliError::invalid(format!("{shown} holds another repository"))
+                .hint("Choose another disk, or delete that directory if you no longer need those backups."));
+        }
+        let ca = read_authorities(&Access::of(&self.directory).ca_file()).ok();
+        match storage.locations().iter().find(|location| Some(&location.storage.authorities) == ca.as_ref()) {
+            Some(same) => Err(CliError::invalid(format!("{shown} is already in use as {:?}", same.storage.name))
+                .hint("To serve it from another machine or mount point, remove that copy first. Its data is kept.")),
+            None => Ok(()),
+        }
+    }
+}
+
+fn device(path: &Path) -> Option<u64> {
+    path.metadata().map(|metadata| metadata.dev()).ok()
+}

@@ -1,0 +1,216 @@
+//! `storage copy list`, which shows the state of each storage's locations.
+
+use control::copies::{age_secs, is_late};
+use node_host::{human, text::safe};
+use node_session::{
+    error::CliError,
+    options::args::HomeArgs,
+    session::OperatorSession,
+    terminal::{json_help, output::Output},
+};
+use protocol::{
+    replicated::{CopyProgress, DeleteProtection, LocationState},
+    time::UnixMillis,
+    wire::{LocationStatus, StorageCopies},
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{
+    set::{self, SettingsJson},
+    sheet,
+};
+
+/// Show the copies with their age, progress, last check and protection against deletion.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Examples:
+  nuthatch storage copy list
+  nuthatch storage copy list --sheet | lpr"))]
+pub struct Args {
+    /// Print the administrator's recovery sheet instead: the command that rebuilds the cluster from each location.
+    #[arg(long)]
+    sheet: bool,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    primaries: Vec<LocationJson>,
+    copies: Vec<LocationJson>,
+    sheet: Option<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct LocationJson {
+    name: String,
+    storage: String,
+    url: String,
+    age_seconds: Option<u64>,
+    late: bool,
+    #[serde(flatten)]
+    settings: SettingsJson,
+    #[serde(flatten)]
+    state: StateJson,
+}
+
+/// A location's state in JSON output.
+#[derive(Serialize, JsonSchema)]
+pub struct StateJson {
+    round: Option<RoundJson>,
+    progress: Option<ProgressJson>,
+    error: Option<String>,
+    check: Option<CheckJson>,
+    read_ms: Option<u64>,
+    repaired: u64,
+    deletion: Option<&'static str>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct RoundJson {
+    began_ms: u64,
+    ended_ms: u64,
+    objects_sent: u64,
+    bytes_sent: u64,
+    objects_returned: u64,
+    objects_damaged: u64,
+    bytes_stored: u64,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ProgressJson {
+    phase: &'static str,
+    bytes: u64,
+    bytes_total: u64,
+    remaining_seconds: Option<u64>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct CheckJson {
+    at_ms: u64,
+    snapshots: u64,
+    objects_deleted: u64,
+    bytes_deleted: u64,
+    problem: Option<String>,
+}
+
+impl StateJson {
+    pub fn new(state: &LocationState) -> Self {
+        Self {
+            round: state.round.map(|round| RoundJson {
+                began_ms: round.began.0,
+                ended_ms: round.ended.0,
+                objects_sent: round.objects,
+                bytes_sent: round.bytes,
+                objects_returned: round.returned,
+                objects_damaged: round.damaged,
+                bytes_stored: round.stored,
+            }),
+            progress: state.progress.map(|progress| ProgressJson {
+                phase: progress.phase.name(),
+                bytes: progress.bytes,
+                bytes_total: progress.bytes_total,
+                remaining_seconds: progress.remaining_secs(),
+            }),
+            error: state.error.as_ref().map(|error| error.message.clone()),
+            check: state.sweep.as_ref().map(|sweep| CheckJson {
+                at_ms: sweep.at.0,
+                snapshots: sweep.snapshots,
+                objects_deleted: sweep.objects,
+                bytes_deleted: sweep.bytes,
+                problem: sweep.problem.clone(),
+            }),
+            read_ms: state.scrub.completed.map(|at| at.0),
+            repaired: state.repairs.map_or(0, |repairs| repairs.total),
+            deletion: state.protection.as_ref().map(|protection| match protection {
+                DeleteProtection::Delayed => "delayed",
+                DeleteProtection::Immediate(_) => "immediate",
+                DeleteProtection::Refused(_) => "refused",
+            }),
+        }
+    }
+}
+
+pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
+    OperatorSession::with(&args.home, async |session| {
+        let (storages, now) = (session.operator.copies().await?, session.env().clock.now());
+        let sheet = if args.sheet { Some(sheet::text(session).await?) } else { None };
+        let mut report = Report { primaries: Vec::new(), copies: Vec::new(), sheet: sheet.clone() };
+        let mut sections = Vec::new();
+        for storage in &storages {
+            report.primaries.push(object(storage, &storage.primary, now));
+            report.copies.extend(storage.copies.iter().map(|copy| object(storage, copy, now)));
+            sections.extend([&storage.primary].into_iter().chain(&storage.copies).map(|it| section(storage, it, now)));
+        }
+        if report.copies.is_empty() {
+            sections.push("There is no copy yet. To add one, see `nuthatch storage copy add --help`.".into());
+        }
+        output.result(report, || sheet.unwrap_or_else(|| sections.join("\n\n")));
+        Ok(())
+    })
+    .await
+}
+
+fn object(storage: &StorageCopies, location: &LocationStatus, now: UnixMillis) -> LocationJson {
+    let is_copy = location.slot != storage.primary.slot;
+    LocationJson {
+        name: location.name.clone(),
+        storage: storage.name.clone(),
+        url: location.url.clone(),
+        age_seconds: age_secs(location, now).filter(|_| is_copy),
+        late: is_copy && is_late(location, now),
+        settings: SettingsJson::new(&location.settings),
+        state: StateJson::new(&location.state),
+    }
+}
+
+fn section(storage: &StorageCopies, location: &LocationStatus, now: UnixMillis) -> String {
+    let (state, is_primary) = (&location.state, location.slot == storage.primary.slot);
+    let ago = |at: UnixMillis| format!("{} ago", human::roughly(now.0.saturating_sub(at.0)));
+    let mut rows = vec![("Location", location.url.clone())];
+    if !is_primary {
+        let late = if is_late(location, now) { ", which is too old" } else { "" };
+        let copied =
+            state.round.map(|round| format!("{}, as of {}{late}", human::bytes(round.stored), ago(round.began)));
+        rows.push(("Copied", copied.unwrap_or_else(|| "the first round has not finished".into())));
+        let checked = state.sweep.as_ref().map(|sweep| match &sweep.problem {
+            Some(problem) => format!("failed {}: {problem}", ago(sweep.at)),
+            None => format!("{}, {}", human::counted(sweep.snapshots, "snapshot"), ago(sweep.at)),
+        });
+        rows.push(("Checked", checked.unwrap_or_else(|| "not yet".into())));
+    }
+    rows.extend(state.progress.map(|progress| ("Now", progress_text(&progress))));
+    rows.extend(state.error.as_ref().map(|it| ("Error", format!("since {}: {}", human::time(it.since), it.message))));
+    rows.extend(state.scrub.completed.map(|at| ("Read", format!("all objects, {}", ago(at)))));
+    if let Some(repairs) = state.repairs {
+        rows.push(("Repaired", format!("{}, the last {}", human::counted(repairs.total, "object"), ago(repairs.at))));
+    }
+    rows.extend(state.protection.as_ref().map(|protection| ("Deletion", protection_text(protection))));
+    rows.push(("Settings", set::text(&location.settings, is_primary)));
+    let role = if is_primary { "the primary" } else { "a copy" };
+    let heading = format!("{}: {role} of the storage {:?}", safe(&location.name), storage.name);
+    rows.iter().fold(heading, |text, (label, value)| format!("{text}\n  {label:<9} {}", safe(value)))
+}
+
+fn protection_text(protection: &DeleteProtection) -> String {
+    match protection {
+        DeleteProtection::Delayed => "delayed, so deleted objects can be brought back".into(),
+        DeleteProtection::Immediate(why) => format!("immediate, so ransomware on the server could destroy it. {why}"),
+        DeleteProtection::Refused(_) => "refused, so pruned data stays".into(),
+    }
+}
+
+/// `copying 1.20 GB of 4.80 GB, about 12 min left`.
+pub fn progress_text(progress: &CopyProgress) -> String {
+    let mut text = progress.phase.name().to_owned();
+    if progress.bytes_total > 0 {
+        text += &format!(" {} of {}", human::bytes(progress.bytes), human::bytes(progress.bytes_total));
+    } else if progress.objects_total > 0 {
+        text += &format!(" {}", human::percent(progress.objects, progress.objects_total));
+    }
+    if let Some(secs) = progress.remaining_secs() {
+        text += &format!(", about {} left", human::roughly(secs.saturating_mul(1000)));
+    }
+    text
+}

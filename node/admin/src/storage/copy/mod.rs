@@ -1,0 +1,65 @@
+//! `nuthatch storage copy`: further locations of a storage, which the leader keeps complete.
+
+mod add;
+mod disk;
+mod disk_service;
+mod list;
+mod promote;
+mod remove;
+mod run;
+mod set;
+mod sheet;
+
+use clap::Subcommand;
+use node_session::{error::CliError, session::OperatorSession, storage::storages, terminal::output::Output};
+use protocol::record::{Location, Storage};
+
+pub use self::{
+    add::{NewCopy, Target},
+    disk::{Disk, DiskArgs},
+};
+
+/// Keep copies of a storage in other buckets or on disks.
+#[derive(Debug, Subcommand)]
+#[allow(missing_docs, reason = "the help is the documentation of each variant's arguments")]
+pub enum Command {
+    #[command(alias = "create")]
+    Add(Box<add::Args>),
+    Set(set::Args),
+    #[command(aliases = ["ls", "status"])]
+    List(list::Args),
+    #[command(alias = "sync")]
+    Run(run::Args),
+    Promote(promote::Args),
+    #[command(alias = "rm")]
+    Remove(remove::Args),
+}
+
+/// Runs a `storage copy` subcommand.
+pub async fn run(command: Command, output: Output) -> Result<(), CliError> {
+    match command {
+        Command::Add(args) => Box::pin(add::run(*args, output)).await,
+        Command::Set(args) => Box::pin(set::run(args, output)).await,
+        Command::List(args) => Box::pin(list::run(args, output)).await,
+        Command::Run(args) => Box::pin(run::run(args, output)).await,
+        Command::Promote(args) => Box::pin(promote::run(args, output)).await,
+        Command::Remove(args) => Box::pin(remove::run(args, output)).await,
+    }
+}
+
+/// Returns the copy or the primary with this name, and its storage.
+pub(super) fn among(storages: &[Storage], name: &str) -> Option<(Storage, Location)> {
+    storages.iter().find_map(|storage| {
+        let location = storage.locations().into_iter().find(|location| location.storage.name == name)?;
+        Some((storage.clone(), location))
+    })
+}
+
+/// The same among the cluster's storages.
+async fn named(session: &OperatorSession, name: &str) -> Result<(Storage, Location), CliError> {
+    among(&storages(session).await?, name).ok_or_else(|| unknown(name))
+}
+
+fn unknown(name: &str) -> CliError {
+    CliError::not_found(format!("there is no copy {name:?}")).hint("`nuthatch storage copy list` lists the copies.")
+}

@@ -1,0 +1,164 @@
+//! `storage copy promote`, which makes a copy the primary.
+
+use node_host::{human, text::word};
+use node_session::{
+    error::CliError,
+    lookup::choose::{self, Preview},
+    options::args::HomeArgs,
+    session::OperatorSession,
+    storage::is_reachable,
+    terminal::{json_help, output::Output},
+};
+use protocol::{
+    record::{Location, Storage},
+    replicated::{CopyRequest, LocationState},
+    time::UnixMillis,
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{run::follow, sheet};
+
+/// The most snapshots that the text names. JSON has all of them.
+const NAMED_MAX: usize = 10;
+
+/// Make a copy the primary, and the primary a copy.
+///
+/// Use this to move to another provider, or when the primary is lost. If the primary can be read, the copy is brought
+/// up to date first. Machines switch by themselves, and running backups restart; only a backup of a stream fails.
+///
+/// If the primary is lost, the snapshots that the copy lacks stay damaged until it returns or you forget them. Without
+/// --yes, this only shows what would happen.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Preview<Report>>("\
+Example:
+  nuthatch storage copy promote b2 --yes"))]
+pub struct Args {
+    /// The name of the copy.
+    name: String,
+    /// Promote the copy instead of showing a preview.
+    #[arg(long)]
+    yes: bool,
+    /// Skip the round and the checks, and promote the copy as it is.
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    acted: bool,
+    name: String,
+    url: String,
+    old_primary: String,
+    not_copied: Vec<NotCopied>,
+}
+
+/// A snapshot that is newer than the copy's last complete round.
+#[derive(Serialize, JsonSchema)]
+struct NotCopied {
+    client: String,
+    snapshot: String,
+    at_ms: u64,
+}
+
+pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
+    OperatorSession::with(&args.home, async |session| promote(session, &args, output).await).await
+}
+
+async fn promote(session: &OperatorSession, args: &Args, output: Output) -> Result<(), CliError> {
+    let name = &args.name;
+    let (storage, copy) = super::named(session, name).await?;
+    let (primary, url) = (storage.primary(), copy.storage.url());
+    if copy.slot == primary.slot {
+        return Err(CliError::invalid(format!("{name:?} is the primary already")));
+    }
+    let state = session.operator.location_state(storage.repository, copy.slot).await?;
+    let runs_round = !args.force && is_reachable(session, &storage).await?;
+    if !args.force {
+        check(&storage, &copy, runs_round || state.round.is_some())?;
+    }
+    let old = &primary.storage.name;
+    let not_copied = not_copied(session, &storage, &state).await?;
+    let mut would = Vec::new();
+    if !not_copied.is_empty() {
+        let verb = if runs_round { "first copy" } else { "go on without" };
+        would.push(format!("{verb} {}", describe(&not_copied)));
+    }
+    would.extend([format!("make all machines store their backups at {url}"), format!("keep {old:?} as a copy")]);
+    if copy.storage.needs_new_clients() {
+        output.note("Warning: Machines with nuthatch 0.1.0 cannot use this location. Upgrade them.");
+    }
+    if copy.settings.is_removable {
+        output.note("Warning: This is a disk. Backups work only while it is mounted and its storage is running.");
+    }
+    let mut report = Report { acted: true, name: name.clone(), url: url.clone(), old_primary: old.clone(), not_copied };
+    if !choose::decided(output, args.yes, &would, &report) {
+        return Ok(());
+    }
+    if runs_round {
+        let round = follow(session, &copy, CopyRequest::default(), output).await;
+        round.map_err(|error| {
+            error.hint("Nothing was promoted. Fix the cause, or add --force to promote it as it is.")
+        })?;
+        report.not_copied.clear();
+    }
+    session.operator.promote_copy(storage.repository, copy.slot).await?;
+    output.result(&report, || {
+        let next = match runs_round {
+            true => format!("nuthatch storage copy run {0} && nuthatch storage copy remove {0} --yes", word(old)),
+            false => format!("nuthatch storage copy remove {} --yes", word(old)),
+        };
+        format!("{name:?} is now the primary, at {url}, and {old:?} is a copy.\nTo stop using {old:?}: {next}")
+    });
+    if !report.not_copied.is_empty() {
+        output.note(&format!(
+            "Warning: The new primary may lack {}. If {old:?} does not return, back up again and give those up with \
+             `nuthatch snapshot forget --now`.",
+            describe(&report.not_copied)
+        ));
+    }
+    output.note(sheet::OUTDATED);
+    Ok(())
+}
+
+/// Refuses a copy that is incomplete, or that other machines cannot reach.
+fn check(storage: &Storage, copy: &Location, will_be_complete: bool) -> Result<(), CliError> {
+    let is_local = actors::operator::is_local;
+    let problem = if !will_be_complete {
+        "has never finished a round, and the primary cannot be read"
+    } else if is_local(&copy.storage.endpoint) && !is_local(&storage.endpoint) {
+        "has a loopback address, which other machines cannot reach"
+    } else {
+        return Ok(());
+    };
+    Err(CliError::invalid(format!("the copy {:?} {problem}", copy.storage.name))
+        .hint("To promote it all the same, add --force."))
+}
+
+async fn not_copied(
+    session: &OperatorSession,
+    storage: &Storage,
+    state: &LocationState,
+) -> Result<Vec<NotCopied>, CliError> {
+    let mut found = Vec::new();
+    for client in session.operator.clients().await? {
+        let snapshots = session.operator.snapshots(client.enrollment.client).await?;
+        let newer = snapshots.iter().filter(|it| it.repository == storage.repository && !state.covers(it));
+        found.extend(newer.map(|snapshot| NotCopied {
+            client: client.enrollment.name.clone(),
+            snapshot: snapshot.id.to_string(),
+            at_ms: snapshot.taken_at().0,
+        }));
+    }
+    Ok(found)
+}
+
+fn describe(snapshots: &[NotCopied]) -> String {
+    let name =
+        |it: &NotCopied| format!("{:.8} of {:?} from {}", it.snapshot, it.client, human::time(UnixMillis(it.at_ms)));
+    let mut named: Vec<String> = snapshots.iter().take(NAMED_MAX).map(name).collect();
+    named.extend((snapshots.len() > NAMED_MAX).then(|| "and more".to_owned()));
+    format!("{}: {}", human::counted(snapshots.len() as u64, "snapshot"), named.join(", "))
+}

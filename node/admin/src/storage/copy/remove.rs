@@ -1,0 +1,80 @@
+//! `storage copy remove`, which makes the cluster stop using a copy.
+
+use node_host::text::word;
+use node_session::{
+    error::CliError,
+    lookup::choose::{self, Preview},
+    options::args::HomeArgs,
+    session::OperatorSession,
+    terminal::{json_help, output::Output},
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{disk_service::DiskService, sheet};
+
+/// Remove a copy from the cluster.
+///
+/// No object is deleted, so recovery kits can still restore from the copy, and it can be added again. Without --yes,
+/// this only shows what would happen.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Preview<Report>>("\
+Example:
+  nuthatch storage copy remove usb --yes"))]
+pub struct Args {
+    /// The name of the copy.
+    name: String,
+    /// Remove the copy instead of showing a preview.
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    acted: bool,
+    name: String,
+    url: String,
+}
+
+pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
+    OperatorSession::with(&args.home, async |session| {
+        let (name, _guard) = (&args.name, session.home.lock()?);
+        let (storage, copy) = super::named(session, name).await?;
+        let (primary, url) = (storage.primary(), copy.storage.url());
+        if copy.slot == primary.slot {
+            return Err(CliError::invalid(format!(
+                "{name:?} is the primary, in which the machines store their backups"
+            ))
+            .hint("Make a copy the primary first, with `nuthatch storage copy promote`."));
+        }
+        let mut would = vec![format!("stop updating the copy {name:?}"), format!("leave all objects at {url}")];
+        would.extend(
+            (storage.copies().len() == 1).then(|| format!("leave the storage {:?} without a copy", storage.name)),
+        );
+        // A promotion gives both locations the same date.
+        let round = session.operator.location_state(storage.repository, copy.slot).await?.round;
+        if copy.since == primary.since && round.is_none_or(|round| round.ended < copy.since) {
+            output.note(&format!(
+                "Warning: No round has finished since {name:?} was the primary, so it may have backups that are \
+                 nowhere else. While it is a copy, `nuthatch storage copy run {}` fetches them.",
+                word(name)
+            ));
+        }
+        let report = Report { acted: true, name: name.clone(), url: url.clone() };
+        if choose::decided(output, args.yes, &would, &report) {
+            session.operator.remove_copy(storage.repository, copy.slot).await?;
+            if let Some(service) = DiskService::find(&args.home.path()?, &copy) {
+                service.uninstall(output).await;
+            }
+            output.result(report, || match copy.settings.is_removable {
+                true => format!("Removed the copy {name:?}. Its objects stay on the disk."),
+                false => format!("Removed the copy {name:?}. Its objects stay at {url}. Disable its credential."),
+            });
+            output.note(sheet::OUTDATED);
+        }
+        Ok(())
+    })
+    .await
+}

@@ -1,0 +1,136 @@
+//! `storage copy run`, which asks the leader for a round and follows its progress.
+
+use std::time::Duration;
+
+use node_host::human;
+use node_session::{
+    error::CliError,
+    options::args::HomeArgs,
+    render::trash::amount,
+    session::OperatorSession,
+    terminal::{json_help, output::Output},
+};
+use protocol::{
+    failure::Code,
+    record::Location,
+    replicated::{CopyPhase, CopyProgress, CopyRequest, LocationState},
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{
+    disk_service::DiskService,
+    list::{StateJson, progress_text},
+};
+
+/// The interval between two lines about the same phase.
+const REPEAT: Duration = Duration::from_secs(10);
+
+/// Bring a copy up to date now, and wait until it is.
+///
+/// The leader also does this by itself, within an hour of each backup. When this command succeeds, the copy has every
+/// snapshot that existed when it started, and a disk can be unmounted. An interrupted round loses no work.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Examples:
+  nuthatch storage copy run usb --prune && umount /mnt/usb
+  nuthatch storage copy run b2 --read"))]
+pub struct Args {
+    /// The name of the copy. With --read, it may be that of the primary.
+    name: String,
+    /// Also check the copy's snapshots, and delete the pruned data whose delay has passed. This works even if the copy
+    /// is full or weekly pruning is off.
+    #[arg(long)]
+    prune: bool,
+    /// Also read and verify every object, and repair the damaged ones. Providers charge for these downloads.
+    #[arg(long)]
+    read: bool,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    name: String,
+    #[serde(flatten)]
+    state: StateJson,
+}
+
+pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
+    OperatorSession::with(&args.home, async |session| {
+        let name = &args.name;
+        let (storage, location) = super::named(session, name).await?;
+        let is_primary = location.slot == storage.primary().slot;
+        if is_primary && (args.prune || !args.read) {
+            return Err(CliError::invalid(format!("{name:?} is the primary, so only --read applies"))
+                .hint("`nuthatch storage copy list` lists the copies."));
+        }
+        let before = session.operator.location_state(storage.repository, location.slot).await?;
+        let mut service = DiskService::find(&args.home.path()?, &location);
+        if let Some(service) = &mut service {
+            service.start(session).await?;
+        }
+        let state = follow(session, &location, CopyRequest { prune: args.prune, read: args.read }, output).await;
+        if let Some(service) = &mut service {
+            service.stop().await;
+        }
+        let state = state?;
+        let mut lines = Vec::from_iter((!is_primary).then(|| round_text(name, &state)));
+        if let Some(sweep) = state.sweep.as_ref().filter(|_| args.prune) {
+            if let Some(problem) = &sweep.problem {
+                return Err(CliError::new("corrupt", format!("the copy {name:?} failed its check: {problem}")));
+            }
+            let (checked, deleted) = (human::counted(sweep.snapshots, "snapshot"), amount(sweep.objects, sweep.bytes));
+            lines.push(format!("Checked {checked}, and deleted {deleted} of pruned data."));
+        }
+        if args.read {
+            let total = |state: &LocationState| state.repairs.map_or(0, |repairs| repairs.total);
+            let repaired = human::counted(total(&state).saturating_sub(total(&before)), "object");
+            lines.push(format!("Read all objects of {name:?}, and repaired {repaired}."));
+        }
+        if location.settings.is_removable && !is_primary {
+            lines.push("You can unmount the disk.".into());
+        }
+        output.result(Report { name: name.clone(), state: StateJson::new(&state) }, || lines.join("\n"));
+        Ok(())
+    })
+    .await
+}
+
+/// Runs a round and prints its progress. A round that had to leave damaged objects out is an error.
+pub(super) async fn follow(
+    session: &OperatorSession,
+    location: &Location,
+    request: CopyRequest,
+    output: Output,
+) -> Result<LocationState, CliError> {
+    let (name, clock) = (&location.storage.name, session.env().clock.clone());
+    let mut printed: Option<(CopyPhase, Duration)> = None;
+    let print = |progress: &CopyProgress| {
+        let now = clock.monotonic();
+        if printed.is_none_or(|(phase, at)| phase != progress.phase || now.saturating_sub(at) >= REPEAT) {
+            output.status(&format!("{name}: {}", progress_text(progress)));
+            printed = Some((progress.phase, now));
+        }
+    };
+    let state = session.operator.run_copy(location.storage.repository, location.slot, request, print).await;
+    let state = state.map_err(|failure| match failure.code {
+        Code::Unavailable => CliError::new("retry", format!("the run of {name:?} failed: {}", failure.message))
+            .hint("The work so far is kept. Fix the cause, and run this command again."),
+        _ => failure.into(),
+    })?;
+    let Some(round) = state.round.filter(|round| round.damaged > 0) else { return Ok(state) };
+    let damaged = human::counted(round.damaged, "damaged object");
+    Err(CliError::new("corrupt", format!("{name:?} has received everything except {damaged} of the primary"))
+        .hint("`nuthatch cluster status` names the affected machines. Their next backup stores the data again."))
+}
+
+/// Describes a copy after a complete round.
+pub(super) fn round_text(name: &str, state: &LocationState) -> String {
+    let round = state.round.unwrap_or_default();
+    let mut text = format!("The copy {name:?} is up to date, and holds {}.", human::bytes(round.stored));
+    if round.returned > 0 {
+        text += &format!(" It returned {} that the primary lacked.", human::counted(round.returned, "object"));
+    }
+    text
+}

@@ -1,0 +1,167 @@
+//! `storage copy set`, which changes the settings of a copy.
+
+use std::time::Duration;
+
+use control::units;
+use node_host::human;
+use node_session::{
+    error::CliError,
+    options::args::HomeArgs,
+    session::OperatorSession,
+    settings::units::lifetime,
+    terminal::{json_help, output::Output},
+};
+use protocol::{limits, record::LocationSettings};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// The lowest bandwidth, in bytes per second. At this rate a pack takes a quarter of an hour.
+const BANDWIDTH_MIN: u64 = 20_000;
+
+/// Change the settings of a copy.
+///
+/// Options that you leave out keep their values. For the primary, only --read-every applies.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Examples:
+  nuthatch storage copy set b2 --bandwidth 2MB --delay 30d --max-age 3d
+  nuthatch storage copy set main --read-every 30d"))]
+pub struct Args {
+    /// The name of a copy, or of the primary.
+    name: String,
+    #[command(flatten)]
+    settings: SettingsArgs,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+/// A value that can be turned off.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Optional(Option<u64>);
+
+/// The options that change a location's settings.
+#[derive(Debug, Default, PartialEq, Eq, clap::Args)]
+pub struct SettingsArgs {
+    /// Send at most this much per second, such as 2MB or 10Mbit, or `off`. A new copy has no limit.
+    #[arg(long, value_name = "RATE", value_parser = bandwidth)]
+    bandwidth: Option<Optional>,
+    /// Keep pruned data in the copy for this long. A new copy has 14d.
+    #[arg(long, value_name = "DURATION", value_parser = delay)]
+    delay: Option<u64>,
+    /// Raise an alert when the copy is older than this. A new bucket has 2d, and a new disk 14d.
+    #[arg(long, value_name = "DURATION", value_parser = seconds)]
+    max_age: Option<u64>,
+    /// Read and verify every object once in this period, or `off`. A new disk has 30d; a new bucket is not read,
+    /// because downloads cost money.
+    #[arg(long, value_name = "DURATION", value_parser = period)]
+    read_every: Option<Optional>,
+}
+
+impl SettingsArgs {
+    /// Returns `base` with the values that the options give.
+    pub fn apply(&self, base: LocationSettings) -> LocationSettings {
+        LocationSettings {
+            bandwidth: self.bandwidth.map_or(base.bandwidth, |given| given.0),
+            delay_secs: self.delay.unwrap_or(base.delay_secs),
+            max_age_secs: self.max_age.unwrap_or(base.max_age_secs),
+            read_every_secs: self.read_every.map_or(base.read_every_secs, |given| given.0),
+            ..base
+        }
+    }
+
+    /// Warns about values that are allowed but have a price.
+    pub fn warn(&self, output: Output) {
+        if self.delay.is_some_and(|delay| delay < limits::COPY_DELAY_SECS) {
+            output.note("Note: With a delay below 14 days, a wrong prune may reach the copy before an audit finds it.");
+        }
+    }
+}
+
+fn is_off(text: &str) -> bool {
+    ["off", "none", "never", "unlimited", "0"].contains(&text.trim().to_lowercase().as_str())
+}
+
+fn bandwidth(text: &str) -> Result<Optional, String> {
+    match (!is_off(text)).then(|| units::rate(text)).transpose()? {
+        Some(rate) if rate < BANDWIDTH_MIN => Err("the bandwidth must be at least 20kB per second, or `off`".into()),
+        rate => Ok(Optional(rate)),
+    }
+}
+
+fn seconds(text: &str) -> Result<u64, String> {
+    Ok(lifetime(text)?.as_secs().max(1))
+}
+
+fn delay(text: &str) -> Result<u64, String> {
+    if text == "0" || units::duration(text)?.is_zero() { Ok(0) } else { seconds(text) }
+}
+
+fn period(text: &str) -> Result<Optional, String> {
+    (!is_off(text)).then(|| seconds(text)).transpose().map(Optional)
+}
+
+/// A location's settings in JSON output.
+#[derive(Serialize, JsonSchema)]
+pub struct SettingsJson {
+    bandwidth: Option<u64>,
+    delay_seconds: u64,
+    max_age_seconds: u64,
+    read_every_seconds: Option<u64>,
+    removable: bool,
+}
+
+impl SettingsJson {
+    pub fn new(settings: &LocationSettings) -> Self {
+        Self {
+            bandwidth: settings.bandwidth,
+            delay_seconds: settings.delay_secs,
+            max_age_seconds: settings.max_age_secs,
+            read_every_seconds: settings.read_every_secs,
+            removable: settings.is_removable,
+        }
+    }
+}
+
+/// A location's settings in one line, named as their options are.
+pub fn text(settings: &LocationSettings, is_primary: bool) -> String {
+    let duration = |secs: u64| units::duration_text(Duration::from_secs(secs));
+    let read = format!("read-every {}", settings.read_every_secs.map_or("off".into(), duration));
+    if is_primary {
+        return read;
+    }
+    let bandwidth = settings.bandwidth.map_or("unlimited".into(), |rate| human::speed(rate, 1.0));
+    let (delay, max_age) = (duration(settings.delay_secs), duration(settings.max_age_secs));
+    format!("bandwidth {bandwidth}, delay {delay}, max-age {max_age}, {read}")
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    name: String,
+    #[serde(flatten)]
+    settings: SettingsJson,
+}
+
+pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
+    if args.settings == SettingsArgs::default() {
+        return Err(
+            CliError::usage("there is nothing to change").hint("Give --bandwidth, --delay, --max-age or --read-every.")
+        );
+    }
+    OperatorSession::with(&args.home, async |session| {
+        let _guard = session.home.lock()?;
+        let (storage, location) = super::named(session, &args.name).await?;
+        let is_primary = location.slot == storage.primary().slot;
+        let for_copies = SettingsArgs { read_every: None, ..args.settings };
+        if is_primary && for_copies != SettingsArgs::default() {
+            return Err(CliError::invalid(format!("{:?} is the primary, so only --read-every applies", args.name)));
+        }
+        let settings = args.settings.apply(location.settings);
+        session.operator.set_copy(storage.repository, location.slot, settings.clone()).await?;
+        output.result(Report { name: args.name.clone(), settings: SettingsJson::new(&settings) }, || {
+            format!("The settings of {:?} are now: {}.", args.name, text(&settings, is_primary))
+        });
+        args.settings.warn(output);
+        Ok(())
+    })
+    .await
+}

@@ -1,0 +1,45 @@
+//! The administrator's recovery sheet, which says how to rebuild the cluster from each location. It holds no secret.
+
+use node_host::{human, text::safe};
+use node_session::{
+    error::CliError,
+    session::OperatorSession,
+    storage::{recovery, storages},
+};
+
+/// The note that follows each change of a storage's locations.
+pub const OUTDATED: &str = "Note: Printed recovery kits and sheets do not show this change; the kits' words stay valid. \
+    Print them again with `nuthatch storage copy list --sheet` here, and `nuthatch key export` on each machine.";
+
+const REBUILD: &str = "nuthatch cluster rebuild --root-key root.json --orchestrator HOST:PORT#CODE";
+
+/// The sheet as plain text.
+pub async fn text(session: &OperatorSession) -> Result<String, CliError> {
+    let (_, keyset) = session.operator.keyset().await?;
+    let mut text = format!(
+        "Recovery sheet of the cluster {:?}, as of {}\n\n\
+         Keep it with root.json, away from the server. Print it again when a copy is\n\
+         added, promoted or removed.\n\n\
+         If the server is lost, start a new orchestrator with an empty data directory,\n\
+         which prints its CODE. Then run the first command below whose location is left.\n\
+         Machines look for the orchestrators at {}.\n",
+        keyset.name,
+        human::time(session.env().clock.now()),
+        safe(&session.operator.trust().addresses.join(", "))
+    );
+    for storage in storages(session).await? {
+        for location in storage.locations() {
+            let role = if location.slot == storage.primary().slot { "the primary" } else { "a copy" };
+            text += &format!("\n{:?} is {role} of the storage {:?}:\n\n", location.storage.name, storage.name);
+            text += &recovery::command(REBUILD, "--endpoint", &location.storage);
+            text += match location.settings.is_removable {
+                true => {
+                    "\nThis is a disk. First serve its directory nuthatch-copy as a built-in storage.\n\
+                     CREDENTIAL is its file access/credentials.\n\nThe disk is kept at: ______________________________\n"
+                }
+                false => "\nThe credential is kept at: ______________________________\n",
+            };
+        }
+    }
+    Ok(text)
+}

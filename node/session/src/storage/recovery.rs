@@ -1,0 +1,54 @@
+//! The parts of printed recovery sheets that say how to reach a storage and its copies.
+
+use node_host::text::{safe, word};
+use protocol::record::{Location, Storage, StorageFlag};
+
+/// The options that locate a storage, one for each line. `flag` is the option that takes the endpoint.
+pub fn options(flag: &str, storage: &Storage) -> Vec<String> {
+    let mut lines = vec![format!("{flag} {}", word(&storage.endpoint)), format!("--bucket {}", word(&storage.bucket))];
+    let optional = [("--prefix", &storage.prefix, ""), ("--region", &storage.region, "us-east-1")];
+    let needed = optional.iter().filter(|(_, value, default)| value != default);
+    lines.extend(needed.map(|(option, value, _)| format!("{option} {}", word(value))));
+    lines.extend(storage.virtual_host.then(|| "--virtual-host".to_owned()));
+    lines.extend(storage.has(StorageFlag::PlainHttp).then(|| "--allow-http".to_owned()));
+    lines.extend((!storage.authorities.is_empty()).then(|| "--ca-file CA_FILE".to_owned()));
+    lines
+}
+
+/// A storage's CA certificates in PEM, for `--ca-file`.
+pub fn certificates(storage: &Storage) -> Vec<String> {
+    let pem = |der: &Vec<u8>| {
+        let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
+        pem::encode_config(&pem::Pem::new("CERTIFICATE", der.clone()), config)
+    };
+    storage.authorities.iter().map(pem).collect()
+}
+
+/// A command that begins with `start` and uses a storage, followed by the CA certificates that it needs.
+pub fn command(start: &str, flag: &str, storage: &Storage) -> String {
+    let options = options(flag, storage).join(" \\\n    ");
+    let mut text = format!("  {start} \\\n    {options} \\\n    --credentials-file CREDENTIAL\n");
+    if !storage.authorities.is_empty() {
+        text += &format!("\nFor this command, CA_FILE is a file with:\n\n{}", certificates(storage).join("\n"));
+    }
+    text
+}
+
+/// The instructions for restoring from each copy of a storage with a recovery kit.
+pub fn restore_from_copies(storage: &Storage) -> String {
+    const RESTORE: &str = "nuthatch restore latest DIRECTORY --kit-file -";
+    let section = |copy: &Location| {
+        let name = safe(&copy.storage.name);
+        match copy.settings.is_removable {
+            true => format!(
+                "\nIf the storage is lost, mount the disk with the copy \"{name}\" and run:\n\n  {RESTORE} \\\n    \
+                 --from-storage MOUNT_POINT\n"
+            ),
+            false => format!(
+                "\nIf the storage is lost, use the copy \"{name}\", which has its own credential:\n\n{}",
+                command(RESTORE, "--from-storage", &copy.storage)
+            ),
+        }
+    };
+    storage.copies().iter().map(section).collect()
+}

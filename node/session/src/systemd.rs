@@ -1,0 +1,99 @@
+//! Helpers for the commands that configure systemd services for a built-in storage.
+
+use std::{
+    fs, io,
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown},
+    path::{Path, PathBuf},
+    process::Stdio,
+};
+
+use nix::unistd::{Uid, User};
+use tokio::process::Command;
+
+use crate::error::CliError;
+
+/// The configuration of the built-in storage's unit.
+pub const STORAGE_CONFIG: &str = "/etc/nuthatch/storage.toml";
+/// The name of the storage's unit, and of its user.
+pub const STORAGE_UNIT: &str = "nuthatch-storage";
+
+/// Whether this is root on a machine that runs systemd and has these units.
+pub async fn has_units(units: &[&str]) -> bool {
+    Uid::effective().is_root()
+        && Path::new("/run/systemd/system").is_dir()
+        && run("systemctl", &[&["cat"], units].concat()).await.is_ok()
+}
+
+/// Refuses a path that a unit file cannot name.
+pub fn check_mountable(directory: &Path) -> Result<(), CliError> {
+    if directory.to_string_lossy().contains(|c: char| c.is_control() || "\"\\:".contains(c)) {
+        return Err(CliError::usage(format!("systemd cannot mount {directory:?} for the service"))
+            .hint("Choose a path without quotes, backslashes and colons."));
+    }
+    Ok(())
+}
+
+/// The user and group that run the storage, and own its directory.
+///
+/// That is the owner of the disk's directory, who can certainly reach it. If that is root, it is a user of the
+/// service's own. Root remains where the file system has fixed owners, or a parent directory is closed to others.
+pub async fn storage_user(directory: &Path) -> (u32, u32) {
+    const OTHERS_MAY_ENTER: u32 = 0o001;
+    let parent = directory.parent().and_then(|parent| parent.metadata().ok());
+    let mut user = parent.map(|parent| (parent.uid(), parent.gid())).filter(|(uid, _)| *uid != 0);
+    // systemd runs nothing as an unknown user, and a disk from another machine may belong to one.
+    user = user.filter(|(uid, _)| User::from_uid((*uid).into()).is_ok_and(|known| known.is_some()));
+    let is_open =
+        directory.ancestors().skip(1).all(|it| it.metadata().is_ok_and(|it| it.mode() & OTHERS_MAY_ENTER != 0));
+    if user.is_none() && is_open {
+        // It fails if the user exists.
+        let _ = run(
+            "useradd",
+            &["--system", "--user-group", "--no-create-home", "--shell", "/usr/sbin/nologin", STORAGE_UNIT],
+        )
+        .await;
+        user = User::from_name(STORAGE_UNIT).ok().flatten().map(|user| (user.uid.as_raw(), user.gid.as_raw()));
+    }
+    user.into_iter().for_each(|(uid, gid)| _ = chown(directory, Some(uid), Some(gid)));
+    directory.metadata().map_or((0, 0), |metadata| (metadata.uid(), metadata.gid()))
+}
+
+/// The name of the unit that would mount a directory below the root, as `systemd-escape --path` writes it.
+pub fn mount_unit(directory: &Path) -> Option<String> {
+    const NAME_BYTES_MAX: usize = 255;
+    let relative: PathBuf = directory.components().skip(1).collect();
+    let escape = |(index, byte): (usize, &u8)| match *byte {
+        b'/' => "-".into(),
+        byte if byte.is_ascii_alphanumeric() || byte == b'_' || byte == b'.' && index > 0 => char::from(byte).into(),
+        byte => format!("\\x{byte:02x}"),
+    };
+    let name: String = relative.as_os_str().as_encoded_bytes().iter().enumerate().map(escape).collect();
+    Some(format!("{name}.mount")).filter(|unit| !name.is_empty() && unit.len() <= NAME_BYTES_MAX)
+}
+
+/// Runs a program. Its standard error becomes the message if it fails.
+pub async fn run(program: &str, args: &[&str]) -> Result<(), CliError> {
+    let output = Command::new(program).args(args).stdin(Stdio::null()).output().await;
+    match output.map_err(|error| CliError::file("run", Path::new(program), &error))? {
+        output if output.status.success() => Ok(()),
+        output => Err(CliError::new(
+            "internal",
+            format!("`{program} {}` failed: {}", args.join(" "), String::from_utf8_lossy(&output.stderr).trim()),
+        )),
+    }
+}
+
+/// Replaces a file that holds no secret, and that the service's user must be able to read.
+pub fn write_config(path: &Path, text: &str) -> Result<(), CliError> {
+    let write = || {
+        let directory = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
+        fs::create_dir_all(directory)?;
+        let mut file = tempfile::NamedTempFile::new_in(directory)?;
+        io::Write::write_all(&mut file, text.as_bytes())?;
+        file.as_file().set_permissions(fs::Permissions::from_mode(0o644))?;
+        file.as_file().sync_all()?;
+        file.persist(path)?;
+        node_host::sync_dir(directory)
+    };
+    write().map_err(|error| CliError::file("write", path, &error))
+}

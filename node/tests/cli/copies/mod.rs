@@ -1,0 +1,86 @@
+//! Copies of a storage, with a second built-in storage as the copy.
+
+mod commands;
+mod recovery;
+mod upkeep;
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use serde_json::Value;
+
+use super::{
+    fleet::{Done, Fleet, Node, put, stay},
+    retention::admin,
+    shared::{plant, published},
+};
+
+/// A cluster with the client `a`, and a second storage that is not a copy yet.
+struct Sites {
+    far: Node,
+    fleet: Fleet,
+}
+
+impl Sites {
+    fn new() -> Self {
+        let fleet = Fleet::ready();
+        fleet.enroll("a", &fleet.token(&[])).well();
+        let config = fleet.path("far.toml");
+        let storage = "[storage]\nlisten = \"127.0.0.1:0\"\n";
+        put(&config, &format!("data_dir = {:?}\nroles = [\"storage\"]\n{storage}", fleet.path("far")));
+        let far = Node::start(&config, &["serving "]);
+        stay(&config, far.said[0].trim_start_matches("http://"));
+        Self { far, fleet }
+    }
+
+    /// The same with one snapshot, made with seed 1, that the copy `far` has too.
+    fn copied() -> Self {
+        let sites = Self::new();
+        sites.back_up(1);
+        sites.copy(&format!("add far --endpoint {}", sites.far_location())).well();
+        sites.copy("run far").well();
+        sites
+    }
+
+    /// The address of the copy, followed by the option for its credential.
+    fn far_location(&self) -> String {
+        let credential = self.fleet.file("far/objects/access/credentials");
+        format!("{}/nuthatch/copy --credentials-file {credential}", self.far.said[0])
+    }
+
+    fn copy(&self, line: &str) -> Done {
+        admin(&self.fleet, &format!("storage copy {line}"))
+    }
+
+    /// Backs up files that depend on `seed`, and returns the snapshot's id.
+    fn back_up(&self, seed: u64) -> Value {
+        plant(&self.fleet.path("source"), 1, seed);
+        let id = self.fleet.back_up("a").well()["snapshot"].clone();
+        published(&self.fleet);
+        id
+    }
+
+    /// Restores `latest` without a cache, and compares it with the files of `seed`.
+    #[track_caller]
+    fn assert_restores(&self, seed: u64, options: &str) -> Done {
+        let (fleet, target) = (&self.fleet, self.fleet.file("target"));
+        ["target", "a/cache"].iter().for_each(|stale| _ = fs::remove_dir_all(fleet.path(stale)));
+        let args: Vec<&str> = ["restore", "latest", &target].into_iter().chain(options.split_whitespace()).collect();
+        let done = fleet.client("a", &args);
+        done.well();
+        plant(&fleet.path("source"), 1, seed);
+        fleet.assert_restored("source", "target");
+        done
+    }
+}
+
+/// All files below a directory, in order.
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).into_iter().flatten().map(|entry| entry.unwrap().path());
+    let mut found: Vec<PathBuf> =
+        entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect();
+    found.sort();
+    found
+}

@@ -1,0 +1,73 @@
+//! Restores and rebuilds after the primary has been damaged or lost.
+
+use std::fs;
+
+use serde_json::json;
+
+use super::{Sites, files};
+use crate::{
+    fleet::{Node, put, stay},
+    retention::admin,
+    shared::{objects, published},
+};
+
+#[test]
+fn a_restore_reads_damaged_objects_from_the_copy() {
+    let sites = Sites::copied();
+    for path in ["/pack/", "/index/", "/snapshot/"].iter().flat_map(|kind| objects(&sites.fleet, kind)) {
+        let inverted: Vec<u8> = fs::read(&path).unwrap().iter().map(|byte| !byte).collect();
+        fs::write(&path, inverted).unwrap();
+    }
+    let done = sites.assert_restores(1, "");
+    assert!(done.stderr.contains("reading from its copy"), "{done:?}");
+    sites.copy("run main --read").well();
+    sites.fleet.client("a", &["verify", "latest"]).well();
+}
+
+#[test]
+fn an_emptied_primary_is_read_around_and_refilled() {
+    let mut sites = Sites::copied();
+    fs::rename(sites.fleet.path("storage/objects/buckets/bucket/fleet"), sites.fleet.path("lost")).unwrap();
+    sites.assert_restores(1, "");
+    assert_eq!(sites.fleet.client("a", &["verify", "latest"]).code, 1, "a verification never falls back");
+    sites.fleet.add_storage("main", &["--start-over", "--yes"]).fails(1, "invalid", &["--refill"]);
+    sites.fleet.add_storage("main", &["--refill"]).well();
+    sites.copy("run far").well();
+    sites.far.kill();
+    sites.assert_restores(1, "");
+}
+
+#[test]
+fn a_cluster_is_rebuilt_from_a_copy_that_lags_behind_its_ledger_backup() {
+    let mut sites = Sites::copied();
+    let copy = sites.fleet.path("far/objects/buckets/nuthatch/copy");
+    let data = || [files(&copy.join("domain")), files(&copy.join("client"))].concat();
+    let old = data();
+    let lost = sites.back_up(2);
+    sites.copy("run far").well();
+    sites.fleet.storage.kill();
+    sites.assert_restores(2, "");
+
+    // The second round's ledger backup has arrived, and its data has not.
+    data().iter().filter(|path| !old.contains(path)).for_each(|path| fs::remove_file(path).unwrap());
+    sites.assert_restores(1, "--from-copy far");
+    sites.fleet.client("a", &["snapshot", "list", "--from-copy", "near"]).fails(1, "not_found", &["far"]);
+    sites.fleet.orchestrator.kill();
+    let (config, address) = (sites.fleet.path("new.toml"), sites.fleet.orchestrator.said[0].clone());
+    let data_dir = sites.fleet.path("new");
+    put(&config, &format!("data_dir = {data_dir:?}\nroles = [\"orchestrator\"]\nlisten = \"127.0.0.1:0\"\n"));
+    stay(&config, &address);
+    sites.fleet.orchestrator = Node::start(&config, &["listening on ", "code "]);
+    let (fleet, code) = (&sites.fleet, &sites.fleet.orchestrator.said[1]);
+    let rebuild =
+        format!("cluster rebuild --yes --orchestrator b={address}#{code} --endpoint {}", sites.far_location());
+    let rebuilt = fleet.rooted(&rebuild.split(' ').collect::<Vec<_>>()).well();
+    assert_eq!(json!([rebuilt["promoted"], rebuilt["absent"]]), json!(["far", [lost]]));
+    assert_eq!(sites.copy("list").well()["copies"], json!([]), "the old primary is dropped");
+
+    sites.assert_restores(1, "");
+    sites.back_up(2);
+    published(fleet);
+    admin(fleet, "storage prune --now").well();
+    sites.assert_restores(2, "");
+}
