@@ -123,14 +123,9 @@ fn play(scenario: &Scenario, run: &Run) -> anyhow::Result<Report> {
     let mut world = World::new(seed, options)?;
     world.schedule_plan((scenario.plan)(seed), |number| run.only.as_ref().is_none_or(|only| only.contains(&number)));
     let mut needs = Needs::default();
-    world.after_each_delete(move |world| needs.check(world));
-    let played = (scenario.play)(&mut world)
-        .and_then(|()| accident::invariant_accidents_pass(&mut world))
-        .and_then(|()| copied::invariant_copies_part(&mut world))
-        .and_then(|()| twin::invariant_twins_stop_nothing(&mut world))
-        .and_then(|()| verdicts::invariant_verdicts_are_true(&mut world))
-        .and_then(|()| comeback::invariant_everything_comes_back(&mut world));
-    world.check_deletions();
+    world.watch_storage(move |world| needs.check(world));
+    let played = (scenario.play)(&mut world).and_then(|()| epilogue(&mut world));
+    world.check_storage();
     // Report a wrong delete in preference to other failures, which it probably caused.
     let mut failure = world.violation().map(str::to_owned).or(played.err().map(|error| format!("{error:#}")));
     let expected = |panic: &&String| scenario.panics.iter().any(|part| panic.contains(part));
@@ -152,6 +147,18 @@ fn play(scenario: &Scenario, run: &Run) -> anyhow::Result<Report> {
         reached: probe::reached().into_iter().map(|(name, count)| (name.to_owned(), count)).collect(),
         trace: world.trace_bytes(),
     })
+}
+
+/// Runs the accidents and checks that all scenarios share, unless the play has ended the run with checks of its own.
+fn epilogue(world: &mut World) -> anyhow::Result<()> {
+    if world.has_ended() {
+        return Ok(());
+    }
+    accident::invariant_accidents_pass(world)?;
+    copied::invariant_copies_part(world)?;
+    twin::invariant_twins_stop_nothing(world)?;
+    verdicts::invariant_verdicts_are_true(world)?;
+    comeback::invariant_everything_comes_back(world)
 }
 
 /// Checks the history. A violation is listed before `failure`, which is often only a less informative timeout.

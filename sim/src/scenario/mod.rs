@@ -4,6 +4,7 @@
 //! workload, so that it can be shrunk.
 
 pub mod cluster;
+pub mod copies;
 pub mod decay;
 pub mod excess;
 pub mod fleet;
@@ -78,6 +79,9 @@ pub const ALL: &[&Scenario] = &[
     &directed::retention::SCENARIO,
     &directed::rebuilds::SCENARIO,
     &directed::hostile::SCENARIO,
+    &copies::random::SCENARIO,
+    &copies::rounds::SCENARIO,
+    &copies::recovery::SCENARIO,
 ];
 
 /// Negative controls, which must fail to show that the checks work.

@@ -62,10 +62,11 @@ pub struct World {
     history: Shared,
     copies: Copies,
     events: u64,
-    /// The check that follows every delete, the number of deletes that it has seen, and its first failure.
-    deletion_check: Option<Check>,
-    deletions: usize,
+    /// The check that follows every watched change of the storage, the number that it has seen, and its first failure.
+    storage_check: Option<Check>,
+    watched_changes: usize,
     violation: Option<String>,
+    has_ended: bool,
     _journal: tracing::subscriber::DefaultGuard,
 }
 
@@ -91,9 +92,10 @@ impl World {
             history: Shared::default(),
             copies: Copies::default(),
             events: 0,
-            deletion_check: None,
-            deletions: 0,
+            storage_check: None,
+            watched_changes: 0,
             violation: None,
+            has_ended: false,
             _journal: journal,
         };
         checked.map_err(anyhow::Error::msg)?;
@@ -188,27 +190,28 @@ impl World {
             self.events += 1;
             self.kernel.set_running(None);
             self.happen(event);
-            let deletions = self.store.disk(|disk| disk.deleted().len());
-            if std::mem::replace(&mut self.deletions, deletions) < deletions {
-                self.check_deletions();
+            let watched_changes = self.store.disk(|disk| disk.watched_changes());
+            if std::mem::replace(&mut self.watched_changes, watched_changes) < watched_changes {
+                self.check_storage();
             }
         }
     }
 
-    /// Runs `check` after every event in which a pack, segment or commit is deleted.
-    pub fn after_each_delete(&mut self, check: impl FnMut(&Self) -> anyhow::Result<()> + 'static) {
-        self.deletion_check = Some(Box::new(check));
+    /// Runs `check` after every event in which a pack, segment or commit is deleted. In a run with copies, it also
+    /// follows every write of one.
+    pub fn watch_storage(&mut self, check: impl FnMut(&Self) -> anyhow::Result<()> + 'static) {
+        self.storage_check = Some(Box::new(check));
     }
 
-    /// Runs that check now, if anything was ever deleted. A backup may have committed a deleted chunk since.
-    pub fn check_deletions(&mut self) {
-        if self.deletions > 0
+    /// Runs that check now, if it has ever been due. A backup may have committed a deleted chunk since.
+    pub fn check_storage(&mut self) {
+        if self.watched_changes > 0
             && self.violation.is_none()
-            && let Some(mut check) = self.deletion_check.take()
+            && let Some(mut check) = self.storage_check.take()
         {
             self.violation = check(self).err().map(|error| format!("{error:#}"));
             self.violation.iter().for_each(|violation| self.note(format_args!("{violation}")));
-            self.deletion_check = Some(check);
+            self.storage_check = Some(check);
         }
     }
 
@@ -232,6 +235,12 @@ impl World {
         self.kernel.calm();
         self.store.calm(self.wall_ms());
         self.kernel.note(format_args!("the run has ended"));
+        self.has_ended = true;
+    }
+
+    /// Whether `end` was called.
+    pub fn has_ended(&self) -> bool {
+        self.has_ended
     }
 
     /// A stream for decisions of a scenario.

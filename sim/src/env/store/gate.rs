@@ -17,7 +17,7 @@ pub struct Hold {
     pub node: Option<Node>,
     /// Their method.
     pub method: Method,
-    /// A part of their address.
+    /// A part of their address, or several parts that are separated by `*`.
     pub part: &'static str,
 }
 
@@ -63,7 +63,8 @@ impl Gate {
     /// Returns the hold that applies to a request.
     pub(super) fn hold_for(&self, node: Node, request: &Request) -> Option<Hold> {
         lock(&self.0).iter().map(|(hold, _)| *hold).find(|hold| {
-            hold.node.is_none_or(|it| it == node) && hold.method == request.method && request.target.contains(hold.part)
+            let has_parts = hold.part.split('*').all(|part| request.target.contains(part));
+            hold.node.is_none_or(|it| it == node) && hold.method == request.method && has_parts
         })
     }
 

@@ -5,6 +5,7 @@
 
 mod disk;
 mod gate;
+mod locations;
 pub mod object;
 pub mod ticket;
 
@@ -15,6 +16,7 @@ use bytes::Bytes;
 pub use disk::Change;
 use env::store::{ObjectStore, Storages, StoreError, TicketedStore};
 pub use gate::{Gate, Hold};
+pub use locations::{Locations, Outage, split_address};
 pub use object::{Reply, Request, Rule, StorageServer, address};
 use protocol::{
     ids::Sha256,

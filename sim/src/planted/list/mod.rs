@@ -4,6 +4,7 @@
 //! a checker, a workload or an aimed fault is missing.
 
 mod clients;
+mod copies;
 mod orchestrators;
 mod pruning;
 
@@ -24,7 +25,7 @@ pub struct Fault {
 
 /// All faults.
 pub fn all() -> impl Iterator<Item = &'static Fault> {
-    [orchestrators::FAULTS, clients::FAULTS, pruning::FAULTS].into_iter().flatten()
+    [orchestrators::FAULTS, clients::FAULTS, pruning::FAULTS, copies::FAULTS].into_iter().flatten()
 }
 
 /// The fault of this name.

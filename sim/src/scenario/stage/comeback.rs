@@ -18,7 +18,10 @@ use actors::{
 use anyhow::{Context, bail, ensure};
 use env::Env;
 use protocol::{
-    crypto::sign::Signer, format::ledger::HEADS, ids::RepositoryId, record::StorageCredential,
+    crypto::sign::Signer,
+    format::ledger::HEADS,
+    ids::RepositoryId,
+    record::{Storage, StorageCredential},
     replicated::SnapshotRecord,
 };
 use repo::{CancellationToken, Progress, RestoreOptions};
@@ -63,8 +66,8 @@ struct Errand {
     is_done: bool,
 }
 
-/// Ends the run for all its machines, and restores everything elsewhere.
-pub fn invariant_everything_comes_back(world: &mut World) -> anyhow::Result<()> {
+/// Returns the acknowledged snapshots that no admin has forgotten.
+fn kept_snapshots(world: &World) -> Vec<Made> {
     let made = world.history().into_iter().filter_map(|event| match event.what {
         What::Backup { client, outcome: Outcome::Done, snapshot: Some(snapshot), digest } => {
             Some(Made { client, snapshot, digest, at_ms: event.to_ms })
@@ -76,7 +79,26 @@ pub fn invariant_everything_comes_back(world: &mut World) -> anyhow::Result<()> 
         _ => None,
     });
     let forgotten: Vec<String> = forgotten.collect();
-    let made: Vec<Made> = made.filter(|made| !forgotten.contains(&made.snapshot)).collect();
+    made.filter(|made| !forgotten.contains(&made.snapshot)).collect()
+}
+
+/// Ends the run for all its machines, and restores everything from each location alone. No loss is excused.
+pub fn invariant_each_location_restores(world: &mut World, locations: &[Storage]) -> anyhow::Result<()> {
+    world.end();
+    world.store().allow_reading(&credential());
+    for storage in locations {
+        let made = kept_snapshots(world);
+        ensure!(!made.is_empty(), "the play has left no snapshot to restore");
+        if let Some((made, why)) = restore_from(world, storage, made, Vec::new())?.first() {
+            bail!("I21: snapshot {} does not restore from {:?} alone: {why}", made.snapshot, storage.name);
+        }
+    }
+    Ok(())
+}
+
+/// Ends the run for all its machines, and restores everything elsewhere.
+pub fn invariant_everything_comes_back(world: &mut World) -> anyhow::Result<()> {
+    let made = kept_snapshots(world);
     if made.is_empty() {
         return Ok(());
     }
@@ -121,12 +143,21 @@ fn credential() -> StorageCredential {
 
 /// Restores `made` on a fresh machine, and returns the failures. Given `roots`, it also reads the ledger's backup.
 fn restore(world: &mut World, made: Vec<Made>, roots: Vec<[u8; 32]>) -> anyhow::Result<Vec<(Made, String)>> {
+    restore_from(world, &founding::storage(RepositoryId([0; 16])), made, roots)
+}
+
+fn restore_from(
+    world: &mut World,
+    storage: &Storage,
+    made: Vec<Made>,
+    roots: Vec<[u8; 32]>,
+) -> anyhow::Result<Vec<(Made, String)>> {
     let errand = Arc::new(Mutex::new(Errand { made, roots, ..Errand::default() }));
     let number = world.nodes().len();
     let machine =
         Machine { restart_after: None, ..Machine::new(format!("fresh{number}"), [10, 0, 9, number as u8].into()) };
-    let given = Arc::clone(&errand);
-    let node = world.add_node(machine, move |env, info| work(env, info, Arc::clone(&given)));
+    let (given, storage) = (Arc::clone(&errand), storage.clone());
+    let node = world.add_node(machine, move |env, info| work(env, info, storage.clone(), Arc::clone(&given)));
     world.strike(Fault::Boot(node));
     let began = world.exits().len();
     world.run_until(world.now() + TIMEOUT, |world| world.exits().len() > began);
@@ -137,7 +168,7 @@ fn restore(world: &mut World, made: Vec<Made>, roots: Vec<[u8; 32]>) -> anyhow::
     Ok(errand.failed.clone())
 }
 
-async fn work(env: Env, info: BootInfo, errand: Arc<Mutex<Errand>>) -> anyhow::Result<()> {
+async fn work(env: Env, info: BootInfo, storage: Storage, errand: Arc<Mutex<Errand>>) -> anyhow::Result<()> {
     let mut by_client: BTreeMap<String, Vec<Made>> = BTreeMap::new();
     for made in lock(&errand).made.clone() {
         by_client.entry(made.client.clone()).or_default().push(made);
@@ -145,7 +176,6 @@ async fn work(env: Env, info: BootInfo, errand: Arc<Mutex<Errand>>) -> anyhow::R
     let (copies, mut failed) = (info.copies.all(), Vec::new());
     for (client, made) in by_client {
         env.disk.replace("client", &copies.get(&client).context("nobody has its keys")?.keys)?;
-        let storage = founding::storage(RepositoryId([0; 16]));
         let mut reader = match StorageReader::open(&env, &storage, &credential()).await {
             Ok(reader) => reader,
             // The client's only commit may have been destroyed. It is then put back like any other object.

@@ -204,10 +204,15 @@ pub async fn found(env: &Env) -> anyhow::Result<Founded> {
 
 /// Like `found`, but uses the given trust mode for the domain instead of a random one.
 pub async fn found_with(env: &Env, wanted_trust: Option<Trust>) -> anyhow::Result<Founded> {
+    found_on(env, ORCHESTRATORS, wanted_trust).await
+}
+
+/// Like `found_with`, but on the first `orchestrators` machines.
+pub async fn found_on(env: &Env, orchestrators: u32, wanted_trust: Option<Trust>) -> anyhow::Result<Founded> {
     let root_seed: [u8; 32] = env.rng.array();
     let root = Signer::from_seed(&root_seed);
     let admin_seed: [u8; 32] = env.rng.array();
-    let candidates: Vec<Candidate> = (0..ORCHESTRATORS).map(candidate).collect();
+    let candidates: Vec<Candidate> = (0..orchestrators).map(candidate).collect();
     let keyset = loop {
         match init(env, "simulated", &candidates, &root, admin_seed, "operator").await {
             // `init` needs all orchestrators to be up, and resumes when it is run again.

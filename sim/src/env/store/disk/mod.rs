@@ -11,6 +11,7 @@ use std::{
 use bytes::Bytes;
 use protocol::{format::marker, ids::RepositoryId, names::MARKER};
 
+use super::Locations;
 use crate::{kernel::fault::Node, points::sometimes};
 
 /// The repository of another cluster.
@@ -71,6 +72,8 @@ pub enum Change {
         target: String,
         /// The bytes that it had then.
         bytes: Bytes,
+        /// Whether they could be read.
+        was_readable: bool,
     },
     /// A node has listed the packs of a domain.
     PacksListed(Node),
@@ -101,6 +104,10 @@ pub struct Disk {
     changes: Vec<Change>,
     /// The packs, segments and commits that requests have deleted, in order.
     deleted: Vec<String>,
+    /// The number of objects that were stored below domains and clients while the repository had several locations.
+    watched_writes: usize,
+    /// The roles and faults of those locations.
+    pub locations: Locations,
 }
 
 /// Whether an address lies below a repository's domains or clients.
@@ -117,6 +124,7 @@ impl Disk {
     /// Stores an object.
     pub fn put(&mut self, at_ms: u64, target: &str, mut bytes: Bytes) {
         self.changes.push(Change::Stored { target: target.to_owned(), bytes: bytes.clone() });
+        self.watched_writes += usize::from(self.locations.are_several() && is_data(target));
         if let Some(len_max) = self.len_max.filter(|len_max| *len_max < bytes.len()) {
             sometimes("a PUT is acknowledged, and the object is truncated");
             bytes.truncate(len_max);
@@ -150,7 +158,8 @@ impl Disk {
         // An object that is deleted from a disk that was mounted by mistake returns with the right one.
         let returns = self.right.as_ref().is_some_and(|right| right.contains_key(target));
         if let Some(Object { bytes, .. }) = self.objects.remove(target).filter(|_| is_data(target) && !returns) {
-            self.changes.push(Change::Deleted { node, target: target.to_owned(), bytes });
+            let was_readable = self.unreadable.remove(target).is_none();
+            self.changes.push(Change::Deleted { node, target: target.to_owned(), bytes, was_readable });
             self.deleted.push(target.to_owned());
         }
     }
@@ -164,6 +173,29 @@ impl Disk {
     /// Returns the packs, segments and commits that requests have deleted, in order.
     pub fn deleted(&self) -> &[String] {
         &self.deleted
+    }
+
+    /// Returns the number of changes so far that must be checked at once.
+    pub fn watched_changes(&self) -> usize {
+        self.deleted.len() + self.watched_writes
+    }
+
+    /// Damages or removes an object in one of several locations, and notes that a fault has done so.
+    pub fn harm(&mut self, at_ms: u64, target: &str, bytes: Option<Bytes>) {
+        self.locations.harmed.insert(target.to_owned());
+        self.unreadable.remove(target);
+        self.tamper(at_ms, target, bytes);
+    }
+
+    /// Makes an object in one of several locations unreadable until it is deleted.
+    pub fn make_unreadable(&mut self, target: &str) {
+        self.locations.harmed.insert(target.to_owned());
+        self.break_object(target.to_owned(), Unreadable::Fails);
+    }
+
+    /// Brings an object back without a request, as an undelete or an older disk does.
+    pub fn revive(&mut self, at_ms: u64, target: &str, bytes: Bytes) {
+        self.objects.insert(target.to_owned(), Object { at_ms, bytes });
     }
 
     /// Returns the changes since the last call.

@@ -335,6 +335,9 @@ impl Contents {
             Ok(access) => access,
             Err(refusal) => return Reply::status(403, refusal),
         };
+        if let Some((status, code)) = self.disk.locations.refusal(request, &access) {
+            return Reply::status(status, code);
+        }
         let may = |power: fn(&Powers) -> bool| self.credentials.get(&access).is_some_and(power);
         match request.method {
             Method::Put if !may(|powers| powers.may_put) => Reply::status(403, "AccessDenied: this key may only read"),

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     sync::Mutex,
     time::Duration,
 };
@@ -47,6 +48,8 @@ pub struct Script {
     pub close: Option<LeaseId>,
     /// The orchestrators that have sent an alert about their audit.
     pub alerted: BTreeSet<Node>,
+    /// The kinds of all alerts that were sent.
+    pub alerts: BTreeSet<String>,
 }
 
 /// A command that was started.
@@ -65,6 +68,8 @@ pub struct Director<'w> {
     pub home: Home,
     pub domain: Domain,
     pub token: String,
+    /// The numbers of the machines that form the cluster.
+    pub orchestrators: Range<u32>,
     /// The clients that have joined, and the files that each has.
     pub members: Vec<Member>,
     pub files: BTreeMap<Node, BTreeSet<u64>>,
@@ -78,6 +83,16 @@ pub struct Director<'w> {
 impl<'w> Director<'w> {
     /// Founds the cluster. Without `trust`, the seed decides whether the members are strangers.
     pub fn found(world: &'w mut World, scenario: &Scenario, trust: Option<Trust>) -> anyhow::Result<Self> {
+        Self::found_on(world, scenario, ORCHESTRATORS, trust)
+    }
+
+    /// Founds the cluster on the first `count` of the orchestrators' machines. The others stay off.
+    pub fn found_on(
+        world: &'w mut World,
+        scenario: &Scenario,
+        count: u32,
+        trust: Option<Trust>,
+    ) -> anyhow::Result<Self> {
         let mut stream = world.stream("director");
         let mut stage = Stage::<Script>::set(world, scenario, TIMEOUT);
         stage.world.store().allow(&founding::credential(), true);
@@ -88,8 +103,8 @@ impl<'w> Director<'w> {
         for number in 0..CLIENTS {
             stage.person(&format!("c{number}"), |_| async { Ok(()) });
         }
-        nodes(0..ORCHESTRATORS).into_iter().for_each(|node| stage.world.strike(Fault::Boot(node)));
-        let job = start(&mut stage, ADMIN, "cluster init", move |me| found(me, trust));
+        nodes(0..count).into_iter().for_each(|node| stage.world.strike(Fault::Boot(node)));
+        let job = start(&mut stage, ADMIN, "cluster init", move |me| found(me, count, trust));
         let (home, domain, token) = finish(&mut stage, job)?;
         let (is_troubled, members, files) = (stream.chance(TROUBLED_PPM), Vec::new(), BTreeMap::new());
         Ok(Self {
@@ -98,6 +113,7 @@ impl<'w> Director<'w> {
             home,
             domain,
             token,
+            orchestrators: 0..count,
             members,
             files,
             contents: 0,
@@ -170,7 +186,7 @@ impl<'w> Director<'w> {
         if !self.is_troubled || world.now() < self.calm_at || !self.stream.chance(TROUBLE_PPM) {
             return;
         }
-        let node = Node(self.stream.below(ORCHESTRATORS.into()) as u32);
+        let node = Node(self.orchestrators.start + self.stream.below(self.orchestrators.len() as u64) as u32);
         let (at, for_ms) =
             (world.now() + Duration::from_millis(self.stream.below(4_000)), self.stream.within(&(500..6_000)));
         self.calm_at = at + Duration::from_millis(for_ms);
@@ -185,17 +201,19 @@ impl<'w> Director<'w> {
     /// Kills all orchestrators, once the last fault is over.
     pub fn switch_off(&mut self) -> anyhow::Result<()> {
         self.stage.pass_until(self.calm_at.max(self.stage.world.now()) + Duration::from_secs(1))?;
-        nodes(0..ORCHESTRATORS).into_iter().for_each(|node| self.stage.world.strike(Fault::Kill(node)));
+        nodes(self.orchestrators.clone()).into_iter().for_each(|node| self.stage.world.strike(Fault::Kill(node)));
         self.pass(1)
     }
 
     /// Starts all orchestrators.
     pub fn switch_on(&self) {
-        nodes(0..ORCHESTRATORS).into_iter().for_each(|node| self.stage.world.strike(Fault::Boot(node)));
+        nodes(self.orchestrators.clone()).into_iter().for_each(|node| self.stage.world.strike(Fault::Boot(node)));
     }
 
     /// Lets so many days pass. The orchestrators are off meanwhile, because idle days would take long to simulate.
     pub fn skip_days(&mut self, days: u64) -> anyhow::Result<()> {
+        self.switch_off()?;
+        // A power loss that struck just before may have started an orchestrator again.
         self.switch_off()?;
         self.pass(days * 86_400)?;
         self.switch_on();
@@ -203,8 +221,8 @@ impl<'w> Director<'w> {
     }
 }
 
-async fn found(me: Player<Script>, trust: Option<Trust>) -> anyhow::Result<(Home, Domain, String)> {
-    let founded = founding::found_with(&me.env, trust).await?;
+async fn found(me: Player<Script>, count: u32, trust: Option<Trust>) -> anyhow::Result<(Home, Domain, String)> {
+    let founded = founding::found_on(&me.env, count, trust).await?;
     let token = founded.token(&me, "all", CLIENTS).await?;
     founded.operator.close().await;
     Ok((founded.home(), founded.domain, token))

@@ -69,13 +69,14 @@ enum Forgery {
     Command(Box<Command>),
 }
 
-/// Records which orchestrator sends an alert about its audit.
+/// Records the kinds of alerts, and which orchestrator sends one about its audit.
 struct Alerts(Node, Shared<Script>);
 
 #[async_trait]
 impl Notifier for Alerts {
     async fn send(&self, _: &Channel, notice: &Notice) -> Result<(), String> {
-        if notice.alerts.iter().any(|alert| alert.condition.concern.kind == "audit" && alert.over.is_none()) {
+        lock(&self.1).alerts.extend(notice.alerts.iter().map(|alert| alert.condition.concern.kind.to_string()));
+        if notice.alerts.iter().any(|alert| alert.condition.concern.kind == protocol::replicated::IssueKind::Audit && alert.over.is_none()) {
             lock(&self.1).alerted.insert(self.0);
         }
         Ok(())

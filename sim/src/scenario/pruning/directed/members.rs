@@ -134,7 +134,7 @@ impl Director<'_> {
 
     fn finish_backup(&mut self, job: Job<Made>) -> anyhow::Result<Made> {
         let made = self.finish(job)?;
-        self.stage.world.check_deletions();
+        self.stage.world.check_storage();
         Ok(made)
     }
 

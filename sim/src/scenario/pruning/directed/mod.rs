@@ -4,10 +4,10 @@
 //! `Director` runs one command at a time and delays chosen storage requests. A seed selects the episodes and their
 //! order, the domain's trust, the network's weather, and the moments at which orchestrators fail.
 
-mod admin;
-mod director;
+pub(in crate::scenario) mod admin;
+pub(in crate::scenario) mod director;
 pub mod hostile;
-mod members;
+pub(in crate::scenario) mod members;
 pub mod races;
 pub mod rebuilds;
 pub mod repack;
@@ -21,11 +21,11 @@ use crate::{
     world::Options,
 };
 
-fn options(seed: u64) -> Options {
+pub(in crate::scenario) fn options(seed: u64) -> Options {
     Options { weather: Weather::drawn(&mut Stream::new(seed, "directed options", 0)), ..Options::default() }
 }
 
 /// The director strikes the faults itself, because their times depend on the play.
-fn plan(_: u64) -> Vec<Planned> {
+pub(in crate::scenario) fn plan(_: u64) -> Vec<Planned> {
     Vec::new()
 }

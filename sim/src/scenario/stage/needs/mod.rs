@@ -6,8 +6,11 @@
 //!
 //! Invariant: no delete removes the last intact copy of a needed chunk, and no backup commits a chunk whose last copy
 //! was deleted. A delete is excused only if a fault destroyed the other copy after the deleting node had listed the packs.
+//!
+//! In a run with copies, `locations` judges the changes instead, for each location by itself.
 
 mod keys;
+pub(in crate::scenario) mod locations;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,7 +30,7 @@ use protocol::{
     names::{ObjectKey, ObjectPrefix},
 };
 
-use self::keys::Keys;
+use self::{keys::Keys, locations::Catalog};
 use crate::{
     env::store::Change,
     history::{Outcome, What},
@@ -58,6 +61,7 @@ pub struct Needs {
     position: u64,
     damaged_at: u64,
     listed_at: BTreeMap<Node, u64>,
+    catalog: Catalog,
 }
 
 /// A commit object that was stored. It may never become a snapshot.
@@ -65,7 +69,7 @@ struct Commit {
     stored_at: u64,
     /// The chunks that it needs, or the reason why they are unknown.
     needs: Result<BTreeSet<Chunk>, String>,
-    /// The first loss that a delete has caused.
+    /// The first violation of an invariant that concerns it.
     loss: Option<String>,
 }
 
@@ -86,19 +90,28 @@ impl Needs {
                 _ => {}
             }
         }
+        let has_copies = world.store().disk(|disk| disk.locations.are_several());
         for change in world.store().disk(|disk| disk.take_changes()) {
             self.position += 1;
             match change {
                 Change::Damaged => self.damaged_at = self.position,
                 Change::PacksListed(node) => _ = self.listed_at.insert(node, self.position),
-                Change::Stored { target, bytes } => match object_key(&target).map(|key| (key.place, key.name)) {
-                    Some((ObjectPrefix::Pack(domain), _)) => self.add_pack(domain, target, &bytes),
-                    Some((ObjectPrefix::Snapshot(client), name)) => {
-                        self.add_commit(client, SnapshotId(name.hash.0), &bytes)
+                Change::Stored { target, bytes } => {
+                    match object_key(&target).map(|key| (key.place, key.name)) {
+                        Some((ObjectPrefix::Pack(domain), _)) => self.add_pack(domain, target.clone(), &bytes),
+                        Some((ObjectPrefix::Snapshot(client), name)) => {
+                            self.add_commit(client, SnapshotId(name.hash.0), &bytes)
+                        }
+                        _ => {}
                     }
-                    _ => {}
-                },
-                Change::Deleted { node, target, bytes } => {
+                    if has_copies {
+                        self.judge_write(world, (&target, &bytes), &released)?;
+                    }
+                }
+                Change::Deleted { target, bytes, was_readable, .. } if has_copies => {
+                    self.judge_delete(world, (&target, &bytes), was_readable, &released)?;
+                }
+                Change::Deleted { node, target, bytes, .. } => {
                     let is_commit =
                         object_key(&target).is_some_and(|key| matches!(key.place, ObjectPrefix::Snapshot(_)));
                     ensure!(!is_commit, "I13: {node} has deleted the commit {target}");
@@ -111,7 +124,7 @@ impl Needs {
             match (&commit.needs, &commit.loss) {
                 (Err(why), _) if is_acknowledged => bail!("I13: the needs of snapshot {id} are unknown: {why}"),
                 (_, Some(loss)) if is_acknowledged || self.followed.contains(id) => {
-                    bail!("I13: snapshot {} needs {loss}", id.short())
+                    bail!("{loss}")
                 }
                 _ => {}
             }
@@ -143,7 +156,7 @@ impl Needs {
         let needs = self.walk(client, bytes).map_err(|error| format!("{error:#}"));
         let loss = needs.iter().flatten().find_map(|chunk| {
             let pack = self.deleted.get(chunk)?;
-            Some(format!("chunk {}, which was deleted before the commit with {pack}", chunk.1))
+            Some(format!("I13: snapshot {} needs chunk {}, which was deleted before with {pack}", id.short(), chunk.1))
         });
         self.commits.insert(id, Commit { stored_at: self.position, needs, loss });
     }
@@ -192,7 +205,7 @@ impl Needs {
                 let is_needed = commit.needs.as_ref().is_ok_and(|needs| needs.contains(&chunk));
                 if is_needed && (is_last || could_know) && !released.contains(&id.to_string()) {
                     let loss = format!("chunk {}, whose last intact copy {node} has deleted with {target}", chunk.1);
-                    commit.loss.get_or_insert(loss);
+                    commit.loss.get_or_insert(format!("I13: snapshot {} needs {loss}", id.short()));
                 }
             }
         }
