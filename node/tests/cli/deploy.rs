@@ -35,13 +35,17 @@ fn value<'a>(unit: &'a str, key: &str) -> Option<&'a str> {
 #[test]
 fn units_use_existing_commands_and_matching_examples() {
     let units = units();
-    assert_eq!(units.len(), 5, "{units:?}");
+    assert_eq!(units.len(), 7, "{units:?}");
     for (name, unit) in units.iter().filter(|(name, _)| name.ends_with(".service")) {
         let command = value(unit, "ExecStart").unwrap();
         let words: Vec<OsString> = command.split(' ').map(OsString::from).collect();
         cli::parse(words).unwrap_or_else(|_| panic!("{name}: {command:?} is not a command"));
         assert_eq!(value(unit, "NoNewPrivileges"), Some("yes"), "{name}");
         let Some(config) = command.split_once("--config ").map(|(_, path)| path) else { continue };
+        // A command writes the configuration of each instance.
+        if config.contains("%i") {
+            continue;
+        }
         let example = deploy().join("examples").join(Path::new(config).file_name().unwrap());
         let settings = Settings::load(&example).unwrap();
         let state = Path::new("/var/lib").join(value(unit, "StateDirectory").unwrap());

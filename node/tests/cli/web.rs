@@ -10,19 +10,20 @@ use serde_json::{Value, json};
 use testkit::Process;
 
 use super::{
+    agent::eventually,
     fleet::{Fleet, nuthatch, put, run},
     people::key_of,
 };
 
 #[derive(Debug)]
-struct Reply {
-    status: u16,
+pub struct Reply {
+    pub status: u16,
     head: String,
     body: String,
 }
 
 impl Reply {
-    fn header(&self, name: &str) -> &str {
+    pub fn header(&self, name: &str) -> &str {
         self.head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": ")).unwrap_or_default()
     }
 
@@ -34,10 +35,22 @@ impl Reply {
     }
 
     #[track_caller]
-    fn is(self, status: u16, texts: &[&str]) -> Self {
+    pub fn is(self, status: u16, texts: &[&str]) -> Self {
         assert!(self.status == status && texts.iter().all(|text| self.body.contains(text)), "{texts:?}: {self:?}");
         self
     }
+}
+
+/// Sends one request with a form as its body.
+pub fn send(socket: &str, request: &str, headers: &[(&str, &str)], body: &str) -> Reply {
+    let mut text = format!("{request} HTTP/1.1\r\nconnection: close\r\ncontent-length: {}\r\n", body.len());
+    text.extend(headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")));
+    text += &format!("content-type: application/x-www-form-urlencoded\r\n\r\n{body}");
+    let (mut stream, mut reply) = (TcpStream::connect(socket).unwrap(), String::new());
+    stream.write_all(text.as_bytes()).unwrap();
+    stream.read_to_string(&mut reply).unwrap();
+    let (head, body) = reply.split_once("\r\n\r\n").unwrap();
+    Reply { status: head.split(' ').nth(1).unwrap().parse().unwrap(), head: head.into(), body: body.into() }
 }
 
 /// A running `nuthatch web` for an operator's directory, with one session.
@@ -73,14 +86,7 @@ impl Web {
     }
 
     fn send(&self, request: &str, headers: &[(&str, &str)], body: &str) -> Reply {
-        let mut text = format!("{request} HTTP/1.1\r\nconnection: close\r\ncontent-length: {}\r\n", body.len());
-        text.extend(headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")));
-        text += &format!("content-type: application/x-www-form-urlencoded\r\n\r\n{body}");
-        let (mut stream, mut reply) = (TcpStream::connect(&self.host).unwrap(), String::new());
-        stream.write_all(text.as_bytes()).unwrap();
-        stream.read_to_string(&mut reply).unwrap();
-        let (head, body) = reply.split_once("\r\n\r\n").unwrap();
-        Reply { status: head.split(' ').nth(1).unwrap().parse().unwrap(), head: head.into(), body: body.into() }
+        send(&self.host, request, headers, body)
     }
 
     fn get(&self, path: &str) -> Reply {
@@ -94,9 +100,12 @@ impl Web {
         self.send(&format!("POST {}{path}", self.base), &headers, &body)
     }
 
-    /// The `digest` input of the editor for the cluster's policy.
-    fn policy_digest(&self) -> String {
-        self.get("/policies/edit?who=cluster").is(200, &[]).between("name=\"digest\" value=\"", "\"").into()
+    /// A field's input `was` in the editor for the cluster's policy.
+    fn digest_of(&self, field: &str) -> String {
+        self.get("/policies/edit?who=cluster")
+            .is(200, &[])
+            .between(&format!("name=\"was.{field}\" value=\""), "\"")
+            .into()
     }
 }
 
@@ -139,7 +148,7 @@ fn only_the_browser_that_opened_the_link_is_served() {
     }
     assert_eq!(token_count(&fleet), 0);
     // An SSH tunnel may use another port.
-    web.send(&create, &[("host", "localhost:1"), cookie, ("origin", "http://localhost:1")], form).is(200, &[]);
+    web.send(&create, &[("host", "localhost:1"), cookie, ("origin", "http://localhost:1")], form).is(303, &[]);
     assert_eq!(token_count(&fleet), 1);
 }
 
@@ -160,6 +169,9 @@ fn each_role_has_the_rights_of_its_commands() {
         ("/storage/orchestrators", [200, 200, 403]),
         ("/storage/alerts", [200, 200, 403]),
         ("/storage/audit", [403, 403, 403]),
+        ("/orchestrators", [200, 200, 403]),
+        ("/alerts", [200, 200, 403]),
+        ("/audit", [403, 403, 403]),
         ("/tokens", [200, 200, 403]),
     ] {
         assert_eq!(people.each_ref().map(|web| web.get(path).status), statuses, "{path}");
@@ -168,14 +180,26 @@ fn each_role_has_the_rights_of_its_commands() {
         ("/fleet/a", ("action", "backup"), [403, 303, 303]),
         ("/fleet/b", ("action", "pause"), [403, 303, 404]),
         ("/fleet/a", ("action", "silence"), [403, 403, 403]),
+        ("/fleet/a", ("action", "tag"), [403, 403, 403]),
+        ("/fleet/a", ("action", "revoke"), [403, 403, 403]),
         ("/tokens", ("domain", "laptops"), [403, 403, 403]),
     ] {
         assert_eq!(people.each_ref().map(|web| web.post(path, &[form]).status), statuses, "{path} {form:?}");
     }
     assert_eq!(fleet.operator(&["order", "list"]).well()["orders"].as_array().unwrap().len(), 3);
 
-    let digest = people[1].policy_digest();
-    let edit = |action| people[1].post("/policies/edit", &[("digest", &digest), ("set.nice", "1"), ("action", action)]);
+    let pages = people.each_ref().map(|web| web.get("/fleet/a").body);
+    for (control, is_shown) in [
+        ("value=\"backup\"", [false, true, true]),
+        ("value=\"silence\"", [false; 3]),
+        ("value=\"revoke\"", [false; 3]),
+        (">Storage</a>", [true, true, false]),
+        (">Audit log</a>", [false; 3]),
+    ] {
+        assert_eq!(pages.each_ref().map(|page| page.contains(control)), is_shown, "{control}");
+    }
+
+    let edit = |action| people[1].post("/policies/edit", &[("set.nice", "1"), ("action", action)]);
     edit("preview").is(200, &["Affects 2 machines"]);
     edit("save").is(403, &["Only admins can change policies."]);
 }
@@ -185,7 +209,9 @@ fn an_admin_previews_and_saves_a_policy_and_manages_tokens() {
     let fleet = Fleet::ready().with_source(&["schedule=manual"]);
     let web = Web::start(&fleet, "home");
     let form = [("name", "<i>new</i>"), ("domain", "laptops"), ("uses", "2"), ("tags", "<u>x</u>")];
-    let created = web.post("/tokens", &form).is(200, &["nuthatch token create"]);
+    web.post("/tokens", &form).is(303, &[]);
+    let created = web.get("/tokens").is(200, &["nuthatch token create", "| sudo nuthatch enroll"]);
+    assert!(!web.get("/tokens").body.contains("new-token"));
     fleet.enroll("a", created.between("id=\"new-token\">", "<")).well();
     web.post("/tokens", &[("domain", "laptops"), ("expires", "soon")]).is(400, &["value=\"soon\""]);
     let id = fleet.operator(&["token", "list"]).well()["tokens"][0]["id"].as_str().unwrap().to_owned();
@@ -196,9 +222,20 @@ fn an_admin_previews_and_saves_a_policy_and_manages_tokens() {
         put(&fleet.path("source/note"), &number.to_string());
         fleet.back_up("a").well();
     }
-    let digest = web.policy_digest();
+    let [keep_was, nice_was] = ["keep_last", "nice"].map(|field| web.digest_of(field));
+    // A colleague changes another field while the form is open.
+    fleet.set("cluster", &["nice=3"]);
     let edit = |keep: &str, action: &str| {
-        web.post("/policies/edit", &[("digest", &digest), ("set.keep_last", keep), ("action", action)])
+        web.post(
+            "/policies/edit",
+            &[
+                ("was.nice", &nice_was),
+                ("set.nice", ""),
+                ("was.keep_last", &keep_was),
+                ("set.keep_last", keep),
+                ("action", action),
+            ],
+        )
     };
     let settings = || fleet.operator(&["policy", "get", "cluster"]).well()["settings"].to_string();
     edit("many", "preview").is(400, &["keep_last cannot be", "value=\"many\""]);
@@ -206,13 +243,42 @@ fn an_admin_previews_and_saves_a_policy_and_manages_tokens() {
     edit("1", "preview").is(200, &texts);
     assert!(!settings().contains("keep_last"));
     edit("1", "save").is(303, &[]);
-    assert!(settings().contains("keep_last=1") && settings().contains("schedule=manual"));
+    assert!(
+        settings().contains("keep_last=1") && settings().contains("schedule=manual") && settings().contains("nice=3")
+    );
     // The form is now out of date, and must not overwrite the newer policy.
-    edit("2", "save").is(409, &[]);
+    edit("2", "save").is(409, &["keep_last=1", "name=\"set.keep_last\" value=\"2\""]);
     web.get("/policies/history").is(200, &["+ keep_last=1"]);
 
     for path in ["/fleet", "/fleet/a", "/storage", "/storage/audit", "/policies/edit?who=client:a", "/tokens"] {
         let body = web.get(path).is(200, &[]).body;
         assert!(!body.contains("<i>") && !body.contains("<u>"), "{path}");
     }
+}
+
+#[test]
+fn an_admin_diagnoses_tags_and_revokes_a_failing_machine() {
+    let fleet = Fleet::ready().with_source(&["schedule=manual"]);
+    fleet.set("cluster", &[&format!("sources={}", fleet.file("unplugged"))]);
+    fleet.enroll("a", &fleet.token(&[])).well();
+    let web = Web::start(&fleet, "home");
+    web.get("/storage").is(200, &["no second copy"]);
+    web.get("/alerts").is(200, &["nuthatch alert add"]);
+    fleet.operator(&["alert", "add", "ops", "--command", "page"]).well();
+    assert!(!web.get("/alerts").is(200, &["Alerts are sent to ops."]).body.contains("alert add"));
+
+    let _agent = fleet.start_agent("a");
+    for (action, shown) in [("backup", "Last failure"), ("diagnose", "unplugged")] {
+        web.post("/fleet/a", &[("action", action)]).is(303, &[]);
+        eventually(|| web.get("/fleet/a").body, |page| page.contains(shown));
+    }
+    let client = || fleet.operator(&["client", "show", "a"]).well();
+    for (action, tags) in [("tag", json!(["sales"])), ("untag", json!([]))] {
+        web.post("/fleet/a", &[("action", action), ("tag", "sales")]).is(303, &[]);
+        eventually(client, |client| client["tags"] == tags);
+    }
+    web.post("/fleet/a", &[("action", "revoke"), ("confirm", "b")]).is(400, &["Nothing was revoked"]);
+    assert_eq!(client()["revoked"], false);
+    web.post("/fleet/a", &[("action", "revoke_keys"), ("confirm", "a")]).is(303, &[]);
+    assert_eq!([client()["revoked"].take(), client()["recoverable"].take()], [json!(true), json!(true)]);
 }

@@ -62,6 +62,8 @@ document.querySelectorAll("[data-load]").forEach(load);
 async function update() {
   try {
     const response = await fetch(location.href, inBackground);
+    // The session has ended, so the page must not stay on display.
+    if (response.status === 401) return location.reload();
     if (!response.ok) throw new Error(response.statusText);
     for (const fresh of parse(await response.text()).querySelectorAll("[data-live]")) {
       const old = document.getElementById(fresh.id);
@@ -73,6 +75,15 @@ async function update() {
     document.getElementById("stale").hidden = false;
   }
 }
+
+// The page about an outage gives way to the fleet as soon as the cluster answers again.
+async function awaitRecovery() {
+  const response = await fetch(location.href, inBackground).catch(() => null);
+  if (response?.ok) location.reload();
+  else setTimeout(awaitRecovery, 15000);
+}
+
+if (document.getElementById("outage")) setTimeout(awaitRecovery, 15000);
 
 async function follow() {
   for (let live; (live = document.querySelector("[data-live]")); ) {

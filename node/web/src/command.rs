@@ -19,6 +19,16 @@ pub(super) struct CommandLine {
     earlier: String,
 }
 
+/// A command line that stays folded away until it is asked for.
+#[derive(Template)]
+#[template(
+    ext = "html",
+    source = r#"<details class="cli"><summary>Show the command</summary>{{ command|safe }}</details>"#
+)]
+pub(super) struct Folded<'a> {
+    command: &'a CommandLine,
+}
+
 impl CommandLine {
     /// Starts a command line with its subcommands, such as `order backup`.
     pub(super) fn new(command: &str) -> Self {
@@ -60,6 +70,10 @@ impl CommandLine {
     /// Appends a second command, which runs if this one succeeds.
     pub(super) fn then(self, next: Self) -> Self {
         Self { earlier: format!("{} &&\n{}", self.text(), next.earlier), ..next }
+    }
+
+    pub(super) fn folded(&self) -> Folded<'_> {
+        Folded { command: self }
     }
 
     /// The command line as plain text.

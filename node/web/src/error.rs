@@ -100,7 +100,7 @@ impl From<CliError> for PageError {
         };
         let hint = error.hint.take().or_else(|| {
             (error.code == "denied")
-                .then(|| "This page has the same rights as your commands. Ask an administrator for help.".into())
+                .then(|| "The role of this page's key does not allow it. Ask an administrator for help.".into())
         });
         let (message, hint) = (sentence(&error.to_string()), hint.unwrap_or_default());
         Self { status, title, message: name_command(&message), hint: name_command(&hint) }

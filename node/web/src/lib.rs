@@ -1,7 +1,8 @@
 //! The `web` command: a web page for the fleet and for this machine's snapshots, served on loopback.
 //!
 //! `security` admits requests, `page`, `error` and `command` are the parts that all pages share, and `fleet` and
-//! `restore` hold the pages. Templates are in `node/web/templates`, and the stylesheet and scripts in `node/web/assets`.
+//! `restore` hold the pages. `service` serves the fleet pages behind a password instead.
+//! Templates are in `node/web/templates`, and the stylesheet and scripts in `node/web/assets`.
 
 mod command;
 mod error;
@@ -10,6 +11,7 @@ mod page;
 mod restore;
 mod security;
 mod server;
+pub mod service;
 
 use std::{
     io::{self, IsTerminal as _},
@@ -36,13 +38,16 @@ pub use self::{
 /// enrolled. It is served on 127.0.0.1 until you press Ctrl-C, and can do what you can do on the command line.
 ///
 /// The printed link works once, within 15 minutes. Press Enter for another. To use the page from a different machine,
-/// choose a port and forward it with SSH.
+/// choose a port and forward it with SSH. For a fleet page that is always there, see `nuthatch web init`.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Report>("\
 Examples:
   nuthatch web
   ssh -t -L 8600:127.0.0.1:8600 backup-admin nuthatch web --port 8600"))]
+#[command(args_conflicts_with_subcommands = true)]
 pub struct Args {
+    #[command(subcommand)]
+    command: Option<service::commands::Command>,
     /// The port on 127.0.0.1. Default: any free port.
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     port: u16,
@@ -63,18 +68,26 @@ struct Report {
 
 /// Runs `web` until it is interrupted.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+    if let Some(command) = args.command {
+        return service::commands::run(command, output).await.map(|()| Exit::Success);
+    }
     let (home, data_dir) = (args.home.path()?, args.data.path()?);
     let options = Options {
         home: wanted(home.clone(), "cluster.json", args.home.home.is_some()),
         data_dir: wanted(data_dir.clone(), "client", args.data.data_dir.is_some()),
         port: args.port,
+        earlier_usage: Vec::new(),
     };
     if options.home.is_none() && options.data_dir.is_none() {
         let (home, data_dir) = (home.display(), data_dir.display());
+        let is_root = rustix::process::geteuid().is_root();
+        let sudo = if is_root { "" } else { "If root set up or enrolled this machine, run `sudo nuthatch web`. " };
         return Err(CliError::not_found(format!(
             "there is nothing to show: {home} holds no cluster, and no machine is enrolled in {data_dir}"
         ))
-        .hint("Name other directories with --home or --data-dir. To try the page, run `nuthatch demo --web`."));
+        .hint(format!(
+            "{sudo}Name other directories with --home or --data-dir. To try the page, run `nuthatch demo --web`."
+        )));
     }
     let server = Server::start(options).await?;
     let mut signals = StopSignals::listen()

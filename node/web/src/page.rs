@@ -18,13 +18,27 @@ use node_session::error::CliError;
 
 use super::{command::CommandLine, error::PageError};
 
+/// The role of the server's key. It only selects what is shown; the orchestrators enforce it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Access {
+    Admin,
+    Operator,
+    #[default]
+    Viewer,
+    Owner,
+}
+
 /// The properties of a server that pages need.
+#[derive(Default)]
 pub(super) struct Site {
-    /// The secret prefix of all pages, such as `/3q2-7w`.
+    /// The secret prefix of all pages, such as `/3q2-7w`. The service has none.
     pub(super) base: String,
     /// The cluster's name, if the fleet pages are served.
     pub(super) cluster: Option<String>,
     pub(super) has_restore: bool,
+    pub(super) is_service: bool,
+    /// The last known role.
+    pub(super) access: Mutex<Access>,
     /// The operator's directory, if commands need `--home`.
     pub(super) home: Option<PathBuf>,
     /// The data directory, if commands need `--data-dir`.
@@ -41,6 +55,8 @@ pub(super) struct Session {
 pub(super) struct Notice {
     pub(super) text: String,
     pub(super) command: CommandLine,
+    /// A new enrollment token, which is kept only until it has been shown.
+    pub(super) token: Option<String>,
 }
 
 /// An entry of the navigation bar.
@@ -57,13 +73,13 @@ pub(super) struct Page {
     pub(super) base: String,
     site: Arc<Site>,
     session: Arc<Session>,
-    /// The path after the prefix, such as `storage/alerts`.
+    /// The path after the prefix, such as `policies/history`.
     path: String,
 }
 
 impl Page {
     pub(super) fn new(site: Arc<Site>, session: Arc<Session>, path: &str) -> Self {
-        let path = path.splitn(3, '/').nth(2).unwrap_or_default().to_owned();
+        let path = path.strip_prefix(site.base.as_str()).unwrap_or(path).trim_start_matches('/').to_owned();
         Self { base: site.base.clone(), site, session, path }
     }
 
@@ -81,13 +97,47 @@ impl Page {
         self.site.cluster.as_deref().unwrap_or_default()
     }
 
+    pub(super) fn is_service(&self) -> bool {
+        self.site.is_service
+    }
+
+    fn access(&self) -> Access {
+        *self.site.access.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn set_access(&self, access: Access) {
+        *self.site.access.lock().unwrap_or_else(PoisonError::into_inner) = access;
+    }
+
+    pub(super) fn is_admin(&self) -> bool {
+        self.access() == Access::Admin
+    }
+
+    pub(super) fn may_order(&self) -> bool {
+        self.access() != Access::Viewer
+    }
+
+    pub(super) fn sees_cluster(&self) -> bool {
+        self.site.cluster.is_some() && self.access() != Access::Owner
+    }
+
     pub(super) fn tabs(&self) -> Vec<Tab> {
-        let fleet = ["Fleet", "Storage", "Policies", "Tokens"].into_iter().filter(|_| self.site.cluster.is_some());
-        let tab = |label: &'static str| {
-            let section = label.to_lowercase();
-            Tab { href: format!("{}/{section}", self.base), label, is_current: self.path.starts_with(&section) }
+        let all = [
+            ("fleet", "Fleet", self.site.cluster.is_some()),
+            ("alerts", "Alerts", self.sees_cluster()),
+            ("storage", "Storage", self.sees_cluster()),
+            ("policies", "Policies", self.sees_cluster()),
+            ("tokens", "Tokens", self.sees_cluster()),
+            ("orchestrators", "Orchestrators", self.sees_cluster()),
+            ("audit", "Audit log", self.is_admin()),
+            ("restore", "Restore", self.site.has_restore),
+        ];
+        let tab = |(section, label, _): (&str, &'static str, bool)| Tab {
+            href: format!("{}/{section}", self.base),
+            label,
+            is_current: self.path.starts_with(section),
         };
-        fleet.chain(self.site.has_restore.then_some("Restore")).map(tab).collect()
+        all.into_iter().filter(|(_, _, is_shown)| *is_shown).map(tab).collect()
     }
 
     /// Starts the command line of an operator's command, such as `order backup`.
@@ -102,7 +152,10 @@ impl Page {
 
     /// Ends an action: redirects to `path`, which follows the prefix, and shows there what was done.
     pub(super) fn done(&self, path: &str, text: impl Into<String>, command: CommandLine) -> Response {
-        let notice = Notice { text: text.into(), command };
+        self.redirect(path, Notice { text: text.into(), command, token: None })
+    }
+
+    pub(super) fn redirect(&self, path: &str, notice: Notice) -> Response {
         *self.session.notice.lock().unwrap_or_else(PoisonError::into_inner) = Some(notice);
         Redirect::to(&format!("{}{path}", self.base)).into_response()
     }

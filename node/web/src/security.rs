@@ -115,10 +115,7 @@ impl Gate {
         if digest(path.get(..self.site.base.len())?) != digest(&self.site.base) {
             return None;
         }
-        // Servers on other ports can set cookies of the same name, so each is tried.
-        let pairs = headers.get_all(header::COOKIE).iter().flat_map(|it| it.as_bytes().split(|byte| *byte == b';'));
-        let values = pairs.filter_map(|pair| str::from_utf8(pair).ok()?.trim().strip_prefix(COOKIE)?.strip_prefix('='));
-        let offered: Vec<blake3::Hash> = values.map(digest).collect();
+        let offered: Vec<blake3::Hash> = cookies(headers, COOKIE).iter().map(|it| digest(it)).collect();
         self.secrets().sessions.iter().find(|(cookie, _)| offered.contains(cookie)).map(|(_, it)| it.clone())
     }
 
@@ -137,31 +134,57 @@ fn signed_out(title: &'static str) -> PageError {
         .hint("Press Enter in the terminal where `nuthatch web` runs, and open the new link.")
 }
 
+/// All values of a cookie. Servers on other ports can set cookies of the same name, so each must be tried.
+pub(super) fn cookies(headers: &HeaderMap, name: &str) -> Vec<String> {
+    let pairs = headers.get_all(header::COOKIE).iter().flat_map(|it| it.as_bytes().split(|byte| *byte == b';'));
+    let values = pairs.filter_map(|pair| str::from_utf8(pair).ok()?.trim().strip_prefix(name)?.strip_prefix('='));
+    values.map(str::to_owned).collect()
+}
+
+pub(super) fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name).map(|value| value.to_str().unwrap_or_default())
+}
+
+/// Splits `HOST` or `HOST:PORT`.
+pub(super) fn split_port(authority: &str) -> (&str, Option<u16>) {
+    let split = authority.rsplit_once(':').and_then(|(host, port)| Some((host, Some(port.parse::<u16>().ok()?))));
+    split.unwrap_or((authority, None))
+}
+
+pub(super) fn refused(message: &str) -> PageError {
+    PageError::new(StatusCode::FORBIDDEN, "The request was refused", message)
+}
+
 /// Refuses DNS rebinding and requests that another origin started.
 ///
 /// The port in `Host` is not checked, because an SSH tunnel may change it.
 fn check_source(method: &Method, headers: &HeaderMap) -> Result<(), PageError> {
-    let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
-    let refuse = |message: &str| Err(PageError::new(StatusCode::FORBIDDEN, "The request was refused", message));
-    let host = text("host").unwrap_or_default();
-    let name = host.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok()).map_or(host, |(name, _)| name);
-    if !matches!(name, "127.0.0.1" | "localhost" | "[::1]") {
-        return refuse("This page is served only under the names 127.0.0.1 and localhost.");
+    let host = header_text(headers, "host").unwrap_or_default();
+    if !matches!(split_port(host).0, "127.0.0.1" | "localhost" | "[::1]") {
+        return Err(refused("This page is served only under the names 127.0.0.1 and localhost."));
     }
+    check_origin(method, headers, &format!("http://{host}"))
+}
+
+/// Refuses requests that an origin other than `own` started.
+pub(super) fn check_origin(method: &Method, headers: &HeaderMap, own: &str) -> Result<(), PageError> {
+    let text = |name: &str| header_text(headers, name);
     let only_reads = matches!(*method, Method::GET | Method::HEAD);
-    let has_own_origin = text("origin").map_or(only_reads, |origin| origin.strip_prefix("http://") == Some(host));
+    let has_own_origin = text("origin").map_or(only_reads, |origin| origin == own);
     // Images, scripts and frames are requested without `Origin`. Other sites may only link to a page.
     let has_own_site = matches!(text("sec-fetch-site"), None | Some("same-origin" | "none"))
         || (only_reads && text("sec-fetch-dest") == Some("document"));
-    if has_own_origin && has_own_site { Ok(()) } else { refuse("The request came from another web site.") }
+    if has_own_origin && has_own_site { Ok(()) } else { Err(refused("The request came from another web site.")) }
 }
 
 /// The middleware around every route.
 pub(super) async fn guard(State(gate): State<Arc<Gate>>, request: Request, next: Next) -> Response {
-    let mut response = match admit(&gate, request, next).await {
-        Ok(response) => response,
-        Err(error) => error.render_signed_out(),
-    };
+    finish(admit(&gate, request, next).await)
+}
+
+/// Renders a refusal, and adds the security headers.
+pub(super) fn finish(admitted: Result<Response, PageError>) -> Response {
+    let mut response = admitted.unwrap_or_else(|error| error.render_signed_out());
     for (name, value) in HEADERS {
         // Appending keeps a handler's own content policy, and the browser enforces both.
         response.headers_mut().append(name, HeaderValue::from_static(value));
@@ -169,7 +192,7 @@ pub(super) async fn guard(State(gate): State<Arc<Gate>>, request: Request, next:
     response
 }
 
-async fn admit(gate: &Gate, mut request: Request, next: Next) -> Result<Response, PageError> {
+async fn admit(gate: &Gate, request: Request, next: Next) -> Result<Response, PageError> {
     check_source(request.method(), request.headers())?;
     let path = request.uri().path().to_owned();
     if path.starts_with("/assets/") {
@@ -179,15 +202,20 @@ async fn admit(gate: &Gate, mut request: Request, next: Next) -> Result<Response
         return gate.open(link);
     }
     let session = gate.session(&path, request.headers()).ok_or_else(|| signed_out("You need a link to sign in"))?;
+    Ok(run_page(gate.site.clone(), session, request, next).await)
+}
+
+/// Runs the handler of an admitted request, and renders its error with the navigation.
+pub(super) async fn run_page(site: Arc<Site>, session: Arc<Session>, mut request: Request, next: Next) -> Response {
     // A page that updates itself in the background must not use up the notice that the next page shows.
     let session = if request.headers().contains_key("x-background") { Arc::default() } else { session };
-    let page = Page::new(gate.site.clone(), session, &path);
+    let page = Page::new(site, session, request.uri().path());
     request.extensions_mut().insert(page.clone());
     let mut response = next.run(request).await;
-    Ok(match response.extensions_mut().remove::<PageError>() {
+    match response.extensions_mut().remove::<PageError>() {
         Some(error) => error.render(page),
         None => response,
-    })
+    }
 }
 
 #[cfg(test)]
@@ -195,7 +223,7 @@ mod tests {
     use super::*;
 
     fn gate() -> Gate {
-        Gate::new(Site { base: "/prefix".into(), cluster: None, has_restore: true, home: None, data_dir: None })
+        Gate::new(Site { base: "/prefix".into(), has_restore: true, ..Site::default() })
     }
 
     fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {

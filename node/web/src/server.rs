@@ -15,6 +15,7 @@ use axum::{
     routing::{MethodRouter, get},
 };
 use node_session::{error::CliError, home, options::args::DataArgs};
+use protocol::wire::UsageSample;
 use tokio::net::TcpListener;
 
 use super::{
@@ -34,6 +35,8 @@ pub struct Options {
     pub data_dir: Option<PathBuf>,
     /// The port on 127.0.0.1, or 0 for any free port.
     pub port: u16,
+    /// For the demo: the space that its imported snapshots would have used before its cluster existed.
+    pub earlier_usage: Vec<UsageSample>,
 }
 
 /// A running server.
@@ -57,7 +60,9 @@ impl Server {
 
         let (mut pages, mut fleet, mut restore) = (Router::new(), None, None);
         if let Some(home) = &options.home {
-            let state = Arc::new(Fleet::open(home).await?);
+            let mut state = Fleet::open(home, false).await?;
+            state.earlier_usage.clone_from(&options.earlier_usage);
+            let state = Arc::new(state);
             pages = pages.merge(fleet::router(state.clone()));
             fleet = Some(state);
         }
@@ -76,6 +81,7 @@ impl Server {
                 "NUTHATCH_DATA_DIR",
                 DataArgs { data_dir: None }.path().ok(),
             ),
+            ..Site::default()
         };
         let gate = Arc::new(Gate::new(site));
         let app = application(gate.clone(), pages);
@@ -125,15 +131,19 @@ fn unless_default(directory: Option<&Path>, variable: &str, default: Option<Path
 /// Puts the pages below the secret prefix, and everything behind the security layer.
 fn application(gate: Arc<Gate>, pages: Router) -> Router {
     let base = &gate.site.base;
+    common_routes(base).nest(base, pages).layer(middleware::from_fn_with_state(gate.clone(), security::guard))
+}
+
+/// The assets, the start page and the answer to an unknown path.
+pub(super) fn common_routes(base: &str) -> Router {
     let start = get(|page: Page| async move { Redirect::to(&page.start()) });
     Router::new()
         .route("/assets/style.css", asset("text/css; charset=utf-8", include_str!("../assets/style.css")))
         .route("/assets/app.js", asset("text/javascript; charset=utf-8", include_str!("../assets/app.js")))
+        .route("/assets/editor.js", asset("text/javascript; charset=utf-8", include_str!("../assets/editor.js")))
         .route("/assets/icon.svg", asset("image/svg+xml", include_str!("../assets/icon.svg")))
         .route(&format!("{base}/"), start)
-        .nest(base, pages)
         .fallback(|| async { PageError::not_found("there is no such page") })
-        .layer(middleware::from_fn_with_state(gate.clone(), security::guard))
 }
 
 /// Serves a file that is embedded in the program.

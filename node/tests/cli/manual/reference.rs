@@ -1,7 +1,7 @@
 //! Generates `docs/commands.md` from the clap definitions, and checks that the manual's tables are complete.
 
 use clap::{Arg, ArgAction, Command, CommandFactory as _};
-use control::{health::KINDS, policy::FIELDS};
+use control::policy::FIELDS;
 use node::cli::Cli;
 
 use super::{read, root};
@@ -62,11 +62,12 @@ fn section(command: &Command, path: &str) -> String {
     text.extend((!aliases.is_empty()).then(|| format!("\nAliases: {}.\n", aliases.join(", "))));
 
     let subcommands = || command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
+    if !command.is_subcommand_required_set() {
+        let usage = command.clone().render_usage().to_string().replace("\n       nuthatch", "\nnuthatch");
+        text += &format!("\n```text\n{}\n```\n", usage.trim_start_matches("Usage: "));
+    }
     if command.has_subcommands() {
         text += "\n| Command | Description |\n|---|---|\n";
-    } else {
-        let usage = command.clone().render_usage().to_string();
-        text += &format!("\n```text\n{}\n```\n", usage.trim_start_matches("Usage: "));
     }
     for subcommand in subcommands() {
         let name = subcommand.get_name();
@@ -112,7 +113,7 @@ fn the_command_reference_is_current() {
 #[test]
 fn the_manual_lists_every_policy_field_and_health_issue() {
     let fields = FIELDS.iter().map(|field| ("docs/policies.md", field.name));
-    for (page, name) in fields.chain(KINDS.map(|kind| ("docs/monitoring.md", kind))) {
+    for (page, name) in fields.chain(protocol::replicated::IssueKind::NAMES.map(|kind| ("docs/monitoring.md", kind))) {
         assert!(read(&root().join(page)).contains(&format!("`{name}`")), "{page} does not describe `{name}`");
     }
 }

@@ -13,10 +13,12 @@ use control::cluster_health::{Answers, Findings, quorum};
 use node_admin::{audit, cluster::status, orchestrator};
 use node_host::{human, notify::message};
 use node_session::error::CliError;
-use protocol::{failure::Code, replicated::Severity};
+use protocol::failure::Code;
 
 use super::{
-    Fleet, Shared, read, read_within,
+    Fleet, Shared,
+    health::{ClusterHealth, issues},
+    read, read_within,
     widgets::{Badge, Issue, Moment, Paged, Pager, shown, tone},
 };
 use crate::{
@@ -28,10 +30,13 @@ use crate::{
 /// The health checks wait several seconds for each round of answers from an orchestrator that is down.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Without a quorum, the machines cannot be listed.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(3);
+
 const UNREACHABLE_HINT: &str = "Start the orchestrators, and check that firewalls pass their UDP port. If they have moved, run \
                                 `nuthatch cluster reconnect HOST:PORT`. `nuthatch status` shows the addresses that it tries.";
 
-async fn check(fleet: &Fleet) -> Result<(Roster, Answers, Findings), PageError> {
+pub(super) async fn check(fleet: &Fleet) -> Result<(Roster, Answers, Findings), PageError> {
     // Any one orchestrator can send the keyset, even without a quorum. The checks would wait most of a minute for it.
     if read(fleet.session.operator.keyset()).await.is_err_and(|error| error.is_temporary()) {
         return Err(CliError::new("retry", "no orchestrator answers").hint(UNREACHABLE_HINT).into());
@@ -44,29 +49,16 @@ async fn check(fleet: &Fleet) -> Result<(Roster, Answers, Findings), PageError> 
     Ok(checked)
 }
 
-fn issues(findings: &Findings) -> Vec<Issue> {
-    findings.problems().chain(findings.warnings()).map(|it| Issue::new(it.severity, &it.text, &it.next_step)).collect()
-}
-
 #[derive(Template)]
 #[template(path = "fleet/health.html")]
 struct HealthFragment {
-    page: Page,
     issues: Vec<Issue>,
 }
 
-/// The cluster's health issues. The fleet page loads them separately, because the checks can be slow.
-pub(super) async fn health(State(fleet): Shared, page: Page) -> Result<Response, PageError> {
-    let issues = match check(&fleet).await {
-        Ok((_, _, findings)) => issues(&findings),
-        Err(error) if error.status == StatusCode::FORBIDDEN => Vec::new(),
-        Err(error) => vec![Issue::new(Severity::Critical, &error.message, &error.hint)],
-    };
-    if issues.is_empty() {
-        Ok(StatusCode::NO_CONTENT.into_response())
-    } else {
-        render(&HealthFragment { page, issues })
-    }
+/// The cluster's health issues. During an outage, the fleet page loads them separately.
+pub(super) async fn health(State(fleet): Shared) -> Result<Response, PageError> {
+    let issues = issues(&ClusterHealth::check(&fleet).await.findings);
+    if issues.is_empty() { Ok(StatusCode::NO_CONTENT.into_response()) } else { render(&HealthFragment { issues }) }
 }
 
 #[derive(Template)]
@@ -110,6 +102,9 @@ pub(super) async fn orchestrators(State(fleet): Shared, page: Page) -> Result<Re
         let badge = Badge::new(tone, orchestrator::state(node, status, votes));
         nodes.push(NodeRow { name: shown(&node.name), address: shown(&node.address), badge, clients, applied });
     }
+    // One machine can be connected to two orchestrators, so their counts cannot be added.
+    let machines = read_within(CONNECTION_TIMEOUT, Box::pin(fleet.session.operator.clients_anywhere())).await;
+    let connected = machines.map(|all| all.iter().filter(|client| client.connected).count() as u64);
     render(&OrchestratorsPage {
         issues: issues(&findings),
         has_quorum: findings.can_commit(),
@@ -117,7 +112,7 @@ pub(super) async fn orchestrators(State(fleet): Shared, page: Page) -> Result<Re
         voters: voters.len(),
         needed: quorum::size(voters.len()),
         maintenance: status::maintenance_advice(&roster, &findings),
-        clients: human::count(roster.statuses().map(|(_, it)| it.clients_connected).fold(0, u64::saturating_add)),
+        clients: connected.map_or_else(|_| "–".into(), human::count),
         ledger_backup: Moment::or(answers.ledger_backup().and_then(|backup| backup.at), fleet.now(), "unknown"),
         nodes,
         command: page.operator_command("cluster status"),
@@ -130,6 +125,8 @@ pub(super) async fn orchestrators(State(fleet): Shared, page: Page) -> Result<Re
 struct AlertsPage {
     page: Page,
     alerts: Vec<AlertRow>,
+    /// The names of the targets. Only admins can see them.
+    targets: Option<String>,
     pager: Pager,
     command: CommandLine,
 }
@@ -151,7 +148,7 @@ pub(super) async fn alerts(
 ) -> Result<Response, PageError> {
     let mut all = read(fleet.session.operator.alerts()).await?;
     all.sort_by_key(|alert| (alert.over.is_some(), Reverse(alert.condition.concern.severity), alert.since));
-    let pager = Pager::new(all.len(), &paged.page, &format!("{}/storage/alerts", page.base));
+    let pager = Pager::new(all.len(), &paged.page, &format!("{}/alerts", page.base));
     let mut alerts = Vec::new();
     for alert in &all[pager.range.clone()] {
         let issue = &alert.condition.concern;
@@ -165,7 +162,12 @@ pub(super) async fn alerts(
             notified: if alert.told.is_empty() { "nobody".into() } else { shown(&alert.told.join(", ")) },
         });
     }
-    render(&AlertsPage { alerts, pager, command: page.operator_command("alert list"), page })
+    let mut targets = None;
+    if page.is_admin() {
+        let all = read(fleet.session.operator.targets()).await?;
+        targets = Some(all.iter().map(|target| shown(&target.name)).collect::<Vec<_>>().join(", "));
+    }
+    render(&AlertsPage { alerts, targets, pager, command: page.operator_command("alert list"), page })
 }
 
 #[derive(Template)]
@@ -183,9 +185,9 @@ pub(super) async fn audit_log(
     page: Page,
     Query(paged): Query<Paged>,
 ) -> Result<Response, PageError> {
-    fleet.require_admin("read the audit log").await?;
+    fleet.require_admin("read the audit log", "audit").await?;
     let log = read(audit::Log::fetch(&fleet.session)).await?;
-    let pager = Pager::new(log.count(), &paged.page, &format!("{}/storage/audit", page.base));
+    let pager = Pager::new(log.count(), &paged.page, &format!("{}/audit", page.base));
     let rows = log.newest_rows(pager.range.clone());
     let rows = rows.into_iter().map(|row| row.iter().map(|cell| shown(cell)).collect()).collect();
     render(&AuditPage { rows, pager, command: page.operator_command("audit"), page })

@@ -1,10 +1,9 @@
-//! The page of one machine: its health issues, snapshots and orders, and the buttons that give orders.
+//! The page of one machine: its health issues, its running backup, its snapshots and its orders.
 
 use std::time::Duration;
 
 use askama::Template;
 use axum::{
-    Form,
     extract::{Path, Query, State},
     response::Response,
 };
@@ -12,21 +11,22 @@ use node_admin::{
     client::summary,
     order::{outcome, task_name},
 };
-use node_host::human;
+use node_host::{human, text};
 use node_session::{
     keys::custody,
     lookup::{clients, domain::domains},
 };
 use protocol::{
-    record::{Order, Selector, Task},
+    record::{Order, Selector},
     replicated::SnapshotRecord,
     time::UnixMillis,
-    wire::{ClientStatus, OrderStatus},
+    wire::OrderStatus,
 };
-use serde::Deserialize;
 
 use super::{
-    Shared, read, read_within,
+    Fleet, Shared,
+    machine_actions::{Action, command_name},
+    read, read_within,
     standing::{Facts, Machine},
     widgets::{Badge, Issue, Moment, Paged, Pager, label, shown, with_query},
 };
@@ -36,9 +36,6 @@ use crate::{
     page::{Page, render},
 };
 
-/// The defaults of `nuthatch order`: the lifetime of an order and of a pause, and the percentage that `verify` reads.
-const ONE_DAY: Duration = Duration::from_secs(86_400);
-const VERIFY_PERCENT: u8 = 1;
 /// The most recent orders that the page lists.
 const ORDERS_MAX: usize = 5;
 /// Only all orchestrators together know whether a client is connected. The page does not wait for one that is down.
@@ -49,35 +46,10 @@ const AWAIT_SECS: u64 = 120;
 /// Each update lists all clients, so it waits one more second for this many of them.
 const CLIENTS_PER_SECOND: usize = 1000;
 
-/// A button on the page.
-#[derive(Clone, Copy, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum Action {
-    Backup,
-    Pause,
-    Resume,
-    Verify,
-    Silence,
-    Unsilence,
-}
-
-impl Action {
-    fn command(self, page: &Page, client: &str) -> CommandLine {
-        let command = match self {
-            Self::Backup => "order backup",
-            Self::Pause => "order pause",
-            Self::Resume => "order resume",
-            Self::Verify => "order verify",
-            Self::Silence => return page.operator_command("alert silence").arg(client).option("--for", "1w"),
-            Self::Unsilence => return page.operator_command("alert unsilence").arg(client),
-        };
-        page.operator_command(command).arg(format!("client:{client}"))
-    }
-}
-
-#[derive(Deserialize)]
-pub(super) struct ActionForm {
-    action: Action,
+/// The seconds between two updates of a page that lists all clients.
+pub(super) fn refresh_secs(is_busy: bool, clients: usize) -> usize {
+    let least = if is_busy { 2 } else { 15 };
+    (least + clients / CLIENTS_PER_SECOND).min(30)
 }
 
 #[derive(Template)]
@@ -112,6 +84,8 @@ struct OrderRow {
     given: Moment,
     badge: Badge,
     outcome: String,
+    /// The machine's own error messages, which only the key that gave the order can decrypt.
+    details: Option<String>,
     /// Whether the result may arrive at any moment.
     is_awaited: bool,
 }
@@ -129,26 +103,20 @@ impl SnapshotRow {
 }
 
 impl OrderRow {
-    fn new(order: &Order, status: &OrderStatus, now: UnixMillis) -> Self {
-        let run = status.clients.first().and_then(|(_, _, answer)| answer.as_ref()).map(|answer| answer.run);
+    fn new(fleet: &Fleet, order: &Order, status: &OrderStatus, now: UnixMillis) -> Self {
+        let answer = status.clients.first().and_then(|(_, _, answer)| answer.as_ref());
+        let run = answer.map(|answer| answer.run);
+        let details = answer.and_then(|answer| fleet.session.operator.details(answer.details.as_ref()?));
+        let details = details.filter(|it| !it.trim().is_empty()).map(|it| text::printable(it.trim()).into_owned());
         let is_awaited = run.is_none() && now < order.given.plus_secs(AWAIT_SECS);
         let badge = match run {
             Some(run) if run.failed.is_some() => Badge::new("critical", "failed"),
             Some(_) => Badge::new("good", "done"),
-            None if now < order.expires => Badge::new("info", "waiting"),
+            None if now < order.expires => Badge::new("info", "pending"),
             None => Badge::new("neutral", "expired"),
         };
         let (task, given) = (label(&task_name(order.task).replace('-', " ")), Moment::new(order.given, now));
-        Self { task, given, badge, outcome: run.map(outcome).unwrap_or_default(), is_awaited }
-    }
-}
-
-/// The name that selects this client in a command, or its id if the name is ambiguous.
-fn command_name(all: &[ClientStatus], client: &ClientStatus) -> String {
-    let enrollment = &client.enrollment;
-    match clients::among(all, &enrollment.name) {
-        Ok(meant) if meant.enrollment.client == enrollment.client => enrollment.name.clone(),
-        _ => enrollment.client.to_string(),
+        Self { task, given, badge, outcome: run.map(outcome).unwrap_or_default(), details, is_awaited }
     }
 }
 
@@ -159,6 +127,10 @@ fn details(machine: &Machine<'_>, domain: &str, knows_connection: bool) -> Vec<(
     let rows = [
         ("State", state.map(label)),
         ("Last report", report.map(|(at, _)| human::time(*at))),
+        (
+            "Last failure",
+            report.and_then(|(_, it)| it.backup).filter(|run| run.failed.is_some()).map(|run| label(&outcome(run))),
+        ),
         ("Version", report.map(|(_, report)| report.agent.clone())),
         ("Late after", health.overdue_secs.map(|seconds| human::roughly(seconds.saturating_mul(1000)))),
         ("Silenced until", health.silence().map(|silence| human::time(silence.until))),
@@ -194,20 +166,24 @@ pub(super) async fn show(
     snapshots.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.taken_at()));
     let pager = Pager::new(snapshots.len(), &paged.page, &format!("{}/fleet/{id}", page.base));
     let own = orders.iter().rev().filter(|(order, _)| order.to == Selector::Client(id)).take(ORDERS_MAX);
-    let orders: Vec<OrderRow> = own.map(|(order, status)| OrderRow::new(order, status, now)).collect();
-    let is_busy = client.lease.is_some() || orders.iter().any(|order| order.is_awaited);
+    let orders: Vec<OrderRow> = own.map(|(order, status)| OrderRow::new(&fleet, order, status, now)).collect();
+    let is_busy =
+        client.lease.is_some() || machine.health.running().is_some() || orders.iter().any(|order| order.is_awaited);
     let buttons = [
         ("Back up now", Action::Backup),
         ("Verify", Action::Verify),
         ("Pause", Action::Pause),
         ("Resume", Action::Resume),
-        ("Silence alerts", Action::Silence),
+        ("Diagnose", Action::Diagnose),
+        ("Silence alerts (admins)", Action::Silence),
+        ("Add a tag (admins)", Action::Tag),
+        ("Revoke (admins)", Action::Revoke),
     ];
     render(&MachinePage {
         facts: machine.facts(now),
         is_revoked: client.revoked,
         is_paused: machine.is_paused(now),
-        refresh_secs: if is_busy { (2 + all.len() / CLIENTS_PER_SECOND).min(30) } else { 30 },
+        refresh_secs: refresh_secs(is_busy, all.len()),
         policy_href: with_query(&format!("{}/policies/edit", page.base), &[("who", &format!("client:{name}"))]),
         issues: machine.health.concerns.iter().map(|it| Issue::new(it.severity, &it.text, &it.advice)).collect(),
         details: details(&machine, &domain, knows_connection),
@@ -215,39 +191,7 @@ pub(super) async fn show(
         snapshots: snapshots[pager.range.clone()].iter().map(|snapshot| SnapshotRow::new(snapshot, now)).collect(),
         pager,
         orders,
-        commands: buttons.map(|(label, action)| (label, action.command(&page, &name))).to_vec(),
+        commands: buttons.map(|(label, action)| (label, action.command(&page, &name, "TAG"))).to_vec(),
         page,
     })
-}
-
-pub(super) async fn act(
-    State(fleet): Shared,
-    page: Page,
-    Path(wanted): Path<String>,
-    Form(form): Form<ActionForm>,
-) -> Result<Response, PageError> {
-    let operator = &fleet.session.operator;
-    let all = read(operator.clients()).await?;
-    let client = clients::among(&all, &wanted)?;
-    let (id, name) = (client.enrollment.client, shown(&client.enrollment.name));
-    let order = match form.action {
-        Action::Backup => Some((Task::BackUp, "to back up")),
-        Action::Pause => Some((Task::Pause(fleet.now().plus_secs(ONE_DAY.as_secs())), "to pause for one day")),
-        Action::Resume => Some((Task::Resume, "to resume its schedule")),
-        Action::Verify => Some((Task::Verify(VERIFY_PERCENT), "to verify its latest snapshot")),
-        Action::Silence | Action::Unsilence => None,
-    };
-    let text = if let Some((task, ordered)) = order {
-        Box::pin(operator.order(Selector::Client(id), task, ONE_DAY)).await?;
-        format!("Ordered {name} {ordered}. If it is offline, the order waits for up to one day.")
-    } else {
-        fleet.require_admin("silence alerts").await?;
-        let until = matches!(form.action, Action::Silence).then(|| fleet.now().plus_secs(7 * ONE_DAY.as_secs()));
-        Box::pin(operator.silence(id, until, "")).await?;
-        match until {
-            Some(until) => format!("Alerts about {name} are silenced until {}.", human::time(until)),
-            None => format!("Alerts about {name} are sent again."),
-        }
-    };
-    Ok(page.done(&format!("/fleet/{id}"), text, form.action.command(&page, &command_name(&all, client))))
 }

@@ -3,27 +3,32 @@
 //! The pages hold no state of the cluster. Each request asks the orchestrators with the operator's key, so the
 //! orchestrators apply the same roles as to commands.
 
+mod access;
 mod activity;
 mod cluster;
+mod health;
 mod machine;
+mod machine_actions;
 mod overview;
 mod policies;
+mod policy_controls;
 mod policy_editor;
 mod policy_form;
 mod policy_preview;
+mod space;
 mod standing;
 mod storage;
 mod tokens;
-mod widgets;
+pub(super) mod widgets;
 
 use std::{path::Path, sync::Arc, time::Duration};
 
 use axum::{
-    Router,
+    Router, middleware,
     routing::{get, post},
 };
 use node_session::{error::CliError, session::OperatorSession};
-use protocol::time::UnixMillis;
+use protocol::{time::UnixMillis, wire::UsageSample};
 
 pub use self::overview::fleet_html;
 use super::error::PageError;
@@ -35,33 +40,31 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct Fleet {
     pub(super) session: OperatorSession,
     pub(super) cluster_name: String,
+    /// See [`crate::Options::earlier_usage`].
+    pub(super) earlier_usage: Vec<UsageSample>,
+    is_service: bool,
+    health: health::HealthCache,
 }
 
 type Shared = axum::extract::State<Arc<Fleet>>;
 
 impl Fleet {
-    pub(super) async fn open(home: &Path) -> Result<Self, CliError> {
+    pub(super) async fn open(home: &Path, is_service: bool) -> Result<Self, CliError> {
         let session = OperatorSession::open(home).await?;
         let cluster_name = session.home.admin()?.1.name;
-        Ok(Self { session, cluster_name })
+        let fleet = Self { session, cluster_name, earlier_usage: Vec::new(), is_service, health: Default::default() };
+        // The service must also start during an outage, so each request repeats this check.
+        if is_service
+            && let Ok(Err(error)) = tokio::time::timeout(access::ROLE_TIMEOUT, Box::pin(fleet.access())).await
+            && error.code == "denied"
+        {
+            return Err(error);
+        }
+        Ok(fleet)
     }
 
     fn now(&self) -> UnixMillis {
         self.session.env().clock.now()
-    }
-
-    async fn is_admin(&self) -> Result<bool, PageError> {
-        let operator = &self.session.operator;
-        let (_, keyset) = read(operator.keyset()).await?;
-        Ok(keyset.admins.iter().any(|admin| admin.key == operator.key()))
-    }
-
-    /// Refuses early and plainly. The orchestrators would refuse too, but only some step of the action.
-    async fn require_admin(&self, action: &str) -> Result<(), PageError> {
-        match self.is_admin().await? {
-            true => Ok(()),
-            false => Err(CliError::new("denied", format!("only admins can {action}")).into()),
-        }
     }
 }
 
@@ -88,9 +91,13 @@ pub(super) fn router(fleet: Arc<Fleet>) -> Router {
     Router::new()
         .route("/fleet", get(overview::show))
         .route("/fleet/health", get(cluster::health))
-        .route("/fleet/{client}", get(machine::show).post(machine::act))
+        .route("/fleet/{client}", get(machine::show).post(machine_actions::act))
         .route("/storage", get(storage::show))
         .route("/storage/measure", post(storage::measure))
+        .route("/orchestrators", get(cluster::orchestrators))
+        .route("/alerts", get(cluster::alerts))
+        .route("/audit", get(cluster::audit_log))
+        // Release 0.2.0 had these three pages below the storage.
         .route("/storage/orchestrators", get(cluster::orchestrators))
         .route("/storage/alerts", get(cluster::alerts))
         .route("/storage/audit", get(cluster::audit_log))
@@ -99,5 +106,6 @@ pub(super) fn router(fleet: Arc<Fleet>) -> Router {
         .route("/policies/edit", get(policy_editor::show).post(policy_editor::submit))
         .route("/tokens", get(tokens::list).post(tokens::create))
         .route("/tokens/revoke", post(tokens::revoke))
+        .route_layer(middleware::from_fn_with_state(fleet.clone(), access::refresh))
         .with_state(fleet)
 }

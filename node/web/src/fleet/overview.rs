@@ -7,14 +7,19 @@ use axum::{
     extract::{Query, State},
     response::{IntoResponse as _, Response},
 };
+use control::cluster_health::Coverage;
 use node_host::human;
-use protocol::{time::UnixMillis, wire::ClientStatus};
+use protocol::{replicated::IssueKind, time::UnixMillis, wire::ClientStatus};
 use serde::Deserialize;
 
 use super::{
-    Shared, read,
+    Shared,
+    health::{self, ClusterHealth},
+    machine::refresh_secs,
+    read,
+    space::StorageCards,
     standing::{Facts, Machine, Standing, headline},
-    widgets::{Pager, shown, with_query},
+    widgets::{Issue, Pager, shown, with_query},
 };
 use crate::{
     command::CommandLine,
@@ -55,6 +60,11 @@ struct Overview {
     headline: String,
     tone: &'static str,
     totals: String,
+    refresh_secs: usize,
+    issues: Vec<Issue>,
+    notes: Vec<Issue>,
+    storages: Vec<StorageCards>,
+    has_copies: bool,
     is_empty: bool,
     filters: Vec<Filter>,
     tags: Vec<Tag>,
@@ -114,9 +124,16 @@ impl Selection {
 }
 
 impl Overview {
-    fn new(page: Page, selection: Selection, clients: &[ClientStatus], now: UnixMillis) -> Self {
+    fn new(
+        page: Page,
+        selection: Selection,
+        clients: &[ClientStatus],
+        cluster: Option<&ClusterHealth>,
+        now: UnixMillis,
+    ) -> Self {
         let mut machines: Vec<Machine<'_>> = clients.iter().map(Machine::new).collect();
-        let (headline, tone) = headline(&machines);
+        let findings = cluster.map(|cluster| &cluster.findings);
+        let (headline, tone) = headline(&machines, Coverage::of(clients), findings);
         let snapshots = clients.iter().map(|client| client.snapshots).fold(0, u64::saturating_add);
         let mut totals = human::counted(snapshots, "snapshot");
         if let Some(newest) = clients.iter().filter_map(|client| client.newest).max() {
@@ -139,9 +156,30 @@ impl Overview {
         machines.retain(test);
         selection.sort(&mut machines);
         let pager = Pager::new(machines.len(), &selection.page, &selection.href(&page.base, current, &selection.sort));
-        let rows = machines[pager.range.clone()].iter().map(|machine| machine.facts(now)).collect();
+        let rows: Vec<Facts> = machines[pager.range.clone()].iter().map(|machine| machine.facts(now)).collect();
         let (is_empty, command) = (clients.is_empty(), page.operator_command("token create"));
-        Self { page, selection, headline, tone, totals, is_empty, filters, tags, rows, pager, command }
+        let is_busy = cluster.is_none() || rows.iter().any(|row| row.current.as_ref().is_some_and(|it| it.is_running));
+        let storages = cluster.map_or(&[][..], |cluster| &cluster.storages[..]);
+        let notes = findings.into_iter().flat_map(|findings| findings.notes());
+        Self {
+            refresh_secs: refresh_secs(is_busy, clients.len()),
+            issues: findings.map(health::issues).unwrap_or_default(),
+            // A storage's card already says that it has no copy.
+            notes: notes.filter(|it| it.kind != IssueKind::NoCopy || storages.is_empty()).map(Issue::of).collect(),
+            storages: storages.iter().map(|storage| StorageCards::new(storage, now)).collect(),
+            has_copies: rows.iter().any(|row| row.copied.is_some()),
+            page,
+            selection,
+            headline,
+            tone,
+            totals,
+            is_empty,
+            filters,
+            tags,
+            rows,
+            pager,
+            command,
+        }
     }
 
     fn sort_href(&self, sort: &str) -> String {
@@ -158,8 +196,9 @@ pub(super) async fn show(
     page: Page,
     Query(selection): Query<Selection>,
 ) -> Result<Response, PageError> {
-    match read(fleet.session.operator.clients()).await {
-        Ok(clients) => render(&Overview::new(page, selection, &clients, fleet.now())),
+    let (clients, cluster) = tokio::join!(read(fleet.session.operator.clients()), fleet.health());
+    match clients {
+        Ok(clients) => render(&Overview::new(page, selection, &clients, cluster.as_deref(), fleet.now())),
         Err(error) if error.is_temporary() => Ok((error.status, render(&Outage { page, error })?).into_response()),
         Err(error) => Err(error),
     }
@@ -167,14 +206,21 @@ pub(super) async fn show(
 
 /// Renders the fleet page from the orchestrators' answer, for the benchmark.
 pub fn fleet_html(clients: &[ClientStatus], search: &str, now: UnixMillis) -> askama::Result<String> {
-    let site =
-        Site { base: String::new(), cluster: Some(String::new()), has_restore: false, home: None, data_dir: None };
-    let page = Page::new(Arc::new(site), Arc::default(), "//fleet");
-    Overview::new(page, Selection { q: search.into(), ..Selection::default() }, clients, now).render()
+    let site = Site { cluster: Some(String::new()), ..Site::default() };
+    let page = Page::new(Arc::new(site), Arc::default(), "/fleet");
+    Overview::new(
+        page,
+        Selection { q: search.into(), ..Selection::default() },
+        clients,
+        Some(&ClusterHealth::default()),
+        now,
+    )
+    .render()
 }
 
 #[cfg(test)]
 mod tests {
+    use control::cluster_health::Finding;
     use protocol::{
         format::kit::KitKeys,
         ids::{ClientId, DomainId, EncryptionKey, PublicKey, TokenId},
@@ -214,9 +260,38 @@ mod tests {
         status
     }
 
+    fn overview(clients: &[ClientStatus], cluster: Option<&ClusterHealth>) -> Overview {
+        Overview::new(Page::new(Arc::default(), Arc::default(), "/fleet"), Selection::default(), clients, cluster, NOW)
+    }
+
+    #[test]
+    fn every_kind_of_issue_is_shown_and_a_critical_one_is_never_green() {
+        let good = [client("a", Some(NOW), None)];
+        assert_eq!(overview(&good, None).tone, "neutral");
+        for kind in IssueKind::ALL {
+            for severity in [Severity::Info, Severity::Warning, Severity::Critical] {
+                let issue =
+                    HealthIssue { kind: kind.clone(), severity, text: "The cause.".into(), advice: "The cure.".into() };
+                let cluster =
+                    ClusterHealth { findings: [Finding::of("", issue)].into_iter().collect(), storages: Vec::new() };
+                let page = overview(&good, Some(&cluster));
+                let html = page.render().unwrap();
+                assert!(html.contains("The cause.") && html.contains("The cure."), "{kind}");
+                assert!(severity != Severity::Critical || page.tone == "critical", "{kind}");
+            }
+            let failing = [client("a", Some(NOW), Some((kind.name(), Severity::Critical)))];
+            let page = overview(&failing, Some(&ClusterHealth::default()));
+            let badge = format!("badge critical\">{}<", crate::fleet::widgets::label(kind.name()));
+            assert!(page.tone == "critical" && page.render().unwrap().contains(&badge), "{kind}");
+        }
+    }
+
     #[test]
     fn the_headline_accounts_for_every_machine() {
-        let sentence = |clients: &[&ClientStatus]| headline(&Vec::from_iter(clients.iter().map(|it| Machine::new(it))));
+        let sentence = |clients: &[&ClientStatus]| {
+            let page = overview(&Vec::from_iter(clients.iter().copied().cloned()), Some(&ClusterHealth::default()));
+            (page.headline, page.tone)
+        };
         let (good, new) = (client("a", Some(NOW), None), client("b", None, None));
         let late = client("c", Some(NOW), Some(("late", Severity::Critical)));
         let warned = client("d", Some(NOW), Some(("no_kit", Severity::Warning)));

@@ -17,7 +17,6 @@ use node_session::{
     error::CliError,
     lookup::{domain::domains, selectors::Names},
     options::value_parsers,
-    render::policy_text,
 };
 use protocol::{
     failure::{Code, Failure},
@@ -26,7 +25,8 @@ use protocol::{
 
 use super::{
     Fleet, Shared,
-    policy_form::{Edit, Inputs, Submitted, setting},
+    policy_controls::{Choice, choices, suggestions},
+    policy_form::{Edit, Inputs, Submitted, merge, setting},
     policy_preview::Preview,
     read,
     widgets::{label, shown, with_query},
@@ -47,7 +47,7 @@ const GROUPS: [(&str, &str, &str); 7] = [
     ("limits", "Quotas and alerts", "quota"),
     ("versions", "Versions and tags", "least_version"),
 ];
-const CONFLICT: &str = "someone else changed this policy while you edited it; nothing was changed";
+const CONFLICT: &str = "someone else changed this policy at the same moment; nothing was saved, so try again";
 
 /// The policy that is being edited.
 struct Subject {
@@ -67,7 +67,7 @@ struct Editor {
     who: String,
     title: String,
     path: String,
-    digest: String,
+    href: String,
     is_admin: bool,
     is_machine: bool,
     error: Option<PageError>,
@@ -84,12 +84,32 @@ struct Group {
     rows: Vec<Row>,
 }
 
+impl Group {
+    fn is_edited(&self) -> bool {
+        self.rows.iter().any(|row| row.is_edited)
+    }
+
+    /// The fields that the policy sets, for the heading of the folded group.
+    fn summary(&self) -> String {
+        let own = self.rows.iter().filter(|row| row.inputs != Inputs::default()).map(|row| match row.is_list {
+            true => row.label.clone(),
+            false => format!("{}: {}", row.label, shown(&row.inputs.value)),
+        });
+        own.collect::<Vec<_>>().join(" · ")
+    }
+}
+
 struct Row {
     name: &'static str,
     label: String,
     about: Prose,
     is_list: bool,
     inputs: Inputs,
+    /// The digest of the stored setting.
+    was: String,
+    is_edited: bool,
+    choices: Vec<Choice>,
+    suggestions: &'static [&'static str],
     effective: Vec<Effective>,
     /// The layer that has fixed the field, if this policy's setting is ignored.
     fixed_by: Option<String>,
@@ -136,11 +156,6 @@ impl Subject {
         Ok(Layers { layers: layers.collect(), ..Layers::default() })
     }
 
-    /// Identifies the stored policy, so that a form notices a change that was made meanwhile.
-    fn digest(&self) -> String {
-        blake3::hash(policy_text::write(&self.stored).as_bytes()).to_hex().to_string()
-    }
-
     fn allows(&self, field: &Field) -> bool {
         match field.scope {
             Scope::Path => true,
@@ -165,12 +180,17 @@ impl Subject {
         }
         let ignored = resolved.unheeded.iter().find(|it| it.field == field.name && it.origin == own);
         let stored = || Inputs::of(setting(&self.stored, self.path.as_deref(), field));
+        let inputs = Inputs::submitted(form, field).unwrap_or_else(stored);
         Row {
             name: field.name,
             label: label(field.name),
             about: Prose::new(field.about()),
             is_list: field.is_list,
-            inputs: Inputs::submitted(form, field).unwrap_or_else(stored),
+            was: stored().digest(),
+            is_edited: inputs != stored(),
+            choices: choices(field, &inputs.value),
+            suggestions: suggestions(field),
+            inputs,
             effective,
             fixed_by: ignored.and_then(|it| it.fixed_by.as_ref()).map(|by| shown(&self.layers.origin(by))),
         }
@@ -194,7 +214,7 @@ impl Subject {
         Editor {
             who: self.who.clone(),
             title: shown(&self.who),
-            digest: self.digest(),
+            href: href(&path),
             is_admin,
             is_machine: matches!(self.selector, Selector::Client(_)),
             error,
@@ -224,14 +244,16 @@ pub(super) async fn show(
 pub(super) async fn submit(
     State(fleet): Shared,
     page: Page,
-    Form(form): Form<Submitted>,
+    Form(mut form): Form<Submitted>,
 ) -> Result<Response, PageError> {
     let subject = read(Subject::load(&fleet, &form)).await?;
     let is_admin = fleet.is_admin().await?;
-    if form.get("digest") != Some(&subject.digest()) {
-        // The old form would undo the other change, so the editor starts again from the stored policy.
-        let error = PageError::invalid(CONFLICT).hint("The form now shows the current policy.");
-        let editor = subject.editor(page, is_admin, &Submitted::new(), Some(error));
+    let conflicts = merge(&mut form, &subject.stored, subject.path.as_deref());
+    if !conflicts.is_empty() {
+        let error =
+            PageError::invalid(format!("someone else changed a field that you edited: {}", conflicts.join(", ")))
+                .hint("Nothing was saved, and the form still has your values. Preview them again to replace theirs.");
+        let editor = subject.editor(page, is_admin, &form, Some(error));
         return Ok((StatusCode::CONFLICT, render(&editor)?).into_response());
     }
     let saves = match form.get("action").map(String::as_str) {
@@ -239,7 +261,7 @@ pub(super) async fn submit(
         action => action == Some("save"),
     };
     if saves {
-        fleet.require_admin("change policies").await?;
+        fleet.require_admin("change policies", "policy set").await?;
     }
     match Box::pin(change(&fleet, &page, &subject, &form, saves, is_admin)).await {
         Ok(response) => Ok(response),

@@ -9,7 +9,8 @@ use protocol::record::{Layer, Setting, Value};
 
 use crate::command::CommandLine;
 
-/// The submitted form. A field `f` has the inputs `set.f`, `remove.f`, `replace.f` and `fixed.f`.
+/// The submitted form. A field `f` has the inputs `set.f`, `remove.f`, `replace.f` and `fixed.f`. Its hidden input
+/// `was.f` has the digest of the setting from which the edit started.
 pub(super) type Submitted = BTreeMap<String, String>;
 
 /// The inputs for one field. A list has one item on each line.
@@ -41,6 +42,10 @@ impl Inputs {
             replace: get("replace").is_some(),
             fixed: get("fixed").is_some(),
         })
+    }
+
+    pub(super) fn digest(&self) -> String {
+        blake3::hash(format!("{self:?}").as_bytes()).to_hex()[..16].to_owned()
     }
 
     /// The `FIELD=VALUE` arguments that give an unset field this setting.
@@ -81,6 +86,31 @@ impl Invocation {
 /// The settings of a policy for the whole machine, or for one path.
 pub(super) fn setting<'a>(layer: &'a Layer, path: Option<&str>, field: &Field) -> Option<&'a Setting> {
     path.map_or(Some(&layer.settings), |path| layer.paths.get(path))?.get(field.name)
+}
+
+/// Removes the fields that the user did not edit, so that a colleague's changes to them stay.
+///
+/// Returns the edited fields that a colleague has changed to something else, each with its present setting.
+pub(super) fn merge(form: &mut Submitted, stored: &Layer, path: Option<&str>) -> Vec<String> {
+    let mut conflicts = Vec::new();
+    for field in control::policy::FIELDS {
+        let (Some(typed), Some(was)) = (Inputs::submitted(form, field), form.get(&format!("was.{}", field.name)))
+        else {
+            continue;
+        };
+        let present = Inputs::of(setting(stored, path, field));
+        if typed.digest() == *was {
+            form.retain(|input, _| input.split_once('.').is_none_or(|(_, name)| name != field.name));
+        } else if present.digest() != *was && present != typed {
+            let words = present.words(field).join(" ");
+            conflicts.push(if words.is_empty() {
+                format!("`{}` is now inherited", field.name)
+            } else {
+                format!("`{words}`")
+            });
+        }
+    }
+    conflicts
 }
 
 /// A policy as the form changes it.

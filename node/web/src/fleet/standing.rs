@@ -1,17 +1,21 @@
 //! Presents the orchestrators' judgement of a machine's health: as a badge, and as the fleet's headline.
 
-use control::{cluster_health::Coverage, health::verdict};
+use control::{
+    cluster_health::{Coverage, Findings},
+    health::{is_manual, verdict},
+};
 use node_admin::client::summary;
 use node_host::human;
+use node_session::render::activity;
 use protocol::{
-    replicated::Severity,
+    replicated::{IssueKind, Severity},
     time::UnixMillis,
     wire::{ClientStatus, Health},
 };
 
 use super::{
     activity::Strip,
-    widgets::{Badge, Moment, shown},
+    widgets::{Badge, Moment, label, shown, tone},
 };
 
 /// The groups of machines, in the order in which they need attention.
@@ -45,8 +49,18 @@ pub(super) struct Facts {
     pub(super) is_silenced: bool,
     pub(super) last: Moment,
     pub(super) next: Moment,
+    /// The backup that is running or waiting.
+    pub(super) current: Option<CurrentBackup>,
+    /// The age of the newest snapshot in a copy, if the cluster has one.
+    pub(super) copied: Option<Moment>,
     pub(super) size: String,
     pub(super) strip: Option<Strip>,
+}
+
+pub(super) struct CurrentBackup {
+    pub(super) text: String,
+    pub(super) is_running: bool,
+    pub(super) percent: Option<u64>,
 }
 
 impl<'a> Machine<'a> {
@@ -55,7 +69,7 @@ impl<'a> Machine<'a> {
         let standing = match &judged {
             _ if client.is_ended() => Standing::Revoked,
             None => Standing::Unknown,
-            Some(health) if health.concerns.iter().any(|issue| issue.kind == "late") => Standing::Late,
+            Some(health) if health.concerns.iter().any(|issue| issue.kind == IssueKind::Late) => Standing::Late,
             Some(health) => match health.concerns.iter().map(|issue| issue.severity).max() {
                 Some(Severity::Critical) => Standing::Critical,
                 Some(Severity::Warning) => Standing::Warning,
@@ -87,15 +101,20 @@ impl<'a> Machine<'a> {
             Standing::Warning => Badge::new("warning", &verdict(&self.health).replace("no_kit", "no recovery kit")),
             Standing::New => Badge::new("info", "no backup yet"),
             Standing::Unknown => Badge::new("neutral", "unknown"),
+            Standing::Good if is_manual(&self.health) => Badge::new("neutral", "not scheduled"),
             Standing::Good => Badge::new("good", "protected"),
             Standing::Revoked => Badge::new("neutral", "revoked"),
         };
-        let next = match summary::next_run(&self.health) {
-            _ if self.client.lease.is_some() => Moment::or(None, now, "running"),
-            _ if self.is_paused(now) => Moment::or(None, now, "paused"),
-            Some(at) if at <= now => Moment::or(None, now, "due"),
-            at => Moment::or(at, now, "–"),
+        let next = match self.is_paused(now) && self.client.lease.is_none() {
+            true => Moment::or(None, now, "paused"),
+            false => Moment::or(None, now, &activity::next_backup(self.client, now)),
         };
+        let running = self.health.running();
+        let current = activity::of_client(self.client, now).map(|text| CurrentBackup {
+            text: label(&text),
+            is_running: running.map_or(self.client.lease.is_some(), |running| running.waits.is_none()),
+            percent: running.and_then(|running| running.percent()),
+        });
         let activity = self.client.activity();
         Facts {
             id: self.client.enrollment.client.to_string(),
@@ -105,24 +124,43 @@ impl<'a> Machine<'a> {
             is_silenced: self.health.silence().is_some(),
             last: Moment::or(self.health.newest, now, "never"),
             next,
+            current,
+            copied: self.health.newest_copied().map(|at| Moment::or(at, now, "not yet")),
             size: activity.map_or_else(|| "–".into(), |activity| human::bytes(activity.bytes)),
             strip: activity.map(Strip::new),
         }
     }
 }
 
-/// The sentence at the top of the fleet page, and its tone.
-pub(super) fn headline(machines: &[Machine<'_>]) -> (String, &'static str) {
+/// The sentence at the top of the fleet page, and its tone. `findings` is `None` while the cluster is being checked.
+pub(super) fn headline(
+    machines: &[Machine<'_>],
+    coverage: Option<Coverage>,
+    findings: Option<&Findings>,
+) -> (String, &'static str) {
+    let severity = findings.unwrap_or(&Findings::default()).verdict(coverage).severity();
+    // The machines alone would give good news that the cluster's state may contradict.
+    let is_good_news = coverage.is_some_and(|it| it.total > 0 && it.protected == it.total);
+    match findings {
+        None if is_good_news => ("Checking the cluster…".into(), "neutral"),
+        Some(findings) if is_good_news && findings.problems().next().is_some() => {
+            ("The cluster has a serious problem".into(), "critical")
+        }
+        _ => (summarize(machines), severity.map_or(if is_good_news { "good" } else { "info" }, tone)),
+    }
+}
+
+fn summarize(machines: &[Machine<'_>]) -> String {
     let count = |matches: &dyn Fn(&Machine<'_>) -> bool| machines.iter().filter(|it| matches(it)).count() as u64;
     let (total, protected) = (count(&|it| it.standing != Standing::Revoked), count(&|it| it.is_protected));
     if total == 0 {
-        return ("No machine is enrolled yet".into(), "info");
+        return "No machine is enrolled yet".into();
     }
     if count(&|it| it.standing == Standing::Unknown) > 0 {
-        return ("Upgrade the orchestrators to see the health of the machines".into(), "info");
+        return "Upgrade the orchestrators to see the health of the machines".into();
     }
     let (late, critical) = (count(&|it| it.standing == Standing::Late), count(&|it| it.standing == Standing::Critical));
-    let new = total - protected - late - critical;
+    let new = total.saturating_sub(protected + late + critical);
     let warned = count(&|it| it.is_protected && it.needs_attention());
     let mut sentence = match (protected, total) {
         (1, 1) => "Your machine is protected".to_owned(),
@@ -137,15 +175,11 @@ pub(super) fn headline(machines: &[Machine<'_>]) -> (String, &'static str) {
         (late, "is late", "are late"),
         (critical, "has a serious problem", "have serious problems"),
         (new, "has no backup yet", "have no backup yet"),
+        (count(&|it| it.is_protected && is_manual(&it.health)), "is not scheduled", "are not scheduled"),
     ];
     groups.extend((protected == total).then_some((warned, "has a warning", "have warnings")));
     for (number, one, many) in groups.into_iter().filter(|group| group.0 > 0) {
         sentence += &format!("; {} {}", human::count(number), if number == 1 { one } else { many });
     }
-    let tone = match (late + critical, new + warned) {
-        (0, 0) => "good",
-        (0, _) => "warning",
-        _ => "critical",
-    };
-    (sentence, tone)
+    sentence
 }

@@ -1,4 +1,4 @@
-//! The storage page: space over time, the savings of deduplication, use by machine, and pruning.
+//! The storage page: free space, copies, space over time, the savings of deduplication, use by machine, and pruning.
 
 use std::cmp::Reverse;
 
@@ -12,9 +12,9 @@ use node_admin::storage::prune::named;
 use node_host::human;
 use node_session::storage::pruning::activity;
 use protocol::{
-    replicated::{PruneAction, Usage},
+    replicated::{IssueKind, PruneAction, Usage},
     time::UnixMillis,
-    wire::{DomainPruning, NamedUsage, StoragePruning},
+    wire::{DomainPruning, GetCopies, NamedUsage, StoragePruning},
 };
 use serde::Deserialize;
 
@@ -22,7 +22,8 @@ use super::{
     Shared,
     activity::SpaceChart,
     read,
-    widgets::{Badge, Moment, Pager, shown, with_query},
+    space::{CopyRow, Gauge},
+    widgets::{Badge, Issue, Moment, Pager, shown, with_query},
 };
 use crate::{
     command::CommandLine,
@@ -47,7 +48,11 @@ struct StoragePage {
     /// The id and the name of each other storage.
     others: Vec<(String, String)>,
     refresh_secs: u8,
-    is_admin: bool,
+    issues: Vec<Issue>,
+    gauge: Option<Gauge>,
+    commands: Vec<(&'static str, CommandLine)>,
+    /// `None` if the orchestrators are too old to make copies.
+    copies: Option<Vec<CopyRow>>,
     /// The label, the value and the caption of each figure.
     figures: Vec<(&'static str, String, String)>,
     measured: Moment,
@@ -57,7 +62,6 @@ struct StoragePage {
     has_retention: bool,
     is_scheduled: bool,
     domains: Vec<DomainRow>,
-    command: CommandLine,
 }
 
 #[derive(Template)]
@@ -161,9 +165,17 @@ pub(super) async fn show(
     let status = read(operator.pruning()).await?;
     let wanted = status.storages.iter().find(|storage| storage.repository.to_string() == selection.storage);
     let Some(storage) = wanted.or(status.storages.first()) else { return render(&NoStorage { page }) };
-    let history = read(operator.usage_history(storage.repository)).await?;
+    let mut history = fleet.earlier_usage.clone();
+    history.extend(read(operator.usage_history(storage.repository)).await?);
     let mut clients = read(operator.usage(storage.repository)).await?;
-    let is_admin = fleet.is_admin().await?;
+    let copies = read(operator.call(GetCopies {})).await.unwrap_or_default();
+    let copies = copies.iter().find(|it| it.repository == storage.repository);
+    let cluster = fleet.health().await;
+    let health = cluster.as_ref().and_then(|it| it.storages.iter().find(|it| it.repository == storage.repository));
+    let issues = health.into_iter().flat_map(|health| &health.issues).filter(|(_, it)| it.kind != IssueKind::NoCopy);
+    let is_busy = cluster.is_none()
+        || storage.domains.iter().any(|domain| domain.is_measuring)
+        || copies.is_some_and(|it| it.copies.iter().any(|copy| copy.state.progress.is_some()));
 
     clients.sort_by_key(|client| Reverse(total(client)));
     let (repository, largest) = (storage.repository.to_string(), clients.first().map_or(0, total));
@@ -175,8 +187,15 @@ pub(super) async fn show(
         name: shown(&storage.name),
         repository,
         others: others.map(|other| (other.repository.to_string(), shown(&other.name))).collect(),
-        refresh_secs: if storage.domains.iter().any(|domain| domain.is_measuring) { 2 } else { 30 },
-        is_admin,
+        refresh_secs: if is_busy { 2 } else { 15 },
+        issues: issues.map(|(_, it)| Issue::new(it.severity, &it.text, &it.advice)).collect(),
+        gauge: health.map(Gauge::new),
+        commands: vec![
+            ("Measure", measure_command(&page, storage)),
+            ("Preview how to free space", page.operator_command("storage free").arg(&storage.name)),
+            ("State the capacity of a bucket", measure_command(&page, storage).option("--capacity", "2TB")),
+        ],
+        copies: copies.map(|copies| CopyRow::all(copies, fleet.now())),
         figures: figures(storage, history.last().map(|sample| sample.stored)),
         measured: Moment::or(measured, fleet.now(), "never"),
         chart: SpaceChart::new(&history),
@@ -185,7 +204,6 @@ pub(super) async fn show(
         has_retention: status.has_retention,
         is_scheduled: storage.schedule.is_some(),
         domains: storage.domains.iter().map(DomainRow::new).collect(),
-        command: measure_command(&page, storage),
         page,
     })
 }
@@ -195,7 +213,7 @@ pub(super) async fn measure(
     page: Page,
     Form(form): Form<Selection>,
 ) -> Result<Response, PageError> {
-    fleet.require_admin("start a measurement").await?;
+    fleet.require_admin("start a measurement", "storage usage").await?;
     let storage = read(named(&fleet.session, Some(form.storage.as_str()))).await?;
     let action = PruneAction::Measure(storage.schedule.unwrap_or_default());
     Box::pin(fleet.session.operator.order_prune(storage.repository, action)).await?;

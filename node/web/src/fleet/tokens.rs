@@ -26,7 +26,7 @@ use super::{
 use crate::{
     command::CommandLine,
     error::PageError,
-    page::{Page, render},
+    page::{Notice, Page, render},
 };
 
 /// The fields of the form, as they were typed.
@@ -65,7 +65,6 @@ struct TokensPage {
     domains: Vec<Choice>,
     form: TokenForm,
     error: Option<PageError>,
-    created: Option<Created>,
     tokens: Vec<TokenRow>,
     pager: Pager,
     command: CommandLine,
@@ -74,13 +73,6 @@ struct TokensPage {
 struct Choice {
     name: String,
     is_selected: bool,
-}
-
-/// A new token. It is in this one response, and is kept nowhere.
-struct Created {
-    text: String,
-    terms: String,
-    command: CommandLine,
 }
 
 struct TokenRow {
@@ -124,7 +116,6 @@ impl TokensPage {
             is_admin,
             domains: domains.iter().map(choice).collect(),
             error: None,
-            created: None,
             tokens: tokens[pager.range.clone()].iter().map(|token| TokenRow::new(token, &domains, now)).collect(),
             command: page.operator_command("token list"),
             pager,
@@ -138,7 +129,7 @@ pub(super) async fn list(State(fleet): Shared, page: Page, Query(paged): Query<P
     render(&TokensPage::load(&fleet, page, TokenForm::default(), &paged.page).await?)
 }
 
-async fn issue(fleet: &Fleet, page: &Page, form: &TokenForm) -> Result<Created, PageError> {
+async fn issue(fleet: &Fleet, page: &Page, form: &TokenForm) -> Result<Notice, PageError> {
     let invalid = |field: &str, why: String| PageError::invalid(format!("{field}: {why}"));
     let name = if form.name.trim().is_empty() { "token" } else { form.name.trim() };
     let name = value_parsers::label(name).map_err(|why| invalid("Name", why))?;
@@ -153,9 +144,9 @@ async fn issue(fleet: &Fleet, page: &Page, form: &TokenForm) -> Result<Created, 
     let command = page.operator_command("token create").option("--name", &name).option("--domain", &form.domain);
     let command = command.option("--uses", uses.to_string()).option("--expires", form.expires.trim());
     let (machines, until) = (human::counted(uses.into(), "machine"), human::time(UnixMillis(expires_ms)));
-    Ok(Created {
-        text: token.to_text(),
-        terms: format!("It can enroll {machines} until {until}."),
+    Ok(Notice {
+        token: Some(token.to_text()),
+        text: format!("The token can enroll {machines} until {until}. It is shown only once."),
         command: tags.iter().fold(command, |command, tag| command.option("--tag", tag)),
     })
 }
@@ -165,12 +156,10 @@ pub(super) async fn create(
     page: Page,
     Form(form): Form<TokenForm>,
 ) -> Result<Response, PageError> {
-    fleet.require_admin("create tokens").await?;
+    fleet.require_admin("create tokens", "token create").await?;
     match issue(&fleet, &page, &form).await {
-        Ok(created) => {
-            let listing = TokensPage::load(&fleet, page, TokenForm::default(), "").await?;
-            render(&TokensPage { created: Some(created), ..listing })
-        }
+        // After the redirect, reloading the page does not send the form again.
+        Ok(notice) => Ok(page.redirect("/tokens", notice)),
         Err(error) => {
             let listing = TokensPage::load(&fleet, page, form, "").await?;
             Ok((error.status, render(&TokensPage { error: Some(error), ..listing })?).into_response())
@@ -183,7 +172,7 @@ pub(super) async fn revoke(
     page: Page,
     Form(form): Form<RevokeForm>,
 ) -> Result<Response, PageError> {
-    fleet.require_admin("revoke tokens").await?;
+    fleet.require_admin("revoke tokens", "token revoke").await?;
     let tokens = read(fleet.session.operator.tokens()).await?;
     let token = tokens.iter().find(|token| token.token.to_string() == form.token);
     let token = token.ok_or_else(|| PageError::not_found("there is no such token"))?;

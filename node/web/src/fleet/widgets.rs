@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use askama::Template;
+use control::cluster_health::Finding;
 use node_host::{human, text};
 use protocol::{replicated::Severity, time::UnixMillis};
 
@@ -58,13 +59,13 @@ impl Badge {
 /// A time relative to now, with the exact time as its tooltip.
 #[derive(Template)]
 #[template(ext = "html", source = r#"<span class="nowrap" title="{{ exact }}">{{ relative }}</span>"#)]
-pub(super) struct Moment {
+pub(crate) struct Moment {
     relative: String,
     exact: String,
 }
 
 impl Moment {
-    pub(super) fn new(at: UnixMillis, now: UnixMillis) -> Self {
+    pub(crate) fn new(at: UnixMillis, now: UnixMillis) -> Self {
         let relative = match (at.since(now), now.since(at)) {
             (0..2000, 0..2000) => "just now".into(),
             (0, past) => format!("{} ago", human::roughly(past)),
@@ -89,6 +90,10 @@ pub(super) struct Issue {
 }
 
 impl Issue {
+    pub(super) fn of(finding: &Finding) -> Self {
+        Self::new(finding.severity, &finding.text, &finding.next_step)
+    }
+
     pub(super) fn new(severity: Severity, text: &str, advice: &str) -> Self {
         Self { tone: tone(severity), text: Prose::new(text), advice: (!advice.is_empty()).then(|| Prose::new(advice)) }
     }

@@ -55,15 +55,13 @@ impl Preview {
                 remark("This picture is too large for a preview. Download it instead.")
             }
             Some(_) => Self { is_picture: true, ..Self::default() },
-            None if !is_text(&start) => remark("There is no preview for this type of file. Download it to open it."),
-            None => {
-                let is_cut = len > start.len() as u64;
-                let text = Some(String::from_utf8_lossy(&start).into_owned());
-                Self {
-                    text,
-                    ..remark(if is_cut { "This is the start of the file. Download it to read on." } else { "" })
+            None => match decode_text(&start, len > start.len() as u64) {
+                None => remark("There is no preview for this type of file. Download it to open it."),
+                text if len > start.len() as u64 => {
+                    Self { text, ..remark("This is the start of the file. Download it to read on.") }
                 }
-            }
+                text => Self { text, ..Self::default() },
+            },
         }
     }
 }
@@ -95,10 +93,31 @@ fn picture_type(start: &[u8]) -> Option<&'static str> {
     types.into_iter().find(|(matches, _)| *matches).map(|(_, kind)| kind)
 }
 
-/// Text may have a few bytes that are not UTF-8, as Latin-1 does, but no NUL.
-fn is_text(start: &[u8]) -> bool {
+/// Decodes UTF-8, UTF-16 or Latin-1. Returns `None` for binary data. If `is_cut`, the last character may be incomplete.
+fn decode_text(start: &[u8], is_cut: bool) -> Option<String> {
+    let utf16 = |unit: fn([u8; 2]) -> u16| {
+        String::from_utf16_lossy(&start.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect::<Vec<_>>())
+    };
     let invalid: usize = start.utf8_chunks().map(|chunk| chunk.invalid().len()).sum();
-    !start.contains(&0) && !start.starts_with(b"%PDF-") && invalid * 8 <= start.len()
+    let multibyte = start.iter().filter(|byte| !byte.is_ascii()).count() - invalid;
+    let is_utf8 = multibyte >= invalid || str::from_utf8(start).is_err_and(|it| is_cut && it.error_len().is_none());
+    let text: String = match start {
+        _ if start.starts_with(b"%PDF-") => return None,
+        // Without a byte order mark, the zero halves of leading ASCII characters show the byte order.
+        [0xff, 0xfe, ..] | [1..0x80, 0, 1..0x80, 0, ..] => utf16(u16::from_le_bytes),
+        [0xfe, 0xff, ..] | [0, 1..0x80, 0, 1..0x80, ..] => utf16(u16::from_be_bytes),
+        _ if is_utf8 => String::from_utf8_lossy(start).into_owned(),
+        _ => start.iter().map(|byte| latin_1(*byte)).collect(),
+    };
+    // About one in eight random bytes is a control character. Logs have escape sequences.
+    let controls = text.chars().filter(|c| c.is_control() && !c.is_whitespace() && *c != '\x1b').count();
+    (!text.contains('\0') && controls * 32 <= start.len()).then(|| text.trim_start_matches('\u{feff}').to_owned())
+}
+
+/// Like browsers, this reads Latin-1 as Windows-1252, which has punctuation in place of the second control range.
+fn latin_1(byte: u8) -> char {
+    const FROM_0X80: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
+    byte.checked_sub(0x80).and_then(|index| FROM_0X80.chars().nth(index.into())).unwrap_or(byte.into())
 }
 
 #[cfg(test)]
@@ -109,16 +128,25 @@ mod tests {
     fn markup_is_text_and_never_a_picture() {
         for markup in ["<svg xmlns='http://www.w3.org/2000/svg' onload='f()'/>", "<!doctype html><script>f()</script>"]
         {
-            assert_eq!((picture_type(markup.as_bytes()), is_text(markup.as_bytes())), (None, true));
+            assert_eq!(
+                (picture_type(markup.as_bytes()), decode_text(markup.as_bytes(), false).is_some()),
+                (None, true)
+            );
         }
         assert_eq!(picture_type(b"RIFF\x10\0\0\0WEBPVP8 "), Some("image/webp"));
         assert_eq!(picture_type(b"RIFF"), None);
     }
 
     #[test]
-    fn latin_1_is_text_and_binary_data_is_not() {
-        assert!(is_text(b"Un caf\xe9, s'il vous pla\xeet."));
-        assert!(!is_text(b"\x7fELF\x02\x01\x01\0"));
-        assert!(!is_text(b"\x9c\xfe\x81a\xc0\xf7"));
+    fn common_encodings_are_decoded_and_binary_data_is_not() {
+        let encoded: [&[u8]; 5] =
+            ["café".as_bytes(), b"caf\xe9", b"\xff\xfec\0a\0f\0\xe9\0", b"\xfe\xff\0c\0a\0f\0\xe9", b"c\0a\0f\0\xe9\0"];
+        for bytes in encoded {
+            assert_eq!(decode_text(bytes, false).as_deref(), Some("café"), "{bytes:?}");
+        }
+        assert_eq!(decode_text(b"\x935 \x80\x94\x9f\xa1", false).as_deref(), Some("“5 €”Ÿ¡"));
+        assert_eq!(decode_text(b"caf\xc3", true).as_deref(), Some("caf\u{fffd}"));
+        assert_eq!(decode_text(b"\x7fELF\x02\x01\x01\0", false), None);
+        assert_eq!(decode_text(b"\x9c\xfe\x81a\xc0\xf7", false), None);
     }
 }

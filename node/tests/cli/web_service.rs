@@ -1,0 +1,152 @@
+//! Tests of the fleet page as a service: the login, the sessions, and the limits of its key.
+
+use std::{
+    io::{BufRead as _, BufReader},
+    process::Stdio,
+};
+
+use serde_json::Value;
+use testkit::Process;
+
+use super::{
+    fleet::{Done, Fleet, nuthatch, put, run},
+    web::{Reply, send},
+};
+
+const URL: &str = "https://fleet.test";
+const PASSWORD: &str = "correct-horse";
+
+/// Starts `web serve`, and returns it with the socket on which it listens.
+pub fn serve(directory: &str) -> (Process, String) {
+    let mut command = nuthatch();
+    command.args(["web", "serve", "--json", "--dir", directory]).stdout(Stdio::piped());
+    let mut child = Process(command.spawn().unwrap());
+    let line = BufReader::new(child.0.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
+    let ready: Value = serde_json::from_str(&line).unwrap();
+    (child, ready["listen"].as_str().unwrap_or_else(|| panic!("{line}")).to_owned())
+}
+
+/// A running service, to which the test talks as its reverse proxy.
+struct Service {
+    _child: Process,
+    socket: String,
+}
+
+impl Service {
+    fn start(fleet: &Fleet) -> Self {
+        let (_child, socket) = serve(&fleet.file("web"));
+        Self { _child, socket }
+    }
+
+    fn send(&self, request: &str, cookie: &str, body: &str) -> Reply {
+        send(&self.socket, request, &[("host", "fleet.test"), ("origin", URL), ("cookie", cookie)], body)
+    }
+
+    fn try_password(&self, password: &str, from: &str) -> Reply {
+        let headers = [("host", "fleet.test"), ("origin", URL), ("x-forwarded-for", from)];
+        send(&self.socket, "POST /login", &headers, &format!("password={password}&next=/alerts"))
+    }
+
+    /// Returns the cookie of a new session.
+    fn log_in(&self, password: &str) -> String {
+        let reply = self.try_password(password, "192.0.2.1").is(303, &[]);
+        assert_eq!(reply.header("location"), format!("{URL}/alerts"));
+        assert!(reply.header("set-cookie").ends_with("; HttpOnly; SameSite=Lax; Secure"), "{reply:?}");
+        reply.header("set-cookie").split(';').next().unwrap().to_owned()
+    }
+
+    fn admits(&self, cookie: &str) -> bool {
+        self.send("GET /sessions", cookie, "").status == 200
+    }
+}
+
+fn init(fleet: &Fleet, more: &[&str]) -> Done {
+    let directory = fleet.file("web");
+    let start = ["web", "init", URL, "--behind-proxy", "--listen", "127.0.0.1:0", "--dir", &directory];
+    fleet.operator(&[&start[..], more].concat())
+}
+
+fn password_file(fleet: &Fleet, password: &str) -> String {
+    put(&fleet.path("password"), password);
+    fleet.file("password")
+}
+
+fn manage(fleet: &Fleet, args: &[&str]) -> Done {
+    run(nuthatch().arg("web").args(args).args(["--json", "--dir", &fleet.file("web")]))
+}
+
+#[test]
+fn every_route_needs_a_session_that_survives_restarts_until_it_is_revoked() {
+    let fleet = Fleet::ready();
+    init(&fleet, &["--password-file", &password_file(&fleet, PASSWORD)]).well();
+    let service = Service::start(&fleet);
+    let routes = include_str!("../../web/src/fleet/mod.rs").split(".route(\"").skip(1);
+    let routes: Vec<String> = routes.map(|rest| rest.split('"').next().unwrap().replace("{client}", "a")).collect();
+    assert!(routes.len() >= 16, "{routes:?}");
+    for path in routes.iter().map(String::as_str).chain(["/", "/sessions", "/restore", "/open/link"]) {
+        for method in ["GET", "POST"] {
+            service.send(&format!("{method} {path}"), "__Host-nuthatch-443=wrong", "").is(401, &["Sign in"]);
+        }
+    }
+    for number in 0..5 {
+        service.try_password("wrong", &format!("198.51.100.{number}, 192.0.2.9")).is(401, &["The password is wrong"]);
+    }
+    service.try_password(PASSWORD, "192.0.2.9").is(429, &["too many wrong passwords"]);
+
+    let [first, second, third] = [(); 3].map(|()| service.log_in(PASSWORD));
+    let stored = std::fs::read_to_string(fleet.path("web/login.json")).unwrap();
+    assert!(
+        stored.contains("argon2id") && !stored.contains(PASSWORD) && !stored.contains(first.split_once('=').unwrap().1)
+    );
+    send(&service.socket, "GET /fleet", &[("host", "other.test"), ("cookie", &first)], "").is(403, &[URL]);
+    let foreign = [("host", "fleet.test"), ("origin", "https://fleet.test:444"), ("cookie", &first)];
+    send(&service.socket, "POST /sessions", &foreign, "").is(403, &["another web site"]);
+
+    drop(service);
+    init(&fleet, &[]).well();
+    let service = Service::start(&fleet);
+    let admitted = || [&first, &second, &third].map(|cookie| service.admits(cookie));
+    assert_eq!(admitted(), [true, true, true]);
+    let newest = manage(&fleet, &["sessions"]).well()["sessions"][0].take();
+    assert_eq!(newest["address"], "192.0.2.1");
+    manage(&fleet, &["sessions", "--revoke", newest["id"].as_str().unwrap()]).well();
+    assert_eq!(admitted(), [true, true, false]);
+    service.send("POST /sessions", &second, "").is(303, &[]);
+    assert_eq!(admitted(), [true, false, false]);
+    manage(&fleet, &["password", "--password-file", &password_file(&fleet, "another-password")]).well();
+    assert_eq!(admitted(), [false, false, false]);
+    service.try_password(PASSWORD, "192.0.2.1").is(401, &[]);
+    assert!(service.admits(&service.log_in("another-password")));
+}
+
+#[test]
+fn the_service_never_has_the_rights_of_an_admin() {
+    let fleet = Fleet::ready().with_source(&["schedule=manual"]);
+    fleet.enroll("a", &fleet.token(&[])).well();
+    init(&fleet, &["--password-file", &password_file(&fleet, "short")]).fails(2, "usage", &["characters"]);
+    init(&fleet, &["--role", "admin"]).fails(2, "usage", &[]);
+    let init_at = |url: &str, directory: &str| fleet.operator(&["web", "init", url, "--dir", &fleet.file(directory)]);
+    init_at("http://fleet.test", "web").fails(2, "usage", &["plain HTTP"]);
+    init_at(URL, "home").fails(2, "usage", &["other files"]);
+    assert!(!fleet.path("web").exists());
+
+    assert_eq!(init(&fleet, &["--password-file", &password_file(&fleet, PASSWORD)]).well()["role"], "viewer");
+    let service = Service::start(&fleet);
+    let cookie = service.log_in(PASSWORD);
+    service.send("POST /fleet/a", &cookie, "action=backup").is(403, &[]);
+    init(&fleet, &["--role", "operator"]).well();
+    assert_eq!(init(&fleet, &[]).well()["role"], "operator");
+    service.send("GET /fleet/a", &cookie, "").is(200, &["value=\"backup\"", "nuthatch client revoke a"]);
+    service.send("POST /fleet/a", &cookie, "action=backup").is(303, &[]);
+    service.send("GET /restore", &cookie, "").is(404, &[]);
+    service.send("POST /policies/edit", &cookie, "set.nice=1").is(200, &["nuthatch policy set cluster nice=1<"]);
+    service.send("POST /policies/edit", &cookie, "set.nice=1&action=save").is(403, &[]);
+    // The orchestrators refuse the key itself, whatever the page does.
+    fleet.admin("web", &["policy", "set", "cluster", "nice=1"]).fails(1, "denied", &[]);
+
+    fleet.operator(&["person", "remove", "web"]).well();
+    service.send("GET /fleet", &cookie, "").is(403, &["has no role"]);
+    std::fs::copy(fleet.path("home/admin.json"), fleet.path("web/admin.json")).unwrap();
+    init(&fleet, &[]).fails(1, "invalid", &["an admin's"]);
+    manage(&fleet, &["serve"]).fails(1, "denied", &["an admin's key"]);
+}

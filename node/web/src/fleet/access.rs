@@ -1,0 +1,79 @@
+//! Looks up the role of the server's key, which decides the buttons and tabs that the pages show.
+
+use std::time::Duration;
+
+use axum::{
+    extract::{Request, State},
+    http::StatusCode,
+    middleware::Next,
+    response::Response,
+};
+use node_session::error::CliError;
+use protocol::{
+    failure::Code,
+    record::{Payload, Role, Subject},
+};
+
+use super::{Fleet, Shared, read, read_within};
+use crate::{
+    error::PageError,
+    page::{Access, Page},
+};
+
+/// During an outage, the page uses the last known role after this time.
+pub(super) const ROLE_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl Fleet {
+    /// Fails for a service whose key is an admin's, so that it can never act as one.
+    pub(super) async fn access(&self) -> Result<Access, CliError> {
+        let operator = &self.session.operator;
+        let (_, keyset) = operator.keyset().await.map_err(|failure| match failure.code {
+            Code::Denied if self.is_service => CliError::new("denied", "the web service has no role in the cluster")
+                .hint("An admin can give it one again with `nuthatch web init`."),
+            _ => failure.into(),
+        })?;
+        if keyset.admins.iter().any(|admin| admin.key == operator.key()) {
+            if self.is_service {
+                return Err(CliError::new("denied", "the web service refuses to work with an admin's key")
+                    .hint("Give it a key of its own: run `nuthatch web init` with an empty directory."));
+            }
+            return Ok(Access::Admin);
+        }
+        let records = operator.records(vec![Subject::Person(operator.key())]).await?;
+        Ok(match records.first().map(|record| record.payload()) {
+            Some(Payload::Person(person)) if person.role == Some(Role::Operator) => Access::Operator,
+            Some(Payload::Person(person)) if person.role == Some(Role::Viewer) => Access::Viewer,
+            // Owners may not read any person's record, not even their own.
+            _ => Access::Owner,
+        })
+    }
+
+    pub(super) async fn is_admin(&self) -> Result<bool, PageError> {
+        Ok(read(self.access()).await? == Access::Admin)
+    }
+
+    /// Refuses early and plainly. The orchestrators would refuse too, but only some step of the action.
+    pub(super) async fn require_admin(&self, action: &str, command: &str) -> Result<(), PageError> {
+        if self.is_admin().await? {
+            return Ok(());
+        }
+        let hint = format!("An admin can do it with `nuthatch {command}`.");
+        Err(CliError::new("denied", format!("only admins can {action}")).hint(hint).into())
+    }
+}
+
+/// The middleware around the fleet's routes. A role can change while the server runs.
+pub(super) async fn refresh(
+    State(fleet): Shared,
+    page: Page,
+    request: Request,
+    next: Next,
+) -> Result<Response, PageError> {
+    match read_within(ROLE_TIMEOUT, Box::pin(fleet.access())).await {
+        Ok(access) => page.set_access(access),
+        Err(error) if error.status == StatusCode::FORBIDDEN => return Err(error),
+        // The page itself reports the outage.
+        Err(_) => {}
+    }
+    Ok(next.run(request).await)
+}

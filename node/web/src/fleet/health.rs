@@ -1,0 +1,85 @@
+//! The cluster's health for the fleet page. The checks can be slow, so they run in the background, one at a time.
+
+use std::{sync::Arc, time::Duration};
+
+use actors::tasks::Tasks;
+use axum::http::StatusCode;
+use control::cluster_health::{Finding, Findings};
+use node_admin::cluster::status;
+use protocol::{
+    replicated::{HealthIssue, IssueKind, Severity},
+    wire::StorageHealth,
+};
+use tokio::{
+    sync::{Mutex, watch},
+    time::{Instant, timeout},
+};
+
+use super::{Fleet, cluster, widgets::Issue};
+
+/// The checks send requests to every storage, so all pages share a result for this long.
+const REUSE_FOR: Duration = Duration::from_secs(5);
+/// The time that a page waits for a new result.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+/// An older result says too little about the present to be shown, even while a check is running.
+const AGE_MAX: Duration = Duration::from_secs(60);
+
+/// The result of one check.
+#[derive(Default)]
+pub(super) struct ClusterHealth {
+    pub(super) findings: Findings,
+    pub(super) storages: Vec<StorageHealth>,
+}
+
+#[derive(Default)]
+pub(super) struct HealthCache {
+    latest: watch::Sender<Option<(Instant, Arc<ClusterHealth>)>>,
+    checking: Arc<Mutex<()>>,
+    tasks: Tasks,
+}
+
+/// The problems and warnings, the most severe first.
+pub(super) fn issues(findings: &Findings) -> Vec<Issue> {
+    findings.problems().chain(findings.warnings()).map(Issue::of).collect()
+}
+
+impl ClusterHealth {
+    pub(super) async fn check(fleet: &Fleet) -> Self {
+        match cluster::check(fleet).await {
+            Ok((roster, _, findings)) => Self { findings, storages: status::storages(&roster) },
+            // An owner sees only one machine, whose own issues include those of its storage.
+            Err(error) if error.status == StatusCode::FORBIDDEN => Self::default(),
+            Err(error) => {
+                let (text, advice) = (error.message, error.hint);
+                let issue = HealthIssue { kind: IssueKind::NoQuorum, severity: Severity::Critical, text, advice };
+                Self { findings: [Finding::of("", issue)].into_iter().collect(), storages: Vec::new() }
+            }
+        }
+    }
+}
+
+impl HealthCache {
+    fn younger_than(&self, age: Duration) -> Option<Arc<ClusterHealth>> {
+        self.latest.borrow().clone().filter(|(at, _)| at.elapsed() < age).map(|(_, health)| health)
+    }
+}
+
+impl Fleet {
+    /// Returns `None` while there is no recent result.
+    pub(super) async fn health(self: &Arc<Self>) -> Option<Arc<ClusterHealth>> {
+        let mut results = self.health.latest.subscribe();
+        if let Some(fresh) = self.health.younger_than(REUSE_FOR) {
+            return Some(fresh);
+        }
+        if let Ok(turn) = self.health.checking.clone().try_lock_owned() {
+            let fleet = self.clone();
+            self.health.tasks.spawn(async move {
+                let health = ClusterHealth::check(&fleet).await;
+                fleet.health.latest.send_replace(Some((Instant::now(), Arc::new(health))));
+                drop(turn);
+            });
+        }
+        let _ = timeout(WAIT_MAX, results.changed()).await;
+        self.health.younger_than(AGE_MAX)
+    }
+}

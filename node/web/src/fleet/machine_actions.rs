@@ -1,0 +1,163 @@
+//! The buttons of a machine's page: orders, silences, tags and revocation.
+
+use std::time::Duration;
+
+use axum::{
+    Form,
+    extract::{Path, State},
+    response::Response,
+};
+use control::policy::{Change, Policies};
+use node_admin::policy::amendment::Amendment;
+use node_host::human;
+use node_session::{create::tokens, lookup::clients, options::value_parsers};
+use protocol::{
+    failure::Failure,
+    record::{Selector, Task},
+    wire::ClientStatus,
+};
+use serde::Deserialize;
+
+use super::{Fleet, Shared, read, widgets::shown};
+use crate::{command::CommandLine, error::PageError, page::Page};
+
+/// The defaults of `nuthatch order`: the lifetime of an order and of a pause, and the percentage that `verify` reads.
+const ONE_DAY: Duration = Duration::from_secs(86_400);
+const VERIFY_PERCENT: u8 = 1;
+
+/// A button on the page.
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Action {
+    Backup,
+    Pause,
+    Resume,
+    Verify,
+    Diagnose,
+    Silence,
+    Unsilence,
+    Tag,
+    Untag,
+    Revoke,
+    RevokeKeys,
+}
+
+#[derive(Deserialize)]
+pub(super) struct ActionForm {
+    action: Action,
+    #[serde(default)]
+    tag: String,
+    /// The machine's name, typed to confirm a revocation.
+    #[serde(default)]
+    confirm: String,
+}
+
+impl Action {
+    pub(super) fn command(self, page: &Page, client: &str, tag: &str) -> CommandLine {
+        let about = |command: &str| page.operator_command(command).arg(client);
+        let order = |command: &str| page.operator_command(command).arg(format!("client:{client}"));
+        match self {
+            Self::Backup => order("order backup"),
+            Self::Pause => order("order pause"),
+            Self::Resume => order("order resume"),
+            Self::Verify => order("order verify"),
+            Self::Diagnose => order("order diagnose"),
+            Self::Silence => about("alert silence").option("--for", "1w"),
+            Self::Unsilence => about("alert unsilence"),
+            Self::Tag => about("client tag").option("--add", tag),
+            Self::Untag => about("client tag").option("--remove", tag),
+            Self::Revoke => about("client revoke"),
+            Self::RevokeKeys => about("client revoke").flag("--keys-only"),
+        }
+    }
+}
+
+/// The name that selects this client in a command, or its id if the name is ambiguous.
+pub(super) fn command_name(all: &[ClientStatus], client: &ClientStatus) -> String {
+    let enrollment = &client.enrollment;
+    match clients::among(all, &enrollment.name) {
+        Ok(meant) if meant.enrollment.client == enrollment.client => enrollment.name.clone(),
+        _ => enrollment.client.to_string(),
+    }
+}
+
+pub(super) async fn act(
+    State(fleet): Shared,
+    page: Page,
+    Path(wanted): Path<String>,
+    Form(form): Form<ActionForm>,
+) -> Result<Response, PageError> {
+    let all = read(fleet.session.operator.clients()).await?;
+    let client = clients::among(&all, &wanted)?;
+    let mut command = form.action.command(&page, &command_name(&all, client), form.tag.trim());
+    let tomorrow = fleet.now().plus_secs(ONE_DAY.as_secs());
+    let text = match form.action {
+        Action::Backup => order(&fleet, client, Task::BackUp, "to back up").await,
+        Action::Pause => order(&fleet, client, Task::Pause(tomorrow), "to pause for one day").await,
+        Action::Resume => order(&fleet, client, Task::Resume, "to resume its schedule").await,
+        Action::Verify => order(&fleet, client, Task::Verify(VERIFY_PERCENT), "to verify its latest snapshot").await,
+        Action::Diagnose => order(&fleet, client, Task::Diagnose, "to report its recent errors").await,
+        Action::Silence | Action::Unsilence => silence(&fleet, client, form.action == Action::Silence).await,
+        Action::Tag | Action::Untag => Box::pin(tag(&fleet, client, &form)).await,
+        Action::Revoke | Action::RevokeKeys => {
+            command = command.flag("--yes");
+            Box::pin(revoke(&fleet, client, &form)).await
+        }
+    };
+    Ok(page.done(&format!("/fleet/{}", client.enrollment.client), text?, command))
+}
+
+async fn order(fleet: &Fleet, client: &ClientStatus, task: Task, ordered: &str) -> Result<String, PageError> {
+    Box::pin(fleet.session.operator.order(Selector::Client(client.enrollment.client), task, ONE_DAY)).await?;
+    let name = shown(&client.enrollment.name);
+    Ok(format!("Ordered {name} {ordered}. If it is offline, the order waits for up to one day."))
+}
+
+async fn silence(fleet: &Fleet, client: &ClientStatus, begins: bool) -> Result<String, PageError> {
+    fleet.require_admin("silence alerts", "alert silence").await?;
+    let until = begins.then(|| fleet.now().plus_secs(7 * ONE_DAY.as_secs()));
+    Box::pin(fleet.session.operator.silence(client.enrollment.client, until, "")).await?;
+    let name = shown(&client.enrollment.name);
+    Ok(match until {
+        Some(until) => format!("Alerts about {name} are silenced until {}.", human::time(until)),
+        None => format!("Alerts about {name} are sent again."),
+    })
+}
+
+async fn tag(fleet: &Fleet, client: &ClientStatus, form: &ActionForm) -> Result<String, PageError> {
+    fleet.require_admin("change tags", "client tag").await?;
+    let tag = value_parsers::label(form.tag.trim()).map_err(|why| PageError::invalid(format!("Tag: {why}")))?;
+    let (sign, done) = if form.action == Action::Tag { ('+', "Added") } else { ('-', "Removed") };
+    let changes = [Change::parse(&format!("tags{sign}={tag}")).map_err(PageError::invalid)?];
+    let change = |before: &Policies| -> Result<Policies, Failure> {
+        let mut after = before.clone();
+        Change::apply_all(&changes, after.entry(Selector::Client(client.enrollment.client)).or_default(), None, None);
+        Ok(after)
+    };
+    let amendment = read(Amendment::new(&fleet.session, "", false)).await?;
+    let outcome = amendment.apply(&change).await?;
+    Ok(shown(&format!("{done} the tag {tag}, in policy revision {}. {}", outcome.number, outcome.warnings.join(" "))))
+}
+
+async fn revoke(fleet: &Fleet, client: &ClientStatus, form: &ActionForm) -> Result<String, PageError> {
+    fleet.require_admin("revoke machines", "client revoke").await?;
+    let (operator, name) = (&fleet.session.operator, shown(&client.enrollment.name));
+    if form.confirm.trim() != name.trim() {
+        return Err(PageError::invalid("nothing was revoked").hint(format!("Type the name {name} to confirm.")));
+    }
+    let token = read(operator.tokens()).await?.into_iter().find(|token| token.token == client.enrollment.token);
+    let mut text = if form.action == Action::RevokeKeys {
+        operator.revoke_keys(&client.enrollment, "").await?;
+        format!("Revoked the keys of {name}. Its recovery kit lets another machine take over.")
+    } else {
+        operator.revoke_client(client.enrollment.client, "").await?;
+        format!("Revoked {name}. Keep its recovery kit, which can still restore its snapshots.")
+    };
+    if let Some(token) = token.filter(|token| tokens::left(token, fleet.now()) > 0) {
+        text += &format!(
+            " Its token {} is still usable. Revoke it too if it may be on the machine.",
+            tokens::called(&token)
+        );
+    }
+    Ok(text)
+}

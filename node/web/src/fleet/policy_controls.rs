@@ -1,0 +1,76 @@
+//! Chooses the form control for each policy field.
+
+use control::policy::Field;
+
+use super::widgets::label;
+
+/// One radio button of a field that has only a few values.
+pub(super) struct Choice {
+    pub(super) value: String,
+    pub(super) label: String,
+    pub(super) is_chosen: bool,
+}
+
+fn values(field: &Field) -> &'static [&'static str] {
+    match (field.name, field.default) {
+        (_, ["true" | "false"]) => &["true", "false"],
+        ("file_errors", _) => &["ignore", "warn", "fail"],
+        ("fs_snapshot", _) => &["off", "auto", "required"],
+        _ => &[],
+    }
+}
+
+/// The buttons of a field, or none if it takes free text.
+pub(super) fn choices(field: &Field, current: &str) -> Vec<Choice> {
+    let mut all: Vec<&str> = values(field).to_vec();
+    if all.is_empty() {
+        return Vec::new();
+    }
+    all.insert(0, "");
+    // A value of a later release must survive the form.
+    if !all.contains(&current) {
+        all.push(current);
+    }
+    let choice = |value: &str| {
+        let word = match value {
+            "" => "inherit",
+            "true" => "on",
+            "false" => "off",
+            other => other,
+        };
+        Choice { value: value.into(), label: label(word), is_chosen: value == current }
+    };
+    all.into_iter().map(choice).collect()
+}
+
+/// Common values of a field that takes free text.
+pub(super) fn suggestions(field: &Field) -> &'static [&'static str] {
+    match field.name {
+        "schedule" => &["daily", "02:00", "every 4h", "mon..fri 12:30", "manual"],
+        "verify" => &["every 7d", "every 30d", "manual"],
+        "on_battery" => &["run", "wait", "20%", "50%"],
+        "overdue" => &["auto", "36h", "7d", "never"],
+        _ => &[],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_offered_value_is_valid() {
+        for field in control::policy::FIELDS {
+            for value in values(field).iter().chain(suggestions(field)) {
+                assert_eq!(field.check(&field.normalize(value)), Ok(()), "{}={value}", field.name);
+            }
+        }
+    }
+
+    #[test]
+    fn an_unknown_stored_value_stays_chosen() {
+        let offered = choices(Field::named("on_metered").unwrap(), "ask");
+        let offered: Vec<_> = offered.iter().map(|it| (it.label.as_str(), it.is_chosen)).collect();
+        assert_eq!(offered, [("Inherit", false), ("On", false), ("Off", false), ("Ask", true)]);
+    }
+}

@@ -1,0 +1,124 @@
+//! The gauge of a storage's space, and the state of its copies.
+
+use askama::Template;
+use control::{cluster_health::space, copies};
+use node_host::human;
+use protocol::{
+    time::UnixMillis,
+    wire::{LocationStatus, StorageCopies, StorageHealth},
+};
+
+use super::widgets::{Badge, Moment, shown, tone};
+
+/// The used share of a storage, with the forecast.
+#[derive(Template)]
+#[template(path = "fleet/gauge.html")]
+pub(super) struct Gauge {
+    tone: &'static str,
+    figure: String,
+    percent: Option<u64>,
+    summary: String,
+}
+
+impl Gauge {
+    pub(super) fn new(storage: &StorageHealth) -> Self {
+        Self {
+            tone: space::severity(storage).map_or("info", tone),
+            figure: match storage.space {
+                _ if storage.is_full => "Full".into(),
+                Some(space) => format!("{} free", human::bytes(space.free)),
+                None => format!("{} stored", human::bytes(storage.stored)),
+            },
+            percent: storage.space.map(|space| space.percent_used()),
+            summary: match storage.space {
+                Some(it) => {
+                    let forecast = space::forecast(&it).filter(|_| it.free > 0).map(|phrase| format!("; {phrase}"));
+                    format!(
+                        "{}% of {} used{}",
+                        it.percent_used(),
+                        human::bytes(it.capacity),
+                        forecast.unwrap_or_default()
+                    )
+                }
+                None => "Its capacity is unknown.".into(),
+            },
+        }
+    }
+}
+
+/// The two cards about one storage on the fleet page.
+pub(super) struct StorageCards {
+    pub(super) name: String,
+    pub(super) repository: String,
+    pub(super) gauge: Gauge,
+    /// The name and the age of each copy.
+    pub(super) copies: Vec<(String, Moment)>,
+}
+
+impl StorageCards {
+    pub(super) fn new(storage: &StorageHealth, now: UnixMillis) -> Self {
+        let copies = storage.copies.iter().map(|(name, at)| (shown(name), Moment::or(*at, now, "Incomplete")));
+        Self {
+            name: shown(&storage.name),
+            repository: storage.repository.to_string(),
+            gauge: Gauge::new(storage),
+            copies: copies.collect(),
+        }
+    }
+}
+
+/// One copy on the storage page.
+pub(super) struct CopyRow {
+    pub(super) name: String,
+    pub(super) url: String,
+    pub(super) badge: Badge,
+    pub(super) age: Moment,
+    pub(super) size: String,
+    pub(super) checked: Moment,
+    /// The present work, or the reason why the last round failed.
+    pub(super) remark: String,
+    pub(super) percent: Option<u64>,
+}
+
+impl CopyRow {
+    pub(super) fn all(storage: &StorageCopies, now: UnixMillis) -> Vec<Self> {
+        storage.copies.iter().map(|copy| Self::new(copy, now)).collect()
+    }
+
+    fn new(copy: &LocationStatus, now: UnixMillis) -> Self {
+        let state = &copy.state;
+        let badge = match (&state.progress, &state.error, &state.round) {
+            _ if state.sweep.as_ref().is_some_and(|sweep| sweep.problem.is_some()) => {
+                Badge::new("warning", "check failed")
+            }
+            _ if copies::is_late(copy, now) => Badge::new("warning", "late"),
+            (Some(progress), ..) => Badge::new("info", progress.phase.name()),
+            (_, Some(_), _) if copy.settings.is_removable => Badge::new("neutral", "offline"),
+            (_, Some(_), _) => Badge::new("warning", "retrying"),
+            (.., Some(round)) if round.damaged > 0 => Badge::new("warning", "incomplete"),
+            (.., Some(_)) => Badge::new("good", "complete"),
+            (.., None) => Badge::new("info", "starting"),
+        };
+        let progress = state.progress.filter(|progress| progress.bytes_total > 0);
+        let remark = match (progress, &state.error) {
+            (Some(it), _) => {
+                let left = it
+                    .remaining_secs()
+                    .map(|secs| format!(", about {} left", human::roughly(secs.saturating_mul(1000))));
+                format!("{} of {}{}", human::bytes(it.bytes), human::bytes(it.bytes_total), left.unwrap_or_default())
+            }
+            (None, Some(error)) => shown(&format!("Since {}: {}", human::time(error.since), error.message)),
+            (None, None) => String::new(),
+        };
+        Self {
+            name: shown(&copy.name),
+            url: shown(&copy.url),
+            badge,
+            age: Moment::or(state.round.map(|round| round.began), now, "never"),
+            size: state.round.map_or_else(|| "–".into(), |round| human::bytes(round.stored)),
+            checked: Moment::or(state.sweep.as_ref().map(|sweep| sweep.at), now, "not yet"),
+            remark,
+            percent: progress.map(|it| it.bytes.saturating_mul(100) / it.bytes_total),
+        }
+    }
+}

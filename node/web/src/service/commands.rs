@@ -1,0 +1,219 @@
+//! The subcommands of `web` that set up, run and manage the service.
+
+use std::path::PathBuf;
+
+use env::Clock as _;
+use node_host::{SystemClock, human};
+use node_session::{
+    error::CliError,
+    lookup::choose,
+    options::{
+        args::{DataArgs, HomeArgs},
+        value_parsers,
+    },
+    session::{OperatorSession, absolute},
+    terminal::{json_help, output::Output},
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{
+    NewService, Prepared, Settings,
+    login_file::{self, LoginFile, Logins},
+    new_password, open_directory,
+};
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// Set up the fleet page as a service with a password.
+    ///
+    /// The service gets a key of its own, with the role of a viewer or an operator. It cannot change settings or read
+    /// backups. For root, the command also starts the systemd unit nuthatch-web, if that is installed.
+    ///
+    /// Run it again to change the address, the role or the certificate. The password and the sessions are kept, unless
+    /// you give --password-file.
+    #[command(after_long_help = json_help::with_keys::<Prepared>("\
+Examples:
+  nuthatch web init https://nas.lan:8600 --role operator
+  nuthatch web init https://backup.example.org --behind-proxy"))]
+    Init(Box<InitArgs>),
+    /// Run the service that `web init` has set up.
+    #[command(after_long_help = "\
+Example:
+  nuthatch web serve
+
+With --json, it prints one object with url and listen once it is ready.")]
+    Serve(DirArgs),
+    /// Change the service's password, and sign out all browsers.
+    #[command(after_long_help = json_help::with_keys::<Changed>("\
+Example:
+  nuthatch web password"))]
+    Password(PasswordArgs),
+    /// List the browsers that are signed in to the service, or sign them out.
+    #[command(after_long_help = json_help::with_keys::<Listing<'_>>("\
+Examples:
+  nuthatch web sessions
+  nuthatch web sessions --revoke 3fa9"))]
+    Sessions(SessionsArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct DirArgs {
+    /// The service's directory. Default: /var/lib/nuthatch-web for root, and otherwise ~/.local/share/nuthatch-web.
+    #[arg(long, value_name = "DIR", help_heading = "Location")]
+    dir: Option<PathBuf>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct PasswordArgs {
+    /// Read the new password from the first line of this file, instead of asking for it.
+    #[arg(long, value_name = "FILE")]
+    password_file: Option<PathBuf>,
+    #[command(flatten)]
+    dir: DirArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct InitArgs {
+    #[command(flatten)]
+    settings: Settings,
+    /// A viewer only watches; an operator can also order and pause backups. Default: the present role, or viewer.
+    #[arg(long, value_parser = value_parsers::keyword(["viewer", "operator"]), ignore_case = true)]
+    role: Option<String>,
+    /// A certificate with its chain, in PEM. Default: the present certificate, or a self-signed one.
+    #[arg(long, value_name = "FILE", requires = "key")]
+    certificate: Option<PathBuf>,
+    /// The certificate's private key, in PEM.
+    #[arg(long, value_name = "FILE", requires = "certificate")]
+    key: Option<PathBuf>,
+    #[command(flatten)]
+    login: PasswordArgs,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct SessionsArgs {
+    /// Sign out the session whose id starts with these digits.
+    #[arg(long, value_name = "ID")]
+    revoke: Option<String>,
+    /// Sign out all sessions.
+    #[arg(long, conflicts_with = "revoke")]
+    revoke_all: bool,
+    #[command(flatten)]
+    dir: DirArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Changed {
+    acted: bool,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Listing<'a> {
+    revoked: usize,
+    sessions: Vec<Listed<'a>>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Listed<'a> {
+    id: &'a str,
+    browser: &'a str,
+    address: String,
+    created_ms: u64,
+    used_ms: u64,
+}
+
+impl DirArgs {
+    fn path(&self) -> Result<PathBuf, CliError> {
+        match &self.dir {
+            Some(path) => absolute(path),
+            None => match (DataArgs { data_dir: None }).path() {
+                Ok(client) => Ok(client.with_file_name("nuthatch-web")),
+                Err(error) => Err(error.hint("Give the service's directory with --dir DIR.")),
+            },
+        }
+    }
+
+    fn logins(&self) -> Result<LoginFile, CliError> {
+        let path = self.path()?;
+        Ok(LoginFile::new(open_directory(&path)?, &path))
+    }
+}
+
+pub(crate) async fn run(command: Command, output: Output) -> Result<(), CliError> {
+    match command {
+        Command::Init(args) => Box::pin(init(*args, output)).await,
+        Command::Serve(dir) => Box::pin(super::serve(&dir.path()?, output)).await,
+        Command::Password(args) => password(args, output).await,
+        Command::Sessions(args) => sessions(args, output).await,
+    }
+}
+
+async fn init(args: InitArgs, output: Output) -> Result<(), CliError> {
+    let mut new = NewService {
+        directory: args.login.dir.path()?,
+        settings: args.settings,
+        may_order: args.role.map(|role| role == "operator"),
+        password: None,
+        certificate: args.certificate.zip(args.key),
+    };
+    new.check()?;
+    let file = args.login.password_file.as_deref();
+    let prepared = OperatorSession::with(&args.home, async |session| {
+        if file.is_some() || !new.directory.join(login_file::FILE).exists() {
+            new.password = Some(new_password(file)?);
+        }
+        new.prepare(session).await
+    })
+    .await?;
+    output.result(&prepared, || prepared.text());
+    Ok(())
+}
+
+async fn password(args: PasswordArgs, output: Output) -> Result<(), CliError> {
+    let file = args.dir.logins()?;
+    file.set_password(&SystemClock::new(), &new_password(args.password_file.as_deref())?).await?;
+    output.result(Changed { acted: true }, || "Changed the password, and signed out all browsers.".into());
+    Ok(())
+}
+
+async fn sessions(args: SessionsArgs, output: Output) -> Result<(), CliError> {
+    let (file, clock) = (args.dir.logins()?, SystemClock::new());
+    let before = file.read()?.current(clock.now());
+    let revoked = if let Some(wanted) = &args.revoke {
+        let chosen =
+            choose::choose(&before, wanted, "session", "nuthatch web sessions", |it| it.id(), |it| it.id().into())?;
+        file.update(&clock, |logins: &mut Logins| logins.sessions.retain(|it| it.id() != chosen.id())).await?;
+        1
+    } else if args.revoke_all {
+        file.update(&clock, |logins: &mut Logins| logins.sessions.clear()).await?;
+        before.len()
+    } else {
+        0
+    };
+    let sessions = file.read()?.current(clock.now());
+    let listed = sessions.iter().map(|it| Listed {
+        id: it.id(),
+        browser: &it.browser,
+        address: it.address.to_string(),
+        created_ms: it.created.0,
+        used_ms: it.used.0,
+    });
+    output.result(Listing { revoked, sessions: listed.collect() }, || {
+        if revoked > 0 {
+            let count = human::counted(revoked as u64, "browser");
+            return format!("Signed out {count}. If the password may be known, run `nuthatch web password`.");
+        }
+        if sessions.is_empty() {
+            return "No browser is signed in.".into();
+        }
+        let mut rows = vec![["ID", "BROWSER", "ADDRESS", "SIGNED IN", "LAST USED"].map(String::from).to_vec()];
+        for it in &sessions {
+            let [created, used] = [it.created, it.used].map(human::time);
+            rows.push(vec![it.id().into(), it.browser.clone(), it.address.to_string(), created, used]);
+        }
+        human::columns(&rows, &[])
+    });
+    Ok(())
+}

@@ -1,0 +1,193 @@
+//! Admits the service's requests. Without a session, only the assets and the login form are served.
+
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use askama::Template;
+use axum::{
+    extract::{ConnectInfo, Request, State},
+    http::{Method, StatusCode, header},
+    middleware::Next,
+    response::{IntoResponse as _, Redirect, Response},
+};
+use env::{Env, run_blocking};
+use node_host::{human, passphrase::Passphrase};
+
+use super::{
+    login_file::{LoginFile, Logins},
+    sessions::browser_name,
+    settings::Settings,
+    throttle::Throttle,
+};
+use crate::{
+    error::PageError,
+    page::{Session, Site, render},
+    security,
+};
+
+/// Room for the longest password and for the address to return to. Anyone can send this body.
+const LOGIN_BYTES_MAX: usize = 16 << 10;
+/// The last use of a session is written at most this often.
+const USE_INTERVAL_SECS: u64 = 3600;
+/// The server ends idle sessions sooner.
+const COOKIE_SECS: u64 = 365 * 86_400;
+
+/// The id of the session that sent a request.
+#[derive(Clone)]
+pub(super) struct SessionId(pub(super) String);
+
+pub(super) struct Gate {
+    site: Arc<Site>,
+    settings: Settings,
+    pub(super) logins: LoginFile,
+    pub(super) env: Env,
+    throttle: Mutex<Throttle>,
+    /// Each hash takes 64 MiB, so only one is computed at a time.
+    hashing: Arc<tokio::sync::Mutex<()>>,
+    /// The pending notices, by session id.
+    notices: Mutex<BTreeMap<String, Arc<Session>>>,
+}
+
+#[derive(Template)]
+#[template(path = "service/login.html")]
+struct LoginPage<'a> {
+    /// The path to open after the login.
+    next: &'a str,
+    error: &'a str,
+}
+
+fn login_form(status: StatusCode, next: &str, error: &str) -> Result<Response, PageError> {
+    Ok((status, render(&LoginPage { next, error })?).into_response())
+}
+
+/// The middleware around every route.
+pub(super) async fn guard(State(gate): State<Arc<Gate>>, request: Request, next: Next) -> Response {
+    security::finish(gate.admit(request, next).await)
+}
+
+impl Gate {
+    pub(super) fn new(site: Site, settings: Settings, logins: LoginFile, env: Env) -> Self {
+        let (throttle, hashing, notices) = Default::default();
+        Self { site: Arc::new(site), settings, logins, env, throttle, hashing, notices }
+    }
+
+    /// The prefix keeps other hosts from setting the cookie, and the port keeps two services of one host apart.
+    fn cookie_name(&self) -> String {
+        let url = &self.settings.url;
+        format!("{}nuthatch-{}", if url.is_https { "__Host-" } else { "" }, url.port)
+    }
+
+    /// The browser's address. Only the last entry of `X-Forwarded-For` is the proxy's own.
+    fn address(&self, request: &Request) -> IpAddr {
+        let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|peer| peer.0.ip());
+        let header = request.headers().get_all("x-forwarded-for").iter().next_back();
+        let forwarded = header.and_then(|it| it.to_str().ok()?.rsplit(',').next()?.trim().parse::<IpAddr>().ok());
+        forwarded.filter(|_| self.settings.behind_proxy).or(peer).unwrap_or(Ipv4Addr::UNSPECIFIED.into())
+    }
+
+    fn check_source(&self, request: &Request) -> Result<(), PageError> {
+        let url = &self.settings.url;
+        // Proxies often leave the port out.
+        let (host, _) = security::split_port(security::header_text(request.headers(), "host").unwrap_or_default());
+        if !host.eq_ignore_ascii_case(&url.host) {
+            let hint = if self.settings.behind_proxy { "The proxy must pass on the `Host` header." } else { "" };
+            return Err(security::refused(&format!("This page is served only at `{url}`.")).hint(hint));
+        }
+        security::check_origin(request.method(), request.headers(), &url.to_string())
+            .map_err(|error| error.hint(format!("The address of this page is `{url}`.")))
+    }
+
+    async fn admit(&self, mut request: Request, next: Next) -> Result<Response, PageError> {
+        self.check_source(&request)?;
+        if request.uri().path().starts_with("/assets/") {
+            return Ok(next.run(request).await);
+        }
+        if request.uri().path() == "/login" && request.method() == Method::POST {
+            return self.log_in(request).await;
+        }
+        let now = self.env.clock.now();
+        let (sessions, cookies) =
+            (self.logins.read()?.current(now), security::cookies(request.headers(), &self.cookie_name()));
+        let Some(session) = sessions.iter().find(|session| cookies.iter().any(|it| session.has_cookie(it))) else {
+            let wanted = request.uri().path_and_query().filter(|_| request.method() == Method::GET);
+            return login_form(StatusCode::UNAUTHORIZED, wanted.map_or("/", |it| it.as_str()), "");
+        };
+        if now >= session.used.plus_secs(USE_INTERVAL_SECS) {
+            let address = self.address(&request);
+            self.record_use(session.id(), address).await;
+        }
+        let notices = {
+            let mut all = self.notices.lock().unwrap_or_else(PoisonError::into_inner);
+            all.retain(|id, _| sessions.iter().any(|session| session.id() == id));
+            all.entry(session.id().to_owned()).or_default().clone()
+        };
+        request.extensions_mut().insert(SessionId(session.id().to_owned()));
+        Ok(security::run_page(self.site.clone(), notices, request, next).await)
+    }
+
+    async fn record_use(&self, id: &str, address: IpAddr) {
+        let record = |logins: &mut Logins| {
+            if let Some(session) = logins.sessions.iter_mut().find(|session| session.id() == id) {
+                (session.used, session.address) = (self.env.clock.now(), address);
+            }
+        };
+        if let Err(error) = self.logins.update(&*self.env.clock, record).await {
+            tracing::warn!("cannot extend a session: {error}");
+        }
+    }
+
+    async fn log_in(&self, request: Request) -> Result<Response, PageError> {
+        let (address, clock) = (self.address(&request), &*self.env.clock);
+        let browser = browser_name(security::header_text(request.headers(), "user-agent").unwrap_or_default());
+        let body = axum::body::to_bytes(request.into_body(), LOGIN_BYTES_MAX).await;
+        let body = body.map_err(|_| PageError::invalid("the login form is too long or incomplete"))?;
+        let form: BTreeMap<String, String> = form_urlencoded::parse(&body).into_owned().collect();
+        let next = form.get("next").filter(|it| it.starts_with('/') && it.bytes().all(|byte| byte.is_ascii_graphic()));
+        let next = next.map_or("/", String::as_str);
+
+        let admitted = self.throttle.lock().unwrap_or_else(PoisonError::into_inner).admit(address, clock.monotonic());
+        if let Err(wait) = admitted {
+            let wait = human::roughly((wait.as_secs() + 1) * 1000);
+            let error = format!("There were too many wrong passwords. Try again in {wait}.");
+            return login_form(StatusCode::TOO_MANY_REQUESTS, next, &error);
+        }
+        let password = Passphrase::new(form.get("password").map_or("", String::as_str));
+        let Some(cookie) = self.new_session(password, address, browser).await? else {
+            tracing::warn!("wrong password from {address}");
+            return login_form(StatusCode::UNAUTHORIZED, next, "The password is wrong.");
+        };
+        self.throttle.lock().unwrap_or_else(PoisonError::into_inner).record_success(address);
+        let (name, url) = (self.cookie_name(), &self.settings.url);
+        let secure = if url.is_https { "; Secure" } else { "" };
+        let cookie = format!("{name}={cookie}; Path=/; Max-Age={COOKIE_SECS}; HttpOnly; SameSite=Lax{secure}");
+        // With the origin in front, a path such as `//example.org` cannot lead to another site.
+        Ok(([(header::SET_COOKIE, cookie)], Redirect::to(&format!("{url}{next}"))).into_response())
+    }
+
+    /// Returns the cookie of a new session, or `None` if the password is wrong.
+    async fn new_session(
+        &self,
+        password: Passphrase,
+        address: IpAddr,
+        browser: String,
+    ) -> Result<Option<String>, PageError> {
+        let turn = self.hashing.clone().lock_owned().await;
+        let hash = self.logins.read()?.password;
+        let checked = run_blocking(&*self.env.blocking, move || {
+            // The turn ends with the computation, even if the browser has left.
+            let _turn = turn;
+            hash.matches(&password).map(|matches| matches.then_some(hash))
+        });
+        let Some(hash) = checked.await? else { return Ok(None) };
+        let add = |logins: &mut Logins| {
+            // A change of the password during the check must end this session too.
+            let cookie = (logins.password == hash).then(security::secret)?;
+            logins.add(&cookie, address, browser, self.env.clock.now());
+            Some(cookie)
+        };
+        Ok(self.logins.update(&*self.env.clock, add).await?)
+    }
+}

@@ -1,0 +1,173 @@
+//! Prepares the service's directory, and gives its key a role in the cluster.
+
+use std::{
+    path::{Path, PathBuf},
+    process::Stdio,
+    sync::Arc,
+};
+
+use env::Disk as _;
+use node_host::{DataDir, passphrase::Passphrase, text::word};
+use node_session::{error::CliError, home::Home, session::OperatorSession};
+use protocol::{
+    crypto::sign::Signer,
+    ids::PublicKey,
+    record::{Payload, Person, Role},
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{
+    certificate,
+    login_file::LoginFile,
+    settings::{self, Settings},
+};
+
+/// The directory that the systemd unit serves.
+pub const SYSTEM_DIRECTORY: &str = "/var/lib/nuthatch-web";
+const UNIT: &str = "nuthatch-web";
+/// Nobody would remember to renew the role of a service. `person remove` ends it sooner.
+const ROLE_SECS: u64 = 3650 * 86_400;
+
+/// A service to create, or the new settings of one that exists.
+pub struct NewService {
+    /// The service's directory.
+    pub directory: PathBuf,
+    /// Its addresses.
+    pub settings: Settings,
+    /// Whether it has the operator's role instead of the viewer's. `None` keeps the role that it has.
+    pub may_order: Option<bool>,
+    /// `None` keeps the password and the sessions.
+    pub password: Option<Passphrase>,
+    /// The files of a certificate and of its key.
+    pub certificate: Option<(PathBuf, PathBuf)>,
+}
+
+/// A service that is ready to run.
+#[derive(Serialize, JsonSchema)]
+pub struct Prepared {
+    url: String,
+    listen: String,
+    dir: PathBuf,
+    /// Its name in `person list`.
+    name: String,
+    role: String,
+    /// The SHA-256 fingerprint of a self-signed certificate.
+    fingerprint: Option<String>,
+    /// Whether systemd has started it.
+    service: bool,
+}
+
+impl NewService {
+    /// Refuses a directory with other files, such as an admin's or a client's keys, and unsafe settings.
+    pub fn check(&self) -> Result<(), CliError> {
+        let has_files = self.directory.read_dir().is_ok_and(|mut entries| entries.next().is_some());
+        if has_files && !self.directory.join(settings::FILE).exists() {
+            return Err(CliError::usage(format!("{} has other files", self.directory.display()))
+                .hint("The service must not be able to read other keys. Give it an empty directory with --dir."));
+        }
+        if self.certificate.is_some() && !self.settings.uses_tls() {
+            return Err(CliError::usage("--certificate needs an https address, and cannot be used behind a proxy"));
+        }
+        self.settings.check()
+    }
+
+    /// Writes the directory, grants the role, and starts the systemd unit if that serves this directory.
+    pub async fn prepare(&self, admin: &OperatorSession) -> Result<Prepared, CliError> {
+        let (directory, settings, env) = (&self.directory, &self.settings, admin.env());
+        let tls = match &self.certificate {
+            Some((chain, key)) => Some(certificate::given(chain, key)?),
+            None if settings.uses_tls() => certificate::unless_present(directory, settings.url.name())?,
+            None => None,
+        };
+        let (_, keyset) = admin.operator.keyset().await?;
+        let is_admin = |key: PublicKey| keyset.admins.iter().any(|admin| admin.key == key);
+        if !is_admin(admin.operator.key()) {
+            return Err(CliError::new("denied", "only an administrator can set up the web service"));
+        }
+
+        let unwritable = |error: std::io::Error| CliError::file("write to", directory, &error);
+        let disk = DataDir::open(directory).map_err(unwritable)?;
+        // This file comes first, because it lets a repeated command recognize the directory.
+        disk.replace(settings::FILE, settings.to_toml().as_bytes()).map_err(unwritable)?;
+        if let Some(tls) = tls {
+            disk.replace(certificate::FILE, tls.as_bytes()).map_err(unwritable)?;
+        }
+        let home = Home::on(Arc::new(disk));
+        home.protect(directory)?;
+        let key = Signer::from_seed(&*home.create_admin_key("web", &*env.rng)?).public();
+        if is_admin(key) {
+            return Err(CliError::invalid(format!("the key in {} is an admin's", directory.display()))
+                .hint("The service needs a key of its own. Give it an empty directory with --dir."));
+        }
+        home.save_cluster(&admin.home.admin()?.1.name, &admin.operator.trust())?;
+        let person = self.grant(admin, key).await?;
+        if let Some(password) = &self.password {
+            let logins = LoginFile::new(DataDir::open(directory).map_err(unwritable)?, directory);
+            logins.set_password(&*env.clock, password).await?;
+        }
+        Ok(Prepared {
+            url: settings.url.to_string(),
+            listen: settings.socket().to_string(),
+            dir: directory.clone(),
+            role: node_admin::person::role(&person),
+            name: person.name,
+            fingerprint: certificate::fingerprint(directory).filter(|_| settings.uses_tls()),
+            service: directory == Path::new(SYSTEM_DIRECTORY) && start_unit().await?,
+        })
+    }
+
+    /// The role to keep comes from the cluster, because a compromised service could change its own files.
+    async fn grant(&self, admin: &OperatorSession, key: PublicKey) -> Result<Person, CliError> {
+        let people = admin.operator.people().await?;
+        let present = people.iter().find(|person| person.key == key);
+        let name = match present {
+            Some(person) => person.name.clone(),
+            None if people.iter().any(|person| person.name == "web") => format!("web-{}", key.short()),
+            None => "web".into(),
+        };
+        let may_order = self.may_order.unwrap_or(present.is_some_and(|person| person.role == Some(Role::Operator)));
+        let role = Some(if may_order { Role::Operator } else { Role::Viewer });
+        let expires = admin.env().clock.now().plus_secs(ROLE_SECS);
+        let person = Person { key, name, role, expires, more: Default::default() };
+        admin.operator.submit(vec![Payload::Person(person.clone())]).await?;
+        Ok(person)
+    }
+}
+
+/// Enables and restarts the unit. Returns false if systemd does not run or lacks the unit.
+async fn start_unit() -> Result<bool, CliError> {
+    let systemctl = async |verb: &str| {
+        let done = tokio::process::Command::new("systemctl").args([verb, UNIT]).stdin(Stdio::null()).output().await;
+        done.is_ok_and(|done| done.status.success())
+    };
+    if !Path::new("/run/systemd/system").is_dir() || !systemctl("cat").await {
+        return Ok(false);
+    }
+    if systemctl("enable").await && systemctl("restart").await {
+        return Ok(true);
+    }
+    Err(CliError::new("internal", "the web service is set up, but systemd cannot start it")
+        .hint(format!("`systemctl status {UNIT}` says why.")))
+}
+
+impl Prepared {
+    /// Explains how to reach the service.
+    pub fn text(&self) -> String {
+        let Self { url, listen, name, role, .. } = self;
+        let mut text = format!(
+            "The fleet page is set up at {url}, and listens on TCP {listen}.\n\
+             It has the role {role}, under the name {name:?} in `nuthatch person list`.\n"
+        );
+        if let Some(fingerprint) = &self.fingerprint {
+            text += &format!(
+                "Browsers warn about its self-signed certificate. Compare the SHA-256 fingerprint:\n  {fingerprint}\n"
+            );
+        }
+        if self.service {
+            format!("{text}It runs as the systemd service {UNIT}, and starts at boot.")
+        } else {
+            format!("{text}Start or restart it with:\n  nuthatch web serve --dir {}", word(&self.dir.to_string_lossy()))
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! The fleet pages as a service, behind a password.
+//!
+//! Invariant: the service's key has the viewer's or the operator's role, and is never an admin's. Its directory holds
+//! no key that decrypts a backup, and it has no restore routes.
+
+mod certificate;
+pub(super) mod commands;
+mod gate;
+mod init;
+mod listener;
+mod login_file;
+mod sessions;
+mod settings;
+mod throttle;
+
+use std::{path::Path, sync::Arc};
+
+use axum::middleware;
+use node_host::DataDir;
+use node_session::{
+    error::CliError,
+    terminal::{
+        output::{self, Output},
+        signals::StopSignals,
+    },
+};
+
+use self::{gate::Gate, listener::Listener, login_file::LoginFile};
+pub use self::{
+    init::{NewService, Prepared, SYSTEM_DIRECTORY},
+    login_file::new_password,
+    settings::{DEFAULT_PORT, PublicUrl, Settings},
+};
+use crate::{
+    fleet::{self, Fleet},
+    page::Site,
+    server,
+};
+
+/// Opens the directory of a service that `web init` has prepared.
+fn open_directory(path: &Path) -> Result<DataDir, CliError> {
+    let unusable = |error: std::io::Error| CliError::file("use", path, &error).hint("If it belongs to root, use sudo.");
+    if !path.join(settings::FILE).try_exists().map_err(unusable)? {
+        return Err(CliError::not_found(format!("{} holds no web service", path.display())).hint(
+            "Create one with `nuthatch web init`. If it exists, name its directory with --dir, or use sudo if root \
+             created it.",
+        ));
+    }
+    DataDir::open(path).map_err(unusable)
+}
+
+/// Serves the pages until a signal arrives.
+async fn serve(path: &Path, output: Output) -> Result<(), CliError> {
+    let disk = open_directory(path)?;
+    let settings = Settings::load(path)?;
+    // People must be able to sign in when the disk is full, because the page is where they learn of it.
+    let _ = disk.keep_reserve();
+    let logins = LoginFile::new(disk, path);
+    logins.read()?;
+    let fleet = Arc::new(Fleet::open(path, true).await?);
+    let listener = Listener::bind(&settings, path).await?;
+    let mut signals = StopSignals::listen()
+        .map_err(|error| CliError::new("internal", format!("cannot listen for signals: {error}")))?;
+
+    if output.is_json() {
+        // `Output` would hold the object back until the command ends.
+        output::line(&serde_json::json!({ "ok": true, "url": settings.url, "listen": listener.address }).to_string());
+    } else {
+        output::line(&format!("Serving {} on {}", settings.url, listener.address));
+    }
+    let site = Site { cluster: Some(fleet.cluster_name.clone()), is_service: true, ..Site::default() };
+    let env = fleet.session.env().clone();
+    let gate = Arc::new(Gate::new(site, settings, logins, env.clone()));
+    let pages = server::common_routes("").merge(fleet::router(fleet.clone())).merge(sessions::router(gate.clone()));
+    let application = pages.layer(middleware::from_fn_with_state(gate, gate::guard));
+    signals.guard(Box::pin(listener.serve(application, &*env.clock))).await;
+    fleet.session.disconnect().await
+}

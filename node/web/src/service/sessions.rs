@@ -1,0 +1,89 @@
+//! The page that lists the signed-in browsers, and signs them out.
+
+use std::sync::Arc;
+
+use askama::Template;
+use axum::{
+    Extension, Form, Router,
+    extract::State,
+    response::{Redirect, Response},
+    routing::get,
+};
+use serde::Deserialize;
+
+use super::gate::{Gate, SessionId};
+use crate::{
+    command::CommandLine,
+    error::PageError,
+    fleet::widgets::Moment,
+    page::{Page, render},
+};
+
+#[derive(Template)]
+#[template(path = "service/sessions.html")]
+struct SessionsPage {
+    page: Page,
+    rows: Vec<SessionRow>,
+    command: CommandLine,
+}
+
+struct SessionRow {
+    id: String,
+    browser: String,
+    address: String,
+    created: Moment,
+    used: Moment,
+    is_own: bool,
+}
+
+#[derive(Deserialize)]
+struct SignOutForm {
+    /// Default: the session that sends the form.
+    session: Option<String>,
+}
+
+pub(super) fn router(gate: Arc<Gate>) -> Router {
+    Router::new()
+        .route("/login", get(|| async { Redirect::to("/") }))
+        .route("/sessions", get(list).post(sign_out))
+        .with_state(gate)
+}
+
+/// Summarizes a `User-Agent` header. Browsers also name their ancestors in it, so the order matters.
+pub(super) fn browser_name(agent: &str) -> String {
+    let browsers = [("Edg", "Edge"), ("Firefox", "Firefox"), ("Chrom", "Chrome"), ("Safari", "Safari")];
+    let browser = browsers.into_iter().find(|(mark, _)| agent.contains(mark)).map_or("Unknown", |(_, name)| name);
+    match ["Android", "iPhone", "iPad", "Windows", "Mac", "Linux"].into_iter().find(|name| agent.contains(name)) {
+        Some(system) => format!("{browser} on {system}"),
+        None => browser.into(),
+    }
+}
+
+async fn list(
+    State(gate): State<Arc<Gate>>,
+    Extension(own): Extension<SessionId>,
+    page: Page,
+) -> Result<Response, PageError> {
+    let now = gate.env.clock.now();
+    let rows = gate.logins.read()?.current(now).into_iter().map(|session| SessionRow {
+        id: session.id().to_owned(),
+        address: session.address.to_string(),
+        created: Moment::new(session.created, now),
+        used: Moment::new(session.used, now),
+        is_own: session.id() == own.0,
+        browser: session.browser,
+    });
+    render(&SessionsPage { page, rows: rows.collect(), command: CommandLine::new("web sessions") })
+}
+
+async fn sign_out(
+    State(gate): State<Arc<Gate>>,
+    Extension(own): Extension<SessionId>,
+    page: Page,
+    Form(form): Form<SignOutForm>,
+) -> Result<Response, PageError> {
+    let id = form.session.unwrap_or_else(|| own.0.clone());
+    gate.logins.update(&*gate.env.clock, |logins| logins.sessions.retain(|session| session.id() != id)).await?;
+    let command = CommandLine::new("web sessions").option("--revoke", &id);
+    Ok(page.done(if id == own.0 { "/" } else { "/sessions" }, "The browser is signed out.", command))
+}

@@ -1,0 +1,76 @@
+//! Throttles password guesses for each source address.
+
+use std::{collections::BTreeMap, net::IpAddr, time::Duration};
+
+/// The attempts without a delay, for typing mistakes.
+const FREE_ATTEMPTS: u32 = 5;
+const DELAY_FIRST: Duration = Duration::from_secs(30);
+const DELAY_MAX: Duration = Duration::from_secs(3600);
+const FORGET_AFTER: Duration = Duration::from_secs(86_400);
+/// All further sources share one count. That bounds both memory and the guesses of an attacker with many addresses.
+const SOURCES_MAX: usize = 256;
+
+/// The attempts since each source's last success. Times are monotonic.
+#[derive(Default)]
+pub(super) struct Throttle(BTreeMap<Option<IpAddr>, Attempts>);
+
+#[derive(Default)]
+struct Attempts {
+    count: u32,
+    next_allowed: Duration,
+}
+
+impl Throttle {
+    fn source(&self, address: IpAddr) -> Option<IpAddr> {
+        let source = match address.to_canonical() {
+            // One subscriber has a whole /64.
+            IpAddr::V6(address) => IpAddr::V6((address.to_bits() & (u128::MAX << 64)).into()),
+            address => address,
+        };
+        (self.0.len() < SOURCES_MAX || self.0.contains_key(&Some(source))).then_some(source)
+    }
+
+    /// Counts an attempt, or returns the time to wait. It counts before the check, so parallel guesses gain nothing.
+    pub(super) fn admit(&mut self, address: IpAddr, now: Duration) -> Result<(), Duration> {
+        self.0.retain(|_, attempts| now < attempts.next_allowed + FORGET_AFTER);
+        let source = self.source(address);
+        let attempts = self.0.entry(source).or_default();
+        if now < attempts.next_allowed {
+            return Err(attempts.next_allowed - now);
+        }
+        attempts.count = attempts.count.saturating_add(1);
+        let factor = attempts.count.checked_sub(FREE_ATTEMPTS).map_or(0, |excess| 2u32.saturating_pow(excess));
+        attempts.next_allowed = now + DELAY_FIRST.saturating_mul(factor).min(DELAY_MAX);
+        Ok(())
+    }
+
+    pub(super) fn record_success(&mut self, address: IpAddr) {
+        let source = self.source(address);
+        self.0.remove(&source);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_delay_doubles_for_the_guessing_network_only() {
+        let [guesser, neighbour, other] = ["2001:db8::1", "2001:db8::2", "192.0.2.1"].map(|it| it.parse().unwrap());
+        let mut throttle = Throttle::default();
+        (0..FREE_ATTEMPTS).for_each(|_| throttle.admit(guesser, Duration::ZERO).unwrap());
+        assert_eq!(throttle.admit(neighbour, Duration::ZERO), Err(DELAY_FIRST));
+        throttle.admit(other, Duration::ZERO).unwrap();
+        throttle.admit(guesser, DELAY_FIRST).unwrap();
+        assert_eq!(throttle.admit(guesser, DELAY_FIRST), Err(DELAY_FIRST * 2));
+        throttle.record_success(guesser);
+        throttle.admit(guesser, DELAY_FIRST).unwrap();
+    }
+
+    #[test]
+    fn many_addresses_get_a_bounded_number_of_guesses() {
+        let mut throttle = Throttle::default();
+        let admitted = (0..2000u32).filter(|it| throttle.admit(it.to_be_bytes().into(), Duration::ZERO).is_ok());
+        assert_eq!(admitted.count(), SOURCES_MAX + FREE_ATTEMPTS as usize);
+    }
+}
