@@ -6,7 +6,7 @@ use protocol::{
     crypto::sign::{self, Signed},
     failure::{Code, Failure},
     record::Subject,
-    replicated::{Enrollment, Redemption},
+    replicated::{Enrollment, Ownership, Redemption},
     token::{PolicyTerms, Token},
     wire,
 };
@@ -18,8 +18,11 @@ use crate::net::{
 };
 
 /// Advice for the case that all orchestrators have moved since the token was created.
-const REMEDY: Remedy =
-    Remedy { text: "ask the operator for a new token, which contains their current addresses", read_saved: |_| None };
+const REMEDY: Remedy = Remedy {
+    text: "ask an admin for a new token, which contains their current addresses. Otherwise, check that the \
+           firewall passes UDP to that port",
+    read_saved: |_| None,
+};
 
 /// The result of joining a cluster.
 #[derive(Debug)]
@@ -34,11 +37,13 @@ pub struct Joined {
 ///
 /// It is safe to retry after an interruption: the keys and the result stay the same.
 pub async fn enroll(env: &Env, token: &Token, name: &str) -> Result<Enrollment, Failure> {
-    Ok(join_cluster(env, token, name).await?.enrollment)
+    Ok(join_cluster(env, token, name, Ownership::default()).await?.enrollment)
 }
 
 /// Does the same as `enroll`, and also returns what a person should be warned of.
-pub async fn join_cluster(env: &Env, token: &Token, name: &str) -> Result<Joined, Failure> {
+///
+/// The ownership is saved with the enrollment, so that an interruption cannot lose it and a repeat cannot change it.
+pub async fn join_cluster(env: &Env, token: &Token, name: &str, ownership: Ownership) -> Result<Joined, Failure> {
     let _guard = lock(env, "enroll")?;
     let _keys = Profile::lock_soon(env).await?;
     let trust = Trust::of(token);
@@ -52,6 +57,9 @@ pub async fn join_cluster(env: &Env, token: &Token, name: &str) -> Result<Joined
             profile
         }
     };
+    if profile.welcome.is_none() {
+        profile.consent.ownership = ownership;
+    }
     let endpoint = Endpoint::bind(env, &profile.identity(), crate::client::any_port(&trust.addresses), false)?;
     let link = Link::new(env, endpoint, trust, Pace::Busy, REMEDY);
     let joined = join(&link, token, name, &mut profile, env).await;
@@ -130,9 +138,7 @@ async fn join(link: &Link, token: &Token, name: &str, profile: &mut Profile, env
 /// Turns "unknown token" into a final refusal, since the orchestrator is most likely right.
 fn explain(failure: Failure) -> Failure {
     match failure.code {
-        Code::NotFound => {
-            Failure::denied(format!("{}; ask the operator for a token for this cluster", failure.message))
-        }
+        Code::NotFound => Failure::denied(format!("{}; ask an admin for a token for this cluster", failure.message)),
         _ => failure,
     }
 }

@@ -19,8 +19,11 @@ use node_session::{
     terminal::{input, json_help, output::Output},
 };
 use protocol::{
+    failure::Code,
+    format::escrow::EscrowKey,
     replicated::Ownership,
     token::{self, Token},
+    wire,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -40,6 +43,9 @@ const SERVICE_SECS: u32 = 10;
 ///
 /// If the systemd unit nuthatch-client is installed, the command starts it. This agent then backs up the machine
 /// according to its policy.
+///
+/// On a machine that is already enrolled in the token's cluster, the command succeeds with `"acted": false`, even if
+/// the token has been revoked or replaced. It keeps the name and the owner, and does not start the service.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Report<'_>>("\
 Examples:
@@ -67,6 +73,8 @@ pub struct Args {
 
 #[derive(Serialize, JsonSchema)]
 struct Report<'a> {
+    acted: bool,
+    ignored: &'a [&'static str],
     client: String,
     name: &'a str,
     domain: String,
@@ -74,7 +82,17 @@ struct Report<'a> {
     enrolled_ms: u64,
     data_dir: &'a Path,
     escrow: Option<String>,
+    has_kit: bool,
     started: bool,
+}
+
+/// The outcome of a first or a repeated enrollment.
+struct Outcome {
+    is_new: bool,
+    /// The options that ask for something other than the existing enrollment.
+    ignored: Vec<&'static str>,
+    /// The escrow key that the machine uses.
+    escrow: Option<EscrowKey>,
 }
 
 /// Runs `enroll`.
@@ -87,8 +105,11 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let path = args.data.path()?;
     let name = args.name.clone().unwrap_or_else(host_name);
     let real = client_env(&path).await?;
-    let is_new = Profile::enrolled(&*real.env().disk).is_err();
-    let joined = match join_cluster(real.env(), &token, &name).await {
+    // `join_cluster` refuses the token of another cluster.
+    let is_repeat = Profile::enrolled(&*real.env().disk).is_ok_and(|(profile, ..)| profile.trust().root == token.root);
+    let ownership = args.owner.map(Ownership::from).unwrap_or_default();
+    let joined = if is_repeat { Ok(None) } else { join_cluster(real.env(), &token, &name, ownership).await.map(Some) };
+    let joined = match joined {
         Ok(joined) => joined,
         Err(failure) => {
             real.close().await;
@@ -97,8 +118,12 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     };
     let (env, mut session) = (real.env().clone(), ClientSession::of(real)?);
     let done = async {
-        let started = finish(&env, &mut session.client, &args, &path, is_new, output).await?;
-        if joined.is_name_in_use {
+        let outcome = match is_repeat {
+            true => confirm(&mut session.client, &token, &args, output).await?,
+            false => accept_escrow(&mut session.client, output).await?,
+        };
+        let started = finish(&env, &session.client, &args, &path, &outcome, output).await?;
+        if let Some(joined) = joined.filter(|joined| joined.is_name_in_use) {
             output.note(&format!(
                 "Note: Another client has the same name, so commands need an id to distinguish the two. An admin can \
                  rename this one with `nuthatch client rename {} NAME`.",
@@ -119,40 +144,75 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     Ok(Exit::Success)
 }
 
-/// Pins the domain's escrow key if the client is new, sets up the agent and prints the result.
-/// Returns whether the service was started.
+/// Pins the escrow key that the domain has when the machine enrolls.
+async fn accept_escrow(client: &mut Client, output: Output) -> Result<Outcome, CliError> {
+    let escrow = client.escrow_asked().await.map_err(again)?;
+    let consent = Consent { escrow, ..client.profile().consent };
+    client.consent(consent).await?;
+    custody::deposit(client, output).await;
+    Ok(Outcome { is_new: true, ignored: Vec::new(), escrow })
+}
+
+/// Checks an existing enrollment. It fails if the cluster refuses the client, but not if the cluster is unreachable.
+async fn confirm(client: &mut Client, token: &Token, args: &Args, output: Output) -> Result<Outcome, CliError> {
+    let (consent, own_token) = (client.profile().consent, *client.profile().token());
+    client.link().try_for(kit::ORCHESTRATOR_TIMEOUT);
+    let escrow = match client.escrow_asked().await {
+        Ok(asked) => {
+            // An interrupted run may have missed these steps. An unacknowledged secret is erased when it expires.
+            let _ = client.link().call(wire::Acknowledge { token: own_token }).await;
+            custody::deposit(client, output).await;
+            consent.effective_key(asked)
+        }
+        Err(failure) if failure.code == Code::Retry => {
+            output.note(&format!("Note: The cluster could not confirm the enrollment or the escrow key: {failure}"));
+            consent.escrow
+        }
+        Err(failure) => return Err(failure.into()),
+    };
+    if own_token != token.id() {
+        output.note("Note: The token was not used, so this machine keeps its domain and its tags.");
+    }
+    let mut ignored = Vec::new();
+    if args.name.as_ref().is_some_and(|name| *name != client.enrollment().name) {
+        ignored.push("--name");
+        output.note("Note: --name was ignored. An admin can change the name with `nuthatch client rename`.");
+    }
+    if args.owner.is_some_and(|owner| Ownership::from(owner) != consent.ownership) {
+        ignored.push("--owner");
+        output.note("Note: --owner was ignored. To change the owner, run `nuthatch recover --owner` with the kit.");
+    }
+    Ok(Outcome { is_new: false, ignored, escrow })
+}
+
+/// Sets up the agent and prints the result. Returns whether the service was started.
 async fn finish(
     env: &Env,
-    client: &mut Client,
+    client: &Client,
     args: &Args,
     path: &Path,
-    is_new: bool,
+    outcome: &Outcome,
     output: Output,
 ) -> Result<bool, CliError> {
-    let ownership = args.owner.map_or(client.profile().consent.ownership, Into::into);
-    let asked = client.escrow_asked().await.map_err(again)?;
-    let consent = Consent { ownership, escrow: if is_new { asked } else { client.profile().consent.escrow } };
-    client.consent(consent).await?;
-    let escrow = consent.effective_key(asked);
-    custody::deposit(client, output).await;
+    let (is_new, escrow, ownership) = (outcome.is_new, outcome.escrow, client.profile().consent.ownership);
     let may_start = is_new && !args.no_start && path == Path::new(SERVICE_DATA);
     let (enrollment, started) = (client.enrollment(), may_start && start_service(env).await);
     let config = path.join(CONFIG);
-    if !started && !config.exists() {
+    let is_running = started || !args.run && is_scheduled(env);
+    if !is_running && !config.exists() {
         let text = format!("data_dir = {}\nroles = [\"client\"]\n", toml::Value::from(&*path.to_string_lossy()));
         env.disk.replace(CONFIG, text.as_bytes()).map_err(|error| CliError::file("write", &config, &error))?;
     }
     let agent = format!("nuthatch node run --config {}", word(&config.to_string_lossy()));
-    let next = match (started, args.run) {
-        (true, _) => "The agent is running and backs up according to the policy: nuthatch schedule status\nNext".into(),
+    let next = match (is_running, args.run) {
+        (true, _) => "The agent is running and backs up according to the policy: nuthatch schedule status".into(),
         (_, true) => {
-            format!("The agent backs up according to the policy until you press Ctrl-C. To restart it: {agent}\nNext")
+            format!("The agent backs up according to the policy until you press Ctrl-C. To restart it: {agent}")
         }
         _ => format!(
             "Next, start scheduled backups: systemctl enable --now {SERVICE}\n\
              Without systemd: {agent}\n\
-             To back up once: nuthatch snapshot create PATH\n\
-             Then"
+             To back up once: nuthatch snapshot create PATH"
         ),
     };
     let others = match (escrow, ownership) {
@@ -162,7 +222,16 @@ async fn finish(
         }
         (None, Ownership::Personal) => "Nobody else can decrypt them, unless you consent to escrow here.".into(),
     };
+    let headline = if is_new { "Enrolled this machine" } else { "This machine is already enrolled" };
+    let has_kit = client.profile().present().is_kit_kept();
+    let save_kit = match (has_kit, is_running || args.run) {
+        (true, _) => "",
+        (false, true) => "\nNext, save the recovery kit: nuthatch key export",
+        (false, false) => "\nThen, save the recovery kit: nuthatch key export",
+    };
     let report = Report {
+        acted: is_new,
+        ignored: &outcome.ignored,
         client: enrollment.client.to_string(),
         name: &enrollment.name,
         domain: enrollment.domain.to_string(),
@@ -170,15 +239,16 @@ async fn finish(
         enrolled_ms: enrollment.at.0,
         data_dir: path,
         escrow: escrow.map(|key| key.to_string()),
+        has_kit,
         started,
     };
     output.result(report, || {
         format!(
-            "Enrolled this machine as {:?} (client {}).\n\
+            "{headline} as {:?} (client {}).\n\
              Enrollment time: {}\n\
              Its backups can be decrypted with its keys in {} or with its recovery kit.\n\
              {others}\n\
-             {next}, save the recovery kit: nuthatch key export",
+             {next}{save_kit}",
             enrollment.name,
             enrollment.client.short(),
             human::time(enrollment.at),
