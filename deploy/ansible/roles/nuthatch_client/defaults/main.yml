@@ -1,0 +1,3 @@
+---
+nuthatch_client_name: "{{ inventory_hostname }}"
+nuthatch_client_owner: personal
