@@ -12,7 +12,7 @@ use crate::text::safe;
 /// The built-in templates, by name.
 pub const TEMPLATES: [(&str, &str); 5] = [
     ("json", "{{ notice | tojson }}"),
-    ("ntfy", "{{ title }}\n\n{{ text }}"),
+    ("ntfy", super::ntfy::TEMPLATE),
     (
         "gotify",
         r#"{"title": {{ title | tojson }}, "message": {{ text | tojson }}, "priority": {{ 8 if severity == "critical" else 4 }}}"#,
@@ -103,7 +103,7 @@ impl AlertJson {
         Self {
             id: alert.id(),
             state: if alert.over.is_some() { "over" } else { "open" },
-            kind: issue.kind.clone(),
+            kind: issue.kind.to_string(),
             severity: issue.severity.name(),
             about: condition.about.clone(),
             client: condition.client.map(|client| client.to_string()),
@@ -116,15 +116,20 @@ impl AlertJson {
     }
 }
 
+/// Returns the highest severity of the open alerts, or `None` if all are resolved.
+pub(super) fn severity(notice: &Notice) -> Option<Severity> {
+    let open = notice.alerts.iter().filter(|alert| alert.over.is_none());
+    open.map(|alert| alert.condition.concern.severity).max()
+}
+
 /// Returns the whole notice as JSON.
 pub fn object(notice: &Notice) -> Value {
-    let open = notice.alerts.iter().filter(|alert| alert.over.is_none());
     json!(NoticeJson {
         id: &notice.id,
         cluster: &notice.cluster,
         title: title(notice),
         text: text(notice),
-        severity: open.map(|alert| alert.condition.concern.severity).max().unwrap_or(Severity::Info).name(),
+        severity: severity(notice).unwrap_or(Severity::Info).name(),
         alerts: notice.alerts.iter().map(AlertJson::new).collect(),
     })
 }

@@ -2,6 +2,7 @@
 
 mod mail;
 pub mod message;
+mod ntfy;
 mod webhook;
 
 use std::{sync::Arc, time::Duration};
@@ -29,6 +30,10 @@ impl Notifier for Notifiers {
         match channel {
             Channel::Mail { server, login, from, to } => {
                 mail::send(server, login.as_ref(), mail::compose(from, to, notice, self.clock.now())?).await
+            }
+            Channel::Webhook { url, headers, template } if template == ntfy::TEMPLATE => {
+                let (headers, body) = ntfy::request(url, headers, notice);
+                webhook::send(url, &notice.id, &headers, Some(body)).await
             }
             Channel::Webhook { url, headers, template } => {
                 webhook::send(url, &notice.id, headers, Some(message::render(template, notice)?)).await

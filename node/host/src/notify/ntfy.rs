@@ -1,0 +1,61 @@
+//! Requests to ntfy, which takes the title and the priority of a message from HTTP headers.
+
+use ::env::notifier::Notice;
+use data_encoding::BASE64;
+use protocol::replicated::Severity;
+
+use super::message;
+
+/// The text by which a stored target is recognized as ntfy's. Earlier releases render it as the body.
+pub const TEMPLATE: &str = "{{ title }}\n\n{{ text }}";
+
+/// Returns the headers and the body. A title or priority in the target's own headers or URL takes precedence.
+pub fn request(url: &str, own: &[(String, String)], notice: &Notice) -> (Vec<(String, String)>, String) {
+    let query = url.split(['?', '&']).skip(1).filter_map(|pair| pair.split('=').next());
+    let names: Vec<String> = own.iter().map(|(name, _)| name.as_str()).chain(query).map(str::to_lowercase).collect();
+    let is_set = |aliases: &[&str]| names.iter().any(|name| aliases.contains(&name.trim_start_matches("x-")));
+    let (mut headers, title, text) = (own.to_vec(), message::title(notice), message::text(notice));
+    if !is_set(&["priority", "prio", "p"]) {
+        let priority = match message::severity(notice) {
+            Some(Severity::Critical) => "high",
+            Some(Severity::Warning | Severity::Info) => "default",
+            None => "low",
+        };
+        headers.push(("x-priority".into(), priority.into()));
+    }
+    if is_set(&["title", "t"]) {
+        return (headers, format!("{title}\n\n{text}"));
+    }
+    headers.push(("x-title".into(), encode(&title)));
+    (headers, text)
+}
+
+/// Encodes a header's value as in RFC 2047, unless it is printable ASCII that cannot be mistaken for that encoding.
+fn encode(text: &str) -> String {
+    let is_plain = text.bytes().all(|byte| matches!(byte, b' '..=b'~')) && !text.contains("=?");
+    if is_plain { text.into() } else { format!("=?UTF-8?B?{}?=", BASE64.encode(text.as_bytes())) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const URL: &str = "https://ntfy.example.org/backups";
+
+    #[test]
+    fn the_title_and_the_priority_are_headers() {
+        let mut notice = message::sample();
+        let headers = vec![("x-priority".into(), "high".into()), ("x-title".into(), message::title(&notice))];
+        assert_eq!(request(URL, &[], &notice), (headers, message::text(&notice)));
+        notice.alerts[0].over = Some(Default::default());
+        assert_eq!(request(URL, &[], &notice).0[0].1, "low");
+        assert_eq!(encode("caf\u{e9}"), "=?UTF-8?B?Y2Fmw6k=?=");
+    }
+
+    #[test]
+    fn the_settings_of_a_target_take_precedence() {
+        let (own, notice) = (vec![("Title".to_owned(), "Backups".to_owned())], message::sample());
+        let sent = request(&format!("{URL}?priority=5"), &own, &notice);
+        assert_eq!(sent, (own, message::render(TEMPLATE, &notice).unwrap()));
+    }
+}
