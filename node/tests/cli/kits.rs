@@ -76,6 +76,10 @@ fn fifteen_words_bring_everything_back() {
     fleet.client("a", &print).fails(1, "invalid", &["kit.html"]);
     fs::remove_file(fleet.path("kit")).unwrap();
     fleet.typing("a", &["key", "export", "--kit-file", "-", "--output", &fleet.file("kit")], &kit).well();
+    for sheet in [text, fs::read_to_string(fleet.path("kit")).unwrap()] {
+        let (first, rest) = sheet.split_once("only if the backup server is lost too").unwrap();
+        assert!(first.contains("nuthatch recover") && !first.contains("--bucket") && rest.contains("--bucket"));
+    }
 
     fleet.orchestrator.kill();
     ["orchestrator", "home", "a", "b"].iter().for_each(|name| fs::remove_dir_all(fleet.path(name)).unwrap());

@@ -36,7 +36,7 @@ pub async fn offer(client: &mut Client, output: Output) -> Result<(), CliError> 
         && !client.profile().present().is_kit_kept()
         && agrees("Show the recovery kit now, so that you can write it down?")
     {
-        output.note(&Sheet::of(client, None, output).await?.text());
+        output.note(&Sheet::of(client, None, output).await?.summary());
         output.note(CHECK_NEXT);
     }
     Ok(())

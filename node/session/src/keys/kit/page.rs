@@ -7,7 +7,8 @@ use quick_xml::escape::escape;
 use zeroize::Zeroizing;
 
 use super::sheet::{
-    ABOUT_CA, ABOUT_CREDENTIAL, ABOUT_DIRECTORY, ABOUT_LOCATION, ABOUT_RECOVER, ABOUT_RESTORE, Sheet, about_earlier,
+    ABOUT_CA, ABOUT_CREDENTIAL, ABOUT_DIRECTORY, ABOUT_LOCATION, ABOUT_PREVIEW, ABOUT_RECOVER, ABOUT_RESTORE, Sheet,
+    WITHOUT_SERVER, about_earlier,
 };
 use crate::error::CliError;
 
@@ -16,6 +17,7 @@ body { font: 12pt/1.5 sans-serif; max-width: 42em; margin: 2em auto; padding: 0 
 ol { display: grid; grid-template-columns: repeat(3, max-content); column-gap: 3.4em; font: 12pt/2.1 monospace;
   border: 1px solid #000; padding: .6em .5em .6em 2.8em; break-inside: avoid }
 svg { width: 5cm; height: 5cm; float: right; margin: 0 0 1em 1em }
+h2 { font-size: 13pt; clear: both; border-top: 1px solid #000; padding-top: .6em }
 pre { font-size: 9.5pt; white-space: pre-wrap; overflow-wrap: anywhere }
 .blank { border-bottom: 1px solid #000; height: 2.2em }
 @page { margin: 1.5cm }";
@@ -32,6 +34,7 @@ pub fn page(sheet: &Sheet) -> Result<String, CliError> {
         true => String::new(),
         false => format!("<p>{ABOUT_CA}</p>\n<pre>{}</pre>\n", certificates.join("\n")),
     };
+    let copies = escape(sheet.copies());
     let earlier = sheet.earlier.iter().map(|kit| Ok(format!("<p>{}:</p>\n{}", about_earlier(kit), words(kit)?)));
     let earlier = earlier.collect::<Result<String, CliError>>()?;
     Ok(format!(
@@ -45,17 +48,20 @@ pub fn page(sheet: &Sheet) -> Result<String, CliError> {
 <h1>Nuthatch recovery kit for {name}</h1>
 <p>These fifteen words decrypt all past and future backups of {name}. <b>Anyone who has them can read the backups and
 take over the machine's identity.</b> Keep this page in a safe place, away from the machine.</p>
-<p>The QR code contains the same words. They do not expire, but you should print a new page if the storage or the
-orchestrators get new addresses.</p>
 {}{earlier}<p>{ABOUT_RECOVER}</p>
 <pre>{}</pre>
+<p>{ABOUT_PREVIEW}</p>
+<p>The QR code contains the same words. They do not expire, but you should print a new page if the storage or the
+orchestrators get new addresses.</p>
+<h2>{WITHOUT_SERVER}</h2>
 <p>{ABOUT_RESTORE}</p>
 <pre>{}</pre>
 <p>{ABOUT_DIRECTORY}</p>
 {location}<p>{ABOUT_CREDENTIAL} Write down where the credential is kept, or whom to ask:</p>
 <div class=\"blank\"></div>
 <div class=\"blank\"></div>
-{ca}<p>Client {client}, enrolled {}.</p>
+{ca}<pre>{copies}</pre>
+<p>Client {client}, enrolled {}.</p>
 </html>
 ",
         words(&sheet.kit)?,

@@ -10,11 +10,13 @@ use node_host::text;
 use protocol::{failure::Failure, kit_words::KitWords, record::Storage, replicated::Enrollment};
 
 use super::{ORCHESTRATOR_TIMEOUT, own_kit, rows};
-use crate::{error::CliError, terminal::output::Output};
+use crate::{error::CliError, storage::recovery, terminal::output::Output};
 
-pub(super) const ABOUT_RECOVER: &str = "To replace a lost machine, run this on the new machine and type the words:";
-pub(super) const ABOUT_RESTORE: &str =
-    "If the orchestrators are also lost, or you only need the files, run this on any machine:";
+pub(super) const ABOUT_RECOVER: &str = "If the machine is lost, these words bring its files back. Install Nuthatch on a\n\
+    new machine, do not enroll it, run this command as root, and type the words:";
+pub(super) const ABOUT_PREVIEW: &str = "It asks before it changes anything, and puts the files into DIRECTORY.";
+pub(super) const WITHOUT_SERVER: &str = "You need the rest only if the backup server is lost too";
+pub(super) const ABOUT_RESTORE: &str = "To restore the files straight from the storage, run this on any machine:";
 pub(super) const ABOUT_DIRECTORY: &str =
     "To read from the storage's disk or a copy of it, `--from-storage DIRECTORY` is the only storage option needed.";
 pub(super) const ABOUT_CREDENTIAL: &str =
@@ -45,15 +47,17 @@ impl Sheet {
         let storage = client.storage().await;
         let earlier = client.profile().all().rev().skip(1).filter_map(MachineKeys::kit).collect();
         let known = client.link().trust().addresses;
-        let orchestrators = known.iter().filter_map(|all| addresses::each(all).next()).map(str::to_owned).collect();
+        let local = known.iter().filter_map(|all| addresses::each(all).find(|one| !addresses::is_public(one)));
+        let public = known.iter().filter_map(|all| addresses::each(all).find(|one| addresses::is_public(one)));
+        let orchestrators = local.chain(public).map(str::to_owned).collect();
         Ok(Self { client: client.enrollment().clone(), kit, earlier, storage, orchestrators })
     }
 
-    /// The sheet as plain text, for a terminal or a file.
-    pub fn text(&self) -> String {
+    /// The words, and the one command that replaces a lost machine.
+    fn essentials(&self) -> String {
         let client = &self.client;
         let mut text = format!(
-            "Recovery kit for {}, client {}:\n\n{}\nAnyone who has these words can decrypt this machine's backups.\n\n",
+            "Recovery kit for {}, client {}:\n\n{}\nKeep these words away from this machine. Anyone who has them can read its backups.\n\n",
             text::safe(&client.name),
             client.client.short(),
             rows(&self.kit.words()),
@@ -61,9 +65,22 @@ impl Sheet {
         for kit in &self.earlier {
             text.push_str(&format!("{}:\n\n{}\n", about_earlier(kit), rows(&kit.words())));
         }
+        format!("{text}{ABOUT_RECOVER}\n\n{}\n\n{ABOUT_PREVIEW}\n", self.recover_command())
+    }
+
+    /// The short form for a terminal, where the whole sheet would scroll the words out of view.
+    pub fn summary(&self) -> String {
+        format!(
+            "{}\nFor a page that also covers a lost server: nuthatch key export --page kit.html\n",
+            self.essentials()
+        )
+    }
+
+    /// The whole sheet as plain text, for a file or a pipe.
+    pub fn text(&self) -> String {
+        let mut text = self.essentials();
         text.push_str(&format!(
-            "{ABOUT_RECOVER}\n\n{}\n\n{ABOUT_RESTORE}\n\n{}\n\n{ABOUT_CREDENTIAL}\n\n{ABOUT_DIRECTORY}\n",
-            self.recover_command(),
+            "\n--- {WITHOUT_SERVER} ---\n\n{ABOUT_RESTORE}\n\n{}\n\n{ABOUT_CREDENTIAL}\n\n{ABOUT_DIRECTORY}\n",
             self.restore_command()
         ));
         if self.storage.is_err() {
@@ -73,7 +90,7 @@ impl Sheet {
         if !certificates.is_empty() {
             text.push_str(&format!("\n{ABOUT_CA}\n\n{}\n", certificates.join("\n")));
         }
-        text
+        text + &self.copies()
     }
 
     /// The command with which another machine replaces this one.
@@ -86,15 +103,7 @@ impl Sheet {
     pub(super) fn restore_command(&self) -> String {
         let mut lines = vec!["  nuthatch restore latest DIRECTORY --kit-file -".to_owned()];
         match &self.storage {
-            Ok(storage) => {
-                lines.push(format!("--from-storage {}", text::word(&storage.endpoint)));
-                lines.push(format!("--bucket {}", text::word(&storage.bucket)));
-                let more = [("--prefix", &storage.prefix, ""), ("--region", &storage.region, "us-east-1")];
-                let said = more.iter().filter(|(_, value, usual)| value != usual);
-                lines.extend(said.map(|(option, value, _)| format!("{option} {}", text::word(value))));
-                lines.extend(storage.virtual_host.then(|| "--virtual-host".to_owned()));
-                lines.extend((!storage.authorities.is_empty()).then(|| "--ca-file CA_FILE".to_owned()));
-            }
+            Ok(storage) => lines.extend(recovery::options("--from-storage", storage)),
             Err(_) => lines.push("--from-storage URL --bucket BUCKET --prefix PREFIX".into()),
         }
         lines.push("--credentials-file CREDENTIAL".into());
@@ -103,11 +112,12 @@ impl Sheet {
 
     /// The storage's CA certificates in PEM, for `--ca-file`.
     pub(super) fn certificates(&self) -> Vec<String> {
-        let pem = |der: &Vec<u8>| {
-            let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
-            pem::encode_config(&pem::Pem::new("CERTIFICATE", der.clone()), config)
-        };
-        self.storage.iter().flat_map(|storage| &storage.authorities).map(pem).collect()
+        self.storage.iter().flat_map(recovery::certificates).collect()
+    }
+
+    /// The instructions for each copy of the storage.
+    pub(super) fn copies(&self) -> String {
+        self.storage.iter().map(recovery::restore_from_copies).collect()
     }
 }
 

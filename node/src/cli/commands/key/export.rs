@@ -1,6 +1,6 @@
 //! `nuthatch key export`: shows, saves or prints the recovery kit.
 
-use std::path::PathBuf;
+use std::{io::IsTerminal as _, path::PathBuf};
 
 use node_host::text;
 use node_session::{
@@ -74,7 +74,11 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     if let Some(path) = path {
         write_new(path, &content)?;
     }
-    output.result(report, || path.map_or(content, |path| format!("Wrote {}. {advice}", text::safe_path(path))));
+    output.result(report, || match path {
+        Some(path) => format!("Wrote {}. {advice}", text::safe_path(path)),
+        None if std::io::stdout().is_terminal() => sheet.summary(),
+        None => content,
+    });
     if let Err(failure) = &sheet.storage {
         output.note(&format!("Note: also write down the storage's address, which could not be determined: {failure}"));
     }
