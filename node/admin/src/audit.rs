@@ -67,6 +67,8 @@ struct Signature {
 pub struct Log {
     cluster: ClusterId,
     names: BTreeMap<NodeId, String>,
+    /// The current names of clients, domains, storages and tokens, by short id.
+    labels: BTreeMap<String, String>,
     entries: Vec<AuditEntry>,
 }
 
@@ -76,7 +78,7 @@ impl Log {
         let cluster = ClusterId::of_root(&session.operator.trust().root);
         let (keyset, entries) = (session.operator.keyset().await?.1, session.operator.audit().await?);
         let names = keyset.orchestrators.iter().map(|node| (node.id(), node.name.clone())).collect();
-        Ok(Self { cluster, names, entries })
+        Ok(Self { cluster, names, labels: labels(session).await?, entries })
     }
 
     /// The number of entries.
@@ -96,8 +98,31 @@ impl Log {
 
     /// The table's rows for a range of entries that is counted from the newest.
     pub fn newest_rows(&self, range: Range<usize>) -> Vec<Vec<String>> {
-        self.describe(self.count() - range.end..self.count() - range.start).iter().rev().map(Entry::row).collect()
+        self.describe(self.count() - range.end..self.count() - range.start)
+            .iter()
+            .rev()
+            .map(|entry| entry.row(&self.labels))
+            .collect()
     }
+}
+
+/// Looks up the names of the things that entries identify only by id.
+async fn labels(session: &OperatorSession) -> Result<BTreeMap<String, String>, CliError> {
+    let (records, clients) = (session.operator.records(Vec::new()).await?, session.operator.clients().await?);
+    let records = records.iter().filter_map(|record| match record.payload() {
+        Payload::Domain(domain) => Some((domain.id.short(), domain.name.clone())),
+        Payload::Storage(storage) => Some((storage.repository.short(), storage.name.clone())),
+        Payload::Token(terms) => Some((terms.token.short(), terms.name.clone())),
+        _ => None,
+    });
+    let clients = clients.into_iter().map(|client| (client.enrollment.client.short(), client.enrollment.name));
+    Ok(clients.chain(records).collect())
+}
+
+/// Adds the name to details that start with a short id.
+fn with_name(about: &str, labels: &BTreeMap<String, String>) -> String {
+    let (id, rest) = about.split_at(about.find([' ', ':']).unwrap_or(about.len()));
+    labels.get(id).map_or_else(|| about.to_owned(), |name| format!("{name} ({id}){rest}"))
 }
 
 /// Runs `audit`.
@@ -109,7 +134,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
             return "The audit log is empty.".into();
         }
         let mut rows = vec![["TIME", "WHO", "ACTION", "DETAILS"].map(String::from).to_vec()];
-        rows.extend(entries.iter().map(Entry::row));
+        rows.extend(entries.iter().map(|entry| entry.row(&log.labels)));
         human::columns(&rows, &[])
     });
     Ok(Exit::Success)
@@ -215,13 +240,26 @@ impl<'a> Entry<'a> {
     }
 
     /// The table's row. Scripts match on the JSON values, so only the text has local times and the plainer labels.
-    fn row(&self) -> Vec<String> {
+    fn row(&self, labels: &BTreeMap<String, String>) -> Vec<String> {
         let act = match self.act {
             "voters are" => "voters changed",
             "raised to" => "cluster version raised",
             "domain made" => "domain created",
             "token made" => "token created",
-            "secrets sealed to admins" => "secrets encrypted for admins",
+            "secrets sealed to admins" => "domain keys stored for admins",
+            "secrets sent" => "domain keys sent to clients",
+            "index key given" => "deduplication index set up",
+            "credential given" => "storage credential stored",
+            "keyset signed" => "admins and orchestrators set",
+            "domain signed" => "domain saved",
+            "storage signed" => "storage saved",
+            "token signed" => "token saved",
+            "policy signed" => "policy saved",
+            "target set" => "alert target saved",
+            "target removed" => "alert target removed",
+            "role given" => "role set",
+            "order given" => "order sent",
+            "new keys" => "client keys replaced",
             act => act,
         };
         let about = match &self.entry.act {
@@ -229,6 +267,10 @@ impl<'a> Entry<'a> {
             Act::ClusterVersion(version) => format!("to {version}"),
             _ if self.verified == Some(false) => format!("{} (invalid signature)", self.about),
             Act::Signed { subject: Subject::Policies, .. } => self.about.replacen("number", "revision", 1),
+            Act::Signed { subject: Subject::Keyset, .. } => self.about.replacen("keyset", "revision", 1),
+            Act::Signed { subject: Subject::ClientName(_), .. } => self.about.clone(),
+            Act::Signed { .. } => with_name(&self.about, labels),
+            Act::Pruning { repository, .. } => with_name(&repository.short(), labels),
             _ => self.about.clone(),
         };
         let who = match self.entry.act {
@@ -305,6 +347,7 @@ fn subject_only(subject: &Subject) -> (&'static str, String) {
         Subject::Domain(id) => ("domain signed", id.short()),
         Subject::Storage(id) => ("storage signed", id.short()),
         Subject::Secret(protocol::record::SecretId::StorageMinting(id)) => ("credential given", id.short()),
+        Subject::Secret(protocol::record::SecretId::StorageLocation(id, _)) => ("credential given", id.short()),
         Subject::Secret(protocol::record::SecretId::DomainIndex(id)) => ("index key given", id.short()),
         Subject::AdminSecrets(id) => ("secrets sealed to admins", id.short()),
         Subject::MemberSecrets(id) => ("secrets sent", id.short()),

@@ -76,6 +76,8 @@ fn an_admin_leaves_and_what_it_signed_stays() {
     let table = run(nuthatch().arg("audit").arg("--home").arg(fleet.path("home"))).stdout;
     let voters = table.lines().find(|line| line.contains("voters changed")).unwrap();
     assert!(voters.contains("the cluster") && !table.contains("1970-01-01"), "{table}");
+    assert!(table.lines().any(|line| line.contains("client revoked") && line.contains(" b (")), "{table}");
+    assert!(table.lines().any(|line| line.contains("credential stored") && line.contains(" main (")), "{table}");
     // An admin cannot remove their own key, because another admin must sign the records again.
     let me = fleet.operator(&["admin", "list"]).well()["admins"][0]["name"].as_str().unwrap().to_owned();
     fleet.rooted(&["admin", "remove", &me, "--yes"]).fails(1, "invalid", &["another admin"]);
