@@ -26,7 +26,7 @@ fn backup_stores_the_moment_between_the_hooks() {
 
     machine.sh("echo old >disk/a/link");
     machine.back_up("--set sources=$FLEET/disk/alias/part").well();
-    assert_eq!(machine.in_restored("cat alias/part/one"), "old");
+    assert_eq!(machine.sh(r#""$NUTHATCH" dump "latest:$FLEET/disk/alias/part/one""#), "old");
 
     // The paused database might be on the volume that has no snapshot.
     machine.sh("mkdir disk/a/memory; mount -t tmpfs none disk/a/memory; echo live >disk/a/memory/file");

@@ -1,4 +1,4 @@
-"""Stand-ins for lvs, lvcreate, lvremove, zfs and `mount -t zfs`, after the manuals of LVM 2.03 and OpenZFS 2.
+"""Stand-ins for lvs, lvcreate, lvremove, zfs and mount, after the manuals of LVM 2.03 and OpenZFS 2.
 
 A snapshot is a copy in `snapshots/` of a frozen loop image. The words in the file `state` select the behaviour.
 The listings also show other programs' snapshots, and an attempt to remove one leaves a file that fails the test.
@@ -9,8 +9,9 @@ import json
 import os
 import subprocess
 import sys
+from pathlib import Path
 
-STATE = open("state").read().split()
+STATE = Path("state").read_text().split()
 THIN = "thin" in STATE
 FULL = "full" in STATE
 
@@ -57,15 +58,33 @@ def lvs(arguments):
     device = os.stat("disk").st_dev
     pool = "pool" if THIN else ""
     rows = [
-        dict(lv_name="data", lv_attr="Vwi-aotz--" if THIN else "-wi-ao----", pool_lv=pool,
-             lv_kernel_major=os.major(device), lv_kernel_minor=os.minor(device)),
-        dict(lv_name="pool", lv_attr="twi-aotz--", data_percent="97.50" if FULL else "12.00", metadata_percent="10.84"),
-        dict(lv_name="nuthatch-0000000000000001-0", lv_attr="Vwi---tz-k", lv_tags="nuthatch-0000000000000001"),
+        {
+            "lv_name": "data",
+            "lv_attr": "Vwi-aotz--" if THIN else "-wi-ao----",
+            "pool_lv": pool,
+            "lv_kernel_major": os.major(device),
+            "lv_kernel_minor": os.minor(device),
+        },
+        {
+            "lv_name": "pool",
+            "lv_attr": "twi-aotz--",
+            "data_percent": "97.50" if FULL else "12.00",
+            "metadata_percent": "10.84",
+        },
+        {"lv_name": "nuthatch-0000000000000001-0", "lv_attr": "Vwi---tz-k", "lv_tags": "nuthatch-0000000000000001"},
     ]
     attributes = "Vwi-aotz-k" if THIN else "swi-Ios---" if "invalid" in STATE else "swi-aos---"
     for name in snapshots():
-        rows.append(dict(lv_name=name, lv_attr=attributes, origin="data", pool_lv=pool, lv_dm_path=image(name),
-                         lv_tags=open("tag-" + name).read()))
+        rows.append(
+            {
+                "lv_name": name,
+                "lv_attr": attributes,
+                "origin": "data",
+                "pool_lv": pool,
+                "lv_dm_path": image(name),
+                "lv_tags": Path("tag-" + name).read_text(),
+            }
+        )
     rows = [{column: str({**common, **row}[column]) for column in columns} for row in rows]
     if "compact" in STATE:
         rows = [{column: text for column, text in row.items() if text} for row in rows]
@@ -111,9 +130,17 @@ def zfs(arguments):
 
 
 def mount(arguments):
+    if "--source" not in arguments:
+        os.execvp("mount", ["mount"] + arguments)
+    source = arguments.index("--source") + 1
     if arguments[:2] == ["-t", "zfs"]:
-        arguments = ["-t", "ext4"] + [image(word) if word in snapshots() else word for word in arguments[2:]]
-    os.execvp("mount", ["mount"] + arguments)
+        arguments[1], arguments[source] = "ext4", image(arguments[source])
+    # The device is writable, as an LVM snapshot is, because XFS replays its log. It is detached when it is unmounted.
+    device = subprocess.check_output(["losetup", "--find", "--show", arguments[source]], text=True).strip()
+    arguments[source] = device
+    status = subprocess.call(["mount"] + arguments)
+    subprocess.check_call(["losetup", "--detach", device])
+    sys.exit(status)
 
 
 PROGRAMS = {"lvs": lvs, "lvcreate": lvcreate, "lvremove": lvremove, "zfs": zfs, "mount": mount}

@@ -7,8 +7,10 @@ const STAND_IN: &str = include_str!("stand_in.py");
 
 fn install(machine: &Machine, programs: &[&str]) {
     put(&machine.fleet.path("stand_in.py"), STAND_IN);
+    // A version manager's wrapper can take longer to start than Python does.
+    let python = machine.sh("python3 -c 'import sys; print(sys.executable)'");
     for program in programs {
-        machine.install(program, &format!("exec python3 -S stand_in.py {program} \"$@\""));
+        machine.install(program, &format!("exec '{python}' -S stand_in.py {program} \"$@\""));
     }
     machine.sh("mkdir snapshots");
 }
@@ -16,7 +18,7 @@ fn install(machine: &Machine, programs: &[&str]) {
 #[test]
 fn lvm_snapshots_are_read_checked_and_removed() {
     let Some(machine) = Machine::with_disk("xfs") else { return };
-    install(&machine, &["lvs", "lvcreate", "lvremove"]);
+    install(&machine, &["lvs", "lvcreate", "lvremove", "mount"]);
     machine.set_hooks("echo new >disk/file; sed -i 's/overflows/invalid/; s/fills/full/' state");
     for (state, reading) in [
         ("thick", "disk=lvm"),
@@ -47,7 +49,7 @@ fn lvm_snapshots_are_read_checked_and_removed() {
 #[test]
 fn ext4_on_lvm_gets_no_snapshot_if_it_can_have_encrypted_directories() {
     let Some(machine) = Machine::with_disk("ext4") else { return };
-    install(&machine, &["lvs", "lvcreate", "lvremove"]);
+    install(&machine, &["lvs", "lvcreate", "lvremove", "mount"]);
     machine.sh("echo thin | tee state disk/file");
     machine.back_up("--fs-snapshot required").well();
     machine.sh("tune2fs -O encrypt $(findmnt -no SOURCE disk)");
