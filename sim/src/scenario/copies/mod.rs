@@ -22,7 +22,7 @@ use super::{
 use crate::{env::store::address, world::World};
 
 /// The probability that a run has three orchestrators. A single one is much cheaper to simulate.
-const REPLICATED_PPM: u32 = 200_000;
+const REPLICATED_PPM: u32 = 100_000;
 
 /// A location of the repository, by the first label of its host name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -72,8 +72,6 @@ pub enum Change {
         target: String,
         /// The bytes that it had then.
         bytes: Bytes,
-        /// Whether they could be read.
-        was_readable: bool,
     },
     /// A node has listed the packs of a domain.
     PacksListed(Node),
@@ -158,8 +156,8 @@ impl Disk {
         // An object that is deleted from a disk that was mounted by mistake returns with the right one.
         let returns = self.right.as_ref().is_some_and(|right| right.contains_key(target));
         if let Some(Object { bytes, .. }) = self.objects.remove(target).filter(|_| is_data(target) && !returns) {
-            let was_readable = self.unreadable.remove(target).is_none();
-            self.changes.push(Change::Deleted { node, target: target.to_owned(), bytes, was_readable });
+            self.unreadable.remove(target);
+            self.changes.push(Change::Deleted { node, target: target.to_owned(), bytes });
             self.deleted.push(target.to_owned());
         }
     }

@@ -138,13 +138,13 @@ impl Needs {
     pub(super) fn judge_delete(
         &mut self,
         world: &World,
-        (target, bytes): (&str, &Bytes),
-        was_readable: bool,
+        target: &str,
         released: &BTreeSet<String>,
     ) -> anyhow::Result<()> {
         let (root, path) = split_address(target).context("an address has a root")?;
         let is_intact_in = |root: &String| read(world, root, path).is_some_and(|other| is_intact(path, &other));
-        if !(was_readable && is_intact(path, bytes)) && self.catalog.roots.iter().any(is_intact_in) {
+        // A deposed leader's delete may arrive after the repair, so the object need not be damaged any more.
+        if is_harmed(world, root, path) && self.catalog.roots.iter().any(is_intact_in) {
             sometimes("copies: a damaged object is deleted, and another location has it intact");
             return Ok(());
         }

@@ -108,10 +108,10 @@ impl Needs {
                         self.judge_write(world, (&target, &bytes), &released)?;
                     }
                 }
-                Change::Deleted { target, bytes, was_readable, .. } if has_copies => {
-                    self.judge_delete(world, (&target, &bytes), was_readable, &released)?;
+                Change::Deleted { target, .. } if has_copies => {
+                    self.judge_delete(world, &target, &released)?;
                 }
-                Change::Deleted { node, target, bytes, .. } => {
+                Change::Deleted { node, target, bytes } => {
                     let is_commit =
                         object_key(&target).is_some_and(|key| matches!(key.place, ObjectPrefix::Snapshot(_)));
                     ensure!(!is_commit, "I13: {node} has deleted the commit {target}");
