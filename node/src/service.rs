@@ -190,6 +190,7 @@ async fn serve(
                 let told = orchestrator::Settings {
                     address: settings.address.clone(),
                     for_people: settings.admin_listen.map(|listen| system::for_people(env, listen)).transpose()?,
+                    for_tunnels: for_tunnels(env, settings).await?,
                     metrics: metrics.clone(),
                     ..Default::default()
                 };
@@ -261,6 +262,17 @@ async fn serve(
     tracing::info!("the node is stopping");
     system.stop().await;
     Ok(ended)
+}
+
+/// Binds `tcp_listen`, if it is set.
+async fn for_tunnels(env: &Env, settings: &Settings) -> Result<Option<actors::net::Endpoint>, CliError> {
+    let Some(address) = settings.tcp_listen else { return Ok(None) };
+    let listener = node_host::tunnel::WebSocketListener::bind(address, settings.tcp_storage, env.clock.clone()).await;
+    let listener = listener.map_err(|error| {
+        CliError::invalid(format!("cannot listen on TCP {address}: {error}")).hint("Change or remove `tcp_listen`.")
+    })?;
+    let identity = actors::identity::Identity::load_or_create(&*env.disk, &*env.rng)?;
+    Ok(Some(actors::net::Endpoint::for_tunnels(env, &identity, Arc::new(listener))?))
 }
 
 /// The built-in storage. A port that was free at the first start is kept at the next.

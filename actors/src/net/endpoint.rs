@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use control::network::addresses;
-use env::Env;
+use env::{Env, tunnel::TunnelListener};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use protocol::{
     failure::{Code, Failure},
@@ -13,6 +13,7 @@ use protocol::{
 use quinn::{ClientConfig, Connection, EndpointConfig, ServerConfig, TransportConfig, VarInt};
 
 use super::{
+    fallback::Fallback,
     peer::{CLOSE_DONE, Peer},
     tls::Credentials,
 };
@@ -65,11 +66,14 @@ impl Pace {
 /// Dials and accepts over one socket.
 #[derive(Clone)]
 pub struct Endpoint {
-    quinn: quinn::Endpoint,
+    pub(super) quinn: quinn::Endpoint,
     credentials: Arc<Credentials>,
-    env: Env,
-    is_persons: bool,
-    accepts: bool,
+    pub(super) env: Env,
+    pub(super) is_persons: bool,
+    pub(super) accepts: bool,
+    pub(super) fallback: Fallback,
+    /// Present if its socket is that of a listener for tunnels.
+    pub(super) tunnels: Option<Arc<dyn TunnelListener>>,
 }
 
 impl Endpoint {
@@ -78,6 +82,21 @@ impl Endpoint {
         let refuse = |error: std::io::Error| {
             Failure::internal(format!("cannot listen on {listen}: {error}; is another program using that port?"))
         };
+        Self::new(env, identity, env.net.bind(listen).map_err(refuse)?, accepts, None)
+    }
+
+    /// Accepts connections that arrive in tunnels. It has no UDP socket, so it can send to nobody else.
+    pub fn for_tunnels(env: &Env, identity: &Identity, listener: Arc<dyn TunnelListener>) -> Result<Self, Failure> {
+        Self::new(env, identity, listener.socket(), true, Some(listener))
+    }
+
+    fn new(
+        env: &Env,
+        identity: &Identity,
+        socket: Arc<dyn quinn::AsyncUdpSocket>,
+        accepts: bool,
+        tunnels: Option<Arc<dyn TunnelListener>>,
+    ) -> Result<Self, Failure> {
         let credentials = Arc::new(Credentials::new(identity, &*env.rng)?);
         // A reset key that survives restarts lets the node answer packets of its old connections with a stateless
         // reset, so that peers drop them at once.
@@ -90,15 +109,29 @@ impl Endpoint {
             server.transport_config(
                 Pace::Idle.transport(limits::STREAMS_PER_UNAUTHENTICATED_MAX, limits::WINDOW_BYTES_MIN),
             );
+            server.migration(tunnels.is_none());
             server.max_incoming(limits::KNOCKS_MAX);
             server.incoming_buffer_size(limits::KNOCK_BYTES_MAX);
             server.incoming_buffer_size_total(limits::KNOCKS_BYTES_MAX);
             server
         });
-        let socket = env.net.bind(listen).map_err(refuse)?;
+        let refuse = |error| Failure::internal(format!("cannot start a QUIC endpoint: {error}"));
         let quinn =
             quinn::Endpoint::new_with_abstract_socket(config, server, socket, env.net.runtime()).map_err(refuse)?;
-        Ok(Self { quinn, credentials, env: env.clone(), is_persons: false, accepts })
+        Ok(Self {
+            quinn,
+            credentials,
+            env: env.clone(),
+            is_persons: false,
+            accepts,
+            fallback: Fallback::default(),
+            tunnels,
+        })
+    }
+
+    /// Makes dials ignore referrals, as those of a client do.
+    pub(crate) fn of_client(self) -> Self {
+        Self { is_persons: false, ..self }
     }
 
     /// Makes dials follow referrals to the address for administrative commands.
@@ -137,9 +170,9 @@ impl Endpoint {
         pace: Pace,
         timeout: Duration,
     ) -> Result<Peer, Failure> {
-        let dials = addresses::each(address).map(|single| self.dial_single(single, expected, pace, timeout));
+        let dials = addresses::each(address).map(|single| self.dial_routes(single, expected, pace, timeout));
         let peer = first_of(dials).await?;
-        if self.is_persons { self.follow(peer, pace, timeout).await } else { Ok(peer) }
+        if self.is_persons && !peer.route().is_tunnel { self.follow(peer, pace, timeout).await } else { Ok(peer) }
     }
 
     /// Reconnects to the peer's address for administrative commands, if it has a separate one.
@@ -167,7 +200,7 @@ impl Endpoint {
     }
 
     /// Dials `host:port`, trying each of its addresses, no longer than `timeout` in all.
-    async fn dial_single(
+    pub(super) async fn dial_single(
         &self,
         address: &str,
         expected: Option<PublicKey>,
@@ -189,7 +222,7 @@ impl Endpoint {
         tokio::time::timeout(timeout, dial).await.map_err(|_| unreachable("no answer on this UDP port"))?
     }
 
-    async fn dial_one(
+    pub(super) async fn dial_one(
         &self,
         address: SocketAddr,
         expected: Option<PublicKey>,
@@ -208,6 +241,9 @@ impl Endpoint {
         self.quinn.close(CLOSE_DONE, b"shutting down");
         let timeout = if self.accepts { DRAIN_TIMEOUT } else { FLUSH_TIMEOUT };
         let _ = tokio::time::timeout(timeout, self.quinn.wait_idle()).await;
+        if self.fallback.has_tunneled.load(std::sync::atomic::Ordering::Relaxed) {
+            self.env.clock.sleep(FLUSH_TIMEOUT).await;
+        }
     }
 }
 

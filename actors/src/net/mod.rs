@@ -2,6 +2,7 @@
 
 pub mod connections;
 pub mod endpoint;
+mod fallback;
 pub mod handshakes;
 pub mod link;
 pub mod peer;

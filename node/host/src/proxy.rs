@@ -8,12 +8,17 @@ use reqx::ClientBuilder;
 
 /// The proxy for one server, with its login; or none.
 #[derive(Debug)]
-pub struct Proxy(Option<(Uri, Option<HeaderValue>)>);
+pub struct Proxy(pub(crate) Option<(Uri, Option<HeaderValue>)>);
 
 impl Proxy {
     /// Reads the environment for `scheme://host[:port]`.
     pub fn for_origin(origin: &str) -> Self {
         Self::choose(&Matcher::from_env(), origin)
+    }
+
+    /// This proxy, whatever the environment says.
+    pub fn at(uri: Uri, login: HeaderValue) -> Self {
+        Self(Some((uri, Some(login))))
     }
 
     fn choose(matcher: &Matcher, origin: &str) -> Self {

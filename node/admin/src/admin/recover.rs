@@ -37,7 +37,7 @@ pub struct Args {
     #[arg(long, value_name = "FILE")]
     root_key: PathBuf,
     /// The address of an orchestrator. Can be repeated.
-    #[arg(long = "orchestrator", value_name = "HOST:PORT", required = true, value_parser = value_parsers::address)]
+    #[arg(long = "orchestrator", value_name = "HOST:PORT", required = true, value_parser = value_parsers::address_or_url)]
     orchestrators: Vec<String>,
     #[command(flatten)]
     root: RootKeyArgs,

@@ -4,6 +4,7 @@ mod init;
 mod rebuild;
 mod reconnect;
 mod rotate_root;
+mod set_public;
 mod set_time;
 pub mod status;
 
@@ -23,6 +24,7 @@ pub enum Command {
     Status(status::Args),
     Reconnect(reconnect::Args),
     Rebuild(Box<rebuild::Args>),
+    SetPublic(set_public::Args),
     SetTime(set_time::Args),
     RotateRoot(rotate_root::Args),
 }
@@ -34,6 +36,7 @@ pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
         Command::Status(args) => return Box::pin(status::run(args, output)).await,
         Command::Reconnect(args) => reconnect::run(args, output).await?,
         Command::Rebuild(args) => Box::pin(rebuild::run(*args, output)).await?,
+        Command::SetPublic(args) => Box::pin(set_public::run(args, output)).await?,
         Command::SetTime(args) => set_time::run(args, output).await?,
         Command::RotateRoot(args) => rotate_root::run(args, output).await?,
     }

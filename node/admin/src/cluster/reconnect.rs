@@ -25,7 +25,7 @@ Example:
   nuthatch cluster reconnect one.example.org:7300"))]
 pub struct Args {
     /// The new address of an orchestrator.
-    #[arg(value_name = "HOST:PORT", required = true, value_parser = value_parsers::address)]
+    #[arg(value_name = "HOST:PORT", required = true, value_parser = value_parsers::address_or_url)]
     addresses: Vec<String>,
     #[command(flatten)]
     home: HomeArgs,

@@ -49,6 +49,8 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(120);
 pub struct StorageConnection {
     pub place: Arc<BucketLocation>,
     pub http: Client,
+    /// Whether a wrong certificate may only mean that this machine has moved to another network.
+    pub is_roaming: bool,
     clock: Arc<dyn Clock>,
     /// The time before which the storage wants no request, by the monotonic clock.
     not_before: Mutex<Duration>,
@@ -58,8 +60,17 @@ pub struct StorageConnection {
 impl StorageConnection {
     /// Connects when there is something to send, and keeps up to `pool_max` unused connections.
     pub fn new(place: Arc<BucketLocation>, clock: Arc<dyn Clock>, pool_max: usize) -> Result<Self, StoreError> {
-        let proxy = Proxy::for_origin(&place.origin);
-        let client = |place, roots| client(place, roots, &proxy, pool_max);
+        Self::through(&Proxy::for_origin(&place.origin), place, clock, pool_max)
+    }
+
+    /// The same with a given proxy.
+    pub fn through(
+        proxy: &Proxy,
+        place: Arc<BucketLocation>,
+        clock: Arc<dyn Clock>,
+        pool_max: usize,
+    ) -> Result<Self, StoreError> {
+        let client = |place, roots| client(place, roots, proxy, pool_max);
         let http = match place.tls && place.authorities.is_empty() {
             // The machine's own roots know a company's CA. A machine without any
             // gets those of Mozilla.
@@ -68,7 +79,14 @@ impl StorageConnection {
             false => client(&place, TlsRootStore::WebPki),
         };
         match http {
-            Ok(http) => Ok(Self { place, http, clock, not_before: Mutex::default(), expiring: Mutex::default() }),
+            Ok(http) => Ok(Self {
+                place,
+                http,
+                is_roaming: false,
+                clock,
+                not_before: Mutex::default(),
+                expiring: Mutex::default(),
+            }),
             Err(error) => invalid(format!("cannot create an HTTP client for {}: {error}", place.endpoint)),
         }
     }
@@ -138,7 +156,14 @@ impl StorageConnection {
     /// Converts a transport error.
     pub fn broken(&self, what: &str, error: &(dyn std::error::Error + 'static)) -> StoreError {
         match certificate_errors::reason(&self.place, error) {
+            Some(reason) if self.is_roaming => StoreError::Unclear { what: what.to_string(), reason },
             Some(reason) => StoreError::Invalid { reason },
+            None if is_connect_failure(error) => {
+                // The outer errors only name the layers of the HTTP client.
+                let cause = std::iter::successors(Some(error), |&error| error.source()).last().unwrap_or(error);
+                let reason = format!("cannot connect to {}: {cause}", self.place.origin);
+                unclear(what, &std::io::Error::other(reason))
+            }
             None => unclear(what, error),
         }
     }
@@ -157,6 +182,12 @@ impl StorageConnection {
             seen = now;
         }
     }
+}
+
+/// Whether a request failed before it had a connection.
+fn is_connect_failure(error: &(dyn std::error::Error + 'static)) -> bool {
+    use TransportErrorKind::{Connect, Dns};
+    matches!(error.downcast_ref::<reqx::Error>(), Some(reqx::Error::Transport { kind: Connect | Dns, .. }))
 }
 
 /// Whether a GET or HEAD request lost its connection before the answer began.

@@ -2,7 +2,11 @@
 
 use actors::operator::Candidate;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use protocol::{crypto::adoption::NotACode, limits::LABEL_BYTES_MAX, record::is_address};
+use protocol::{
+    crypto::adoption::NotACode,
+    limits::LABEL_BYTES_MAX,
+    record::{TunnelUrl, is_address},
+};
 
 /// Parses a name that a person chooses.
 pub fn label(text: &str) -> Result<String, String> {
@@ -31,6 +35,16 @@ pub fn candidate(text: &str) -> Result<Candidate, String> {
     let code = code.parse().map_err(|error| format!("{code:?} after # is not a valid code: {error}"))?;
     let (name, place) = rest.split_once('=').unwrap_or((rest, rest));
     Ok(Candidate { name: label(name)?, address: address(place)?, code })
+}
+
+/// A public address: `HOST:PORT` or a URL.
+pub fn tunnel_url(text: &str) -> Result<TunnelUrl, String> {
+    TunnelUrl::parse(text).ok_or_else(|| format!("{text:?} is not HOST:PORT, or a URL such as https://HOST/PATH"))
+}
+
+/// An orchestrator's `HOST:PORT`, or the URL of its public address.
+pub fn address_or_url(text: &str) -> Result<String, String> {
+    address(text).or_else(|_| tunnel_url(text).map(|url| url.to_string()))
 }
 
 /// `HOST:PORT`.

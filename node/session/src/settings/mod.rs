@@ -68,6 +68,10 @@ pub struct Settings {
     pub client_restore_dir: Option<PathBuf>,
     /// The UDP address for administrative commands, if it differs from `listen`.
     pub admin_listen: Option<SocketAddr>,
+    /// The TCP address on which an orchestrator accepts tunnels.
+    pub tcp_listen: Option<SocketAddr>,
+    /// The built-in storage to which TLS connections on `tcp_listen` are passed on.
+    pub tcp_storage: Option<SocketAddr>,
     /// The TCP address for metrics.
     pub metrics_listen: Option<SocketAddr>,
     /// A log level, or `tracing` directives.
@@ -108,6 +112,8 @@ struct File {
     listen: Option<SocketAddr>,
     address: Option<String>,
     admin_listen: Option<SocketAddr>,
+    tcp_listen: Option<SocketAddr>,
+    tcp_storage: Option<SocketAddr>,
     metrics_listen: Option<SocketAddr>,
     storage: Option<StorageFile>,
     #[serde(default)]
@@ -225,6 +231,12 @@ impl Settings {
             }
             _ => {}
         }
+        if file.tcp_listen.is_some() && !roles.contains(&RoleName::Orchestrator) {
+            return Err("tcp_listen is set, but orchestrator is not among the roles".into());
+        }
+        if file.tcp_storage.is_some_and(|storage| file.tcp_listen.is_none_or(|own| own.port() == storage.port())) {
+            return Err("tcp_storage needs tcp_listen, and must name the storage's own, different port".into());
+        }
         let is_only_client = roles == [RoleName::Client];
         if upgrade == Some(true) && !is_only_client {
             return Err(
@@ -238,6 +250,8 @@ impl Settings {
             client_restore_dir: file.client.restore_dir,
             client_schedule: file.client.schedule.is_none_or(|switch| switch.0),
             admin_listen: file.admin_listen,
+            tcp_listen: file.tcp_listen,
+            tcp_storage: file.tcp_storage,
             metrics_listen: file.metrics_listen,
             address: file.address,
             data_dir: file.data_dir,
@@ -319,6 +333,8 @@ mod tests {
             "upgrade",
             "restore_dir",
             "admin_listen",
+            "tcp_listen",
+            "tcp_storage",
             "metrics_listen",
             "dir",
             "bucket",

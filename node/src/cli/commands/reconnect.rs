@@ -4,7 +4,7 @@ use actors::client::Client;
 use node_host::text;
 use node_session::{
     error::{CliError, Exit},
-    options::{args::DataArgs, value_parsers::address},
+    options::{args::DataArgs, value_parsers::address_or_url},
     terminal::{json_help, output::Output},
 };
 use schemars::JsonSchema;
@@ -21,7 +21,7 @@ Example:
   nuthatch reconnect one.example.org:7300"))]
 pub struct Args {
     /// The new address of an orchestrator.
-    #[arg(value_name = "HOST:PORT", value_parser = address)]
+    #[arg(value_name = "HOST:PORT", value_parser = address_or_url)]
     address: String,
     #[command(flatten)]
     data: DataArgs,

@@ -23,6 +23,19 @@ pub fn each(address: &str) -> impl Iterator<Item = &str> {
     address.split(',')
 }
 
+/// Whether an entry of a list is a public address. Those are URLs, which older programs fail to resolve and so skip.
+pub fn is_public(address: &str) -> bool {
+    address.contains("://")
+}
+
+/// An orchestrator's address list for clients and operators, which begins with its public address if it has one.
+pub fn with_public(node: &Orchestrator) -> String {
+    match node.public_address().map(|url| url.to_string()) {
+        Some(url) if url != node.address => format!("{url},{}", node.address),
+        _ => node.address.clone(),
+    }
+}
+
 /// Joins addresses into a bounded list without duplicates.
 pub fn join<'a>(addresses: impl IntoIterator<Item = &'a str>) -> String {
     let mut joined: Vec<&str> = Vec::new();
@@ -46,8 +59,11 @@ pub fn of_roster(roster: &[Orchestrator], reached: Option<(&PublicKey, &str)>) -
     let with = |node: &Orchestrator| {
         let at = reached.filter(|(key, _)| **key == node.key).map(|(_, at)| at);
         // Do not move a known address to the front, so that the list changes only when there is a new one.
-        let at = at.filter(|at| !each(&node.address).any(|known| known == *at));
-        join(at.into_iter().chain([node.address.as_str()]))
+        // A public address from an earlier list is dropped, because the keyset may have replaced it.
+        let local = || each(&node.address).filter(|known| !is_public(known));
+        let public = node.public_address().map(|url| url.to_string());
+        let at = at.filter(|at| !local().any(|known| known == *at) && public.as_deref() != Some(*at));
+        with_public(&Orchestrator { address: join(at.into_iter().chain(local())), ..node.clone() })
     };
     roster.iter().map(with).collect()
 }

@@ -19,7 +19,7 @@ use node_session::{
         new_keys::{NewKeysReport, lock_holder},
     },
     lookup::choose,
-    options::{args::DataArgs, value_parsers::address},
+    options::{args::DataArgs, value_parsers::address_or_url},
     restore::{target, target::OverwriteMode},
     session::{ClientSession, absolute, again, client_env},
     terminal::{json_help, output::Output},
@@ -51,7 +51,7 @@ Examples:
 If no orchestrator is left: nuthatch restore --kit-file - --from-storage"))]
 pub struct Args {
     /// The address of an orchestrator. May be given several times.
-    #[arg(long = "orchestrator", value_name = "HOST:PORT", value_parser = address)]
+    #[arg(long = "orchestrator", value_name = "HOST:PORT", value_parser = address_or_url)]
     orchestrators: Vec<String>,
     /// Read the recovery kit from this file instead of the terminal or standard input.
     #[arg(long, value_name = "FILE", default_value = "-", hide_default_value = true)]

@@ -1,0 +1,162 @@
+//! The `cluster set-public` command.
+
+use actors::operator::Roster;
+use node_host::text;
+use node_s3::client::S3Storages;
+use node_session::{
+    error::CliError,
+    options::{
+        args::{HomeArgs, RootKeyArgs},
+        value_parsers,
+    },
+    session::{OperatorSession, again},
+    storage::{among, storages},
+    terminal::{json_help, output::Output},
+};
+use protocol::record::{Orchestrator, Storage, TunnelUrl};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// Add a public address for machines that leave the local network.
+///
+/// Clients prefer the first address, and use the public one when only that answers. They learn it when they next
+/// connect, and new tokens contain it. The orchestrator must have `tcp_listen` in its configuration.
+///
+/// With HOST:PORT, a built-in storage on the orchestrator's machine gets the same address, which needs `tcp_storage`
+/// too. `nuthatch setup` writes both settings. This command needs the root key.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Examples:
+  nuthatch cluster set-public home.example.org:443
+  nuthatch cluster set-public https://example.org/one --orchestrator one
+  nuthatch cluster set-public --remove"))]
+pub struct Args {
+    /// HOST:PORT of a forwarded port, or the URL of a reverse proxy.
+    #[arg(value_name = "ADDRESS", required_unless_present = "remove", value_parser = value_parsers::tunnel_url)]
+    address: Option<TunnelUrl>,
+    /// The orchestrator, if the cluster has several.
+    #[arg(long, value_name = "NAME")]
+    orchestrator: Option<String>,
+    /// The storage, if it is not the built-in one on the orchestrator's machine.
+    #[arg(long, value_name = "NAME")]
+    storage: Option<String>,
+    /// The storage's public address, if it has its own forwarded port.
+    #[arg(long, value_name = "HOST:PORT", value_parser = value_parsers::address)]
+    storage_address: Option<String>,
+    /// Remove the public addresses of the orchestrator and the storage.
+    #[arg(long, conflicts_with_all = ["address", "storage_address"])]
+    remove: bool,
+    #[command(flatten)]
+    root: RootKeyArgs,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    orchestrator: String,
+    address: Option<String>,
+    storage: Option<String>,
+    storage_address: Option<String>,
+    /// The reasons why clients outside may not get through.
+    warnings: Vec<String>,
+}
+
+pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
+    let report = OperatorSession::with(&args.home, async |session| Box::pin(set(session, &args)).await).await?;
+    let line = |kind: &str, name: &str, address: &Option<String>| match address {
+        Some(address) => format!("The {kind} {} has the public address {address}.", text::safe(name)),
+        None => format!("The {kind} {} has no public address.", text::safe(name)),
+    };
+    output.result(&report, || {
+        let mut lines = vec![line("orchestrator", &report.orchestrator, &report.address)];
+        lines.extend(report.storage.iter().map(|name| line("storage", name, &report.storage_address)));
+        lines.join("\n")
+    });
+    for warning in &report.warnings {
+        output.note(&format!("Warning: {}", text::safe(warning)));
+    }
+    Ok(())
+}
+
+async fn set(session: &OperatorSession, args: &Args) -> Result<Report, CliError> {
+    let (_guard, operator) = (session.home.lock()?, &session.operator);
+    let roster = operator.roster().await?;
+    let node = choose_orchestrator(&roster, args.orchestrator.as_deref())?;
+    let storage = choose_storage(&storages(session).await?, node, args)?;
+    if node.public_address() != args.address {
+        let root = args.root.unlock(session)?;
+        operator.set_public_address(&roster, node.key, args.address.as_ref(), &root).await.map_err(again)?;
+    }
+    let mut report = Report {
+        orchestrator: node.name.clone(),
+        address: args.address.as_ref().map(ToString::to_string),
+        storage: storage.as_ref().map(|storage| storage.name.clone()),
+        storage_address: None,
+        warnings: Vec::new(),
+    };
+    if let Some(address) = &args.address
+        && let Err(failure) = operator.test_tunnel(node.key, address).await
+    {
+        report.warnings.push(failed_test("orchestrator", &failure.message, "`tcp_listen`"));
+    }
+    let Some(storage) = storage else { return Ok(report) };
+    let shared = args.address.as_ref().filter(|url| url.is_direct()).map(|url| url.authority.clone());
+    let kept = storage.public_address().filter(|_| !args.remove);
+    report.storage_address = args.storage_address.clone().or(shared).or(kept);
+    if report.storage_address != storage.public_address() {
+        operator.set_public_storage_address(storage.clone(), report.storage_address.as_deref()).await.map_err(again)?;
+    }
+    if let Some(address) = &report.storage_address {
+        let client = S3Storages::new(session.env().clock.clone(), session.env().blocking.clone());
+        if let Err(reason) = client.test_public_address(&storage, address).await {
+            report.warnings.push(failed_test("storage", &reason, "`tcp_storage` or --storage-address"));
+        }
+    } else if !args.remove {
+        report.warnings.push("Clients outside must reach the storage too. Add --storage-address HOST:PORT.".into());
+    }
+    Ok(report)
+}
+
+fn failed_test(kind: &str, reason: &str, setting: &str) -> String {
+    format!(
+        "The {kind} did not answer at its public address ({reason}). Check the forwarding and {setting}. Some routers \
+         forward only connections that come from outside."
+    )
+}
+
+/// Returns the keyset's entry, which has the first address.
+fn choose_orchestrator<'a>(roster: &'a Roster, name: Option<&str>) -> Result<&'a Orchestrator, CliError> {
+    let all = &roster.keyset.orchestrators[..];
+    let chosen = match (name, all) {
+        (None, [only]) => Ok(only),
+        (None, _) => Err(CliError::usage("each orchestrator has its own public address: name one with --orchestrator")),
+        (Some(name), _) => roster
+            .find(name)
+            .and_then(|found| all.iter().find(|node| node.key == found.key))
+            .ok_or_else(|| CliError::not_found(format!("there is no orchestrator {name:?}"))),
+    };
+    chosen.map_err(|error| error.hint("Run `nuthatch orchestrator list` to see them all."))
+}
+
+/// The named storage, or else the one that has its own CA and is on the orchestrator's host.
+fn choose_storage(all: &[Storage], node: &Orchestrator, args: &Args) -> Result<Option<Storage>, CliError> {
+    if let Some(name) = &args.storage {
+        let storage = among(all, name)?;
+        if !storage.endpoint.starts_with("https://") {
+            return Err(CliError::invalid(format!(
+                "the storage {name:?} uses plain HTTP, and a public address needs TLS"
+            ))
+            .hint("Give it a certificate, and update it with `nuthatch storage add --adopt`."));
+        }
+        return Ok(Some(storage.clone()));
+    }
+    let host = |address: &str| TunnelUrl::parse(address).map(|url| url.host().to_owned());
+    let mut local = all.iter().filter(|it| !it.authorities.is_empty() && host(&it.endpoint) == host(&node.address));
+    match (local.next(), local.next()) {
+        (Some(only), None) => Ok(Some(only.clone())),
+        (None, _) if args.storage_address.is_none() => Ok(None),
+        _ => Err(CliError::usage("it is not clear which storage gets the public address: name it with --storage")
+            .hint("Run `nuthatch storage list` to see them all.")),
+    }
+}

@@ -1,0 +1,98 @@
+//! The client's side of a tunnel.
+
+use std::{
+    io,
+    net::Ipv4Addr,
+    sync::{Arc, LazyLock},
+};
+
+use ::env::tunnel::{PEER, TunnelDialer, TunnelError};
+use async_trait::async_trait;
+use hyper::header::{HeaderValue, SEC_WEBSOCKET_PROTOCOL};
+use protocol::record::TunnelUrl;
+use quinn::AsyncUdpSocket;
+use rustls::{ClientConfig, RootCertStore, pki_types::ServerName};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpStream,
+};
+use tokio_rustls::{TlsConnector, client::TlsStream};
+use tokio_tungstenite::tungstenite::{Error, client::IntoClientRequest as _};
+
+use super::{
+    SUBPROTOCOL,
+    socket::{Tunnel, TunnelSocket, config},
+    tcp,
+};
+
+const PORTAL_ADVICE: &str = "if this network has a captive portal, sign in with a browser";
+
+/// The machine's CAs, or those in `SSL_CERT_FILE`.
+static ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    Arc::new(roots)
+});
+
+/// Opens WebSockets to orchestrators.
+#[derive(Debug, Clone, Copy)]
+pub struct WebSocketDialer;
+
+#[async_trait]
+impl TunnelDialer for WebSocketDialer {
+    async fn dial(&self, url: &TunnelUrl) -> Result<Arc<dyn AsyncUdpSocket>, TunnelError> {
+        let stream = tcp::connect(&url.authority).await?;
+        if !url.is_tls {
+            return upgrade(url, stream).await;
+        }
+        let stream = start_tls(url, stream)
+            .await
+            .map_err(|error| TunnelError::Obstructed(format!("TLS failed ({error}): {PORTAL_ADVICE}")))?;
+        upgrade(url, Box::new(stream)).await
+    }
+}
+
+async fn start_tls(url: &TunnelUrl, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+    let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .map_err(io::Error::other)?
+        .with_root_certificates(Arc::clone(&ROOTS))
+        .with_no_client_auth();
+    let name = ServerName::try_from(url.host().to_owned()).map_err(io::Error::other)?;
+    TlsConnector::from(Arc::new(config)).connect(name, stream).await
+}
+
+async fn upgrade<S>(url: &TunnelUrl, stream: S) -> Result<Arc<dyn AsyncUdpSocket>, TunnelError>
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let text = if url.path.is_empty() { format!("{url}/") } else { url.to_string() };
+    let mut request = text.into_client_request().map_err(|error| explain(url, &error))?;
+    request.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(SUBPROTOCOL));
+    let upgraded = tokio_tungstenite::client_async_with_config(request, stream, Some(config())).await;
+    let (websocket, _) = upgraded.map_err(|error| explain(url, &error))?;
+    let mut socket = TunnelSocket::new((Ipv4Addr::UNSPECIFIED, 0).into());
+    let tunnel = Tunnel::new(socket.queues.clone(), PEER);
+    socket.tasks.spawn(tunnel.run(websocket));
+    Ok(Arc::new(socket))
+}
+
+fn explain(url: &TunnelUrl, error: &Error) -> TunnelError {
+    use tokio_tungstenite::tungstenite::error::ProtocolError::WrongHttpVersion;
+    let status = match error {
+        Error::Http(response) => response.status().as_u16(),
+        Error::Protocol(WrongHttpVersion) => {
+            return TunnelError::Obstructed(format!("a web page answers instead: {PORTAL_ADVICE}"));
+        }
+        _ => return TunnelError::Unreachable(format!("the server did not open a WebSocket ({error})")),
+    };
+    TunnelError::Obstructed(match status {
+        // A portal cannot answer within verified TLS.
+        200..400 | 511 if !url.is_tls => format!("a web page answers instead (HTTP {status}): {PORTAL_ADVICE}"),
+        502..=504 => format!(
+            "the reverse proxy gets no answer from the orchestrator (HTTP {status}): check that it runs with \
+             `tcp_listen`, and that the proxy passes WebSockets"
+        ),
+        _ => format!("a web server answers instead (HTTP {status}): check the address"),
+    })
+}

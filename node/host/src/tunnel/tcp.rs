@@ -1,0 +1,114 @@
+//! Outgoing TCP connections, direct or through the proxy in `HTTPS_PROXY`, with errors that name the cause.
+
+use std::{io, time::Duration};
+
+use ::env::{Clock as _, tunnel::TunnelError};
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use hyper::header::HeaderValue;
+use rustix::net::sockopt;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+};
+
+use crate::{SystemClock, proxy::Proxy};
+
+/// The head start of each of a name's addresses over the next (RFC 8305).
+const HEAD_START: Duration = Duration::from_millis(250);
+/// The addresses of one name that are tried.
+const ADDRESSES_MAX: u32 = 8;
+/// The size limit of the head of a CONNECT request or its response, as in common web servers.
+const HEAD_BYTES_MAX: usize = 8 << 10;
+/// A connection without acknowledgements for this long is closed, because one side has probably changed its address.
+const DEAD_PEER_MS: u32 = 30_000;
+const KEEP_ALIVE: Duration = Duration::from_secs(10);
+/// The time that a relay's client gets to read the last response.
+const LINGER: Duration = Duration::from_millis(500);
+/// The buffer for each direction of a relayed connection.
+const RELAY_BUFFER_BYTES: usize = 64 << 10;
+
+/// Connects to `host:port`. The name is resolved anew each time. The caller sets the timeout.
+pub async fn connect(authority: &str) -> Result<TcpStream, TunnelError> {
+    let Some((proxy, login)) = Proxy::for_origin(&format!("https://{authority}")).0 else {
+        return connect_directly(authority).await.map_err(TunnelError::Unreachable);
+    };
+    let proxy = format!("{}:{}", proxy.host().unwrap_or_default(), proxy.port_u16().unwrap_or(80));
+    let connected = connect_through(&proxy, login, authority).await;
+    connected.map_err(|reason| TunnelError::Obstructed(format!("the proxy {proxy} {reason}")))
+}
+
+async fn connect_directly(authority: &str) -> Result<TcpStream, String> {
+    let mut reason = "the host name does not resolve".to_owned();
+    let Ok(addresses) = crate::dns::lookup(authority).await else { return Err(reason) };
+    let mut attempts = FuturesUnordered::new();
+    for (position, address) in (0..ADDRESSES_MAX).zip(addresses) {
+        attempts.push(async move {
+            SystemClock::new().sleep(HEAD_START * position).await;
+            TcpStream::connect(address).await
+        });
+    }
+    while let Some(attempt) = attempts.next().await {
+        reason = match attempt.and_then(|stream| prepare(&stream).map(|()| stream)) {
+            Ok(stream) => return Ok(stream),
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => "nothing listens on this TCP port".into(),
+            Err(error) if error.kind() == io::ErrorKind::NetworkUnreachable => "no network leads there".into(),
+            Err(error) => error.to_string(),
+        };
+    }
+    Err(reason)
+}
+
+/// The error completes a sentence about the proxy.
+pub(super) async fn connect_through(proxy: &str, login: Option<HeaderValue>, to: &str) -> Result<TcpStream, String> {
+    let mut stream = connect_directly(proxy).await.map_err(|reason| format!("cannot be reached: {reason}"))?;
+    let login = login.and_then(|login| Some(format!("Proxy-Authorization: {}\r\n", login.to_str().ok()?)));
+    let request = format!("CONNECT {to} HTTP/1.1\r\nHost: {to}\r\n{}\r\n", login.unwrap_or_default());
+    let broken = |error: io::Error| format!("did not answer: {error}");
+    stream.write_all(request.as_bytes()).await.map_err(broken)?;
+    let head = read_head(&mut stream).await.map_err(broken)?;
+    match head.split_whitespace().nth(1).and_then(|status| status.parse::<u16>().ok()) {
+        Some(200..300) => Ok(stream),
+        Some(407) => Err("needs a valid login (HTTP 407): set HTTPS_PROXY=http://USER:PASSWORD@HOST:PORT".into()),
+        Some(status @ 500..) => Err(format!("could not connect to it (HTTP {status})")),
+        Some(status) => Err(format!("refuses the connection (HTTP {status})")),
+        None => Err("did not answer in HTTP: check HTTPS_PROXY".into()),
+    }
+}
+
+/// Reads an HTTP head byte by byte, so that whatever follows it stays in the stream.
+pub async fn read_head(stream: &mut TcpStream) -> io::Result<String> {
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") {
+        if head.len() >= HEAD_BYTES_MAX {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the HTTP headers are too long"));
+        }
+        head.push(stream.read_u8().await?);
+    }
+    Ok(String::from_utf8_lossy(&head).into_owned())
+}
+
+/// Sends small messages without delay, and detects a peer that is gone.
+pub(super) fn prepare(stream: &TcpStream) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    sockopt::set_socket_keepalive(stream, true)?;
+    sockopt::set_tcp_keepidle(stream, KEEP_ALIVE)?;
+    sockopt::set_tcp_keepintvl(stream, KEEP_ALIVE)?;
+    Ok(sockopt::set_tcp_user_timeout(stream, DEAD_PEER_MS)?)
+}
+
+/// Copies bytes both ways until either side ends, so that the other cannot hold a half-closed connection.
+pub async fn relay(mut client: TcpStream, mut server: TcpStream) -> io::Result<()> {
+    client.set_nodelay(true)?;
+    server.set_nodelay(true)?;
+    let ((from_client, mut to_client), (from_server, mut to_server)) = (client.split(), server.split());
+    let mut from_client = tokio::io::BufReader::with_capacity(RELAY_BUFFER_BYTES, from_client);
+    let mut from_server = tokio::io::BufReader::with_capacity(RELAY_BUFFER_BYTES, from_server);
+    tokio::select! {
+        copied = tokio::io::copy_buf(&mut from_client, &mut to_server) => return copied.map(drop),
+        copied = tokio::io::copy_buf(&mut from_server, &mut to_client) => copied?,
+    };
+    // Closing with unread bytes would reset the connection, and discard the response that refuses an upload.
+    to_client.shutdown().await?;
+    let mut waste = tokio::io::sink();
+    tokio::time::timeout(LINGER, tokio::io::copy_buf(&mut from_client, &mut waste)).await?.map(drop)
+}

@@ -1,0 +1,218 @@
+//! A client's access to a storage that has a local and a public address.
+//!
+//! While requests run, a task probes the addresses and prefers the local one. When its choice or the machine's own
+//! address changes, running requests fail at once, and their callers repeat them on new connections.
+//!
+//! Invariant: both addresses must present the endpoint's certificate. Another machine that has the local address on a
+//! foreign network therefore never gets a ticket.
+
+mod relay;
+
+use std::{
+    net::IpAddr,
+    ops::Range,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use ::env::{
+    Clock, Net as _, TicketedStore,
+    store::{StoreError, Throttle},
+};
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::future::{Either, select};
+use hyper::Method;
+use node_host::{UdpNet, proxy::Proxy};
+use protocol::{
+    record::Storage,
+    wire::{PutTicket, ReadTicket},
+};
+use tokio::{
+    sync::{Notify, watch},
+    task::JoinSet,
+    time::timeout,
+};
+
+use self::relay::Relay;
+use super::{
+    S3Storages,
+    connection::{CLIENT_POOL_MAX, StorageConnection},
+    location::BucketLocation,
+    ticketed_store::S3TicketedStore,
+};
+
+/// The pause between probes, each of which costs a TLS handshake.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
+/// The local address's head start, unless it is in use. Then it has to fail, so that congestion causes no change.
+const HEAD_START: Duration = Duration::from_millis(250);
+
+/// The address in use, or the reason why none has answered yet. It is `None` before the first probe.
+type Choice = Option<Result<Arc<Route>, String>>;
+
+/// The connections to one of the addresses.
+struct Route {
+    store: S3TicketedStore,
+    /// Present for the public address.
+    relay: Option<Relay>,
+}
+
+/// A `TicketedStore` that uses whichever address answers.
+pub struct RoamingStore {
+    /// Only parses tickets.
+    local: S3TicketedStore,
+    prober: Arc<Prober>,
+    task: OnceLock<JoinSet<()>>,
+}
+
+struct Prober {
+    location: Arc<BucketLocation>,
+    public: String,
+    clock: Arc<dyn Clock>,
+    /// Requests notify it, so that an idle agent sends no probes.
+    demand: Notify,
+    choice: watch::Sender<Choice>,
+}
+
+impl RoamingStore {
+    pub fn new(local: S3TicketedStore, public: String, clock: Arc<dyn Clock>) -> Self {
+        let prober = Arc::new(Prober::new(local.0.place.clone(), public, clock));
+        Self { local, prober, task: OnceLock::new() }
+    }
+
+    /// Runs a request at the chosen address, until it ends or the choice changes.
+    async fn request<T, F>(&self, ticket_address: &str, send: impl FnOnce(Arc<Route>) -> F) -> Result<T, StoreError>
+    where
+        F: Future<Output = Result<T, StoreError>>,
+    {
+        self.task.get_or_init(|| JoinSet::from_iter([self.prober.clone().run()]));
+        let unclear = |reason| StoreError::Unclear { what: self.object_at(ticket_address).unwrap_or_default(), reason };
+        let mut choice = self.prober.choice.subscribe();
+        self.prober.demand.notify_one();
+        if !matches!(*choice.borrow_and_update(), Some(Ok(_))) {
+            // The sender is a part of `self`, so this does not fail.
+            let _ = choice.changed().await;
+        }
+        let chosen = choice.borrow_and_update().clone();
+        let route = chosen.unwrap_or_else(|| Err("no address was tried".into())).map_err(unclear)?;
+        let changed = async {
+            while timeout(PROBE_INTERVAL / 2, choice.changed()).await.is_err() {
+                self.prober.demand.notify_one();
+            }
+        };
+        tokio::select! {
+            done = send(route.clone()) => match (done, route.relay.as_ref().and_then(Relay::error)) {
+                (Err(StoreError::Unclear { .. }), Some(cause)) => Err(unclear(format!("{}: {cause}", self.prober.public))),
+                (done, _) => done,
+            },
+            () = changed => Err(unclear("the network has changed".into())),
+        }
+    }
+}
+
+impl Prober {
+    fn new(location: Arc<BucketLocation>, public: String, clock: Arc<dyn Clock>) -> Self {
+        Self { location, public, clock, demand: Notify::new(), choice: watch::Sender::new(None) }
+    }
+
+    async fn run(self: Arc<Self>) {
+        // Whether the public address is in use, and this machine's address when it was chosen.
+        let mut current: Option<(bool, Option<IpAddr>)> = None;
+        loop {
+            self.demand.notified().await;
+            let own_ip = UdpNet.own_ip();
+            match self.race(if current == Some((false, own_ip)) { PROBE_TIMEOUT } else { HEAD_START }).await {
+                Ok(route) => {
+                    let is_public = route.relay.is_some();
+                    if current.replace((is_public, own_ip)) != current {
+                        let address = if is_public { &self.public } else { &self.location.host };
+                        tracing::info!(%address, "using this address of the storage");
+                        self.choice.send_replace(Some(Ok(Arc::new(route))));
+                    }
+                }
+                Err(reason) if current.is_none() => {
+                    self.choice.send_replace(Some(Err(reason)));
+                    // The callers pause before they ask again.
+                    continue;
+                }
+                // Running transfers may be what delays the probes, and they have their own timeouts.
+                Err(reason) => tracing::debug!(%reason, "no address of the storage answers"),
+            }
+            self.clock.sleep(PROBE_INTERVAL).await;
+        }
+    }
+
+    /// Returns the first address that answers.
+    async fn race(&self, head_start: Duration) -> Result<Route, String> {
+        let (mut local, public) = (Box::pin(self.probe(None)), Box::pin(self.probe_public()));
+        let early = timeout(head_start, &mut local).await;
+        let (first, second) = match early {
+            Ok(Ok(route)) => return Ok(route),
+            Ok(Err(reason)) => (reason, public.await),
+            Err(_) => match select(local, public).await {
+                Either::Left((Ok(route), _)) | Either::Right((Ok(route), _)) => return Ok(route),
+                Either::Left((Err(reason), public)) => (reason, public.await),
+                Either::Right((Err(reason), local)) => (reason, local.await),
+            },
+        };
+        second.map_err(|second| format!("{first}; {second}"))
+    }
+
+    async fn probe_public(&self) -> Result<Route, String> {
+        let relay = Relay::start(&self.public).await.map_err(|error| format!("cannot listen on loopback: {error}"))?;
+        self.probe(Some(relay)).await
+    }
+
+    /// Sends an unsigned request over a new connection. Any response will do, since TLS has identified the server.
+    async fn probe(&self, relay: Option<Relay>) -> Result<Route, String> {
+        let usual = Proxy::for_origin(&self.location.origin);
+        let (proxy, address) = match &relay {
+            Some(relay) => (&relay.proxy, &self.public),
+            None => (&usual, &self.location.host),
+        };
+        let mut connection =
+            StorageConnection::through(proxy, self.location.clone(), self.clock.clone(), CLIENT_POOL_MAX)
+                .map_err(|error| error.to_string())?;
+        connection.is_roaming = true;
+        let answer = timeout(PROBE_TIMEOUT, Box::pin(connection.http.request(Method::HEAD, "/").send_response())).await;
+        let reason = match answer.map(|answer| answer.map_err(|error| connection.broken("a probe", &error))) {
+            Ok(Ok(_)) => return Ok(Route { store: S3TicketedStore(Arc::new(connection)), relay }),
+            Ok(Err(StoreError::Unclear { reason, .. })) => reason,
+            Ok(Err(_)) | Err(_) => "no answer".into(),
+        };
+        Err(format!("{address}: {}", relay.as_ref().and_then(Relay::error).unwrap_or(reason)))
+    }
+}
+
+impl S3Storages {
+    /// Tests whether `host:port` leads to a storage's server. The error names the address and the cause.
+    pub async fn test_public_address(&self, storage: &Storage, address: &str) -> Result<(), String> {
+        let location = BucketLocation::of(storage).map_err(|error| error.to_string())?;
+        Prober::new(Arc::new(location), address.into(), self.clock.clone()).probe_public().await.map(drop)
+    }
+}
+
+#[async_trait]
+impl TicketedStore for RoamingStore {
+    async fn put(&self, ticket: &PutTicket, body: Bytes) -> Result<(), StoreError> {
+        self.request(&ticket.path, |route| async move { route.store.put(ticket, body).await }).await
+    }
+
+    async fn put_throttled(
+        &self,
+        ticket: &PutTicket,
+        body: Bytes,
+        throttle: Arc<dyn Throttle>,
+    ) -> Result<(), StoreError> {
+        self.request(&ticket.path, |route| async move { route.store.put_throttled(ticket, body, throttle).await }).await
+    }
+
+    fn object_at(&self, address: &str) -> Option<String> {
+        self.local.object_at(address)
+    }
+
+    async fn get(&self, ticket: &ReadTicket, range: Option<Range<u64>>) -> Result<Bytes, StoreError> {
+        self.request(&ticket.url, |route| async move { route.store.get(ticket, range).await }).await
+    }
+}

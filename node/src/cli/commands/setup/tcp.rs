@@ -1,0 +1,54 @@
+//! The TCP port that a new server opens for machines that cannot use UDP.
+
+use std::{
+    io,
+    net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket},
+    path::Path,
+};
+
+use node_session::{error::CliError, settings::Settings, terminal::input::read_file};
+
+use super::{
+    server::{HEADING, write_config},
+    state::State,
+};
+
+/// The configuration that the package installs. It opens no TCP port, because an upgrade installs it too.
+const PACKAGED: &str = include_str!("../../../../../deploy/examples/orchestrator.toml");
+/// The attempts to find a random port that is free for both protocols.
+const ATTEMPTS_MAX: usize = 16;
+
+/// Checks that a port is free for both UDP and TCP, or chooses one for port 0.
+pub fn bind_both(address: (Ipv4Addr, u16)) -> io::Result<SocketAddr> {
+    let attempt = || UdpSocket::bind(TcpListener::bind(address)?.local_addr()?)?.local_addr();
+    (1..ATTEMPTS_MAX).find_map(|_| attempt().ok()).map_or_else(attempt, Ok)
+}
+
+/// The lines for the orchestrator's configuration.
+pub fn settings(state: &State) -> String {
+    let mut lines = format!("tcp_listen = \"{}\"\n", state.listen(state.port));
+    if state.directory.is_some() {
+        lines += &format!("tcp_storage = \"{}\"\n", state.listen(state.storage_port));
+    }
+    lines
+}
+
+/// Adds the settings to the packaged configuration, unless somebody has edited it.
+pub fn add_to_packaged(state: &State, path: &Path) -> Result<(), CliError> {
+    let is_from_setup = |line: &str| line == HEADING.trim_end() || line.starts_with("tcp_");
+    match read_file(path)?.strip_suffix(PACKAGED) {
+        Some(head) if head.is_empty() || head.starts_with(HEADING) && head.lines().all(is_from_setup) => {
+            write_config(state, path, &format!("{HEADING}{}{PACKAGED}", settings(state)))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Says which port to forward, if the server listens on TCP.
+pub fn advice(config: &Path) -> Option<String> {
+    let port = Settings::load(config).ok()?.tcp_listen?.port();
+    Some(format!(
+        "For machines away from home, open TCP port {port}, forward it on your router, and run:\n\
+         \x20 nuthatch cluster set-public PUBLIC_NAME:{port}"
+    ))
+}

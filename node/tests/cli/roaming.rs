@@ -1,0 +1,84 @@
+//! Tests of public addresses and of the WebSocket fallback. `deploy/roaming-lab` also covers NAT, nginx and proxies.
+
+use std::{
+    net::{Shutdown, TcpStream},
+    path::Path,
+};
+
+use serde_json::json;
+
+use super::{
+    agent::eventually,
+    fleet::{Done, Node, nuthatch, put, run},
+    shared::plant,
+};
+
+/// Runs a command line in the directory of a server and its client.
+fn command(site: &Path, line: &str) -> Done {
+    let mut command = nuthatch();
+    command.args(line.split(' ')).arg("--json").current_dir(site);
+    run(command.env("NUTHATCH_HOME", site.join("home")).env("NUTHATCH_DATA_DIR", site.join("client")))
+}
+
+/// Forwards a free TCP port to `server`, as a router would, and returns its address.
+fn forward(server: String) -> String {
+    let copy = |mut from: &TcpStream, mut to: &TcpStream| {
+        let _ = std::io::copy(&mut from, &mut to);
+        let _ = to.shutdown(Shutdown::Both);
+    };
+    let forwarded = testkit::proxy::serve(move |client| {
+        let Ok(server) = TcpStream::connect(server) else { return };
+        std::thread::scope(|scope| {
+            scope.spawn(|| copy(&client, &server));
+            copy(&server, &client);
+        });
+    });
+    forwarded.unwrap().to_string()
+}
+
+#[test]
+fn one_forwarded_tcp_port_serves_clients_and_obeys_admin_listen() {
+    let dir = tempfile::tempdir().unwrap();
+    let (site, config, source) = (dir.path(), dir.path().join("home/server.toml"), dir.path().join("source"));
+    let command = |line: &str| command(site, line);
+    put(&site.join("pass"), "correct horse battery staple\n");
+    plant(&source, 1, 1);
+    let flags = "--no-service --address 127.0.0.1 --port 0 --storage-port 0 --passphrase-file pass";
+    let made = command(&format!("setup --dir disk {flags} --source {}", source.display())).well();
+    let local = made["address"].as_str().unwrap();
+    let (mut server, public) = (Node::start(&config, &["serving "]), forward(local.to_owned()));
+
+    command("cluster set-public home.example").fails(2, "usage", &["HOST:PORT"]);
+    let wrong = command("cluster set-public 127.0.0.1:1 --passphrase-file pass").well();
+    assert_eq!(wrong["warnings"].as_array().unwrap().len(), 2, "{wrong}");
+    let removed = command("cluster set-public --remove --passphrase-file pass").well();
+    assert_eq!((&removed["address"], &removed["storage_address"]), (&json!(null), &json!(null)));
+    let set = command(&format!("cluster set-public {public} --passphrase-file pass")).well();
+    assert_eq!((&set["storage_address"], &set["warnings"]), (&json!(public), &json!([])));
+    put(&site.join("token"), command("token create").well()["token"].as_str().unwrap());
+
+    // The clients' sockets are IPv4, so they get no answer over UDP from now on.
+    if std::net::UdpSocket::bind("[::1]:0").is_err() {
+        eprintln!("skipping the fallback, because this machine has no IPv6");
+        return;
+    }
+    let text = std::fs::read_to_string(&config).unwrap();
+    let text = text.replace(&format!("\nlisten = \"{local}\""), "\nlisten = \"[::1]:0\"");
+    server.kill();
+    put(&config, &text);
+    server = Node::start(&config, &["serving "]);
+    command("enroll --token-file token --name a").well();
+    command("snapshot create").well();
+    command(&format!("restore latest:{} back", source.display())).well();
+    assert!(
+        std::process::Command::new("diff").arg("-r").arg(&source).arg(site.join("back")).status().unwrap().success()
+    );
+    assert_eq!(command("schedule status").well()["route"]["transport"], "websocket");
+    eventually(|| command("client show a").well(), |shown| shown["route"]["transport"] == "websocket");
+
+    server.kill();
+    put(&config, &format!("admin_listen = \"[::1]:0\"\n{text}"));
+    let _server = Node::start(&config, &["serving "]);
+    command("snapshot create").well();
+    command(&format!("cluster reconnect ws://{public}")).fails(1, "retry", &["admin_listen"]);
+}
