@@ -20,7 +20,7 @@ use protocol::{
     ids::{ClientId, DomainId, RepositoryId},
     limits,
     names::{MARKER, ObjectKey, ObjectName, ObjectPrefix},
-    replicated::{SnapshotRecord, Suspect},
+    replicated::{ForgottenBy, SnapshotRecord, Suspect},
 };
 
 use super::{prefetch::Prefetched, recheck::review};
@@ -163,10 +163,17 @@ pub(super) fn newest_objects(
     (commits, segments)
 }
 
+/// Whether a snapshot's commit may be absent for good, as it is after a rebuild from a copy that never received it.
+fn is_given_up(ledger: &control::Ledger, snapshot: &SnapshotRecord) -> bool {
+    let forgotten = ledger.mark_of(snapshot).and_then(|mark| mark.forgotten().copied());
+    forgotten.is_some_and(|it| it.purged.is_some() || it.by == ForgottenBy::Rebuild)
+}
+
 /// Returns the commit objects of the domain's newest snapshots.
 fn newest_commits(context: &Context, store: &DomainStore) -> Vec<ObjectKey> {
     let ledger = context.log.ledger().read();
     let newest = ledger.newest(&store.repository, &store.domain, SNAPSHOTS).into_iter();
+    let newest = newest.filter(|snapshot| !is_given_up(&ledger, snapshot));
     newest.map(|snapshot| ObjectPrefix::Snapshot(snapshot.client).object(snapshot.commit.object)).collect()
 }
 
@@ -174,7 +181,12 @@ fn newest_commits(context: &Context, store: &DomainStore) -> Vec<ObjectKey> {
 fn newest_own(context: &Context, store: &DomainStore, client: ClientId) -> (Vec<ObjectKey>, Vec<ObjectName>) {
     let snapshots: Vec<SnapshotRecord> = {
         let ledger = context.log.ledger().read();
-        ledger.newest_of(&client, &store.repository).take(SNAPSHOTS_OWN).cloned().collect()
+        ledger
+            .newest_of(&client, &store.repository)
+            .filter(|it| !is_given_up(&ledger, it))
+            .take(SNAPSHOTS_OWN)
+            .cloned()
+            .collect()
     };
     let segments = snapshots.iter().filter_map(|snapshot| snapshot.commit.segments.last().copied());
     // Pruning deletes a client's segments once they are published, and some of the packs that they name.

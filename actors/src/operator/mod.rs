@@ -13,6 +13,7 @@ mod domains;
 mod fleet;
 mod names;
 mod policies;
+mod public_address;
 mod rebuild;
 mod records;
 mod removal;

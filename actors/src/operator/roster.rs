@@ -380,7 +380,8 @@ impl Operator {
         call: C,
         timeout: Duration,
     ) -> Result<(String, C::Reply), Failure> {
-        let peer = self.endpoint.dial(&node.address, Some(node.key), Pace::Busy, DIAL_TIMEOUT).await?;
+        let address = control::network::addresses::with_public(node);
+        let peer = self.endpoint.dial(&address, Some(node.key), Pace::Busy, DIAL_TIMEOUT).await?;
         let answer = peer.call(call, timeout).await;
         peer.close();
         Ok((peer.address().to_owned(), answer?))

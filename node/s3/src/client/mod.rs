@@ -20,6 +20,7 @@ mod probe;
 mod provision;
 pub mod region;
 mod response;
+mod roaming;
 mod ticket_signer;
 mod ticketed_store;
 mod undelete;
@@ -158,11 +159,15 @@ impl S3Storages {
 
 impl Storages for S3Storages {
     fn ticketed(&self, storage: &Storage) -> Result<Arc<dyn TicketedStore>, StoreError> {
-        Ok(Arc::new(S3TicketedStore(Arc::new(StorageConnection::new(
+        let store = S3TicketedStore(Arc::new(StorageConnection::new(
             Arc::new(BucketLocation::of(storage)?),
             self.clock.clone(),
             connection::CLIENT_POOL_MAX,
-        )?))))
+        )?));
+        match storage.public_address().filter(|_| store.0.place.tls) {
+            Some(public) => Ok(Arc::new(roaming::RoamingStore::new(store, public, self.clock.clone()))),
+            None => Ok(Arc::new(store)),
+        }
     }
 
     fn store(&self, storage: &Storage, credential: &StorageCredential) -> Result<Arc<dyn ObjectStore>, StoreError> {

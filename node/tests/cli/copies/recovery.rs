@@ -69,5 +69,7 @@ fn a_cluster_is_rebuilt_from_a_copy_that_lags_behind_its_ledger_backup() {
     sites.back_up(2);
     published(fleet);
     admin(fleet, "storage prune --now").well();
+    let status = admin(fleet, "cluster status").well().to_string();
+    assert!(!status.contains("missing or damaged"), "{status}");
     sites.assert_restores(2, "");
 }

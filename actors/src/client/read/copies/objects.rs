@@ -118,7 +118,7 @@ impl FallbackObjects {
     /// Reads from the first copy that has the object, and returns its position too. The error lists the copies that
     /// have answered that they lack it.
     async fn read_copies(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<(usize, Bytes), Vec<&Replica>> {
-        let (now, mut lacking) = (self.env.clock.monotonic(), Vec::new());
+        let (now, mut lacking) = (self.env.clock.monotonic(), Vec::<&Replica>::new());
         let mut copies: Vec<(usize, &Replica)> = self.copies.iter().enumerate().collect();
         copies.sort_by_key(|(_, copy)| copy.outage.is_recent(now));
         for (position, copy) in copies {
@@ -127,6 +127,12 @@ impl FallbackObjects {
                 Err(error) if error.kind == Kind::NotFound => lacking.push(copy),
                 Err(_) => {}
             }
+        }
+        if let Some(copy) = lacking.first().filter(|_| *key == self.commit) {
+            tracing::warn!(
+                "this snapshot is not in the copy yet; --from-copy {:?} reads the snapshots that are",
+                copy.location.storage.name
+            );
         }
         Err(lacking)
     }
@@ -146,12 +152,6 @@ impl FallbackObjects {
             || RepoError::new(Kind::NotFound, format!("the storage is unreachable, and no copy has {key}"));
         if is_snapshot_copied && matches!(key.place, ObjectPrefix::Index(_)) {
             return Err(not_copied());
-        }
-        if let Some(copy) = lacking.first().filter(|_| *key == self.commit) {
-            tracing::warn!(
-                "this snapshot is not in the copy yet; --from-copy {:?} reads the snapshots that are",
-                copy.location.storage.name
-            );
         }
         // A pack may be newly repacked, but the copy may also have lost it, so the primary gets its usual retries.
         match self.primary.get(key, range).await {
