@@ -18,6 +18,14 @@ pub trait Net: Send + Sync {
     fn runtime(&self) -> Arc<dyn Runtime>;
     /// The local source address of outgoing traffic, or `None` without a network. Behind NAT, peers see another.
     fn own_ip(&self) -> Option<IpAddr>;
+    /// Whether this machine has a route to `address`. It only selects the wording of errors.
+    fn has_route(&self, _address: SocketAddr) -> bool {
+        true
+    }
+    /// The fallback for networks that block UDP, if there is one.
+    fn tunnels(&self) -> Option<&dyn crate::tunnel::TunnelDialer> {
+        None
+    }
     /// The addresses of `host:port`, in order of preference.
     async fn resolve(&self, host_and_port: &str) -> io::Result<Vec<SocketAddr>>;
 }

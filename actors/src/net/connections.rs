@@ -17,7 +17,7 @@ use quinn::{Connection, VarInt};
 use super::peer::{CLOSE_DENIED, CLOSE_FULL};
 
 /// The close reason for a revoked client.
-const REVOKED: &[u8] = b"this client was revoked: ask the operator why. To enroll again, use a new token and another \
+const REVOKED: &[u8] = b"this client was revoked: ask an admin why. To enroll again, use a new token and another \
                          data directory, and keep this one";
 
 /// The close reason for a removed admin or orchestrator.

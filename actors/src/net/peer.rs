@@ -81,8 +81,9 @@ impl Peer {
         }
         let bytes = tokio::time::timeout(timeout, self.exchange(&frame))
             .await
-            .map_err(|_| Failure::retry(format!("no reply to {name} within {timeout:?}")))?
-            .map_err(|reason| self.broken(name, &reason))?;
+            .map_err(|_| Failure::retry(format!("{} did not reply within {timeout:?}", self.address())))
+            .and_then(|exchanged| exchanged.map_err(|reason| self.broken(&reason)))
+            .inspect_err(|failure| tracing::debug!(call = name, %failure, "a call got no reply"))?;
         let answer = codec::decode::<Answer>("reply", &bytes).unwrap_or_else(|error| Err(error.into()));
         Ok(answer.and_then(|reply| {
             let other = || Failure::new(Code::Corrupt, format!("the peer sent an unexpected reply to {name}"));
@@ -91,12 +92,12 @@ impl Peer {
     }
 
     /// Classifies a lost connection: final if the peer denied access, and otherwise retryable.
-    fn broken(&self, name: &str, reason: &str) -> Failure {
+    fn broken(&self, reason: &str) -> Failure {
         match self.connection.close_reason() {
             Some(ConnectionError::ApplicationClosed(close)) if close.error_code == CLOSE_DENIED => Failure::denied(
                 format!("the orchestrator refused the connection: {}", String::from_utf8_lossy(&close.reason)),
             ),
-            _ => Failure::retry(format!("the connection was lost during {name}: {reason}")),
+            _ => Failure::retry(format!("the connection to {} was lost: {reason}", self.address())),
         }
     }
 

@@ -82,18 +82,20 @@ pub async fn serve(endpoint: Endpoint, service: Arc<dyn Service>, connections: C
         let (endpoint, service, connections) = (endpoint.clone(), service.clone(), connections.clone());
         open.spawn(async move {
             if let Some(connection) = handshake.done().await {
-                serve_connection(connection, service, connections, endpoint.now()).await;
+                serve_connection(connection, service, connections, endpoint).await;
             }
         });
     }
 }
 
-async fn serve_connection(connection: Connection, service: Arc<dyn Service>, connections: Connections, now: Duration) {
+async fn serve_connection(connection: Connection, service: Arc<dyn Service>, connections: Connections, on: Endpoint) {
     let Some(key) = tls::peer_key(&connection) else {
         connection.close(CLOSE_DENIED, b"the certificate holds no Ed25519 key");
         return;
     };
-    let Some(_place) = connections.add(key, &connection, &*service, now) else { return };
+    let Some(_place) = connections.add(key, &connection, &*service, on.now()) else { return };
+    let tunnels = on.tunnels.as_ref().filter(|_| matches!(service.rank(&key), Some(Rank::Client | Rank::Member)));
+    let _exemption = tunnels.map(|tunnels| tunnels.exempt(connection.remote_address()));
     let calls = Tasks::new();
     loop {
         tokio::select! {
@@ -139,9 +141,10 @@ async fn serve_call(
                 let timeout = Duration::from_millis(timeout_ms.into()).min(TIMEOUT_MAX);
                 let name = request.name();
                 let incoming = Incoming { caller, request, timeout, connection };
-                tokio::time::timeout(timeout, service.answer(incoming))
-                    .await
-                    .unwrap_or_else(|_| Err(Failure::retry(format!("{name} timed out on the orchestrator"))))
+                tokio::time::timeout(timeout, service.answer(incoming)).await.unwrap_or_else(|_| {
+                    tracing::debug!(call = name, "a request timed out");
+                    Err(Failure::retry("the request timed out on the orchestrator"))
+                })
             }
             Err(failure) => Err(failure),
         },

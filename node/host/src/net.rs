@@ -36,24 +36,34 @@ impl Net for UdpNet {
     }
 
     fn own_ip(&self) -> Option<IpAddr> {
-        // Connecting a UDP socket only selects a route, and sends nothing. Both addresses are reserved for
-        // documentation (RFC 5737, RFC 3849).
-        let toward = |own: IpAddr, there: IpAddr| {
-            let socket = UdpSocket::bind((own, 0)).ok()?;
-            socket.connect((there, DISCARD_PORT)).ok()?;
-            socket.local_addr().ok().map(|address| address.ip())
-        };
-        let four = toward(Ipv4Addr::UNSPECIFIED.into(), Ipv4Addr::new(192, 0, 2, 1).into());
-        four.or_else(|| toward(Ipv6Addr::UNSPECIFIED.into(), Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into()))
+        // Both addresses are reserved for documentation (RFC 5737, RFC 3849).
+        let four = source_ip((Ipv4Addr::new(192, 0, 2, 1), DISCARD_PORT).into());
+        four.or_else(|| source_ip((Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1), DISCARD_PORT).into()))
+    }
+
+    fn has_route(&self, address: SocketAddr) -> bool {
+        source_ip(address).is_some()
+    }
+
+    fn tunnels(&self) -> Option<&dyn ::env::tunnel::TunnelDialer> {
+        Some(&crate::tunnel::WebSocketDialer)
     }
 
     async fn resolve(&self, host_and_port: &str) -> io::Result<Vec<SocketAddr>> {
-        let addresses: Vec<SocketAddr> = tokio::net::lookup_host(host_and_port).await?.collect();
+        let addresses = crate::dns::lookup(host_and_port).await?;
         if addresses.is_empty() {
             return Err(io::Error::new(io::ErrorKind::NotFound, format!("{host_and_port} has no address")));
         }
         Ok(addresses)
     }
+}
+
+/// The local address of the route to `destination`. Connecting a UDP socket only selects a route, and sends nothing.
+fn source_ip(destination: SocketAddr) -> Option<IpAddr> {
+    let any: IpAddr = if destination.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(destination).ok()?;
+    socket.local_addr().ok().map(|address| address.ip())
 }
 
 /// Asks for large buffers: beyond the system's limit if this process may, and

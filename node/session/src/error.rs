@@ -125,8 +125,7 @@ impl fmt::Display for CliError {
 }
 
 /// The hint for unreachable orchestrators or storage.
-const AGAIN: &str = "No stored data was lost. Check that the orchestrators and the storage are running and reachable, \
-    and then try again.";
+const AGAIN: &str = "No stored data was lost. Try again when the network, the orchestrators and the storage are up.";
 
 fn code_of(code: Code) -> &'static str {
     match code {

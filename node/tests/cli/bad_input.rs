@@ -18,7 +18,7 @@ fn tokens_that_are_wrong_garbled_expired_or_spent_are_refused() {
 
     let real: Token = good.parse().unwrap();
     let unknown = Token::new([9; 32], real.root, real.keyset_floor, real.addresses.clone());
-    fleet.enroll("c1", &unknown.to_text()).fails(1, "denied", &["does not know the token", "operator"]);
+    fleet.enroll("c1", &unknown.to_text()).fails(1, "denied", &["does not know the token", "ask an admin"]);
 
     let expired = fleet.token(&["--expires", "1ms"]);
     fleet.enroll("c2", &expired).fails(1, "denied", &["expired", "new one"]);
@@ -88,6 +88,6 @@ fn unreachable_cluster_is_reported() {
     drop(orchestrator);
     let mut command = super::fleet::nuthatch();
     let done = super::fleet::run(command.args(["snapshot", "list", "--json", "--data-dir"]).arg(dir.path().join("c")));
-    done.fails(1, "retry", &[&address, "Check that the orchestrators"]);
+    done.fails(1, "retry", &[&address, "Try again when"]);
     drop(storage);
 }

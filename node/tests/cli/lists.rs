@@ -151,7 +151,7 @@ fn waiting_command_reports_the_reason() {
         .unwrap();
     let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
     let first = lines.next().unwrap().unwrap();
-    assert!(first.contains("none of 1 orchestrators can be reached yet; retrying for another"), "{first}");
+    assert!(first.contains("the orchestrator cannot be reached; retrying for another"), "{first}");
     let last = lines.map(Result::unwrap).find(|line| line.starts_with("nuthatch: ")).unwrap();
     assert!(last.contains("cannot be reached") && last.contains(&address), "{last}");
     assert_eq!(child.wait().unwrap().code(), Some(1));

@@ -119,7 +119,7 @@ impl Ledger {
             probe::sometimes("a token is shown by more keys than it has uses");
             token.refuse(decided, &redemption);
             return Err(Failure::denied(format!(
-                "token {name} is spent: it was valid for {} and has no uses left; ask the operator for a new one",
+                "token {name} is spent: it was valid for {} and has no uses left; ask an admin for a new one",
                 if terms.uses == 1 { "one client".into() } else { format!("{} clients", terms.uses) }
             )));
         }
@@ -163,11 +163,11 @@ impl Ledger {
         if is_clock_fault {
             return Failure::denied(format!(
                 "token {name} is valid until {expires}, but the cluster's time is {decided} because a clock was once \
-                 wrong: ask the operator to run `nuthatch cluster set-time`, then try again"
+                 wrong: ask an admin to run `nuthatch cluster set-time`, then try again"
             ));
         }
         Failure::denied(format!(
-            "token {name} has expired: it was valid until {expires}, and the time is now {decided}; ask the operator \
+            "token {name} has expired: it was valid until {expires}, and the time is now {decided}; ask an admin \
              for a new one"
         ))
     }

@@ -6,6 +6,7 @@
 mod cluster_version;
 mod reachability;
 mod roster;
+mod route;
 mod trust;
 
 use std::{
@@ -30,10 +31,11 @@ use protocol::{
 };
 
 use self::reachability::Reachability;
-pub use self::trust::Trust;
+pub use self::{route::LastRoute, trust::Trust};
 use crate::{
     AGENT,
     net::{Endpoint, Pace, Peer, endpoint::first_of},
+    tasks::Tasks,
 };
 
 /// Short enough to try two dead orchestrators and reach a third within five seconds.
@@ -98,6 +100,8 @@ struct Inner {
     saved_addresses: Mutex<Vec<String>>,
     /// An additional cap on each call's retry budget.
     tries_for: Mutex<Duration>,
+    /// Looks for a better route while a fallback is in use.
+    returning: Tasks,
 }
 
 #[derive(Clone)]
@@ -130,6 +134,7 @@ impl Link {
             current: tokio::sync::Mutex::new(None),
             report: Mutex::default(),
             reached: Mutex::default(),
+            returning: Tasks::new(),
             remedy,
         }))
     }
@@ -276,7 +281,7 @@ impl Link {
             let reached = self.introduce(&address).await.map(|(peer, _)| peer.close());
             (address, reached)
         });
-        Reachability(futures_util::future::join_all(looks).await)
+        Reachability::of(&*self.0.env.net, futures_util::future::join_all(looks).await).await
     }
 
     /// Fetches a whole list. `call` asks for the page after an item.
@@ -346,10 +351,12 @@ impl Link {
                 let connected = Connected { address, peer };
                 *current = Some(connected.clone());
                 self.note(&connected, orchestrator);
+                self.record_route(connected.peer.route());
                 Ok(connected)
             }
             Err(failure) => {
                 self.failed(&address);
+                Box::pin(self.record_problem(&address, &failure)).await;
                 Err(failure)
             }
         }

@@ -1,60 +1,86 @@
 //! Messages that tell a waiting user which orchestrators are reachable.
 
+use control::network::addresses;
+use env::Net;
 use protocol::failure::Failure;
 
-/// The result of probing each address.
-pub struct Reachability(pub Vec<(String, Result<(), Failure>)>);
+use super::DIAL_TIMEOUT;
+
+/// The state of the network between this machine and the orchestrators.
+pub struct Reachability {
+    /// The result of probing each address.
+    probes: Vec<(String, Result<(), Failure>)>,
+    /// Whether this machine has neither a default route nor a route to any orchestrator.
+    pub is_offline: bool,
+}
 
 impl Reachability {
+    /// Combines the results of the probes with the state of this machine's own network.
+    pub async fn of(net: &dyn Net, probes: Vec<(String, Result<(), Failure>)>) -> Self {
+        let mut is_offline = net.own_ip().is_none();
+        let all: Vec<&str> = probes.iter().flat_map(|(entry, _)| addresses::each(entry)).collect();
+        for address in all {
+            is_offline = is_offline && !has_route(net, address).await;
+        }
+        Self { probes, is_offline }
+    }
+
     fn reached(&self) -> usize {
-        self.0.iter().filter(|(_, reached)| reached.is_ok()).count()
+        self.probes.iter().filter(|(_, reached)| reached.is_ok()).count()
     }
 
     fn has_majority(&self) -> bool {
-        self.reached() > self.0.len() / 2
+        self.reached() > self.probes.len() / 2
+    }
+
+    /// Describes the lack of a majority.
+    fn summary(&self) -> String {
+        match (self.reached(), self.probes.len()) {
+            (0, _) if self.is_offline => "this machine has no network connection".into(),
+            (0, 1) => "the orchestrator cannot be reached".into(),
+            (0, all) => format!("none of {all} orchestrators can be reached"),
+            (reached, all) => {
+                format!("only {reached} of {all} orchestrators can be reached, so the cluster has no quorum")
+            }
+        }
     }
 
     /// Describes what a call is waiting for, given its last failure.
     pub fn waits_for(&self, last: &Failure) -> String {
-        let (reached, all) = (self.reached(), self.0.len());
-        match reached {
-            0 => format!("none of {all} orchestrators can be reached yet"),
-            _ if !self.has_majority() => {
-                format!("waiting for a quorum of orchestrators: {reached} of {all} can be reached")
-            }
-            _ => format!("the orchestrators are not ready yet: {last}"),
-        }
+        if self.has_majority() { format!("the cluster is not ready yet: {last}") } else { self.summary() }
     }
 
     /// Builds a call's final error, which names the unreachable orchestrators and says what to do if they have moved.
     pub fn explain(&self, last: Failure, remedy: &str) -> Failure {
-        let all = self.0.len();
-        if self.has_majority() || all == 0 {
+        if self.has_majority() || self.probes.is_empty() {
             return last;
         }
-        let each = self.0.iter().map(|(address, reached)| match reached {
+        let each = self.probes.iter().map(|(address, reached)| match reached {
             Ok(()) => format!("{address} is reachable"),
             // Most of them name the address already.
-            Err(failure) if failure.message.contains(address) => failure.message.clone(),
+            Err(failure) if failure.message.contains(address) => failure.message.replace("cannot reach ", ""),
             Err(failure) => format!("{address}: {failure}"),
         });
-        let each: Vec<String> = each.collect();
-        let found = match self.reached() {
-            0 if all == 1 => "the orchestrator cannot be reached".to_owned(),
-            0 => format!("none of {all} orchestrators can be reached"),
-            reached => format!("only {reached} of {all} orchestrators can be reached, so the cluster has no quorum"),
+        let (summary, each) = (self.summary(), each.collect::<Vec<String>>().join("; "));
+        let message = match self.reached() {
+            0 if self.is_offline => {
+                let all: Vec<&str> = self.probes.iter().map(|(address, _)| address.as_str()).collect();
+                format!("{summary} to {}", all.join(" or "))
+            }
+            0 => format!("{summary} ({each}). If the orchestrators have moved, {remedy}"),
+            _ => format!("{summary} ({each}). {READING}"),
         };
-        let moved = match self.reached() {
-            0 => format!(". {UDP} If they have moved: {remedy}"),
-            _ => format!(". {READING}"),
-        };
-        Failure::new(last.code, format!("{found}: {}{moved}", each.join("; ")))
+        Failure::new(last.code, message)
     }
 }
 
-/// The usual reason why a running orchestrator does not answer.
-const UDP: &str =
-    "Nuthatch uses UDP, not TCP: check that every firewall and router on the way passes UDP to that port.";
+/// Whether `host:port` resolves to an address to which this machine has a route.
+async fn has_route(net: &dyn Net, address: &str) -> bool {
+    match tokio::time::timeout(DIAL_TIMEOUT, net.resolve(address)).await {
+        Ok(Ok(resolved)) => resolved.into_iter().any(|address| net.has_route(address)),
+        _ => false,
+    }
+}
 
 /// Advice for a cluster without a quorum.
 const READING: &str = "Use --from-storage to read backups without the orchestrators";
@@ -71,17 +97,26 @@ mod tests {
             let refused = Failure::retry(format!("cannot reach {address}: no answer"));
             (address, if number < reached { Ok(()) } else { Err(refused) })
         };
-        Reachability((0..3).map(one).collect())
+        Reachability { probes: (0..3).map(one).collect(), is_offline: false }
+    }
+
+    #[test]
+    fn an_offline_machine_gets_no_advice_about_the_servers() {
+        let (mut single, last) = (reach(0), Failure::retry("no answer"));
+        single.probes.truncate(1);
+        assert_eq!(single.waits_for(&last), "the orchestrator cannot be reached");
+        single.is_offline = true;
+        assert_eq!(single.explain(last, REMEDY).message, "this machine has no network connection to o0:7300");
     }
 
     #[test]
     fn messages_count_and_name_reachable_orchestrators() {
         let last = Failure::retry("the log is restarting");
         assert!(reach(0).waits_for(&last).contains("none of 3"));
-        assert!(reach(1).waits_for(&last).contains("1 of 3 can be reached"));
+        assert!(reach(1).waits_for(&last).contains("only 1 of 3"));
         assert!(reach(2).waits_for(&last).contains("the log is restarting"));
         let said = reach(1).explain(last.clone(), REMEDY).message;
-        for word in ["only 1 of 3", "o0:7300 is reachable", "cannot reach o1:7300: no answer", "o2:7300"] {
+        for word in ["only 1 of 3", "o0:7300 is reachable", "; o1:7300: no answer", "o2:7300"] {
             assert!(said.contains(word), "{word:?}: {said}");
         }
         assert!(!said.contains(REMEDY), "one that answers knows the others: {said}");

@@ -45,7 +45,7 @@ pub async fn redeem(context: &Context, caller: &Caller<'_>, call: wire::Redeem) 
         }
     };
     if context.records.set().read().token_revoked(&redemption.token) {
-        return Err(Failure::denied("the token was revoked: ask the operator for a new one"));
+        return Err(Failure::denied("the token was revoked: ask an admin for a new one"));
     }
     // The terms' author must be an admin of the keyset that the log has admitted.
     match context.log.admit_newest(context.records.set()).await {
@@ -74,7 +74,7 @@ pub fn release(context: &Context, caller: &Caller<'_>, token: TokenId) -> Result
     match context.enrollment_secrets.get(&token)? {
         Some(value) => Ok(wire::EnrollmentSecret { value, terms }),
         None if context.log.time().is_some_and(|now| terms.expires < now) => Err(Failure::denied(
-            "the token expired before this machine finished enrolling: ask the operator for a new token and enroll \
+            "the token expired before this machine finished enrolling: ask an admin for a new token and enroll \
              with that",
         )),
         None => {

@@ -45,6 +45,11 @@ fn is_same_field(one: &str, other: &str) -> bool {
     policy::Field::stored_name(one) == policy::Field::stored_name(other)
 }
 
+/// Whether a table groups fields, as `[retention]` would, instead of changing a list.
+fn is_unknown_section(name: &str, table: &Table) -> bool {
+    policy::Field::spelled(name).is_none() && !["only", "add", "remove"].iter().any(|key| table.contains_key(*key))
+}
+
 fn read_settings(mut table: Table) -> Result<Settings, String> {
     let texts = |name: &str, value: Option<Toml>| -> Result<Vec<String>, String> {
         value.map_or(Ok(Vec::new()), |value| value.try_into().map_err(|_| format!("{name} must be a list of strings")))
@@ -56,6 +61,15 @@ fn read_settings(mut table: Table) -> Result<Settings, String> {
     let setting = |(name, value): (String, Toml)| {
         let value = match value {
             Toml::String(text) => Value::One(text),
+            Toml::Array(_) | Toml::Table(_) if policy::Field::spelled(&name).is_some_and(|field| !field.is_list) => {
+                return Err(format!("{name} takes one value, not a list or a section: write {name} = \"VALUE\""));
+            }
+            Toml::Table(parts) if is_unknown_section(&name, &parts) => {
+                return Err(format!(
+                    "a policy has no [{name}] section: write its fields at the top of the file, as in keep_daily = 14. \
+                     `nuthatch policy fields` lists them"
+                ));
+            }
             Toml::Array(_) => {
                 return Err(format!(
                     "write {name}.add = [..] to extend the inherited list, or {name}.only = [..] to replace it"
@@ -165,6 +179,19 @@ mod tests {
         assert_eq!(lines(&read(written).unwrap()), stored);
         assert!(read("nice = 1\nNice = 2").unwrap_err().contains("set twice"));
         assert!(read("path.'/a'.nice = 1\npath.'/a/'.nice = 2").unwrap_err().contains("two sections"));
+    }
+
+    #[test]
+    fn only_a_list_gets_advice_about_lists() {
+        for (text, advice) in [
+            ("[retention]\nkeep_daily = 7", "no [retention] section: write its fields at the top"),
+            ("[nice]\nlevel = 7", "nice takes one value"),
+            ("keep_daily = [7]", "keep_daily takes one value"),
+            ("[exclude]\npatterns = ['a']", "`add` and `remove`"),
+        ] {
+            let error = read(text).unwrap_err();
+            assert!(error.contains(advice), "{error}");
+        }
     }
 
     #[test]

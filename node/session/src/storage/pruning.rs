@@ -2,6 +2,7 @@
 
 use node_host::human;
 use protocol::{
+    record::{Storage, StorageFlag},
     replicated::Usage,
     wire::{DomainPruning, PruningStatus, StoragePruning},
 };
@@ -104,8 +105,8 @@ pub fn status_json(status: &PruningStatus) -> PruningJson {
     }
 }
 
-/// Returns the same as whole lines of text.
-pub fn status_text(status: &PruningStatus) -> String {
+/// Returns the same as whole lines of text. `storages` identifies the archives, which cannot be pruned.
+pub fn status_text(status: &PruningStatus, storages: &[Storage]) -> String {
     let mut lines = Vec::new();
     if !status.has_retention && status.storages.iter().any(|storage| !storage.domains.is_empty()) {
         lines.push(
@@ -113,8 +114,11 @@ pub fn status_text(status: &PruningStatus) -> String {
                 .into(),
         );
     }
-    for StoragePruning { name, schedule, domains, .. } in &status.storages {
-        if status.has_retention && schedule.is_none() && !domains.is_empty() {
+    for StoragePruning { repository, name, schedule, domains, .. } in &status.storages {
+        let is_archive = storages.iter().any(|it| it.repository == *repository && it.has(StorageFlag::Archive));
+        if status.has_retention && is_archive {
+            lines.push(format!("{name:?} is an archive storage, which is never pruned, so no space is freed."));
+        } else if status.has_retention && schedule.is_none() && !domains.is_empty() {
             lines.push(format!(
                 "Scheduled pruning is off for {name:?}, so no space is freed. To turn it on: nuthatch storage prune \
                  --enable"

@@ -1,7 +1,10 @@
 //! Pruning and usage in a storage that archives its packs on purpose.
 
 use super::{add, join, start};
-use crate::shared::{number, published};
+use crate::{
+    fleet::{nuthatch, run},
+    shared::{number, published},
+};
 
 #[test]
 fn allow_archive_ends_pruning_and_usage_is_still_measured() {
@@ -24,6 +27,9 @@ fn allow_archive_ends_pruning_and_usage_is_still_measured() {
     for flag in ["--enable", "--now"] {
         fleet.operator(&["storage", "prune", flag]).fails(1, "invalid", &["--allow-archive=no"]);
     }
+    fleet.operator(&["policy", "set", "cluster", "keep_daily=7"]).well();
+    let status = run(nuthatch().args(["status", "--home", &fleet.file("home")])).stdout;
+    assert!(status.contains("never pruned") && !status.contains("--enable"), "{status}");
     proxy.thaw();
     add(&fleet, &proxy, &["--adopt", "--allow-archive=no"]).well();
     fleet.operator(&["storage", "prune", "--now"]).well();

@@ -62,7 +62,7 @@ impl Profile {
     pub fn enrolled(disk: &dyn Disk) -> Result<(Self, Enrollment, Welcome), Failure> {
         let missing = || {
             Failure::invalid(format!(
-                "this machine is not enrolled (nothing in {}): get a token from the operator and run `nuthatch enroll`",
+                "this machine is not enrolled (nothing in {}): get a token from an admin and run `nuthatch enroll`",
                 disk.location()
             ))
         };
