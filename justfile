@@ -76,6 +76,9 @@ compare-prune *ARGS: (compare "--prune 30 --tools nuthatch,restic" ARGS)
 # Round trips and small files, with the storage 30 ms away: `just distant --s3 URL --bucket NAME`.
 distant *ARGS: (compare "--distant --delay-ms 30" ARGS)
 
+# The rounds of a copy beside `rclone copy`: `just compare-copy --s3 URL --bucket NAME`.
+compare-copy *ARGS: (compare "--copy" ARGS)
+
 # The CPU time of idle orchestrators in one minute, and the time of a fail-over.
 idle *ARGS: (compare "--idle 60" ARGS)
 

@@ -12,6 +12,7 @@
 )]
 
 mod contender;
+mod copy;
 mod corpus;
 mod distant;
 mod idle;
@@ -100,15 +101,21 @@ struct Arguments {
     /// Then time a fail-over.
     #[arg(long, value_name = "SECONDS", conflicts_with_all = ["prune", "parts", "tools", "distant", "orchestrators"], value_parser = clap::value_parser!(u64).range(1..=3600))]
     idle: Option<u64>,
+    /// Time the rounds of a copy beside `rclone copy` instead, from the built-in storage to the server of --s3.
+    #[arg(long, requires = "s3", conflicts_with_all = ["prune", "parts", "tools", "distant", "idle"])]
+    copy: bool,
+    /// With --copy, measure the leader's time and memory for so many tiny objects, and for a tenth of them.
+    #[arg(long, value_name = "COUNT", requires = "copy", conflicts_with_all = ["scale", "orchestrators"], value_parser = clap::value_parser!(u64).range(10..))]
+    objects: Option<u64>,
     /// Print one JSON object.
     #[arg(long)]
     json: bool,
 }
 
 impl Arguments {
-    /// Whether the benchmark runs Nuthatch alone, on files of its own.
+    /// Whether the benchmark runs no other backup program, and makes its own files.
     fn is_solo(&self) -> bool {
-        self.distant || self.idle.is_some()
+        self.distant || self.copy || self.idle.is_some()
     }
 }
 
@@ -181,9 +188,11 @@ fn compare(arguments: &Arguments) -> Result<(), BenchError> {
     eprintln!("load average at the start: {load:.2}{busy}");
 
     if arguments.is_solo() {
-        let targets = rounds(arguments, &tools, &nuthatch, remote.as_ref(), |round| match arguments.idle {
-            Some(seconds) => idle::run(round, seconds),
-            None => distant::run(round),
+        let targets = rounds(arguments, &tools, &nuthatch, remote.as_ref(), |round| match *arguments {
+            Arguments { idle: Some(seconds), .. } => idle::run(round, seconds),
+            Arguments { objects: Some(objects), .. } => copy::many_objects(round, objects),
+            Arguments { copy: true, .. } => copy::beside_rclone(round),
+            _ => distant::run(round),
         })?;
         let object = json!({ "versions": versions, "load_at_start": load, "targets": targets });
         println!("{}", if arguments.json { object.to_string() } else { target::table(&targets) });

@@ -14,6 +14,7 @@ use benches::{
     error::BenchError,
     node::{Node, write},
 };
+use protocol::record::StorageCredential;
 use serde_json::Value;
 
 use crate::{
@@ -36,13 +37,16 @@ pub struct Nuthatch {
     work: PathBuf,
     nodes: Vec<Node>,
     remote: Option<Remote>,
+    /// The repository in the built-in storage, if there is no remote one.
+    built_in: Option<Remote>,
 }
 
 impl Nuthatch {
     /// Starts a cluster of so many orchestrators, and enrolls the client.
     pub fn open(work: &Path, program: &Path, orchestrators: usize, remote: Option<Remote>) -> Result<Self, BenchError> {
         fs::create_dir_all(work).map_err(|error| BenchError::about("make", work, &error))?;
-        let mut cluster = Self { program: program.into(), work: work.into(), nodes: Vec::new(), remote };
+        let mut cluster =
+            Self { program: program.into(), work: work.into(), nodes: Vec::new(), remote, built_in: None };
         let mut adopted = Vec::new();
         for name in ORCHESTRATORS.into_iter().take(orchestrators) {
             let roles = "roles = [\"orchestrator\"]\nlisten = \"127.0.0.1:0\"\n";
@@ -103,8 +107,9 @@ impl Nuthatch {
 
     /// Starts the built-in storage, and returns where it serves.
     fn storage(&mut self) -> Result<String, BenchError> {
-        write(&self.work, "access-key", "benchmark-access")?;
-        write(&self.work, "secret-key", "benchmark-secret-0123456789abcdef")?;
+        let credential = StorageCredential::new("benchmark-access", "benchmark-secret-0123456789abcdef");
+        write(&self.work, "access-key", &credential.access_key)?;
+        write(&self.work, "secret-key", &credential.secret_key)?;
         let storage = format!(
             "roles = [\"storage\"]\n[storage]\nlisten = \"127.0.0.1:0\"\nbucket = \"bench\"\ndir = {:?}\naccess_key_file = {:?}\nsecret_key_file = {:?}\n",
             self.stored(),
@@ -112,7 +117,22 @@ impl Nuthatch {
             self.path("secret-key"),
         );
         let [endpoint] = self.node("storage", &storage, ["serving "])?;
+        self.built_in = Some(Remote::new(endpoint.clone(), "bench", credential).below("repository"));
         Ok(endpoint)
+    }
+
+    /// The repository in the built-in storage.
+    pub fn built_in(&self) -> Result<&Remote, BenchError> {
+        self.built_in.as_ref().ok_or_else(|| BenchError("this cluster has no built-in storage".into()))
+    }
+
+    /// The command that adds a copy of the storage.
+    pub fn add_copy(&self, name: &str, copy: &Remote) -> Result<Command, BenchError> {
+        let mut command = self.operator_command(&["storage", "copy", "add", name, "--endpoint", &copy.endpoint]);
+        command.args(["--bucket", &copy.bucket, "--prefix", copy.prefix.trim_end_matches('/')]);
+        command.arg("--access-key-file").arg(write(&self.work, "copy-access-key", &copy.credential.access_key)?);
+        command.arg("--secret-key-file").arg(write(&self.work, "copy-secret-key", &copy.credential.secret_key)?);
+        Ok(command)
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -130,7 +150,8 @@ impl Nuthatch {
         self.run(self.operator_command(words))
     }
 
-    fn operator_command(&self, words: &[&str]) -> Command {
+    /// A command of the cluster's admin.
+    pub fn operator_command(&self, words: &[&str]) -> Command {
         let mut command = Command::new(&self.program);
         command.args(words).arg("--home").arg(self.path("home"));
         command

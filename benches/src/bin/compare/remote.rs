@@ -75,6 +75,11 @@ impl RemoteArguments {
 }
 
 impl Remote {
+    /// A bucket that is reached without a relay.
+    pub fn new(endpoint: String, bucket: &str, credential: StorageCredential) -> Self {
+        Self { endpoint, bucket: bucket.into(), credential, prefix: String::new(), longest_chain: Arc::default() }
+    }
+
     /// The same bucket, with `name` appended to the prefix.
     pub fn below(&self, name: &str) -> Self {
         Self { prefix: format!("{}{name}/", self.prefix), ..self.clone() }

@@ -1,0 +1,158 @@
+//! Measures the rounds that copy the built-in storage to an S3 server: beside `rclone copy`, and with many objects.
+//!
+//! Invariant: a time counts only if the copy then holds as many bytes below `domain` as the primary did before.
+
+use std::{fs, io, path::Path, process::Command};
+
+use benches::{error::BenchError, target::Target};
+use protocol::{
+    ids::Sha256,
+    names::{ObjectKey, ObjectName, ObjectPrefix},
+};
+
+use crate::{
+    contender::Contender as _,
+    corpus::{self, Part},
+    measure,
+    nuthatch::Nuthatch,
+    remote::Remote,
+    round::Round,
+    tree,
+};
+
+/// The name of the copy.
+const COPY: &str = "offsite";
+/// The number of rounds with nothing to do, of which the median counts.
+const REPEATS: usize = 3;
+/// The smaller repository has this fraction of the larger one's objects.
+const FEWER_DIVISOR: u64 = 10;
+/// The factor by which the time for one object may grow between the two, and still count as linear.
+const LINEAR_MAX: f64 = 1.25;
+
+/// The seconds of a first round, and of a round with nothing to do.
+struct Times {
+    first: f64,
+    idle: f64,
+}
+
+/// Backs up both corpora, and lets rclone and the leader copy the repository.
+pub fn beside_rclone(round: &Round<'_>) -> Result<Vec<Target>, BenchError> {
+    let (remote, log) = (remote(round)?, round.work.join("measured.log"));
+    let cluster = Nuthatch::open(&round.work.join("cluster"), round.nuthatch, round.orchestrators, None)?;
+    for part in [Part::Tree, Part::Big] {
+        let source = round.work.join(format!("source-{part}"));
+        corpus::make(part, &source, round.seed, round.scale)
+            .map_err(|error| BenchError::about("make the corpus", &source, &error))?;
+        measure::run(cluster.backup(&source, "first"), &log)?;
+    }
+    let (primary, ours, theirs) = (cluster.built_in()?, remote.below("nuthatch"), remote.below("rclone"));
+    let copy = || rclone_copy(primary, &theirs);
+    let rclone = time_rounds((primary, &theirs), vec![copy()], copy, &log)?;
+    let run = || run_copy(&cluster);
+    let nuthatch = time_rounds((primary, &ours), vec![cluster.add_copy(COPY, &ours)?, run()], run, &log)?;
+    for (who, Times { first, idle }) in [("rclone", &rclone), ("nuthatch", &nuthatch)] {
+        eprintln!("seed {} {who:9} first round {first:.2} s, nothing to do {idle:.2} s", round.seed);
+    }
+    let name = |what: &str| format!("seed {}: {what} / rclone", round.seed);
+    Ok(vec![
+        Target::new(name("first round"), nuthatch.first / rclone.first, 1.0),
+        Target::new(name("round with nothing to do"), nuthatch.idle / rclone.idle, 0.5),
+    ])
+}
+
+/// Copies a repository of so many tiny objects, and one with a tenth of them.
+pub fn many_objects(round: &Round<'_>, objects: u64) -> Result<Vec<Target>, BenchError> {
+    let (fewer, _) = measure_objects(round, objects / FEWER_DIVISOR)?;
+    let (all, more_mib) = measure_objects(round, objects)?;
+    let growth = |all: f64, fewer: f64| all / fewer / FEWER_DIVISOR as f64;
+    Ok(vec![
+        Target::new(format!("MiB that the leader needs more for {objects} objects"), more_mib, 256.0),
+        Target::new("first round, time per object / with a tenth", growth(all.first, fewer.first), LINEAR_MAX),
+        Target::new("nothing to do, time per object / with a tenth", growth(all.idle, fewer.idle), LINEAR_MAX),
+    ])
+}
+
+/// Returns the times, and the mebibytes by which the leader's peak memory has grown.
+fn measure_objects(round: &Round<'_>, objects: u64) -> Result<(Times, f64), BenchError> {
+    let (work, copy) = (round.work.join(objects.to_string()), remote(round)?.below(&objects.to_string()));
+    let (cluster, log) = (Nuthatch::open(&work, round.nuthatch, 1, None)?, work.join("measured.log"));
+    measure::run(cluster.backup(&work.join("passphrase"), "first"), &log)?;
+    for command in [cluster.add_copy(COPY, &copy)?, run_copy(&cluster)] {
+        measure::run(command, &log)?;
+    }
+    let primary = cluster.built_in()?;
+    let repository = cluster.stored().join("buckets").join(&primary.bucket).join(&primary.prefix);
+    add_objects(&repository, objects).map_err(|error| BenchError::about("add objects to", &repository, &error))?;
+    let (run, peak) = (|| run_copy(&cluster), || measure::standing(&cluster.servers()[..1]).peak_bytes);
+    let before = peak();
+    let times = time_rounds((primary, &copy), vec![run()], run, &log)?;
+    let more_mib = peak().saturating_sub(before) as f64 / f64::from(1 << 20);
+    eprintln!(
+        "{objects} objects: first round {:.2} s, nothing to do {:.2} s, {more_mib:.1} MiB",
+        times.first, times.idle
+    );
+    Ok((times, more_mib))
+}
+
+/// Writes tiny, correctly named objects beside the packs in the built-in storage's directory.
+fn add_objects(repository: &Path, objects: u64) -> io::Result<()> {
+    let files = tree::files(repository)?;
+    let mut keys = files.iter().filter_map(|file| file.to_str()?.strip_suffix('=')?.parse::<ObjectKey>().ok());
+    let pack = keys.find(|key| matches!(key.place, ObjectPrefix::Pack(_)));
+    let pack = pack.ok_or_else(|| io::Error::other("it holds no pack"))?;
+    for bytes in (0..objects).map(u64::to_le_bytes) {
+        let key = pack.place.object(ObjectName { hash: Sha256::of(&bytes), ..pack.name });
+        let path = repository.join(format!("{key}="));
+        fs::create_dir_all(path.parent().unwrap_or(repository))?;
+        fs::write(path, bytes)?;
+    }
+    Ok(())
+}
+
+/// Times the commands of the first round, checks its result, and then times the command of a later round.
+fn time_rounds(
+    (primary, copy): (&Remote, &Remote),
+    commands: Vec<Command>,
+    again: impl Fn() -> Command,
+    log: &Path,
+) -> Result<Times, BenchError> {
+    // The pause lets the orchestrators publish the last backup.
+    measure::settle(true);
+    let expected = primary.below("domain").bytes()?;
+    let seconds = |command| measure::run(command, log).map(|usage| usage.seconds);
+    let first = commands.into_iter().map(seconds).sum::<Result<f64, BenchError>>()?;
+    let copied = copy.below("domain").bytes()?;
+    if copied < expected {
+        return Err(BenchError(format!("the copy in {} has only {copied} of {expected} bytes", copy.prefix)));
+    }
+    measure::settle(true);
+    let mut idle = (0..REPEATS).map(|_| seconds(again())).collect::<Result<Vec<f64>, BenchError>>()?;
+    idle.sort_by(f64::total_cmp);
+    Ok(Times { first, idle: idle[REPEATS / 2] })
+}
+
+fn remote<'r>(round: &'r Round<'_>) -> Result<&'r Remote, BenchError> {
+    round.remote.as_ref().ok_or_else(|| BenchError("a copy needs --s3".into()))
+}
+
+fn run_copy(cluster: &Nuthatch) -> Command {
+    cluster.operator_command(&["storage", "copy", "run", COPY])
+}
+
+/// Comparing sizes is enough for rclone, because an object's name contains its hash.
+fn rclone_copy(from: &Remote, to: &Remote) -> Command {
+    let mut command = Command::new("rclone");
+    command.args(["copy", "--size-only", "--s3-no-check-bucket", "--config", "/dev/null"]);
+    for (name, remote) in [("FROM", from), ("TO", to)] {
+        let settings = [
+            ("TYPE", "s3"),
+            ("PROVIDER", "Minio"),
+            ("ENDPOINT", remote.endpoint.as_str()),
+            ("ACCESS_KEY_ID", remote.credential.access_key.as_str()),
+            ("SECRET_ACCESS_KEY", remote.credential.secret_key.as_str()),
+        ];
+        command.envs(settings.map(|(key, value)| (format!("RCLONE_CONFIG_{name}_{key}"), value)));
+        command.arg(format!("{name}:{}/{}", remote.bucket, remote.prefix));
+    }
+    command
+}
