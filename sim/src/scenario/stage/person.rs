@@ -35,7 +35,7 @@ const BETWEEN: Duration = Duration::from_secs(2);
 /// Enrolls with a token, retrying transient errors.
 pub async fn join<S>(me: &Player<S>, token: &str, name: &str) -> anyhow::Result<(Token, Enrollment)> {
     let token: Token = token.parse()?;
-    let asked = me.retry(|| enroll(&me.env, &token, name));
+    let asked = Box::pin(me.retry(|| enroll(&me.env, &token, name)));
     let enrollment = recorded_join(me, &name_of(me), &token, asked).await.context("enroll")?;
     Ok((token, enrollment))
 }

@@ -76,7 +76,11 @@ struct Alerts(Node, Shared<Script>);
 impl Notifier for Alerts {
     async fn send(&self, _: &Channel, notice: &Notice) -> Result<(), String> {
         lock(&self.1).alerts.extend(notice.alerts.iter().map(|alert| alert.condition.concern.kind.to_string()));
-        if notice.alerts.iter().any(|alert| alert.condition.concern.kind == protocol::replicated::IssueKind::Audit && alert.over.is_none()) {
+        if notice
+            .alerts
+            .iter()
+            .any(|alert| alert.condition.concern.kind == protocol::replicated::IssueKind::Audit && alert.over.is_none())
+        {
             lock(&self.1).alerted.insert(self.0);
         }
         Ok(())
