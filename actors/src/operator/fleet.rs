@@ -102,6 +102,25 @@ impl Operator {
         Ok(all)
     }
 
+    /// Corrects the numbers of connected clients, so that a machine whose processes use several orchestrators counts
+    /// only at the first. `count` is the approximate number of enrolled clients.
+    pub async fn count_clients_once(&self, roster: &mut super::Roster, count: usize) {
+        let (mut lists, mut counters) = (Vec::new(), Vec::new());
+        for (node, status) in &mut roster.nodes {
+            let Some(status) = status.as_mut().ok().filter(|status| status.clients_connected > 0) else { continue };
+            lists.push(self.connected_to(node, count));
+            counters.push(&mut status.clients_connected);
+        }
+        if lists.len() < 2 {
+            return;
+        }
+        let mut seen = BTreeSet::new();
+        for (connected, counter) in join_all(lists).await.into_iter().zip(counters) {
+            let repeated = connected.into_iter().filter(|client| !seen.insert(*client)).count();
+            *counter = counter.saturating_sub(repeated as u64);
+        }
+    }
+
     /// The clients connected to one orchestrator. `count` is the approximate number of enrolled clients.
     async fn connected_to(&self, node: &Orchestrator, count: usize) -> Vec<ClientId> {
         let (mut connected, mut after, mut listed) = (Vec::new(), None, 0);

@@ -116,7 +116,7 @@ fn every_kind_fires_a_prometheus_rule() {
     let tests = json!([{ "interval": "1m", "input_series": series, "promql_expr_test": expected }]);
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("kinds.yml");
-    put(&file, &json!({ "rule_files": [rules], "tests": tests }).to_string());
+    put(&file, &json!({ "rule_files": [rules], "evaluation_interval": "5m", "tests": tests }).to_string());
     let done = run(Command::new("promtool").args(["test", "rules"]).arg(file));
     assert_eq!(done.code, 0, "{done:?}");
 }

@@ -119,7 +119,7 @@ fn a_second_backup_is_refused_waits_or_takes_over() {
     wait_for(|| fs::read(fleet.path("c").join("backup-holder")).is_ok_and(|held| has(&held, holder.as_bytes())));
     let mut third = start(&fleet, "c", &source, &["--wait"]);
     let mut said = BufReader::new(third.stderr.take().unwrap());
-    read_until(&mut said, &format!("waiting: another backup of this machine is running ({holder})"));
+    read_until(&mut said, "waiting: another backup of this machine");
     fleet.storage.signal(Signal::CONT);
     let second = second.wait_with_output().unwrap();
     assert!(second.status.success(), "{}", String::from_utf8_lossy(&second.stderr));

@@ -18,6 +18,8 @@ use tokio::sync::watch;
 use crate::{client::Client, net::Link, small_file, tasks::Tasks};
 
 const FILE: &str = "progress";
+/// The lock needs a file of its own, because each sample replaces the other one.
+const LOCK: &str = "progress-lock";
 /// The delay before the first sample, so that short backups publish nothing, and the interval between later ones.
 const FIRST_AFTER: Duration = Duration::from_secs(2);
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -34,7 +36,7 @@ pub struct LocalBackup {
 impl LocalBackup {
     /// Reads the last sample, if a backup is running.
     pub fn load(env: &Env) -> Option<Self> {
-        let is_running = env.disk.lock(FILE).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
+        let is_running = env.disk.lock(LOCK).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
         if is_running { small_file::read(&*env.disk, FILE).ok().flatten() } else { None }
     }
 }
@@ -78,7 +80,7 @@ async fn sample(env: Env, progress: Arc<Progress>, samples: watch::Sender<Runnin
         let written = run_blocking(&*env.blocking, move || small_file::write(&*disk, FILE, &local)).await;
         // A reader holds the lock briefly to test it, so this may take another round.
         if written.is_ok() && guard.is_none() {
-            guard = env.disk.lock(FILE).ok();
+            guard = env.disk.lock(LOCK).ok();
         }
         env.clock.sleep(INTERVAL).await;
     }

@@ -94,7 +94,7 @@ async fn reach(context: &Context, repository: &RepositoryId) -> Result<(), Strin
     match tokio::time::timeout(STORAGE_TIMEOUT, store.marker()).await {
         Ok(Ok(Marker::Missing)) => {
             Err("its marker is missing: check that its disk is mounted and that the bucket is right. If its data is \
-                 permanently lost, run `nuthatch storage add` with --start-over"
+                 permanently lost, run `nuthatch storage add` with --start-over, or with --refill if it has a copy"
                 .into())
         }
         Ok(Ok(marker)) => marker.objection().map_or(Ok(()), Err),

@@ -164,8 +164,6 @@ pub async fn test(args: TestArgs, output: Output) -> Result<Exit, CliError> {
 
 /// Fetches the targets, which orchestrators send only to admins.
 async fn fetch(session: &OperatorSession) -> Result<Vec<Target>, CliError> {
-    match session.operator.keyset().await?.1.admins.iter().any(|admin| admin.key == session.operator.key()) {
-        true => Ok(session.operator.targets().await?),
-        false => Err(CliError::new("denied", "only admins can view alert targets")),
-    }
+    session.require_admin("view alert targets").await?;
+    Ok(session.operator.targets().await?)
 }

@@ -6,7 +6,7 @@ use node_session::{
     keys::custody,
     lookup::{clients, domain::domains},
     options::args::HomeArgs,
-    render::activity,
+    render::{activity, route::RouteJson},
     session::OperatorSession,
     terminal::{json_help, output::Output},
 };
@@ -36,6 +36,7 @@ struct Report<'a> {
     key: String,
     token: String,
     domain_name: Option<&'a str>,
+    route: Option<RouteJson>,
     snapshot_list: Vec<Snapshot>,
 }
 
@@ -70,6 +71,7 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
         key: client.enrollment.keys.tls.to_string(),
         token: client.enrollment.token.to_string(),
         domain_name: domain.as_deref(),
+        route: client.health().and_then(|health| health.report).map(|(_, report)| report.route().into()),
         snapshot_list: snapshots.iter().map(snapshot).collect(),
     };
     output.result(report, || format!("{}\n{}", details(&client, domain.as_deref(), now), snapshot_table(&snapshots)));
@@ -93,6 +95,7 @@ fn details(client: &ClientStatus, domain: Option<&str>, now: UnixMillis) -> Stri
         ("late after", late_after.unwrap_or_default()),
         ("next run", next),
         ("last report", report.unwrap_or_default()),
+        ("route", health.report.as_ref().map(|(_, it)| it.route().to_string()).unwrap_or_default()),
         ("state", summary::state(client).into()),
         ("machines", machines.collect::<Vec<_>>().join(", ")),
         ("domain", domain.map_or_else(|| enrollment.domain.short(), String::from)),

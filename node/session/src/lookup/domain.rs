@@ -39,12 +39,21 @@ impl OperatorSession {
         Ok(all.filter(|client| client.enrollment.domain == domain.id && !client.is_ended()).collect())
     }
 
+    /// Fails for anyone but an admin. Orchestrators omit secret records for others, which would look like their absence.
+    pub async fn require_admin(&self, purpose: &str) -> Result<(), CliError> {
+        match self.operator.keyset().await?.1.admins.iter().any(|admin| admin.key == self.operator.key()) {
+            true => Ok(()),
+            false => Err(CliError::new("denied", format!("only admins can {purpose}"))),
+        }
+    }
+
     /// The domain's secrets. If an older version kept them only in this directory, they are first shared with the
     /// other admins.
     pub async fn secrets(&self, domain: &Domain) -> Result<Welcome, CliError> {
         if let Some(secrets) = self.operator.secrets(domain).await? {
             return Ok(secrets);
         }
+        self.require_admin("create tokens or rotate a domain's secrets").await?;
         let secrets = self.home.domain(&domain.name)?.ok_or_else(|| {
             let message = format!("only the admin who created the domain {:?} has its secrets", domain.name);
             CliError::not_found(message).hint(

@@ -6,5 +6,6 @@ pub mod job_result;
 pub mod json_lines;
 pub mod policy_text;
 pub mod protection;
+pub mod route;
 pub mod space;
 pub mod trash;

@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use control::health::verdict;
+use control::health::{is_of_storage, verdict};
 use node_host::{human, text};
 use protocol::{
     replicated::{HealthIssue, IssueKind, Severity},
@@ -36,15 +36,24 @@ pub fn issues(clients: &[ClientStatus]) -> Vec<Issue> {
             health.concerns.into_iter().filter(|it| it.severity > Severity::Info || it.kind == IssueKind::Silenced);
         all.extend(serious.map(|concern| (client.enrollment.name.as_str(), concern)));
     }
+    // The issue of a storage is listed once, so that it does not crowd out the others.
+    let mut sharing: BTreeMap<String, u64> = BTreeMap::new();
+    all.retain(|(_, it)| {
+        !is_of_storage(it) || *sharing.entry(it.text.clone()).and_modify(|others| *others += 1).or_default() == 0
+    });
     all.sort_by_key(|(_, concern)| Reverse(concern.severity));
     let more = all.len().saturating_sub(LISTED_MAX);
     let more = (more > 0).then(|| Issue {
         text: format!("{} not shown.", human::counted(more as u64, "more issue")),
         next_step: "Run `nuthatch client show NAME` to see all issues of a client.".into(),
     });
-    let issue = |(name, concern): (&str, HealthIssue)| Issue {
-        text: text::safe(&format!("{name}: {}", concern.text)).into(),
-        next_step: text::safe(&concern.advice).into(),
+    let issue = |(name, issue): (&str, HealthIssue)| {
+        let others = sharing.get(&issue.text).filter(|others| **others > 0);
+        let others = others.map(|others| format!(" (and {} more)", human::count(*others))).unwrap_or_default();
+        Issue {
+            text: text::safe(&format!("{name}{others}: {}", issue.text)).into(),
+            next_step: text::safe(&issue.advice).into(),
+        }
     };
     all.into_iter().take(LISTED_MAX).map(issue).chain(more).collect()
 }

@@ -19,6 +19,7 @@ use node_session::{
     render::{
         activity::{self, RunningJson},
         cause::CauseText,
+        route::RouteJson,
     },
     settings::units::lifetime,
     terminal::{json_help, output::Output},
@@ -75,6 +76,9 @@ struct StatusReport {
     backup: Option<RunReport>,
     check: Option<RunReport>,
     upgrade: Option<UpgradeReport>,
+    route: RouteJson,
+    /// The reason why the agent cannot reach the cluster.
+    unreachable: Option<String>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -166,10 +170,13 @@ fn status(env: &Env, output: Output) {
     let (outlook, paused) =
         (if has_agent { log.outlook } else { Default::default() }, log.paused.filter(|_| log.is_paused(now)));
     let running = LocalBackup::load(env);
+    let last = actors::net::link::LastRoute::load(env);
     let upgrades = upgrade::remembered(&*env.disk);
     let failure = upgrades.failure().map(|(failed, details)| (CauseText(failed.cause), details));
     let report = StatusReport {
         resident: has_agent,
+        route: last.route().into(),
+        unreachable: last.problem.clone().filter(|_| has_agent),
         running: running.as_ref().map(|backup| backup.progress.into()),
         next_run_ms: outlook.next_run.map(|at| at.0),
         waits: outlook.waits.map(CauseText),
@@ -204,6 +211,8 @@ fn status(env: &Env, output: Output) {
             rows.push(vec![label.into(), run.summary()]);
             rows.extend(run.details.lines().map(|line| vec![String::new(), text::safe(line).into()]));
         }
+        let unreachable = report.unreachable.as_ref().map(|why| format!("none: {}", text::safe(why)));
+        rows.push(vec!["Route".into(), unreachable.unwrap_or_else(|| last.route().to_string())]);
         if let Some((version, due)) = upgrades.next() {
             rows.push(vec!["Next upgrade".into(), format!("{}, to {version}", human::time(due))]);
         }

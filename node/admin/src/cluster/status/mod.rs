@@ -119,12 +119,15 @@ pub fn maintenance_advice(roster: &Roster, findings: &Findings) -> &'static str 
 }
 
 async fn gather(session: &OperatorSession) -> Result<Status, CliError> {
-    let (roster, answers, mut findings) = check_cluster(session).await?;
+    let (mut roster, answers, mut findings) = check_cluster(session).await?;
     let (mut clients, mut pruning) = (None, None);
     // Without a quorum, these calls would wait for one.
     if findings.can_commit() {
         match session.operator.clients().await {
-            Ok(all) => clients = Some(all),
+            Ok(all) => {
+                session.operator.count_clients_once(&mut roster, all.len()).await;
+                clients = Some(all);
+            }
             Err(failure) => {
                 findings.warn(
                     IssueKind::Network,

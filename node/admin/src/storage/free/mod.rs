@@ -16,6 +16,7 @@ use node_session::{
     terminal::{json_help, output::Output},
 };
 use protocol::{
+    record::StorageFlag,
     replicated::{IssueKind, MarkAction, PruneOptions, Usage},
     wire::{StorageHealth, StoragePruning},
 };
@@ -32,9 +33,9 @@ use super::{prune, usage};
 const MAX_UNUSED_PERCENT: u8 = 2;
 /// The limit on prune runs. On a full disk, each can repack only into the space that those before it have freed.
 const RUNS_MAX: usize = 50;
-const TRASH_ELSEWHERE: &str = "Deleted objects keep their space until the storage removes them, which this machine \
-    cannot make it do. For a built-in storage, run `nuthatch node empty-trash --config FILE` on its machine. For a \
-    versioned bucket, remove the old versions at the provider.";
+const TRASH_ELSEWHERE: &str = "The storage's trash was not found on this machine, and deleted objects keep their space \
+    while they are in it. For a built-in storage, add --config FILE, or run `nuthatch node empty-trash --config FILE` on \
+    its machine. For a versioned bucket, remove the old versions at the provider.";
 
 /// Free space today, by giving up the waiting periods before deletion.
 ///
@@ -43,7 +44,7 @@ const TRASH_ELSEWHERE: &str = "Deleted objects keep their space until the storag
 /// are left out, and no snapshot that retention keeps is touched. Backups that wait for space continue by themselves.
 ///
 /// Run this on the built-in storage's machine, as root or as the storage's user. With --yes, the exit code is 1 if
-/// nothing was freed, less than --need was freed, or the storage is still full.
+/// nothing was freed, less than --need was freed, the trash could not be emptied, or the storage is still full.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Report>("\
 Examples:
@@ -58,7 +59,8 @@ pub struct Args {
     /// The configuration file of the built-in storage. Default: the one that `nuthatch setup` wrote.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Prune although this storage does not keep deleted objects for a while.
+    /// Go on although this storage does not keep deleted objects for a while, or although objects are missing that its
+    /// trash may hold.
     #[arg(long)]
     irreversible: bool,
     /// Take the steps instead of showing a preview.
@@ -76,6 +78,8 @@ struct Report {
     acted: bool,
     steps: Vec<StepReport>,
     bytes_freed: u64,
+    /// Whether deleted objects still take their space.
+    trash_remains: bool,
     space: Option<SpaceJson>,
     largest: Largest,
 }
@@ -102,7 +106,10 @@ async fn free(session: &OperatorSession, args: &Args, output: Output) -> Result<
         ignore_unknown: false,
         max_unused: MAX_UNUSED_PERCENT,
     };
-    check_trash_is_unneeded(session, output).await?;
+    if storage.has(StorageFlag::Archive) {
+        return Err(CliError::invalid("a storage with --allow-archive cannot be pruned, so no space can be freed"));
+    }
+    check_trash_is_unneeded(session, trash.is_some() && !args.irreversible).await?;
     let measured = usage::measure(session, storage.repository, options, output).await?;
     // If data is missing, the trash may hold its only copy.
     if let Some(why) = measured.domains.iter().find_map(|domain| domain.usage.as_ref()?.blocked.as_ref()) {
@@ -139,26 +146,27 @@ async fn free(session: &OperatorSession, args: &Args, output: Output) -> Result<
 
     let state = usage::current_space(session, storage.repository).await?;
     let is_enough = bytes_freed >= args.need.unwrap_or(1) && !state.as_ref().is_some_and(|state| state.is_full);
-    let (ok, space) = (is_enough || !args.yes, state.as_ref().map(SpaceJson::of));
-    let report = Report { ok, storage: storage.name, acted: last.is_some(), steps, bytes_freed, space, largest };
+    let trash_remains = trash.is_none() && !args.irreversible;
+    let (ok, space) = (is_enough && !trash_remains || !args.yes, state.as_ref().map(SpaceJson::of));
+    let report =
+        Report { ok, storage: storage.name, acted: last.is_some(), steps, bytes_freed, trash_remains, space, largest };
     output.result(&report, || text(&report, state.as_ref()));
-    if trash.is_none() && !args.irreversible {
+    if trash_remains {
         output.note(TRASH_ELSEWHERE);
     }
     Ok(if ok { Exit::Success } else { Exit::Failed })
 }
 
 /// The trash is the only way to undo a wrongful deletion, so it must stay while an orchestrator reports one.
-async fn check_trash_is_unneeded(session: &OperatorSession, output: Output) -> Result<(), CliError> {
+async fn check_trash_is_unneeded(session: &OperatorSession, minds_damage: bool) -> Result<(), CliError> {
     let roster = session.operator.roster().await?;
     let mut issues = roster.statuses().flat_map(|(_, status)| status.health_issues());
     if let Some(issue) = issues.find(|issue| matches!(issue.kind, IssueKind::Audit | IssueKind::Unfounded)) {
         return Err(CliError::invalid(format!("no space can be freed safely. {}", issue.text)).hint(issue.advice));
     }
-    if roster.statuses().any(|(_, status)| status.objects_doubted > 0) {
-        output.note(
-            "Warning: Some objects are missing or damaged. Emptying the trash gives up any of them that it holds.",
-        );
+    if minds_damage && roster.statuses().any(|(_, status)| status.objects_doubted > 0) {
+        return Err(CliError::invalid("some stored objects are missing or damaged, and the trash may hold them")
+            .hint("`nuthatch node restore-trash` brings deleted objects back. To give them up, add --irreversible."));
     }
     Ok(())
 }
@@ -221,7 +229,9 @@ fn describe(step: Step, bytes: u64, purges: &[Purge]) -> StepReport {
 
 fn text(report: &Report, state: Option<&StorageHealth>) -> String {
     let mut lines: Vec<String> = state.map(space::line).into_iter().collect();
-    if report.acted {
+    if report.acted && report.trash_remains {
+        lines.insert(0, format!("Deleted {}, but that space is not free yet.", human::bytes(report.bytes_freed)));
+    } else if report.acted {
         lines.insert(0, format!("Freed {}.", human::bytes(report.bytes_freed)));
         lines.push(match report.ok {
             true => "Backups that wait for space continue by themselves.".into(),
