@@ -52,7 +52,7 @@ fn ext4_on_lvm_gets_no_snapshot_if_it_can_have_encrypted_directories() {
     install(&machine, &["lvs", "lvcreate", "lvremove", "mount"]);
     machine.sh("echo thin | tee state disk/file");
     machine.back_up("--fs-snapshot required").well();
-    machine.sh("tune2fs -O encrypt $(findmnt -no SOURCE disk)");
+    machine.sh("umount disk; mkfs.ext4 -q -O encrypt other.img 8M; mount -o loop other.img disk");
     machine.back_up("--fs-snapshot required").fails(1, "invalid", &["ext4 encryption"]);
 }
 
