@@ -15,6 +15,8 @@ use crate::{SystemClock, proxy::Proxy};
 
 /// The head start of each of a name's addresses over the next (RFC 8305).
 const HEAD_START: Duration = Duration::from_millis(250);
+/// Shorter than the dial of a public address, so that its error blames DNS and not the server.
+const DNS_TIMEOUT: Duration = Duration::from_secs(3);
 /// The addresses of one name that are tried.
 const ADDRESSES_MAX: u32 = 8;
 /// The size limit of the head of a CONNECT request or its response, as in common web servers.
@@ -39,7 +41,11 @@ pub async fn connect(authority: &str) -> Result<TcpStream, TunnelError> {
 
 async fn connect_directly(authority: &str) -> Result<TcpStream, String> {
     let mut reason = "the host name does not resolve".to_owned();
-    let Ok(addresses) = crate::dns::lookup(authority).await else { return Err(reason) };
+    let addresses = match tokio::time::timeout(DNS_TIMEOUT, crate::dns::lookup(authority)).await {
+        Ok(Ok(addresses)) => addresses,
+        Ok(Err(_)) => return Err(reason),
+        Err(_) => return Err(format!("{reason}, because no DNS server answers")),
+    };
     let mut attempts = FuturesUnordered::new();
     for (position, address) in (0..ADDRESSES_MAX).zip(addresses) {
         attempts.push(async move {

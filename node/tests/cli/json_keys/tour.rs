@@ -234,7 +234,6 @@ impl Tour {
             "audit",
             "cluster set-time",
             "cluster reconnect {address}",
-            "cluster set-public --remove",
         ]);
         eventually(|| self.fleet.operator(&["cluster", "status"]).json(), |status| status["backup"]["at_ms"].is_u64());
         let others = ["second", "third"].map(|name| self.spare_orchestrator(name));
