@@ -73,6 +73,8 @@ pub struct Settings {
     pub address: Option<String>,
     /// A separate endpoint for administrative commands.
     pub for_people: Option<Endpoint>,
+    /// An endpoint for tunnels, which serves the same callers as the main one.
+    pub for_tunnels: Option<Endpoint>,
     /// The adoption code. If None, a random one is generated on the first start.
     pub code: Option<AdoptionCode>,
     /// The metrics registry.
@@ -86,6 +88,7 @@ impl Default for Settings {
             handshakes: limits::HANDSHAKES_MAX,
             address: None,
             for_people: None,
+            for_tunnels: None,
             code: None,
             metrics: Metrics::default(),
         }
@@ -215,6 +218,10 @@ impl Actor for Orchestrator {
             let handshakes = Handshakes::new(state.settings.handshakes);
             state.tasks.spawn(server::serve(private, gate, state.connections.clone(), handshakes));
         }
+        if let Some(tunnels) = state.settings.for_tunnels.clone() {
+            let handshakes = Handshakes::new(state.settings.handshakes);
+            state.tasks.spawn(server::serve(tunnels, public.clone(), state.connections.clone(), handshakes));
+        }
         state.tasks.spawn(server::serve(endpoint, public, state.connections.clone(), handshakes));
         Ok(state)
     }
@@ -279,7 +286,7 @@ impl Actor for Orchestrator {
 
     async fn post_stop(&self, myself: ActorRef<Message>, state: &mut State) -> Result<(), ActorProcessingErr> {
         state.close_parts(&myself).await;
-        for endpoint in state.settings.for_people.iter().chain([&state.endpoint]) {
+        for endpoint in state.settings.for_people.iter().chain(&state.settings.for_tunnels).chain([&state.endpoint]) {
             endpoint.close().await;
         }
         Ok(())

@@ -18,6 +18,7 @@ mod order;
 mod payload;
 mod person;
 mod policy;
+mod public_address;
 mod root;
 mod secret;
 mod storage;
@@ -47,6 +48,7 @@ pub use self::{
     payload::{Payload, Revocation},
     person::{Person, Role},
     policy::{Layer, Policy, PolicyIndex, Selector, Setting, Value},
+    public_address::{Route, TunnelUrl},
     root::NextRoot,
     secret::{Committed, SecretId, SharedSecret},
     storage::{Storage, StorageCredential, StorageFlag},

@@ -5,7 +5,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::SnapshotRecord;
-use crate::{codec::extensions::Extensions, ids::LeaseId, record::Slot, time::UnixMillis};
+use crate::{codec::extensions::Extensions, ids::LeaseId, limits, record::Slot, time::UnixMillis};
 
 /// The work that a requested run does besides its round.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -119,8 +119,12 @@ pub struct CopyProgress {
 }
 
 impl CopyProgress {
-    /// Estimates the rest of the phase from its average speed so far.
+    /// Estimates the rest of the phase from its average speed so far. Small objects finish first, so there is no
+    /// estimate until a tenth of the bytes, or more than are ever in flight, are done.
     pub fn remaining_secs(&self) -> Option<u64> {
+        if self.bytes < limits::COPY_BYTES_IN_FLIGHT.min(self.bytes_total / 10) {
+            return None;
+        }
         let rest = u128::from(self.bytes_total.checked_sub(self.bytes)?);
         let millis = (rest * u128::from(self.elapsed_ms)).checked_div(self.bytes.into())?;
         u64::try_from(millis.div_ceil(1000)).ok()

@@ -263,3 +263,11 @@ fn scrub_is_spread_over_its_period_and_catches_up() {
     let prefixes = |secs| Due::of(&copy, &state, Facts { now: at(secs), ..Facts::default() }).prefixes;
     assert_eq!([99, 100, 1000, 1_000_000].map(prefixes), [0, 1, 10, 256]);
 }
+
+#[test]
+fn estimate_waits_until_enough_bytes_are_done() {
+    let phase = CopyPhase::Copying;
+    let progress =
+        |bytes| CopyProgress { phase, elapsed_ms: 2000, objects: 0, objects_total: 0, bytes, bytes_total: 1000 };
+    assert_eq!([0, 99, 100, 1000].map(|bytes| progress(bytes).remaining_secs()), [None, None, Some(18), Some(0)]);
+}

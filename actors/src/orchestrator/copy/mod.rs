@@ -50,6 +50,8 @@ pub struct Memory {
     pub round: Option<LastRound>,
     /// The number of sweeps in a row that a failed request has stopped.
     failed_sweeps: u32,
+    /// The objects and bytes that the current run has deleted. It sweeps a full copy both before and after its round.
+    deleted: (u64, u64),
     is_probed: bool,
 }
 
@@ -103,6 +105,7 @@ impl Task {
     /// Does the work that is due, and reports its progress.
     pub async fn run(&self, due: Due, request: CopyRequest, memory: &mut Memory) -> Result<(), Failure> {
         self.progress.begin_listing();
+        memory.deleted = (0, 0);
         tokio::select! {
             biased;
             done = Box::pin(self.work(due, request, memory)) => done,

@@ -153,14 +153,19 @@ impl Task {
 
     /// Replaces a damaged object with verified bytes.
     async fn replace(&self, target: &LocationStore, object: Object, bytes: &Bytes) -> Result<(), Failure> {
+        let _replacing = target.objects.replacing.lock().await;
+        // A scrub, a round and the repair of suspect objects can all find the same damage.
+        if matches!(target.read(object).await?, Content::Intact(_)) {
+            return Ok(());
+        }
         self.check_current().await?;
         // Most of a damaged pack is still readable, so it is not deleted from a location that refuses uploads.
-        let is_overwritten = match target.write(object, bytes).await {
+        match target.write(object, bytes).await {
+            Err(failure) if failure.code != Code::Retry => return Err(failure),
             // A server that never overwrites may close the connection instead of saying so.
-            Err(failure) if failure.code == Code::Retry => false,
-            written => written? && matches!(target.read(object).await?, Content::Intact(_)),
-        };
-        if !is_overwritten {
+            Err(_) | Ok(_) => {}
+        }
+        if !matches!(target.read(object).await?, Content::Intact(_)) {
             self.check_claim().await?;
             target.delete(object).await?;
             target.write(object, bytes).await?;

@@ -23,7 +23,8 @@ impl Task {
     pub(super) async fn sweep(&self, request: CopyRequest, memory: &mut Memory) -> Result<(), Failure> {
         self.progress.begin_listing();
         self.check_current().await?;
-        let mut sweep = CopySweep { at: self.context.now(), ..CopySweep::default() };
+        let (objects, bytes) = memory.deleted;
+        let mut sweep = CopySweep { at: self.context.now(), objects, bytes, ..CopySweep::default() };
         let (primary, copy) = tokio::try_join!(self.primary.list_all(), self.own.list_all())?;
         let mut only_copy: Listing = copy.iter().filter(|(object, _)| !primary.contains(object)).collect();
         drop(primary);
@@ -40,6 +41,7 @@ impl Task {
         }
         memory.failed_sweeps = 0;
         let CopySweep { objects, bytes, kept, problem, .. } = sweep.clone();
+        memory.deleted = (objects, bytes);
         tracing::info!(copy = self.own.name(), objects, bytes, kept, problem, "copy sweep finished");
         self.step(CopyStep::Sweep(sweep)).await?;
         problem.filter(|_| request.prune || request.read).map_or(Ok(()), |problem| Err(Failure::invalid(problem)))

@@ -119,17 +119,21 @@ async fn run_when_due(task: &Task) -> Result<Infallible, Failure> {
             wait(&task.context).await;
             continue;
         }
-        let (done, pause_max) = match task.check_online().await {
-            Ok(()) => (task.run(due, state.request, &mut memory).await, PAUSE_MAX),
-            offline => (offline, OFFLINE_PAUSE_MAX),
-        };
+        let mut done = task.check_online().await.map_err(|offline| (offline, OFFLINE_PAUSE_MAX));
+        if done.is_ok()
+            && let Err(failure) = task.run(due, state.request, &mut memory).await
+        {
+            // A disk that was unplugged during the run explains the failure better than the request that noticed it.
+            let offline = task.check_online().await.err();
+            done = Err(offline.map_or((failure, PAUSE_MAX), |offline| (offline, OFFLINE_PAUSE_MAX)));
+        }
         let error = match done {
             Ok(()) => {
                 backoff = Backoff { until: clock.monotonic() + INTERVAL, ..Backoff::default() };
                 None
             }
-            Err(failure) if failure.code == Code::Fenced => return Err(failure),
-            Err(failure) => {
+            Err((failure, _)) if failure.code == Code::Fenced => return Err(failure),
+            Err((failure, pause_max)) => {
                 backoff.fail(clock.monotonic(), pause_max);
                 Some(failure.message)
             }

@@ -82,6 +82,8 @@ pub struct VerifiedStore {
     /// The time of the last check for upload tickets. It is locked during the check, so callers share it.
     ticket_check: tokio::sync::Mutex<Option<Duration>>,
     expiry: Mutex<expiry::Expiry>,
+    /// Held while a damaged object is replaced, so that one repair does not delete the result of another.
+    pub replacing: tokio::sync::Mutex<()>,
 }
 
 impl VerifiedStore {
@@ -98,6 +100,7 @@ impl VerifiedStore {
             read_at,
             ticket_check: Default::default(),
             expiry: Mutex::default(),
+            replacing: Default::default(),
         }
     }
 

@@ -32,7 +32,13 @@ use protocol::{
     wire::{self, Answer, Reply, Request},
 };
 
-use crate::{net::Incoming, orchestrator::{context::Context, health::{progress, status}}};
+use crate::{
+    net::Incoming,
+    orchestrator::{
+        context::Context,
+        health::{progress, status},
+    },
+};
 
 /// The number and interval of polls while a new cluster raises its version.
 const VERSION_POLLS: u32 = 50;

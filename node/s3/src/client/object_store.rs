@@ -15,8 +15,9 @@ use std::{
 };
 
 use ::env::{
-    Blocking, Clock, ObjectStore, TicketedStore as _, run_blocking,
+    Blocking, Clock, ObjectStore, TicketedStore as _,
     disk::DiskSpace,
+    run_blocking,
     store::{Deletion, ListVisitor, StoreError, StoreSpace},
 };
 use async_trait::async_trait;

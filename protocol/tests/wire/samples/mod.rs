@@ -685,7 +685,8 @@ pub fn calls() -> Vec<(Request, Reply)> {
             }),
         ),
     ];
-    [first, keys::calls(), fleet::calls(), retention::calls(), history::calls(), copies::calls(), health::calls()].concat()
+    [first, keys::calls(), fleet::calls(), retention::calls(), history::calls(), copies::calls(), health::calls()]
+        .concat()
 }
 
 pub fn envelope(request: Request) -> Envelope {
@@ -721,7 +722,8 @@ pub fn all() -> Vec<(String, Vec<u8>)> {
         add("outcome", name, codec::encode(&outcome));
     }
     for (name, bytes) in
-        [keys::others(), fleet::others(), retention::others(), history::others(), copies::others(), health::others()].concat()
+        [keys::others(), fleet::others(), retention::others(), history::others(), copies::others(), health::others()]
+            .concat()
     {
         add("keys", name, bytes);
     }

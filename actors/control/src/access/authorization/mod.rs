@@ -188,7 +188,9 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
         Request::RunCopy(run) if run.request.prune => (matches!(standing, Admin(_)), "admins"),
         Request::TestAlert(_) | Request::RunCopy(_) => (may_run, "admins and operators"),
         // Every orchestrator runs the cluster's health checks.
-        Request::Status(_) | Request::Inspect(_) | Request::GetDiagnostics(_) if matches!(standing, Orchestrator(_)) => {
+        Request::Status(_) | Request::Inspect(_) | Request::GetDiagnostics(_)
+            if matches!(standing, Orchestrator(_)) =>
+        {
             (true, "orchestrators")
         }
         Request::ReportProgress(_) => (matches!(standing, Client(_) | Orchestrator(_)), "enrolled clients"),
