@@ -303,7 +303,7 @@ fn a_storage_that_is_lost_for_good_starts_over_with_all_clients() {
     let outage = Outage::new();
     let before = outage.back_up("a")["snapshot"].as_str().unwrap().to_owned();
     let alive = outage.fleet.add_storage("main", &["--start-over", "--yes"]);
-    alive.fails(1, "invalid", &["main", "does not need to start over", "--adopt"]);
+    alive.fails(1, "invalid", &["main", "does not need to start over", "storage copy add"]);
     outage.unmount("lost");
     outage.try_to_back_up("a", &["--retry-for", "1s"]).fails(1, "retry", &["main", "contains nothing"]);
     let status = outage.fleet.operator(&["cluster", "status"]);
@@ -311,7 +311,7 @@ fn a_storage_that_is_lost_for_good_starts_over_with_all_clients() {
 
     // A disk that is not mounted must not become another repository.
     let again = |more: &[&str]| outage.fleet.add_storage("main", more);
-    again(&["--adopt"]).fails(1, "invalid", &["main", "its disk is mounted", "--start-over"]);
+    again(&["storage copy add"]).fails(1, "invalid", &["main", "its disk is mounted", "--start-over"]);
     outage.fleet.add_storage("mian", &["--adopt"]).fails(1, "invalid", &["already uses this location", "main"]);
     let elsewhere = ["--start-over", "--yes", "--prefix", "else"];
     outage.fleet.add_storage("mian", &elsewhere).fails(1, "not_found", &["mian", "storage list"]);
