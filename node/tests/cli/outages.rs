@@ -311,7 +311,7 @@ fn a_storage_that_is_lost_for_good_starts_over_with_all_clients() {
 
     // A disk that is not mounted must not become another repository.
     let again = |more: &[&str]| outage.fleet.add_storage("main", more);
-    again(&["storage copy add"]).fails(1, "invalid", &["main", "its disk is mounted", "--start-over"]);
+    again(&["--adopt"]).fails(1, "invalid", &["main", "its disk is mounted", "--start-over"]);
     outage.fleet.add_storage("mian", &["--adopt"]).fails(1, "invalid", &["already uses this location", "main"]);
     let elsewhere = ["--start-over", "--yes", "--prefix", "else"];
     outage.fleet.add_storage("mian", &elsewhere).fails(1, "not_found", &["mian", "storage list"]);
