@@ -135,7 +135,9 @@ fn the_service_never_has_the_rights_of_an_admin() {
     let cookie = service.log_in(PASSWORD);
     service.send("POST /fleet/a", &cookie, "action=backup").is(403, &[]);
     init(&fleet, &["--role", "operator"]).well();
-    assert_eq!(init(&fleet, &[]).well()["role"], "operator");
+    let repeated = init_at(URL, "web").well();
+    assert_eq!(repeated["role"], "operator");
+    assert_eq!(repeated["listen"], "127.0.0.1:0");
     service.send("GET /fleet/a", &cookie, "").is(200, &["value=\"backup\"", "nuthatch client revoke a"]);
     service.send("POST /fleet/a", &cookie, "action=backup").is(303, &[]);
     service.send("GET /restore", &cookie, "").is(404, &[]);
@@ -146,6 +148,7 @@ fn the_service_never_has_the_rights_of_an_admin() {
 
     fleet.operator(&["person", "remove", "web"]).well();
     service.send("GET /fleet", &cookie, "").is(403, &["has no role"]);
+    init(&fleet, &[]).fails(1, "invalid", &["was removed"]);
     std::fs::copy(fleet.path("home/admin.json"), fleet.path("web/admin.json")).unwrap();
     init(&fleet, &[]).fails(1, "invalid", &["an admin's"]);
     manage(&fleet, &["serve"]).fails(1, "denied", &["an admin's key"]);

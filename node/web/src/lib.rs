@@ -28,7 +28,7 @@ use serde::Serialize;
 use tokio::sync::mpsc;
 
 pub use self::{
-    fleet::fleet_html,
+    fleet::{SampleHistory, fleet_html},
     server::{Options, Server},
 };
 
@@ -76,7 +76,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         home: wanted(home.clone(), "cluster.json", args.home.home.is_some()),
         data_dir: wanted(data_dir.clone(), "client", args.data.data_dir.is_some()),
         port: args.port,
-        earlier_usage: Vec::new(),
+        sample: SampleHistory::default(),
     };
     if options.home.is_none() && options.data_dir.is_none() {
         let (home, data_dir) = (home.display(), data_dir.display());

@@ -15,12 +15,11 @@ use axum::{
     routing::{MethodRouter, get},
 };
 use node_session::{error::CliError, home, options::args::DataArgs};
-use protocol::wire::UsageSample;
 use tokio::net::TcpListener;
 
 use super::{
     error::PageError,
-    fleet::{self, Fleet},
+    fleet::{self, Fleet, SampleHistory},
     page::{Page, Site},
     restore,
     security::{self, Gate},
@@ -35,8 +34,8 @@ pub struct Options {
     pub data_dir: Option<PathBuf>,
     /// The port on 127.0.0.1, or 0 for any free port.
     pub port: u16,
-    /// For the demo: the space that its imported snapshots would have used before its cluster existed.
-    pub earlier_usage: Vec<UsageSample>,
+    /// The demo's invented history.
+    pub sample: SampleHistory,
 }
 
 /// A running server.
@@ -61,7 +60,7 @@ impl Server {
         let (mut pages, mut fleet, mut restore) = (Router::new(), None, None);
         if let Some(home) = &options.home {
             let mut state = Fleet::open(home, false).await?;
-            state.earlier_usage.clone_from(&options.earlier_usage);
+            state.sample.clone_from(&options.sample);
             let state = Arc::new(state);
             pages = pages.merge(fleet::router(state.clone()));
             fleet = Some(state);

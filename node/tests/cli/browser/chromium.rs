@@ -138,6 +138,25 @@ impl Browser {
         self.leave_page(|browser| _ = browser.call("Page.navigate", json!({ "url": url })));
     }
 
+    /// Presses the Back button.
+    #[track_caller]
+    pub fn back(&mut self) {
+        let address = self.evaluate("location.href");
+        self.evaluate("history.back()");
+        self.wait_for(&format!("location.href !== {address}"));
+    }
+
+    /// Sets the size of the page, in CSS pixels.
+    pub fn resize(&mut self, width: u32, height: u32) {
+        let metrics = json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": false });
+        self.call("Emulation.setDeviceMetricsOverride", metrics);
+    }
+
+    /// Skips the warning that a person would confirm.
+    pub fn accept_self_signed_certificates(&mut self) {
+        self.call("Security.setIgnoreCertificateErrors", json!({ "ignore": true }));
+    }
+
     /// Clicks the first visible element that matches the CSS selector and contains the text. It uses the mouse, so
     /// the click misses an element that another one covers.
     #[track_caller]

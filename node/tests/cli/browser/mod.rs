@@ -1,6 +1,7 @@
 //! A tour of the web page in headless Chromium, on the fleet of `nuthatch demo --web`.
 
 mod chromium;
+mod service;
 
 use std::{
     ffi::OsStr,
@@ -83,6 +84,7 @@ fn an_operator_runs_the_fleet_and_restores_a_file_in_a_browser() {
     confirm_an_outdated_preview(browser, &report, &demo.file(HOSTILE_NAME));
     view_hostile_and_ordinary_files(browser);
     submit_from_another_origin(browser, &demo);
+    service::sign_in_on_a_phone(browser, &demo);
 
     kill_process(Pid::from_child(&demo.child.0), Signal::INT).unwrap();
     assert!(demo.child.0.wait().unwrap().success());
@@ -102,33 +104,40 @@ fn search(browser: &mut Browser, pattern: &str) {
 fn find_the_late_machine(browser: &mut Browser) {
     browser.wait_for_text("4 of 5 machines are protected; 1 is late");
     let late =
-        "[...document.querySelectorAll('#machines tbody tr')].filter(row => /late/i.test(row.cells[1].innerText))";
+        "[...document.querySelectorAll('#machines tbody tr')].filter(row => /late/i.test(row.cells[1]?.innerText))";
     assert_eq!(
         browser.evaluate(&format!("{late}.map(row => row.querySelector('a').innerText)")),
         json!(["grace-laptop"])
     );
+    assert_eq!(browser.evaluate("document.querySelectorAll('#machines rect.day-good').length > 60"), true);
     browser.follow("#machines a", "grace-laptop");
     browser.wait_for_text("the age limit is");
 }
 
 fn order_a_backup(browser: &mut Browser, demo: &Demo) {
-    let count = || {
-        let clients = demo.operator(&["client", "list"])["clients"].take();
-        let own = clients.as_array().unwrap().iter().find(|client| client["name"] == "ada-laptop");
-        own.unwrap()["snapshots"].as_u64().unwrap()
-    };
-    let before = count();
+    let newest = || demo.operator(&["client", "show", "ada-laptop"])["newest_ms"].as_u64().unwrap();
+    let before = newest();
     open_tab(browser, "Fleet");
     browser.follow("#machines a", "ada-laptop");
     browser.follow("button", "Back up now");
-    browser.wait_for("document.querySelector('#notice code').innerText.startsWith('nuthatch order back')");
-    eventually(count, |count| *count > before);
+    browser.wait_for("document.querySelector('#notice code').textContent.startsWith('nuthatch order back')");
+    eventually(newest, |newest| *newest > before);
 }
 
 fn change_a_policy(browser: &mut Browser, demo: &Demo) {
     open_tab(browser, "Policies");
     browser.follow("tbody a", "client:grace-laptop");
+    browser.click("summary", "Verification");
+    browser.fill("[name='set.overdue']", "soon");
+    browser.click("summary", "Files");
+    browser.click("label:has([name='set.one_file_system'])", "On");
+    browser.follow("button", "Preview changes");
+    browser.wait_for_text("cannot be");
     browser.fill("[name='set.overdue']", "9d");
+    browser.follow("button", "Preview changes");
+    browser.back();
+    let typed = "['set.overdue', 'set.one_file_system'].map(name => document.forms.editor.elements[name].value)";
+    assert_eq!(browser.evaluate(typed), json!(["9d", "true"]));
     browser.follow("button", "Preview changes");
     browser.wait_for("document.querySelector('#affected').innerText.includes('grace-laptop')");
     browser.follow("button", "Save policy");

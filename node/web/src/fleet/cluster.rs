@@ -1,6 +1,6 @@
 //! The pages about the cluster itself: its health, its orchestrators, the alerts and the audit log.
 
-use std::{cmp::Reverse, time::Duration};
+use std::{cmp::Reverse, sync::Arc, time::Duration};
 
 use actors::operator::Roster;
 use askama::Template;
@@ -13,12 +13,13 @@ use control::cluster_health::{Answers, Findings, quorum};
 use node_admin::{audit, cluster::status, orchestrator};
 use node_host::{human, notify::message};
 use node_session::error::CliError;
-use protocol::failure::Code;
+use protocol::{failure::Code, replicated::Severity};
 
 use super::{
     Fleet, Shared,
     health::{ClusterHealth, issues},
     read, read_within,
+    standing::Machine,
     widgets::{Badge, Issue, Moment, Paged, Pager, shown, tone},
 };
 use crate::{
@@ -127,6 +128,8 @@ struct AlertsPage {
     alerts: Vec<AlertRow>,
     /// The names of the targets. Only admins can see them.
     targets: Option<String>,
+    /// The health issues for which no alert was raised, if there are no alerts at all.
+    issues: Vec<Issue>,
     pager: Pager,
     command: CommandLine,
 }
@@ -139,6 +142,18 @@ struct AlertRow {
     advice: Prose,
     since: Moment,
     notified: String,
+}
+
+/// Alerts need a target and a grace period, so their absence must not look like good news.
+async fn current_issues(fleet: &Arc<Fleet>) -> Result<Vec<Issue>, PageError> {
+    let clients = read(fleet.session.operator.clients()).await?;
+    let mut found = fleet.health().await.map(|cluster| issues(&cluster.findings)).unwrap_or_default();
+    let count = clients.iter().filter(|client| Machine::new(client).needs_attention()).count() as u64;
+    if count > 0 {
+        let text = format!("The fleet page shows {} with a health issue.", human::counted(count, "machine"));
+        found.push(Issue::new(Severity::Warning, &text, ""));
+    }
+    Ok(found)
 }
 
 pub(super) async fn alerts(
@@ -167,7 +182,8 @@ pub(super) async fn alerts(
         let all = read(fleet.session.operator.targets()).await?;
         targets = Some(all.iter().map(|target| shown(&target.name)).collect::<Vec<_>>().join(", "));
     }
-    render(&AlertsPage { alerts, targets, pager, command: page.operator_command("alert list"), page })
+    let issues = if all.is_empty() { current_issues(&fleet).await? } else { Vec::new() };
+    render(&AlertsPage { alerts, targets, issues, pager, command: page.operator_command("alert list"), page })
 }
 
 #[derive(Template)]

@@ -154,6 +154,7 @@ pub(super) async fn show(
         Ok(all) => (all, true),
         Err(_) => (read(operator.clients()).await?, false),
     };
+    let all = fleet.sample.with_days(all);
     let client = clients::among(&all, &wanted)?;
     let id = client.enrollment.client;
     let mut snapshots = read(operator.snapshots(id)).await?;

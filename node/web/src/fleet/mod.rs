@@ -15,6 +15,7 @@ mod policy_controls;
 mod policy_editor;
 mod policy_form;
 mod policy_preview;
+mod sample;
 mod space;
 mod standing;
 mod storage;
@@ -28,9 +29,9 @@ use axum::{
     routing::{get, post},
 };
 use node_session::{error::CliError, session::OperatorSession};
-use protocol::{time::UnixMillis, wire::UsageSample};
+use protocol::time::UnixMillis;
 
-pub use self::overview::fleet_html;
+pub use self::{overview::fleet_html, sample::SampleHistory};
 use super::error::PageError;
 
 /// The time that a page waits for the cluster. Commands retry for much longer, but a browser shows nothing meanwhile.
@@ -40,8 +41,7 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct Fleet {
     pub(super) session: OperatorSession,
     pub(super) cluster_name: String,
-    /// See [`crate::Options::earlier_usage`].
-    pub(super) earlier_usage: Vec<UsageSample>,
+    pub(super) sample: SampleHistory,
     is_service: bool,
     health: health::HealthCache,
 }
@@ -52,7 +52,7 @@ impl Fleet {
     pub(super) async fn open(home: &Path, is_service: bool) -> Result<Self, CliError> {
         let session = OperatorSession::open(home).await?;
         let cluster_name = session.home.admin()?.1.name;
-        let fleet = Self { session, cluster_name, earlier_usage: Vec::new(), is_service, health: Default::default() };
+        let fleet = Self { session, cluster_name, sample: Default::default(), is_service, health: Default::default() };
         // The service must also start during an outage, so each request repeats this check.
         if is_service
             && let Ok(Err(error)) = tokio::time::timeout(access::ROLE_TIMEOUT, Box::pin(fleet.access())).await

@@ -197,7 +197,7 @@ pub(super) async fn show(
     Query(selection): Query<Selection>,
 ) -> Result<Response, PageError> {
     let (clients, cluster) = tokio::join!(read(fleet.session.operator.clients()), fleet.health());
-    match clients {
+    match clients.map(|clients| fleet.sample.with_days(clients)) {
         Ok(clients) => render(&Overview::new(page, selection, &clients, cluster.as_deref(), fleet.now())),
         Err(error) if error.is_temporary() => Ok((error.status, render(&Outage { page, error })?).into_response()),
         Err(error) => Err(error),

@@ -38,11 +38,13 @@ use crate::{
 };
 
 /// The anchor and the title of each group of fields, and the field in `FIELDS` with which it starts.
-const GROUPS: [(&str, &str, &str); 7] = [
+const GROUPS: [(&str, &str, &str); 9] = [
     ("files", "Files", "sources"),
     ("schedule", "Schedule", "schedule"),
-    ("runs", "Resources and hooks", "bandwidth"),
-    ("checks", "Verification", "verify"),
+    ("runs", "Resources", "bandwidth"),
+    ("errors", "Errors and consistency", "file_errors"),
+    ("hooks", "Hooks", "before"),
+    ("checks", "Verification and age limit", "verify"),
     ("retention", "Retention", "keep_last"),
     ("limits", "Quotas and alerts", "quota"),
     ("versions", "Versions and tags", "least_version"),

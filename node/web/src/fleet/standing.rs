@@ -164,6 +164,7 @@ fn summarize(machines: &[Machine<'_>]) -> String {
     let warned = count(&|it| it.is_protected && it.needs_attention());
     let mut sentence = match (protected, total) {
         (1, 1) => "Your machine is protected".to_owned(),
+        (0, 1) => "Your machine is not protected".to_owned(),
         (2, 2) => "Both machines are protected".to_owned(),
         _ if protected == total => format!("All {} machines are protected", human::count(total)),
         _ => {
@@ -179,7 +180,8 @@ fn summarize(machines: &[Machine<'_>]) -> String {
     ];
     groups.extend((protected == total).then_some((warned, "has a warning", "have warnings")));
     for (number, one, many) in groups.into_iter().filter(|group| group.0 > 0) {
-        sentence += &format!("; {} {}", human::count(number), if number == 1 { one } else { many });
+        let subject = if total == 1 { "it".to_owned() } else { human::count(number) };
+        sentence += &format!("; {subject} {}", if number == 1 { one } else { many });
     }
     sentence
 }

@@ -12,7 +12,7 @@ use node_admin::storage::prune::named;
 use node_host::human;
 use node_session::storage::pruning::activity;
 use protocol::{
-    replicated::{IssueKind, PruneAction, Usage},
+    replicated::{PruneAction, Usage},
     time::UnixMillis,
     wire::{DomainPruning, GetCopies, NamedUsage, StoragePruning},
 };
@@ -165,14 +165,16 @@ pub(super) async fn show(
     let status = read(operator.pruning()).await?;
     let wanted = status.storages.iter().find(|storage| storage.repository.to_string() == selection.storage);
     let Some(storage) = wanted.or(status.storages.first()) else { return render(&NoStorage { page }) };
-    let mut history = fleet.earlier_usage.clone();
-    history.extend(read(operator.usage_history(storage.repository)).await?);
+    let history = fleet.sample.with_usage(read(operator.usage_history(storage.repository)).await?);
     let mut clients = read(operator.usage(storage.repository)).await?;
     let copies = read(operator.call(GetCopies {})).await.unwrap_or_default();
     let copies = copies.iter().find(|it| it.repository == storage.repository);
     let cluster = fleet.health().await;
     let health = cluster.as_ref().and_then(|it| it.storages.iter().find(|it| it.repository == storage.repository));
-    let issues = health.into_iter().flat_map(|health| &health.issues).filter(|(_, it)| it.kind != IssueKind::NoCopy);
+    // A finding about a copy names it as `STORAGE/COPY`.
+    let copy_prefix = format!("{}/", storage.name);
+    let findings = cluster.iter().flat_map(|it| it.findings.problems().chain(it.findings.warnings()));
+    let issues = findings.filter(|it| it.about == storage.name || it.about.starts_with(&copy_prefix));
     let is_busy = cluster.is_none()
         || storage.domains.iter().any(|domain| domain.is_measuring)
         || copies.is_some_and(|it| it.copies.iter().any(|copy| copy.state.progress.is_some()));
@@ -188,7 +190,7 @@ pub(super) async fn show(
         repository,
         others: others.map(|other| (other.repository.to_string(), shown(&other.name))).collect(),
         refresh_secs: if is_busy { 2 } else { 15 },
-        issues: issues.map(|(_, it)| Issue::new(it.severity, &it.text, &it.advice)).collect(),
+        issues: issues.map(Issue::of).collect(),
         gauge: health.map(Gauge::new),
         commands: vec![
             ("Measure", measure_command(&page, storage)),

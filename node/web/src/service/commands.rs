@@ -151,9 +151,10 @@ pub(crate) async fn run(command: Command, output: Output) -> Result<(), CliError
 }
 
 async fn init(args: InitArgs, output: Output) -> Result<(), CliError> {
+    let directory = args.login.dir.path()?;
     let mut new = NewService {
-        directory: args.login.dir.path()?,
-        settings: args.settings,
+        settings: args.settings.or_saved(&directory),
+        directory,
         may_order: args.role.map(|role| role == "operator"),
         password: None,
         certificate: args.certificate.zip(args.key),

@@ -12,7 +12,7 @@ use node_session::{error::CliError, home::Home, session::OperatorSession};
 use protocol::{
     crypto::sign::Signer,
     ids::PublicKey,
-    record::{Payload, Person, Role},
+    record::{Payload, Person, Role, Subject},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -121,6 +121,11 @@ impl NewService {
     async fn grant(&self, admin: &OperatorSession, key: PublicKey) -> Result<Person, CliError> {
         let people = admin.operator.people().await?;
         let present = people.iter().find(|person| person.key == key);
+        let had_role = !admin.operator.records(vec![Subject::Person(key)]).await?.is_empty();
+        if had_role && present.is_none() && self.may_order.is_none() {
+            return Err(CliError::invalid("the role of this service was removed")
+                .hint("To give it back, add --role. If its key may have been stolen, delete its directory first."));
+        }
         let name = match present {
             Some(person) => person.name.clone(),
             None if people.iter().any(|person| person.name == "web") => format!("web-{}", key.short()),

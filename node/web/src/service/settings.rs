@@ -119,6 +119,15 @@ impl Settings {
         Ok(settings)
     }
 
+    /// Keeps the saved settings if only their address is repeated, so that a service behind a proxy stays there.
+    pub(super) fn or_saved(self, directory: &Path) -> Self {
+        let has_options = self.listen.is_some() || self.behind_proxy || self.allow_http;
+        match Self::load(directory) {
+            Ok(saved) if saved.url == self.url && !has_options => saved,
+            _ => self,
+        }
+    }
+
     pub(super) fn to_toml(&self) -> String {
         let (Self { url, behind_proxy, allow_http, .. }, listen) = (self, self.socket());
         format!(

@@ -31,7 +31,7 @@ use self::{report::JsonReport, storage::StorageArgs};
 /// backed up together with DIR.
 ///
 /// With --web, the demo instead enrolls five machines with a few backups each, of which one is late, and prints a link
-/// to their web page. Ctrl-C stops the fleet and removes it.
+/// to their web page, whose charts have a month of sample data. Ctrl-C stops the fleet and removes it.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<JsonReport<'_>>("\
 Examples:

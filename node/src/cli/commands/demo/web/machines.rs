@@ -8,6 +8,8 @@ pub struct Machine {
     pub name: &'static str,
     /// The tag that selects its schedule.
     pub tag: &'static str,
+    /// The invented days that its charts show; see [`node_web::SampleHistory`].
+    pub month: &'static str,
     /// The changes to its files. Each list is followed by one backup.
     pub history: &'static [&'static [Change]],
 }
@@ -35,6 +37,7 @@ const DUSK: &[u8] = include_bytes!("dusk.png");
 pub const MACHINES: [Machine; 5] = [
     Machine {
         name: OWN,
+        month: "x..xxxxx..xx.xx..xxxxx..xxxxx",
         tag: "laptop",
         history: &[
             &[
@@ -68,6 +71,7 @@ pub const MACHINES: [Machine; 5] = [
     },
     Machine {
         name: LATE,
+        month: "x..xxxxx..xxxxx..xxx.xx......",
         tag: "laptop",
         history: &[&[
             Write("Documents/compiler-notes.txt", b"Next: a linker for the subroutine library.\n"),
@@ -76,6 +80,7 @@ pub const MACHINES: [Machine; 5] = [
     },
     Machine {
         name: "web-01",
+        month: "xxxxxxxxxxxxxxxxxxxxxxxxxxxxx",
         tag: "server",
         history: &[
             &[Write("etc/nginx.conf", b"worker_processes 2;\n"), Fill("srv/www/assets.bin", 2_400_000)],
@@ -84,11 +89,13 @@ pub const MACHINES: [Machine; 5] = [
     },
     Machine {
         name: "web-02",
+        month: "xxxxxxxxxxxx",
         tag: "server",
         history: &[&[Write("etc/nginx.conf", b"worker_processes 4;\n"), Fill("srv/www/assets.bin", 2_400_000)]],
     },
     Machine {
         name: "db-01",
+        month: "xxxxxxxxxxxxxxxx!xxxxxxxxxxxx",
         tag: "server",
         history: &[&[Fill("dumps/shop.dump", 3_100_000)], &[Fill("dumps/shop.dump", 3_300_000)]],
     },

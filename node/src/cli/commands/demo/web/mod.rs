@@ -1,7 +1,8 @@
 //! `nuthatch demo --web`: a small fleet on this machine, and its web page.
 //!
 //! The fleet is made with the commands that an operator and the machines' owners would run, so the page shows real
-//! state. Every policy names sources in the demo's directory, and none of this machine's own files are read.
+//! state. Only the earlier days of the charts are invented, because a month of real backups would take minutes.
+//! Every policy names sources in the demo's directory, and none of this machine's own files are read.
 
 mod machines;
 
@@ -9,7 +10,6 @@ use std::{
     fs, io,
     path::{Path, PathBuf},
     process::Stdio,
-    time::Duration,
 };
 
 use node_session::{
@@ -17,8 +17,8 @@ use node_session::{
     error::CliError,
     terminal::{output::Output, signals::StopSignals},
 };
-use node_web::{Options, Server, serve};
-use tokio::{io::AsyncWriteExt as _, process::Command, time::Instant};
+use node_web::{Options, SampleHistory, Server, serve};
+use tokio::{io::AsyncWriteExt as _, process::Command};
 
 use self::machines::{Change, LATE, MACHINES, Machine, OWN};
 use super::{
@@ -26,8 +26,8 @@ use super::{
     stage::Stage,
 };
 
-/// The age at which the late machine's backup is overdue. It is so short that nobody has to wait for it.
-const LATE_AFTER: Duration = Duration::from_secs(3);
+/// The age of the late machine's only snapshot.
+const LATE_BY: &str = "7d";
 /// The tags, each with the settings of its policy.
 const TAGS: [(&str, [&str; 2]); 2] =
     [("laptop", ["schedule=every 4h", "overdue=5d"]), ("server", ["schedule=02:00", "overdue=30h"])];
@@ -36,10 +36,12 @@ const TAGS: [(&str, [&str; 2]); 2] =
 pub async fn run(stage: &mut Stage, port: u16, signals: &mut StopSignals, output: Output) -> Result<(), CliError> {
     let started = signals.guard(Box::pin(start_fleet(stage, output))).await;
     started.unwrap_or_else(|| Err(CliError::cancelled("the demo was interrupted and has cleaned up")))?;
-    let options = Options { home: Some(stage.path("home")), data_dir: Some(data_dir(stage, OWN)), port };
+    let sample = SampleHistory(MACHINES.iter().map(|machine| (machine.name, machine.month)).collect());
+    let options = Options { home: Some(stage.path("home")), data_dir: Some(data_dir(stage, OWN)), port, sample };
     let server = Server::start(options).await?;
     output.status(&format!(
         "\nThe fleet is running. {LATE} is switched off and late, and the Restore page shows {OWN}.\n\
+         In the charts, the days before today are sample data.\n\
          The machines' files are in {}. Stopping the demo removes everything.",
         stage.path("files").display()
     ));
@@ -70,18 +72,15 @@ async fn start_fleet(stage: &mut Stage, output: Output) -> Result<(), CliError> 
     set_policies(stage).await?;
 
     output.status("[3/3] making the first backups and starting the agents");
-    let mut overdue = Instant::now();
     for machine in &MACHINES {
         back_up(stage, machine).await?;
-        if machine.name == LATE {
-            overdue = Instant::now() + LATE_AFTER;
-        } else {
+        if machine.name != LATE {
             let data_dir = data_dir(stage, machine.name);
             stage.start_agent(machine.name, &data_dir).await?;
         }
     }
-    tokio::time::sleep_until(overdue).await;
-    Ok(())
+    // The storage page shows the last measurement.
+    nuthatch(&["storage", "usage"], ("--home", stage.path("home").as_path()), b"").await.map(drop)
 }
 
 fn data_dir(stage: &Stage, machine: &str) -> PathBuf {
@@ -113,12 +112,9 @@ async fn set_policies(stage: &Stage) -> Result<(), CliError> {
     for (tag, settings) in TAGS {
         set(&format!("tag:{tag}"), &format!("Schedule for {tag}s"), &settings).await?;
     }
-    let deadline = format!("overdue={}s", LATE_AFTER.as_secs());
     for Machine { name, .. } in &MACHINES {
         let sources = format!("sources={}", source(stage, name).display());
-        let mut settings = vec![sources.as_str()];
-        settings.extend((*name == LATE).then_some(deadline.as_str()));
-        set(&format!("client:{name}"), &format!("Sources of {name}"), &settings).await?;
+        set(&format!("client:{name}"), &format!("Sources of {name}"), &[sources.as_str()]).await?;
     }
     Ok(())
 }
@@ -129,9 +125,22 @@ async fn back_up(stage: &Stage, machine: &Machine) -> Result<(), CliError> {
     for changes in machine.history {
         let changed = changes.iter().try_for_each(|change| apply(&source, change));
         changed.map_err(|error| CliError::file("write to", &source, &error))?;
-        nuthatch(&["backup"], ("--data-dir", directory.as_path()), b"").await?;
+        let location = ("--data-dir", directory.as_path());
+        if machine.name == LATE {
+            // Only an import can have an earlier date.
+            let archive = archive(&source).map_err(|error| CliError::file("read", &source, &error))?;
+            nuthatch(&["import", "tar", "-", "--time", LATE_BY], location, &archive).await?;
+        } else {
+            nuthatch(&["backup"], location, b"").await?;
+        }
     }
     Ok(())
+}
+
+fn archive(source: &Path) -> io::Result<Vec<u8>> {
+    let mut builder = tar::Builder::new(Vec::new());
+    builder.append_dir_all("home", source)?;
+    builder.into_inner()
 }
 
 #[allow(clippy::disallowed_methods, reason = "the demo changes its sample files as their owners would")]
