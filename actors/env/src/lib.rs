@@ -16,6 +16,7 @@ pub mod installer;
 pub mod net;
 pub mod notifier;
 pub mod store;
+pub mod tunnel;
 
 use std::sync::Arc;
 

@@ -5,6 +5,7 @@ mod cache;
 mod clock;
 mod directory;
 mod disk;
+mod dns;
 mod files;
 mod fs_snapshot;
 mod hooks;
@@ -19,6 +20,7 @@ pub mod proxy;
 mod secrets;
 pub mod text;
 pub mod text_file;
+pub mod tunnel;
 
 pub use self::{
     blocking::ThreadPool,

@@ -38,7 +38,12 @@ impl Case<'_> {
                     // Snapshots of the rest keep it from being late.
                     let limit = self.failing.zip(self.terms.overdue).map(|(since, it)| since.plus_secs(it.as_secs()));
                     let is_overdue = limit.is_some_and(|limit| limit < self.now);
-                    let severity = if is_overdue { Severity::Critical } else { Severity::Warning };
+                    let severity = match run.failed {
+                        _ if is_overdue => Severity::Critical,
+                        // A laptop loses its network every day, and an outage of the cluster has its own alert.
+                        Some(Cause::UNREACHABLE) if self.terms.overdue.is_some() => Severity::Info,
+                        _ => Severity::Warning,
+                    };
                     add(IssueKind::Failing, severity, format!("The last backup failed: {why}."), advice)
                 }
                 None if run.files == 0 => {

@@ -99,13 +99,26 @@ fn the_policy_says_when_it_is_late() {
 }
 
 #[test]
+fn losing_the_network_raises_no_alert_until_the_machine_is_late() {
+    let severity = |settings: &[&str], hour| {
+        let mut world = World::new(settings);
+        world.tell(1, ran(1, Some(Cause::UNREACHABLE), 0));
+        let issues = world.health(hour).unwrap().concerns;
+        issues.into_iter().find(|issue| issue.kind == IssueKind::Failing).unwrap().severity
+    };
+    assert_eq!(severity(&[], 1), Severity::Info);
+    assert_eq!(severity(&[], 1000), Severity::Critical);
+    assert_eq!(severity(&["overdue=never"], 1), Severity::Warning);
+}
+
+#[test]
 fn a_success_is_never_called_a_failure() {
     let mut world = World::new(&[]);
-    world.tell(1, ran(1, Some(Cause::UNREACHABLE), 0));
+    world.tell(1, ran(1, Some(Cause::REFUSED), 0));
     assert_eq!(world.kinds(1), "failing");
     world.back_up(2, true);
     assert_eq!(world.kinds(2), "");
-    world.tell(3, ClientReport { policy: 2, ..ran(1, Some(Cause::UNREACHABLE), 0) });
+    world.tell(3, ClientReport { policy: 2, ..ran(1, Some(Cause::REFUSED), 0) });
     assert_eq!(world.kinds(3), "", "it tells of the same run again");
     world.tell(4, ran(4, None, 3));
     assert_eq!(world.kinds(4), "file_errors");

@@ -54,7 +54,7 @@ impl Generated {
         Ok(Arc::new(self))
     }
 
-    fn to_metadata(&self) -> Metadata {
+    fn to_metadata(self) -> Metadata {
         let (kind, len, mode) = match self.depth == SPANS.len() {
             true if self.first % 100 < self.chunked_percent => (Kind::File, CHUNKED_LEN, 0o644),
             true => (Kind::File, INLINE_LEN, 0o644),

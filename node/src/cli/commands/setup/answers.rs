@@ -1,7 +1,7 @@
 //! Collects the choices of a setup from flags, an earlier run and the terminal, and checks them before anything is made.
 
 use std::{
-    net::{Ipv4Addr, UdpSocket},
+    net::{IpAddr, Ipv4Addr, UdpSocket},
     path::Path,
 };
 
@@ -105,7 +105,7 @@ fn first_policy(sources: &[String], storage: Option<&Path>) -> Result<Layer, Cli
         sources.iter().enumerate().map(|(at, path)| format!("sources{}={path}", if at == 0 { "" } else { "+" }));
     let escaped = |c: char| ["\\*?[]{}".contains(c).then_some('\\'), Some(c)].into_iter().flatten();
     let own = storage.map(|path| path.to_string_lossy().chars().flat_map(escaped).collect::<String>());
-    let texts = texts.chain(own.map(|pattern| format!("exclude+={pattern}")));
+    let texts = texts.chain(own.map(|pattern| format!("exclude+={pattern}"))).chain(["fs_snapshot=auto".into()]);
     let changes = texts.map(|text| Change::parse(&text)).collect::<Result<Vec<_>, _>>().map_err(CliError::usage)?;
     Change::apply_all(&changes, &mut layer, None, None);
     policy::check(&Selector::Cluster, &layer, None).map_err(CliError::usage)?;
@@ -148,7 +148,7 @@ async fn begin(args: &Args, home: &Path, earlier: Option<State>, output: Output)
     let address = address(args, known, output).await?;
     let port = match configured_port {
         Some(port) => port,
-        None => free_port(args.port.unwrap_or(PORT), "--port", |at| UdpSocket::bind(at)?.local_addr())?,
+        None => free_port(args.port.unwrap_or(PORT), "--port", super::tcp::bind_both)?,
     };
     let repository = RepositoryId((&OsRandom as &dyn Rng).array()).to_string();
     let (directory, storage_port) = earlier.map_or((None, 0), |it| (it.directory, it.storage_port));
@@ -170,14 +170,25 @@ async fn address(args: &Args, known: Option<String>, output: Output) -> Result<S
             }
         };
         let address = address.trim_matches(['[', ']']);
-        if !is_host(address) {
-            return Err(CliError::usage(format!("{address:?} is not a host name or an IP address"))
-                .hint("Give it without a scheme or a port, such as nas.lan. The port has its own flag, --port.")
-                .into());
-        }
+        check_address(address)?;
         Ok(address.to_owned())
     })
     .await
+}
+
+/// Refuses an address to which no other machine could connect. It would be written into every token.
+fn check_address(address: &str) -> Result<(), CliError> {
+    let is_no_host = |ip: IpAddr| ip.is_unspecified() || ip.is_multicast() || ip == Ipv4Addr::BROADCAST;
+    let hint = if ["y", "yes", "n", "no"].contains(&address.to_lowercase().as_str()) {
+        "Give a name such as nas.lan. To accept a suggested address, press Enter."
+    } else if address.parse().is_ok_and(is_no_host) {
+        "Give the address that other machines connect to, such as nas.lan. The server listens on all interfaces."
+    } else if !is_host(address) {
+        "Give it without a scheme or a port, such as nas.lan. The port has its own flag, --port."
+    } else {
+        return Ok(());
+    };
+    Err(CliError::usage(format!("{address:?} is not a host name or an IP address of a machine")).hint(hint))
 }
 
 /// The IPv4 address of the interface with the default route, or else of the first one that is up.
@@ -200,4 +211,19 @@ pub fn free_port(
         CliError::invalid(format!("port {port} cannot be used: {error}"))
             .hint(format!("Stop the program that uses it, or choose another with {flag}."))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_address_must_name_one_machine() {
+        for wrong in ["y", "Yes", "0.0.0.0", "::", "224.0.0.1", "255.255.255.255", "nas:7300"] {
+            assert!(check_address(wrong).is_err(), "{wrong}");
+        }
+        for right in ["nas", "y.lan", "192.168.1.2", "::1"] {
+            check_address(right).unwrap();
+        }
+    }
 }

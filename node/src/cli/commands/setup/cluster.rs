@@ -8,6 +8,7 @@ use actors::{
 };
 use control::policy::Policies;
 use env::Clock as _;
+use node_admin::storage::copy::Target;
 use node_host::{DataDir, SystemClock, host_name};
 use node_s3::{
     client::{Bucket, PLAIN_HTTP_RISK},
@@ -34,6 +35,7 @@ use protocol::{
 use super::{
     Args,
     answers::Answers,
+    copy,
     state::{Stage, State},
     storage::{STORAGE, location},
 };
@@ -52,6 +54,8 @@ pub struct Outcome {
     pub name: String,
     /// The storage's directory or address.
     pub location: String,
+    /// A description of the storage's copies.
+    pub copies: String,
     /// Whether weekly pruning is on.
     pub is_pruned: bool,
     /// The first token, unless an earlier run has shown it.
@@ -71,6 +75,7 @@ pub async fn configure(
     home: &Path,
     state: &mut State,
     answers: Answers,
+    second: Option<Target>,
     output: Output,
 ) -> Result<Outcome, CliError> {
     if let Some(passphrase) = &answers.passphrase {
@@ -105,6 +110,10 @@ pub async fn configure(
         }
         let pruning = session.operator.pruning().await?.storages;
         let is_pruned = pruning.iter().any(|it| it.repository == storage.repository && it.schedule.is_some());
+        if is_first && state.directory.is_some() {
+            copy::read_regularly(session, &storage).await?;
+        }
+        let copies = copy::add(session, &storage, home, second, output).await;
         if is_first {
             let uses = state.choices.machines;
             let new = NewToken { domain: &name, uses, lasts: TOKEN_LIFETIME, tags: &[], name: "setup" };
@@ -114,7 +123,7 @@ pub async fn configure(
             state.save(home)?;
         }
         let location = state.directory.as_ref().map_or_else(|| location(&storage), |path| path.display().to_string());
-        Ok(Outcome { name, location, is_pruned, token })
+        Ok(Outcome { name, location, copies, is_pruned, token })
     })
     .await
 }

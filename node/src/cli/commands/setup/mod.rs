@@ -5,11 +5,14 @@
 
 mod answers;
 mod cluster;
+mod copy;
 mod prompt;
 mod server;
 mod state;
 mod storage;
 mod systemd;
+mod tcp;
+mod web;
 
 use std::path::{Path, PathBuf};
 
@@ -23,6 +26,7 @@ use node_session::{
     storage::args::{BucketArgs, ProvisionArgs},
     terminal::{json_help, output::Output, signals::StopSignals},
 };
+use node_web::service::Prepared;
 use protocol::{limits::TOKEN_USES_MAX, time::UnixMillis};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -88,6 +92,8 @@ pub struct Args {
     no_run: bool,
     #[command(flatten)]
     home: HomeArgs,
+    #[command(flatten)]
+    web: web::WebArgs,
     #[command(flatten, next_help_heading = "S3")]
     options: BucketArgs,
     #[command(flatten)]
@@ -106,18 +112,21 @@ struct Report<'a> {
     token: Option<&'a str>,
     token_uses: Option<u32>,
     token_expires_ms: Option<u64>,
+    web: Option<&'a Prepared>,
 }
 
 /// Runs `setup`.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let home = args.home.path()?;
     let (mut state, answers) = answers::gather(&args, &home, output).await?;
+    let copy = copy::ask(&args, &state, &home, output).await?;
+    let page = web::ask(&args.web, &state, &home, output).await?;
     let mut signals = StopSignals::listen()
         .map_err(|error| CliError::new("internal", format!("cannot listen for signals: {error}")))?;
     state.save(&home)?;
     output.status("Starting the server.");
     let mut server = Server::start(&state, &home).await?;
-    let configured = signals.guard(Box::pin(cluster::configure(&args, &home, &mut state, answers, output))).await;
+    let configured = signals.guard(Box::pin(cluster::configure(&args, &home, &mut state, answers, copy, output))).await;
     let outcome = match configured.unwrap_or_else(|| Err(CliError::cancelled("the setup was interrupted"))) {
         Ok(outcome) => outcome,
         Err(error) => {
@@ -129,11 +138,14 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
             return Err(error.hint(format!("{hint}Run `nuthatch setup` again to continue.")));
         }
     };
+    // The token is shown only once, so a failure here must not prevent the report.
+    let page = Box::pin(web::configure(page, &home)).await;
+    let page = page.inspect_err(|error| output.note(&format!("Warning: the fleet page is not ready: {error}")));
     let stays = server.is_child() && !args.no_run && !output.is_json();
-    report(&state, &outcome, (&home, &server, stays), output);
+    report(&state, &outcome, page.as_ref().ok().and_then(Option::as_ref), (&home, &server, stays), output);
     if !stays {
         server.stop().await;
-        return Ok(Exit::Success);
+        return Ok(if page.is_ok() { Exit::Success } else { Exit::Failed });
     }
     match signals.guard(server.failure()).await {
         Some(error) => Err(error),
@@ -144,8 +156,14 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     }
 }
 
-fn report(state: &State, outcome: &Outcome, (home, server, stays): (&Path, &Server, bool), output: Output) {
-    let Outcome { name, location, is_pruned, token } = outcome;
+fn report(
+    state: &State,
+    outcome: &Outcome,
+    page: Option<&Prepared>,
+    (home, server, stays): (&Path, &Server, bool),
+    output: Output,
+) {
+    let Outcome { name, location, copies, is_pruned, token } = outcome;
     let config = state.config(home);
     let report = Report {
         name,
@@ -158,6 +176,7 @@ fn report(state: &State, outcome: &Outcome, (home, server, stays): (&Path, &Serv
         token: token.as_ref().map(|token| token.text.as_str()),
         token_uses: token.as_ref().map(|token| token.uses),
         token_expires_ms: token.as_ref().map(|token| token.expires_ms),
+        web: page,
     };
     output.result(report, || {
         let ports = match state.directory {
@@ -168,10 +187,12 @@ fn report(state: &State, outcome: &Outcome, (home, server, stays): (&Path, &Serv
         let mut parts = vec![format!(
             "The cluster {name:?} is ready.\n\n\
              Storage    {location}\n\
+             Copies     {copies}\n\
              Server     {}, {ports}; open them in the firewall\n\
              Pruning    {pruning}; `nuthatch policy get cluster` shows the retention",
             state.address
         )];
+        parts.extend(tcp::advice(&config));
         parts.push(format!(
             "Keep these safe, away from this machine:\n\
              \x20 - {} and its passphrase, to rebuild the cluster;\n\
@@ -179,6 +200,7 @@ fn report(state: &State, outcome: &Outcome, (home, server, stays): (&Path, &Serv
              \x20   machine's backups cannot be decrypted.",
             home.join("root.json").display()
         ));
+        parts.push(web::text(page, state));
         parts.push(match token {
             Some(token) => format!(
                 "On each machine to back up, run `nuthatch enroll` as root, and paste this token.\n\

@@ -23,7 +23,7 @@ impl Server {
             "{HEADING}data_dir = {}\nroles = {roles}\nlisten = \"{}\"\n{}\n[log]\nlevel = \"warn\"\n",
             quoted(&state.data_dir),
             state.listen(state.port),
-            storage_section(state),
+            super::tcp::settings(state) + &storage_section(state),
         );
         write_config(state, &config, &text)?;
         let disk = DataDir::open(&state.data_dir).map_err(|error| CliError::file("create", &state.data_dir, &error))?;
@@ -73,15 +73,5 @@ pub fn write_config(state: &State, path: &Path, text: &str) -> Result<(), CliErr
     if state.stage > super::state::Stage::Begun && path.exists() {
         return Ok(());
     }
-    let write = || {
-        let directory = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
-        std::fs::create_dir_all(directory)?;
-        let mut file = tempfile::NamedTempFile::new_in(directory)?;
-        io::Write::write_all(&mut file, text.as_bytes())?;
-        file.as_file().set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o644))?;
-        file.as_file().sync_all()?;
-        file.persist(path)?;
-        node_host::sync_dir(directory)
-    };
-    write().map_err(|error| CliError::file("write", path, &error))
+    node_session::systemd::write_config(path, text)
 }

@@ -84,7 +84,7 @@ fn claim(args: &Args, state: &mut State, path: &Path, output: Output) -> Result<
     }
     if state.is_service {
         systemd::check_no_storage().map_err(Rejected::Fatal)?;
-        systemd::check_mountable(&own)?;
+        node_session::systemd::check_mountable(&own)?;
     }
     state.storage_port = free_port(args.storage_port.unwrap_or(STORAGE_PORT), "--storage-port", |at| {
         TcpListener::bind(at)?.local_addr()
@@ -153,7 +153,7 @@ async fn bucket(
     Ok(Some((storage, keys)))
 }
 
-fn ask_credential() -> Result<StorageCredential, CliError> {
+pub fn ask_credential() -> Result<StorageCredential, CliError> {
     let access = input::ask("What is the access key id? Use a key that is limited to this bucket.", None)?;
     Ok(StorageCredential::new(access, input::read_stdin("Secret key: ")?.trim()))
 }

@@ -1,14 +1,12 @@
 //! Configures and starts the units that the package installs.
 
-use std::{
-    os::unix::fs::{MetadataExt as _, chown},
-    path::{Path, PathBuf},
-    process::Stdio,
-};
+use std::path::{Path, PathBuf};
 
-use nix::unistd::{Uid, User};
-use node_session::{error::CliError, settings::Settings};
-use tokio::process::Command;
+use node_session::{
+    error::CliError,
+    settings::Settings,
+    systemd::{STORAGE_CONFIG, STORAGE_UNIT, has_units, mount_unit, run, storage_user},
+};
 
 use super::{
     answers::not_ours,
@@ -19,20 +17,15 @@ use super::{
 pub const ORCHESTRATOR_CONFIG: &str = "/etc/nuthatch/orchestrator.toml";
 const ORCHESTRATOR_DATA: &str = "/var/lib/nuthatch-orchestrator";
 const ORCHESTRATOR_UNIT: &str = "nuthatch-orchestrator";
-const STORAGE_CONFIG: &str = "/etc/nuthatch/storage.toml";
 const STORAGE_DATA: &str = "/var/lib/nuthatch-storage";
-/// The name of the storage's unit, and of its user.
-const STORAGE_UNIT: &str = "nuthatch-storage";
 const STORAGE_DROP_IN: &str = "/etc/systemd/system/nuthatch-storage.service.d/setup.conf";
 
 /// Whether this is root on a machine that runs systemd and has the units.
 pub async fn is_installed() -> bool {
-    Uid::effective().is_root()
-        && Path::new("/run/systemd/system").is_dir()
-        && run("systemctl", &["cat", ORCHESTRATOR_UNIT, STORAGE_UNIT]).await.is_ok()
+    has_units(&[ORCHESTRATOR_UNIT, STORAGE_UNIT]).await
 }
 
-/// The orchestrator's data directory, and its port if a configuration exists. That file is never changed.
+/// The orchestrator's data directory, and its port if a configuration exists. An edited file is never changed.
 pub fn orchestrator(wanted_port: Option<u16>) -> Result<(PathBuf, Option<u16>), CliError> {
     if !Path::new(ORCHESTRATOR_CONFIG).exists() {
         return Ok((ORCHESTRATOR_DATA.into(), None));
@@ -53,22 +46,14 @@ pub fn check_no_storage() -> Result<(), CliError> {
     Ok(())
 }
 
-/// Refuses a path that a unit file cannot name.
-pub fn check_mountable(directory: &Path) -> Result<(), CliError> {
-    if directory.to_string_lossy().contains(|c: char| c.is_control() || "\"\\:".contains(c)) {
-        return Err(CliError::usage(format!("systemd cannot mount {directory:?} for the service"))
-            .hint("Choose a path without quotes, backslashes and colons."));
-    }
-    Ok(())
-}
-
 /// Writes what is missing, and has the services run now and at every boot.
 pub async fn start(state: &State) -> Result<(), CliError> {
     if !Path::new(ORCHESTRATOR_CONFIG).exists() {
         let (data_dir, listen) = (quoted(&state.data_dir), state.listen(state.port));
         let text = format!("{HEADING}data_dir = {data_dir}\nroles = [\"orchestrator\"]\nlisten = \"{listen}\"\n");
-        write_config(state, Path::new(ORCHESTRATOR_CONFIG), &text)?;
+        write_config(state, Path::new(ORCHESTRATOR_CONFIG), &(text + &super::tcp::settings(state)))?;
     }
+    super::tcp::add_to_packaged(state, Path::new(ORCHESTRATOR_CONFIG))?;
     let mut units = vec![ORCHESTRATOR_UNIT];
     if let Some(directory) = &state.directory {
         if state.stage == Stage::Begun {
@@ -84,31 +69,6 @@ pub async fn start(state: &State) -> Result<(), CliError> {
     // An earlier attempt may have started them with another address.
     let verb = if state.stage == Stage::Begun { "restart" } else { "start" };
     run("systemctl", &[&[verb], &units[..]].concat()).await
-}
-
-/// The user and group that run the storage, and own its directory.
-///
-/// That is the owner of the disk's directory, who can certainly reach it. If that is root, it is a user of the
-/// service's own. Root remains where the file system has fixed owners, or a parent directory is closed to others.
-async fn storage_user(directory: &Path) -> (u32, u32) {
-    const OTHERS_MAY_ENTER: u32 = 0o001;
-    let parent = directory.parent().and_then(|parent| parent.metadata().ok());
-    let mut user = parent.map(|parent| (parent.uid(), parent.gid())).filter(|(uid, _)| *uid != 0);
-    // systemd runs nothing as an unknown user, and a disk from another machine may belong to one.
-    user = user.filter(|(uid, _)| User::from_uid((*uid).into()).is_ok_and(|known| known.is_some()));
-    let is_open =
-        directory.ancestors().skip(1).all(|it| it.metadata().is_ok_and(|it| it.mode() & OTHERS_MAY_ENTER != 0));
-    if user.is_none() && is_open {
-        // It fails if the user exists.
-        let _ = run(
-            "useradd",
-            &["--system", "--user-group", "--no-create-home", "--shell", "/usr/sbin/nologin", STORAGE_UNIT],
-        )
-        .await;
-        user = User::from_name(STORAGE_UNIT).ok().flatten().map(|user| (user.uid.as_raw(), user.gid.as_raw()));
-    }
-    user.into_iter().for_each(|(uid, gid)| _ = chown(directory, Some(uid), Some(gid)));
-    directory.metadata().map_or((0, 0), |metadata| (metadata.uid(), metadata.gid()))
 }
 
 /// The settings that let the sandboxed unit use a directory of its own choosing.
@@ -133,30 +93,6 @@ fn drop_in(directory: &Path, (uid, gid): (u32, u32)) -> String {
          ProtectHome=tmpfs\n\
          BindPaths=\"{path}\"\n"
     )
-}
-
-/// The name of the unit that would mount a directory below the root, as `systemd-escape --path` writes it.
-fn mount_unit(directory: &Path) -> Option<String> {
-    const NAME_BYTES_MAX: usize = 255;
-    let relative: PathBuf = directory.components().skip(1).collect();
-    let escape = |(index, byte): (usize, &u8)| match *byte {
-        b'/' => "-".into(),
-        byte if byte.is_ascii_alphanumeric() || byte == b'_' || byte == b'.' && index > 0 => char::from(byte).into(),
-        byte => format!("\\x{byte:02x}"),
-    };
-    let name: String = relative.as_os_str().as_encoded_bytes().iter().enumerate().map(escape).collect();
-    Some(format!("{name}.mount")).filter(|unit| !name.is_empty() && unit.len() <= NAME_BYTES_MAX)
-}
-
-async fn run(program: &str, args: &[&str]) -> Result<(), CliError> {
-    let output = Command::new(program).args(args).stdin(Stdio::null()).output().await;
-    match output.map_err(|error| CliError::file("run", Path::new(program), &error))? {
-        output if output.status.success() => Ok(()),
-        output => Err(CliError::new(
-            "internal",
-            format!("`{program} {}` failed: {}", args.join(" "), String::from_utf8_lossy(&output.stderr).trim()),
-        )),
-    }
 }
 
 #[cfg(test)]
