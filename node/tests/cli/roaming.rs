@@ -51,6 +51,8 @@ fn one_forwarded_tcp_port_serves_clients_and_obeys_admin_listen() {
     command("cluster set-public home.example").fails(2, "usage", &["HOST:PORT"]);
     let wrong = command("cluster set-public 127.0.0.1:1 --passphrase-file pass").well();
     assert_eq!(wrong["warnings"].as_array().unwrap().len(), 2, "{wrong}");
+    command("cluster set-public 127.0.0.1:1 --storage-address 127.0.0.1:2").well();
+    assert_eq!(command("cluster set-public 127.0.0.1:1").well()["storage_address"], "127.0.0.1:2");
     let removed = command("cluster set-public --remove --passphrase-file pass").well();
     assert_eq!((&removed["address"], &removed["storage_address"]), (&json!(null), &json!(null)));
     let set = command(&format!("cluster set-public {public} --passphrase-file pass")).well();

@@ -19,7 +19,8 @@ fn the_tests_that_show_each_threat_exist() {
                 .and_then(std::io::read_to_string)
                 .unwrap_or_default();
             shown += 1;
-        } else if word.contains('_') {
+        } else if word.matches('_').count() > 1 {
+            // Shorter names are settings, such as `tcp_listen`.
             assert!(file.contains(&format!("fn {word}(")), "{word} is not where THREATS.md says");
         }
     }

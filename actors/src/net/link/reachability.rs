@@ -58,7 +58,9 @@ impl Reachability {
         let each = self.probes.iter().map(|(address, reached)| match reached {
             Ok(()) => format!("{address} is reachable"),
             // Most of them name the address already.
-            Err(failure) if failure.message.contains(address) => failure.message.replace("cannot reach ", ""),
+            Err(failure) if addresses::each(address).any(|one| failure.message.contains(one)) => {
+                failure.message.replace("cannot reach ", "")
+            }
             Err(failure) => format!("{address}: {failure}"),
         });
         let (summary, each) = (self.summary(), each.collect::<Vec<String>>().join("; "));

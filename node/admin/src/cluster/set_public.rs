@@ -83,7 +83,8 @@ async fn set(session: &OperatorSession, args: &Args) -> Result<Report, CliError>
     let (_guard, operator) = (session.home.lock()?, &session.operator);
     let roster = operator.roster().await?;
     let node = choose_orchestrator(&roster, args.orchestrator.as_deref())?;
-    let storage = choose_storage(&storages(session).await?, node, args)?;
+    let all = storages(session).await?;
+    let storage = choose_storage(&all, node, args)?;
     if node.public_address() != args.address {
         let root = args.root.unlock(session)?;
         operator.set_public_address(&roster, node.key, args.address.as_ref(), &root).await.map_err(again)?;
@@ -100,10 +101,20 @@ async fn set(session: &OperatorSession, args: &Args) -> Result<Report, CliError>
     {
         report.warnings.push(failed_test("orchestrator", &failure.message, "`tcp_listen`"));
     }
-    let Some(storage) = storage else { return Ok(report) };
+    let Some(storage) = storage else {
+        let is_local_only = |it: &Storage| !it.authorities.is_empty() && it.public_address().is_none();
+        if !args.remove && all.iter().any(is_local_only) {
+            let advice = "Clients outside must reach the storage too. Add --storage NAME --storage-address HOST:PORT.";
+            report.warnings.push(advice.into());
+        }
+        return Ok(report);
+    };
     let shared = args.address.as_ref().filter(|url| url.is_direct()).map(|url| url.authority.clone());
     let kept = storage.public_address().filter(|_| !args.remove);
-    report.storage_address = args.storage_address.clone().or(shared).or(kept);
+    // The storage's address follows the orchestrator's only if the two shared one before.
+    let previous = node.public_address().map(|url| url.authority);
+    let separate = kept.clone().filter(|kept| Some(kept) != previous.as_ref());
+    report.storage_address = args.storage_address.clone().or(separate).or(shared).or(kept);
     if report.storage_address != storage.public_address() {
         operator.set_public_storage_address(storage.clone(), report.storage_address.as_deref()).await.map_err(again)?;
     }

@@ -179,9 +179,11 @@ fn report(
         web: page,
     };
     output.result(report, || {
+        let away = tcp::advice(&config);
+        let kinds = if away.is_some() { "UDP and TCP" } else { "UDP" };
         let ports = match state.directory {
-            Some(_) => format!("UDP port {} and TCP port {}", state.port, state.storage_port),
-            None => format!("UDP port {}", state.port),
+            Some(_) => format!("{kinds} port {} and TCP port {}", state.port, state.storage_port),
+            None => format!("{kinds} port {}", state.port),
         };
         let pruning = if *is_pruned { "weekly" } else { "off" };
         let mut parts = vec![format!(
@@ -192,7 +194,7 @@ fn report(
              Pruning    {pruning}; `nuthatch policy get cluster` shows the retention",
             state.address
         )];
-        parts.extend(tcp::advice(&config));
+        parts.extend(away);
         parts.push(format!(
             "Keep these safe, away from this machine:\n\
              \x20 - {} and its passphrase, to rebuild the cluster;\n\

@@ -48,7 +48,8 @@ pub fn add_to_packaged(state: &State, path: &Path) -> Result<(), CliError> {
 pub fn advice(config: &Path) -> Option<String> {
     let port = Settings::load(config).ok()?.tcp_listen?.port();
     Some(format!(
-        "For machines away from home, open TCP port {port}, forward it on your router, and run:\n\
-         \x20 nuthatch cluster set-public PUBLIC_NAME:{port}"
+        "For machines away from home, forward TCP port {port} on your router, and run:\n\
+         \x20 nuthatch cluster set-public PUBLIC_NAME:{port}\n\
+         It asks for the passphrase. A machine that is already away then needs a new token."
     ))
 }
