@@ -48,7 +48,7 @@ async fn deleted_snapshot_restores_after_undelete() {
     fleet.init(&fleet.orchestrator.said[1]).well();
     let add = ["storage", "add", "main", "--endpoint", &endpoint, "--bucket", &bucket, "--prefix", "fleet"];
     let added = fleet.operator(&[&add[..], &as_cluster].concat()).well();
-    assert!(added["warnings"].to_string().contains("s3:DeleteObject, which pruning needs"), "{added}");
+    assert!(added["warnings"].to_string().contains("may delete objects permanently"), "{added}");
     fleet.operator(&["domain", "create", "laptops", "--storage", "main"]).well();
     let undelete = ["storage", "undelete", "main", "--since", "1h"];
     fleet.operator(&[&undelete[..], &as_owner].concat()).fails(1, "invalid", &["not versioned"]);
