@@ -19,7 +19,7 @@ pub struct Names<'a> {
 }
 
 impl<'a> Names<'a> {
-    /// Creates a resolver for the cluster of this session.
+    /// Creates a resolver for the connected cluster.
     pub fn new(session: &'a OperatorSession) -> Self {
         Self { session, domains: OnceCell::new(), clients: OnceCell::new() }
     }

@@ -183,7 +183,7 @@ impl Gate {
         });
         let Some(hash) = checked.await? else { return Ok(None) };
         let add = |logins: &mut Logins| {
-            // A change of the password during the check must end this session too.
+            // A change of the password during the check must end the new session too.
             let cookie = (logins.password == hash).then(security::secret)?;
             logins.add(&cookie, address, browser, self.env.clock.now());
             Some(cookie)
