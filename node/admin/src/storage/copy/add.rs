@@ -111,7 +111,7 @@ pub struct NewCopy {
 pub struct Added {
     location: Location,
     findings: Vec<Finding>,
-    /// What has happened and what comes next, for the user.
+    /// The result and the next step, for the user.
     pub summary: String,
 }
 
