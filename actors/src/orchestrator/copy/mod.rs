@@ -16,11 +16,14 @@ mod store;
 mod sweep;
 mod transfer;
 
+use std::collections::BTreeSet;
+
 use control::copies::Due;
 use env::{ObjectStore as _, store::Deletion};
 use protocol::{
     failure::Failure,
     ids::{DomainId, LeaseId, RepositoryId},
+    names::ObjectKey,
     record::{Slot, Storage},
     replicated::{Applied, Command, CopyRequest, CopyStep, DeleteProtection, LocationState},
     time::UnixMillis,
@@ -29,7 +32,7 @@ use protocol::{
 pub use self::round::LastRound;
 use self::{progress::Progress, store::LocationStore};
 use super::context::Context;
-use crate::consensus::unexpected;
+use crate::{consensus::unexpected, shared::Shared};
 
 /// The work on one location, under one claim and one version of the storage's record.
 pub struct Task {
@@ -41,6 +44,9 @@ pub struct Task {
     storage: Storage,
     claim: LeaseId,
     progress: Progress,
+    /// The suspect objects that a repair has found damaged in this primary. Retries do not download them again unless a
+    /// copy can replace them.
+    confirmed_damage: Shared<BTreeSet<ObjectKey>>,
 }
 
 /// The state that a leader keeps between the runs in one location.
@@ -65,7 +71,8 @@ impl Task {
             other => return Err(unexpected(&other)),
         };
         let progress = Progress::new(context.env.clock.clone());
-        let task = Self { context: context.clone(), own, primary, storage: storage.clone(), claim, progress };
+        let (context, storage, confirmed_damage) = (context.clone(), storage.clone(), Shared::new(BTreeSet::new()));
+        let task = Self { context, own, primary, storage, claim, progress, confirmed_damage };
         task.check_claim().await?;
         Ok(task)
     }

@@ -71,22 +71,26 @@ impl Task {
     /// Returns whether the object is in use again.
     async fn repair_suspect(&self, copies: &[LocationStore], object: Object) -> Result<bool, Failure> {
         let Some((key, domain)) = object.key().zip(self.primary.domain_of(object)) else { return Ok(false) };
-        let Some(bytes) = self.fetch(copies, object).await? else { return Ok(false) };
         let store = DomainStore::open(&self.context, self.repository(), domain)?;
-        match self.primary.read(object).await? {
-            Content::Intact(_) => {}
-            // A prune may have deleted it meanwhile.
-            Content::Missing if store.suspects_since(&key).is_none() => return Ok(false),
-            Content::Missing => {
-                let is_written = self.primary.write(object, &bytes).await?;
-                let is_loss = is_written && !is_just_promoted(&self.primary.location, self.context.now());
-                self.record_repairs(&self.primary, is_loss.into()).await?;
-            }
-            Content::Corrupt | Content::Unreadable => self.replace(&self.primary, object, &bytes).await?,
+        let is_new_primary = is_just_promoted(&self.primary.location, self.context.now());
+        match self.fetch(copies, object).await? {
+            Some(bytes) => match self.primary.read(object).await? {
+                Content::Intact(_) => {}
+                // A prune may have deleted it meanwhile.
+                Content::Missing if store.suspects_since(&key).is_none() => return Ok(false),
+                Content::Missing => {
+                    let is_written = self.primary.write(object, &bytes).await?;
+                    self.record_repairs(&self.primary, (is_written && !is_new_primary).into()).await?;
+                }
+                Content::Corrupt | Content::Unreadable => self.replace(&self.primary, object, &bytes).await?,
+            },
+            // The object may have been damaged only in the former primary.
+            None if is_new_primary && !self.confirmed_damage.read().contains(&key) => {}
+            None => return Ok(false),
         }
-        drop(bytes);
         // A pack with the right hash stays suspect if its author wrote a false table of contents.
         if store.judge(key).await?.is_some() {
+            self.confirmed_damage.write(|keys| keys.insert(key));
             return Ok(false);
         }
         store.clear_suspect(&[key]).await.map(|()| true)

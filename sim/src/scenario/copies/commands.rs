@@ -141,6 +141,24 @@ impl Director<'_> {
         Ok(())
     }
 
+    /// The number of suspect objects that `cluster status` shows.
+    pub(super) fn count_suspects(&mut self) -> anyhow::Result<u64> {
+        self.admin("cluster status", |it| async move {
+            // Listing the copies makes the orchestrator catch up with the log.
+            it.me.decide(|| it.operator.copies()).await?;
+            let nodes = it.me.decide(|| it.operator.status()).await?;
+            let answers = nodes.into_iter().filter_map(|(_, status)| status.ok());
+            Ok(answers.max_by_key(|status| status.applied).context("no orchestrator answers")?.objects_doubted)
+        })
+    }
+
+    /// The number of damaged objects that a copy's last round had to omit.
+    pub(super) fn count_omitted(&mut self, site: Site) -> anyhow::Result<u64> {
+        self.admin("storage copy list", move |it| async move {
+            Ok(status(&it, site).await?.state.round.context("no round is complete")?.damaged)
+        })
+    }
+
     /// I21: a copy has the commit of every snapshot that its status covers. `needs` has checked their data.
     pub(super) fn check_status(&mut self, site: Site) -> anyhow::Result<()> {
         let members = self.members.clone();

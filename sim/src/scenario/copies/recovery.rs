@@ -10,7 +10,8 @@ use protocol::{format::ledger::HEADS, ids::SnapshotId};
 
 use super::{
     Director, MAIN, Member, OFFSITE, cluster_size,
-    commands::{ROUND, SWEEP},
+    commands::{ROUND, SCRUB, SWEEP},
+    faults::Harm,
     found,
 };
 use crate::{
@@ -46,10 +47,14 @@ const ACCIDENTS: &[(&str, Episode)] = &[
     ("a commit races with a promotion", commit_races_with_promotion),
     ("a sweep races with a promotion", sweep_races_with_promotion),
     ("an outdated copy is promoted", outdated_copy_is_promoted),
+    ("a rotting primary is replaced", rotting_primary_is_replaced),
+    ("a pruned pack has rotted in the promoted copy", pruned_pack_rots_in_promoted_copy),
 ];
 
 /// The time for which the lost site's leader is watched, in seconds. It tries a round and a ledger backup at once.
 const WATCH_SECS: u64 = 15;
+/// The time that a leader gets to check a promoted location, in seconds.
+const PROMOTION_CHECK_SECS: u64 = 60;
 
 fn play(world: &mut World) -> anyhow::Result<()> {
     let size = cluster_size(world);
@@ -106,6 +111,49 @@ fn outdated_copy_is_promoted(director: &mut Director<'_>, member: Member) -> any
     director.set_outage(MAIN, Some(Outage::Offline));
     director.promote(OFFSITE)?;
     continue_on_new_primary(director, member, copied.id, &contents)?;
+    director.conclude_with(&[OFFSITE, MAIN])
+}
+
+/// Objects become suspect in a primary that then fails. The promoted copy has them intact, and no other location does.
+fn rotting_primary_is_replaced(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
+    let contents = director.fresh::<1>();
+    director.back_up(member, &contents)?;
+    director.add_complete_copy(OFFSITE)?;
+    director.set_outage(OFFSITE, Some(Outage::Offline));
+    let copied = director.intact(OFFSITE);
+    copied.keys().filter(|path| path.contains("/pack/")).try_for_each(|path| director.harm(MAIN, path, Harm::Rot))?;
+    director.run_copy(MAIN, SCRUB)?;
+    ensure!(director.count_suspects()? > 0, "the scrub has found no damage");
+    director.set_outage(MAIN, Some(Outage::Offline));
+    director.set_outage(OFFSITE, None);
+    director.promote(OFFSITE)?;
+    director.pass(PROMOTION_CHECK_SECS)?;
+    let suspects = director.count_suspects()?;
+    ensure!(suspects == 0, "I16: {suspects} objects stay suspect although the new primary has them intact");
+    director.conclude_with(&[OFFSITE, MAIN])
+}
+
+/// The copy still holds the pack because of its delay. It must become suspect in the new primary, or a rebuilt index
+/// would offer it for reuse. The next prune ends the report.
+fn pruned_pack_rots_in_promoted_copy(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
+    director.make_garbage(member)?;
+    director.add_complete_copy(OFFSITE)?;
+    director.prune()?;
+    let (kept, mut pruned) = (director.intact(MAIN), director.intact(OFFSITE));
+    pruned.retain(|path, _| path.contains("/pack/") && !kept.contains_key(path));
+    ensure!(!pruned.is_empty(), "the prune has deleted no pack");
+    // The ledger remembers only the packs of the last prune.
+    director.make_garbage(member)?;
+    director.prune()?;
+    director.run_copy(OFFSITE, ROUND)?;
+    pruned.keys().try_for_each(|path| director.harm(OFFSITE, path, Harm::Rot))?;
+    director.promote(OFFSITE)?;
+    director.run_copy(OFFSITE, SCRUB)?;
+    ensure!(director.count_suspects()? == pruned.len() as u64, "I12: a rotten pack is not suspect");
+    director.prune()?;
+    director.run_copy(MAIN, ROUND)?;
+    let reported = (director.count_suspects()?, director.count_omitted(MAIN)?);
+    ensure!(reported == (0, 0), "I16: after the prune, {reported:?} objects are still suspect and omitted");
     director.conclude_with(&[OFFSITE, MAIN])
 }
 

@@ -24,7 +24,11 @@ use crate::{
         fault::{Method, Node},
         rng::Stream,
     },
-    scenario::stage::{MayRetry as _, Player, needs::object_key, person, tree},
+    scenario::stage::{
+        MayRetry as _, Player,
+        needs::{locations::is_corrupt_in_primary, object_key},
+        person, tree,
+    },
 };
 
 /// The length of an ordinary file. It is one chunk, and strangers share it. All packs of tree nodes are shorter.
@@ -177,10 +181,12 @@ impl Director<'_> {
         self.finish(job)
     }
 
-    /// Verifies all snapshots of a client, and checks that no deleted object counts as damage.
+    /// Verifies all snapshots of a client, and checks that no deleted object counts as damage. The exception is one that
+    /// a promoted copy still holds with wrong bytes.
     pub fn verify(&mut self, member: Member) -> anyhow::Result<()> {
         let deleted = self.stage.world.store().disk(|disk| disk.deleted().to_vec());
-        let deleted = deleted.iter().filter_map(|target| Some(object_key(target)?.name)).collect();
+        let deleted = deleted.iter().filter(|target| !is_corrupt_in_primary(self.stage.world, target));
+        let deleted = deleted.filter_map(|target| Some(object_key(target)?.name)).collect();
         let repository = self.domain.repository;
         let job = self.start(member.node, "verify", move |me| verify(me, repository, deleted));
         self.finish(job)

@@ -208,6 +208,13 @@ pub fn read(world: &World, root: &str, path: &str) -> Option<Bytes> {
     world.store().disk(|disk| disk.get(&target).filter(|_| disk.unreadable(&target, None).is_none()).cloned())
 }
 
+/// Whether the primary holds wrong bytes for the object that has this address in any location.
+pub fn is_corrupt_in_primary(world: &World, target: &str) -> bool {
+    let Some((_, path)) = split_address(target) else { return false };
+    let primaries = world.store().disk(|disk| disk.locations.primaries.clone());
+    primaries.iter().any(|root| read(world, root, path).is_some_and(|bytes| !is_intact(path, &bytes)))
+}
+
 fn is_harmed(world: &World, root: &str, path: &str) -> bool {
     world.store().disk(|disk| disk.locations.harmed.contains(&format!("{root}/{path}")))
 }
