@@ -36,7 +36,7 @@ pub enum StoreError {
     Refused {
         /// The object concerned.
         what: String,
-        /// What the storage said, and what to do about it.
+        /// The answer of the storage, with advice for the user.
         answer: String,
     },
     /// An upload was refused because the storage is full or at its quota. No other request fails in this way.
@@ -44,7 +44,7 @@ pub enum StoreError {
     Full {
         /// The object concerned.
         what: String,
-        /// What the storage said, and what to do about it.
+        /// The answer of the storage, with advice for the user.
         answer: String,
     },
     /// The request may or may not have taken effect: connection broken, time-out,
@@ -53,7 +53,7 @@ pub enum StoreError {
     Unclear {
         /// The object concerned.
         what: String,
-        /// What happened.
+        /// A description of the failure.
         reason: String,
     },
     /// The object is in an archive class, and cannot be read until it is thawed.
@@ -72,13 +72,13 @@ pub enum StoreError {
     TooLong {
         /// The object concerned.
         what: String,
-        /// What was the most.
+        /// The length limit in bytes.
         len_max: usize,
     },
     /// The request cannot be made at all: a broken address, a body that does not fit its ticket.
     #[error("{reason}")]
     Invalid {
-        /// What is wrong.
+        /// A description of the mistake.
         reason: String,
     },
 }

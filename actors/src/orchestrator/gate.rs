@@ -42,7 +42,7 @@ pub struct Gate {
     actor: ActorRef<Message>,
 }
 
-/// The state of an open gate.
+/// The request handlers and the calls in progress, once the gate forwards calls.
 #[derive(Clone)]
 struct Open {
     requests: Requests,

@@ -15,7 +15,7 @@ use crate::{error::CliError, session::OperatorSession};
 pub struct NewStorage {
     /// Its location. A repository id of zeros is replaced by a random one.
     pub storage: Storage,
-    /// What opens it.
+    /// The credential for the storage.
     pub credential: StorageCredential,
     /// Whether a repository that is there already is used, or what is known of a storage renewed.
     pub adopt: bool,
@@ -33,7 +33,7 @@ pub struct Added {
     pub storage: Storage,
     /// Whether there was one of that name, which this renews.
     pub is_known: bool,
-    /// What was found out about it.
+    /// The results of the probe.
     pub findings: Vec<Finding>,
 }
 

@@ -37,7 +37,7 @@ pub fn read_openers(path: &Path) -> Result<Vec<RingOpener>, CliError> {
     }
 }
 
-/// What a file or a pipe has. None if somebody is to type.
+/// Reads the kit from a file or a pipe. Returns None if the user must type it.
 fn text(path: &Path) -> Result<Option<Zeroizing<String>>, CliError> {
     match path == Path::new("-") {
         true if io::stdin().is_terminal() => Ok(None),

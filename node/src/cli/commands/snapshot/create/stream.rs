@@ -20,7 +20,7 @@ use node_session::error::CliError;
 /// The permissions of the file that a stream becomes. They are private, because a stream has none of its own.
 const MODE: u32 = 0o600;
 
-/// Where a stream comes from.
+/// The source of a stream.
 trait Origin: Send {
     /// Reads on; 0 once it has ended well.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize>;
