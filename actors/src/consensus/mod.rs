@@ -248,6 +248,17 @@ impl Log {
         self.syncs.join(|| self.core.sync()).await
     }
 
+    /// Waits until the ledger meets a condition, which is tested whenever entries have been applied.
+    pub async fn wait_until(&self, is_met: impl Fn(&Ledger) -> bool) {
+        let mut progress = self.core.progress.clone();
+        while !is_met(&self.ledger().read()) {
+            if progress.changed().await.is_err() {
+                // Raft has stopped, and the supervisor is about to stop the caller.
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
     /// The commit index, if this node is the leader.
     pub async fn read_index(&self) -> Result<u64, Failure> {
         self.core.read_index().await

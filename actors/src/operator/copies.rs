@@ -16,7 +16,7 @@ use protocol::{
 use super::{Expect, Operator, PAUSE, copy_checks, mark};
 
 /// The first interval between two requests for a run's progress. It grows up to `PAUSE`.
-const POLL_FIRST: Duration = Duration::from_millis(50);
+const POLL_FIRST: Duration = Duration::from_millis(5);
 /// The time that a promotion waits for a sweep to finish deleting.
 const SWEEP_TIMEOUT: Duration = Duration::from_secs(1800);
 

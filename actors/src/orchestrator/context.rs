@@ -74,8 +74,6 @@ pub struct Context {
     pub records_backed_up: Shared<Option<Hash>>,
     /// The last ledger backup in each copy.
     pub copy_backups: Shared<super::copy::backups::CopyBackups>,
-    /// Wakes the copy job when a run is requested through this node.
-    pub copy_requested: Arc<tokio::sync::Notify>,
     /// The targets at which this node's alerts do not arrive.
     pub unreached: Shared<Vec<String>>,
     /// The space of the storages, the progress of backups, and the findings of the health checks.

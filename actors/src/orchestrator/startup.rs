@@ -132,7 +132,6 @@ impl State {
             backups_asked: Arc::default(),
             records_backed_up: Shared::new(None),
             copy_backups: Shared::new(BTreeMap::new()),
-            copy_requested: Arc::default(),
             health: Default::default(),
             unreached: Shared::new(Vec::new()),
             acts: self.acts.clone(),

@@ -95,6 +95,11 @@ impl Ledger {
         Ok(state.requested)
     }
 
+    /// The number of runs that were ever requested, in all locations.
+    pub fn copy_request_count(&self) -> u64 {
+        self.locations.values().map(|state| state.requested).sum()
+    }
+
     /// Ends the earlier claim of a location, and returns a new one.
     pub(super) fn claim_location(
         &mut self,

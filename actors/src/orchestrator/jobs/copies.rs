@@ -68,11 +68,12 @@ pub async fn run(context: Context) {
     }
 }
 
-/// Waits for the next second, or for a request.
+/// Waits for the next second, or for a request through any orchestrator.
 async fn wait(context: &Context) {
+    let requests = context.log.ledger().read().copy_request_count();
     tokio::select! {
         biased;
-        () = context.copy_requested.notified() => {}
+        () = context.log.wait_until(|ledger| ledger.copy_request_count() != requests) => {}
         () = rounds::wait(&*context.env.clock, INTERVAL) => {}
     }
 }

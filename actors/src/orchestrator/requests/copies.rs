@@ -30,10 +30,7 @@ pub async fn run(context: &Context, call: wire::RunCopy) -> Result<u64, Failure>
         return Err(Failure::invalid("this location archives its objects, so it can be neither read nor pruned"));
     }
     match propose_when_supported(context, Command::RequestCopy { repository, slot, request }).await? {
-        Applied::CopyRequested(number) => {
-            context.copy_requested.notify_waiters();
-            Ok(number)
-        }
+        Applied::CopyRequested(number) => Ok(number),
         other => Err(unexpected(&other)),
     }
 }
