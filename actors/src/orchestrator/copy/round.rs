@@ -54,7 +54,7 @@ impl Task {
             }
             let (start, began) = (self.start().await?, clock.monotonic());
             let listings =
-                async { tokio::try_join!(self.own.check_owner(), self.primary.list_all(), self.own.list_all()) };
+                async { tokio::try_join!(self.own.check_owner(), self.primary.list_all(), self.list_copy()) };
             let (heads, primary, copy) = Box::pin(listings).await?;
             let listing = clock.monotonic().saturating_sub(began);
             self.request_backup(&heads);
@@ -100,6 +100,14 @@ impl Task {
             required: ledger.required_objects(&repository),
             segments,
         })
+    }
+
+    async fn list_copy(&self) -> Result<Listing, Failure> {
+        // Clients may still be writing to a former primary.
+        match is_just_promoted(&self.primary.location, self.context.now()) {
+            true => self.own.list_all().await,
+            false => self.own.list_all_unordered().await,
+        }
     }
 
     /// Sends the copy what it lacks. Returns false if the round must start again.

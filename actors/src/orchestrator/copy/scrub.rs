@@ -9,7 +9,7 @@ use protocol::{
     replicated::{CopyPhase, CopyScrub, CopyStep},
 };
 
-use super::{Task, concurrent};
+use super::{Task, concurrent, store::COMMITS};
 
 /// The number of prefixes that are read between two updates of the position in the ledger.
 const PREFIXES_PER_STEP: u16 = 16;
@@ -52,7 +52,7 @@ impl Task {
 
     /// Lists the packs with one prefix, and all other objects, whose paths do not show their prefix.
     async fn list_prefix(&self, prefix: u8) -> Result<Listing, Failure> {
-        let mut directories = vec!["client".to_owned()];
+        let mut directories = vec![COMMITS.to_owned()];
         for domain in self.domains() {
             directories.extend([format!("domain/{domain}/pack/{prefix:02x}"), format!("domain/{domain}/index")]);
             directories.extend([pruned::directory(&domain), deleted::directory(&domain)]);

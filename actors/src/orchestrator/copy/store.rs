@@ -11,6 +11,7 @@ use env::{
     ObjectStore as _, TicketedStore, run_blocking,
     store::{StoreError, Throttle},
 };
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use protocol::{
     failure::{Code, Failure},
     ids::{DomainId, Sha256},
@@ -27,9 +28,14 @@ use crate::{
         index::store::{DomainStore, with_retries},
         marker_check::{Marker, VerifiedStore},
     },
+    shared::Shared,
     throttle::FixedRate,
 };
 
+/// The directory of all commits.
+pub const COMMITS: &str = "client";
+/// The directory of all packs, segments and records.
+const DATA: &str = "domain";
 /// Uploads rely on a reading of the marker that is at most this old. `Task::transfer` confirms them afterwards.
 const MARKER_AGE_MAX: Duration = Duration::from_secs(1);
 /// The time for which the objects in flight may fill a limited line. More would only bring each closer to its timeout.
@@ -126,28 +132,42 @@ impl LocationStore {
         heads.map_err(|failure| Failure::new(failure.code, format!("{}: {}", self.name(), failure.message)))
     }
 
-    /// Lists these directories, one after the other.
+    /// Lists these directories concurrently, between two readings of the marker.
     pub async fn list(&self, directories: &[String]) -> Result<Listing, Failure> {
-        let list = || async {
-            let mut listing = Listing::default();
+        self.request(|| self.try_list(directories)).await
+    }
+
+    async fn try_list(&self, directories: &[String]) -> Result<Listing, StoreError> {
+        let listing = &Shared::new(Listing::default());
+        let list = |directory: String| async move {
             let mut insert = |path: &str, len: u64| {
                 if let Some(object) = Object::parse(path) {
-                    listing.insert(object, len);
+                    listing.write(|listing| listing.insert(object, len));
                 }
             };
-            self.objects.check_marker(MARKER_AGE_MAX).await?;
-            for directory in directories {
-                self.objects.unchecked().list_each(directory, &mut insert).await?;
-                self.objects.check_marker(Duration::ZERO).await?;
-            }
-            Ok(listing)
+            self.objects.unchecked().list_each(&directory, &mut insert).await
         };
-        self.request(list).await
+        self.objects.check_marker(MARKER_AGE_MAX).await?;
+        let listed = stream::iter(directories.to_vec()).map(list).buffer_unordered(limits::COPY_OBJECTS_IN_FLIGHT);
+        listed.try_collect::<()>().await?;
+        self.objects.check_marker(Duration::ZERO).await?;
+        Ok(listing.write(std::mem::take))
     }
 
     /// Lists every object. The commits come first, so the listing has all data that was stored before any of them.
     pub async fn list_all(&self) -> Result<Listing, Failure> {
-        self.list(&["client".into(), "domain".into()]).await
+        self.request(|| async {
+            let commits = self.try_list(&[COMMITS.into()]).await?;
+            let mut listing = self.try_list(&[DATA.into()]).await?;
+            commits.iter().for_each(|(commit, len)| listing.insert(commit, len));
+            Ok(listing)
+        })
+        .await
+    }
+
+    /// Lists every object of a location to which no client writes, so that the order does not matter.
+    pub async fn list_all_unordered(&self) -> Result<Listing, Failure> {
+        self.list(&[COMMITS.into(), DATA.into()]).await
     }
 
     /// The length of an object, if it exists.
