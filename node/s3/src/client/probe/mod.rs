@@ -19,6 +19,7 @@ use ::env::{
 };
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
+use futures_util::future::{FutureExt as _, join_all, ok};
 use protocol::{ids::Sha256, wire::PutTicket};
 
 pub use self::finding::{Finding, Verdict};
@@ -28,8 +29,11 @@ use super::{deletion, lifecycle, object_store::S3ObjectStore};
 pub const UNSIGNED_HEADERS: &str = "unsigned_headers";
 
 /// A test that got no clear answer proves nothing, but does not make the storage unusable either.
-fn or_untested(check: &'static str, tested: Result<Finding, StoreError>) -> Result<Finding, StoreError> {
-    match tested {
+async fn or_untested(
+    check: &'static str,
+    test: impl Future<Output = Result<Finding, StoreError>>,
+) -> Result<Finding, StoreError> {
+    match test.await {
         Err(StoreError::Unclear { reason, .. }) => Ok(Finding::warning(
             check,
             format!("The test {check} got no clear answer: {reason}."),
@@ -74,21 +78,23 @@ impl<'a> Probe<'a> {
         if !settings.is_built_in {
             findings.push(writes::large(self).await?);
         }
-        findings.extend([
-            writes::written_once(self).await?,
-            or_untested("body_hash", writes::hash(self).await)?,
-            or_untested("signed_headers", writes::signed_headers(self).await)?,
-            or_untested(UNSIGNED_HEADERS, writes::unsigned_headers(self).await)?,
-            or_untested("expired_tickets", writes::expired(self).await)?,
-            or_untested("private", bucket::private(self).await)?,
-            settings.versioning,
-            or_untested(
-                "lifecycle",
-                lifecycle::finding(self.store, settings.keeps_versions, settings.has_trash).await,
-            )?,
-            settings.lock,
-            or_untested("overwrite", writes::overwriting(self, settings.keeps_versions).await)?,
-        ]);
+        let lifecycle = lifecycle::finding(self.store, settings.keeps_versions, settings.has_trash);
+        // These checks are independent. All must end before their objects are deleted, even if one fails.
+        let checks = [
+            writes::written_once(self).boxed(),
+            or_untested("body_hash", writes::hash(self)).boxed(),
+            or_untested("signed_headers", writes::signed_headers(self)).boxed(),
+            or_untested(UNSIGNED_HEADERS, writes::unsigned_headers(self)).boxed(),
+            or_untested("expired_tickets", writes::expired(self)).boxed(),
+            or_untested("private", bucket::private(self)).boxed(),
+            ok(settings.versioning).boxed(),
+            or_untested("lifecycle", lifecycle).boxed(),
+            ok(settings.lock).boxed(),
+            or_untested("overwrite", writes::overwriting(self, settings.keeps_versions)).boxed(),
+        ];
+        for finding in join_all(checks).await {
+            findings.push(finding?);
+        }
         Ok(findings)
     }
 
@@ -125,20 +131,26 @@ impl<'a> Probe<'a> {
         }
     }
 
+    /// Deletes a test object if it exists. Returns whether it is gone.
+    async fn delete(&self, path: &str) -> Result<bool, StoreError> {
+        let is_gone = || async { matches!(self.store.head(path).await, Err(StoreError::NotFound { .. })) };
+        if is_gone().await {
+            return Ok(true);
+        }
+        match self.store.delete(path).await {
+            Ok(()) => Ok(is_gone().await),
+            Err(StoreError::Refused { .. }) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Deletes what was written, and reports what a delete does here.
     async fn delete_all(&self, deletion: Deletion) -> Result<Finding, StoreError> {
         const CHECK: &str = "delete";
         let written = std::mem::take(&mut *self.written.lock().unwrap_or_else(PoisonError::into_inner));
         let mut stay = 0;
-        for path in written {
-            if matches!(self.store.head(&path).await, Err(StoreError::NotFound { .. })) {
-                continue;
-            }
-            match self.store.delete(&path).await {
-                Ok(()) if matches!(self.store.head(&path).await, Err(StoreError::NotFound { .. })) => {}
-                Ok(()) | Err(StoreError::Refused { .. }) => stay += 1,
-                Err(error) => return Err(error),
-            }
+        for is_gone in join_all(written.iter().map(|path| self.delete(path))).await {
+            stay += u32::from(!is_gone?);
         }
         let left = format!("{stay} small test objects remain under {}", self.below);
         Ok(match (deletion, stay) {
