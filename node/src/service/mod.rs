@@ -70,6 +70,9 @@ pub async fn run(config: &Path, options: RunOptions) -> Result<(), CliError> {
         process::follow_parent()?;
         (settings.roles, settings.metrics_listen, settings.client_schedule) = (vec![RoleName::Client], None, false);
     }
+    if !settings.roles.contains(&RoleName::Client) {
+        crate::allocator::reuse_pack_buffers();
+    }
     let mut signals = StopSignals::listen()
         .map_err(|error| CliError::new("internal", format!("cannot listen for signals: {error}")))?;
     let follows_schedule = settings.roles.contains(&RoleName::Client) && settings.client_schedule;

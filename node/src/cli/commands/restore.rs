@@ -168,7 +168,7 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
     let start = args.source.path.clone().unwrap_or_else(|| "/".into());
     args.include = patterns::expand(&args.include, &[&target, &start])?;
     args.exclude = patterns::expand(&args.exclude, &[&target, &start])?;
-    allocator::reuse_briefly();
+    allocator::reuse_restore_buffers();
     let mut session = args.read.open(output).await?;
     let done = Box::pin(restore(&mut session, &args, &target, output)).await;
     session.close(done).await
