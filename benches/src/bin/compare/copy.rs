@@ -29,8 +29,9 @@ const FEWER_DIVISOR: u64 = 10;
 /// The factor by which the time for one object may grow between the two, and still count as linear.
 const LINEAR_MAX: f64 = 1.25;
 
-/// The seconds of a first round, and of a round with nothing to do.
+/// The seconds that it takes to add the copy, of the first round, and of a round with nothing to do.
 struct Times {
+    setup: f64,
     first: f64,
     idle: f64,
 }
@@ -56,11 +57,13 @@ pub fn beside_rclone(round: &Round<'_>) -> Result<Vec<Target>, BenchError> {
     }
     let (primary, ours, theirs) = (cluster.built_in()?, remote.below("nuthatch"), remote.below("rclone"));
     let copy = || rclone_copy(primary, &theirs);
-    let rclone = time_rounds((primary, &theirs), vec![copy()], copy, &log)?;
-    let run = || run_copy(&cluster);
-    let nuthatch = time_rounds((primary, &ours), vec![cluster.add_copy(COPY, &ours)?, run()], run, &log)?;
-    for (who, Times { first, idle }) in [("rclone", &rclone), ("nuthatch", &nuthatch)] {
-        eprintln!("seed {} {who:9} first round {first:.2} s, nothing to do {idle:.2} s", round.seed);
+    let rclone = time_rounds((primary, &theirs), None, copy, &log)?;
+    let nuthatch = time_rounds((primary, &ours), Some(cluster.add_copy(COPY, &ours)?), || run_copy(&cluster), &log)?;
+    for (who, Times { setup, first, idle }) in [("rclone", &rclone), ("nuthatch", &nuthatch)] {
+        eprintln!(
+            "seed {} {who:9} setup {setup:.2} s, first round {first:.2} s, nothing to do {idle:.3} s",
+            round.seed
+        );
     }
     let name = |what: &str| format!("seed {}: {what} / rclone", round.seed);
     Ok(vec![
@@ -94,7 +97,7 @@ fn measure_objects(round: &Round<'_>, objects: u64) -> Result<ManyObjects, Bench
     add_objects(&repository, objects).map_err(|error| BenchError::about("add objects to", &repository, &error))?;
     let (run, peak) = (|| run_copy(&cluster), || measure::standing(&cluster.servers()[..1]).peak_bytes);
     let before = peak();
-    let times = time_rounds((primary, &copy), vec![run()], run, &log)?;
+    let times = time_rounds((primary, &copy), None, run, &log)?;
     let more_mib = peak().saturating_sub(before) as f64 / f64::from(1 << 20);
     let rclone_idle = measure::run(rclone_copy(&primary.below("domain"), &copy.below("domain")), &log)?.seconds;
     eprintln!(
@@ -119,26 +122,27 @@ fn add_objects(repository: &Path, objects: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Times the commands of the first round, checks its result, and then times the command of a later round.
+/// Times the setup and the first round, checks its result, and then times later rounds. The first round follows the
+/// setup without a pause, because the leader begins it by itself.
 fn time_rounds(
     (primary, copy): (&Remote, &Remote),
-    commands: Vec<Command>,
-    again: impl Fn() -> Command,
+    setup: Option<Command>,
+    round: impl Fn() -> Command,
     log: &Path,
 ) -> Result<Times, BenchError> {
     // The pause lets the orchestrators publish the last backup.
     measure::settle(true);
     let expected = primary.below("domain").bytes()?;
     let seconds = |command| measure::run(command, log).map(|usage| usage.seconds);
-    let first = commands.into_iter().map(seconds).sum::<Result<f64, BenchError>>()?;
+    let (setup, first) = (setup.map_or(Ok(0.0), seconds)?, seconds(round())?);
     let copied = copy.below("domain").bytes()?;
     if copied < expected {
         return Err(BenchError(format!("the copy in {} has only {copied} of {expected} bytes", copy.prefix)));
     }
     measure::settle(true);
-    let mut idle = (0..REPEATS).map(|_| seconds(again())).collect::<Result<Vec<f64>, BenchError>>()?;
+    let mut idle = (0..REPEATS).map(|_| seconds(round())).collect::<Result<Vec<f64>, BenchError>>()?;
     idle.sort_by(f64::total_cmp);
-    Ok(Times { first, idle: idle[REPEATS / 2] })
+    Ok(Times { setup, first, idle: idle[REPEATS / 2] })
 }
 
 fn remote<'r>(round: &'r Round<'_>) -> Result<&'r Remote, BenchError> {
