@@ -152,7 +152,7 @@ pub struct ExclusionRules {
 /// read. This is a skippable extension of the directory's entry, and is absent if nothing was omitted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Omissions {
-    /// The names with these digests.
+    /// The digests of the names that the backup omitted.
     Names(Vec<[u8; 8]>),
     /// Any name may be missing: the directory was not listed, or too many names were omitted.
     Unknown,

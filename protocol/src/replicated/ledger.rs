@@ -145,7 +145,7 @@ impl Item {
 /// A ledger backup that was written to a storage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LedgerBackup {
-    /// The time of the backup, by its author's clock.
+    /// The time of the ledger backup, by the clock of the orchestrator that wrote it.
     pub at: UnixMillis,
     /// The index of the last log entry that it includes.
     pub applied: u64,
