@@ -5,7 +5,8 @@
 //!
 //! Invariant: no commit reaches a copy before its chunks, no prune record hides a machine's last snapshot there, and no
 //! delete takes the last intact instance of a needed chunk from a location. A copy deletes an intact object only when
-//! the delay has passed since its deletion record. Only chunks of packs that a fault has harmed are excused.
+//! the delay has passed since its deletion record. Only chunks of packs that a fault has harmed are excused, and those
+//! of a forgotten snapshot whose tree it has harmed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -167,11 +168,21 @@ impl Needs {
             }
             let needing = self.commits.iter().filter(|(_, it)| it.needs.as_ref().is_ok_and(|it| it.contains(&chunk)));
             let broken = needing.map(|(id, _)| *id).filter(|id| self.catalog.must_stay(world, root, id, released));
-            for id in broken.collect::<Vec<_>>() {
+            // A sweep cannot know what lies below an unreadable node, and a purged snapshot must not stop it for good.
+            let is_given_up = |id: &SnapshotId| released.contains(&id.to_string()) && self.lacks_node(world, root, id);
+            for id in broken.filter(|id| !is_given_up(id)).collect::<Vec<_>>() {
                 self.note_loss(world, root, id, &format!("has lost chunk {} by the deletion of {target}", chunk.1));
             }
         }
         Ok(())
+    }
+
+    /// Whether a fault has made one of a snapshot's tree nodes unreadable in a location.
+    fn lacks_node(&self, world: &World, root: &str, id: &SnapshotId) -> bool {
+        let needs = self.commits.get(id).into_iter().flat_map(|commit| commit.needs.iter().flatten());
+        needs.filter(|chunk| self.nodes.contains(chunk)).any(|node| {
+            !self.has_chunk(world, root, node) && self.packs_with(node).any(|pack| is_harmed(world, root, pack))
+        })
     }
 
     /// Notes a violation. It fails the run if the commit is a snapshot, or becomes one.

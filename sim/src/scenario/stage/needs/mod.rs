@@ -55,6 +55,8 @@ pub struct Needs {
     /// Chunks whose last copy was deleted, with the address of that pack.
     deleted: BTreeMap<Chunk, String>,
     commits: BTreeMap<SnapshotId, Commit>,
+    /// The chunks that are tree nodes.
+    nodes: BTreeSet<Chunk>,
     /// Snapshots that a later commit names as its predecessor.
     followed: BTreeSet<SnapshotId>,
     /// The number of changes so far, and its value at the last damage and at each node's last listing of packs.
@@ -169,6 +171,7 @@ impl Needs {
         let (domain, mut unread, mut needs) = (commit.domain, [commit.nodes, commit.held].concat(), BTreeSet::new());
         while let Some(id) = unread.pop() {
             if needs.insert((domain, id)) {
+                self.nodes.insert((domain, id));
                 let sealed = self.contents.get(&(domain, id)).with_context(|| format!("node {id} was never stored"))?;
                 let below = keepers.iter().find_map(|keeper| node::needs(keeper, sealed).ok());
                 let below = below.with_context(|| format!("no keeper key opens node {id}"))?;
