@@ -110,6 +110,8 @@ kinds! {
     Audit = "audit",
     /// A copy of a storage is too old.
     CopyLate = "copy_late",
+    /// The rounds of a copy that should always be online keep failing.
+    CopyFailing = "copy_failing",
     /// A copy has failed its check.
     CopyDamaged = "copy_damaged",
     /// Damaged objects were repaired from another location.

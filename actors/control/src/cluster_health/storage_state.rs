@@ -14,6 +14,9 @@ use crate::{Ledger, RecordSet, copies, health::issues, units::duration_text};
 
 /// The number of stopped prune runs that are reported for a storage. They usually have one cause.
 const PRUNES_MAX: usize = 8;
+/// The time after which a failing copy raises an alert. It outlasts a short outage, and leaves time to undelete a bucket
+/// that was emptied.
+const COPY_FAILURE_GRACE_SECS: u64 = 3600;
 
 /// The state of every storage, the most troubled first.
 pub fn describe_storages(
@@ -80,6 +83,16 @@ fn copy_issues(storage: &StorageCopies, now: UnixMillis) -> Vec<(String, HealthI
             };
             add(about(copy), IssueKind::CopyLate, Severity::Warning, late_text(name, copy), advice);
         }
+        // A disk is expected to be offline.
+        if let Some(error) = copy.state.error.as_ref().filter(|_| !copy.settings.is_removable) {
+            let is_lasting = error.since.plus_secs(COPY_FAILURE_GRACE_SECS) <= now;
+            let (since, message) = (error.since.utc(), error.message.trim_end_matches('.'));
+            let text =
+                format!("The copy {} of the storage {name} has been failing since {since}: {message}.", copy.name);
+            let advice = "Once the cause is fixed, `nuthatch storage copy run NAME` tries again.";
+            let severity = if is_lasting { Severity::Warning } else { Severity::Info };
+            add(about(copy), IssueKind::CopyFailing, severity, text, advice);
+        }
         if let Some(problem) = copy.state.sweep.as_ref().and_then(|sweep| sweep.problem.as_ref()) {
             let problem = problem.trim_end_matches('.');
             let text = format!("The copy {} of the storage {name} has failed its check: {problem}.", copy.name);
@@ -111,4 +124,31 @@ fn late_text(storage: &str, copy: &LocationStatus) -> String {
         text += &format!(" The last attempt failed: {}.", error.message.trim_end_matches('.'));
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::{
+        record::LocationSettings,
+        replicated::{CopyError, LocationState},
+    };
+
+    use super::*;
+
+    #[test]
+    fn a_failing_copy_becomes_a_warning_unless_it_is_a_removable_disk() {
+        let issues = |settings: LocationSettings, secs: u64| {
+            let (name, url, since) = Default::default();
+            let primary = LocationStatus { slot: 0, name, url, settings, since, state: LocationState::default() };
+            let mut copy = LocationStatus { slot: 1, ..primary.clone() };
+            copy.state.error = Some(CopyError { since, message: "b2 is full".into() });
+            let (repository, name) = (RepositoryId([1; 16]), "main".into());
+            let storage = StorageCopies { repository, name, primary, copies: vec![copy] };
+            let found = copy_issues(&storage, since.plus_secs(secs)).into_iter();
+            found.map(|(_, issue)| (issue.kind, issue.severity)).collect::<Vec<_>>()
+        };
+        assert_eq!(issues(LocationSettings::default(), 3599), [(IssueKind::CopyFailing, Severity::Info)]);
+        assert_eq!(issues(LocationSettings::default(), 3600), [(IssueKind::CopyFailing, Severity::Warning)]);
+        assert_eq!(issues(LocationSettings::removable(), 3600), []);
+    }
 }

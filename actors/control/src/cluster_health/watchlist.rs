@@ -85,6 +85,7 @@ fn grace(finding: &Finding) -> Option<Duration> {
         | IssueKind::Lifecycle
         | IssueKind::Prune
         | IssueKind::CopyLate
+        | IssueKind::CopyFailing
         | IssueKind::CopyDamaged
         | IssueKind::Repaired => Some(Duration::ZERO),
         _ => Some(GRACE),
