@@ -11,7 +11,10 @@ use protocol::{
     record::{Location, Storage, StorageCredential},
 };
 
-use super::{PAUSE, storages_and_tokens::unusable};
+use super::{
+    PAUSE,
+    storages_and_tokens::{refuse_parent, unusable},
+};
 
 /// The number of attempts at a request that gets no clear answer.
 const ATTEMPTS_MAX: u32 = 3;
@@ -39,6 +42,7 @@ pub async fn check_contents(
         Err(StoreError::NotFound { .. }) => {}
         Err(error) => return Err(unusable(error)),
     }
+    refuse_parent(&*store, copy).await?;
     for directory in [HEADS, "client", "domain"] {
         if !with_retries(env, || store.list(directory)).await.map_err(unusable)?.is_empty() {
             return Err(Failure::invalid(format!(

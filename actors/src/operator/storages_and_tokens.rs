@@ -194,6 +194,19 @@ pub(super) async fn marked(store: &dyn ObjectStore) -> Result<Result<RepositoryI
     }
 }
 
+/// Fails if a repository lies in the subdirectory that has the marker's name, which is where `setup` puts it. On some
+/// servers, a marker there would hide that whole repository from listings.
+pub(super) async fn refuse_parent(store: &dyn ObjectStore, storage: &Storage) -> Result<(), Failure> {
+    match store.head(&format!("{MARKER}/{MARKER}")).await {
+        Ok(_) => Err(Failure::invalid(format!(
+            "{}/{MARKER} already holds a repository: choose another bucket or prefix",
+            storage.url()
+        ))),
+        Err(StoreError::NotFound { .. }) => Ok(()),
+        Err(error) => Err(unusable(error)),
+    }
+}
+
 async fn mark_once(
     store: &dyn ObjectStore,
     cluster: &ClusterId,
@@ -217,6 +230,7 @@ async fn mark_once(
             )));
         }
         Err(StoreError::NotFound { .. }) => {
+            refuse_parent(store, storage).await?;
             let written = store.put_new(MARKER, marker::encode(repository).into()).await;
             // Someone else may have been quicker: what is there now counts.
             is_refused = matches!(written, Err(StoreError::Exists { .. }));

@@ -21,6 +21,10 @@ fn unsuitable_locations_are_refused() {
     fleet.add_storage("other", &["--prefix", "other"]).well();
     fleet.operator(&["storage", "remove", "other", "--yes"]).well();
     add(format!("{primary}/bucket/other")).fails(1, "invalid", &["another repository"]);
+    put(&fleet.path("storage/objects/buckets/bucket/parent/nuthatch/nuthatch="), "a marker");
+    add(format!("{primary}/bucket/parent")).fails(1, "invalid", &["parent/nuthatch already holds a repository"]);
+    fleet.add_storage("parent", &["--prefix", "parent"]).fails(1, "invalid", &["already holds a repository"]);
+    assert_eq!(files(&fleet.path("storage/objects/buckets/bucket/parent")).len(), 1);
     put(&fleet.path("storage/objects/buckets/bucket/unmarked/domain/pack="), "data");
     add(format!("{primary}/bucket/unmarked")).fails(1, "invalid", &["unknown repository"]);
     assert_eq!(files(&fleet.path("storage/objects/buckets/bucket/unmarked")).len(), 1);
