@@ -7,7 +7,7 @@ use control::copies::{Directory, Listing, Object};
 use protocol::{
     failure::{Code, Failure},
     ids::DomainId,
-    replicated::{CopyPhase, CopyRequest, CopyStep, CopySweep},
+    replicated::{CopyPhase, CopyRequest, CopyRound, CopyStep, CopySweep},
 };
 
 use super::{Memory, Task, concurrent, mark::CopiedDomain};
@@ -41,6 +41,10 @@ impl Task {
         }
         memory.failed_sweeps = 0;
         let CopySweep { objects, bytes, kept, problem, .. } = sweep.clone();
+        if let Some(round) = self.state()?.round.filter(|_| bytes > memory.deleted.1) {
+            let stored = copy.bytes().saturating_sub(bytes - memory.deleted.1);
+            self.step(CopyStep::Round(CopyRound { stored, ..round })).await?;
+        }
         memory.deleted = (objects, bytes);
         tracing::info!(copy = self.own.name(), objects, bytes, kept, problem, "copy sweep finished");
         self.step(CopyStep::Sweep(sweep)).await?;
