@@ -143,13 +143,14 @@ impl Operator {
         self.submit(vec![Payload::Storage(storage)]).await
     }
 
-    /// Asks the leader for a round, and waits until it has ended. A run that fails gives `Code::Unavailable`.
+    /// Asks the leader for a round, and waits until it has ended. A run that fails gives `Code::Unavailable`. There is
+    /// no progress until both locations have answered.
     pub async fn run_copy(
         &self,
         repository: RepositoryId,
         slot: Slot,
         request: CopyRequest,
-        mut on_progress: impl FnMut(&CopyProgress) + Send,
+        mut on_progress: impl FnMut(Option<&CopyProgress>) + Send,
     ) -> Result<LocationState, Failure> {
         let number = self.call(wire::RunCopy { repository, slot, request }).await?;
         let mut pause = POLL_FIRST;
@@ -161,9 +162,7 @@ impl Operator {
                     None => Ok(state),
                 };
             }
-            if let Some(progress) = &state.progress {
-                on_progress(progress);
-            }
+            on_progress(state.progress.as_ref());
             self.env.clock.sleep(pause).await;
             pause = PAUSE.min(pause * 9 / 8);
         }

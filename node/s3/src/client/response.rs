@@ -147,11 +147,11 @@ fn advice(status: u16, code: &str) -> Option<&'static str> {
     Some(match (status, code) {
         (_, "InvalidAccessKeyId" | "NotSignedUp") => {
             "The storage does not know this access key. To replace the cluster's credential, run `nuthatch storage \
-             add` with --adopt"
+             add` with --adopt, or `storage copy add` for a copy"
         }
         (_, "SignatureDoesNotMatch") => {
             "The secret key does not match the access key, or the region is wrong. To correct them for the cluster, \
-             run `nuthatch storage add` with --adopt"
+             run `nuthatch storage add` with --adopt, or `storage copy add` for a copy"
         }
         (_, "ExpiredToken" | "TokenRefreshRequired" | "InvalidToken") => {
             "The session token has expired. Run `nuthatch storage add` with --adopt and a new temporary credential, \

@@ -13,7 +13,7 @@ use node_session::{
 use protocol::{
     failure::Code,
     record::Location,
-    replicated::{CopyPhase, CopyProgress, CopyRequest, LocationState},
+    replicated::{CopyProgress, CopyRequest, LocationState},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -107,12 +107,13 @@ pub(super) async fn follow(
     output: Output,
 ) -> Result<LocationState, CliError> {
     let (name, clock) = (&location.storage.name, session.env().clock.clone());
-    let mut printed: Option<(CopyPhase, Duration)> = None;
-    let print = |progress: &CopyProgress| {
-        let now = clock.monotonic();
-        if printed.is_none_or(|(phase, at)| phase != progress.phase || now.saturating_sub(at) >= REPEAT) {
-            output.status(&format!("{name}: {}", progress_text(progress)));
-            printed = Some((progress.phase, now));
+    let (mut printed_phase, mut printed_at) = (None, clock.monotonic());
+    let print = |progress: Option<&CopyProgress>| {
+        let (phase, now) = (progress.map(|progress| progress.phase), clock.monotonic());
+        if phase.is_some() && phase != printed_phase || now.saturating_sub(printed_at) >= REPEAT {
+            let text = progress.map_or_else(|| "waiting for the storages to answer the leader".into(), progress_text);
+            output.status(&format!("{name}: {text}"));
+            (printed_phase, printed_at) = (phase, now);
         }
     };
     let state = session.operator.run_copy(location.storage.repository, location.slot, request, print).await;

@@ -11,7 +11,7 @@ pub const COPY_SOURCE: &str = "x-amz-copy-source";
 const COPY_REMEDY: &str = "A client can copy, and then read, any object that the cluster's key may read, also from other \
     buckets. Use a key for this bucket alone, whose policy has a Deny statement for s3:PutObject with the condition \
     \"Null\": {\"s3:x-amz-copy-source\": \"false\"}. `nuthatch storage policy` prints it. Then run `nuthatch storage add` \
-    again with --adopt.";
+    again with --adopt, or `storage copy add` for a copy.";
 /// The number of objects whose listing is checked.
 const LISTED_OBJECTS: usize = 4;
 /// The size of the large upload: a pack, with a last chunk that overfills it.

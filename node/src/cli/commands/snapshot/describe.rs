@@ -199,6 +199,10 @@ pub fn forgotten_text(forgotten: &Forgotten) -> String {
     match (forgotten.purged, forgotten.by) {
         (Some(_), _) => format!("{how}; purged at {}", human::time(forgotten.at)),
         (None, ForgottenBy::AdminNow) => format!("{how}; can be undeleted until the next prune"),
+        (None, ForgottenBy::Rebuild) => format!(
+            "{how}; if its objects are back in the storage, it can be undeleted until at least {}",
+            human::time(forgotten.grace_ends())
+        ),
         (None, _) => format!("{how}; can be undeleted until at least {}", human::time(forgotten.grace_ends())),
     }
 }
