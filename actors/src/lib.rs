@@ -1,23 +1,260 @@
-//! The actor system of a node: thin shells around `control` and `repo`, and their supervision. Every trait of `env` is
-//! injected, so nothing here knows whether it runs on a machine or in a simulation.
+//! A node: one endpoint, one supervision tree, and the roles that its settings name.
+//!
+//! Every trait of `env` is injected, so no role knows whether it runs on a machine or in a simulation.
+//!
+//! Invariant: the root actor outlives its roles. A role that fails is started
+//! again; one that fails again and again ends the node, whose service manager decides.
 
-pub mod client;
-pub mod consensus;
-mod damage;
-pub mod db;
-pub mod identity;
-pub mod metrics;
-pub mod net;
-pub mod operator;
-pub mod orchestrator;
-pub mod shared;
-pub(crate) mod small_file;
-pub mod snapshots;
-pub mod system;
-pub mod tasks;
-mod throttle;
+use std::{collections::VecDeque, net::SocketAddr, sync::Arc, time::Duration};
+
+pub use actors_net::role::{Role, StartRole};
+use actors_net::{
+    Endpoint,
+    identity::Identity,
+    tasks::{Tasks, start_error},
+};
+use env::Env;
+use protocol::{crypto::adoption::AdoptionCode, failure::Failure};
+use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SupervisionEvent};
+
+/// Starts that one role may need within `RESTARTS_WINDOW`.
+const RESTARTS_MAX: usize = 20;
+/// Older failures do not count, because a node runs for years.
+const RESTARTS_WINDOW: Duration = Duration::from_secs(10 * 60);
+const RESTART_PAUSE: Duration = Duration::from_secs(1);
+
+/// A running node.
+pub struct System {
+    root: ActorRef<Message>,
+    handle: Option<tokio::task::JoinHandle<()>>,
+}
+
+/// An orchestrator that is about to run.
+pub struct Bound {
+    /// The role.
+    pub role: Role,
+    /// The listening address.
+    pub address: SocketAddr,
+    /// The code with which an operator adopts it.
+    pub code: AdoptionCode,
+}
+
+/// Binds an address at which an orchestrator takes people's commands.
+pub fn for_people(env: &Env, listen: SocketAddr) -> Result<Endpoint, Failure> {
+    Endpoint::bind(env, &Identity::load_or_create(&*env.disk, &*env.rng)?, listen, true)
+}
+
+/// Binds `listen`, and makes the orchestrator role.
+pub fn orchestrator(env: &Env, listen: SocketAddr, settings: actors_orchestrator::Settings) -> Result<Bound, Failure> {
+    let identity = Identity::load_or_create(&*env.disk, &*env.rng)?;
+    let endpoint = Endpoint::bind(env, &identity, listen, true)?;
+    let code = match &settings.code {
+        Some(code) => code.clone(),
+        None => actors_orchestrator::load_or_create_code(env),
+    };
+    let (address, settings) =
+        (endpoint.address()?, actors_orchestrator::Settings { code: Some(code.clone()), ..settings });
+    let env = env.clone();
+    let start: StartRole = Arc::new(move |supervisor| {
+        let (env, identity, endpoint, settings) = (env.clone(), identity.clone(), endpoint.clone(), settings.clone());
+        Box::pin(async move {
+            let actor = actors_orchestrator::start(&env, &identity, endpoint, settings, &supervisor).await?;
+            Ok(actor.get_cell())
+        })
+    });
+    Ok(Bound { role: Role { name: "orchestrator", start }, address, code })
+}
+
+impl System {
+    /// Starts the roles. Fails if one of them cannot start.
+    pub async fn start(env: &Env, roles: Vec<Role>) -> Result<Self, Failure> {
+        let (root, handle) = Actor::spawn(None, Root, (env.clone(), roles))
+            .await
+            .map_err(|error| Failure::internal(start_error(&error)))?;
+        Ok(Self { root, handle: Some(handle) })
+    }
+
+    /// Waits until the node has ended by itself.
+    pub async fn ended(&mut self) {
+        if let Some(handle) = &mut self.handle {
+            let _ = handle.await;
+            self.handle = None;
+        }
+    }
+
+    /// Ends all roles, in order, and waits for them.
+    pub async fn stop(mut self) {
+        self.root.stop(None);
+        self.ended().await;
+    }
+}
+
+enum Message {
+    Restart(usize),
+}
+
+struct Root;
+
+struct Running {
+    role: Role,
+    actor: Option<ActorId>,
+    restarts: Restarts,
+}
+
+/// The monotonic times of a role's recent restarts.
+#[derive(Debug, Default)]
+struct Restarts(VecDeque<Duration>);
+
+impl Restarts {
+    /// Records a restart. Returns false if the limit is exceeded.
+    fn add(&mut self, now: Duration) -> bool {
+        self.0.retain(|at| now.saturating_sub(*at) < RESTARTS_WINDOW);
+        self.0.push_back(now);
+        self.0.len() <= RESTARTS_MAX
+    }
+}
+
+struct State {
+    env: Env,
+    roles: Vec<Running>,
+    tasks: Tasks,
+}
+
+impl Actor for Root {
+    type Msg = Message;
+    type State = State;
+    type Arguments = (Env, Vec<Role>);
+
+    async fn pre_start(
+        &self,
+        myself: ActorRef<Message>,
+        (env, roles): (Env, Vec<Role>),
+    ) -> Result<State, ActorProcessingErr> {
+        let mut running = Vec::new();
+        for role in roles {
+            let actor = (role.start)(myself.get_cell()).await?;
+            running.push(Running { role, actor: Some(actor.get_id()), restarts: Restarts::default() });
+        }
+        Ok(State { env, roles: running, tasks: Tasks::new() })
+    }
+
+    async fn handle(
+        &self,
+        myself: ActorRef<Message>,
+        Message::Restart(place): Message,
+        state: &mut State,
+    ) -> Result<(), ActorProcessingErr> {
+        let Some(running) = state.roles.get_mut(place) else { return Ok(()) };
+        match (running.role.start)(myself.get_cell()).await {
+            Ok(actor) => running.actor = Some(actor.get_id()),
+            Err(failure) => {
+                tracing::error!(role = running.role.name, %failure, "cannot restart a role");
+                state.restart_later(&myself, place)?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn handle_supervisor_evt(
+        &self,
+        myself: ActorRef<Message>,
+        event: SupervisionEvent,
+        state: &mut State,
+    ) -> Result<(), ActorProcessingErr> {
+        let (ended, reason) = match event {
+            SupervisionEvent::ActorFailed(actor, reason) => (actor, reason.to_string()),
+            SupervisionEvent::ActorTerminated(actor, _, reason) => (actor, reason.unwrap_or_default()),
+            _ => return Ok(()),
+        };
+        let place = state.roles.iter().position(|running| running.actor == Some(ended.get_id()));
+        if let Some(place) = place {
+            tracing::error!(role = state.roles[place].role.name, reason, "a role stopped; restarting it");
+            state.restart_later(&myself, place)?;
+        }
+        Ok(())
+    }
+
+    async fn post_stop(&self, myself: ActorRef<Message>, state: &mut State) -> Result<(), ActorProcessingErr> {
+        state.roles.iter_mut().for_each(|running| running.actor = None);
+        myself.stop_children_and_wait(None, None).await;
+        Ok(())
+    }
+}
+
+impl State {
+    fn restart_later(&mut self, myself: &ActorRef<Message>, place: usize) -> Result<(), ActorProcessingErr> {
+        let running = &mut self.roles[place];
+        running.actor = None;
+        if !running.restarts.add(self.env.clock.monotonic()) {
+            return Err(format!("the role {} keeps failing: see the errors above", running.role.name).into());
+        }
+        let (clock, myself) = (self.env.clock.clone(), myself.clone());
+        self.tasks.spawn(async move {
+            clock.sleep(RESTART_PAUSE).await;
+            let _ = myself.cast(Message::Restart(place));
+        });
+        Ok(())
+    }
+}
+
 #[cfg(test)]
-use testkit as testing;
+mod tests {
+    use std::sync::Mutex;
 
-/// This program and its version, as it introduces itself.
-pub const AGENT: &str = concat!("nuthatch/", env!("CARGO_PKG_VERSION"));
+    use super::*;
+
+    /// Does nothing until it is told to end.
+    struct Idle;
+
+    impl Actor for Idle {
+        type Msg = ();
+        type State = ();
+        type Arguments = ();
+
+        async fn pre_start(&self, _: ActorRef<()>, (): ()) -> Result<(), ActorProcessingErr> {
+            Ok(())
+        }
+        async fn handle(&self, _: ActorRef<()>, (): (), (): &mut ()) -> Result<(), ActorProcessingErr> {
+            Err("it was told to".into())
+        }
+    }
+
+    #[tokio::test]
+    async fn a_role_that_ends_is_started_again() {
+        let started = Arc::new(Mutex::new(Vec::new()));
+        let begun = started.clone();
+        let start: StartRole = Arc::new(move |supervisor| {
+            let begun = begun.clone();
+            Box::pin(async move {
+                let (actor, _) = Actor::spawn_linked(None, Idle, (), supervisor).await.unwrap();
+                begun.lock().unwrap().push(actor.clone());
+                Ok(actor.get_cell())
+            })
+        });
+        let role = Role { name: "idle", start };
+        let system = System::start(&testkit::env(Arc::default()), vec![role]).await.unwrap();
+        let first = started.lock().unwrap()[0].clone();
+        first.cast(()).unwrap();
+        let again = async {
+            while started.lock().unwrap().len() < 2 {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(10), again).await.expect("it is started again");
+        system.stop().await;
+    }
+
+    #[test]
+    fn only_recent_restarts_count() {
+        let (mut restarts, second) = (Restarts::default(), Duration::from_secs(1));
+        for number in 0..RESTARTS_MAX as u32 {
+            assert!(restarts.add(second * number));
+        }
+        assert!(!restarts.add(second * RESTARTS_MAX as u32), "it fails again and again");
+
+        let mut restarts = Restarts::default();
+        let seldom = RESTARTS_WINDOW / RESTARTS_MAX as u32;
+        assert!((0..10 * RESTARTS_MAX as u32).all(|number| restarts.add(seldom * number)));
+        assert!(restarts.0.len() <= RESTARTS_MAX);
+    }
+}

@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use actors::operator::Candidate;
+use actors_operator::Candidate;
 use protocol::{
     ids::RepositoryId,
     names::ObjectKey,

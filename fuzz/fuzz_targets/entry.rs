@@ -1,7 +1,7 @@
 //! Fuzzes log entries, replication messages and parts of the ledger.
 #![no_main]
 
-use actors::consensus::types::{RaftEntry, TypeConfig};
+use actors_orchestrator::consensus::types::{RaftEntry, TypeConfig};
 use control::{
     Ledger,
     ledger::{PartKey, difference::Change},

@@ -1,7 +1,7 @@
 //! Fuzzes the gossip messages that one orchestrator reads from another.
 #![no_main]
 
-use actors::orchestrator::read_gossip;
+use actors_orchestrator::read_gossip;
 use chitchat::{ChitchatMessage, Serializable as _};
 use fuzz::bounded_by;
 use libfuzzer_sys::fuzz_target;

@@ -1,7 +1,7 @@
 //! Fuzzes the small files of a data directory, both raw and with a correct checksum.
 #![no_main]
 
-use actors::client::Profile;
+use actors_client::Profile;
 use fuzz::{OneFile, bounded};
 use libfuzzer_sys::fuzz_target;
 

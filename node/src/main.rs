@@ -28,7 +28,7 @@ fn run() -> ExitCode {
     }
     allocator::release_promptly();
     // A damaged database is reported as an error with advice, not as a panic.
-    actors::db::hush_panics();
+    actors_net::db::hush_panics();
     match cli::parse(std::env::args_os()) {
         Ok(asked) => cli::run(asked),
         Err(exit) => exit,

@@ -5,7 +5,7 @@
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use ::env::{Env, run_blocking};
-use actors::metrics::Metrics;
+use actors_net::metrics::Metrics;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use http_body_util::Full;

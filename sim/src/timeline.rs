@@ -94,7 +94,7 @@ mod tests {
         let names = ["o0".to_owned(), "client".to_owned()];
         let trace = "    0.000000 seed 7 hashers 00\n\
             \x20   1.500400 fault 3: packets from n1 to n0 vanish\n\
-            \x20   2.000000 n0 log WARN actors::consensus::store the disk of n1, n12 and in1 is slow\n\
+            \x20   2.000000 n0 log WARN actors_orchestrator::consensus::store the disk of n1, n12 and in1 is slow\n\
             \x20   2.000001 packet 10.0.0.1:1 > 10.0.0.2:1 99 bytes\n\
             \x20   2.000002 n1 disk sync log changes 3\n\
             \x20   3.000000 n1 ended: well\n";

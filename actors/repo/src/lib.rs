@@ -33,11 +33,10 @@ mod verify;
 pub mod view;
 
 pub use backup::{
-    BackupJob, Checkpoint, DryRunOutcome, EntrySource, Finding, FindingListener, ImportEntry, ImportKind,
-    ImportMetadata, ImportOrigin, Journal, NoJournal, Outcome, ProtectedDirs, Rules, SnapshotFiles, SnapshotPlan,
-    StoredPack, Stream, backup, count, dry_run,
+    BackupJob, BuiltIn, Checkpoint, DryRunOutcome, EntrySource, Finding, FindingListener, ImportEntry, ImportKind,
+    ImportMetadata, ImportOrigin, Journal, NoJournal, Outcome, ProtectedDirs, Rules, Skeleton, SnapshotFiles,
+    SnapshotPlan, StoredPack, Stream, backup, count, dry_run, is_unnamed_snapshot,
 };
-pub use backup::{BuiltIn, Skeleton, is_unnamed_snapshot};
 pub use chunker::Cutter;
 pub use contains::{PathSearch, search_path};
 pub use context::Context;

@@ -8,9 +8,9 @@ use std::{
     },
 };
 
-use actors::{
-    client::Reader,
-    snapshots::{self, Catalog, Findings},
+use actors_client::{
+    Reader, snapshots,
+    snapshots::{Catalog, Findings},
 };
 use async_trait::async_trait;
 use protocol::{

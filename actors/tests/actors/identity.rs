@@ -1,4 +1,4 @@
-use actors::identity::Identity;
+use actors_net::identity::Identity;
 use env::Disk;
 use protocol::failure::Code;
 use testkit::{CountingRng, MemoryDisk};

@@ -1,4 +1,5 @@
-use actors::{client::Profile, net::Trust};
+use actors_client::Profile;
+use actors_net::Trust;
 use protocol::{
     failure::Code,
     ids::{DomainId, PublicKey, TokenId},

@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use actors::tasks::Tasks;
+use actors_net::tasks::Tasks;
 use tokio::sync::oneshot;
 
 /// Lets all ready tasks run on the single-threaded runtime.

@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicU8, Ordering::SeqCst},
 };
 
-use actors::client::{JobLimits, Reader};
+use actors_client::{JobLimits, Reader};
 use async_trait::async_trait;
 use protocol::{
     failure::Failure,

@@ -1,6 +1,6 @@
 //! The `orchestrator` command: adding, removing and listing orchestrators.
 
-use actors::operator::{Candidate, Roster};
+use actors_operator::{Candidate, Roster};
 use control::cluster_health::quorum;
 use node_host::{human, text};
 use node_session::{

@@ -6,10 +6,8 @@ use std::{
     time::Duration,
 };
 
-use actors::{
-    snapshots::{Catalog, ListedSnapshot, Listing},
-    tasks::Tasks,
-};
+use actors_client::snapshots::{Catalog, ListedSnapshot, Listing};
+use actors_net::tasks::Tasks;
 use env::Clock;
 use jiff::{Timestamp, tz::TimeZone};
 use protocol::{

@@ -20,7 +20,8 @@ use std::{
     time::Duration,
 };
 
-use actors::{snapshots::Catalog, tasks::Tasks};
+use actors_client::snapshots::Catalog;
+use actors_net::tasks::Tasks;
 use env::Clock;
 use fuser::{Config, MountOption, Session, SessionACL, SessionUnmounter};
 use node_host::{

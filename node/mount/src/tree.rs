@@ -10,7 +10,8 @@ use std::{
     time::Duration,
 };
 
-use actors::{snapshots::Catalog, tasks::Tasks};
+use actors_client::snapshots::Catalog;
+use actors_net::tasks::Tasks;
 use bytes::Bytes;
 use env::Clock;
 use fuser::Errno;

@@ -7,10 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use actors::{
-    client::{Guest, Reader, RingOpener, StorageReader},
-    snapshots::Catalog,
-};
+use actors_client::{Guest, Reader, RingOpener, StorageReader, snapshots::Catalog};
 use control::snapshots::{SnapshotAddress, SnapshotFilter};
 use env::Env;
 use node_host::{human, text_file};
@@ -293,7 +290,7 @@ impl ReaderSession {
     /// Those of `snapshots` that meet these conditions, or that may meet them and cannot be read.
     pub async fn narrow(&mut self, mut snapshots: Vec<SnapshotRecord>) -> Result<Vec<SnapshotRecord>, CliError> {
         if !self.filter.is_empty() {
-            let listed = actors::snapshots::list(&mut *self.reader, &snapshots, &[], &self.filter).await?;
+            let listed = actors_client::snapshots::list(&mut *self.reader, &snapshots, &[], &self.filter).await?;
             let ids: BTreeSet<_> = listed.iter().map(|it| it.record.id).collect();
             snapshots.retain(|snapshot| ids.contains(&snapshot.id));
         }

@@ -2,7 +2,9 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use actors::{client::Client, net::Pace, operator::Operator};
+use actors_client::Client;
+use actors_net::Pace;
+use actors_operator::Operator;
 use env::Env;
 use node_host::{CacheSettings, client_cache, os};
 use protocol::failure::{Code, Failure};

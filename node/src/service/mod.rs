@@ -16,16 +16,12 @@ pub(crate) mod supervisor;
 use std::{path::Path, process::Command, sync::Arc};
 
 use ::env::{Clock as _, Disk, Env, disk::Guard};
-use actors::{
-    AGENT,
-    client::{
-        self, AgentDuties, AgentSettings,
-        agent::upgrade::{self, Upgrader},
-    },
-    metrics::Metrics,
-    orchestrator,
-    system::{self, System},
+use actors::System;
+use actors_client::{
+    AgentDuties, AgentSettings,
+    agent::{upgrade, upgrade::Upgrader},
 };
+use actors_net::{AGENT, metrics::Metrics};
 use control::upgrade::Start;
 use futures_util::FutureExt as _;
 use node_host::{CacheSettings, DataDir, REPORTED, SystemClock, ThisProgram, Unwritten, client_cache};
@@ -137,7 +133,7 @@ fn die_of_panics(disk: Arc<DataDir>) {
     let tell = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         tell(panic);
-        if !actors::db::is_guarded() && upgrade::remembered(&*disk).is_on_probation() {
+        if !actors_net::db::is_guarded() && upgrade::remembered(&*disk).is_on_probation() {
             std::process::abort();
         }
     }));
@@ -156,7 +152,7 @@ pub async fn vouch(settings: &Settings) -> Result<(), CliError> {
     let cache = CacheSettings { directory: None, memory_bytes: CACHE_BYTES, disk_bytes: 0 };
     let real = RealEnv::open(&EnvSettings { data: settings.data_dir.clone(), cache }).await;
     let real = real.map_err(|error| CliError::file("use the data directory", &settings.data_dir, &error))?;
-    let vouched = hold(&*real.env().disk, settings).and_then(|_guard| Ok(orchestrator::vouch(real.env())?));
+    let vouched = hold(&*real.env().disk, settings).and_then(|_guard| Ok(actors_orchestrator::vouch(real.env())?));
     real.close().await;
     vouched
 }
@@ -201,14 +197,14 @@ async fn serve(
     for name in &settings.roles {
         match name {
             RoleName::Orchestrator => {
-                let told = orchestrator::Settings {
+                let told = actors_orchestrator::Settings {
                     address: settings.address.clone(),
-                    for_people: settings.admin_listen.map(|listen| system::for_people(env, listen)).transpose()?,
+                    for_people: settings.admin_listen.map(|listen| actors::for_people(env, listen)).transpose()?,
                     for_tunnels: for_tunnels(env, settings).await?,
                     metrics: metrics.clone(),
                     ..Default::default()
                 };
-                let bound = system::orchestrator(env, settings.listen, told)?;
+                let bound = actors::orchestrator(env, settings.listen, told)?;
                 lines.extend([format!("listening on {}", bound.address), format!("code {}", bound.code)]);
                 roles.push(bound.role);
             }
@@ -224,7 +220,7 @@ async fn serve(
                 let refresh = settings.client_refresh;
                 let restore_dir = settings.client_restore_dir.as_deref().map(protocol::path::from_host);
                 let told = AgentSettings { refresh, duties: duty, restore_dir, metrics: metrics.clone() };
-                let (id, role) = client::agent(env, told)?;
+                let (id, role) = actors_client::agent(env, told)?;
                 lines.push(format!("client {id}"));
                 roles.push(role);
             }
@@ -246,7 +242,7 @@ async fn serve(
     }
     if settings.roles.contains(&RoleName::Orchestrator) {
         // This line is the last, because scripts read the others by their position.
-        lines.push(format!("key {}", actors::identity::Identity::load_or_create(&*env.disk, &*env.rng)?.key()));
+        lines.push(format!("key {}", actors_net::identity::Identity::load_or_create(&*env.disk, &*env.rng)?.key()));
     }
     let measured = async {
         match &listener {
@@ -284,14 +280,14 @@ async fn serve(
 }
 
 /// Binds `tcp_listen`, if it is set.
-async fn for_tunnels(env: &Env, settings: &Settings) -> Result<Option<actors::net::Endpoint>, CliError> {
+async fn for_tunnels(env: &Env, settings: &Settings) -> Result<Option<actors_net::Endpoint>, CliError> {
     let Some(address) = settings.tcp_listen else { return Ok(None) };
     let listener = node_host::tunnel::WebSocketListener::bind(address, settings.tcp_storage, env.clock.clone()).await;
     let listener = listener.map_err(|error| {
         CliError::invalid(format!("cannot listen on TCP {address}: {error}")).hint("Change or remove `tcp_listen`.")
     })?;
-    let identity = actors::identity::Identity::load_or_create(&*env.disk, &*env.rng)?;
-    Ok(Some(actors::net::Endpoint::for_tunnels(env, &identity, Arc::new(listener))?))
+    let identity = actors_net::identity::Identity::load_or_create(&*env.disk, &*env.rng)?;
+    Ok(Some(actors_net::Endpoint::for_tunnels(env, &identity, Arc::new(listener))?))
 }
 
 fn start_log(settings: &Settings) -> Result<(), CliError> {

@@ -6,10 +6,8 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use actors::{
-    system::{Role, StartRole},
-    tasks::start_error,
-};
+use actors::{Role, StartRole};
+use actors_net::tasks::start_error;
 use env::{Env, run_blocking};
 use node_s3::server::{Access, StorageActor, StorageArguments, StorageMessage, StorageSettings, recognise};
 use node_session::{error::CliError, settings::StorageRole, terminal::output::line};

@@ -11,7 +11,7 @@ use std::{
     sync::Arc,
 };
 
-use actors::client::Profile;
+use actors_client::Profile;
 use env::{ObjectStore, Storages as _};
 use node_host::{DataDir, SystemClock, ThreadPool};
 use node_s3::client::S3Storages;

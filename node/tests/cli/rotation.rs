@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use actors::client::Profile;
+use actors_client::Profile;
 use node_host::DataDir;
 use serde_json::json;
 

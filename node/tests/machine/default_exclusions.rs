@@ -1,6 +1,6 @@
 //! The default exclusions of each system, from the policy to the snapshot of an in-memory machine.
 
-use actors::client::policy::path_rules;
+use actors_client::policy::path_rules;
 use control::policy::{Change, Layers};
 use protocol::{
     record::{Layer, Selector},

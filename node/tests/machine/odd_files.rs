@@ -8,11 +8,12 @@ use std::{
     process::{Command, Stdio},
 };
 
-use crate::by_path::ByPath;
 use env::files::{Attributes, FileTime, Kind, Xattr};
 use protocol::{codec::blob::Blob, limits};
 use rustix::fs::{XattrFlags, lsetxattr, makedev};
 use tempfile::TempDir;
+
+use crate::by_path::ByPath;
 
 fn tree() -> (TempDir, PathBuf, ByPath) {
     let directory = TempDir::new().unwrap();

@@ -6,10 +6,7 @@ use std::{
     time::Duration,
 };
 
-use actors::{
-    identity::Identity,
-    net::{Connections, Endpoint, Handshakes, Incoming, Pace, Peer, Rank, Ranks, Service},
-};
+use actors_net::{Connections, Endpoint, Handshakes, Incoming, Pace, Peer, Rank, Ranks, Service, identity::Identity};
 use async_trait::async_trait;
 use node_host::CacheSettings;
 use node_session::real_env::{EnvSettings, RealEnv};
@@ -73,7 +70,7 @@ async fn connection_survives_unavailable_records_and_closes_when_membership_ends
         connections.review(&*desk);
     };
     let serving =
-        tokio::spawn(actors::net::server::serve(here.clone(), desk.clone(), connections.clone(), Handshakes::new(8)));
+        tokio::spawn(actors_net::server::serve(here.clone(), desk.clone(), connections.clone(), Handshakes::new(8)));
     let address = here.address().unwrap().to_string();
     let peer = there.dial(&address, Some(identity.key()), Pace::Busy, TIMEOUT).await.unwrap();
     assert!(is_answered(&peer).await);

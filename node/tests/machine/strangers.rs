@@ -10,10 +10,7 @@ use std::{
     time::Duration,
 };
 
-use actors::{
-    identity::Identity,
-    net::{Connections, Endpoint, Handshakes, Pace, server},
-};
+use actors_net::{Connections, Endpoint, Handshakes, Pace, identity::Identity, server};
 use env::Env;
 use node_host::CacheSettings;
 use node_session::real_env::{EnvSettings, RealEnv};

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use actors::tasks::Tasks;
+use actors_net::tasks::Tasks;
 use axum::{
     Router,
     http::header,

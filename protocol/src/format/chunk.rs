@@ -10,14 +10,13 @@
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, ZeroizeOnDrop};
 
+pub use crate::crypto::aead::NONCE_LEN;
 use crate::{
     codec::DecodeError,
     crypto::{aead::Cipher, encryption::TAG_LEN},
     ids::ChunkId,
     limits,
 };
-
-pub use crate::crypto::aead::NONCE_LEN;
 
 /// The bytes that encryption adds to an uncompressed chunk.
 pub const OVERHEAD: usize = NONCE_LEN + 1 + TAG_LEN;

@@ -30,13 +30,6 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    codec::{self, DecodeError, blob::Blob, extensions::Extensions},
-    crypto::sign::{self, Signed, Signer},
-    ids::{ClusterId, Hash, PublicKey},
-    limits,
-};
-
 pub use self::{
     client_name::ClientName,
     client_settings::{AcceptedImports, ReleasedHolds, Silence},
@@ -55,6 +48,12 @@ pub use self::{
     subject::{Authors, Subject, SubjectId},
     target::{Channel, Matcher, Target},
     token::TokenTerms,
+};
+use crate::{
+    codec::{self, DecodeError, blob::Blob, extensions::Extensions},
+    crypto::sign::{self, Signed, Signer},
+    ids::{ClusterId, Hash, PublicKey},
+    limits,
 };
 
 const WHAT: &str = "record";

@@ -10,10 +10,9 @@ pub mod recorder;
 #[cfg(test)]
 mod tests;
 
+pub use check::violations;
 use protocol::record::Version;
 use serde::{Deserialize, Serialize};
-
-pub use check::violations;
 
 /// The response time of a request that got no response.
 pub const NEVER_MS: u64 = u64::MAX;

@@ -14,7 +14,6 @@ use env::{
     Files,
     files::{Directory, FileTime, Kind, Metadata, Name},
 };
-
 use protocol::time::UnixMillis;
 
 use super::{Event, NEVER_MS, What};

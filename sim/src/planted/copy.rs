@@ -172,7 +172,7 @@ mod tests {
             assert_eq!(package["version"]["workspace"].as_bool(), Some(true), "{member}");
         }
         assert_eq!(manifest("sim/Cargo.toml")["bin"][0]["name"].as_str(), Some(PROGRAM));
-        assert!(!text("actors/src/lib.rs").contains("CARGO_PKG_VERSION"));
+        assert!(!text("actors/net/src/lib.rs").contains("CARGO_PKG_VERSION"));
     }
 
     #[test]

@@ -10,9 +10,8 @@ mod siege;
 use std::{pin::Pin, sync::Arc, time::Duration};
 
 use anyhow::Context;
-use tokio::runtime::Runtime;
-
 pub use setup::{BootInfo, Copies, Exit, Invitation, KeyCopy, Machine, Options, Tracer};
+use tokio::runtime::Runtime;
 
 use crate::{
     env::{

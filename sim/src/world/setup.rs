@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use actors::net::Trust;
+use actors_net::Trust;
 
 use crate::{
     env::files::User,

@@ -8,11 +8,7 @@ use std::{
     time::Duration,
 };
 
-use actors::{
-    identity::Identity,
-    net::{Endpoint, Pace},
-    tasks::Tasks,
-};
+use actors_net::{Endpoint, Pace, identity::Identity, tasks::Tasks};
 
 use super::{BootInfo, Machine, World};
 use crate::kernel::fault::{Fault, Node};

@@ -6,13 +6,9 @@ use std::{
     time::Duration,
 };
 
-use actors::{
-    identity::Identity,
-    net::{Connections, Endpoint, Peers},
-    orchestrator::Settings,
-    shared::Shared,
-    system::{self, System},
-};
+use actors::System;
+use actors_net::{Connections, Endpoint, Peers, identity::Identity, shared::Shared};
+use actors_orchestrator::Settings;
 use control::records::RecordSet;
 use protocol::{
     crypto::sign::Signer,
@@ -46,7 +42,7 @@ fn address_counts_as_an_orchestrator_only_after_a_successful_call() {
         let told = told.clone();
         async move {
             let own = SocketAddr::new(info.address, PORT);
-            let _system = System::start(&env, vec![system::orchestrator(&env, own, Settings::default())?.role]).await?;
+            let _system = System::start(&env, vec![actors::orchestrator(&env, own, Settings::default())?.role]).await?;
             *told.lock().unwrap() = Some((Identity::load_or_create(&*env.disk, &*env.rng)?.key(), own));
             std::future::pending().await
         }

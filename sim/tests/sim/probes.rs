@@ -5,7 +5,16 @@ use std::{collections::BTreeSet, fs, io, path::Path};
 use probe::{Limit, PATHS, Point};
 
 /// The product's source directories, relative to this crate.
-const PRODUCT: &[&str] = &["../actors/control/src", "../actors/repo/src", "../actors/src", "../node"];
+const PRODUCT: &[&str] = &[
+    "../actors/client/src",
+    "../actors/control/src",
+    "../actors/net/src",
+    "../actors/operator/src",
+    "../actors/orchestrator/src",
+    "../actors/repo/src",
+    "../actors/src",
+    "../node",
+];
 
 /// All of the product's sources.
 fn product() -> String {

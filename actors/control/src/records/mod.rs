@@ -19,6 +19,7 @@ use std::{
     sync::Arc,
 };
 
+pub use digest::{SHARDS, served};
 use protocol::{
     codec::DecodeError,
     ids::{ClientId, ClusterId, DomainId, Hash, NodeId, PublicKey, RepositoryId, TokenId},
@@ -27,8 +28,6 @@ use protocol::{
         StorageFlag, Subject, TokenTerms, Version,
     },
 };
-
-pub use digest::{SHARDS, served};
 
 use crate::{
     network::addresses,

@@ -1,6 +1,6 @@
 //! Snapshot selection and snapshot state, shared by every interface that shows snapshots.
 //!
-//! This module holds the rules that need only the ledger's records. `actors::snapshots` applies them to a reader, and
+//! This module holds the rules that need only the ledger's records. `actors_client::snapshots` applies them to a reader, and
 //! adds the steps that read from the storage.
 
 mod address;

@@ -10,9 +10,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use serde::Serialize;
-
 use benches::error::BenchError;
+use serde::Serialize;
 
 /// Lines of a failed command's output that are shown.
 const LOG_LINES: usize = 5;

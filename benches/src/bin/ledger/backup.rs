@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use actors::identity::Identity;
+use actors_net::identity::Identity;
 use benches::error::BenchError;
 use control::Ledger;
 use env::{Env, ObjectStore, Rng, store::StoreError};
@@ -257,8 +257,9 @@ impl Fleet {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use benches::machine::Seeded;
+
+    use super::*;
 
     #[test]
     fn synthetic_snapshots_add_up_and_form_chains() {

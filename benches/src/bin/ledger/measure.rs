@@ -7,7 +7,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use actors::{identity::Identity, operator::Candidate};
+use actors_net::identity::Identity;
+use actors_operator::Candidate;
 use benches::{
     cluster::{NAMES, Nodes, credential, object},
     error::BenchError,

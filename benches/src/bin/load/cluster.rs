@@ -5,10 +5,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use actors::{
-    net::Trust as Trusted,
-    operator::{Expect, NewToken, Operator, Revision, init},
-};
+use actors_net::Trust as Trusted;
+use actors_operator::{Expect, NewToken, Operator, Revision, init};
 use benches::{
     cluster::{Nodes, credential},
     error::BenchError,

@@ -9,10 +9,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use actors::{
-    client::{AgentDuties, AgentSettings, Profile, agent, enroll},
-    system::System,
-};
+use actors::System;
+use actors_client::{AgentDuties, AgentSettings, Profile, agent, enroll};
 use benches::{error::BenchError, machine::Seeded};
 use env::Env;
 use protocol::{

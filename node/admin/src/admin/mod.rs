@@ -5,7 +5,7 @@ mod remove;
 
 use std::path::Path;
 
-use actors::net::Trust;
+use actors_net::Trust;
 use node_host::{human, text};
 use node_session::{
     error::{CliError, Exit},

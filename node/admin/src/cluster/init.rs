@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use actors::operator::Candidate;
+use actors_operator::Candidate;
 use control::cluster_health::quorum;
 use node_host::human;
 use node_session::{

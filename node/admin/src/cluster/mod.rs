@@ -8,7 +8,7 @@ mod set_public;
 mod set_time;
 pub mod status;
 
-use actors::operator::Roster;
+use actors_operator::Roster;
 use control::cluster_health::{ClusterView, Wording};
 use node_host::{human, text};
 use node_session::{

@@ -2,10 +2,8 @@
 
 use std::path::PathBuf;
 
-use actors::{
-    net::Trust,
-    operator::{self, Candidate, Remains, Without},
-};
+use actors_net::Trust;
+use actors_operator::{Candidate, Remains, Without};
 use env::Env;
 use node_host::{human, text};
 use node_session::{
@@ -179,7 +177,7 @@ async fn rebuild(real: &RealEnv, args: &Args, output: Output) -> Result<(), CliE
 }
 
 async fn check_lost(env: &Env, admin_seed: [u8; 32], trust: &Trust) -> Result<(), CliError> {
-    let Some(address) = operator::survivor(env, admin_seed, trust).await? else { return Ok(()) };
+    let Some(address) = actors_operator::survivor(env, admin_seed, trust).await? else { return Ok(()) };
     Err(CliError::invalid(format!("the orchestrator at {address} is still running, so this cluster is not lost")).hint(
         "Replace lost orchestrators with `nuthatch orchestrator add NAME=HOST:PORT#CODE --replace NAME`; if you are \
          not an admin, run `nuthatch admin recover` first. If the remaining orchestrators can never regain a quorum, \

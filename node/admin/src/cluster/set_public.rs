@@ -1,6 +1,6 @@
 //! The `cluster set-public` command.
 
-use actors::operator::Roster;
+use actors_operator::Roster;
 use node_host::text;
 use node_s3::client::S3Storages;
 use node_session::{

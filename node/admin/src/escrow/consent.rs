@@ -1,6 +1,6 @@
 //! `nuthatch escrow consent`: gives or withdraws a personal machine's consent to escrow.
 
-use actors::client::Client;
+use actors_client::Client;
 use control::escrow::Consent;
 use node_session::{
     error::CliError,

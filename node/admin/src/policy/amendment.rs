@@ -2,10 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use actors::{
-    client::policy::path_rules,
-    operator::{Amended, Revision},
-};
+use actors_client::policy::path_rules;
+use actors_operator::{Amended, Revision};
 use control::policy::{self, Layers, Policies};
 use node_host::{human, text};
 use node_session::{

@@ -1,6 +1,6 @@
 //! `policy test`, which reports whether a client's policy includes a path.
 
-use actors::client::policy::path_rules;
+use actors_client::policy::path_rules;
 use control::policy::{Item, Layers, Origin, shown_value};
 use node_host::text;
 use node_session::{

@@ -1,6 +1,5 @@
 //! `storage check`, which tests the guarantees that a storage enforces.
 
-use actors::operator;
 use node_host::human;
 use node_s3::client::{Finding, Verdict};
 use node_session::{
@@ -62,7 +61,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let session = OperatorSession::open(&args.home.path()?).await?;
     let checked = async {
         let storage = chosen(&storages(&session).await?, args.name.as_deref())?;
-        operator::refuse_foreign(session.env(), &storage, &credential).await?;
+        actors_operator::refuse_foreign(session.env(), &storage, &credential).await?;
         let findings = probe(session.env(), &storage, &credential).await?;
         Ok((storage, findings))
     };

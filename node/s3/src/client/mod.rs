@@ -36,12 +36,11 @@ use protocol::{
 };
 
 pub(crate) use self::deletion::PROBES;
-pub use self::location::is_bucket;
 pub use self::{
     address::{Address, Bucket},
     ca::certificates,
     directory_store::directory_storage,
-    location::{PLAIN_HTTP_RISK, is_remote_http},
+    location::{PLAIN_HTTP_RISK, is_bucket, is_remote_http},
     policy::{bucket_policy, user_policy},
     probe::{Finding, Verdict},
     provision::Provisioned,

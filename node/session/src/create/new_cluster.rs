@@ -2,10 +2,8 @@
 
 use std::path::Path;
 
-use actors::{
-    net::Trust,
-    operator::{self, Candidate},
-};
+use actors_net::Trust;
+use actors_operator::Candidate;
 use node_host::passphrase::Passphrase;
 use protocol::{
     failure::Failure,
@@ -44,7 +42,7 @@ impl NewCluster<'_> {
         home.protect(path)?;
         let root = home.root_key(self.passphrase, &*env.rng)?;
         let admin = home.create_admin_key(self.admin, &*env.rng)?;
-        let record = operator::init(env, self.name, self.candidates, &root, *admin, self.admin).await?;
+        let record = actors_operator::init(env, self.name, self.candidates, &root, *admin, self.admin).await?;
         let Payload::Keyset(keyset) = record.payload().clone() else {
             return Err(Failure::internal("the cluster's first record is not a keyset").into());
         };

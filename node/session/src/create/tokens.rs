@@ -41,7 +41,7 @@ impl NewToken<'_> {
             ))
             .hint("Run `nuthatch cluster status` to see which clock is wrong."));
         }
-        let new = actors::operator::NewToken {
+        let new = actors_operator::NewToken {
             name: self.name.into(),
             uses: self.uses,
             expires,

@@ -3,7 +3,7 @@
 //! The file is JSON: a version, the public key, Argon2id's parameters and salt, and the encrypted seed. Each file has
 //! its own random salt, so each derived key encrypts only one message.
 
-use actors::net::Trust;
+use actors_net::Trust;
 use data_encoding::HEXLOWER;
 use env::Rng;
 use node_host::passphrase::{Kdf, Passphrase};

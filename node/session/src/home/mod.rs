@@ -18,7 +18,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use actors::net::Trust;
+use actors_net::Trust;
 use data_encoding::HEXLOWER;
 use env::{Disk, Env, Rng, disk::Guard};
 use node_host::os;

@@ -1,6 +1,6 @@
 //! Warnings about clones: several machines that use the keys of one client.
 
-use actors::client::Reader;
+use actors_client::Reader;
 use node_host::{host_name, human, text};
 use protocol::replicated::{Clones, Machine};
 

@@ -1,6 +1,6 @@
 //! A client's custody: who owns the machine, and who else can decrypt its backups.
 
-use actors::client::Client;
+use actors_client::Client;
 use clap::ValueEnum;
 use protocol::replicated::{Custody, Ownership};
 

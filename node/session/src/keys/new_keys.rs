@@ -1,6 +1,6 @@
 //! The last step of `recover` and `key rotate`, which both give a client new keys.
 
-use actors::client::Client;
+use actors_client::Client;
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -1,6 +1,6 @@
 //! Value parsers for the arguments that several commands share.
 
-use actors::operator::Candidate;
+use actors_operator::Candidate;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use protocol::{
     crypto::adoption::NotACode,

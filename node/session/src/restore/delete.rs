@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use actors::client::{Reader, RestoreRequest};
+use actors_client::{Reader, RestoreRequest};
 use node_host::{
     human,
     text::{listed_path, safe, safe_path},

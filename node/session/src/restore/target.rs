@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use actors::client::{Reader, RestoreRequest};
+use actors_client::{Reader, RestoreRequest};
 use env::{Env, run_blocking};
 use node_host::text::safe_path;
 use protocol::path::{Path, PathBuf, from_host};

@@ -1,11 +1,11 @@
-//! Command-line parsing of snapshot addresses, and the wording for the outcome of `actors::snapshots::select`.
+//! Command-line parsing of snapshot addresses, and the wording for the outcome of `actors_client::snapshots::select`.
 
 mod filter;
 pub mod shrinkage;
 
-use actors::{
-    client::Reader,
-    snapshots::{self, Notice, SelectError},
+use actors_client::{
+    Reader, snapshots,
+    snapshots::{Notice, SelectError},
 };
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use control::snapshots::{NoMatch, STRICT_PREFIX_DIGITS_MIN, SnapshotAddress, SnapshotFilter, SnapshotRef};

@@ -1,9 +1,6 @@
 //! The warning that a snapshot is blank or much smaller than an earlier one, or that a hold keeps an earlier one.
 
-use actors::{
-    client::Reader,
-    snapshots::{self, Shrinkage},
-};
+use actors_client::{Reader, snapshots, snapshots::Shrinkage};
 use control::snapshots::Contents;
 use node_host::{human, text::safe};
 use protocol::{format::tree::Entry, path::Path, replicated::SnapshotRecord};

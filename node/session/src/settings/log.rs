@@ -4,22 +4,33 @@ use tracing::level_filters::LevelFilter;
 
 /// Modules that have been renamed or split since the program of format 1, with the modules that now write their
 /// messages. Log directives name modules, so old configuration files still use the old names.
-const RENAMED: [(&str, &[&str]); 30] = [
-    ("actors::log", &["actors::consensus"]),
-    ("actors::client::journal", &["actors::client::backup::journal"]),
-    ("actors::client::link", &["actors::net::link"]),
-    ("actors::client::objects", &["actors::client::ticketed_objects"]),
-    ("actors::orchestrator::archivist", &["actors::orchestrator::jobs::ledger_backup"]),
-    ("actors::orchestrator::clerk", &["actors::orchestrator::jobs::upkeep"]),
+const RENAMED: &[(&str, &[&str])] = &[
+    ("actors::client", &["actors_client"]),
+    ("actors::consensus", &["actors_orchestrator::consensus"]),
+    ("actors::damage", &["actors_orchestrator::damage"]),
+    ("actors::db", &["actors_net::db"]),
+    ("actors::identity", &["actors_net::identity"]),
+    ("actors::net", &["actors_net"]),
+    ("actors::operator", &["actors_operator"]),
+    ("actors::orchestrator", &["actors_orchestrator"]),
+    ("actors::small_file", &["actors_net::small_file"]),
+    ("actors::snapshots", &["actors_client::snapshots"]),
+    ("actors::tasks", &["actors_net::tasks"]),
+    ("actors::log", &["actors_orchestrator::consensus"]),
+    ("actors::client::journal", &["actors_client::backup::journal"]),
+    ("actors::client::link", &["actors_net::link"]),
+    ("actors::client::objects", &["actors_client::ticketed_objects"]),
+    ("actors::orchestrator::archivist", &["actors_orchestrator::jobs::ledger_backup"]),
+    ("actors::orchestrator::clerk", &["actors_orchestrator::jobs::upkeep"]),
     (
         "actors::orchestrator::desk",
-        &["actors::orchestrator::requests", "actors::orchestrator::audit", "actors::orchestrator::jobs::roster"],
+        &["actors_orchestrator::requests", "actors_orchestrator::audit", "actors_orchestrator::jobs::roster"],
     ),
-    ("actors::orchestrator::desk::acts", &["actors::orchestrator::audit"]),
-    ("actors::orchestrator::desk::damage", &["actors::orchestrator::requests::damage_reports"]),
-    ("actors::orchestrator::desk::roster", &["actors::orchestrator::jobs::roster"]),
-    ("actors::orchestrator::verifier", &["actors::orchestrator::index"]),
-    ("actors::orchestrator::verifier::own", &["actors::orchestrator::index::own_segments"]),
+    ("actors::orchestrator::desk::acts", &["actors_orchestrator::audit"]),
+    ("actors::orchestrator::desk::damage", &["actors_orchestrator::requests::damage_reports"]),
+    ("actors::orchestrator::desk::roster", &["actors_orchestrator::jobs::roster"]),
+    ("actors::orchestrator::verifier", &["actors_orchestrator::index"]),
+    ("actors::orchestrator::verifier::own", &["actors_orchestrator::index::own_segments"]),
     ("node::cli", &["node_admin", "node_session", "node_web"]),
     ("node::cli::clones", &["node_session::keys::clones"]),
     ("node::cli::commands", &["node_admin", "node_web"]),
@@ -50,7 +61,7 @@ pub struct LogLevel {
 }
 
 impl LogLevel {
-    /// Reads a level, or a list of `tracing` directives such as `warning,actors::net=debug`.
+    /// Reads a level, or a list of `tracing` directives such as `warning,actors_net=debug`.
     ///
     /// `tracing` takes any unknown word for the name of a module and then logs nothing else. Such a word therefore gets
     /// the `default` level beside it, and a warning. It is not refused, because a node must keep starting after an
@@ -125,7 +136,7 @@ mod tests {
             ("Notice", "info"),
             ("VERBOSE", "debug"),
             ("", "info"),
-            ("warning, actors::net=Verbose", "warn,actors::net=debug"),
+            ("warning, actors_net=Verbose", "warn,actors_net=debug"),
             ("actors=debug", "actors=debug"),
             ("error,actors", "error,actors"),
         ] {
@@ -136,9 +147,10 @@ mod tests {
     #[test]
     fn old_module_names_also_select_the_current_modules() {
         for (text, directives) in [
-            ("info,actors::log=debug", "actors::consensus=debug,info,actors::log=debug"),
-            ("actors::log::store=off", "actors::consensus::store=off,actors::log::store=off"),
+            ("info,actors::log=debug", "actors_orchestrator::consensus=debug,info,actors::log=debug"),
+            ("actors::log::store=off", "actors_orchestrator::consensus::store=off,actors::log::store=off"),
             ("node::storage::gate=trace", "node::s3_server::admission=trace,node::storage::gate=trace"),
+            ("actors::client::agent=debug", "actors_client::agent=debug,actors::client::agent=debug"),
             ("actors::logic=debug", "actors::logic=debug"),
         ] {
             assert_eq!(LogLevel::read(text, "info").directives, directives);

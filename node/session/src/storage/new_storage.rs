@@ -1,6 +1,6 @@
 //! The steps that add a storage to the cluster, or update a known one.
 
-use actors::operator::{self, Expect};
+use actors_operator::Expect;
 use node_s3::client::{Finding, Verdict};
 use protocol::{
     ids::RepositoryId,
@@ -124,7 +124,7 @@ impl NewStorage {
             self.storage.authorities.clone_from(kept);
         }
         if same.is_some() {
-            operator::refuse_foreign(env, &self.storage, &self.credential).await?;
+            actors_operator::refuse_foreign(env, &self.storage, &self.credential).await?;
         }
         let mut findings = probe::adapt(env, &mut self.storage, &self.credential).await;
         if findings.is_err() && kept.is_some() {

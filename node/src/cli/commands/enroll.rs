@@ -5,7 +5,7 @@ use std::{
     process::Command,
 };
 
-use actors::client::{Client, Profile, identity::enroll::join_cluster, is_scheduled};
+use actors_client::{Client, Profile, identity::enroll::join_cluster, is_scheduled};
 use control::escrow::Consent;
 use env::Env;
 use node_host::{host_name, human, os, text::word, text_file};

@@ -1,6 +1,6 @@
 //! `nuthatch reconnect`: gives a client the new address of an orchestrator after all of them have moved.
 
-use actors::client::Client;
+use actors_client::Client;
 use node_host::text;
 use node_session::{
     error::{CliError, Exit},

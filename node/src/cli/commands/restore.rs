@@ -2,10 +2,7 @@
 
 use std::sync::Arc;
 
-use actors::{
-    client::{JobLimits, RestoreRequest},
-    snapshots::Shrinkage,
-};
+use actors_client::{JobLimits, RestoreRequest, snapshots::Shrinkage};
 use control::snapshots::{SnapshotAddress, SnapshotRef, newest_of_other_lineages};
 use node_host::{
     human,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use actors::client::{
+use actors_client::{
     LocalBackup,
     agent::{
         run_log::{Finished, RunLog},
@@ -171,7 +171,7 @@ fn status(env: &Env, output: Output) {
     let (outlook, paused) =
         (if has_agent { log.outlook } else { Default::default() }, log.paused.filter(|_| log.is_paused(now)));
     let running = LocalBackup::load(env);
-    let last = actors::net::link::LastRoute::load(env);
+    let last = actors_net::link::LastRoute::load(env);
     let upgrades = upgrade::remembered(&*env.disk);
     let failure = upgrades.failure().map(|(failed, details)| (CauseText(failed.cause), details));
     let report = StatusReport {

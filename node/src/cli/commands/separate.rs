@@ -1,6 +1,6 @@
 //! `nuthatch separate`: turns a cloned machine into a client of its own.
 
-use actors::client::{Client, Reader as _};
+use actors_client::{Client, Reader as _};
 use node_host::{host_name, human, text};
 use node_session::{
     error::{CliError, Exit},

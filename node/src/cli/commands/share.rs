@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use actors::client::{Client, NewShare, OwnShare};
+use actors_client::{Client, NewShare, OwnShare};
 use control::snapshots::SnapshotAddress;
 use node_host::{human, text::safe_path};
 use node_session::{

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use actors::client::JobLimits;
+use actors_client::JobLimits;
 use control::snapshots::{NoMatch, SnapshotRef, partition_current};
 use node_host::{human, text::safe_path};
 use node_session::{

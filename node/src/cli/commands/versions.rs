@@ -1,6 +1,9 @@
 //! The `versions` command.
 
-use actors::snapshots::{self, Findings, ListedSnapshot};
+use actors_client::{
+    snapshots,
+    snapshots::{Findings, ListedSnapshot},
+};
 use node_host::{
     human,
     text::{safe_path, word},

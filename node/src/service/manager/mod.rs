@@ -7,7 +7,7 @@ mod system;
 
 use std::{path::Path, time::Duration};
 
-use actors::client::is_scheduled;
+use actors_client::is_scheduled;
 use env::Env;
 use node_session::error::CliError;
 

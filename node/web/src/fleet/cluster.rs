@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, sync::Arc, time::Duration};
 
-use actors::operator::Roster;
+use actors_operator::Roster;
 use askama::Template;
 use axum::{
     extract::{Query, State},

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use actors::tasks::Tasks;
+use actors_net::tasks::Tasks;
 use axum::http::StatusCode;
 use control::cluster_health::{Finding, Findings};
 use node_admin::cluster::status;

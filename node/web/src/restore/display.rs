@@ -1,6 +1,6 @@
 //! The texts that describe entries, paths and snapshots on several pages.
 
-use actors::snapshots::ListedSnapshot;
+use actors_client::snapshots::ListedSnapshot;
 use node_host::{human, text::safe_path};
 use protocol::{
     format::tree::{Entry, What},

@@ -1,6 +1,6 @@
 //! The page of a file: its versions, and a preview of the chosen one.
 
-use actors::snapshots::{self, Findings};
+use actors_client::{snapshots, snapshots::Findings};
 use askama::Template;
 use axum::{
     extract::Query,

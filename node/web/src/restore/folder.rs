@@ -1,6 +1,6 @@
 //! The page of a folder in one snapshot, which is also the first Restore page.
 
-use actors::snapshots::{ListedSnapshot, shrinkage_in};
+use actors_client::snapshots::{ListedSnapshot, shrinkage_in};
 use askama::Template;
 use axum::{
     extract::Query,

@@ -7,7 +7,8 @@ use std::{
     time::Duration,
 };
 
-use actors::{client::RestoreRequest, tasks::Tasks};
+use actors_client::RestoreRequest;
+use actors_net::tasks::Tasks;
 use askama::Template;
 use axum::{
     Form,

@@ -21,7 +21,7 @@ use std::{
     time::Duration,
 };
 
-use actors::snapshots::{Catalog, ListedSnapshot, Listing};
+use actors_client::snapshots::{Catalog, ListedSnapshot, Listing};
 use axum::{
     Router,
     routing::{get, post},

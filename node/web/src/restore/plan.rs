@@ -2,7 +2,7 @@
 
 use std::io;
 
-use actors::client::{JobLimits, RestoreRequest};
+use actors_client::{JobLimits, RestoreRequest};
 use env::run_blocking;
 use node_host::{human, os, text::safe_path};
 use protocol::path::{Path, PathBuf, from_host, is_windows, to_host};

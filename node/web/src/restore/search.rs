@@ -5,7 +5,10 @@
 
 use std::{convert::Infallible, future::ready, time::Duration};
 
-use actors::snapshots::{self, Findings, ListedSnapshot};
+use actors_client::{
+    snapshots,
+    snapshots::{Findings, ListedSnapshot},
+};
 use askama::Template;
 use axum::{
     body::Body,

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use actors::tasks::Tasks;
+use actors_net::tasks::Tasks;
 use axum::{Router, extract::ConnectInfo, response::Redirect};
 use control::network::slots::Slots;
 use env::Clock;

@@ -2,7 +2,11 @@ use env::Disk;
 use redb::StorageBackend;
 
 use super::{database::SECTOR_BYTES, *};
-use crate::kernel::{Kernel, clock::Clocks, fault::Node, fault::Weather};
+use crate::kernel::{
+    Kernel,
+    clock::Clocks,
+    fault::{Node, Weather},
+};
 
 struct Machine {
     kernel: Arc<Kernel>,

@@ -1,6 +1,6 @@
 //! The scripted behaviour of the operator and the person at the client.
 
-use actors::client::{Client, Reader as _, RetryPolicy, enroll};
+use actors_client::{Client, Reader as _, RetryPolicy, enroll};
 use anyhow::{Context, bail, ensure};
 use protocol::{
     failure::{Code, Failure},
@@ -33,7 +33,7 @@ pub(super) async fn back_up(me: Player<Script>) -> anyhow::Result<()> {
     let token: Token = me.told(|script| script.token.clone()).await.parse()?;
     let asked = enroll(&me.env, &token, "laptop");
     let enrolled = person::recorded_join(&me, &person::name_of(&me), &token, asked).await.context("enroll")?;
-    let mut client = Client::open(&me.env, actors::net::Pace::Busy)?;
+    let mut client = Client::open(&me.env, actors_net::Pace::Busy)?;
     me.env.clock.sleep(SETTLING).await;
     for number in 0..BACKUPS {
         if number > 0 {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use actors::operator::{Expect, Remains, Without};
+use actors_operator::{Expect, Remains, Without};
 use anyhow::{Context, bail, ensure};
 use protocol::{
     failure::Code,

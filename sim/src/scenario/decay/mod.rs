@@ -9,7 +9,6 @@ mod roles;
 use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::Context;
-
 use protocol::names::{ObjectKey, ObjectName, ObjectPrefix};
 
 use super::{

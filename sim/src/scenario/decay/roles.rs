@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use actors::client::{Client, RetryPolicy};
+use actors_client::{Client, RetryPolicy};
 use anyhow::{Context, ensure};
 use protocol::{
     ids::RepositoryId,

@@ -1,6 +1,6 @@
 //! The scripted behaviour of the operator and the two members.
 
-use actors::client::{Reader as _, enroll};
+use actors_client::{Reader as _, enroll};
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};

@@ -2,11 +2,9 @@
 
 use std::time::Duration;
 
-use actors::{
-    client::{AgentDuties, AgentSettings, Reader as _, RestoreRequest, agent},
-    operator::{Operator, Revision},
-    system::System,
-};
+use actors::System;
+use actors_client::{AgentDuties, AgentSettings, Reader as _, RestoreRequest, agent};
+use actors_operator::{Operator, Revision};
 use anyhow::{Context, anyhow, ensure};
 use control::policy::Change;
 use protocol::{

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use actors::{identity::Identity, net::Peer};
+use actors_net::{Peer, identity::Identity};
 use anyhow::{Context, bail};
 use env::Env;
 use protocol::{

@@ -5,12 +5,9 @@ use std::{
     time::Duration,
 };
 
-use actors::{
-    client::Client,
-    identity::Identity,
-    net::{Endpoint, Pace, Peer},
-    operator::Operator,
-};
+use actors_client::Client;
+use actors_net::{Endpoint, Pace, Peer, identity::Identity};
+use actors_operator::Operator;
 use anyhow::{Context, bail, ensure};
 use protocol::{ids::NodeId, limits, wire};
 

@@ -2,10 +2,8 @@
 
 use std::{path::Path, time::Duration};
 
-use actors::{
-    client::{Client, Contention, Reader as _, RetryPolicy},
-    net::Pace,
-};
+use actors_client::{Client, Contention, Reader as _, RetryPolicy};
+use actors_net::Pace;
 use anyhow::{Context, bail, ensure};
 use repo::{Kind, Outcome, ReadData, RepoError};
 

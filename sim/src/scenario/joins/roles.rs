@@ -2,12 +2,9 @@
 
 use std::{net::Ipv4Addr, time::Duration};
 
-use actors::{
-    client::{Client, Profile, enroll},
-    identity::Identity,
-    net::{Endpoint, Pace, Peer},
-    operator::Operator,
-};
+use actors_client::{Client, Profile, enroll};
+use actors_net::{Endpoint, Pace, Peer, identity::Identity};
+use actors_operator::Operator;
 use anyhow::{Context, bail, ensure};
 use protocol::{
     crypto::sign::Signer,

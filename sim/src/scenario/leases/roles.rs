@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use actors::client::enroll;
+use actors_client::enroll;
 use anyhow::{Context, bail, ensure};
 use protocol::{
     crypto::aead::Cipher,

@@ -9,7 +9,7 @@ mod roles;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use actors::net::Trust;
+use actors_net::Trust;
 use anyhow::{Context, ensure};
 use protocol::ids::{ClientId, SnapshotId};
 use redb::{ReadableDatabase, ReadableTable, TableDefinition};

@@ -2,11 +2,9 @@
 
 use std::{net::Ipv4Addr, time::Duration};
 
-use actors::{
-    client::{Client, Profile, Reader as _, RetryPolicy},
-    net::{Endpoint, Pace, Peer},
-    operator::Operator,
-};
+use actors_client::{Client, Profile, Reader as _, RetryPolicy};
+use actors_net::{Endpoint, Pace, Peer};
+use actors_operator::Operator;
 use anyhow::{Context, bail, ensure};
 use protocol::{
     crypto::sign::Signer,

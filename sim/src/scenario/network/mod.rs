@@ -21,7 +21,6 @@ use protocol::{
     ids::{RepositoryId, Sha256},
     record::{Storage, StorageCredential},
 };
-
 use redb::ReadableDatabase;
 
 use super::{

@@ -4,7 +4,10 @@
 
 use std::{io, net::SocketAddr, sync::Arc};
 
-use actors::db::{self, Guarded, Io};
+use actors_net::{
+    db,
+    db::{Guarded, Io},
+};
 use anyhow::{Context, anyhow, bail};
 use env::{Env, ObjectStore, run_blocking};
 use protocol::record::{Storage, StorageCredential};

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use actors::{identity::Identity, net::tls::Credentials};
+use actors_net::{identity::Identity, tls::Credentials};
 use env::Env;
 
 /// The idle timeout, which bounds the time to detect a dead peer.

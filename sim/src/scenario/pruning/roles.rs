@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use actors::{
-    client::{Client, Reader as _, RetryPolicy},
-    operator::Operator,
-};
+use actors_client::{Client, Reader as _, RetryPolicy};
+use actors_operator::Operator;
 use anyhow::{Context, ensure};
 use env::files::{FileTime, Name};
 use protocol::{

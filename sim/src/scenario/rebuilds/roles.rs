@@ -2,11 +2,9 @@
 
 use std::time::Duration;
 
-use actors::{
-    client::{Client, Reader as _},
-    net::Pace,
-    operator::{Operator, Rebuilt, Remains, Without},
-};
+use actors_client::{Client, Reader as _};
+use actors_net::Pace;
+use actors_operator::{Operator, Rebuilt, Remains, Without};
 use anyhow::{Context, bail, ensure};
 use protocol::{
     failure::{Code, Failure},

@@ -2,12 +2,9 @@
 
 use std::{collections::BTreeSet, net::Ipv4Addr, time::Duration};
 
-use actors::{
-    client::Client,
-    identity::Identity,
-    net::{Endpoint, Pace},
-    operator::Operator,
-};
+use actors_client::Client;
+use actors_net::{Endpoint, Pace, identity::Identity};
+use actors_operator::Operator;
 use anyhow::{Context, ensure};
 use protocol::{
     crypto::sign::Signer,

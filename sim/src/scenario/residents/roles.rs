@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use actors::{
-    client::{AgentDuties, AgentSettings, Profile, agent},
-    system::System,
-};
+use actors::System;
+use actors_client::{AgentDuties, AgentSettings, Profile, agent};
 use anyhow::{Context, ensure};
 use protocol::record::{Codec, Domain, Payload, Subject, Version};
 

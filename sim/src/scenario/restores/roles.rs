@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use actors::client::{Client, JobLimits, Reader as _, RestoreRequest, RetryPolicy};
+use actors_client::{Client, JobLimits, Reader as _, RestoreRequest, RetryPolicy};
 use anyhow::Context;
 use env::files::{FileTime, Kind, Name};
 use protocol::replicated::SnapshotRecord;

@@ -2,10 +2,8 @@
 
 use std::{path::Path, time::Duration};
 
-use actors::{
-    client::{Reader as _, RetryPolicy},
-    operator::Operator,
-};
+use actors_client::{Reader as _, RetryPolicy};
+use actors_operator::Operator;
 use anyhow::{Context, ensure};
 use env::files::FileTime;
 use protocol::{ids::SnapshotId, replicated::SnapshotRecord};
@@ -127,7 +125,7 @@ pub async fn work(me: Player<Script>, number: usize) -> anyhow::Result<()> {
     let after = if number >= LAST_AT { Step::Needed } else { Step::Working };
     me.until(|script| script.joined() == number && script.step >= after).await;
     let (token, name) = (token.parse()?, format!("c{number}"));
-    let asked = actors::client::enroll(&me.env, &token, &name);
+    let asked = actors_client::enroll(&me.env, &token, &name);
     let enrolled = person::recorded_join(&me, &name, &token, asked).await.context("enroll")?;
     me.script().told.insert(enrolled.client, Vec::new());
     let mut client = person::open(&me).await?;

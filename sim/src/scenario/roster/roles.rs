@@ -2,11 +2,9 @@
 
 use std::{net::Ipv4Addr, time::Duration};
 
-use actors::{
-    client::{Client, Profile},
-    net::{Endpoint, Pace},
-    operator::{Changed, Operator},
-};
+use actors_client::{Client, Profile};
+use actors_net::{Endpoint, Pace};
+use actors_operator::{Changed, Operator};
 use anyhow::{Context, bail, ensure};
 use protocol::{
     crypto::sign::Signer,

@@ -2,10 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use actors::{
-    client::{Guest, Reader, RingOpener, StorageReader},
-    operator::{Expect, Operator},
-};
+use actors_client::{Guest, Reader, RingOpener, StorageReader};
+use actors_operator::{Expect, Operator};
 use anyhow::{Context, ensure};
 use protocol::{
     crypto::{encryption::DecryptionKey, sign::Signer},

@@ -2,13 +2,11 @@
 
 use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
-use actors::{
-    client::{
-        Client, Guest, NewShare, Profile, Reader, RetryPolicy,
-        identity::{kit, profile::MachineKeys},
-    },
-    net::{Endpoint, Pace},
+use actors_client::{
+    Client, Guest, NewShare, Profile, Reader, RetryPolicy,
+    identity::{kit, profile::MachineKeys},
 };
+use actors_net::{Endpoint, Pace};
 use anyhow::{Context, ensure};
 use control::escrow::Consent;
 use env::Env;

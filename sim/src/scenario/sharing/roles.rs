@@ -1,9 +1,7 @@
 //! The scripted behaviour of the operator and the people at the two clients.
 
-use actors::{
-    client::{Client, Profile, Reader as _, RetryPolicy},
-    net::Pace,
-};
+use actors_client::{Client, Profile, Reader as _, RetryPolicy};
+use actors_net::Pace;
 use anyhow::{Context, bail, ensure};
 use probe::Limit;
 use protocol::{

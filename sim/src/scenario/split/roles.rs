@@ -2,10 +2,7 @@
 
 use std::{net::Ipv4Addr, time::Duration};
 
-use actors::{
-    identity::Identity,
-    net::{Endpoint, Pace},
-};
+use actors_net::{Endpoint, Pace, identity::Identity};
 use anyhow::{Context, bail, ensure};
 use protocol::{
     crypto::sign::Signer,

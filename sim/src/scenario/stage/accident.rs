@@ -6,11 +6,9 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use actors::{
-    client::{Client, Reader as _, RetryPolicy},
-    net::Pace,
-    operator::{self, Expect},
-};
+use actors_client::{Client, Reader as _, RetryPolicy};
+use actors_net::Pace;
+use actors_operator::Expect;
 use anyhow::{Context, bail, ensure};
 use env::{Env, files::FileTime};
 use protocol::{
@@ -343,7 +341,7 @@ async fn restore_elsewhere(me: &Player<Script>) -> anyhow::Result<()> {
 async fn start_over(me: &Player<Script>, cluster: &ClusterId, storage: &Storage) -> anyhow::Result<()> {
     me.until(|script| script.is_over).await;
     let credential = founding::credential();
-    let mark = || operator::mark(&me.env, cluster, storage, &credential, Expect::ItselfOrNothing);
+    let mark = || actors_operator::mark(&me.env, cluster, storage, &credential, Expect::ItselfOrNothing);
     me.retry(mark).await?;
     Ok(())
 }

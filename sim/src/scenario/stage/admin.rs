@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use actors::operator::{Operator, Revision};
+use actors_operator::{Operator, Revision};
 use anyhow::bail;
 use control::policy::{Change, Policies};
 use protocol::{

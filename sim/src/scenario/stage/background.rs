@@ -7,10 +7,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use actors::{
-    client::{Client, Profile, RetryPolicy},
-    operator::Operator,
-};
+use actors_client::{Client, Profile, RetryPolicy};
+use actors_operator::Operator;
 use anyhow::Context;
 use env::files::{FileTime, Kind, Name};
 use protocol::{

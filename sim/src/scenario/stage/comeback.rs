@@ -10,11 +10,9 @@ use std::{
     time::Duration,
 };
 
-use actors::{
-    client::{JobLimits, Reader, RestoreRequest, StorageReader},
-    net::Trust,
-    operator::{Remains, Without},
-};
+use actors_client::{JobLimits, Reader, RestoreRequest, StorageReader};
+use actors_net::Trust;
+use actors_operator::{Remains, Without};
 use anyhow::{Context, bail, ensure};
 use env::Env;
 use protocol::{

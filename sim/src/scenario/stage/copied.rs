@@ -6,10 +6,8 @@
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
-use actors::{
-    client::{Client, Reader as _, RetryPolicy},
-    net::Pace,
-};
+use actors_client::{Client, Reader as _, RetryPolicy};
+use actors_net::Pace;
 use anyhow::{Context, bail, ensure};
 use env::files::Kind;
 use protocol::ids::SnapshotId;

@@ -2,12 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use actors::{
-    net::Trust as Trusted,
-    operator::{Candidate, Expect, NewToken, Operator, init},
-    orchestrator::Settings,
-    system::{self, System},
-};
+use actors::System;
+use actors_net::Trust as Trusted;
+use actors_operator::{Candidate, Expect, NewToken, Operator, init};
+use actors_orchestrator::Settings;
 use anyhow::{Context, ensure};
 use env::Env;
 use protocol::{
@@ -82,7 +80,7 @@ pub async fn start_as<S>(me: &Player<S>, levels: ClusterVersions) -> anyhow::Res
         code: Some(code()),
         ..Settings::default()
     };
-    let bound = system::orchestrator(&me.env, (me.info.address, PORT).into(), settings)?;
+    let bound = actors::orchestrator(&me.env, (me.info.address, PORT).into(), settings)?;
     Ok(System::start(&me.env, vec![bound.role]).await?)
 }
 

@@ -7,10 +7,8 @@ use std::{
     time::Duration,
 };
 
-use actors::{
-    client::Profile,
-    net::{Endpoint, Pace, Peer},
-};
+use actors_client::Profile;
+use actors_net::{Endpoint, Pace, Peer};
 use anyhow::Context;
 use bytes::Bytes;
 use env::{Env, TicketedStore, store::StoreError};

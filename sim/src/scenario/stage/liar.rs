@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use actors::client::RetryPolicy;
+use actors_client::RetryPolicy;
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use protocol::{

@@ -2,10 +2,10 @@
 
 use std::{ops::RangeFrom, path::PathBuf, sync::Arc, time::Duration};
 
-use actors::{
-    client::{BackupRequest, Client, JobLimits, Profile, Reader as _, Recovery, RestoreRequest, RetryPolicy, enroll},
-    net::Pace,
+use actors_client::{
+    BackupRequest, Client, JobLimits, Profile, Reader as _, Recovery, RestoreRequest, RetryPolicy, enroll,
 };
+use actors_net::Pace;
 use anyhow::{Context, ensure};
 use protocol::{
     failure::{Code, Failure},

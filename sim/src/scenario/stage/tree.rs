@@ -10,7 +10,6 @@ use env::{
     Files,
     files::{Attributes, Directory, FileTime, Kind, Name, Xattr},
 };
-
 use protocol::{codec::blob::Blob, limits};
 
 use crate::{

@@ -7,11 +7,8 @@
 
 use std::time::Duration;
 
-use actors::{
-    client::{Client, Reader as _},
-    identity::Identity,
-    net::{Endpoint, Pace},
-};
+use actors_client::{Client, Reader as _};
+use actors_net::{Endpoint, Pace, identity::Identity};
 use anyhow::{Context, bail, ensure};
 use control::network::addresses;
 use protocol::wire;

@@ -8,10 +8,8 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use actors::{
-    client::{Client, Reader as _},
-    net::Pace,
-};
+use actors_client::{Client, Reader as _};
+use actors_net::Pace;
 use anyhow::{bail, ensure};
 use bytes::Bytes;
 use env::Env;

@@ -2,11 +2,8 @@
 
 use std::{net::Ipv4Addr, time::Duration};
 
-use actors::{
-    identity::Identity,
-    net::{Endpoint, Pace},
-    operator::{Operator, Roster},
-};
+use actors_net::{Endpoint, Pace, identity::Identity};
+use actors_operator::{Operator, Roster};
 use anyhow::{Context, bail, ensure};
 use protocol::{
     codec::{self, blob::Blob, extensions::Extensions},

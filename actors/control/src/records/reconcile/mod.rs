@@ -16,7 +16,6 @@ use protocol::{
     limits,
     record::reconcile::{Part, Probe},
 };
-
 pub use session::{Direction, Found, Session};
 pub use trie::{Hashed, Trie};
 

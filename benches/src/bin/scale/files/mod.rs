@@ -4,7 +4,7 @@ mod tree;
 
 use std::{sync::Arc, time::Instant};
 
-use actors::client::JobLimits;
+use actors_client::JobLimits;
 use benches::{error::BenchError, process, target::Target};
 use protocol::{
     ids::{LeaseId, LineageId},

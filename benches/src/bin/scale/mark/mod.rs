@@ -4,7 +4,7 @@ mod storage;
 
 use std::time::Instant;
 
-use actors::orchestrator::mark::{Activity, PackListing, Selection, Tree, Walk};
+use actors_orchestrator::mark::{Activity, PackListing, Selection, Tree, Walk};
 use benches::{
     error::BenchError,
     machine::{Machine, Seeded},

@@ -12,7 +12,7 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
-use actors::orchestrator::mark::PackSource;
+use actors_orchestrator::mark::PackSource;
 use async_trait::async_trait;
 use bytes::Bytes;
 use protocol::{

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use actors::operator::Roster;
+use actors_operator::Roster;
 use control::cluster_health::{Finding, time};
 use node_session::{
     render::{protection::Issue, space::SpaceJson},

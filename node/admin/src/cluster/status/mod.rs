@@ -7,7 +7,7 @@ mod text;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use actors::operator::Roster;
+use actors_operator::Roster;
 use control::cluster_health::{self, Answers, Coverage, Finding, Findings, Wording, quorum};
 use node_host::text::safe;
 use node_session::{

@@ -1,6 +1,6 @@
 //! The text output of `cluster status`.
 
-use actors::operator::Roster;
+use actors_operator::Roster;
 use control::cluster_health::{Coverage, Findings, Verdict};
 use node_host::{human, text::safe};
 use node_session::{

@@ -125,7 +125,7 @@ async fn promote(session: &OperatorSession, args: &Args, output: Output) -> Resu
 
 /// Refuses a copy that is incomplete, or that other machines cannot reach.
 fn check(storage: &Storage, copy: &Location, will_be_complete: bool) -> Result<(), CliError> {
-    let is_local = actors::operator::is_local;
+    let is_local = actors_operator::is_local;
     let problem = if !will_be_complete {
         "has never finished a round, and the primary cannot be read"
     } else if is_local(&copy.storage.endpoint) && !is_local(&storage.endpoint) {

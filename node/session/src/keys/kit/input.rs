@@ -5,7 +5,7 @@ use std::{
     path::Path,
 };
 
-use actors::client::RingOpener;
+use actors_client::RingOpener;
 use node_host::{os, text_file};
 use protocol::{
     format::escrow::ANSWER,

@@ -6,7 +6,7 @@ mod sheet;
 
 use std::{path::Path, time::Duration};
 
-use actors::client::{Client, Profile, identity::kit};
+use actors_client::{Client, Profile, identity::kit};
 use node_host::human;
 use protocol::kit_words::KitWords;
 

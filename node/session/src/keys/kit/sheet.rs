@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use actors::client::{Client, identity::profile::MachineKeys};
+use actors_client::{Client, identity::profile::MachineKeys};
 use control::network::addresses;
 use node_host::text;
 use protocol::{failure::Failure, kit_words::KitWords, record::Storage, replicated::Enrollment};

@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use actors::net::Link;
+use actors_net::Link;
 use async_trait::async_trait;
 use bytes::Bytes;
 use env::{Clock, ObjectStore, Storages, TicketedStore, store::StoreError};

@@ -7,10 +7,8 @@ use std::{
     time::Duration,
 };
 
-use actors::{
-    client::{self, BackupRequest, Client, JobLimits, Reader as _, RestoreRequest},
-    net::Pace,
-};
+use actors_client::{BackupRequest, Client, JobLimits, Reader as _, RestoreRequest};
+use actors_net::Pace;
 use env::{
     Env,
     files::{Kind, Name},
@@ -78,7 +76,7 @@ pub async fn play(args: &Args, output: Output, stage: &mut Stage) -> Result<Repo
     let sources: Vec<PathBuf> = own.iter().cloned().chain([extra.clone()]).collect();
 
     step("enrolling a client with a single-use token");
-    client::enroll(&player.env, &token, "demo-client").await?;
+    actors_client::enroll(&player.env, &token, "demo-client").await?;
     player.env.clock.sleep(settled.saturating_sub(player.env.clock.monotonic())).await;
 
     step("backing up, and killing the client's orchestrator halfway");
@@ -178,7 +176,7 @@ pub async fn set_up<T>(
 /// Tries to enroll a second client with the token. Returns the error message if that is refused.
 async fn second_key(stage: &Stage, token: &Token) -> Result<Option<String>, CliError> {
     let real = client_env(&stage.path("second-client")).await?;
-    let joined = client::enroll(real.env(), token, "second-client").await;
+    let joined = actors_client::enroll(real.env(), token, "second-client").await;
     real.close().await;
     match joined {
         Ok(_) => Ok(None),
@@ -285,7 +283,7 @@ fn request(sources: &[PathBuf], description: &str) -> BackupRequest {
         description: description.into(),
         tags: Vec::new(),
         limits: JobLimits::default(),
-        retry_policy: client::RetryPolicy::default(),
+        retry_policy: actors_client::RetryPolicy::default(),
         overrides: Default::default(),
     }
 }

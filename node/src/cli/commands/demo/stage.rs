@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use actors::operator::Candidate;
+use actors_operator::Candidate;
 use env::Disk as _;
 use node_host::DataDir;
 use node_session::{

@@ -4,7 +4,10 @@
 
 use std::{pin::pin, time::Duration};
 
-use actors::snapshots::{self, Catalog, Findings};
+use actors_client::{
+    snapshots,
+    snapshots::{Catalog, Findings},
+};
 use node_host::{human, text::safe_path};
 use node_session::terminal::output::Output;
 use protocol::{format::tree::Entry, ids::SnapshotId, path::Path};

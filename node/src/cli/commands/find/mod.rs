@@ -3,7 +3,7 @@
 mod first_matches;
 pub(super) mod report;
 
-use actors::snapshots::{self, Findings};
+use actors_client::{snapshots, snapshots::Findings};
 use node_host::{human, text::safe_path};
 use node_session::{
     error::{CliError, Exit},
@@ -15,8 +15,10 @@ use node_session::{
         output::{Output, line},
     },
 };
-use protocol::path::{Path, PathBuf};
-use protocol::system::System;
+use protocol::{
+    path::{Path, PathBuf},
+    system::System,
+};
 use repo::{CancellationToken, FoundPath, NamePattern, Version};
 use schemars::JsonSchema;
 use serde::Serialize;

@@ -1,6 +1,6 @@
 //! The parts of their output that `find` and `versions` have in common.
 
-use actors::snapshots::Findings;
+use actors_client::snapshots::Findings;
 use control::snapshots::NoMatch;
 use node_host::{
     human,
@@ -11,8 +11,7 @@ use node_session::{
     reader::ReadArgs,
     terminal::output::Output,
 };
-use protocol::format::tree::What;
-use protocol::path::Path;
+use protocol::{format::tree::What, path::Path};
 use repo::Version;
 use schemars::JsonSchema;
 use serde::Serialize;

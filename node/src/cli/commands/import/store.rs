@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, pin::pin, sync::Arc};
 
-use actors::client::{BackupRequest, Client, Contention, RetryPolicy};
+use actors_client::{BackupRequest, Client, Contention, RetryPolicy};
 use env::Clock;
 use node_session::{
     error::CliError,

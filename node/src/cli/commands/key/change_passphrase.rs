@@ -6,7 +6,7 @@ use std::{
 };
 
 use ::env::Disk as _;
-use actors::client::Profile;
+use actors_client::Profile;
 use node_host::{DataDir, text};
 use node_session::{
     error::CliError,

@@ -50,7 +50,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         match session.client.refresh().await {
             // The client may have another kit by now. If no orchestrator answers, the local state has to do.
             Err(failure) if failure.code == Code::Denied => Err(failure.into()),
-            _ => Ok(actors::client::identity::kit::check(session.env(), &kits).await?),
+            _ => Ok(actors_client::identity::kit::check(session.env(), &kits).await?),
         }
     };
     let checked = checked.await;

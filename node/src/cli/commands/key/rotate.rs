@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use actors::client::{Profile, Recovery};
+use actors_client::{Profile, Recovery};
 use node_session::{
     error::CliError,
     keys::{

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use actors::client::{Client, JobLimits, Reader as _, RestoreRequest};
+use actors_client::{Client, JobLimits, Reader as _, RestoreRequest};
 use env::{Env, run_blocking};
 use node_host::{
     human,

@@ -1,9 +1,6 @@
 //! Warns of earlier snapshots that are held or much larger, unless the last state has their files anyway.
 
-use actors::{
-    client::{Client, Reader as _},
-    snapshots::Shrinkage,
-};
+use actors_client::{Client, Reader as _, snapshots::Shrinkage};
 use node_session::{error::CliError, selection::shrinkage, terminal::output::Output};
 use protocol::{
     format::tree::{Entry, What},

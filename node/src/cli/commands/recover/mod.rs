@@ -6,7 +6,7 @@ mod losses;
 mod plan;
 mod resume;
 
-use actors::client::{Client, Recovery};
+use actors_client::{Client, Recovery};
 use control::escrow::Consent;
 use env::Env;
 use node_host::{

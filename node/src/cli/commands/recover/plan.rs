@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use actors::client::{Client, Reader as _};
+use actors_client::{Client, Reader as _};
 use control::snapshots::in_time_order;
 use node_host::{
     human,

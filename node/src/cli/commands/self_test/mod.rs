@@ -18,7 +18,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use actors::client::self_test;
+use actors_client::self_test;
 use env::Env;
 use node_host::{
     CacheSettings, DataDir, host_name, human, private_dir,

@@ -5,7 +5,6 @@ use std::{
     path::Path,
 };
 
-use actors::orchestrator;
 use control::policy::{self, Change};
 use env::Rng;
 use nix::net::if_::InterfaceFlags;
@@ -117,7 +116,7 @@ fn open(path: &Path) -> Result<Option<DataDir>, CliError> {
 }
 
 fn is_adopted(data_dir: &Path) -> Result<bool, CliError> {
-    Ok(open(data_dir)?.is_some_and(|disk| orchestrator::is_adopted(&disk)))
+    Ok(open(data_dir)?.is_some_and(|disk| actors_orchestrator::is_adopted(&disk)))
 }
 
 pub fn not_ours(what: String) -> CliError {

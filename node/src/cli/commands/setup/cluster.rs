@@ -2,10 +2,7 @@
 
 use std::{path::Path, time::Duration};
 
-use actors::{
-    operator::{Candidate, Revision},
-    orchestrator,
-};
+use actors_operator::{Candidate, Revision};
 use control::policy::Policies;
 use env::Clock as _;
 use node_admin::storage::copy::Target;
@@ -81,7 +78,7 @@ pub async fn configure(
     if let Some(passphrase) = &answers.passphrase {
         output.status("Creating the cluster.");
         let read_code = || DataDir::open(state.data_dir.is_dir().then_some(&state.data_dir)?).ok();
-        let code = started(state, "orchestrator", || orchestrator::adoption_code(&read_code()?)).await?;
+        let code = started(state, "orchestrator", || actors_orchestrator::adoption_code(&read_code()?)).await?;
         let candidates = [Candidate { name: host_name(), address: state.socket(state.port), code }];
         NewCluster { name: &state.choices.name, candidates: &candidates, admin: &root::user(), passphrase }
             .make(home)

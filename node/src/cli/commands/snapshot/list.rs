@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use actors::snapshots::{self, ListedSnapshot};
+use actors_client::{snapshots, snapshots::ListedSnapshot};
 use control::snapshots::DataState;
 use node_host::human;
 use node_session::{

@@ -1,6 +1,6 @@
 //! Lookup of the client and the snapshots that `forget`, `undelete`, `pin`, `unpin` and `retention` act on.
 
-use actors::client::Profile;
+use actors_client::Profile;
 use control::snapshots::{NoMatch, find_reviewed};
 use node_session::{
     error::CliError,

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use actors::operator::Operator;
+use actors_operator::Operator;
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use protocol::{

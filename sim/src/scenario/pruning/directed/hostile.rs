@@ -9,10 +9,7 @@
 
 use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
-use actors::{
-    identity::Identity,
-    net::{Endpoint, Pace},
-};
+use actors_net::{Endpoint, Pace, identity::Identity};
 use anyhow::{Context, bail, ensure};
 use async_trait::async_trait;
 use env::{Notifier, notifier::Notice};

@@ -2,10 +2,8 @@
 
 use std::{collections::BTreeSet, convert::Infallible, sync::Arc};
 
-use actors::{
-    client::{Client, Reader as _, RetryPolicy},
-    net::Pace,
-};
+use actors_client::{Client, Reader as _, RetryPolicy};
+use actors_net::Pace;
 use anyhow::{Context, ensure};
 use env::{Env, Files as _, files::Name};
 use protocol::{

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use actors::client::Profile;
+use actors_client::Profile;
 use protocol::{
     format::{
         keys::{IndexKeys, KeeperKey},

@@ -9,7 +9,7 @@ mod report;
 
 use std::{io, path::PathBuf, time::Duration};
 
-use actors::client::{Client, Reader as _};
+use actors_client::{Client, Reader as _};
 use async_trait::async_trait;
 use env::{Env, disk::Guard};
 use node_host::{human, text::safe};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use actors::client::{Client, Reader as _};
+use actors_client::{Client, Reader as _};
 use node_host::text::safe;
 use node_session::error::CliError;
 use protocol::{format::manifest::Stats, ids::SnapshotId, limits, replicated::SnapshotRecord, time::UnixMillis};

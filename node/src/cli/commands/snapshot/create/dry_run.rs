@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use actors::client::{BackupRequest, Client};
+use actors_client::{BackupRequest, Client};
 use env::Clock;
 use node_host::{
     human,

@@ -8,7 +8,7 @@ mod stream;
 
 use std::{sync::Arc, time::Duration};
 
-use actors::client::{
+use actors_client::{
     BackupRequest, Contention, JobLimits, RetryPolicy,
     policy::{Followed, path_rules},
 };

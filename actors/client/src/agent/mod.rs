@@ -1,0 +1,251 @@
+//! The agent, a client's background process: it stays connected to an orchestrator and follows configuration changes.
+//!
+//! It long-polls for changes with `Watch`, and falls back to periodic polling.
+//!
+//! Invariant: reactions to a fleet-wide event are jittered, so that agents do not all call at once.
+
+mod ordered_restore;
+pub mod run_log;
+mod scheduler;
+mod snapshot_check;
+pub mod upgrade;
+
+use std::{sync::Arc, time::Duration};
+
+use actors_net::{
+    Link, Pace,
+    metrics::{Metrics, Page},
+    role::{Role, StartRole},
+    tasks::{Tasks, start_error},
+};
+use env::Env;
+use protocol::{
+    failure::{Code, Failure},
+    ids::ClientId,
+    path::PathBuf,
+    record::{Subject, Version},
+};
+use ractor::{Actor, ActorProcessingErr, ActorRef};
+use repo::CancellationToken;
+use tokio::sync::watch;
+
+use self::{run_log::RunLog, scheduler::Scheduler, upgrade::Upgrader};
+use super::{Client, Profile, policy::Followed};
+
+/// Time allowed for the after-backup hooks at shutdown.
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
+/// The jitter after a fleet-wide event, such as a configuration change or the loss of an orchestrator.
+const JITTER: Duration = Duration::from_secs(2);
+
+/// The agent's settings.
+#[derive(Clone)]
+pub struct AgentSettings {
+    /// The polling interval when `Watch` is unavailable.
+    pub refresh: Duration,
+    /// The work that the agent does.
+    pub duties: AgentDuties,
+    /// The directory below which orders may restore files. Without one, such orders are refused.
+    pub restore_dir: Option<PathBuf>,
+    /// The registry for metrics about its runs.
+    pub metrics: Metrics,
+}
+
+/// An agent's work besides staying connected and following the configuration.
+#[derive(Clone)]
+pub enum AgentDuties {
+    /// Nothing.
+    None,
+    /// Follow the schedule and orders, and self-upgrade if an `Upgrader` is given.
+    Schedule(Option<Upgrader>),
+    /// Send one status report, then cancel the token. The installed version tests a new one this way.
+    Trial(CancellationToken),
+}
+
+/// Whether an agent is running the scheduler for this data directory.
+pub fn is_scheduled(env: &Env) -> bool {
+    env.disk.lock(scheduler::LOCK).is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
+}
+
+/// Makes the role. Fails if this machine is not enrolled.
+pub fn agent(env: &Env, settings: AgentSettings) -> Result<(ClientId, Role), Failure> {
+    let (_, enrollment, _) = Profile::enrolled(&*env.disk)?;
+    let (env, measured) = (env.clone(), env.clone());
+    settings.metrics.set("client", move |page| measure(&RunLog::load(&measured), page));
+    let start: StartRole = Arc::new(move |supervisor| {
+        let arguments = (env.clone(), settings.clone());
+        Box::pin(async move {
+            let (actor, _) = Actor::spawn_linked(None, Agent, arguments, supervisor)
+                .await
+                .map_err(|error| Failure::internal(format!("cannot start the client: {}", start_error(&error))))?;
+            Ok(actor.get_cell())
+        })
+    });
+    Ok((enrollment.client, Role { name: "client", start }))
+}
+
+type PolicySender = watch::Sender<Option<Arc<Followed>>>;
+
+struct Agent;
+
+struct State {
+    link: Link,
+    tasks: Tasks,
+    stop: CancellationToken,
+    /// Cancelled when the scheduler has ended.
+    stopped: CancellationToken,
+}
+
+impl Actor for Agent {
+    type Msg = ();
+    type State = State;
+    type Arguments = (Env, AgentSettings);
+
+    async fn pre_start(
+        &self,
+        myself: ActorRef<()>,
+        (env, settings): (Env, AgentSettings),
+    ) -> Result<State, ActorProcessingErr> {
+        let client = Client::open(&env, Pace::Idle)?;
+        let (link, tasks) = (client.link().clone(), Tasks::new());
+        let ((told, news), stop, stopped) = (watch::channel(None), CancellationToken::new(), CancellationToken::new());
+        let scheduler = Scheduler::new(env.clone(), link.clone(), news, stop.clone(), settings.restore_dir.clone());
+        let working = stopped.clone().drop_guard();
+        let (is_scheduled, end, has_ended) =
+            (matches!(settings.duties, AgentDuties::Schedule(_)), stop.clone(), stopped.clone());
+        match settings.duties {
+            AgentDuties::None => {}
+            AgentDuties::Schedule(upgrader) => {
+                tasks.spawn(async move {
+                    Box::pin(scheduler.work(upgrader)).await;
+                    drop(working);
+                });
+            }
+            AgentDuties::Trial(reported) => {
+                tasks.spawn(async move {
+                    scheduler.report_once().await;
+                    reported.cancel();
+                });
+            }
+        }
+        tasks.spawn(async move {
+            tokio::select! {
+                () = follow_configuration(env, client, settings.refresh, &told) => end.cancel(),
+                () = has_ended.cancelled(), if is_scheduled => {}
+            }
+            has_ended.cancelled().await;
+            let _ = myself.cast(());
+        });
+        Ok(State { link, tasks, stop, stopped })
+    }
+
+    /// Fails, so that the supervisor restarts the agent with the current keys.
+    async fn handle(&self, _: ActorRef<()>, (): (), _: &mut State) -> Result<(), ActorProcessingErr> {
+        Err("this machine's keys have changed, or its scheduler has stopped".into())
+    }
+
+    async fn post_stop(&self, _: ActorRef<()>, state: &mut State) -> Result<(), ActorProcessingErr> {
+        state.stop.cancel();
+        let _ = tokio::time::timeout(STOP_TIMEOUT, state.stopped.cancelled()).await;
+        state.tasks.abort_all();
+        state.link.close().await;
+        Ok(())
+    }
+}
+
+/// Alternates between fetching the configuration and watching it, until this machine's keys are replaced.
+async fn follow_configuration(env: Env, mut client: Client, refresh: Duration, told: &PolicySender) {
+    let mut reached = true;
+    while !client.is_replaced() {
+        let refreshed = client.refresh().await;
+        match &refreshed {
+            Ok(()) if reached => {}
+            Ok(()) => tracing::info!("reconnected to an orchestrator"),
+            Err(failure) => tracing::warn!(%failure, "cannot fetch the configuration from the orchestrators"),
+        }
+        reached = client.link().report().connected.is_some();
+        let pause = match refreshed {
+            Ok(()) => {
+                told.send_replace(client.followed());
+                follow(&env, &mut client, refresh, told).await
+            }
+            Err(_) => refresh,
+        };
+        env.clock.sleep(pause).await;
+    }
+}
+
+/// Deposits the key ring now, so that new domain secrets and escrow changes do not wait for the next backup. This also
+/// refetches the configuration. On success, returns the record versions that the deposit reflects.
+async fn deposit(client: &mut Client, told: &PolicySender) -> Option<(u64, Option<Version>)> {
+    let done = client.deposit().await;
+    told.send_replace(client.followed());
+    done.inspect_err(|failure| tracing::debug!(%failure, "cannot deposit the key ring with the orchestrators")).ok()?;
+    Some(key_record_versions(client))
+}
+
+/// The versions of the keyset and domain records, which determine a client's secrets and escrow key.
+fn key_record_versions(client: &Client) -> (u64, Option<Version>) {
+    let domain = Subject::Domain(client.enrollment().domain);
+    (client.link().trust().keyset_floor, client.works_by().get(&domain).copied())
+}
+
+/// Watches for changes until a call fails. Returns the delay before the next fetch: short if the orchestrator went
+/// offline, and the full `refresh` if it refuses `Watch` or is too old to support it.
+async fn follow(env: &Env, client: &mut Client, refresh: Duration, told: &PolicySender) -> Duration {
+    let mut deposited = deposit(client, told).await;
+    let began = env.clock.monotonic();
+    loop {
+        if client.is_replaced() {
+            return Duration::ZERO;
+        }
+        let asked = env.clock.monotonic();
+        let watched = client.watch().await;
+        let now = env.clock.monotonic();
+        match watched {
+            Ok(true) => {
+                tracing::info!("applied a new configuration from the orchestrators");
+                told.send_replace(client.followed());
+                // Wait, because the orchestrator is still notifying the other clients.
+                env.clock.sleep(JITTER / 2 + env.rng.jitter(JITTER / 2)).await;
+                if deposited != Some(key_record_versions(client)) {
+                    deposited = deposit(client, told).await;
+                }
+            }
+            // Watch timeouts are already staggered. Avoid a busy loop if the orchestrator answers immediately.
+            Ok(false) if now - asked < JITTER => env.clock.sleep(JITTER).await,
+            Ok(false) => {}
+            Err(_) if client.is_replaced() => return Duration::ZERO,
+            Err(failure) => {
+                tracing::debug!(%failure, "cannot watch for configuration changes");
+                let again = failure.code == Code::Retry && now - began > JITTER;
+                return if again { env.rng.jitter(JITTER.min(refresh)) } else { refresh };
+            }
+        }
+    }
+}
+
+fn measure(log: &RunLog, page: &mut Page) {
+    page.time(
+        "next_run_timestamp_seconds",
+        "Time at which this machine's next backup is due.",
+        &[],
+        log.outlook.next_run,
+    );
+    for (kind, last) in [("backup", &log.backup), ("check", &log.check)] {
+        let (run, labels) = (last.as_ref().map(|last| last.run), [("kind", kind)]);
+        page.time("run_timestamp_seconds", "Start time of the last run.", &labels, run.map(|run| run.at));
+        page.gauge(
+            "run_failed",
+            "1 if the last run failed, otherwise 0.",
+            &labels,
+            run.map(|run| run.failed.is_some().into()),
+        );
+        page.gauge("run_files", "Number of files that the last run processed.", &labels, run.map(|run| run.files));
+        page.gauge(
+            "run_problems",
+            "Number of files that the last run could not process.",
+            &labels,
+            run.map(|run| run.problems),
+        );
+    }
+}

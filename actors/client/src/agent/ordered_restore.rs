@@ -1,0 +1,176 @@
+//! Executes an order to restore, into a new subdirectory of the directory that the machine's configuration names.
+//!
+//! Invariant: an order chooses what is restored, never where. Nothing that exists is changed, and the answer holds only
+//! counts and a cause.
+//!
+//! The directories above the original path are not restored, so their permissions no longer protect the files. Instead,
+//! the subdirectory is private, and is handed to the owner of the restored path when the restore is over. Windows
+//! restores no owners, so there it stays with the administrators.
+
+use std::{io, sync::Arc};
+
+use control::{
+    orders::{check_restore_path, restore_directory_name},
+    snapshots::{NoMatch, SnapshotAddress, SnapshotFilter, SnapshotRef},
+};
+use env::{
+    Files,
+    files::{Attributes, Directory, Kind, Name},
+    run_blocking,
+};
+use protocol::{
+    format::tree::Entry,
+    path::{OsStr, OsStrExt as _, Path, PathBuf},
+    record::Order,
+    replicated::{Cause, SnapshotRecord},
+};
+use repo::{CancellationToken, RepoError};
+
+use super::run_log::Finished;
+use crate::{
+    Client, JobLimits, Reader, RestoreRequest,
+    backup::by_policy::cause,
+    self_test,
+    snapshots::{SelectError, select},
+};
+
+/// The mode of a restore directory that the agent creates: users can reach their subdirectories.
+const BASE_MODE: u32 = 0o755;
+const PRIVATE_MODE: u32 = 0o700;
+
+/// A failure: the cause that is reported to the orchestrators, and details for the local log.
+struct Refusal(Cause, String);
+
+impl From<RepoError> for Refusal {
+    fn from(error: RepoError) -> Self {
+        let cause = match cause(&error) {
+            Cause::OTHER => Cause::NOT_RESTORED,
+            known => known,
+        };
+        Self(cause, error.full_message())
+    }
+}
+
+impl From<SelectError> for Refusal {
+    fn from(error: SelectError) -> Self {
+        match error {
+            SelectError::Access(error) | SelectError::Search(error) => error.into(),
+            SelectError::NoMatch(reason) => {
+                let cause = match reason {
+                    NoMatch::NoSnapshots | NoMatch::OnlyPartial { .. } => Cause::NO_SNAPSHOT,
+                    NoMatch::PathNotFound(_) => Cause::PATH_NOT_FOUND,
+                    _ => Cause::SNAPSHOT_NOT_FOUND,
+                };
+                Self(cause, "nothing was restored".into())
+            }
+        }
+    }
+}
+
+impl Client {
+    /// Executes an order to restore below `base`. Without that directory, the order is refused.
+    pub(super) async fn restore_ordered(
+        &mut self,
+        order: &Order,
+        base: Option<&Path>,
+        cancel: &CancellationToken,
+    ) -> Finished {
+        let mut finished = Finished::at(self.env.clock.now());
+        if let Err(Refusal(cause, why)) = Box::pin(self.try_restore(order, base, &mut finished, cancel)).await {
+            finished.fail(cause, &why);
+        }
+        finished
+    }
+
+    async fn try_restore(
+        &mut self,
+        order: &Order,
+        base: Option<&Path>,
+        finished: &mut Finished,
+        cancel: &CancellationToken,
+    ) -> Result<(), Refusal> {
+        let base = base.ok_or_else(|| Refusal(Cause::NO_RESTORE_DIRECTORY, "client.restore_dir is not set".into()))?;
+        if self_test::is_required(&*self.env.disk, &self.env.host.name(), self.env.files.system()) {
+            return Err(Refusal(Cause::NOT_SELF_TESTED, "`nuthatch self-test` has not passed on this machine".into()));
+        }
+        let source = order.restore_source().ok_or_else(|| Refusal(Cause::OTHER, "the order names no path".into()))?;
+        let path: PathBuf = Path::new(OsStr::from_bytes(&source.path.0)).components().collect();
+        check_restore_path(&path).map_err(|why| Refusal(Cause::PATH_NOT_FOUND, why))?;
+        let (snapshot, is_directory) = self.locate(source.snapshot.as_str().into(), &path).await?;
+
+        let (env, subdirectory) = (self.env.clone(), base.join(restore_directory_name(order)));
+        let unwritable =
+            |error: io::Error| Refusal(Cause::NOT_RESTORED, format!("cannot restore to {}: {error}", base.display()));
+        let (files, new) = (env.files.clone(), subdirectory.clone());
+        let held = run_blocking(&*env.blocking, move || create_private(&*files, &new)).await.map_err(unwritable)?;
+
+        // A restore puts a directory's content directly into the target, and anything else under its own name.
+        let copy = subdirectory.join(path.file_name().unwrap_or_default());
+        let target = if is_directory { copy.clone() } else { subdirectory };
+        let (options, means) = (Default::default(), JobLimits::default());
+        let request = RestoreRequest { snapshot, path: Some(path), target, options, limits: means };
+        let outcome = self.restore(request, Arc::default(), cancel.clone()).await?;
+        finished.run.files = outcome.files + outcome.others;
+        finished.add_problems(&outcome.problems);
+        if outcome.problems.count > 0 {
+            finished.fail(Cause::NOT_RESTORED, "some files could not be restored");
+        }
+        tracing::info!(to = ?copy, "restored files on an order");
+        let files = env.files.clone();
+        run_blocking(&*env.blocking, move || hand_over(&*files, &*held, &copy)).await.map_err(unwritable)
+    }
+
+    /// Selects the snapshot, and finds out whether the path is a directory in it.
+    async fn locate(&mut self, snapshot: SnapshotRef, path: &Path) -> Result<(SnapshotRecord, bool), Refusal> {
+        self.record_presence(&self.env.host.name()).await;
+        let snapshots = self.snapshots().await.map_err(RepoError::from)?;
+        let address = SnapshotAddress { snapshot, path: Some(path.into()) };
+        let snapshot = select(self, &snapshots, &[], &address, &SnapshotFilter::default(), &mut |_| {}).await?;
+        // Listing a directory yields its entries; listing anything else yields the path itself.
+        let mut is_directory = true;
+        let mut visit = |listed: &Path, _: &Entry| {
+            is_directory = listed != path;
+            false
+        };
+        match self.ls(&snapshot, path.into(), false, &mut visit).await {
+            Ok(()) => Ok((snapshot, is_directory)),
+            Err(error) if matches!(error.kind, repo::Kind::NotFound | repo::Kind::Invalid) => {
+                Err(Refusal(Cause::PATH_NOT_FOUND, error.full_message()))
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+/// Creates a directory that only its owner can enter, and the restore directory above it if that is missing.
+fn create_private(files: &dyn Files, path: &Path) -> io::Result<Arc<dyn Directory>> {
+    let base = path.parent().unwrap_or(path);
+    let parent = match files.directory(base) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            let (above, name) = files.open_parent(base)?;
+            let created = above.create_dir(name)?;
+            set_access(&*created, BASE_MODE, None)?;
+            created
+        }
+        found => found?,
+    };
+    // Anybody else who can write there could swap the new directory for their own.
+    let found = parent.metadata()?;
+    if (found.uid != 0 && Some(found.uid) != files.own_user()) || found.is_shared(|| parent.xattrs()) {
+        return Err(io::Error::other("other users can write to this directory"));
+    }
+    let created = parent.create_private_dir(Name::last_of(path)?)?;
+    set_access(&*created, PRIVATE_MODE, None)?;
+    Ok(created)
+}
+
+/// Gives the private directory to the owner of the `copy` in it, if this process may.
+fn hand_over(files: &dyn Files, private: &dyn Directory, copy: &Path) -> io::Result<()> {
+    let restored = private.stat(Name::last_of(copy)?)?;
+    set_access(private, PRIVATE_MODE, files.may_set_owner().then_some((restored.uid, restored.gid)))
+}
+
+fn set_access(directory: &dyn Directory, mode: u32, owner: Option<(u32, u32)>) -> io::Result<()> {
+    let mtime = directory.metadata()?.mtime;
+    directory.set_attributes(&Attributes { kind: Kind::Directory, mode, owner, mtime, xattrs: Vec::new(), flags: 0 })
+}

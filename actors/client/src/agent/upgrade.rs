@@ -1,0 +1,168 @@
+//! Self-upgrade: the agent installs the version that its policy names.
+//!
+//! Invariant: a program runs only if an admin named its version, the release key signed it, and the machine's owner
+//! allows upgrades. It is installed only after a trial run has reported from this machine. Until its first backup,
+//! repeated crashes roll it back.
+
+use std::sync::Arc;
+
+use actors_net::{AGENT, small_file};
+use control::{
+    health,
+    policy::{Values, version_of},
+    upgrade::{Start, Upgrades, Wish},
+};
+use env::{Disk, Env, Installer, run_blocking};
+use protocol::{
+    codec,
+    ids::{Hash, PublicKey},
+    limits,
+    release::Release,
+    replicated::{Cause, Ownership},
+    time::UnixMillis,
+};
+use semver::Version;
+
+use super::run_log::RunLog;
+use crate::{Profile, policy::Followed};
+
+const FILE: &str = "upgrades";
+const DETAILS_BYTES_MAX: usize = 600;
+
+/// A failed attempt: the cause for the orchestrators, and a message for the user.
+type Failed = (Cause, String);
+
+/// The dependencies and settings of self-upgrade.
+#[derive(Clone)]
+pub struct Upgrader {
+    /// Downloads and installs programs.
+    pub installer: Arc<dyn Installer>,
+    /// Whether the owner allows upgrades by policy. By default, only company-owned machines do.
+    pub allowed: Option<bool>,
+}
+
+/// Reads the upgrade state. Returns the default if it is missing or unreadable.
+pub fn remembered(disk: &dyn Disk) -> Upgrades {
+    small_file::read(disk, FILE).ok().flatten().unwrap_or_default()
+}
+
+/// Counts a start of the node. Call it before anything that could crash. Blocks.
+pub fn start(disk: &dyn Disk, now: UnixMillis) -> Start {
+    version_of(AGENT).and_then(|own| change(disk, |upgrades| upgrades.start(&own, now))).unwrap_or(Start::Proven)
+}
+
+/// Records a clean shutdown. Blocks.
+pub fn stop(disk: &dyn Disk) {
+    change(disk, Upgrades::note_stopped);
+}
+
+/// An attempt that is due.
+pub(crate) struct Attempt<'a> {
+    env: &'a Env,
+    installer: &'a dyn Installer,
+    values: &'a Values,
+    own: Version,
+    wanted: &'a Version,
+    key: Option<PublicKey>,
+    is_allowed: bool,
+}
+
+impl Upgrader {
+    /// Records the version that the policy requests, and returns an attempt if one is due.
+    pub(crate) async fn due<'a>(
+        &'a self,
+        env: &'a Env,
+        followed: &Followed,
+        values: &'a Values,
+    ) -> Option<Attempt<'a>> {
+        let (own, wanted) = (version_of(AGENT)?, values.upgrade_of(&followed.member.client));
+        let is_companys = || Profile::enrolled(&*env.disk).is_ok_and(|it| it.0.consent.ownership == Ownership::Company);
+        let is_allowed = wanted.is_some_and(|wanted| *wanted != own) && self.allowed.unwrap_or_else(is_companys);
+        let key = followed.release_key;
+        let terms = Hash::of(&codec::encode(&(is_allowed, key, &values.upgrade_from, values.upgrade_timeout)));
+        let delay = values.backups(&followed.member.client, env.host.time_zone()).delay();
+        let backed_up = RunLog::load(env).backup.filter(|last| last.run.failed.is_none()).map(|last| last.run.at);
+        let wish = Wish { own: &own, wanted, terms, delay, backed_up };
+        let is_due = note(env, |upgrades| upgrades.plan(wish, env.clock.now())).await?;
+        let wanted = wanted.filter(|_| is_due)?;
+        Some(Attempt { env, installer: &*self.installer, values, own, wanted, key, is_allowed })
+    }
+}
+
+impl Attempt<'_> {
+    /// Whether this is a downgrade.
+    pub fn is_downgrade(&self) -> bool {
+        *self.wanted < self.own
+    }
+
+    /// Runs the attempt. Returns whether the program was replaced.
+    pub async fn make(self) -> bool {
+        let (env, version) = (self.env, self.wanted.to_string());
+        if note(env, |upgrades| upgrades.note_begun(self.values.retry, env.clock.now())).await.is_none() {
+            return false;
+        }
+        let Err((cause, mut details)) = self.upgrade(&version).await else {
+            tracing::info!(version, "installed the new version");
+            return true;
+        };
+        details.truncate(details.floor_char_boundary(DETAILS_BYTES_MAX));
+        tracing::warn!(version, details, "upgrade failed: {}", health::words(cause).0);
+        note(env, |upgrades| upgrades.note_failed((cause, details), self.values.retry, env.clock.now())).await;
+        false
+    }
+
+    async fn upgrade(&self, version: &str) -> Result<(), Failed> {
+        let because = |cause| move |details: String| (cause, details);
+        if !self.is_allowed {
+            return Err((Cause::NOT_ALLOWED, "see `upgrade` in the client's configuration file".into()));
+        }
+        let key = self.key.ok_or((Cause::NOT_SIGNED, "the cluster has no release key".into()))?;
+        let from = self.values.upgrade_from.as_ref().ok_or((Cause::NOT_FETCHED, "`upgrade_from` is not set".into()))?;
+        let mut candidate = self.installer.prepare(version).await.map_err(because(Cause::NOT_INSTALLED))?;
+
+        let address = format!("{from}/{}", Release::name(version));
+        let bytes =
+            self.installer.get(&address, limits::RELEASE_BYTES_MAX).await.map_err(because(Cause::NOT_FETCHED))?;
+        let release =
+            Release::open(&bytes, &key, version).map_err(|why| (Cause::NOT_SIGNED, format!("{address}: {why}")))?;
+        let file = release.files.iter().find(|file| file.name == candidate.name());
+        let file = file.ok_or_else(|| (Cause::NOT_FETCHED, format!("{address} does not list {}", candidate.name())))?;
+        let address = format!("{from}/{}", file.name);
+        if candidate.fetch(&address, file.len).await.map_err(because(Cause::NOT_FETCHED))? != file.hash {
+            return Err((Cause::NOT_SIGNED, format!("{address} does not match its signed hash")));
+        }
+
+        tracing::info!(version, "testing the new version");
+        let agent = candidate.trial_run(self.values.upgrade_timeout).await.map_err(because(Cause::TAKEN_BACK))?;
+        // A program that reports another version would reinstall itself forever.
+        if version_of(&agent).as_ref() != Some(self.wanted) {
+            return Err((Cause::TAKEN_BACK, format!("the new program identifies itself as {agent}")));
+        }
+        let noted = note(self.env, |upgrades| upgrades.note_installing(&self.own, self.env.clock.now())).await;
+        noted.ok_or((Cause::NOT_INSTALLED, "the data directory cannot be written".into()))?;
+        candidate.install().await.map_err(because(Cause::NOT_INSTALLED))
+    }
+}
+
+/// Updates the upgrade state. The caller must hold the node's lock. Returns `None` if the write fails.
+fn change<T>(disk: &dyn Disk, how: impl FnOnce(&mut Upgrades) -> T) -> Option<T> {
+    let before = remembered(disk);
+    let mut upgrades = before.clone();
+    let changed = how(&mut upgrades);
+    (upgrades == before || write(disk, &upgrades)).then_some(changed)
+}
+
+/// Like `change`, but writes on a blocking thread.
+async fn note<T>(env: &Env, how: impl FnOnce(&mut Upgrades) -> T) -> Option<T> {
+    let (before, disk) = (remembered(&*env.disk), env.disk.clone());
+    let mut upgrades = before.clone();
+    let changed = how(&mut upgrades);
+    (upgrades == before || run_blocking(&*env.blocking, move || write(&*disk, &upgrades)).await).then_some(changed)
+}
+
+fn write(disk: &dyn Disk, upgrades: &Upgrades) -> bool {
+    let written = small_file::write(disk, FILE, upgrades);
+    written
+        .inspect_err(|failure| tracing::warn!(%failure, "cannot save the upgrade state; upgrades are postponed"))
+        .is_ok()
+}

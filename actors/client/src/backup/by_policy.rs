@@ -1,0 +1,340 @@
+//! Runs a backup by policy: runs its hooks, resolves its sources and records the result.
+//!
+//! Invariant: once a `before` hook has started, the `after` hooks run however the backup ends. If this process dies,
+//! the agent runs them, or the next backup does so first.
+
+use std::sync::Arc;
+
+use control::policy::{FileErrors, Layers, Values};
+use env::{Env, host::Hook, run_blocking};
+use protocol::{failure::Failure, replicated::Cause, wire};
+use repo::{CancellationToken, DryRunOutcome, FindingListener, Kind, Outcome, Progress, ProtectedDirs, RepoError};
+
+use super::{
+    fs_snapshot::{self, FsSnapshots},
+    lock, stall, torn_files,
+};
+use crate::{
+    BackupRequest, Client, Configuration,
+    agent::run_log::{Finished, Owed, RunLog},
+    policy::Sources,
+};
+
+const FILE_ERRORS: &str =
+    "some files could not be read or changed while they were read, and the policy treats that as a failure";
+
+/// The result of a backup by policy.
+#[derive(Debug)]
+pub struct PolicyRun {
+    /// The run's status. A failed run may still have made a snapshot.
+    pub finished: Finished,
+    /// Its snapshot, or why there is none.
+    pub made: Result<Outcome, RepoError>,
+    /// Whether the run was saved in the run log.
+    pub is_noted: bool,
+}
+
+type Failed = (Cause, RepoError);
+
+fn failed(error: RepoError) -> Failed {
+    (cause(&error), error)
+}
+
+/// Maps an error to the cause that is reported to orchestrators.
+pub(crate) fn cause(error: &RepoError) -> Cause {
+    match error.kind {
+        Kind::Retry | Kind::Fenced => Cause::UNREACHABLE,
+        Kind::Denied => Cause::REFUSED,
+        Kind::Corrupt | Kind::Poisoned | Kind::NotFound => Cause::DAMAGED,
+        Kind::Cancelled => Cause::INTERRUPTED,
+        // A clone has started a backup. With immediate retries, the two would supersede each other forever.
+        Kind::Busy | Kind::Superseded => Cause::BUSY,
+        Kind::Invalid | Kind::Internal => Cause::OTHER,
+    }
+}
+
+impl Client {
+    /// Backs up the policy's sources instead of the request's. Returns an error only if the run did not start.
+    ///
+    /// It counts as the run that is due, unless it was stopped, or a person has overridden anything.
+    pub async fn run(
+        &mut self,
+        request: BackupRequest,
+        progress: Arc<Progress>,
+        cancel: CancellationToken,
+    ) -> Result<PolicyRun, RepoError> {
+        let _turn = self.take_turn(&request, &progress, &cancel).await?;
+        let configuration = self.configure_with_retries(&request.retry_policy, &progress, &cancel).await?;
+        let (env, values) = (self.env.clone(), configuration.followed.with(&request.overrides).resolve().values());
+        let is_plain = request.overrides.is_empty() && request.rules == repo::Rules::default();
+        let mut finished = Finished::at(env.clock.now());
+        env.host.set_nice(values.nice);
+        clean_up_after_crash(&env).await;
+        let mut snapshots = FsSnapshots::default();
+        let made = loop {
+            if let Err(refusal) = self.may_begin(&configuration, &values, &cancel).await {
+                break Err(refusal);
+            }
+            let before_attempt = finished.clone();
+            let made = Box::pin(self.act_and_back_up(
+                &configuration,
+                request.clone(),
+                &mut snapshots,
+                &mut finished,
+                progress.clone(),
+                cancel.clone(),
+            ))
+            .await;
+            let pending = snapshots.still_owed.take().unwrap_or_else(|| owed(&values));
+            // The snapshots go first, because a hook may unmount or detach their volume.
+            let must_restart = snapshots.end_attempt(&env, &progress).await;
+            if must_restart {
+                // The next attempt finds out for itself which sources are missing.
+                finished = before_attempt;
+            }
+            run_after_hooks(&env, &pending, made.as_ref().ok(), &mut finished).await;
+            if !must_restart {
+                break made;
+            }
+        };
+        match &made {
+            Ok(outcome) => {
+                Box::pin(self.record_torn_files((!is_plain).then(|| torn_files::series(&[])), outcome)).await;
+                Box::pin(self.record_cloud_only((!is_plain).then(|| torn_files::series(&[])), outcome)).await;
+                if let count @ 1.. = outcome.not_stored.cloud_only {
+                    finished.say(&format!("Cloud-only items that were not backed up: {count}."));
+                }
+                finished.run.files = outcome.stats.files;
+                finished.add_problems(&outcome.problems);
+                if outcome.problems.count > 0 && values.file_errors == FileErrors::Fail {
+                    finished.fail(Cause::FILE_ERRORS, FILE_ERRORS);
+                }
+            }
+            Err((cause, error)) => {
+                finished.run.failed = Some(*cause);
+                finished.say(&error.full_message());
+            }
+        }
+        progress.warnings().iter().for_each(|warning| finished.say(warning));
+        let mut is_noted = false;
+        if is_plain && finished.run.failed != Some(Cause::INTERRUPTED) {
+            let timetable = values.backups(&self.enrollment.client, env.host.time_zone());
+            let (span, retry) = ((finished.run.at, env.clock.now()), finished.run.failed.map(|_| values.retry));
+            let note = |log: &mut RunLog| {
+                finished.run.missed = timetable.note(&mut log.backups, span, retry);
+                log.backup = Some(finished.clone());
+            };
+            is_noted = RunLog::change(&env, note)
+                .await
+                .inspect_err(|failure| tracing::warn!(%failure, "cannot save the result of this run"))
+                .is_ok();
+        }
+        Ok(PolicyRun { finished, made: made.map_err(|(_, error)| error), is_noted })
+    }
+
+    /// Lists what a backup would store and exclude: of the request's sources, or else of the policy's. It takes no
+    /// lock and runs no hook. Also returns the reasons why a run by policy would count as failed.
+    pub async fn dry_run(
+        &mut self,
+        mut request: BackupRequest,
+        listener: FindingListener,
+        progress: Arc<Progress>,
+        cancel: CancellationToken,
+    ) -> Result<(DryRunOutcome, Vec<String>), RepoError> {
+        let configuration = self.configure_with_retries(&request.retry_policy, &progress, &cancel).await?;
+        let mut missing = Vec::new();
+        let mut fails_on_errors = false;
+        if request.sources.is_empty() {
+            let layers = configuration.followed.with(&request.overrides);
+            let sources = find_sources(&self.env, &configuration, &layers, &progress, &cancel).await?;
+            missing.clone_from(&sources.missing);
+            sources.apply(&mut request)?;
+            fails_on_errors = layers.resolve().values().file_errors == FileErrors::Fail;
+        }
+        let (request, _) = self.under_policy(&configuration, request).await?;
+        let whose = (&self.enrollment.client, &configuration.storage.repository);
+        let context = self.context(&configuration, whose, None)?;
+        let predicted = cancel.run_until_cancelled(Box::pin(self.predict_lease(&configuration, &request))).await;
+        let parents = predicted.ok_or_else(RepoError::cancelled)??;
+        let outcome =
+            repo::dry_run(context, request.sources, request.rules, parents, listener, progress, cancel).await?;
+        let errors = (fails_on_errors && outcome.problems.count > 0).then(|| FILE_ERRORS.into());
+        Ok((outcome, missing.into_iter().chain(errors).collect()))
+    }
+
+    /// Reports that a backup of named paths has just stored no content. The orchestrators cannot see into a snapshot,
+    /// and would otherwise count the client as protected by it. Nothing is reported while a backup by policy does
+    /// protect the client. The next snapshot ends the health issue.
+    pub async fn report_empty_snapshot(&self) -> Result<(), Failure> {
+        let now = self.env.clock.now();
+        let overdue = self.followed.as_ref().and_then(|followed| followed.layers.resolve().values().overdue_after());
+        let record = |log: &mut RunLog| {
+            let Finished { run, .. } = log.backup.get_or_insert_default();
+            let is_recent = overdue.is_none_or(|limit| now <= run.at.plus_secs(limit.as_secs()));
+            let is_protected = is_recent && run.failed.is_none() && run.files > 0;
+            if !is_protected {
+                // A failure of the last backup by policy stays in the report.
+                (run.at, run.files) = (now, 0);
+            }
+            is_protected
+        };
+        if RunLog::change(&self.env, record).await? { Ok(()) } else { self.record_runs().await }
+    }
+
+    /// Reports the run log to the orchestrators.
+    pub async fn record_runs(&self) -> Result<(), Failure> {
+        self.link.call(wire::RecordRuns { report: Box::new(RunLog::report(&self.env, self.followed.as_deref())) }).await
+    }
+
+    /// Rejects a backup that is bound to fail before any hook runs, because a hook may stop a database.
+    async fn may_begin(
+        &self,
+        configuration: &Configuration,
+        values: &Values,
+        cancel: &CancellationToken,
+    ) -> Result<(), Failed> {
+        values.check_version(Some(actors_net::AGENT)).map_err(|refusal| (Cause::OUTDATED, refusal.into()))?;
+        if values.before.is_empty() {
+            return Ok(());
+        }
+        let look = self.link.call_to_scrub(wire::CheckStorage { repository: configuration.storage.repository });
+        let looked = cancel.run_until_cancelled(look).await.ok_or_else(|| failed(RepoError::cancelled()))?;
+        looked.map(drop).map_err(|failure| failed(failure.into()))
+    }
+
+    async fn act_and_back_up(
+        &mut self,
+        configuration: &Configuration,
+        request: BackupRequest,
+        snapshots: &mut FsSnapshots,
+        finished: &mut Finished,
+        progress: Arc<Progress>,
+        cancel: CancellationToken,
+    ) -> Result<Outcome, Failed> {
+        let (env, layers) = (self.env.clone(), configuration.followed.with(&request.overrides));
+        let values = layers.resolve().values();
+        pause(&env, &values, &cancel).await?;
+        if !values.before.is_empty() && !values.after.is_empty() {
+            snapshots.paused_by = Some(Box::new(values));
+        }
+        let cancel = cancel.child_token();
+        let _given_up = cancel.clone().drop_guard();
+        let backup = Box::pin(self.back_up_sources(
+            configuration,
+            &layers,
+            request,
+            snapshots,
+            finished,
+            progress.clone(),
+            cancel,
+        ));
+        tokio::select! {
+            made = backup => made,
+            error = stall::give_up(&*env.clock, &progress) => Err((Cause::STALLED, error)),
+        }
+    }
+
+    async fn back_up_sources(
+        &mut self,
+        configuration: &Configuration,
+        layers: &Layers,
+        mut request: BackupRequest,
+        snapshots: &mut FsSnapshots,
+        finished: &mut Finished,
+        progress: Arc<Progress>,
+        cancel: CancellationToken,
+    ) -> Result<Outcome, Failed> {
+        let sources = find_sources(&self.env, configuration, layers, &progress, &cancel).await.map_err(failed)?;
+        let missing = sources.missing.clone();
+        sources.apply(&mut request).map_err(|error| (Cause::SOURCE_MISSING, error))?;
+        missing.iter().for_each(|why| finished.fail(Cause::SOURCE_MISSING, why));
+        let made = self.back_up_in_turn(request, snapshots, progress, cancel).await;
+        made.map_err(|error| if snapshots.has_failed() { (Cause::FS_SNAPSHOT, error) } else { failed(error) })
+    }
+}
+
+/// Looks for the sources that the policy names.
+async fn find_sources(
+    env: &Env,
+    configuration: &Configuration,
+    layers: &Layers,
+    progress: &Arc<Progress>,
+    cancel: &CancellationToken,
+) -> Result<Sources, RepoError> {
+    let (files, layers, watched) = (env.files.clone(), layers.clone(), progress.clone());
+    let protected = ProtectedDirs::new(env.disk.path(), &configuration.storage);
+    let look = run_blocking(&*env.blocking, move || Sources::find(&*files, &layers, &protected, &watched));
+    tokio::select! {
+        biased;
+        () = cancel.cancelled() => Err(RepoError::cancelled()),
+        sources = look => Ok(sources),
+        never = stall::warn(&*env.clock, progress) => match never {},
+    }
+}
+
+/// Runs the `after` hooks that a dead process left pending, unless a backup is running. Returns false if the run log
+/// cannot be updated.
+pub(crate) async fn settle(env: &Env) -> bool {
+    if RunLog::load(env).owed.actions.is_empty() {
+        return true;
+    }
+    let Ok(Some(_turn)) = lock::try_take(env, "the agent") else { return true };
+    clean_up_after_crash(env).await;
+    RunLog::load(env).owed.actions.is_empty()
+}
+
+/// Ends the backup of a dead process in the usual order: its snapshots go before a hook can unmount their volume.
+async fn clean_up_after_crash(env: &Env) {
+    // The next removal repeats any warning of this one.
+    fs_snapshot::remove(env, &Progress::default()).await;
+    run_after_hooks(env, &RunLog::load(env).owed, None, &mut Finished::default()).await;
+}
+
+fn owed(values: &Values) -> Owed {
+    Owed { actions: [&values.after[..], &values.after_upload[..]].concat(), timeout: values.action_timeout }
+}
+
+/// Runs the `before` hooks, and records that the `after` hooks are pending.
+async fn pause(env: &Env, values: &Values, cancel: &CancellationToken) -> Result<(), Failed> {
+    // A full disk must not keep a machine from being backed up.
+    let _ = RunLog::change(env, |log| log.owed = owed(values)).await;
+    for name in &values.before {
+        let action = Hook { name, variables: &[], input: &[], timeout: values.action_timeout };
+        let done = cancel.run_until_cancelled(env.host.run(action)).await;
+        done.ok_or_else(|| failed(RepoError::cancelled()))?.map_err(|why| (Cause::BEFORE, RepoError::invalid(why)))?;
+    }
+    Ok(())
+}
+
+/// Runs the `after` hooks ahead of the upload, once all sources are in file system snapshots. Returns the hooks that
+/// are still pending. They include each one that has failed, because it may need the snapshots gone, as `umount` does.
+pub(super) async fn resume(env: &Env, values: &Values) -> Owed {
+    let variables = [("NUTHATCH_RESULT", "pending".to_owned())];
+    let mut rest = Owed { actions: Vec::new(), timeout: values.action_timeout };
+    for name in &values.after {
+        let action = Hook { name, variables: &variables, input: &[], timeout: values.action_timeout };
+        if let Err(why) = env.host.run(action).await {
+            tracing::warn!("a hook has failed, and runs again after the upload: {why}");
+            rest.actions.push(name.clone());
+        }
+    }
+    rest.actions.extend_from_slice(&values.after_upload);
+    // If this is lost, a crash makes them all run once more.
+    let _ = RunLog::change(env, |log| log.owed = rest.clone()).await;
+    rest
+}
+
+/// Runs every pending hook at the end of a backup, with its result, even if some fail.
+async fn run_after_hooks(env: &Env, owed: &Owed, made: Option<&Outcome>, finished: &mut Finished) {
+    let mut variables = vec![("NUTHATCH_RESULT", if made.is_some() { "stored" } else { "failed" }.to_owned())];
+    variables.extend(made.map(|made| ("NUTHATCH_SNAPSHOT", made.snapshot.to_string())));
+    for name in &owed.actions {
+        let action = Hook { name, variables: &variables, input: &[], timeout: owed.timeout };
+        if let Err(why) = env.host.run(action).await {
+            tracing::warn!("{why}");
+            finished.fail(Cause::AFTER, &why);
+        }
+    }
+    // If this is lost, they run once more.
+    let _ = RunLog::change(env, |log| log.owed = Owed::default()).await;
+}

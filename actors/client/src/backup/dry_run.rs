@@ -1,0 +1,56 @@
+//! Predicts the answer to a backup's request for a lease, without disturbing a backup that is running.
+
+use protocol::{
+    failure::Code,
+    ids::{LeaseId, LineageId},
+    names::ObjectName,
+    wire,
+};
+use repo::{RepoError, Segments};
+
+use crate::{BackupRequest, Client, Configuration, Reader as _};
+
+/// A lease that is older than any real one.
+const BEFORE_ALL: LeaseId = LeaseId { incarnation: 0, index: 0 };
+
+impl Client {
+    /// Fails if the backup would be refused. Returns its series, and its base commits with their index.
+    pub(super) async fn predict_lease(
+        &self,
+        configuration: &Configuration,
+        request: &BackupRequest,
+    ) -> Result<Option<(LineageId, Vec<ObjectName>, Segments)>, RepoError> {
+        let wish = self.wish(configuration, request, Some(BEFORE_ALL))?;
+        let wire::Grant { repository, lineage, .. } = wish;
+        self.check_quota(configuration, wish).await?;
+        self.link.call_to_scrub(wire::CheckStorage { repository }).await?;
+
+        let mut snapshots = self.snapshots().await?;
+        snapshots.retain(|it| it.client == self.enrollment.client && it.repository == repository);
+        let of_series = snapshots.iter().rfind(|it| it.commit.lineage == lineage);
+        let own = || snapshots.iter().rfind(|it| it.imported().is_none());
+        let import = || snapshots.iter().filter(|it| it.commit.complete).max_by_key(|it| it.taken_at());
+        let Some(base) = of_series.or_else(own).or_else(import) else { return Ok(None) };
+        let complete = snapshots.iter().rfind(|it| it.commit.complete && it.commit.lineage == base.commit.lineage);
+        let parents = [base].into_iter().chain(complete.filter(|_| !base.commit.complete));
+        Ok(Some((lineage, parents.map(|it| it.commit.object).collect(), self.segments(base).await?)))
+    }
+
+    /// Only orchestrators know the usage, and they check it first when a lease is requested. A request to follow
+    /// [`BEFORE_ALL`] is then refused as superseded, unless the client has never had a lease that it could displace.
+    async fn check_quota(&self, configuration: &Configuration, wish: wire::Grant) -> Result<(), RepoError> {
+        let values = configuration.followed.layers.resolve().values();
+        if values.quota.or(values.domain_quota).is_none() {
+            return Ok(());
+        }
+        if configuration.storage.needs_new_clients() {
+            // The orchestrators know this program's version only from a report.
+            self.record_runs().await?;
+        }
+        match self.link.call(wish).await {
+            Ok(lease) => Ok(self.link.call(wire::Close { lease: lease.id }).await?),
+            Err(failure) if matches!(failure.code, Code::Superseded | Code::Fenced) => Ok(()),
+            Err(failure) => Err(failure.into()),
+        }
+    }
+}

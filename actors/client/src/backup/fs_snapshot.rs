@@ -1,0 +1,169 @@
+//! Takes a backup's file system snapshots, and removes them.
+//!
+//! Unless snapshots are required, the loss of one does not fail the backup. The attempt ends as any other does,
+//! with all its hooks. The next one takes new snapshots, among which the host leaves out those that would be lost
+//! again.
+//!
+//! Invariant: removal relies only on the host's journal, so the end of a backup and the recovery from a crash are the
+//! same step. Both run under the backup lock.
+
+use std::{sync::Arc, time::Duration};
+
+use control::policy::{FsSnapshot, Values};
+use env::{Env, Files, fs_snapshot::JOURNAL, run_blocking};
+use repo::{CancellationToken, Kind, Progress, RepoError, SnapshotFiles, SnapshotPlan};
+
+use super::{by_policy, lock, stall};
+use crate::{BackupRequest, agent::run_log::Owed};
+
+/// The interval at which a running backup checks that its snapshots have not run out of space.
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// After so many losses of snapshots, a backup reads everything live, so that it comes to an end.
+const LOSSES_MAX: u32 = 2;
+const LOST_REPEATEDLY: &str = "this backup has lost its file system snapshots repeatedly";
+
+/// The file system snapshots of a backup's current attempt.
+#[derive(Default)]
+pub(super) struct FsSnapshots {
+    files: Option<Arc<SnapshotFiles>>,
+    /// The number of times that the backup has given up its snapshots.
+    losses: u32,
+    /// Whether this attempt has lost an optional snapshot.
+    is_lost: bool,
+    /// The policy whose `before` hooks have run, and may have paused a database.
+    pub paused_by: Option<Box<Values>>,
+    /// The hooks that are still pending, if the `after` hooks ran as soon as the snapshots were taken.
+    pub still_owed: Option<Owed>,
+}
+
+impl FsSnapshots {
+    /// Returns the files to back up. An attempt reads the same snapshots even after the storage has moved.
+    pub async fn files(
+        &mut self,
+        env: &Env,
+        mode: FsSnapshot,
+        request: &BackupRequest,
+        progress: &Arc<Progress>,
+        cancel: &CancellationToken,
+    ) -> Result<Arc<dyn Files>, RepoError> {
+        if let Some(files) = &self.files {
+            return Ok(files.clone());
+        }
+        if mode == FsSnapshot::Off || request.stream.is_some() {
+            return Ok(env.files.clone());
+        }
+        let (live, watched) = (env.files.clone(), progress.clone());
+        let (sources, rules) = (request.sources.clone(), request.rules.clone());
+        let planning = run_blocking(&*env.blocking, move || SnapshotPlan::new(&*live, &sources, &rules, &watched));
+        let plan = tokio::select! {
+            biased;
+            () = cancel.cancelled() => return Err(RepoError::cancelled()),
+            plan = planning => plan?,
+            never = stall::warn(&*env.clock, progress) => match never {},
+        };
+        // This step cannot be cancelled, because a snapshot might then appear after the removal.
+        let (machine, watched) = (env.clone(), progress.clone());
+        let is_required = mode == FsSnapshot::Required;
+        let may_take = is_required || self.losses < LOSSES_MAX;
+        let take = move || {
+            if may_take {
+                plan.take(&machine, is_required, &watched)
+            } else {
+                plan.read_live(&machine, LOST_REPEATEDLY, &watched)
+            }
+        };
+        let files = Arc::new(run_blocking(&*env.blocking, take).await);
+        self.files = Some(files.clone());
+        if is_required {
+            confirm(env, files.clone()).await.map_err(RepoError::invalid)?;
+        }
+        if let Some(values) = &self.paused_by {
+            // On a machine that cannot take any snapshot, the long pause is no surprise.
+            let obstacle = if files.has_snapshots() { files.live_path() } else { files.declined_path() };
+            if let Some(path) = obstacle {
+                progress.warn(format!(
+                    "The after hooks run only when the upload has ended, because {} has no file system snapshot.",
+                    path.display()
+                ));
+            } else if files.has_snapshots() {
+                self.still_owed = Some(by_policy::resume(env, values).await);
+            }
+        }
+        Ok(files)
+    }
+
+    /// Returns once a snapshot has become invalid, or threatens to fill its pool.
+    pub async fn until_failed(&self, env: &Env) -> RepoError {
+        while let Some(files) = self.files.clone().filter(|files| files.has_snapshots()) {
+            env.clock.sleep(CHECK_INTERVAL).await;
+            if let Err(message) = confirm(env, files).await {
+                return RepoError::invalid(message);
+            }
+        }
+        std::future::pending().await
+    }
+
+    /// Returns the real cause of the error that has ended an attempt, and notes whether an optional snapshot was lost.
+    pub async fn diagnose(&mut self, env: &Env, error: RepoError, progress: &Progress) -> RepoError {
+        let was_stopped = matches!(error.kind, Kind::Cancelled | Kind::Superseded);
+        let Some(files) = self.files.clone().filter(|files| files.has_snapshots() && !was_stopped) else {
+            return error;
+        };
+        let is_required = files.is_required();
+        // The reads from an invalid snapshot fail with an I/O error, which does not name the cause.
+        let Err(loss) = confirm(env, files).await else { return error };
+        if !is_required {
+            progress.warn(format!("The backup had to start again: {loss}."));
+            self.is_lost = true;
+        }
+        RepoError::invalid(loss)
+    }
+
+    /// Removes the attempt's snapshots. Returns whether the backup must start again, because it has lost one.
+    pub async fn end_attempt(&mut self, env: &Env, progress: &Progress) -> bool {
+        let must_restart = self.is_lost;
+        *self = Self { losses: self.losses + u32::from(must_restart), ..Self::default() };
+        if must_restart {
+            // The removal at the end repeats any warning of this one.
+            remove(env, &Progress::default()).await;
+            progress.wait_for(None);
+            progress.walk_again();
+        } else {
+            remove(env, progress).await;
+        }
+        must_restart
+    }
+
+    /// Whether a missing or invalid snapshot has failed the backup.
+    pub fn has_failed(&self) -> bool {
+        self.files.as_ref().is_some_and(|files| files.has_failed())
+    }
+}
+
+async fn confirm(env: &Env, files: Arc<SnapshotFiles>) -> Result<(), String> {
+    run_blocking(&*env.blocking, move || files.confirm_readings().map(drop)).await
+}
+
+fn may_exist(env: &Env) -> bool {
+    env.disk.exists(JOURNAL).unwrap_or(false)
+}
+
+/// Removes this client's snapshots. Those that resist cause a warning, and stay in the journal for the next run.
+pub(super) async fn remove(env: &Env, progress: &Progress) {
+    if may_exist(env) {
+        let (host, disk) = (env.host.clone(), env.disk.clone());
+        let warnings = run_blocking(&*env.blocking, move || host.remove_snapshots(&*disk)).await;
+        warnings.into_iter().for_each(|warning| progress.warn(warning));
+    }
+}
+
+/// Removes the snapshots that a dead process has left, unless a backup is running.
+pub(crate) async fn remove_leftovers(env: &Env) {
+    if may_exist(env)
+        && let Ok(Some(_turn)) = lock::try_take(env, "the agent")
+    {
+        let progress = Progress::default();
+        remove(env, &progress).await;
+        progress.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
+    }
+}

@@ -1,0 +1,85 @@
+//! The backup lock, which lets one backup run at a time for each data directory.
+//!
+//! Invariant: a crash releases the lock, so its holder is always alive. The right to write comes from the ledger, not
+//! from this lock: see `Grant`.
+
+use std::time::Duration;
+
+use actors_net::small_file;
+use env::{Env, disk::Guard};
+use protocol::failure::Failure;
+use repo::{CancellationToken, Kind, Progress, RepoError};
+
+use super::running::LocalBackup;
+
+const LOCK: &str = "backup";
+/// The file that names the lock's holder, for messages.
+const HOLDER: &str = "backup-holder";
+/// The polling interval for the lock.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// The action to take if another backup is running in this data directory.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Contention {
+    /// Fail with an error.
+    #[default]
+    Refuse,
+    /// Wait until it has ended.
+    Wait,
+    /// Stop the other backup, and reuse its uploads.
+    TakeOver,
+}
+
+/// Takes the lock, if nobody has it.
+pub fn try_take(env: &Env, me: &str) -> Result<Option<Box<dyn Guard>>, Failure> {
+    let guard = match env.disk.lock(LOCK) {
+        Ok(guard) => guard,
+        Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => return Ok(None),
+        Err(error) => return Err(small_file::failure("lock", &*env.disk, &error)),
+    };
+    // The file is only informational, so a full disk must not fail the backup.
+    let _ = small_file::write(&*env.disk, HOLDER, &me.to_owned());
+    Ok(Some(guard))
+}
+
+/// Waits for the lock.
+pub async fn take(
+    env: &Env,
+    me: &str,
+    progress: &Progress,
+    cancel: &CancellationToken,
+) -> Result<Box<dyn Guard>, RepoError> {
+    loop {
+        if let Some(guard) = try_take(env, me)? {
+            progress.wait_for(None);
+            return Ok(guard);
+        }
+        progress.wait_for(Some(other_backup(env)));
+        tokio::select! {
+            () = env.clock.sleep(PAUSE) => {}
+            () = cancel.cancelled() => return Err(RepoError::cancelled()),
+        }
+    }
+}
+
+/// The error for a lock that is already held.
+pub fn taken(env: &Env) -> RepoError {
+    RepoError::new(Kind::Busy, other_backup(env))
+}
+
+/// Says who holds the lock, and why that backup waits if it does.
+fn other_backup(env: &Env) -> String {
+    let holder = holder(env);
+    match LocalBackup::load(env).and_then(|backup| backup.progress.waits) {
+        Some((cause, _)) => {
+            format!("another backup of this machine ({holder}) is waiting because {}", control::health::words(cause).0)
+        }
+        None => format!("another backup of this machine is running ({holder})"),
+    }
+}
+
+fn holder(env: &Env) -> String {
+    // It is written right after the lock is taken, so it may not be there yet.
+    let known: Option<String> = small_file::read(&*env.disk, HOLDER).ok().flatten();
+    known.unwrap_or_else(|| format!("it holds the lock {LOCK} in {}", env.disk.location()))
+}

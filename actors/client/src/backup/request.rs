@@ -1,0 +1,312 @@
+//! A backup request, and the steps before its first lease: taking the backup lock and applying the policy.
+
+use std::{sync::Arc, time::Duration};
+
+use actors_net::AGENT;
+use control::policy::{Origin, Resolved};
+use env::{disk::Guard, store::Throttle};
+use protocol::{
+    failure::Code,
+    ids::{AttemptId, LeaseId},
+    path::PathBuf,
+    record::Layer,
+    replicated::cluster_version,
+    wire,
+};
+use repo::{
+    CancellationToken, DamagedObjects, ImportOrigin, Kind, Outcome, Progress, ProtectedDirs, RepoError, Rules, Stream,
+};
+
+use super::{
+    PERSIST_PAUSE, Run,
+    fs_snapshot::{self, FsSnapshots},
+    journal::Journal,
+    lock::{self, Contention},
+    stall, throttle, torn_files,
+};
+use crate::{Client, Configuration, JobLimits, damage, policy};
+
+/// The maximum number of restarts because the storage has moved.
+const MOVES_MAX: u32 = 4;
+
+/// The parameters of a backup.
+#[derive(Debug, Clone)]
+pub struct BackupRequest {
+    /// Absolute paths.
+    pub sources: Vec<PathBuf>,
+    /// The exclusion rules.
+    pub rules: Rules,
+    /// A stream or an import that is stored in their place. The sources then only name its content.
+    pub stream: Option<Stream>,
+    /// The machine's name.
+    pub host: String,
+    /// The snapshot's description.
+    pub description: String,
+    /// The snapshot's tags.
+    pub tags: Vec<String>,
+    /// Resource limits.
+    pub limits: JobLimits,
+    /// Timeouts and part sizes.
+    pub retry_policy: RetryPolicy,
+    /// Policy overrides for this run.
+    pub overrides: Layer,
+}
+
+impl BackupRequest {
+    /// A request with only the host name set, for `Client::run`.
+    pub fn by_policy(host: String) -> Self {
+        let (sources, rules, stream, description, tags, means, stamina, overrides) = Default::default();
+        Self { sources, rules, stream, host, description, tags, limits: means, retry_policy: stamina, overrides }
+    }
+
+    /// The origin of the snapshot, if this is an import.
+    fn import_origin(&self) -> Option<&ImportOrigin> {
+        self.stream.as_ref().and_then(Stream::import_origin)
+    }
+
+    /// The paths that determine the lineage. An import adds one that no backup can have, because it contains NULs.
+    fn lineage_paths(&self) -> Vec<PathBuf> {
+        let series = self.import_origin().map(|origin| format!("import\0{}\0{}", origin.series, self.host).into());
+        let as_written = |source: &PathBuf| {
+            let alias = self.rules.aliases.iter().find(|(target, _)| target == source);
+            alias.map_or_else(|| source.clone(), |(_, link)| policy::link_name(link))
+        };
+        let names = self.rules.lineage.clone().unwrap_or_else(|| self.sources.iter().map(as_written).collect());
+        names.into_iter().chain(series).collect()
+    }
+}
+
+/// A backup's handling of lock contention, outages and long runs.
+#[derive(Debug, Clone)]
+pub struct RetryPolicy {
+    /// The lock holder's name, as shown to competing backups: `process 4711`.
+    pub me: String,
+    /// The action to take if another backup is running.
+    pub contention: Contention,
+    /// The time to wait for an unreachable storage or cluster.
+    pub timeout: Duration,
+    /// The time after which a part is committed and the next one starts.
+    pub part_after: Duration,
+    /// The same, by bytes read.
+    pub part_bytes: u64,
+}
+
+impl Default for RetryPolicy {
+    fn default() -> Self {
+        Self {
+            me: "a process".into(),
+            contention: Contention::Refuse,
+            timeout: Duration::from_secs(3600),
+            // A lease lasts two hours, which leaves time for uploads in flight.
+            part_after: Duration::from_secs(45 * 60),
+            part_bytes: u64::MAX,
+        }
+    }
+}
+
+impl Client {
+    /// Backs up, in as many parts as it takes. One backup of a client runs at a time.
+    pub async fn backup(
+        &mut self,
+        request: BackupRequest,
+        progress: Arc<Progress>,
+        cancel: CancellationToken,
+    ) -> Result<Outcome, RepoError> {
+        let _turn = self.take_turn(&request, &progress, &cancel).await?;
+        let series = request.stream.is_none().then(|| torn_files::series(&request.sources));
+        // The removal at the end repeats any warning of this one.
+        fs_snapshot::remove(&self.env, &Progress::default()).await;
+        let mut snapshots = FsSnapshots::default();
+        let done = loop {
+            let attempt = self.back_up_in_turn(request.clone(), &mut snapshots, progress.clone(), cancel.clone());
+            let done = Box::pin(attempt).await;
+            if !snapshots.end_attempt(&self.env, &progress).await {
+                break done;
+            }
+        };
+        if let (Ok(outcome), Some(_)) = (&done, series) {
+            Box::pin(self.record_torn_files(series, outcome)).await;
+            Box::pin(self.record_cloud_only(series, outcome)).await;
+        }
+        done
+    }
+
+    /// Waits until no other backup of this client is under way, or has that one stop, or fails.
+    pub(crate) async fn take_turn(
+        &mut self,
+        request: &BackupRequest,
+        progress: &Arc<Progress>,
+        cancel: &CancellationToken,
+    ) -> Result<Box<dyn Guard>, RepoError> {
+        if let Some(lock) = lock::try_take(&self.env, &request.retry_policy.me)? {
+            return Ok(self.publish_progress(lock, progress.clone()));
+        }
+        match request.retry_policy.contention {
+            Contention::Refuse => return Err(lock::taken(&self.env)),
+            Contention::Wait => {}
+            Contention::TakeOver => {
+                // This lease only supersedes the other backup, which stops when it notices. It is not used for writing,
+                // because a pending request of the other backup may supersede it in turn.
+                let configuration = self.configure().await?;
+                self.link.call(self.wish(&configuration, request, None)?).await?;
+            }
+        }
+        let lock = lock::take(&self.env, &request.retry_policy.me, progress, cancel).await?;
+        Ok(self.publish_progress(lock, progress.clone()))
+    }
+
+    pub(super) async fn back_up_in_turn(
+        &mut self,
+        request: BackupRequest,
+        snapshots: &mut FsSnapshots,
+        progress: Arc<Progress>,
+        cancel: CancellationToken,
+    ) -> Result<Outcome, RepoError> {
+        let (env, stamina) = (self.env.clone(), request.retry_policy.clone());
+        let started = env.clock.now();
+        let is_import = request.import_origin().is_some();
+        if is_import {
+            // An older orchestrator would take the import for a new backup, and retention would expire its history.
+            self.link.require_cluster_version(&*env.clock, cluster_version::HISTORY, "an import").await?;
+        }
+        let mut moves = 0;
+        loop {
+            let configuration = self.configure_with_retries(&stamina, &progress, &cancel).await?;
+            if self.welcome.generation() < configuration.domain.generation {
+                tracing::warn!(
+                    "this machine does not have its domain's newest secret and is backing up with an older one: ask \
+                     an admin to run `nuthatch domain deliver`"
+                );
+            }
+            let journal = Journal::open(&env, configuration.storage.repository).await;
+            let (request, throttle) = self.under_policy(&configuration, request.clone()).await?;
+            let mode = configuration.followed.with(&request.overrides).resolve().values().fs_snapshot;
+            let files = Box::pin(snapshots.files(&env, mode, &request, &progress, &cancel)).await?;
+            let (progress, cancel) = (progress.clone(), cancel.clone());
+            let can_begin_anew = request.stream.is_none() && moves < MOVES_MAX;
+            let distrust = Arc::<DamagedObjects>::default();
+            damage::load_unconfirmed(&env, configuration.storage.repository, &distrust);
+            let run = Run {
+                client: self,
+                configuration,
+                request,
+                files,
+                throttle,
+                journal,
+                progress,
+                started,
+                distrust,
+                cancel,
+            };
+            let done = tokio::select! {
+                // Boxed because the future holds a whole checkpoint.
+                done = Box::pin(run.whole()) => done,
+                never = Box::pin(run.count()) => match never {},
+                never = stall::warn(&*env.clock, &run.progress) => match never {},
+                error = snapshots.until_failed(&env) => Err(error),
+                () = run.until_moved() => {
+                    Err(RepoError::new(Kind::Retry, "the storage has moved: run the command again"))
+                }
+            };
+            run.journal.flush().await;
+            let is_hindered =
+                done.as_ref().is_err_and(|error| !matches!(error.kind, Kind::Cancelled | Kind::Superseded));
+            if is_hindered && can_begin_anew && run.has_moved().await {
+                tracing::warn!(
+                    "the storage has moved or the domain has new keys; the backup continues with the new \
+                     configuration"
+                );
+                run.progress.wait_for(None);
+                run.progress.walk_again();
+                moves += 1;
+                continue;
+            }
+            run.report(damage::BRIEF_TIMEOUT).await;
+            let progress = run.progress.clone();
+            drop(run);
+            let outcome = match done {
+                Ok(outcome) => outcome,
+                Err(error) => return Err(Box::pin(snapshots.diagnose(&env, error, &progress)).await),
+            };
+            // A share that follows the newest snapshot must not move to old files.
+            if !is_import {
+                self.renew_shares(&outcome.snapshot).await;
+            }
+            return Ok(outcome);
+        }
+    }
+
+    /// Applies the policy to a request. Default exclusions do not apply to explicitly named paths.
+    pub(super) async fn under_policy(
+        &self,
+        configuration: &Configuration,
+        mut request: BackupRequest,
+    ) -> Result<(BackupRequest, Option<Arc<dyn Throttle>>), RepoError> {
+        let layers = configuration.followed.with(&request.overrides);
+        let resolved = layers.resolve();
+        let values = resolved.values();
+        if values.least_version.is_some() {
+            // Orchestrators need this program's version before they grant a lease.
+            self.record_runs().await?;
+            values.check_version(Some(AGENT))?;
+        }
+        if request.rules.path_rules.is_empty() && request.import_origin().is_none() {
+            request.rules.path_rules = policy::path_rules(&layers, Resolved::without_default_exclusions);
+        }
+        if request.stream.is_none() && self.env.files.system().ignores_case() {
+            let files = self.env.files.clone();
+            let respell = move || {
+                request.rules.respell(&*files, &mut request.sources);
+                request
+            };
+            request = Box::pin(env::run_blocking(&*self.env.blocking, respell)).await;
+        }
+        let overriding = policy::override_patterns(&request.overrides);
+        request.rules.path_rules.iter_mut().for_each(|(_, rules)| rules.overriding.extend(overriding.clone()));
+        request.rules.protected = ProtectedDirs::new(self.env.disk.path(), &configuration.storage);
+        if resolved.items("transfers").iter().any(|item| item.origin != Origin::Default) {
+            request.limits.transfers = values.transfers.into();
+        }
+        Ok((request, throttle::of(&self.env, &values)))
+    }
+
+    /// Fetches the configuration. A backup that would wait for the lock also waits for orchestrators, because a machine
+    /// may wake up before its network.
+    pub(crate) async fn configure_with_retries(
+        &mut self,
+        stamina: &RetryPolicy,
+        progress: &Progress,
+        cancel: &CancellationToken,
+    ) -> Result<Configuration, RepoError> {
+        let clock = self.env.clock.clone();
+        let timeout = if stamina.contention == Contention::Wait { stamina.timeout } else { Duration::ZERO };
+        let give_up = clock.monotonic() + timeout;
+        loop {
+            match self.configure().await {
+                Err(failure) if failure.code == Code::Retry && clock.monotonic() < give_up => {
+                    progress.wait_for(Some(failure.message));
+                }
+                configured => {
+                    progress.wait_for(None);
+                    return Ok(configured?);
+                }
+            }
+            tokio::select! {
+                () = clock.sleep(PERSIST_PAUSE) => {}
+                () = cancel.cancelled() => return Err(RepoError::cancelled()),
+            }
+        }
+    }
+
+    /// Builds a lease request. Its attempt id stays the same across retries.
+    pub(crate) fn wish(
+        &self,
+        configuration: &Configuration,
+        request: &BackupRequest,
+        after: Option<LeaseId>,
+    ) -> Result<wire::Grant, RepoError> {
+        let lineage = self.keys(configuration, &self.enrollment.client)?.lineage(&request.lineage_paths());
+        let attempt = AttemptId(self.env.rng.array());
+        Ok(wire::Grant { repository: configuration.storage.repository, lineage, attempt, after })
+    }
+}

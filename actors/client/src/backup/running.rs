@@ -1,0 +1,98 @@
+//! Publishes the progress of the running backup: in a file for commands on this machine, and to the orchestrators.
+//!
+//! Invariant: the file counts only while its lock is held, so a crash leaves no backup that seems to run. A failure to
+//! publish never delays or fails the backup.
+
+use std::{io, sync::Arc, time::Duration};
+
+use actors_net::{Link, small_file, tasks::Tasks};
+use env::{Env, disk::Guard, run_blocking};
+use protocol::{
+    failure::Code,
+    ids::ClientId,
+    wire::{ReportProgress, RunningBackup},
+};
+use repo::Progress;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use crate::Client;
+
+const FILE: &str = "progress";
+/// The lock needs a file of its own, because each sample replaces the other one.
+const LOCK: &str = "progress-lock";
+/// The delay before the first sample, so that short backups publish nothing, and the interval between later ones.
+const FIRST_AFTER: Duration = Duration::from_secs(2);
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// The backup that is running on this machine.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LocalBackup {
+    /// Its progress.
+    pub progress: RunningBackup,
+    /// The error that it is retrying. Orchestrators get only the cause.
+    pub error: Option<String>,
+}
+
+impl LocalBackup {
+    /// Reads the last sample, if a backup is running.
+    pub fn load(env: &Env) -> Option<Self> {
+        let is_running = env.disk.lock(LOCK).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
+        if is_running { small_file::read(&*env.disk, FILE).ok().flatten() } else { None }
+    }
+}
+
+/// The backup lock, with the tasks that publish for as long as it is held.
+#[derive(Debug)]
+struct Publisher {
+    _tasks: Tasks,
+    _lock: Box<dyn Guard>,
+}
+
+impl Guard for Publisher {}
+
+impl Client {
+    /// Publishes the progress until the returned guard, which takes over the backup lock, is dropped.
+    pub(super) fn publish_progress(&self, lock: Box<dyn Guard>, progress: Arc<Progress>) -> Box<dyn Guard> {
+        let (tasks, (sender, samples)) = (Tasks::new(), watch::channel(RunningBackup::default()));
+        // The tasks are separate, so that the file stays current while no orchestrator answers.
+        tasks.spawn(sample(self.env.clone(), progress, sender));
+        tasks.spawn(report(self.link.clone(), self.enrollment.client, samples));
+        Box::new(Publisher { _tasks: tasks, _lock: lock })
+    }
+}
+
+async fn sample(env: Env, progress: Arc<Progress>, samples: watch::Sender<RunningBackup>) {
+    let mut last = RunningBackup { started: env.clock.now(), ..RunningBackup::default() };
+    let mut guard = None;
+    env.clock.sleep(FIRST_AFTER).await;
+    loop {
+        let (error, since) = (progress.waiting(), last.waits.map_or_else(|| env.clock.now(), |(_, since)| since));
+        last = RunningBackup {
+            started: last.started,
+            files: progress.files.get(),
+            bytes: progress.bytes.get(),
+            bytes_expected: progress.bytes_expected(),
+            uploaded: progress.bytes_moved.get(),
+            waits: error.is_some().then(|| (progress.wait_cause(), since)),
+        };
+        samples.send_replace(last);
+        let (disk, local) = (env.disk.clone(), LocalBackup { progress: last, error });
+        let written = run_blocking(&*env.blocking, move || small_file::write(&*disk, FILE, &local)).await;
+        // A reader holds the lock briefly to test it, so this may take another round.
+        if written.is_ok() && guard.is_none() {
+            guard = env.disk.lock(LOCK).ok();
+        }
+        env.clock.sleep(INTERVAL).await;
+    }
+}
+
+async fn report(link: Link, client: ClientId, mut samples: watch::Receiver<RunningBackup>) {
+    while samples.changed().await.is_ok() {
+        let backups = vec![(client, *samples.borrow_and_update())];
+        // An older orchestrator does not know the call.
+        if link.call(ReportProgress { backups }).await.is_err_and(|failure| failure.code == Code::Invalid) {
+            return;
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! The `torn-files` file, which counts for the status report the files that changed while recent backups read them.
+//!
+//! It is separate from the `runs` file, which an older release must still be able to read after a rollback.
+
+use std::collections::BTreeMap;
+
+use actors_net::small_file;
+use env::{Env, run_blocking};
+use protocol::{path::PathBuf, replicated::TornFiles, time::UnixMillis};
+use repo::Outcome;
+use serde::{Deserialize, Serialize};
+
+use crate::Client;
+
+const FILE: &str = "torn-files";
+/// The count of a backup of named paths is dropped after this time, because that backup may never be repeated.
+const NAMED_SECS: u64 = 7 * 24 * 3600;
+/// The number of such counts that are kept. Any one of them is enough to raise the health issue.
+const NAMED_MAX: usize = 64;
+
+/// A digest of the paths that a backup has named.
+pub(super) type Series = [u8; 32];
+
+pub(super) fn series(sources: &[PathBuf]) -> Series {
+    let mut hasher = blake3::Hasher::new();
+    for source in sources {
+        hasher.update(source.as_os_str().as_encoded_bytes()).update(&[0]);
+    }
+    *hasher.finalize().as_bytes()
+}
+
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Counts {
+    by_policy: u64,
+    named: BTreeMap<Series, (UnixMillis, u64)>,
+}
+
+impl Counts {
+    pub(super) fn load(env: &Env, file: &'static str) -> Self {
+        small_file::read(&*env.disk, file).ok().flatten().unwrap_or_default()
+    }
+
+    /// The largest count of any one backup.
+    pub(super) fn largest(&self) -> u64 {
+        self.named.values().map(|(_, count)| *count).fold(self.by_policy, u64::max)
+    }
+
+    fn after_backup(mut self, series: Option<Series>, count: u64, now: UnixMillis) -> Self {
+        let Some(series) = series else { return Self { by_policy: count, named: BTreeMap::new() } };
+        self.named.retain(|other, (at, _)| *other != series && now < at.plus_secs(NAMED_SECS));
+        if count > 0 && self.named.len() < NAMED_MAX {
+            self.named.insert(series, (now, count));
+        }
+        self
+    }
+
+    fn totals(&self) -> TornFiles {
+        TornFiles { by_policy: self.by_policy, named: self.named.values().map(|(_, count)| count).sum() }
+    }
+}
+
+/// The counts for the status report.
+pub(crate) fn totals(env: &Env) -> TornFiles {
+    Counts::load(env, FILE).totals()
+}
+
+impl Client {
+    /// Records the torn files of a backup, under the backup lock. `series` is `None` for a plain backup by policy, whose
+    /// caller sends the report.
+    pub(super) async fn record_torn_files(&self, series: Option<Series>, outcome: &Outcome) {
+        let count = outcome.problems.named.iter().filter(|problem| problem.is_torn()).count() as u64;
+        self.record_count(FILE, series, count).await;
+    }
+
+    /// Records a count of a backup in a file of [`Counts`].
+    pub(super) async fn record_count(&self, file: &'static str, series: Option<Series>, count: u64) {
+        let before = Counts::load(&self.env, file);
+        let counts = before.clone().after_backup(series, count, self.env.clock.now());
+        if counts == before {
+            return;
+        }
+        let disk = self.env.disk.clone();
+        let mut done = run_blocking(&*self.env.blocking, move || small_file::write(&*disk, file, &counts)).await;
+        if done.is_ok() && series.is_some() {
+            done = self.record_runs().await;
+        }
+        if let Err(failure) = done {
+            tracing::warn!(%failure, file, "cannot report a count of files that need attention");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backup_of_other_paths_does_not_clear_a_recent_count() {
+        let [home, etc] = ["/home", "/etc"].map(|path| Some(series(&[path.into()])));
+        let mut counts = Counts::default();
+        for (series, count, secs, (by_policy, named)) in [
+            (None, 1, 0, (1, 0)),
+            (home, 2, 0, (1, 2)),
+            (etc, 0, 1, (1, 2)),
+            (home, 0, 2, (1, 0)),
+            (home, 3, 3, (1, 3)),
+            (etc, 4, 3 + NAMED_SECS, (1, 4)),
+            (None, 0, 4 + NAMED_SECS, (0, 0)),
+        ] {
+            counts = counts.after_backup(series, count, UnixMillis(secs * 1000));
+            assert_eq!(counts.totals(), TornFiles { by_policy, named }, "after {secs} s");
+        }
+    }
+}

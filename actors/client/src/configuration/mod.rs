@@ -1,0 +1,194 @@
+//! A client's configuration: the signed records that it fetches from an orchestrator and verifies.
+//!
+//! Invariant: every record is signed, directly or by hash, by the newest known root key or an admin of its keyset.
+//! Every secret was encrypted or committed to by one of them (I1).
+
+use std::{sync::Arc, time::Duration};
+
+use actors_net::{Peer, Trust};
+use control::{
+    RecordSet, orders,
+    policy::{Layers, Member, Selection},
+};
+use protocol::{
+    codec,
+    crypto::encryption::DecryptionKey,
+    failure::Failure,
+    format::{
+        escrow::EscrowKey,
+        keys::{self, IndexKeys},
+    },
+    ids::{ClientId, DomainId, Hash, RepositoryId},
+    record::{Committed, Domain, Payload, Record, SecretId, SignedRecord, Storage, Subject, Version},
+    replicated::Enrollment,
+    time::UnixMillis,
+    token::Welcome,
+    wire,
+};
+
+use super::policy::Followed;
+
+/// The timeout for fetching records, which orchestrators serve from memory.
+pub const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A client's verified configuration.
+pub struct Configuration {
+    /// Its domain.
+    pub domain: Domain,
+    /// The storage for new backups.
+    pub storage: Storage,
+    /// Its policy and orders.
+    pub followed: Arc<Followed>,
+    /// The reason why the policy is unavailable. If set, the client can only read.
+    pub policy_failure: Option<Failure>,
+    /// All received records. Only the policies that the index names are verified.
+    pub records: RecordSet,
+    pub verified: Verified,
+}
+
+/// Hashes of verified records. Most records do not change between fetches, and signature checks are slow.
+#[derive(Debug, Clone, Default)]
+pub struct Verified(Vec<Hash>);
+
+impl Verified {
+    fn open(&self, signed: Vec<SignedRecord>, trust: &Trust) -> Result<Vec<Record>, Failure> {
+        let cluster = trust.cluster();
+        // A policy counts only if the signed index names the hash of what it says.
+        let is_policy = |record: &SignedRecord| matches!(record.claims(), Some(Subject::Policy(_)));
+        let open = |record: SignedRecord| match self.0.contains(&record.hash()) || is_policy(&record) {
+            true => Record::reopen(record, &cluster),
+            false => Record::open(record, &cluster),
+        };
+        Ok(signed.into_iter().map(open).collect::<Result<_, _>>()?)
+    }
+}
+
+impl Configuration {
+    /// Reads a domain's configuration, without policies.
+    pub fn read(signed: Vec<SignedRecord>, trust: &Trust, domain: &DomainId) -> Result<Self, Failure> {
+        Self::of(Verified::default().open(signed, trust)?, trust, domain)
+    }
+
+    fn of(opened: Vec<Record>, trust: &Trust, domain: &DomainId) -> Result<Self, Failure> {
+        let verified = Verified(opened.iter().map(|record| *record.hash()).collect());
+        let mut records = trust.records();
+        records.insert_all(opened);
+        if records.keyset().is_none_or(|(number, _)| number < trust.keyset_floor) {
+            return Err(Failure::denied("the orchestrator sent an outdated keyset: it is lagging or compromised"));
+        }
+        let domain = records.domain(domain).cloned().ok_or_else(|| forged("this client's domain"))?;
+        let storage = records.storage(&domain.repository).cloned().ok_or_else(|| forged("the domain's storage"))?;
+        let member = Member { client: ClientId([0; 16]), domain: domain.id, tags: Vec::new() };
+        let followed = Arc::new(Followed {
+            number: 0,
+            member,
+            layers: Layers::default(),
+            orders: Vec::new(),
+            keyset: 0,
+            release_key: None,
+        });
+        Ok(Self { domain, storage, followed, policy_failure: None, records, verified })
+    }
+
+    /// Reads a client's configuration, with its policies and currently valid orders.
+    pub fn of_client(
+        signed: Vec<SignedRecord>,
+        verified: &Verified,
+        trust: &Trust,
+        enrollment: &Enrollment,
+        now: UnixMillis,
+    ) -> Result<Self, Failure> {
+        let (records, orders) = verified
+            .open(signed, trust)?
+            .into_iter()
+            .partition(|record| !matches!(record.subject(), Subject::Order(_)));
+        let this = Self::of(records, trust, &enrollment.domain)?;
+        Ok(match this.select(enrollment, orders, now) {
+            Ok((storage, followed)) => Self { storage, followed: Arc::new(followed), ..this },
+            Err(failure) => Self { policy_failure: Some(failure), ..this },
+        })
+    }
+
+    fn select(
+        &self,
+        enrollment: &Enrollment,
+        orders: Vec<Record>,
+        now: UnixMillis,
+    ) -> Result<(Storage, Followed), Failure> {
+        let (records, selection) = (&self.records, Selection::of(&self.records, enrollment)?);
+        let orders = orders.iter().filter_map(|order| orders::verify(order, records, &selection.member, now)).collect();
+        let (storage, layers) = (selection.storage(records)?.clone(), selection.layers());
+        let (keyset, release_key) = records.keyset().map_or((0, None), |(number, it)| (number, it.release_key()));
+        Ok((
+            storage,
+            Followed { number: selection.number, member: selection.member, layers, orders, keyset, release_key },
+        ))
+    }
+
+    /// The storage of a repository that the client uses or has used.
+    pub fn storage_of(&self, repository: &RepositoryId) -> Result<&Storage, Failure> {
+        self.records.storage(repository).ok_or_else(|| forged("the storage that holds this snapshot"))
+    }
+
+    /// The versions of the domain, the storages and, if followed, the policy index. An absent index has the lowest one.
+    pub fn versions(&self) -> Vec<(Subject, Version)> {
+        let storages = self.records.storages().map(|storage| Subject::Storage(storage.repository));
+        let index = self.policy_failure.is_none().then_some(Subject::Policies);
+        let subjects = [Subject::Domain(self.domain.id)].into_iter().chain(index).chain(storages);
+        subjects
+            .map(|subject| (subject, self.records.winner(&subject).map(Record::version).unwrap_or_default()))
+            .collect()
+    }
+
+    /// The domain's escrow key, as signed by the root key.
+    pub fn escrow(&self) -> Option<EscrowKey> {
+        self.domain.escrow(self.records.root())
+    }
+
+    /// The domain's newest generation, capped at the last that the keyset allows.
+    fn generation(&self) -> u32 {
+        self.domain.generation.min(keys::last_generation(self.records.keyset().map_or(0, |(number, _)| number)))
+    }
+
+    /// Whether the domain has secrets that are not among these.
+    pub fn is_ahead_of(&self, known: &Welcome) -> bool {
+        known.generation() < self.generation() || known.index.newest().number < IndexKeys::number_of(self.generation())
+    }
+
+    /// Fetches the domain's index keys, and adds the caller's encrypted member secrets to the records.
+    pub async fn ask_secrets(&mut self, peer: &Peer) -> Result<IndexKeys, Failure> {
+        let wire::LaterSecrets { generations, index } = peer.call(wire::GetSecrets {}, TIMEOUT).await?;
+        let is_sealed = |record: &Record| matches!(record.subject(), Subject::MemberSecrets(_));
+        let sealed = generations.and_then(|signed| self.records.open(signed).ok()).filter(is_sealed);
+        self.records.insert_all(sealed);
+        let id = SecretId::DomainIndex(self.domain.id);
+        match Committed::from_bytes(&index).ok().filter(|index| index.hash(&id) == self.domain.index) {
+            Some(index) => {
+                let all: IndexKeys = codec::decode("index keys", index.secret())?;
+                let believed = all.iter().filter(|key| key.number <= IndexKeys::number_of(self.generation()));
+                IndexKeys::of(believed.cloned().collect()).ok_or_else(|| forged("the domain's index keys"))
+            }
+            None => Err(Failure::retry("the orchestrator's index keys do not match the domain's record")),
+        }
+    }
+
+    /// Adds the generations that an admin has sealed for a member, if this key opens them.
+    pub fn add_generations(&self, client: ClientId, key: &DecryptionKey, known: &mut Welcome) {
+        if let Some(Payload::MemberSecrets(sealed)) =
+            self.records.winner(&Subject::MemberSecrets(client)).map(Record::payload)
+            && let Ok(mut generations) = sealed.open(key, known)
+        {
+            generations.retain(|generation| generation.number <= self.generation());
+            known.add_generations(&generations);
+        }
+    }
+}
+
+fn forged(what: &str) -> Failure {
+    Failure::denied(format!(
+        "the orchestrator sent no valid record of {what}: none is signed by an admin in the newest keyset"
+    ))
+}
+
+#[cfg(test)]
+mod tests;

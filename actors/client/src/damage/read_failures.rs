@@ -1,0 +1,180 @@
+//! Distinguishes an unreadable object from an outage of the whole storage.
+//!
+//! A storage with an unmounted disk reports every object as missing, while a bad sector makes one object fail
+//! permanently. Rereading a recently read object shows which case applies.
+
+use std::{
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
+
+use actors_net::unreadable::UnreadableObjects;
+use env::store::StoreError;
+use protocol::names::ObjectKey;
+use repo::{Kind, RepoError};
+
+use crate::ticketed_objects::ATTEMPTS_MAX;
+
+/// Recent read successes and failures.
+#[derive(Debug, Default)]
+pub struct ReadFailures {
+    /// The last two objects read, so that one is left for comparison if the other fails.
+    last: Mutex<[Option<ObjectKey>; 2]>,
+    /// Those that could not be read, though others could.
+    unread: UnreadableObjects,
+}
+
+/// The time before a given-up object is tried again. A failing disk can take a minute for each range of it.
+const GIVEN_UP_DELAY: Duration = Duration::from_secs(600);
+
+impl ReadFailures {
+    fn with<R>(&self, look: impl FnOnce(&mut [Option<ObjectKey>; 2]) -> R) -> R {
+        look(&mut self.last.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Whether an object could not be read, though others could.
+    pub fn is_unreadable(&self, key: &ObjectKey) -> bool {
+        self.unread.tried(key).is_some()
+    }
+
+    /// Returns an error if the object has been given up and should not be tried now.
+    pub fn given_up(&self, key: &ObjectKey, now: Duration) -> Option<RepoError> {
+        let tried = self.unread.tried(key)?;
+        let is_given_up = tried.left().is_none() && now.saturating_sub(tried.last) < GIVEN_UP_DELAY;
+        is_given_up.then(|| alone().because(RepoError::new(Kind::Retry, "retries failed for several minutes")))
+    }
+
+    /// The retry budget for reading an object.
+    pub fn attempts_max(&self, key: &ObjectKey) -> u32 {
+        if self.is_unreadable(key) { 1 } else { ATTEMPTS_MAX }
+    }
+
+    /// Records a successful read.
+    pub fn note(&self, key: &ObjectKey) {
+        self.unread.was_read(key);
+        self.with(|last| {
+            if last[0] != Some(*key) {
+                *last = [Some(*key), last[0]];
+            }
+        });
+    }
+
+    fn other_than(&self, key: &ObjectKey) -> Option<ObjectKey> {
+        self.with(|last| last.iter().flatten().find(|known| *known != key).copied())
+    }
+
+    /// Whether a "not found" can be trusted: another object is still readable, or the storage is healthy and has lost
+    /// both.
+    pub async fn is_gone<F: Future<Output = bool>>(
+        &self,
+        key: &ObjectKey,
+        reads: impl Fn(ObjectKey) -> F,
+        in_order: impl Future<Output = bool>,
+    ) -> bool {
+        let Some(known) = self.other_than(key) else { return true };
+        if reads(known).await {
+            return true;
+        }
+        let is_lost = in_order.await;
+        if is_lost {
+            self.with(|last| *last = last.map(|last| last.filter(|last| *last != known)));
+        }
+        is_lost
+    }
+
+    /// Whether other objects are readable while this one is not. If no other has been read, `is_bad` decides.
+    pub async fn is_alone<F: Future<Output = bool>>(
+        &self,
+        key: &ObjectKey,
+        reads: impl Fn(ObjectKey) -> F,
+        is_bad: impl Future<Output = bool>,
+    ) -> bool {
+        match self.other_than(key) {
+            Some(known) => reads(known).await,
+            None => is_bad.await,
+        }
+    }
+
+    /// Records the result of a retry that was made while other objects were readable.
+    pub fn record_retry<T>(&self, key: &ObjectKey, read: Result<T, StoreError>, now: Duration) -> Result<T, RepoError> {
+        match read {
+            Ok(read) => {
+                self.note(key);
+                Ok(read)
+            }
+            Err(error) => Err(self.unreadable_for(key, error, now)),
+        }
+    }
+
+    /// Classifies the error of such a retry, and marks the object as unreadable if it applies.
+    fn unreadable_for(&self, key: &ObjectKey, error: StoreError, now: Duration) -> RepoError {
+        let is_unreadable = matches!(error, StoreError::Unclear { .. } | StoreError::Refused { .. });
+        let error = RepoError::from(error);
+        if !is_unreadable {
+            return error;
+        }
+        self.unread.note(key, now);
+        alone().because(error)
+    }
+}
+
+fn alone() -> RepoError {
+    RepoError::corrupt("the storage cannot read this object, although it can read others")
+}
+
+/// The error for a storage that reports all objects as missing.
+pub fn out_of_order(key: &ObjectKey) -> RepoError {
+    let reason = format!(
+        "{key} is missing from the storage, as are objects that it had a moment ago: check that its disk is mounted"
+    );
+    RepoError::new(Kind::Retry, reason)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use protocol::{
+        ids::{DomainId, LeaseId, Sha256},
+        names::{ObjectName, ObjectPrefix},
+    };
+
+    use super::*;
+
+    #[tokio::test]
+    async fn second_object_distinguishes_damage_from_outage() {
+        let key = |number| {
+            let name = ObjectName { lease: LeaseId { incarnation: 1, index: 1 }, hash: Sha256([number; 32]) };
+            ObjectPrefix::Pack(DomainId([0; 16])).object(name)
+        };
+        let readable = ReadFailures::default();
+        let is_alone = async |answers: bool| readable.is_alone(&key(1), |_| ready(answers), ready(!answers)).await;
+        // First nothing has been read, then only the object itself.
+        for _ in 0..2 {
+            assert!(readable.is_gone(&key(1), |_| ready(false), ready(false)).await);
+            assert!(!is_alone(true).await && is_alone(false).await);
+            readable.note(&key(1));
+        }
+        readable.note(&key(2));
+        assert!(readable.is_gone(&key(1), |other| ready(other == key(2)), ready(false)).await);
+        assert!(!readable.is_gone(&key(1), |_| ready(false), ready(false)).await);
+        assert!(is_alone(true).await && !is_alone(false).await);
+        // Both are lost, which leaves no object to compare with.
+        assert!(readable.is_gone(&key(1), |_| ready(false), ready(true)).await);
+        assert!(readable.is_gone(&key(1), |_| ready(false), ready(false)).await);
+        let (what, answer, reason) = (String::new(), String::new(), String::new());
+        let minutes = |minutes: u64| Duration::from_secs(60 * minutes);
+        let gone = StoreError::NotFound { what: what.clone() };
+        assert_eq!(readable.unreadable_for(&key(1), gone, minutes(0)).kind, Kind::NotFound);
+        assert_eq!(readable.attempts_max(&key(1)), ATTEMPTS_MAX);
+        let unclear = StoreError::Unclear { what: what.clone(), reason };
+        assert_eq!(readable.unreadable_for(&key(1), unclear, minutes(0)).kind, Kind::Corrupt);
+        assert!(readable.attempts_max(&key(1)) == 1 && readable.given_up(&key(1), minutes(0)).is_none());
+        let refused = StoreError::Refused { what, answer };
+        assert_eq!(readable.unreadable_for(&key(1), refused, minutes(2)).kind, Kind::Corrupt);
+        assert!(readable.given_up(&key(1), minutes(3)).is_some_and(|error| error.kind == Kind::Corrupt));
+        assert!(readable.given_up(&key(1), minutes(12)).is_none(), "it may be well again");
+        readable.note(&key(1));
+        assert!(readable.given_up(&key(1), minutes(3)).is_none());
+    }
+}

@@ -1,0 +1,158 @@
+//! Clone detection: finds other machines that use this client's keys, such as a cloned disk or a restored data
+//! directory whose original still runs.
+//!
+//! Invariant: each random mark is saved before it is sent, and is resent until it is acknowledged. So after any
+//! interruption the original continues from the ledger's last mark, while a clone presents a stale one.
+
+use std::time::Duration;
+
+use actors_net::small_file;
+use env::{Env, disk::Guard};
+use protocol::{
+    ids::{LeaseId, MarkId},
+    limits,
+    replicated::{Clones, Presence, SnapshotRecord},
+    wire,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::Client;
+
+/// This file exists in every data directory that a client has used.
+pub const FILE: &str = "presence";
+/// This file is created when an active clone is first seen. From then on the clone's snapshots are not treated as this
+/// machine's, even after it has become a separate client.
+const SHARED: &str = "shared";
+/// Leases that a machine remembers as its own: ten years of daily backups.
+const LEASES_MAX: usize = 4096;
+/// A lock on the file itself would stay with the old inode when a change replaces the file.
+const LOCK: &str = "presence-lock";
+/// Other local commands hold the lock only briefly.
+const LOCK_TRIES: u32 = 50;
+const LOCK_PAUSE: Duration = Duration::from_millis(20);
+
+/// The local state that distinguishes a machine from earlier copies of its disk.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Memory {
+    /// The last acknowledged mark.
+    last: Option<MarkId>,
+    /// The mark to send next. It may have been sent without an acknowledgement.
+    next: Option<MarkId>,
+    /// The leases under which this machine has backed up, oldest first.
+    leases: Vec<LeaseId>,
+}
+
+impl Memory {
+    /// Reads the state. Returns the default if it is missing or unreadable.
+    pub fn load(env: &Env) -> Self {
+        small_file::read(&*env.disk, FILE).ok().flatten().unwrap_or_default()
+    }
+
+    /// The mark that identifies this machine in the ledger.
+    pub fn mark(&self) -> Option<MarkId> {
+        self.last.or(self.next)
+    }
+
+    /// Whether this machine made a snapshot. Those older than the first recorded lease count as its own.
+    pub fn made(&self, snapshot: &SnapshotRecord) -> bool {
+        self.had(snapshot.commit.lease)
+    }
+
+    fn had(&self, lease: LeaseId) -> bool {
+        self.leases.first().is_none_or(|first| lease < *first) || self.leases.contains(&lease)
+    }
+
+    /// Resets the marks after this machine got new keys. Keeps the leases, so that its snapshots remain its own.
+    pub async fn reset_marks(env: &Env) {
+        let _ = Self::change(env, |memory| (memory.last, memory.next) = (None, None)).await;
+        let _ = env.disk.remove(SHARED);
+    }
+
+    /// Updates the file under its lock. Returns `None` on failure.
+    async fn change<T>(env: &Env, change: impl FnOnce(&mut Self) -> T) -> Option<T> {
+        let _guard = lock(env).await?;
+        let mut memory = Self::load(env);
+        let changed = change(&mut memory);
+        small_file::write(&*env.disk, FILE, &memory).ok()?;
+        Some(changed)
+    }
+}
+
+async fn lock(env: &Env) -> Option<Box<dyn Guard>> {
+    for _ in 0..LOCK_TRIES {
+        match env.disk.lock(LOCK) {
+            Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => env.clock.sleep(LOCK_PAUSE).await,
+            locked => return locked.ok(),
+        }
+    }
+    None
+}
+
+impl Client {
+    /// Records this machine's presence under the name `host`, and returns the client's clones. Returns none on failure,
+    /// which must not stop the caller's job.
+    pub async fn record_presence(&self, host: &str) -> Clones {
+        let fresh = MarkId(self.env.rng.array());
+        let marks = Memory::change(&self.env, |memory| (memory.last, *memory.next.get_or_insert(fresh))).await;
+        let Some((last, next)) = marks else { return Clones::default() };
+        let presence = Presence { last, next, host: name(host) };
+        let company = match self.link.call(wire::RecordPresence { presence }).await {
+            Ok(company) => company,
+            Err(failure) => {
+                tracing::debug!(%failure, "cannot check for clones of this client");
+                return Clones::default();
+            }
+        };
+        let answered = |memory: &mut Memory| {
+            // Another local command may have sent the same mark and already advanced.
+            if memory.next == Some(next) {
+                (memory.last, memory.next) = (Some(next), None);
+            }
+        };
+        // If this write fails, the same mark is sent again.
+        let _ = Memory::change(&self.env, answered).await;
+        if company.at_work && !self.is_shared() {
+            let _ = self.env.disk.replace(SHARED, b"");
+        }
+        company
+    }
+
+    /// Whether an active clone of this client was ever seen.
+    pub(crate) fn is_shared(&self) -> bool {
+        self.env.disk.exists(SHARED).unwrap_or(false)
+    }
+
+    /// Remembers a lease as this machine's.
+    pub(crate) async fn remember(&self, lease: LeaseId) {
+        let note = |memory: &mut Memory| {
+            memory.leases.push(lease);
+            memory.leases.drain(..memory.leases.len().saturating_sub(LEASES_MAX));
+        };
+        if Memory::change(&self.env, note).await.is_none() {
+            tracing::debug!("cannot record a lease for clone detection");
+        }
+    }
+}
+
+/// Turns a host name into a label that the ledger accepts.
+fn name(host: &str) -> String {
+    let mut name: String = host.chars().filter(|letter| !letter.is_control()).collect();
+    while name.len() > limits::LABEL_BYTES_MAX {
+        name.pop();
+    }
+    if name.is_empty() { "client".into() } else { name }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leases_before_the_first_recorded_one_count_as_own() {
+        let lease = |index| LeaseId { incarnation: 1, index };
+        let memory = Memory { leases: vec![lease(5), lease(8)], ..Memory::default() };
+        let had: Vec<u64> = (3..10).filter(|index| memory.had(lease(*index))).collect();
+        assert_eq!(had, [3, 4, 5, 8]);
+        assert!(Memory::default().had(lease(9)));
+    }
+}

@@ -1,0 +1,154 @@
+//! Enrolls a machine in a cluster with a token.
+
+use actors_net::{
+    Endpoint, Pace,
+    link::{Link, Remedy, Trust},
+};
+use env::{Env, disk::Guard};
+use protocol::{
+    codec,
+    crypto::sign::{self, Signed},
+    failure::{Code, Failure},
+    record::Subject,
+    replicated::{Enrollment, Ownership, Redemption},
+    token::{PolicyTerms, Token},
+    wire,
+};
+
+use super::profile::Profile;
+
+/// Advice for the case that all orchestrators have moved since the token was created.
+const REMEDY: Remedy = Remedy {
+    text: "ask an admin for a new token, which contains their current addresses. Otherwise, check that the \
+           firewall passes UDP to that port",
+    read_saved: |_| None,
+};
+
+/// The result of joining a cluster.
+#[derive(Debug)]
+pub struct Joined {
+    /// The new client.
+    pub enrollment: Enrollment,
+    /// Whether another client has the same name.
+    pub is_name_in_use: bool,
+}
+
+/// Redeems a token to enroll this machine under a display name.
+///
+/// It is safe to retry after an interruption: the keys and the result stay the same.
+pub async fn enroll(env: &Env, token: &Token, name: &str) -> Result<Enrollment, Failure> {
+    Ok(join_cluster(env, token, name, Ownership::default()).await?.enrollment)
+}
+
+/// Does the same as `enroll`, and also returns what a person should be warned of.
+///
+/// The ownership is saved with the enrollment, so that an interruption cannot lose it and a repeat cannot change it.
+pub async fn join_cluster(env: &Env, token: &Token, name: &str, ownership: Ownership) -> Result<Joined, Failure> {
+    let _guard = lock(env, "enroll")?;
+    let _keys = Profile::lock_soon(env).await?;
+    let trust = Trust::of(token);
+    let begun = Profile::load(&*env.disk)?.map(|profile| resume(profile, token)).transpose()?.flatten();
+    let mut profile = match begun {
+        Some(profile) => profile,
+        None => {
+            Profile::check_vacant(&*env.disk)?;
+            let profile = Profile::create(&*env.rng, token.id(), &trust);
+            profile.save(&*env.disk)?;
+            profile
+        }
+    };
+    if profile.welcome.is_none() {
+        profile.consent.ownership = ownership;
+    }
+    let endpoint = Endpoint::bind(env, &profile.identity(), actors_net::any_port(&trust.addresses), false)?;
+    let link = Link::new(env, endpoint, trust, Pace::Busy, REMEDY);
+    let joined = join(&link, token, name, &mut profile, env).await;
+    link.close().await;
+    joined
+}
+
+/// Returns the profile if it was made for this token, and fails if the machine is enrolled with another. Returns `None`
+/// after a failed attempt with another token: the cluster may have bound the keys to that one, so new keys are needed.
+fn resume(profile: Profile, token: &Token) -> Result<Option<Profile>, Failure> {
+    if *profile.token() == token.id() {
+        return Ok(Some(profile));
+    }
+    match (&profile.enrollment, &profile.welcome) {
+        (Some(_), Some(_)) if profile.trust().root != token.root => Err(Failure::invalid(
+            "this machine is enrolled in another cluster: use another data directory for this one",
+        )),
+        (Some(enrollment), Some(_)) => Err(Failure::invalid(format!(
+            "this machine is already enrolled as {:?}. To enroll it again, use another data directory, and keep this \
+             one: its keys decrypt the existing backups",
+            enrollment.name
+        ))),
+        _ => Ok(None),
+    }
+}
+
+async fn join(link: &Link, token: &Token, name: &str, profile: &mut Profile, env: &Env) -> Result<Joined, Failure> {
+    let (signer, keys, authority) = (token.signer(), profile.keys(), profile.authority());
+    let mut enrollment = link
+        .exchange(|peer| {
+            let (signer, authority, name) = (&signer, authority.clone(), name.to_owned());
+            async move {
+                let exporter = peer.exporter(wire::REDEMPTION_EXPORTER)?;
+                let (cluster, token) = (token.cluster(), token.id());
+                let redemption =
+                    Redemption { cluster, token, keys, authority, name, exporter, more: Default::default() };
+                let redemption = Signed::new(signer, sign::REDEMPTION, codec::encode(&redemption));
+                peer.call(wire::Redeem { redemption }, crate::REDEEM_TIMEOUT).await
+            }
+        })
+        .await
+        .map_err(explain)?;
+    if (enrollment.keys, enrollment.token) != (keys, token.id()) {
+        return Err(Failure::new(Code::Corrupt, "the orchestrator returned another client's enrollment"));
+    }
+    let is_name_in_use = enrollment.more.get(Enrollment::NAME_IN_USE).is_some();
+    enrollment.more.remove(Enrollment::NAME_IN_USE);
+    if profile.welcome.is_none() {
+        profile.enrollment = Some(enrollment.clone());
+    }
+    profile.save(&*env.disk)?;
+
+    if profile.welcome.is_none() {
+        let welcome = link.exchange(|peer| async move {
+            let released = peer.call(wire::GetEnrollmentSecret { token: token.id() }, crate::REDEEM_TIMEOUT).await?;
+            // Fail over if this orchestrator sends a wrong secret or names the wrong domain.
+            let opened = token.open_welcome(&released.value, &enrollment.domain, &released.terms.welcome);
+            opened.map_err(|error| Failure::retry(format!("cannot decrypt the secrets in the token: {error}")))
+        });
+        let mut welcome = welcome.await?;
+        if let Some(PolicyTerms { tags, floor }) = welcome.take_terms() {
+            // Tags select policies, so take them from the token instead of trusting an orchestrator.
+            profile.enrollment = Some(Enrollment { tags, ..enrollment.clone() });
+            profile.raise_floors(&[(Subject::Policies, floor.unwrap_or_default())])?;
+        }
+        profile.welcome = Some(welcome);
+    }
+    profile.learn(link.trust());
+    // Save before acknowledging, which allows the enrollment secret to be erased.
+    profile.save(&*env.disk)?;
+    link.call(wire::Acknowledge { token: token.id() }).await?;
+    Ok(Joined { enrollment, is_name_in_use })
+}
+
+/// Turns "unknown token" into a final refusal, since the orchestrator is most likely right.
+fn explain(failure: Failure) -> Failure {
+    match failure.code {
+        Code::NotFound => Failure::denied(format!("{}; ask an admin for a token for this cluster", failure.message)),
+        _ => failure,
+    }
+}
+
+/// Takes one of the client's locks without waiting.
+fn lock(env: &Env, name: &str) -> Result<Box<dyn Guard>, Failure> {
+    env.disk.lock(name).map_err(|error| match error.kind() {
+        std::io::ErrorKind::WouldBlock => Failure::retry(format!(
+            "another nuthatch process is running (lock {name} in {}): wait for it to finish",
+            env.disk.location()
+        )),
+        _ => actors_net::small_file::failure("lock", &*env.disk, &error),
+    })
+}

@@ -1,0 +1,115 @@
+//! The recovery kit and escrow, which can decrypt a client's backups after its machine is lost.
+//!
+//! Invariant: the kit is erased from disk only after the user has entered it; from then on a stolen disk cannot be used
+//! to take over the client. Only `control::escrow::Consent` permits encryption to an escrow key.
+
+use control::escrow::Consent;
+use env::Env;
+use protocol::{
+    codec,
+    crypto::sign::{self, Signed},
+    failure::Failure,
+    format::escrow::EscrowKey,
+    kit_words::KitWords,
+    record::Storage,
+    replicated::{Custody, Deposition},
+    wire,
+};
+
+use crate::{Client, Profile, configuration::Configuration};
+
+/// Checks that this is the machine's current kit. The error says whose kit it is instead.
+pub fn recognize(profile: &Profile, words: &KitWords) -> Result<(), Failure> {
+    Err(Failure::invalid(match profile.all().rev().position(|keys| keys.client().0.starts_with(&words.beginning())) {
+        _ if profile.present().has_kit(words) => return Ok(()),
+        Some(0) => {
+            "this recovery kit almost matches this machine's: either a word was mistyped, or the kit has been \
+             replaced by a new one"
+        }
+        Some(_) => {
+            "this recovery kit belongs to this machine's previous client identity: it decrypts that client's \
+             snapshots, but none made since. Run `nuthatch key export` to get the current kit"
+        }
+        None => "this recovery kit belongs to another client",
+    }))
+}
+
+/// Erases the kits that the user has entered from disk. The first must be the current kit; the others may belong to
+/// former identities.
+pub async fn check(env: &Env, kits: &[KitWords]) -> Result<(), Failure> {
+    let forget = |profile: &mut Profile| {
+        kits.iter().take(1).try_for_each(|words| recognize(profile, words))?;
+        let shown = profile.all_mut().filter(|keys| kits.iter().any(|words| keys.has_kit(words)));
+        shown.for_each(|keys| keys.set_kit(None));
+        Ok(())
+    };
+    Profile::change(env, forget).await
+}
+
+impl Client {
+    /// The client's persistent profile.
+    pub fn profile(&self) -> &Profile {
+        &self.profile
+    }
+
+    /// The storage that the client currently backs up to.
+    pub async fn storage(&mut self) -> Result<Storage, Failure> {
+        Ok(self.configure().await?.storage)
+    }
+
+    /// The escrow key that the root key has set for the client's domain.
+    pub async fn escrow_asked(&mut self) -> Result<Option<EscrowKey>, Failure> {
+        Ok(self.configure().await?.escrow())
+    }
+
+    /// Saves the local user's consent to escrow.
+    pub async fn consent(&mut self, consent: Consent) -> Result<(), Failure> {
+        self.profile.consent = consent;
+        let change = |profile: &mut Profile| {
+            profile.consent = consent;
+            Ok(())
+        };
+        Profile::change(&self.env, change).await
+    }
+
+    /// Deposits the key ring and its custody with the orchestrators, unless this process has already done so.
+    pub async fn deposit(&mut self) -> Result<Custody, Failure> {
+        let configuration = self.configure().await?;
+        let custody = self.custody(&configuration)?;
+        if self.deposited() != Some(custody) {
+            self.deposit_under(&configuration).await?;
+        }
+        Ok(custody)
+    }
+
+    /// The custody of the last acknowledged deposit.
+    pub fn deposited(&self) -> Option<Custody> {
+        *self.deposited.read()
+    }
+
+    pub(crate) async fn deposit_under(&self, configuration: &Configuration) -> Result<(), Failure> {
+        let (custody, author) = (self.custody(configuration)?, self.profile.present().author());
+        let client = self.enrollment.client;
+        let ring = self.keys(configuration, &client).and_then(|keys| keys.for_kit().cloned());
+        let mut ring = ring.map_err(|error| Failure::internal(error.full_message()))?;
+        if let Some(key) = custody.escrow {
+            ring.escrow.push(key.seal(&ring.authority, &author.ring_key, &mut |bytes| self.env.rng.fill(bytes))?);
+        }
+        let deposition = Deposition { client, ring, custody, more: Default::default() };
+        let deposition = Signed::new(&author.signer, sign::DEPOSITION, codec::encode(&deposition));
+        self.link.call(wire::DepositKeyRing { deposition }).await?;
+        self.deposited.write(|deposited| *deposited = Some(custody));
+        Ok(())
+    }
+
+    fn custody(&self, configuration: &Configuration) -> Result<Custody, Failure> {
+        // Reload the profile: the user may have changed the consent or confirmed the kit since this process started.
+        let (profile, ..) = Profile::enrolled(&*self.env.disk)?;
+        Ok(Custody {
+            kit_kept: profile.present().is_kit_kept() && profile.present().is_same(self.profile.present()),
+            escrow: profile.consent.effective_key(configuration.escrow()),
+            ownership: profile.consent.ownership,
+            generation: self.welcome.generation(),
+        })
+    }
+}

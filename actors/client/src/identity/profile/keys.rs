@@ -1,0 +1,166 @@
+//! The keys of one client identity.
+
+use actors_net::identity::Identity;
+use env::Rng;
+use protocol::{
+    crypto::{
+        encryption::DecryptionKey,
+        sign::{self, Signed, Signer},
+    },
+    failure::Failure,
+    format::kit::{KeyCertificate, Kit, OwnSecret, Ring, RingKey, WrappedRing},
+    ids::{ClientId, ClusterId, PublicKey},
+    kit_words::KitWords,
+    replicated::{ClientKeys, Succession},
+};
+use repo::Author;
+use serde::{Deserialize, Serialize};
+use zeroize::{Zeroize, ZeroizeOnDrop};
+
+/// The secret halves of a client's three keys.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Zeroize, ZeroizeOnDrop)]
+pub struct Seeds {
+    tls: [u8; 32],
+    commit: [u8; 32],
+    sealing: [u8; 32],
+}
+
+impl Seeds {
+    fn new(rng: &dyn Rng) -> Self {
+        Self { tls: rng.array(), commit: rng.array(), sealing: rng.array() }
+    }
+
+    fn public(&self) -> ClientKeys {
+        ClientKeys {
+            tls: Signer::from_seed(&self.tls).public(),
+            commit: Signer::from_seed(&self.commit).public(),
+            sealing: DecryptionKey::from_seed(&self.sealing).public(),
+        }
+    }
+}
+
+/// The secrets of one client identity on a machine.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct MachineKeys {
+    client: ClientId,
+    seeds: Seeds,
+    /// The secrets that encrypt trees and manifests, newest last. See FORMAT.md.
+    own: Vec<OwnSecret>,
+    /// The key certificate in which the recovery kit signs the commit key.
+    authority: Signed,
+    ring_key: RingKey,
+    /// The recovery kit. It allows taking over the client, so it is kept only until the user has saved it.
+    kit: Option<Kit>,
+    /// The succession that introduced these keys. `None` for a client's first keys.
+    succession: Option<Signed>,
+}
+
+impl MachineKeys {
+    /// Generates the keys of a new client.
+    pub fn new(rng: &dyn Rng, root: PublicKey) -> Self {
+        Self::first(Seeds::new(rng), rng.array(), Kit::new(rng.array()), root)
+    }
+
+    pub(super) fn first(seeds: Seeds, secret: [u8; 32], kit: Kit, root: PublicKey) -> Self {
+        let keys = seeds.public();
+        let client = ClientId::of_key(&keys.tls);
+        let (authority, ring_key) = (kit.authorize(root, client, keys.commit), kit.first_ring_key());
+        let own = vec![OwnSecret { number: 1, secret }];
+        Self { client, seeds, own, authority, ring_key, kit: Some(kit), succession: None }
+    }
+
+    /// Generates successors to the keys in `last`, signed by `kit`. They decrypt everything that `ring` does. With
+    /// `new_kit`, the old kit cannot decrypt later backups.
+    pub fn next(
+        rng: &dyn Rng,
+        kit: &Kit,
+        last: &KeyCertificate,
+        mut ring: Ring,
+        new_kit: bool,
+    ) -> Result<Self, Failure> {
+        let (seeds, new_kit) = (Seeds::new(rng), new_kit.then(|| Kit::new(rng.array())));
+        let (keys, next_kit) = (seeds.public(), new_kit.as_ref().unwrap_or(kit));
+        let signed = kit.authorize_next(last, keys.commit, next_kit);
+        let authority = KeyCertificate::open(&signed)?;
+        let ring_key = next_kit
+            .ring_key(&authority)
+            .ok_or_else(|| Failure::internal("the recovery kit does not match the key certificate that it signed"))?;
+        // Leave a random gap to avoid reusing a number: a rebuilt ledger may lack the last succession.
+        let highest = ring.own.iter().map(|own| own.number).max().unwrap_or(1);
+        let number = highest.saturating_add(1 + u32::from(u8::from_le_bytes(rng.array())));
+        ring.own.push(OwnSecret { number, secret: rng.array() });
+        let succession = Succession {
+            cluster: ClusterId::of_root(&last.root),
+            client: last.client,
+            keys,
+            ring: WrappedRing::new(signed.clone(), &authority, &ring_key, &ring),
+            more: Default::default(),
+        };
+        let succession = Some(kit.sign(sign::SUCCESSION, &succession));
+        Ok(Self {
+            client: last.client,
+            seeds,
+            own: ring.own.clone(),
+            authority: signed,
+            ring_key,
+            kit: new_kit,
+            succession,
+        })
+    }
+
+    /// The client's id.
+    pub fn client(&self) -> ClientId {
+        self.client
+    }
+
+    /// The public keys.
+    pub fn public(&self) -> ClientKeys {
+        self.seeds.public()
+    }
+
+    /// Whether the keys are equal. This is faster than deriving and comparing the public keys.
+    pub fn is_same(&self, other: &Self) -> bool {
+        self.seeds == other.seeds
+    }
+
+    /// The client's TLS and decryption keys.
+    pub fn identity(&self) -> Identity {
+        Identity::of_client(self.seeds.tls, self.seeds.sealing)
+    }
+
+    /// The keys that sign, encrypt and decrypt snapshots.
+    pub fn author(&self) -> Author {
+        let (own, authority, ring_key) = (self.own.clone(), self.authority.clone(), self.ring_key.clone());
+        Author { signer: Signer::from_seed(&self.seeds.commit), own, authority, ring_key }
+    }
+
+    /// The kit-signed succession that introduces these keys. `None` for a client's first keys.
+    pub fn succession(&self) -> Option<&Signed> {
+        self.succession.as_ref()
+    }
+
+    /// Whether the succession also replaced the recovery kit.
+    pub fn has_new_kit(&self) -> bool {
+        self.succession.as_ref().is_some_and(|succession| succession.author != self.authority.author)
+    }
+
+    /// Whether the user has proved to have the recovery kit, so that it is no longer on this machine.
+    pub fn is_kit_kept(&self) -> bool {
+        self.kit.is_none()
+    }
+
+    /// The recovery kit as words. `None` if it is not on this machine or cannot be written as words.
+    pub fn kit(&self) -> Option<KitWords> {
+        KitWords::new(self.kit.as_ref()?, &self.client)
+    }
+
+    /// Whether this is the client's recovery kit.
+    pub fn has_kit(&self, words: &KitWords) -> bool {
+        self.authority.author == words.kit().keys().signing && self.client.0.starts_with(&words.beginning())
+    }
+
+    /// Stores or erases the local copy of the kit.
+    pub fn set_kit(&mut self, kit: Option<Kit>) {
+        self.kit = kit;
+    }
+}

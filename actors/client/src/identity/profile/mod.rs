@@ -1,0 +1,278 @@
+//! A client's persistent profile: its keys, its trust anchors and its domain's secrets.
+//!
+//! Invariant: keys are saved before they are used, and a repeated redemption uses the same keys. They are replaced only
+//! if they have encrypted nothing (another token is tried before enrollment succeeds), or by keys that decrypt all that
+//! they did. A machine that becomes a separate client keeps its old keys to read its old snapshots.
+
+mod keys;
+mod previous;
+
+use std::{collections::BTreeMap, time::Duration};
+
+use actors_net::{identity::Identity, link::Trust, small_file};
+use control::escrow::Consent;
+use env::{Disk, Env, Rng, disk::Guard};
+use protocol::{
+    crypto::sign::{Signed, Signer},
+    failure::Failure,
+    ids::{ClientId, TokenId},
+    record::{Subject, Version},
+    replicated::{ClientKeys, Enrollment},
+    token::Welcome,
+};
+use repo::Author;
+use serde::{Deserialize, Serialize};
+
+pub use self::keys::MachineKeys;
+use super::clone_detection;
+
+const FILE: &str = "client";
+const LOCK: &str = "profile";
+const LOCK_TRIES: u32 = 50;
+const LOCK_PAUSE: Duration = Duration::from_millis(50);
+
+/// A client's own state.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Profile {
+    keys: MachineKeys,
+    /// The token by which the client has joined.
+    token: TokenId,
+    trust: Trust,
+    /// The highest version seen of each configuration record, to prevent rollbacks.
+    floors: BTreeMap<Subject, Version>,
+    /// Set once the enrollment is committed.
+    pub enrollment: Option<Enrollment>,
+    /// Set once the token's welcome has been decrypted.
+    pub welcome: Option<Welcome>,
+    /// The pending keys of an unfinished separation or succession.
+    next: Option<MachineKeys>,
+    /// The keys of this machine's former client identities, oldest first.
+    former: Vec<MachineKeys>,
+    /// The local user's consent to escrow.
+    pub consent: Consent,
+}
+
+impl Profile {
+    /// Reads the profile of a client that has begun to enroll; None if there is none.
+    pub fn load(disk: &dyn Disk) -> Result<Option<Self>, Failure> {
+        small_file::read_next::<Self, previous::Previous>(disk, FILE)
+    }
+
+    /// The profile of a client that is enrolled; says what to do if there is none.
+    pub fn enrolled(disk: &dyn Disk) -> Result<(Self, Enrollment, Welcome), Failure> {
+        let missing = || {
+            Failure::invalid(format!(
+                "this machine is not enrolled (nothing in {}): get a token from an admin and run `nuthatch enroll`",
+                disk.location()
+            ))
+        };
+        let profile = match Self::load(disk)? {
+            Some(profile) => profile,
+            None => return Err(Self::check_vacant(disk).err().unwrap_or_else(missing)),
+        };
+        match (profile.enrollment.clone(), profile.welcome.clone()) {
+            (Some(enrollment), Some(welcome)) => Ok((profile, enrollment, welcome)),
+            _ if profile.keys.succession().is_some() => Err(Failure::invalid(
+                "the recovery of a client on this machine was not finished: run `nuthatch recover` again",
+            )),
+            _ => Err(Failure::invalid(
+                "the enrollment of this machine was not finished: run `nuthatch enroll` again with the same token, or \
+                 with a new one if that is refused",
+            )),
+        }
+    }
+
+    /// Fails if a client has used this directory. Called when there is no profile, to detect lost keys.
+    pub fn check_vacant(disk: &dyn Disk) -> Result<(), Failure> {
+        if !disk.exists(clone_detection::FILE).map_err(|error| small_file::failure("read", disk, &error))? {
+            return Ok(());
+        }
+        let place = disk.location();
+        Err(Failure::invalid(format!(
+            "the file {FILE} in {place}, which holds the client's keys, is missing: restore it from a copy. If you \
+             have no copy, run `nuthatch recover` with the client's recovery kit; nothing else can decrypt its \
+             backups. To enroll as a new client, use another data directory"
+        )))
+    }
+
+    /// Creates an unsaved profile with new keys.
+    pub fn create(rng: &dyn Rng, token: TokenId, trust: &Trust) -> Self {
+        Self::of(MachineKeys::new(rng, trust.root), token, trust.clone())
+    }
+
+    /// Creates an unenrolled profile with these keys.
+    pub(crate) fn of(keys: MachineKeys, token: TokenId, trust: Trust) -> Self {
+        let (floors, enrollment, welcome, next, former, consent) = Default::default();
+        Self { keys, token, trust, floors, enrollment, welcome, next, former, consent }
+    }
+
+    /// Writes the profile to disk.
+    pub fn save(&self, disk: &dyn Disk) -> Result<(), Failure> {
+        small_file::write_next(disk, FILE, self)
+    }
+
+    /// Reads, modifies and writes an enrolled client's profile under its lock.
+    pub async fn change<T>(env: &Env, change: impl FnOnce(&mut Self) -> Result<T, Failure>) -> Result<T, Failure> {
+        let _guard = Self::lock_soon(env).await?;
+        let (mut profile, ..) = Self::enrolled(&*env.disk)?;
+        let changed = change(&mut profile)?;
+        profile.save(&*env.disk).map(|()| changed)
+    }
+
+    /// Merges trust anchors, version floors and domain secrets into the profile on disk, whose keys and consent stay.
+    /// Does nothing if another process holds the lock or has replaced the keys.
+    pub fn merge_and_save(&mut self, disk: &dyn Disk) -> Result<(), Failure> {
+        let Ok(_guard) = disk.lock(LOCK) else { return Ok(()) };
+        if let Some(mut kept) = Self::load(disk)? {
+            if !kept.keys.is_same(&self.keys) {
+                return Ok(());
+            }
+            kept.learn(self.trust());
+            for (subject, version) in &self.floors {
+                let floor = kept.floors.entry(*subject).or_default();
+                *floor = *version.max(floor);
+            }
+            kept.welcome.iter_mut().zip(&self.welcome).for_each(|(kept, learnt)| kept.add(learnt));
+            *self = kept;
+        }
+        self.save(disk)
+    }
+
+    /// Whether the keys on disk have been replaced since this profile was read.
+    pub fn is_replaced(&self, disk: &dyn Disk) -> bool {
+        matches!(Self::load(disk), Ok(Some(other)) if !other.keys.is_same(&self.keys))
+    }
+
+    /// The pending keys of an unfinished separation or succession.
+    pub fn next(&self) -> Option<&MachineKeys> {
+        self.next.as_ref()
+    }
+
+    /// Sets or clears the pending keys, and saves the profile.
+    pub fn prepare(&mut self, next: Option<MachineKeys>, disk: &dyn Disk) -> Result<(), Failure> {
+        self.next = next;
+        self.save(disk)
+    }
+
+    /// Makes the pending keys current, and saves the profile.
+    pub fn replace(&mut self, enrollment: Enrollment, disk: &dyn Disk) -> Result<(), Failure> {
+        let next =
+            self.next.take().filter(|next| (next.client(), next.public()) == (enrollment.client, enrollment.keys));
+        let next = next.ok_or_else(|| Failure::corrupt("the orchestrator returned another client's enrollment"))?;
+        let before = std::mem::replace(&mut self.keys, next);
+        self.former.extend(Some(before).filter(|before| before.client() != enrollment.client));
+        // Keep the known tags: an orchestrator must not be able to change them.
+        let tags = self.enrollment.take().map_or_else(|| enrollment.tags.clone(), |known| known.tags);
+        self.enrollment = Some(Enrollment { tags, ..enrollment });
+        self.save(disk)
+    }
+
+    /// Locks the profile against other processes, without waiting.
+    pub fn lock(disk: &dyn Disk) -> Result<Box<dyn Guard>, Failure> {
+        disk.lock(LOCK).map_err(|_| Failure::retry("another nuthatch command is using this data directory: try again"))
+    }
+
+    /// Like `lock`, but waits briefly for the current holder.
+    pub async fn lock_soon(env: &Env) -> Result<Box<dyn Guard>, Failure> {
+        for _ in 0..LOCK_TRIES {
+            if let Ok(guard) = env.disk.lock(LOCK) {
+                return Ok(guard);
+            }
+            env.clock.sleep(LOCK_PAUSE).await;
+        }
+        Self::lock(&*env.disk)
+    }
+
+    /// The token for which the keys were made.
+    pub fn token(&self) -> &TokenId {
+        &self.token
+    }
+
+    /// The client's trust anchors.
+    pub fn trust(&self) -> Trust {
+        self.trust.clone()
+    }
+
+    /// Adopts a link's trust anchors, unless a newer keyset is known. Returns whether they changed.
+    pub fn learn(&mut self, trust: Trust) -> bool {
+        let is_new = trust.keyset_floor >= self.trust.keyset_floor && trust != self.trust;
+        if is_new {
+            self.trust = trust;
+        }
+        is_new
+    }
+
+    /// Refuses versions of records that are older than one seen before.
+    pub fn check_floors(&self, versions: &[(Subject, Version)]) -> Result<(), Failure> {
+        let floor = |subject| self.floors.get(subject).copied().unwrap_or_default();
+        match versions.iter().find(|(subject, version)| *version < floor(subject)) {
+            None => Ok(()),
+            Some((subject, version)) => Err(Failure::denied(format!(
+                "the orchestrator sent version {version} of {subject:?}, but version {} is already known: it is \
+                 lagging or compromised",
+                floor(subject)
+            ))),
+        }
+    }
+
+    /// Checks the versions as `check_floors` does, and records them. Returns whether a floor was raised.
+    pub fn raise_floors(&mut self, versions: &[(Subject, Version)]) -> Result<bool, Failure> {
+        self.check_floors(versions)?;
+        let mut new = false;
+        for (subject, version) in versions {
+            let floor = self.floors.entry(*subject).or_default();
+            new |= version > floor;
+            *floor = *version;
+        }
+        Ok(new)
+    }
+
+    /// The highest version seen of each configuration record.
+    pub fn works_by(&self) -> &BTreeMap<Subject, Version> {
+        &self.floors
+    }
+
+    /// The client's TLS and decryption keys.
+    pub fn identity(&self) -> Identity {
+        self.keys.identity()
+    }
+
+    /// The public keys.
+    pub fn keys(&self) -> ClientKeys {
+        self.keys.public()
+    }
+
+    /// The key certificate in which the recovery kit signs the commit key.
+    pub fn authority(&self) -> Signed {
+        self.keys.author().authority
+    }
+
+    /// The client's id.
+    pub fn client(&self) -> ClientId {
+        self.keys.client()
+    }
+
+    /// The key that signs commits and index segments.
+    pub fn commit_signer(&self) -> Signer {
+        self.keys.author().signer
+    }
+
+    /// The keys of the current client identity.
+    pub fn present(&self) -> &MachineKeys {
+        &self.keys
+    }
+
+    /// The keys of all of this machine's identities, the current one last.
+    pub fn all(&self) -> impl DoubleEndedIterator<Item = &MachineKeys> {
+        self.former.iter().chain([&self.keys])
+    }
+
+    pub(crate) fn all_mut(&mut self) -> impl Iterator<Item = &mut MachineKeys> {
+        self.former.iter_mut().chain([&mut self.keys])
+    }
+
+    /// The snapshot keys of `client`, if it is this machine's current identity or a former one.
+    pub fn author(&self, client: &ClientId) -> Option<Author> {
+        self.all().find(|keys| keys.client() == *client).map(MachineKeys::author)
+    }
+}

@@ -1,0 +1,204 @@
+//! Client recovery and key rotation: a machine uses the recovery kit to take over a client's identity with new keys.
+//!
+//! Invariant: an orchestrator's answer is trusted only after the kit has decrypted a key ring whose key certificate the
+//! kit itself signed; that certificate names the root key. The new keys are saved before they are used, and decrypt
+//! everything that the old ones did.
+
+use std::time::Duration;
+
+use actors_net::{Endpoint, Link, Pace, Trust, any_port, identity::Identity};
+use control::network::addresses;
+use env::Env;
+use protocol::{
+    crypto::sign,
+    failure::{Code, Failure},
+    format::kit::{KeyCertificate, Ring},
+    kit_words::KitWords,
+    replicated::{Enrollment, KitProof},
+    wire,
+};
+
+use super::{clone_detection::Memory, profile::MachineKeys};
+use crate::{Profile, REDEEM_TIMEOUT, REMEDY, backup::lock, configuration::Configuration};
+
+/// The time allowed for finding an orchestrator, over all addresses and retries.
+const TIMEOUT: Duration = Duration::from_secs(15);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// A client that was found by its recovery kit and can be taken over. Nothing has been changed yet.
+pub struct Recovery {
+    words: KitWords,
+    /// The orchestrators' information about the client.
+    pub found: wire::Predecessor,
+    trust: Trust,
+    authority: KeyCertificate,
+    /// All of the client's past and current secrets.
+    ring: Ring,
+}
+
+impl Recovery {
+    /// Looks up a kit's client, at these addresses and at those in the local profile.
+    pub async fn find(env: &Env, words: &KitWords, addresses: &[String]) -> Result<Self, Failure> {
+        let known = Self::local_profile(env, words)?.map(|profile| profile.trust());
+        let all = addresses.iter().chain(known.iter().flat_map(|known| &known.addresses));
+        let all: Vec<String> = all.flat_map(|address| addresses::each(address)).map(str::to_owned).collect();
+        let identity = Identity::of_client(env.rng.array(), env.rng.array());
+        let endpoint = Endpoint::bind(env, &identity, any_port(&all), false)?;
+        let give_up = env.clock.monotonic() + TIMEOUT;
+        let found = 'rounds: loop {
+            let mut failures = Vec::new();
+            for address in &all {
+                match Self::ask(&endpoint, address, words, known.as_ref()).await {
+                    Ok(found) => break 'rounds Ok(found),
+                    Err(failure) => failures.push(failure),
+                }
+            }
+            if let Some(refusal) = failures.iter().find(|failure| failure.code != Code::Retry) {
+                break Err(refusal.clone());
+            }
+            if env.clock.monotonic() >= give_up || all.is_empty() {
+                break Err(unreachable_error(&failures));
+            }
+            env.clock.sleep(PAUSE).await;
+        };
+        endpoint.close().await;
+        found
+    }
+
+    /// The local profile, if it belongs to the kit's client. Fails if another client is enrolled here.
+    fn local_profile(env: &Env, words: &KitWords) -> Result<Option<Profile>, Failure> {
+        let Some(profile) = Profile::load(&*env.disk)? else { return Ok(None) };
+        match (&profile.enrollment, &profile.welcome) {
+            _ if profile.client().0.starts_with(&words.beginning()) => Ok(Some(profile)),
+            (Some(enrollment), Some(_)) => Err(Failure::invalid(format!(
+                "{} holds the keys of {:?}, but this recovery kit belongs to another client: use another data \
+                 directory",
+                env.disk.location(),
+                enrollment.name
+            ))),
+            // The keys of an unfinished enrollment have encrypted nothing and can be discarded.
+            _ => Ok(None),
+        }
+    }
+
+    async fn ask(endpoint: &Endpoint, address: &str, words: &KitWords, known: Option<&Trust>) -> Result<Self, Failure> {
+        let (kit, peer) = (words.kit(), endpoint.dial(address, None, Pace::Busy, DIAL_TIMEOUT).await?);
+        let proof = KitProof { client: words.beginning(), exporter: peer.exporter(wire::KIT_EXPORTER)? };
+        let found = peer.call(wire::FindClient { proof: kit.sign(sign::KIT_PROOF, &proof) }, REDEEM_TIMEOUT).await;
+        peer.close();
+        Self::of(words, *found?, address, known).map_err(|failure| Failure::retry(format!("{address}: {failure}")))
+    }
+
+    /// Checks what an orchestrator has answered.
+    fn of(words: &KitWords, found: wire::Predecessor, address: &str, known: Option<&Trust>) -> Result<Self, Failure> {
+        let kit = words.kit();
+        let key = kit.ring_key(&KeyCertificate::open(&found.ring.authority)?);
+        let (authority, mut ring) =
+            found.ring.open(&key.ok_or_else(|| Failure::corrupt("it sent the key ring of another recovery kit"))?)?;
+        let mut trust = known.cloned().unwrap_or_else(|| Trust::new(authority.root, 0, Vec::new()));
+        let configuration = Configuration::read(found.records.clone(), &trust, &ring.domain.id)?;
+        if let Some((number, keyset)) = configuration.records.keyset() {
+            (trust.keyset_floor, trust.later_root) = (number, keyset.later_root());
+        }
+        trust.addresses = vec![address.to_owned()];
+        trust.addresses.extend(addresses::of_roster(&configuration.records.roster(), None));
+        let mut secrets = ring.welcome();
+        configuration.add_generations(authority.client, &kit.opener(), &mut secrets);
+        ring.add_welcome(&secrets);
+        Ok(Self { words: words.clone(), found, trust, authority, ring })
+    }
+
+    /// Whether this machine has the client's current keys.
+    pub fn is_done(&self, env: &Env) -> bool {
+        Profile::enrolled(&*env.disk).is_ok_and(|(profile, ..)| profile.keys().commit == self.authority.commit)
+    }
+
+    /// Whether this machine has replaced this kit by a new one.
+    pub fn has_replaced(env: &Env, words: &KitWords) -> bool {
+        let by = |profile: &Profile| profile.present().succession().map(|signed| signed.author);
+        let has =
+            |profile: &Profile| profile.present().has_new_kit() && by(profile) == Some(words.kit().keys().signing);
+        Profile::enrolled(&*env.disk).is_ok_and(|(profile, ..)| has(&profile))
+    }
+
+    /// Gives the client new keys on this machine, and with `new_kit` a new recovery kit. `me` names the holder of the
+    /// backup lock.
+    pub async fn replace_keys(&self, env: &Env, new_kit: bool, me: &str) -> Result<Enrollment, Failure> {
+        let _locks = (take_backup_lock(env, me)?, Profile::lock_soon(env).await?);
+        let (mut ring, known) = (self.ring.clone(), Self::local_profile(env, &self.words)?);
+        if let Some(profile) = &known {
+            // Local secrets take precedence over the deposited ring, because backups were encrypted with them.
+            let told = ring.clone();
+            ring.own = profile.present().author().own;
+            if let Some(welcome) = &profile.welcome {
+                (ring.generations, ring.index) = (welcome.generations.clone(), welcome.index.clone());
+            }
+            ring.add(&told);
+        }
+        let secrets = ring.welcome();
+        let mut next = MachineKeys::next(&*env.rng, &self.words.kit(), &self.authority, ring, new_kit)?;
+        // Keep a kit that the user has not confirmed yet: this may be its only copy.
+        if !new_kit && known.as_ref().is_some_and(|profile| profile.present().kit().as_ref() == Some(&self.words)) {
+            next.set_kit(Some(self.words.kit()));
+        }
+        // Start without consent to escrow: a thief may have given the old machine's consent.
+        let new = || Profile::of(next.clone(), self.found.status.enrollment.token, self.trust.clone());
+        let mut profile = known.unwrap_or_else(new);
+        profile.welcome = Some(secrets);
+        profile.learn(self.trust.clone());
+        profile.prepare(Some(next), &*env.disk)?;
+        finish(env, profile).await?.ok_or_else(|| Failure::internal("the new keys are missing"))
+    }
+
+    /// Resumes an interrupted succession. Returns `None` if there is none, or if it was superseded or denied.
+    pub async fn resume(env: &Env, me: &str) -> Result<Option<Enrollment>, Failure> {
+        let is_begun = |profile: &Profile| profile.next().is_some_and(|next| next.succession().is_some());
+        if !Profile::load(&*env.disk)?.as_ref().is_some_and(is_begun) {
+            return Ok(None);
+        }
+        let _locks = (take_backup_lock(env, me)?, Profile::lock_soon(env).await?);
+        let Some(profile) = Profile::load(&*env.disk)? else { return Ok(None) };
+        match finish(env, profile).await {
+            Err(failure) if matches!(failure.code, Code::Superseded | Code::Denied) => Ok(None),
+            done => done,
+        }
+    }
+}
+
+/// Commits the profile's pending succession, if there is one.
+async fn finish(env: &Env, mut profile: Profile) -> Result<Option<Enrollment>, Failure> {
+    let Some((next, succession)) = profile.next().and_then(|next| Some((next, next.succession()?.clone()))) else {
+        return Ok(None);
+    };
+    let trust = profile.trust();
+    let endpoint = Endpoint::bind(env, &next.identity(), any_port(&trust.addresses), false)?;
+    let link = Link::new(env, endpoint, trust, Pace::Busy, REMEDY);
+    // Get a second confirmation, because giving up the old keys cannot be undone.
+    let decided = link.call_twice(wire::ReplaceKeys { succession }).await;
+    link.close().await;
+    let enrollment = decided?;
+    profile.learn(link.trust());
+    profile.replace(enrollment.clone(), &*env.disk)?;
+    Memory::reset_marks(env).await;
+    Ok(Some(enrollment))
+}
+
+fn take_backup_lock(env: &Env, me: &str) -> Result<impl Sized + use<>, Failure> {
+    lock::try_take(env, me)?.ok_or_else(|| Failure::retry("a backup of this machine is running: wait for it to finish"))
+}
+
+fn unreachable_error(failures: &[Failure]) -> Failure {
+    let each: Vec<&str> = failures.iter().map(|failure| failure.message.as_str()).collect();
+    match each.is_empty() {
+        true => Failure::invalid(
+            "this machine does not know the cluster's address: add --orchestrator HOST:PORT, as shown on the \
+             recovery kit's page",
+        ),
+        false => Failure::retry(format!(
+            "no orchestrator responds: {}. Any orchestrator will do, as long as the cluster has a quorum. If they \
+             are lost, restore without them: nuthatch restore --kit-file - --from-storage",
+            each.join("; ")
+        )),
+    }
+}

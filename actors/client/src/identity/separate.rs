@@ -1,0 +1,59 @@
+//! Turns one of two machines with the same keys into a separate client.
+//!
+//! Invariant: the new keys are saved before they are used, and an interrupted attempt resumes with the same keys. The
+//! old keys are kept only to read old snapshots.
+
+use protocol::{
+    codec,
+    crypto::sign::{self, Signed},
+    failure::Failure,
+    replicated::{Enrollment, Separation},
+    wire,
+};
+
+use super::{clone_detection::Memory, profile::MachineKeys};
+use crate::{Client, Profile, backup::lock};
+
+impl Client {
+    /// Makes this machine a separate client called `name`. `me` names the holder of the backup lock.
+    pub async fn separate(&mut self, name: &str, me: &str) -> Result<Enrollment, Failure> {
+        let disk = self.env.disk.clone();
+        let busy = || Failure::retry("a backup of this machine is running: wait for it to finish");
+        let _turn = lock::try_take(&self.env, me)?.ok_or_else(busy)?;
+        let _guard = Profile::lock(&*disk)?;
+        if self.profile.is_replaced(&*disk) {
+            return Err(Failure::retry(
+                "this machine has just become a separate client: check its status before you try again",
+            ));
+        }
+        let (mut profile, ..) = Profile::enrolled(&*disk)?;
+        let next = match profile.next() {
+            Some(next) if next.succession().is_some() => {
+                return Err(Failure::invalid(
+                    "a key rotation on this machine was not finished: run `nuthatch key rotate` again",
+                ));
+            }
+            next => next.cloned().unwrap_or_else(|| MachineKeys::new(&*self.env.rng, profile.trust().root)),
+        };
+        let (signer, keys, authority) = (next.identity().signer(), next.public(), next.author().authority);
+        profile.prepare(Some(next), &*disk)?;
+        let warrant = self.profile.commit_signer().sign(sign::WARRANT, &keys.tls.0);
+        let separation = Separation {
+            cluster: profile.trust().cluster(),
+            client: self.enrollment.client,
+            mark: Memory::load(&self.env).mark(),
+            keys,
+            authority,
+            name: name.into(),
+            warrant,
+            more: Default::default(),
+        };
+        let separation = Signed::new(&signer, sign::SEPARATION, codec::encode(&separation));
+        // Get a second confirmation, because giving up the old keys cannot be undone.
+        let enrollment = self.link.call_twice(wire::Separate { separation }).await?;
+        profile.replace(enrollment.clone(), &*disk)?;
+        self.profile = profile;
+        Memory::reset_marks(&self.env).await;
+        Ok(enrollment)
+    }
+}

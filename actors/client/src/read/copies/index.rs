@@ -1,0 +1,113 @@
+//! Supplies the index segments that copies hold, because the ledger's view names segments that they lack so far.
+
+use std::{
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use actors_net::Link;
+use async_trait::async_trait;
+use env::Clock;
+use protocol::{
+    failure::Failure,
+    ids::RepositoryId,
+    names::ObjectName,
+    record::{Location, Slot},
+    replicated::{SharedSegment, SnapshotRecord},
+    wire,
+};
+use repo::{FallbackIndex, RepoError};
+
+use super::Outage;
+use crate::Client;
+
+/// The time to wait for the listing of a copy that the reader may be able to do without, such as an unplugged disk.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The segments of a domain in some copies, listed when they are first needed.
+pub struct CopyIndex {
+    link: Link,
+    clock: Arc<dyn Clock>,
+    repository: RepositoryId,
+    slots: Vec<Slot>,
+    /// The snapshot's own segments, which most likely have its chunks.
+    first: Vec<ObjectName>,
+    /// The primary's further segments, unless a copy is read alone.
+    primary: Option<Arc<dyn FallbackIndex>>,
+    outage: Outage,
+    is_listed: AtomicBool,
+}
+
+impl CopyIndex {
+    pub fn new(
+        client: &Client,
+        snapshot: &SnapshotRecord,
+        copies: &[Location],
+        primary: Option<Arc<dyn FallbackIndex>>,
+    ) -> Self {
+        Self {
+            link: client.link.clone(),
+            clock: client.env.clock.clone(),
+            repository: snapshot.repository,
+            slots: copies.iter().map(|copy| copy.slot).collect(),
+            first: snapshot.commit.segments.clone(),
+            primary,
+            outage: client.copies.outage.clone(),
+            is_listed: AtomicBool::new(false),
+        }
+    }
+
+    /// Lists the segments. Published ones precede other clients' own, which nobody has validated.
+    async fn list(&self) -> Result<Vec<SharedSegment>, Failure> {
+        let (repository, mut names) = (self.repository, Vec::new());
+        for &slot in &self.slots {
+            let page = |last: Option<&ObjectName>| wire::ListCopySegments { repository, slot, after: last.copied() };
+            let listing = self.link.list(page);
+            if self.primary.is_none() {
+                names.extend(listing.await?);
+            } else if let Ok(Ok(listed)) = tokio::time::timeout(LISTING_TIMEOUT, listing).await {
+                names.extend(listed);
+            }
+        }
+        names.sort_by_key(|name: &ObjectName| {
+            std::cmp::Reverse((self.first.contains(name), name.lease.is_claim(), *name))
+        });
+        names.dedup();
+        Ok(names.into_iter().map(|name| SharedSegment { name, first: 0, last: u32::MAX, private: true }).collect())
+    }
+}
+
+impl fmt::Debug for CopyIndex {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "CopyIndex({:?})", self.slots)
+    }
+}
+
+#[async_trait]
+impl FallbackIndex for CopyIndex {
+    async fn names(&self) -> Result<Vec<ObjectName>, RepoError> {
+        match &self.primary {
+            Some(primary) => primary.names().await,
+            None => Ok(Vec::new()),
+        }
+    }
+
+    async fn published(&self, wait: bool) -> Result<Vec<SharedSegment>, RepoError> {
+        let is_offline = self.primary.is_none() || self.outage.is_recent(self.clock.monotonic());
+        if (wait || is_offline) && !self.is_listed.load(Relaxed) {
+            let listed = self.list().await?;
+            self.is_listed.store(true, Relaxed);
+            if !listed.is_empty() {
+                return Ok(listed);
+            }
+        }
+        match &self.primary {
+            Some(primary) if wait || !is_offline => primary.published(wait).await,
+            _ => Ok(Vec::new()),
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! Reads from the copies of a storage: from one that the user names, or wherever the primary fails.
+//!
+//! Invariant: backups and verifications never fall back. They must see the damage of the location that they use.
+
+mod index;
+mod objects;
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use actors_net::shared::Shared;
+use protocol::{
+    failure::{Code, Failure},
+    ids::RepositoryId,
+    names::{ObjectKey, ObjectPrefix},
+    record::{Location, Storage},
+    replicated::SnapshotRecord,
+};
+use repo::{Context, ExpectedObject, RepoError, Segments};
+
+use self::{index::CopyIndex, objects::FallbackObjects};
+use crate::{Client, Need, damage::FallbackIndex, ticketed_objects::TicketedObjects};
+
+/// The time for which a location that did not answer is asked last, so that not every read waits for its timeout.
+const OUTAGE_MEMORY: Duration = Duration::from_secs(120);
+/// The time that an orchestrator may take to check the primary before a reader turns to the copies.
+const VIEW_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The monotonic time at which a location last failed to answer.
+#[derive(Debug, Clone)]
+struct Outage(Shared<Option<Duration>>);
+
+impl Default for Outage {
+    fn default() -> Self {
+        Self(Shared::new(None))
+    }
+}
+
+impl Outage {
+    fn record(&self, now: Duration) {
+        self.0.write(|last| *last = Some(now));
+    }
+
+    fn is_recent(&self, now: Duration) -> bool {
+        self.0.read().is_some_and(|last| now < last + OUTAGE_MEMORY)
+    }
+}
+
+/// The state that a client's read jobs share about copies.
+#[derive(Default)]
+pub(crate) struct CopyReads {
+    /// The only location to read from, if the user has named one.
+    only: Option<Box<Location>>,
+    /// The last outage of a primary that has copies.
+    outage: Outage,
+    /// Set once the user knows that the named copy lacks snapshots.
+    is_lag_logged: OnceLock<()>,
+    /// The last use of a copy, so that the jobs of one command log it once.
+    fallback: Outage,
+}
+
+impl Client {
+    /// Makes all later reads use this copy alone. Snapshots that it lacks are no longer listed.
+    pub async fn read_from_copy(&mut self, name: &str) -> Result<(), Failure> {
+        let configuration = self.configure_for(Need::Storage).await?;
+        let copies: Vec<Location> = configuration.records.storages().flat_map(Storage::copies).collect();
+        let Some(copy) = copies.iter().find(|copy| copy.storage.name == name) else {
+            let names: Vec<&str> = copies.iter().map(|copy| copy.storage.name.as_str()).collect();
+            return Err(Failure::not_found(match names.is_empty() {
+                true => "this machine's storage has no copy: leave out --from-copy".to_owned(),
+                false => format!("there is no copy {name:?}: the copies are {}", names.join(", ")),
+            }));
+        };
+        self.copies.only = Some(Box::new(copy.clone()));
+        Ok(())
+    }
+
+    /// Drops the snapshots that the named copy lacks. A round stores a commit after all the data that it needs.
+    pub(super) async fn keep_copied(&self, snapshots: &mut Vec<SnapshotRecord>) -> Result<(), Failure> {
+        let Some(copy) = &self.copies.only else { return Ok(()) };
+        let (name, count) = (&copy.storage.name, snapshots.len());
+        let unreadable = |error: RepoError| {
+            Failure::new(Code::Unavailable, format!("the copy {name:?} cannot be read: {}", error.full_message()))
+        };
+        snapshots.retain(|snapshot| snapshot.repository == copy.storage.repository);
+        let commits: Vec<_> = snapshots.iter().map(|it| ExpectedObject { key: commit_key(it), len: None }).collect();
+        let objects = TicketedObjects::of_copy(&self.env, self.link.clone(), copy).map_err(unreadable)?;
+        let absent = repo::not_found(&objects, &commits).await.map_err(unreadable)?;
+        let absent: BTreeSet<ObjectKey> = absent.into_iter().map(|object| object.key).collect();
+        snapshots.retain(|snapshot| !absent.contains(&commit_key(snapshot)));
+        if snapshots.len() < count && self.copies.is_lag_logged.set(()).is_ok() {
+            tracing::warn!("the copy {name:?} has only {} of this machine's {count} snapshots", snapshots.len());
+        }
+        Ok(())
+    }
+
+    /// The context for reading a snapshot: from the named copy, or from the primary and, with `falls_back`, its copies.
+    pub(super) async fn read_context(
+        &mut self,
+        snapshot: &SnapshotRecord,
+        falls_back: bool,
+    ) -> Result<Context, RepoError> {
+        let configuration = self.configure_for(Need::Storage).await?;
+        let mut context = self.context(&configuration, (&snapshot.client, &snapshot.repository), None)?;
+        let storage = configuration.storage_of(&snapshot.repository)?;
+        if let Some(copy) = &self.copies.only {
+            context.objects = Arc::new(TicketedObjects::of_copy(&self.env, self.link.clone(), copy)?);
+        } else if falls_back && !storage.copies().is_empty() {
+            let damaged = context.damaged.clone();
+            context.objects = Arc::new(FallbackObjects::new(self, storage, commit_key(snapshot), damaged)?);
+        }
+        Ok(context)
+    }
+
+    /// The index segments for such a context.
+    pub(super) async fn read_segments(
+        &self,
+        snapshot: &SnapshotRecord,
+        falls_back: bool,
+    ) -> Result<Segments, RepoError> {
+        let with_copies = |copies: &[Location], segments: Segments| {
+            let index = CopyIndex::new(self, snapshot, copies, segments.fallback_index.clone());
+            segments.reading(Arc::new(index))
+        };
+        if let Some(copy) = self.copies.only.as_deref() {
+            return Ok(with_copies(std::slice::from_ref(copy), Segments::default()));
+        }
+        let copies = if falls_back { self.known_copies(snapshot.repository) } else { Vec::new() };
+        let of_primary = super::segments(&self.link, &self.env.clock, snapshot);
+        if copies.is_empty() {
+            return of_primary.await;
+        }
+        if let Ok(Ok(segments)) = tokio::time::timeout(VIEW_TIMEOUT, of_primary).await {
+            return Ok(with_copies(&copies, segments));
+        }
+        // Orchestrators give no view of a primary that has lost its marker. It may be back when a chunk is missing.
+        self.copies.outage.record(self.env.clock.monotonic());
+        let later = FallbackIndex::without_view(self.link.clone(), self.env.clock.clone(), snapshot);
+        Ok(with_copies(&copies, Segments::default().reading(Arc::new(later))))
+    }
+
+    /// The copies in the record from which the last context was built.
+    fn known_copies(&self, repository: RepositoryId) -> Vec<Location> {
+        let last = self.last_store.read();
+        let storage = last.as_ref().map(|(storage, _)| storage).filter(|storage| storage.repository == repository);
+        storage.map(Storage::copies).unwrap_or_default()
+    }
+
+    /// Whether the objects that a job found missing are missing from the primary, rather than from a copy.
+    pub(super) fn has_read_primary(&self) -> bool {
+        self.copies.only.is_none() && !self.copies.outage.is_recent(self.env.clock.monotonic())
+    }
+}
+
+fn commit_key(snapshot: &SnapshotRecord) -> ObjectKey {
+    ObjectPrefix::Snapshot(snapshot.client).object(snapshot.commit.object)
+}

@@ -1,0 +1,219 @@
+//! Reads each object from the primary, or from a copy if the primary is unreachable, lacks it or has it damaged.
+//!
+//! Invariant: a read that no copy can serve waits for the primary, as it would without copies. Only if a copy has the
+//! whole snapshot does an unreachable object count as missing, so that the job looks for its chunks elsewhere.
+
+use std::{
+    collections::BTreeMap,
+    ops::Range,
+    sync::{Arc, OnceLock},
+};
+
+use actors_net::{Link, shared::Shared};
+use async_trait::async_trait;
+use bytes::Bytes;
+use env::{Env, run_blocking};
+use protocol::{
+    ids::Sha256,
+    limits,
+    names::{ObjectKey, ObjectPrefix},
+    record::{Location, Storage},
+};
+use repo::{DamagedObjects, Kind, Objects, RepoError};
+
+use super::Outage;
+use crate::{Client, ticketed_objects::TicketedObjects};
+
+/// A copy, which is opened when it is first needed.
+struct Replica {
+    location: Location,
+    objects: OnceLock<Result<TicketedObjects, RepoError>>,
+    outage: Outage,
+}
+
+/// The objects of one repository in all of its locations.
+pub struct FallbackObjects {
+    env: Env,
+    link: Link,
+    primary: TicketedObjects,
+    outage: Outage,
+    fallback: Outage,
+    copies: Vec<Replica>,
+    /// The commit of the snapshot that is read.
+    commit: ObjectKey,
+    /// Receives the objects that the primary has lost. The job reports them, and the leader repairs them.
+    damaged: Arc<DamagedObjects>,
+    /// For each object that `find_intact` has examined, the copy to read it from, if any.
+    intact: Shared<BTreeMap<ObjectKey, Option<usize>>>,
+}
+
+impl FallbackObjects {
+    pub fn new(
+        client: &Client,
+        storage: &Storage,
+        commit: ObjectKey,
+        damaged: Arc<DamagedObjects>,
+    ) -> Result<Self, RepoError> {
+        let (env, link) = (client.env.clone(), client.link.clone());
+        let primary = TicketedObjects::new(&env, link.clone(), client.store(storage)?, storage.repository, None);
+        let replica = |location| Replica { location, objects: OnceLock::new(), outage: Outage::default() };
+        let copies = storage.copies().into_iter().map(replica).collect();
+        let (outage, fallback) = (client.copies.outage.clone(), client.copies.fallback.clone());
+        Ok(Self { env, link, primary, outage, fallback, copies, commit, damaged, intact: Shared::new(BTreeMap::new()) })
+    }
+
+    /// Reads from the primary, unless it is offline. An error means that it has lost the object.
+    async fn read_primary(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Option<Bytes>, RepoError> {
+        if self.outage.is_recent(self.env.clock.monotonic()) {
+            return Ok(None);
+        }
+        match self.read_checked(&self.primary, key, range).await {
+            Ok(bytes) => Ok(Some(bytes)),
+            Err(error) if is_damage(&error) => Err(error),
+            Err(_) => {
+                self.outage.record(self.env.clock.monotonic());
+                Ok(None)
+            }
+        }
+    }
+
+    /// Reads from one copy.
+    async fn read_copy(&self, copy: &Replica, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError> {
+        let opened =
+            copy.objects.get_or_init(|| TicketedObjects::of_copy(&self.env, self.link.clone(), &copy.location));
+        let read = self.read_checked(opened.as_ref().map_err(RepoError::clone)?, key, range).await;
+        let now = self.env.clock.monotonic();
+        match &read {
+            Ok(_) => {
+                if !self.fallback.is_recent(now) {
+                    let name = &copy.location.storage.name;
+                    tracing::warn!("the storage is unreachable or damaged; reading from its copy {name:?}");
+                }
+                self.fallback.record(now);
+            }
+            Err(error) if !is_damage(error) => copy.outage.record(now),
+            Err(_) => {}
+        }
+        read
+    }
+
+    /// Reads with few retries, and checks a whole object against the hash in its name.
+    async fn read_checked(
+        &self,
+        objects: &TicketedObjects,
+        key: &ObjectKey,
+        range: Option<Range<u64>>,
+    ) -> Result<Bytes, RepoError> {
+        let bytes = objects.get_briefly(key, range.clone()).await?;
+        let whole = bytes.clone();
+        if range.is_none() && run_blocking(&*self.env.blocking, move || Sha256::of(&whole)).await != key.name.hash {
+            return Err(RepoError::corrupt(format!("{key} does not match the hash in its name")));
+        }
+        Ok(bytes)
+    }
+
+    /// Reads from the first copy that has the object, and returns its position too. The error lists the copies that
+    /// have answered that they lack it.
+    async fn read_copies(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<(usize, Bytes), Vec<&Replica>> {
+        let (now, mut lacking) = (self.env.clock.monotonic(), Vec::<&Replica>::new());
+        let mut copies: Vec<(usize, &Replica)> = self.copies.iter().enumerate().collect();
+        copies.sort_by_key(|(_, copy)| copy.outage.is_recent(now));
+        for (position, copy) in copies {
+            match self.read_copy(copy, key, range.clone()).await {
+                Ok(bytes) => return Ok((position, bytes)),
+                Err(error) if error.kind == Kind::NotFound => lacking.push(copy),
+                Err(_) => {}
+            }
+        }
+        if let Some(copy) = lacking.first().filter(|_| *key == self.commit) {
+            tracing::warn!(
+                "this snapshot is not in the copy yet; --from-copy {:?} reads the snapshots that are",
+                copy.location.storage.name
+            );
+        }
+        Err(lacking)
+    }
+
+    /// Handles an object that these copies lack while the primary is offline.
+    async fn read_uncopied(
+        &self,
+        key: &ObjectKey,
+        range: Option<Range<u64>>,
+        lacking: Vec<&Replica>,
+    ) -> Result<Bytes, RepoError> {
+        let mut is_snapshot_copied = false;
+        for &copy in &lacking {
+            is_snapshot_copied |= self.read_copy(copy, &self.commit, Some(0..1)).await.is_ok();
+        }
+        let not_copied =
+            || RepoError::new(Kind::NotFound, format!("the storage is unreachable, and no copy has {key}"));
+        if is_snapshot_copied && matches!(key.place, ObjectPrefix::Index(_)) {
+            return Err(not_copied());
+        }
+        // A pack may be newly repacked, but the copy may also have lost it, so the primary gets its usual retries.
+        match self.primary.get(key, range).await {
+            Err(error) if is_snapshot_copied && error.kind == Kind::Retry => {
+                self.outage.record(self.env.clock.monotonic());
+                Err(not_copied())
+            }
+            read => read,
+        }
+    }
+}
+
+fn is_damage(error: &RepoError) -> bool {
+    matches!(error.kind, Kind::NotFound | Kind::Corrupt)
+}
+
+#[async_trait]
+impl Objects for FallbackObjects {
+    async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
+        self.primary.put(key, body).await
+    }
+
+    async fn get(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError> {
+        let intact = self.intact.read().get(key).copied().flatten();
+        if let Some(copy) = intact.and_then(|position| self.copies.get(position))
+            && let Ok(bytes) = self.read_copy(copy, key, range.clone()).await
+        {
+            return Ok(bytes);
+        }
+        let is_lost = match self.read_primary(key, range.clone()).await {
+            Ok(Some(bytes)) => return Ok(bytes),
+            other => other.is_err(),
+        };
+        match self.read_copies(key, range.clone()).await {
+            Ok((_, bytes)) => {
+                if is_lost {
+                    self.damaged.add(*key);
+                }
+                Ok(bytes)
+            }
+            // The job can use the intact parts of a damaged object.
+            Err(_) if is_lost => self.primary.get(key, range).await,
+            Err(lacking) => Box::pin(self.read_uncopied(key, range, lacking)).await,
+        }
+    }
+
+    async fn find_intact(&self, key: &ObjectKey) -> bool {
+        let known = self.intact.read().get(key).copied();
+        if let Some(known) = known {
+            return known.is_some();
+        }
+        let primary = self.read_primary(key, None).await;
+        let copy = match primary {
+            Ok(Some(_)) => None,
+            _ => self.read_copies(key, None).await.ok().map(|(position, _)| position),
+        };
+        if primary.is_err() {
+            self.damaged.add(*key);
+        }
+        self.intact.write(|intact| {
+            if intact.len() >= limits::DAMAGED_OBJECTS_MAX {
+                intact.clear();
+            }
+            intact.insert(*key, copy);
+        });
+        copy.is_some()
+    }
+}

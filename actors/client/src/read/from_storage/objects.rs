@@ -1,0 +1,199 @@
+//! Reads the data plane's objects with a storage credential.
+
+use std::{
+    ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use env::{Env, ObjectStore, store::StoreError};
+use protocol::{
+    limits,
+    names::{MARKER, ObjectKey},
+};
+use repo::{Kind, Objects, RepoError};
+
+use crate::{
+    damage::read_failures::{ReadFailures, out_of_order},
+    ticketed_objects::{ATTEMPTS_MAX, TIMEOUT, pause},
+};
+
+/// Reads objects of one repository.
+pub struct StoredObjects {
+    env: Env,
+    store: Arc<dyn ObjectStore>,
+    readable: ReadFailures,
+    /// Whether the current outage has been logged.
+    is_logged: AtomicBool,
+}
+
+impl StoredObjects {
+    pub fn new(env: &Env, store: Arc<dyn ObjectStore>) -> Self {
+        Self { env: env.clone(), store, readable: ReadFailures::default(), is_logged: AtomicBool::new(false) }
+    }
+
+    /// The store itself.
+    pub fn store(&self) -> &dyn ObjectStore {
+        &*self.store
+    }
+
+    /// Paths and lengths of all objects below a path.
+    pub async fn list(&self, path: &str) -> Result<Vec<(String, u64)>, RepoError> {
+        self.persist(|| self.store.list(path)).await
+    }
+
+    /// The same of all objects whose paths begin like this.
+    pub async fn list_beginning(&self, start: &str) -> Result<Vec<(String, u64)>, RepoError> {
+        self.persist(|| self.store.list_prefix(start)).await
+    }
+
+    /// A whole object of at most `len_max` bytes.
+    pub async fn whole(&self, path: &str, len_max: usize) -> Result<Bytes, RepoError> {
+        self.persist(|| self.store.get(path, len_max)).await
+    }
+
+    async fn read_now(&self, path: &str, range: Option<Range<u64>>) -> Result<Bytes, StoreError> {
+        match range {
+            Some(range) => self.store.get_range(path, range).await,
+            None => self.store.get(path, limits::OBJECT_BYTES_MAX).await,
+        }
+    }
+
+    /// Tries again while there is no clear answer, for a while.
+    async fn persist<T, A>(&self, attempt: impl Fn() -> A) -> Result<T, RepoError>
+    where
+        A: Future<Output = Result<T, StoreError>>,
+    {
+        self.persist_for(ATTEMPTS_MAX, attempt).await
+    }
+
+    async fn persist_for<T, A>(&self, attempts_max: u32, attempt: impl Fn() -> A) -> Result<T, RepoError>
+    where
+        A: Future<Output = Result<T, StoreError>>,
+    {
+        let give_up = self.env.clock.monotonic() + TIMEOUT;
+        let mut tried = 0;
+        loop {
+            tried += 1;
+            match attempt().await {
+                Err(error @ StoreError::Unclear { .. })
+                    if tried < attempts_max && self.env.clock.monotonic() < give_up =>
+                {
+                    if !self.is_logged.swap(true, Relaxed) {
+                        tracing::warn!(%error, "a storage request failed; retrying");
+                    }
+                    pause(&self.env, tried).await;
+                }
+                done => {
+                    self.is_logged.fetch_and(done.is_err(), Relaxed);
+                    return Ok(done?);
+                }
+            }
+        }
+    }
+}
+
+#[async_trait]
+impl Objects for StoredObjects {
+    async fn put(&self, key: ObjectKey, _: Bytes) -> Result<(), RepoError> {
+        Err(RepoError::internal(format!("cannot write {key} with read-only access")))
+    }
+
+    async fn get(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError> {
+        if let Some(error) = self.readable.given_up(key, self.env.clock.monotonic()) {
+            return Err(error);
+        }
+        let path = key.to_string();
+        let reads = |known: ObjectKey| async move { self.store.get_range(&known.to_string(), 0..1).await.is_ok() };
+        let read = self.persist_for(self.readable.attempts_max(key), || async {
+            match self.read_now(&path, range.clone()).await {
+                Err(StoreError::NotFound { what })
+                    if !self.readable.is_gone(key, reads, async { self.store.head(MARKER).await.is_ok() }).await =>
+                {
+                    Err(StoreError::Unclear { what, reason: out_of_order(key).message })
+                }
+                read => read,
+            }
+        });
+        let error = match read.await {
+            Ok(bytes) => {
+                self.readable.note(key);
+                return Ok(bytes);
+            }
+            Err(error) => error,
+        };
+        // Access to the marker does not imply access to other objects.
+        let is_refused = error.kind == Kind::Denied;
+        let reads_marker = async { !is_refused && self.store.get(MARKER, limits::MARKER_BYTES_MAX).await.is_ok() };
+        if !(is_refused || error.kind == Kind::Retry) || !self.readable.is_alone(key, reads, reads_marker).await {
+            return Err(error);
+        }
+        // The storage may have just recovered, so read once more.
+        let read = self.read_now(&path, range).await;
+        self.readable.record_retry(key, read, self.env.clock.monotonic())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::AtomicU32;
+
+    use protocol::{
+        ids::Sha256,
+        time::UnixMillis,
+        wire::{PutTicket, ReadTicket},
+    };
+
+    use super::*;
+
+    /// A store that counts requests and fails them all.
+    #[derive(Default)]
+    struct Silent(AtomicU32);
+
+    impl Silent {
+        fn asked<T>(&self) -> Result<T, StoreError> {
+            self.0.fetch_add(1, Relaxed);
+            Err(StoreError::Unclear { what: "it".into(), reason: "time-out".into() })
+        }
+    }
+
+    #[async_trait]
+    impl ObjectStore for Silent {
+        fn mint_put(&self, _: &str, _: u64, _: &Sha256, _: UnixMillis) -> Result<PutTicket, StoreError> {
+            self.asked()
+        }
+        fn mint_get(&self, _: &str, _: UnixMillis) -> Result<ReadTicket, StoreError> {
+            self.asked()
+        }
+        async fn head(&self, _: &str) -> Result<u64, StoreError> {
+            self.asked()
+        }
+        async fn get(&self, _: &str, _: usize) -> Result<Bytes, StoreError> {
+            self.asked()
+        }
+        async fn get_range(&self, _: &str, _: Range<u64>) -> Result<Bytes, StoreError> {
+            self.asked()
+        }
+        async fn put_new(&self, _: &str, _: Bytes) -> Result<(), StoreError> {
+            self.asked()
+        }
+        async fn list(&self, _: &str) -> Result<Vec<(String, u64)>, StoreError> {
+            self.asked()
+        }
+        async fn delete(&self, _: &str) -> Result<(), StoreError> {
+            self.asked()
+        }
+    }
+
+    #[tokio::test]
+    async fn a_storage_that_does_not_answer_is_given_up_in_the_end() {
+        let store = Arc::new(Silent::default());
+        let objects = StoredObjects::new(&testkit::env(Arc::default()), store.clone());
+        assert_eq!(objects.list("client").await.unwrap_err().kind, Kind::Retry);
+        assert_eq!(store.0.load(Relaxed), ATTEMPTS_MAX);
+    }
+}

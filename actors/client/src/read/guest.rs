@@ -1,0 +1,89 @@
+//! Reads a shared snapshot using only the share's token.
+//!
+//! Invariant: a guest is not a client. It stores no keys and causes no ledger writes.
+
+use std::sync::Arc;
+
+use actors_net::{Endpoint, Link, Pace, Trust, any_port, identity::Identity, link::Remedy};
+use async_trait::async_trait;
+use env::Env;
+use protocol::{
+    failure::{Code, Failure},
+    record::Domain,
+    replicated::SnapshotRecord,
+    share::ShareToken,
+    wire,
+};
+use repo::{Context, Keys, RepoError, Segments, Snapshot};
+
+use crate::{Reader, configuration, configuration::Configuration, ticketed_objects::TicketedObjects};
+
+/// The advice shown when all orchestrators have moved.
+const REMEDY: Remedy =
+    Remedy { text: "ask for a new share, which contains their current addresses", read_saved: |_| None };
+
+/// The reader of a share.
+pub struct Guest {
+    link: Link,
+    context: Context,
+    /// The shared path, presented as a whole snapshot.
+    snapshot: SnapshotRecord,
+}
+
+impl Guest {
+    /// Fetches the current state of the token's share.
+    pub async fn open(env: &Env, token: &ShareToken) -> Result<Self, RepoError> {
+        let (trust, identity) = (Trust::of(&token.0), Identity::of_client(*token.tls_seed(), env.rng.array()));
+        let endpoint = Endpoint::bind(env, &identity, any_port(&trust.addresses), false)?;
+        let link = Link::new(env, endpoint, trust, Pace::Busy, REMEDY);
+        let opened = Self::fetch(env, link.clone(), token).await;
+        if opened.is_err() {
+            link.close().await;
+        }
+        opened
+    }
+
+    async fn fetch(env: &Env, link: Link, token: &ShareToken) -> Result<Self, RepoError> {
+        let told = link.call(wire::ListShares {}).await.map_err(|failure| match failure.code {
+            Code::Denied => Failure::denied("this share has expired or was revoked: ask its owner for a new one"),
+            _ => failure,
+        })?;
+        let share = told.shares.first().ok_or_else(|| Failure::corrupt("the orchestrator returned no share"))?;
+        let excerpt = token.open(&share.sealed).map_err(Failure::from)?;
+        let (domain, trusting) = (excerpt.commit.domain, &link);
+        let fetched = link.exchange(|peer| async move {
+            let signed = peer.call(wire::Configure {}, configuration::TIMEOUT).await?;
+            let read = Configuration::read(signed, &trusting.trust(), &domain);
+            let mut configuration = read.map_err(|failure| Failure::retry(failure.message))?;
+            Ok((configuration.ask_secrets(&peer).await?, configuration))
+        });
+        let (index, configuration) = fetched.await?;
+        let storage = configuration.storage_of(&excerpt.commit.repository)?.clone();
+        let domain = Domain { repository: storage.repository, ..configuration.domain };
+        let snapshot = super::record(Snapshot::of_excerpt(&excerpt)?);
+        let objects =
+            TicketedObjects::new(env, link.clone(), env.storages.ticketed(&storage)?, storage.repository, None);
+        let keys = Keys::of_guest(excerpt, domain, index, env.rng.array())?;
+        Ok(Self { link, context: Context::new(env, Arc::new(objects), Arc::new(keys)), snapshot })
+    }
+}
+
+#[async_trait]
+impl Reader for Guest {
+    async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
+        Ok(vec![self.snapshot.clone()])
+    }
+
+    async fn reading(&mut self, _: &SnapshotRecord) -> Result<Context, RepoError> {
+        Ok(Context { damaged: Arc::default(), ..self.context.clone() })
+    }
+
+    async fn segments(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError> {
+        super::segments(&self.link, &self.context.clock, snapshot).await
+    }
+
+    async fn close(self: Box<Self>) -> Result<(), Failure> {
+        self.link.close().await;
+        Ok(())
+    }
+}

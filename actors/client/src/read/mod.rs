@@ -1,0 +1,322 @@
+//! Read operations on a client's snapshots, such as restore, `ls`, diff and verify.
+//!
+//! Invariant: all readers run the same jobs, so a snapshot that restores with orchestrators also restores without.
+
+pub(super) mod copies;
+pub(super) mod from_storage;
+pub(super) mod guest;
+mod restore;
+pub(super) mod shares;
+
+use std::sync::Arc;
+
+use actors_net::Link;
+use async_trait::async_trait;
+use env::Clock;
+use protocol::{
+    failure::Failure,
+    format::tree::Entry,
+    ids::RepositoryId,
+    names::ObjectKey,
+    path::{Path, PathBuf},
+    replicated::{ClientAttest, Clones, Forgotten, SnapshotRecord},
+    wire,
+};
+use repo::{
+    CancellationToken, Change, Context, DiffJob, DiffSummary, ListJob, Progress, ReadData, RepoError, RestoreOptions,
+    RestoreOutcome, Segments, Snapshot, VerifyJob, VerifyReport,
+};
+
+pub(crate) use self::restore::PreparedRestore;
+use super::{Client, JobLimits, damage, identity::clone_detection::Memory};
+
+/// The number of times that a verification starts again because a prune has overtaken it.
+const VERIFY_REPEATS_MAX: u32 = 2;
+
+/// The parameters of a restore.
+#[derive(Debug, Clone)]
+pub struct RestoreRequest {
+    /// The snapshot to restore.
+    pub snapshot: SnapshotRecord,
+    /// The path to restore, or None for everything.
+    pub path: Option<PathBuf>,
+    /// The absolute destination path.
+    pub target: PathBuf,
+    /// The restore options.
+    pub options: RestoreOptions,
+    /// Resource limits.
+    pub limits: JobLimits,
+}
+
+/// A callback for each path and its entry. It returns false to stop.
+pub type EntryVisitor<'a> = dyn FnMut(&Path, &Entry) -> bool + Send + 'a;
+/// A callback for each change. It returns false to stop.
+pub type ChangeVisitor<'a> = dyn FnMut(&Change<'_>) -> bool + Send + 'a;
+
+/// Reads a client's snapshots.
+#[async_trait]
+pub trait Reader: Send + Sync {
+    /// The client's snapshots, oldest first.
+    async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure>;
+    /// The job context for a snapshot and its client's earlier ones. That client may be this machine's former identity.
+    async fn reading(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError>;
+    /// Whether both snapshots can be read with one context.
+    fn reads_alike(&self, one: &SnapshotRecord, other: &SnapshotRecord) -> bool {
+        (one.client, one.repository) == (other.client, other.repository)
+    }
+    /// The index segments that locate a snapshot's chunks.
+    async fn segments(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError>;
+    /// Like `reading`, without the fallback to a storage's copies, which would hide damage.
+    async fn context_to_verify(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError> {
+        self.reading(snapshot).await
+    }
+    /// The index segments for that context.
+    async fn segments_to_verify(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError> {
+        self.segments(snapshot).await
+    }
+    /// Objects that earlier jobs found damaged. They are tried last.
+    fn damaged(&self, _: RepositoryId) -> Vec<ObjectKey> {
+        Vec::new()
+    }
+    /// Reports objects that seem lost or damaged, if this reader uses orchestrators.
+    async fn report(&self, _: RepositoryId, _: &[ObjectKey], _: &CancellationToken) {}
+    /// Closes the reader's connections.
+    async fn close(self: Box<Self>) -> Result<(), Failure>;
+    /// Detects clones of this client, if the reader can. `host` is this machine's name.
+    async fn detect_clones(&self, _host: &str) -> Clones {
+        Clones::default()
+    }
+    /// Whether this machine made a snapshot, as far as it remembers.
+    fn made(&self, _: &SnapshotRecord) -> bool {
+        true
+    }
+    /// Whether a clone was ever detected. Snapshots that this machine did not make are then the clone's.
+    fn is_shared(&self) -> bool {
+        false
+    }
+    /// The attestation results. Empty without orchestrators.
+    async fn attests(&self) -> Vec<ClientAttest> {
+        Vec::new()
+    }
+
+    /// The snapshots that `snapshots` leaves out because they are forgotten, oldest first. Only orchestrators know the
+    /// details; a storage shows the purged ones without.
+    async fn forgotten(&self) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, Failure> {
+        Ok(Vec::new())
+    }
+
+    /// Reads a snapshot's metadata.
+    async fn show(&mut self, snapshot: &SnapshotRecord) -> Result<Snapshot, RepoError> {
+        let context = self.reading(snapshot).await?;
+        repo::show(&context, snapshot.commit.object).await
+    }
+
+    /// Reads the metadata of several snapshots.
+    async fn show_all(&mut self, snapshots: &[SnapshotRecord]) -> Result<Vec<Result<Snapshot, RepoError>>, RepoError> {
+        let mut shown = Vec::new();
+        let alike: Vec<_> = snapshots.chunk_by(|one, next| self.reads_alike(one, next)).collect();
+        for some in alike {
+            let Some(first) = some.first() else { continue };
+            let context = self.reading(first).await?;
+            let objects: Vec<_> = some.iter().map(|snapshot| snapshot.commit.object).collect();
+            shown.extend(repo::show_all(&context, &objects).await);
+        }
+        Ok(shown)
+    }
+
+    /// Lists what is in a snapshot at a path.
+    async fn ls(
+        &mut self,
+        snapshot: &SnapshotRecord,
+        path: PathBuf,
+        recursive: bool,
+        visit: &mut EntryVisitor<'_>,
+    ) -> Result<(), RepoError> {
+        let context = self.reading(snapshot).await?;
+        let segments = self.segments(snapshot).await?;
+        repo::ls(&context, ListJob { snapshot: snapshot.commit.object, segments, path, recursive }, visit).await
+    }
+
+    /// Restores.
+    async fn restore(
+        &mut self,
+        request: RestoreRequest,
+        progress: Arc<Progress>,
+        cancel: CancellationToken,
+    ) -> Result<RestoreOutcome, RepoError> {
+        let repository = request.snapshot.repository;
+        let (done, found) = PreparedRestore::new(self, request, cancel.clone()).await?.run(progress).await;
+        self.report(repository, &found, &cancel).await;
+        done
+    }
+
+    /// Tells what differs between two snapshots at a path, until `visit` returns false.
+    async fn diff(
+        &mut self,
+        before: &SnapshotRecord,
+        after: &SnapshotRecord,
+        path: PathBuf,
+        visit: &mut ChangeVisitor<'_>,
+    ) -> Result<DiffSummary, RepoError> {
+        if before.client != after.client {
+            return Err(RepoError::invalid(
+                "one of these snapshots was made under different keys, before this machine became a separate client: \
+                 compare two from before or two from after the separation",
+            ));
+        }
+        if before.repository != after.repository {
+            return Err(RepoError::invalid(
+                "these snapshots are in different storages: compare two from the same storage",
+            ));
+        }
+        let context = self.reading(if before.commit.lease > after.commit.lease { before } else { after }).await?;
+        let segments = self.segments(after).await?;
+        let job = DiffJob { before: before.commit.object, after: after.commit.object, segments, path };
+        repo::diff(&context, job, visit).await
+    }
+
+    /// Verifies snapshots of one client: their structure, and as much data as `read` says.
+    async fn verify(
+        &mut self,
+        snapshots: &[SnapshotRecord],
+        read: ReadData,
+        means: JobLimits,
+        progress: Arc<Progress>,
+        cancel: CancellationToken,
+    ) -> Result<VerifyReport, RepoError> {
+        let (Some(any), Some(last)) = (snapshots.first(), snapshots.last()) else { return Ok(VerifyReport::default()) };
+        let (mut segments, mut repeats) = (self.segments_to_verify(any).await?, VERIFY_REPEATS_MAX);
+        loop {
+            let context = self.context_to_verify(last).await?;
+            let distrust = context.damaged.clone();
+            let job = VerifyJob {
+                snapshots: snapshots.iter().map(|snapshot| snapshot.commit.object).collect(),
+                segments: segments.clone(),
+                read,
+                memory_bytes: means.memory_bytes,
+                downloads: means.transfers,
+                cancel: cancel.clone(),
+            };
+            let mut done = tokio::select! {
+                done = repo::verify(context, job, progress.clone()) => done,
+                () = cancel.cancelled() => Err(RepoError::cancelled()),
+            };
+            // A prune may have replaced and deleted objects meanwhile. That looks like damage that costs no file.
+            if let Ok(report) = &mut done
+                && !report.is_sound()
+                && report.damages.iter().all(|it| it.cost == repo::Cost::Nothing)
+                && let Ok(current) = self.segments_to_verify(any).await
+                && !current.includes(&segments)
+            {
+                if repeats > 0 {
+                    tracing::info!("the index was replaced during the verification, which therefore starts again");
+                    (segments, repeats) = (current, repeats - 1);
+                    continue;
+                }
+                // Every file is intact, unless the report has more damages than it lists. The orchestrators still
+                // receive the objects below, and can tell a pruned one from a lost one.
+                if report.damages.len() as u64 == report.damages_count {
+                    (report.damages, report.damages_count) = (Vec::new(), 0);
+                }
+            }
+            self.report(any.repository, &distrust.found(), &cancel).await;
+            return done;
+        }
+    }
+}
+
+/// Reads through orchestrators, which list snapshots and segments and issue tickets.
+#[async_trait]
+impl Reader for Client {
+    async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
+        let page =
+            |last: Option<&SnapshotRecord>| wire::ListSnapshots { client: None, after: last.map(|last| last.id) };
+        let mut snapshots: Vec<SnapshotRecord> = self.link.list(page).await?;
+        if self.enrollment.former.is_some() {
+            // Of a former identity's snapshots, keep only those that this machine made.
+            let memory = Memory::load(&self.env);
+            snapshots.retain(|snapshot| snapshot.client == self.enrollment.client || memory.made(snapshot));
+        }
+        self.keep_copied(&mut snapshots).await?;
+        Ok(snapshots)
+    }
+
+    async fn reading(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError> {
+        self.read_context(snapshot, true).await
+    }
+
+    /// The segments in the client's current view.
+    async fn segments(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError> {
+        self.read_segments(snapshot, true).await
+    }
+
+    async fn context_to_verify(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError> {
+        self.read_context(snapshot, false).await
+    }
+
+    async fn segments_to_verify(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError> {
+        self.read_segments(snapshot, false).await
+    }
+
+    fn damaged(&self, repository: RepositoryId) -> Vec<ObjectKey> {
+        damage::avoided_packs(&self.env, repository).collect()
+    }
+
+    async fn report(&self, repository: RepositoryId, found: &[ObjectKey], cancel: &CancellationToken) {
+        if self.has_read_primary() {
+            self.report_with_retries(repository, found, cancel).await;
+        }
+    }
+
+    async fn close(self: Box<Self>) -> Result<(), Failure> {
+        Client::close(*self).await
+    }
+
+    async fn detect_clones(&self, host: &str) -> Clones {
+        self.record_presence(host).await
+    }
+
+    fn made(&self, snapshot: &SnapshotRecord) -> bool {
+        Memory::load(&self.env).made(snapshot)
+    }
+
+    fn is_shared(&self) -> bool {
+        Client::is_shared(self)
+    }
+
+    async fn forgotten(&self) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, Failure> {
+        let all = actors_net::listings::review(&self.link, self.enrollment.client, None).await?.snapshots.items;
+        Ok(all.into_iter().filter_map(|it| Some((it.record, Some(*it.mark?.forgotten()?)))).collect())
+    }
+
+    async fn attests(&self) -> Vec<ClientAttest> {
+        // An outdated orchestrator cannot answer, and the listing is useful without attestations.
+        actors_net::listings::attests(&self.link, false).await.unwrap_or_default()
+    }
+}
+
+/// Asks the orchestrators for a snapshot's index segments.
+pub(super) async fn segments(
+    link: &Link,
+    clock: &Arc<dyn Clock>,
+    snapshot: &SnapshotRecord,
+) -> Result<Segments, RepoError> {
+    let view = link.call(wire::GetView { repository: snapshot.repository }).await?;
+    let fallback_index = damage::FallbackIndex::new(link.clone(), clock.clone(), snapshot, &view);
+    Ok(Segments::of_view(&view).reading(Arc::new(fallback_index)))
+}
+
+/// Builds a snapshot's ledger record. The client's timestamp replaces the unknown commit time.
+pub(super) fn record(snapshot: Snapshot) -> SnapshotRecord {
+    SnapshotRecord {
+        id: snapshot.id,
+        client: snapshot.commit.client,
+        repository: snapshot.commit.repository,
+        at: snapshot.manifest.finished,
+        epoch: 0,
+        commit: snapshot.commit.facts(snapshot.object),
+        adopted: Vec::new(),
+        more: Default::default(),
+    }
+    .with_imported(snapshot.commit.imported())
+}

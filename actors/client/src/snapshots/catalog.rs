@@ -1,0 +1,264 @@
+//! The catalog of a client's snapshots, for programs that read many of them or run for hours.
+//!
+//! Snapshots with the same keys and repository share one [`View`], and so its caches. A view renews its read tickets
+//! by itself, but its list of index segments goes out of date as backups add segments and prunes replace them. The
+//! catalog therefore replaces a view when it is old, and when the listing gains a snapshot.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::{Deref, DerefMut},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use control::snapshots::{SnapshotAddress, SnapshotFilter};
+use env::Clock;
+use protocol::{
+    failure::Failure,
+    ids::{RepositoryId, SnapshotId},
+    names::ObjectKey,
+    replicated::SnapshotRecord,
+};
+use repo::{CancellationToken, DamagedObjects, Kind, Progress, RepoError, RestoreOutcome, View};
+use tokio::sync::MappedMutexGuard;
+
+use super::{ListedSnapshot, Notice, SelectError, list, select};
+use crate::{Reader, RestoreRequest, read::PreparedRestore};
+
+/// The age at which a view is replaced. An older view still finds data that a prune has moved, but only after failed
+/// requests. A new view costs two calls to an orchestrator, and reloads index pages from the local cache.
+const VIEW_AGE_MAX: Duration = Duration::from_secs(600);
+
+/// The snapshots of a catalog at one moment, oldest first.
+pub type Listing = Arc<[ListedSnapshot]>;
+
+/// A client's snapshots, and the views that read them. All methods can be called concurrently.
+pub struct Catalog {
+    /// `None` after [`Catalog::close`]. The lock is never held while trees or files are read for a view.
+    reader: tokio::sync::Mutex<Option<BoxedReader>>,
+    uncommitted: Vec<SnapshotRecord>,
+    filter: SnapshotFilter,
+    clock: Arc<dyn Clock>,
+    state: Mutex<State>,
+}
+
+/// A catalog's reader. The compiler cannot prove a future `Send` that holds a mapped guard of a `Box<dyn Reader>`,
+/// because of the trait object's lifetime, so this type hides it.
+pub struct BoxedReader(Box<dyn Reader>);
+
+impl Deref for BoxedReader {
+    type Target = dyn Reader;
+
+    fn deref(&self) -> &Self::Target {
+        &*self.0
+    }
+}
+
+impl DerefMut for BoxedReader {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut *self.0
+    }
+}
+
+#[derive(Default)]
+struct State {
+    listing: Listing,
+    /// One for each set of keys and repository that the client has used.
+    groups: Vec<Group>,
+    /// The position in `groups` of each listed snapshot whose view was requested.
+    group_of: BTreeMap<SnapshotId, usize>,
+    /// The damage that replaced views found.
+    damaged: BTreeMap<RepositoryId, BTreeSet<ObjectKey>>,
+}
+
+/// The snapshots that read alike.
+struct Group {
+    member: SnapshotRecord,
+    view: Arc<View>,
+    damaged: Arc<DamagedObjects>,
+    /// By the monotonic clock.
+    expires: Duration,
+    /// Whether the view is older than one of the listed snapshots, and so may lack its segments.
+    is_behind: bool,
+}
+
+impl State {
+    fn current_view(&self, snapshot: &SnapshotId, now: Duration) -> Option<Arc<View>> {
+        let group = self.groups.get(*self.group_of.get(snapshot)?)?;
+        (now < group.expires && !group.is_behind).then(|| group.view.clone())
+    }
+
+    fn retire(&mut self, group: &Group) {
+        self.damaged.entry(group.member.repository).or_default().extend(group.damaged.found());
+    }
+}
+
+impl Catalog {
+    /// A catalog of the snapshots that match `filter`. It is empty until the first [`Catalog::refresh`].
+    ///
+    /// `uncommitted` are the commits that a storage shows and that the orchestrators never accepted.
+    pub fn new(
+        reader: Box<dyn Reader>,
+        uncommitted: Vec<SnapshotRecord>,
+        filter: SnapshotFilter,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
+        Self {
+            reader: tokio::sync::Mutex::new(Some(BoxedReader(reader))),
+            uncommitted,
+            filter,
+            clock,
+            state: Mutex::default(),
+        }
+    }
+
+    /// Lists the snapshots again. If that fails, the previous listing stays in use.
+    ///
+    /// A reader that works directly on a storage shows only the snapshots that existed when it was opened.
+    pub async fn refresh(&self) -> Result<Listing, RepoError> {
+        let mut reader = self.reader().await?;
+        let records = reader.snapshots().await?;
+        let listing: Listing = list(&mut **reader, &records, &self.uncommitted, &self.filter).await?.into();
+        let ids = |listing: &Listing| listing.iter().map(|it| it.record.id).collect::<BTreeSet<_>>();
+        let (listed, mut state) = (ids(&listing), self.state());
+        if !listed.is_subset(&ids(&state.listing)) {
+            state.groups.iter_mut().for_each(|group| group.is_behind = true);
+        }
+        state.group_of.retain(|id, _| listed.contains(id));
+        state.listing = listing.clone();
+        Ok(listing)
+    }
+
+    /// The snapshots as of the last refresh, oldest first. This includes partial snapshots and those of clones.
+    pub fn snapshots(&self) -> Listing {
+        self.state().listing.clone()
+    }
+
+    /// The listed snapshot with this id.
+    pub fn get(&self, id: &SnapshotId) -> Option<ListedSnapshot> {
+        self.snapshots().iter().find(|it| it.record.id == *id).cloned()
+    }
+
+    /// The snapshot that `latest` means: the newest complete one that this machine created.
+    pub fn latest(&self) -> Option<ListedSnapshot> {
+        self.snapshots().iter().rfind(|it| it.can_be_latest()).cloned()
+    }
+
+    /// Selects the snapshot that an address names, as [`select`] does, among the snapshots that exist now.
+    pub async fn select(
+        &self,
+        address: &SnapshotAddress,
+        notify: &mut (dyn FnMut(Notice) + Send),
+    ) -> Result<SnapshotRecord, SelectError> {
+        let mut reader = self.reader().await.map_err(SelectError::Access)?;
+        let records = reader.snapshots().await.map_err(|failure| SelectError::Access(failure.into()))?;
+        select(&mut **reader, &records, &self.uncommitted, address, &self.filter, notify).await
+    }
+
+    /// The view that reads a snapshot.
+    ///
+    /// This is usually a lookup in memory. Call it for each operation instead of keeping the result for hours.
+    pub async fn view(&self, snapshot: &SnapshotRecord) -> Result<Arc<View>, RepoError> {
+        let current = self.state().current_view(&snapshot.id, self.clock.monotonic());
+        match current {
+            Some(view) => Ok(view),
+            None => Box::pin(self.renew_view(snapshot)).await,
+        }
+    }
+
+    async fn renew_view(&self, snapshot: &SnapshotRecord) -> Result<Arc<View>, RepoError> {
+        let mut reader = self.reader().await?;
+        let position = {
+            let mut state = self.state();
+            let position = state.groups.iter().position(|group| reader.reads_alike(&group.member, snapshot));
+            state.group_of.extend(position.map(|position| (snapshot.id, position)));
+            if let Some(view) = state.current_view(&snapshot.id, self.clock.monotonic()) {
+                return Ok(view);
+            }
+            position
+        };
+        let opened = self.open_group(&mut **reader, snapshot).await;
+        let mut state = self.state();
+        match (opened, position) {
+            (Ok(group), None) => {
+                let (view, position) = (group.view.clone(), state.groups.len());
+                state.groups.push(group);
+                state.group_of.insert(snapshot.id, position);
+                Ok(view)
+            }
+            (Ok(group), Some(position)) => {
+                let view = group.view.clone();
+                let replaced = std::mem::replace(&mut state.groups[position], group);
+                state.retire(&replaced);
+                Ok(view)
+            }
+            // While the orchestrators are unreachable, the old view can still read from its caches and tickets.
+            (Err(error), Some(position)) if error.kind == Kind::Retry && !state.groups[position].is_behind => {
+                tracing::warn!(
+                    error = error.full_message(),
+                    "cannot update the index; continuing with the previous one"
+                );
+                state.groups[position].expires = self.clock.monotonic() + VIEW_AGE_MAX;
+                Ok(state.groups[position].view.clone())
+            }
+            (Err(error), _) => Err(error),
+        }
+    }
+
+    async fn open_group(&self, reader: &mut dyn Reader, snapshot: &SnapshotRecord) -> Result<Group, RepoError> {
+        let context = reader.reading(snapshot).await?;
+        let segments = reader.segments(snapshot).await?;
+        let damaged = context.damaged.clone();
+        reader.damaged(snapshot.repository).into_iter().for_each(|key| damaged.note_earlier(key));
+        Ok(Group {
+            member: snapshot.clone(),
+            view: Arc::new(View::new(context, segments)),
+            damaged,
+            expires: self.clock.monotonic() + VIEW_AGE_MAX,
+            is_behind: false,
+        })
+    }
+
+    /// Restores as [`Reader::restore`] does, while the catalog stays usable.
+    pub async fn restore(
+        &self,
+        request: RestoreRequest,
+        progress: Arc<Progress>,
+        cancel: CancellationToken,
+    ) -> Result<RestoreOutcome, RepoError> {
+        let repository = request.snapshot.repository;
+        let prepared = {
+            let mut reader = self.reader().await?;
+            PreparedRestore::new(&mut **reader, request, cancel.clone()).await?
+        };
+        let (done, found) = Box::pin(prepared.run(progress)).await;
+        if let Ok(reader) = self.reader().await {
+            reader.report(repository, &found, &cancel).await;
+        }
+        done
+    }
+
+    /// The reader, for short calls. Refreshes and new views wait until the guard is dropped.
+    pub async fn reader(&self) -> Result<MappedMutexGuard<'_, BoxedReader>, RepoError> {
+        tokio::sync::MutexGuard::try_map(self.reader.lock().await, Option::as_mut).map_err(|_| RepoError::cancelled())
+    }
+
+    /// Reports the damage that the views found, so that the next backup stores that data again, and closes the reader.
+    pub async fn close(&self) -> Result<(), Failure> {
+        let Some(BoxedReader(reader)) = self.reader.lock().await.take() else { return Ok(()) };
+        let mut state = std::mem::take(&mut *self.state());
+        for group in std::mem::take(&mut state.groups) {
+            state.retire(&group);
+        }
+        for (repository, found) in state.damaged {
+            if !found.is_empty() {
+                reader.report(repository, &Vec::from_iter(found), &CancellationToken::new()).await;
+            }
+        }
+        reader.close().await
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,53 @@
+//! The list of a client's snapshots, each with its manifest and state.
+
+use control::snapshots::{DataState, SnapshotFilter, in_time_order};
+use protocol::replicated::SnapshotRecord;
+use repo::{RepoError, Snapshot};
+
+use crate::Reader;
+
+/// One snapshot of a listing.
+#[derive(Debug, Clone)]
+pub struct ListedSnapshot {
+    /// The ledger's record.
+    pub record: SnapshotRecord,
+    /// The commit and the manifest, or the reason why they cannot be read.
+    pub contents: Result<Snapshot, RepoError>,
+    /// False for a commit that reached the storage and that the orchestrators never accepted.
+    pub is_committed: bool,
+    /// False if a clone of this machine created the snapshot.
+    pub is_own: bool,
+    /// The presence of its data in the storage.
+    pub data: DataState,
+}
+
+impl ListedSnapshot {
+    /// Whether `latest` can mean this snapshot: it is complete, committed, and not a clone's.
+    pub fn can_be_latest(&self) -> bool {
+        self.record.commit.complete && self.is_committed && self.is_own
+    }
+}
+
+/// Describes `snapshots`, the result of [`Reader::snapshots`], in the order in which they were taken, followed by the
+/// `uncommitted` ones that a storage shows. Snapshots that do not match `filter` are left out.
+///
+/// A snapshot whose manifest cannot be read is listed with its error, because its tags and sources are unknown.
+pub async fn list(
+    reader: &mut dyn Reader,
+    snapshots: &[SnapshotRecord],
+    uncommitted: &[SnapshotRecord],
+    filter: &SnapshotFilter,
+) -> Result<Vec<ListedSnapshot>, RepoError> {
+    let records = in_time_order(snapshots).into_iter().chain(uncommitted);
+    let records: Vec<_> = records.filter(|record| filter.accepts_time(record)).cloned().collect();
+    let contents = reader.show_all(&records).await?;
+    let (attests, is_shared) = (reader.attests().await, reader.is_shared());
+    let listed = records.into_iter().zip(contents).map(|(record, contents)| ListedSnapshot {
+        is_committed: !uncommitted.iter().any(|other| other.id == record.id),
+        is_own: !is_shared || reader.made(&record),
+        data: DataState::of(&record, &attests),
+        record,
+        contents,
+    });
+    Ok(listed.filter(|it| it.contents.as_ref().ok().is_none_or(|it| filter.accepts_manifest(&it.manifest))).collect())
+}

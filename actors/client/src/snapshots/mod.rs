@@ -1,0 +1,21 @@
+//! Snapshot selection, listing and search over any [`Reader`](crate::Reader), shared by every interface that shows
+//! snapshots.
+//!
+//! The rules are in `control::snapshots`. This module fetches what they need, and adds the steps that read manifests
+//! and trees. It returns facts, and leaves the wording to its caller.
+
+mod catalog;
+mod find;
+mod list;
+mod select;
+mod shrinkage;
+#[cfg(test)]
+mod tests;
+
+pub use self::{
+    catalog::{Catalog, Listing},
+    find::{Findings, Unreadable, find, versions},
+    list::{ListedSnapshot, list},
+    select::{Notice, SelectError, select},
+    shrinkage::{Shrinkage, shrinkage, shrinkage_in},
+};

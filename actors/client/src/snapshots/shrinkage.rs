@@ -1,0 +1,71 @@
+//! Runs the search for earlier snapshots with data that a chosen one lacks, over a reader or a listing.
+
+use control::snapshots::{Contents, ShrinkageSearch};
+use protocol::replicated::SnapshotRecord;
+use repo::{RepoError, Snapshot};
+
+use super::ListedSnapshot;
+use crate::Reader;
+
+/// An earlier snapshot that is held, or is much larger than the chosen one.
+#[derive(Debug, Clone)]
+pub struct Shrinkage {
+    /// The earlier snapshot.
+    pub earlier: SnapshotRecord,
+    /// Its contents, unless its manifest is unreadable.
+    pub before: Option<Contents>,
+    /// The contents of the chosen snapshot, unless its manifest is unreadable.
+    pub after: Option<Contents>,
+}
+
+/// Compares `chosen` with the earlier ones of `snapshots`, the result of [`Reader::snapshots`].
+///
+/// Other repositories are left out: a former storage may be offline, and its retries would delay a restore by minutes.
+pub async fn shrinkage(
+    reader: &mut dyn Reader,
+    snapshots: &[SnapshotRecord],
+    chosen: &SnapshotRecord,
+) -> Result<Vec<Shrinkage>, RepoError> {
+    let is_shared = reader.is_shared();
+    let in_repository = snapshots.iter().filter(|snapshot| snapshot.repository == chosen.repository);
+    let own = in_repository.filter(|snapshot| !is_shared || reader.made(snapshot));
+    let mut search = ShrinkageSearch::new(own, chosen);
+    loop {
+        let unread: Vec<SnapshotRecord> = search.unread().into_iter().cloned().collect();
+        if unread.is_empty() {
+            return Ok(findings(&search, chosen));
+        }
+        // A snapshot under keys that this machine lacks must not hide the others.
+        let groups: Vec<_> = unread.chunk_by(|one, next| reader.reads_alike(one, next)).collect();
+        for group in groups {
+            let shown = match reader.show_all(group).await {
+                Err(error) if group.iter().any(|snapshot| snapshot.id == chosen.id) => return Err(error),
+                shown => shown.unwrap_or_default(),
+            };
+            for (position, snapshot) in group.iter().enumerate() {
+                search.record(snapshot.id, shown.get(position).and_then(contents));
+            }
+        }
+    }
+}
+
+/// The same for a listing, which has all manifests.
+pub fn shrinkage_in(listing: &[ListedSnapshot], chosen: &SnapshotRecord) -> Vec<Shrinkage> {
+    let eligible = || listing.iter().filter(|listed| listed.can_be_latest());
+    let mut search = ShrinkageSearch::new(eligible().map(|listed| &listed.record), chosen);
+    eligible().for_each(|listed| search.record(listed.record.id, contents(&listed.contents)));
+    findings(&search, chosen)
+}
+
+fn contents(shown: &Result<Snapshot, RepoError>) -> Option<Contents> {
+    shown.as_ref().ok().map(|snapshot| Contents::of(&snapshot.manifest))
+}
+
+fn findings(search: &ShrinkageSearch<'_>, chosen: &SnapshotRecord) -> Vec<Shrinkage> {
+    let finding = |earlier: &SnapshotRecord| Shrinkage {
+        earlier: earlier.clone(),
+        before: search.contents(earlier).cloned(),
+        after: search.contents(chosen).cloned(),
+    };
+    search.finish().into_iter().map(finding).collect()
+}

@@ -1,0 +1,208 @@
+//! Tests of selection and listing, with a reader that has records and no storage.
+
+use async_trait::async_trait;
+use control::snapshots::{DataState, NoMatch, SnapshotAddress, SnapshotFilter};
+use protocol::{
+    failure::Failure,
+    format::commit::CommitFacts,
+    ids::{ClientId, LeaseId, LineageId, RepositoryId, Sha256, SnapshotId},
+    names::ObjectName,
+    replicated::{Attest, ClientAttest, Forgotten, ForgottenBy, SnapshotRecord},
+    time::UnixMillis,
+};
+use repo::{Context, RepoError, Segments, Snapshot};
+
+use super::*;
+use crate::Reader;
+
+const CLIENT: ClientId = ClientId([1; 16]);
+
+/// The complete snapshot with this sequence number. Every byte of its id is that number.
+fn snapshot(number: u8) -> SnapshotRecord {
+    let lease = LeaseId { incarnation: 1, index: number.into() };
+    SnapshotRecord {
+        id: id(number),
+        client: CLIENT,
+        repository: RepositoryId([1; 16]),
+        at: UnixMillis(number.into()),
+        epoch: 0,
+        commit: CommitFacts {
+            lease,
+            object: ObjectName { lease, hash: Sha256([number; 32]) },
+            sequence: number.into(),
+            previous: None,
+            lineage: LineageId([1; 16]),
+            complete: true,
+            segments: Vec::new(),
+            bytes_stored: 0,
+        },
+        adopted: Vec::new(),
+        more: Default::default(),
+    }
+}
+
+fn id(number: u8) -> SnapshotId {
+    SnapshotId([number; 32])
+}
+
+/// A reader of snapshots 1 and 2. Snapshot 3 is uncommitted, 4 is forgotten, and only 1 has been checked.
+#[derive(Default)]
+struct FakeReader {
+    is_shared: bool,
+    /// The snapshots that this machine did not create.
+    foreign: Vec<SnapshotId>,
+}
+
+#[async_trait]
+impl Reader for FakeReader {
+    async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
+        Ok(vec![snapshot(1), snapshot(2)])
+    }
+
+    async fn reading(&mut self, _: &SnapshotRecord) -> Result<Context, RepoError> {
+        Err(RepoError::internal("no storage"))
+    }
+
+    async fn segments(&self, _: &SnapshotRecord) -> Result<Segments, RepoError> {
+        Err(RepoError::internal("no storage"))
+    }
+
+    async fn show_all(&mut self, snapshots: &[SnapshotRecord]) -> Result<Vec<Result<Snapshot, RepoError>>, RepoError> {
+        Ok(snapshots.iter().map(|_| Err(RepoError::corrupt("damaged"))).collect())
+    }
+
+    async fn close(self: Box<Self>) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    fn made(&self, snapshot: &SnapshotRecord) -> bool {
+        !self.foreign.contains(&snapshot.id)
+    }
+
+    fn is_shared(&self) -> bool {
+        self.is_shared
+    }
+
+    async fn attests(&self) -> Vec<ClientAttest> {
+        let attest = Attest { through: 1, ..Attest::default() };
+        vec![ClientAttest { client: CLIENT, repository: RepositoryId([1; 16]), attest }]
+    }
+
+    async fn forgotten(&self) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, Failure> {
+        Ok(vec![(snapshot(4), Some(Forgotten { at: UnixMillis(9), by: ForgottenBy::Admin, purged: None }))])
+    }
+}
+
+async fn resolve(reader: FakeReader, text: &str) -> (Result<SnapshotId, SelectError>, Vec<Notice>) {
+    resolve_with(reader, text, SnapshotFilter::default()).await
+}
+
+async fn resolve_with(
+    mut reader: FakeReader,
+    text: &str,
+    filter: SnapshotFilter,
+) -> (Result<SnapshotId, SelectError>, Vec<Notice>) {
+    let (snapshots, address) = (reader.snapshots().await.unwrap(), SnapshotAddress::parse(text));
+    let mut notices = Vec::new();
+    let selected =
+        select(&mut reader, &snapshots, &[snapshot(3)], &address, &filter, &mut |notice| notices.push(notice)).await;
+    (selected.map(|snapshot| snapshot.id), notices)
+}
+
+#[tokio::test]
+async fn uncommitted_snapshot_is_selected_only_by_id() {
+    let (latest, notices) = resolve(FakeReader::default(), "latest").await;
+    assert_eq!((latest.unwrap(), notices), (id(2), vec![]));
+    assert_eq!(resolve(FakeReader::default(), "03").await.0.unwrap(), id(3));
+}
+
+#[tokio::test]
+async fn latest_skips_the_snapshots_of_a_clone() {
+    let cloned = |foreign| FakeReader { is_shared: true, foreign };
+    let (latest, notices) = resolve(cloned(vec![id(2)]), "latest").await;
+    assert_eq!((latest.unwrap(), notices), (id(1), vec![Notice::SkippedClone(id(2))]));
+    assert_eq!(resolve(cloned(vec![id(2)]), "02").await.0.unwrap(), id(2));
+
+    let (latest, notices) = resolve(cloned(vec![id(1), id(2)]), "latest").await;
+    assert!(matches!(latest, Err(SelectError::NoMatch(NoMatch::NoSnapshots))), "{latest:?}");
+    assert_eq!(notices, [Notice::SkippedClone(id(2))]);
+}
+
+#[tokio::test]
+async fn latest_keeps_a_snapshot_of_unknown_origin_if_no_clone_is_known() {
+    let (latest, notices) = resolve(FakeReader { is_shared: false, foreign: vec![id(2)] }, "latest").await;
+    assert_eq!((latest.unwrap(), notices), (id(2), vec![Notice::UnknownOrigin(id(2))]));
+}
+
+#[tokio::test]
+async fn id_of_a_forgotten_snapshot_is_recognized() {
+    let (found, _) = resolve(FakeReader::default(), "04").await;
+    assert!(matches!(found, Err(SelectError::NoMatch(NoMatch::Forgotten { .. }))), "{found:?}");
+    let (found, _) = resolve(FakeReader::default(), "05").await;
+    assert!(matches!(found, Err(SelectError::NoMatch(NoMatch::UnknownId(_)))), "{found:?}");
+}
+
+#[tokio::test]
+async fn only_latest_with_a_path_reads_the_storage() {
+    assert_eq!(resolve(FakeReader::default(), "01:/etc").await.0.unwrap(), id(1));
+    let (found, _) = resolve(FakeReader::default(), "latest:/etc").await;
+    assert!(matches!(found, Err(SelectError::Access(_))), "{found:?}");
+}
+
+#[tokio::test]
+async fn listing_reports_the_state_of_each_snapshot_even_if_it_is_unreadable() {
+    let mut reader = FakeReader { is_shared: true, foreign: vec![id(2)] };
+    let listed =
+        list(&mut reader, &[snapshot(1), snapshot(2)], &[snapshot(3)], &SnapshotFilter::default()).await.unwrap();
+    assert!(listed.iter().all(|it| it.contents.is_err()));
+    let states: Vec<_> = listed.iter().map(|it| (it.record.id, it.is_committed, it.is_own, it.data)).collect();
+    assert_eq!(
+        states,
+        [
+            (id(1), true, true, DataState::Present),
+            (id(2), true, false, DataState::Unchecked),
+            (id(3), false, true, DataState::Unchecked),
+        ]
+    );
+}
+
+#[tokio::test]
+async fn latest_counts_back_among_the_snapshots_that_match() {
+    assert_eq!(resolve(FakeReader::default(), "latest~1").await.0.unwrap(), id(1));
+    let (found, _) = resolve(FakeReader::default(), "latest~2").await;
+    assert!(matches!(found, Err(SelectError::NoMatch(NoMatch::TooFewSnapshots { available: 2 }))), "{found:?}");
+
+    let until = |time| SnapshotFilter { until: Some(UnixMillis(time)), ..SnapshotFilter::default() };
+    assert_eq!(resolve_with(FakeReader::default(), "latest", until(1)).await.0.unwrap(), id(1));
+    let (found, _) = resolve_with(FakeReader::default(), "latest", until(0)).await;
+    assert!(matches!(found, Err(SelectError::NoMatch(NoMatch::FilteredOut))), "{found:?}");
+    let (found, notices) = resolve_with(FakeReader::default(), "02", until(0)).await;
+    assert_eq!((found.unwrap(), notices), (id(2), vec![Notice::FilterIgnored(id(2))]));
+}
+
+#[tokio::test]
+async fn tag_filter_does_not_skip_a_snapshot_whose_manifest_is_unreadable() {
+    let tagged = SnapshotFilter { tags: vec!["daily".into()], ..SnapshotFilter::default() };
+    let (found, _) = resolve_with(FakeReader::default(), "latest", tagged).await;
+    assert!(matches!(found, Err(SelectError::Search(_))), "{found:?}");
+}
+
+#[tokio::test]
+async fn imports_are_ordered_by_their_original_time_and_others_by_their_commits() {
+    let clock_set_back = SnapshotRecord { at: UnixMillis(4), ..snapshot(6) };
+    let all = [snapshot(1), snapshot(5), clock_set_back, snapshot(7).with_imported(Some(UnixMillis(2)))];
+    let (mut reader, filter) = (FakeReader::default(), SnapshotFilter::default());
+    let listed = list(&mut reader, &all, &[], &filter).await.unwrap();
+    assert_eq!(listed.iter().map(|it| it.record.id).collect::<Vec<_>>(), [id(1), id(7), id(5), id(6)]);
+    let latest = select(&mut reader, &all, &[], &SnapshotAddress::parse("latest"), &filter, &mut drop::<Notice>).await;
+    assert_eq!(latest.unwrap().id, id(6));
+}
+
+#[tokio::test]
+async fn shrinkage_search_leaves_out_other_repositories() {
+    let mut all = [snapshot(1), snapshot(2)];
+    all[0].more.set(SnapshotRecord::HELD, &());
+    assert_eq!(shrinkage(&mut FakeReader::default(), &all, &all[1]).await.unwrap().len(), 1);
+    all[0].repository = RepositoryId([2; 16]);
+    assert!(shrinkage(&mut FakeReader::default(), &all, &all[1]).await.unwrap().is_empty());
+}

@@ -1,0 +1,274 @@
+//! A node's QUIC endpoint: one UDP socket for outgoing and incoming connections.
+
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+use control::network::addresses;
+use env::{Env, tunnel::TunnelListener};
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use protocol::{
+    failure::{Code, Failure},
+    ids::PublicKey,
+    limits, wire,
+};
+use quinn::{ClientConfig, Connection, EndpointConfig, ServerConfig, TransportConfig, VarInt};
+
+use super::{
+    fallback::Fallback,
+    peer::{CLOSE_DONE, Peer},
+    tls::Credentials,
+};
+use crate::identity::Identity;
+
+/// The time that a closing server waits for its connections to drain.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time that a closing client waits, which is enough to send the close frames. Draining takes three probe timeouts,
+/// about 0.1 s even on loopback, and only repeats a lost frame. A server that misses it times the connection out.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(5);
+
+/// A connection's keep-alive interval and idle timeout. The shorter timeout of the two sides applies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Pace {
+    /// Work is in progress, so failover must happen within 5 seconds.
+    Busy,
+    /// One of very many connections that mostly wait.
+    Idle,
+}
+
+impl Pace {
+    const fn keep_alive(self) -> Duration {
+        match self {
+            Self::Busy => Duration::from_millis(700),
+            Self::Idle => Duration::from_secs(10),
+        }
+    }
+
+    const fn idle_timeout_ms(self) -> u32 {
+        match self {
+            Self::Busy => 2_500,
+            Self::Idle => 30_000,
+        }
+    }
+
+    /// `streams` limits the streams that the other side may open. A dialer allows none; a server raises the limit once
+    /// it has ranked the caller.
+    fn transport(self, streams: u32, window_bytes: u32) -> Arc<TransportConfig> {
+        let mut config = TransportConfig::default();
+        config.max_idle_timeout(Some(VarInt::from_u32(self.idle_timeout_ms()).into()));
+        config.keep_alive_interval(Some(self.keep_alive()));
+        config.max_concurrent_bidi_streams(VarInt::from_u32(streams));
+        config.max_concurrent_uni_streams(VarInt::from_u32(streams));
+        config.receive_window(VarInt::from_u32(window_bytes));
+        config.datagram_receive_buffer_size(None);
+        Arc::new(config)
+    }
+}
+
+/// Dials and accepts over one socket.
+#[derive(Clone)]
+pub struct Endpoint {
+    pub(super) quinn: quinn::Endpoint,
+    credentials: Arc<Credentials>,
+    pub(super) env: Env,
+    pub(super) is_persons: bool,
+    pub(super) accepts: bool,
+    pub(super) fallback: Fallback,
+    /// Present if its socket is that of a listener for tunnels.
+    pub(super) tunnels: Option<Arc<dyn TunnelListener>>,
+}
+
+impl Endpoint {
+    /// Binds `listen`. With `accepts`, others can dial it.
+    pub fn bind(env: &Env, identity: &Identity, listen: SocketAddr, accepts: bool) -> Result<Self, Failure> {
+        let refuse = |error: std::io::Error| {
+            Failure::internal(format!("cannot listen on {listen}: {error}; is another program using that port?"))
+        };
+        Self::new(env, identity, env.net.bind(listen).map_err(refuse)?, accepts, None)
+    }
+
+    /// Accepts connections that arrive in tunnels. It has no UDP socket, so it can send to nobody else.
+    pub fn for_tunnels(env: &Env, identity: &Identity, listener: Arc<dyn TunnelListener>) -> Result<Self, Failure> {
+        Self::new(env, identity, listener.socket(), true, Some(listener))
+    }
+
+    fn new(
+        env: &Env,
+        identity: &Identity,
+        socket: Arc<dyn quinn::AsyncUdpSocket>,
+        accepts: bool,
+        tunnels: Option<Arc<dyn TunnelListener>>,
+    ) -> Result<Self, Failure> {
+        let credentials = Arc::new(Credentials::new(identity, &*env.rng)?);
+        // A reset key that survives restarts lets the node answer packets of its old connections with a stateless
+        // reset, so that peers drop them at once.
+        let reset_seed = blake3::derive_key("nuthatch v2 stateless reset", identity.tls_seed());
+        let reset = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &reset_seed);
+        let mut config = EndpointConfig::new(Arc::new(reset));
+        config.rng_seed(Some(env.rng.array()));
+        let server = accepts.then(|| credentials.server()).transpose()?.map(|crypto| {
+            let mut server = ServerConfig::with_crypto(Arc::new(crypto));
+            server.transport_config(
+                Pace::Idle.transport(limits::STREAMS_PER_UNAUTHENTICATED_MAX, limits::WINDOW_BYTES_MIN),
+            );
+            server.migration(tunnels.is_none());
+            server.max_incoming(limits::KNOCKS_MAX);
+            server.incoming_buffer_size(limits::KNOCK_BYTES_MAX);
+            server.incoming_buffer_size_total(limits::KNOCKS_BYTES_MAX);
+            server
+        });
+        let refuse = |error| Failure::internal(format!("cannot start a QUIC endpoint: {error}"));
+        let quinn =
+            quinn::Endpoint::new_with_abstract_socket(config, server, socket, env.net.runtime()).map_err(refuse)?;
+        Ok(Self {
+            quinn,
+            credentials,
+            env: env.clone(),
+            is_persons: false,
+            accepts,
+            fallback: Fallback::default(),
+            tunnels,
+        })
+    }
+
+    /// Makes dials ignore referrals, as those of a client do.
+    pub fn of_client(self) -> Self {
+        Self { is_persons: false, ..self }
+    }
+
+    /// Makes dials follow referrals to the address for administrative commands.
+    pub fn of_person(self) -> Self {
+        Self { is_persons: true, ..self }
+    }
+
+    /// The address it is bound to.
+    pub fn address(&self) -> Result<SocketAddr, Failure> {
+        self.quinn.local_addr().map_err(|error| Failure::internal(format!("the socket has no address: {error}")))
+    }
+
+    /// Now, by the monotonic clock.
+    pub(super) fn now(&self) -> Duration {
+        self.env.clock.monotonic()
+    }
+
+    /// Waits for the next dialer. None once the endpoint is closed.
+    pub(super) async fn accept(&self) -> Option<quinn::Incoming> {
+        self.quinn.accept().await
+    }
+
+    /// The bound address, with the machine's own IP address in place of a wildcard.
+    pub fn own_address(&self) -> Option<SocketAddr> {
+        let bound = self.address().ok()?;
+        let ip = if bound.ip().is_unspecified() { self.env.net.own_ip()? } else { bound.ip() };
+        Some(SocketAddr::new(ip, bound.port()))
+    }
+
+    /// Dials `host:port`, or several of them with commas between, at the same time
+    /// (`control::network::addresses`). `expected` pins the callee's key.
+    pub async fn dial(
+        &self,
+        address: &str,
+        expected: Option<PublicKey>,
+        pace: Pace,
+        timeout: Duration,
+    ) -> Result<Peer, Failure> {
+        let dials = addresses::each(address).map(|single| self.dial_routes(single, expected, pace, timeout));
+        let peer = first_of(dials).await?;
+        if self.is_persons && !peer.route().is_tunnel { self.follow(peer, pace, timeout).await } else { Ok(peer) }
+    }
+
+    /// Reconnects to the peer's address for administrative commands, if it has a separate one.
+    async fn follow(&self, peer: Peer, pace: Pace, timeout: Duration) -> Result<Peer, Failure> {
+        let mut to: SocketAddr = match peer.call(wire::GetReferral {}, timeout).await {
+            Ok(Some(to)) => to
+                .parse()
+                .map_err(|_| Failure::retry("an orchestrator sent an invalid address for administrative commands"))?,
+            // An older program has one address.
+            Ok(None) | Err(Failure { code: Code::Invalid, .. }) => return Ok(peer),
+            Err(failure) => return Err(failure),
+        };
+        if to.ip().is_unspecified() {
+            to.set_ip(peer.connection().remote_address().ip());
+        }
+        peer.close();
+        let dialed = tokio::time::timeout(timeout, self.dial_one(to, Some(*peer.key()), pace)).await;
+        let connection = dialed.unwrap_or_else(|_| Err("no answer on this UDP port".into())).map_err(|reason| {
+            Failure::retry(format!(
+                "cannot reach {to}, where {} accepts administrative commands: {reason}",
+                peer.address()
+            ))
+        })?;
+        Peer::of(connection, peer.address())
+    }
+
+    /// Dials `host:port`, trying each of its addresses, no longer than `timeout` in all.
+    pub(super) async fn dial_single(
+        &self,
+        address: &str,
+        expected: Option<PublicKey>,
+        pace: Pace,
+        timeout: Duration,
+    ) -> Result<Peer, Failure> {
+        let unreachable = |reason: &str| Failure::retry(format!("cannot reach {address}: {reason}"));
+        let dial = async {
+            let candidates = self.env.net.resolve(address).await.map_err(|error| unreachable(&error.to_string()))?;
+            let mut last = unreachable("the host name resolves to no address");
+            for candidate in candidates {
+                match self.dial_one(candidate, expected, pace).await {
+                    Ok(connection) => return Peer::of(connection, address),
+                    Err(reason) => last = unreachable(&reason),
+                }
+            }
+            Err(last)
+        };
+        tokio::time::timeout(timeout, dial).await.map_err(|_| unreachable("no answer on this UDP port"))?
+    }
+
+    pub(super) async fn dial_one(
+        &self,
+        address: SocketAddr,
+        expected: Option<PublicKey>,
+        pace: Pace,
+    ) -> Result<Connection, String> {
+        let crypto = self.credentials.client(expected).map_err(|failure| failure.message)?;
+        let mut config = ClientConfig::new(Arc::new(crypto));
+        config.transport_config(pace.transport(0, limits::WINDOW_BYTES_MAX));
+        let connecting =
+            self.quinn.connect_with(config, address, wire::SERVER_NAME).map_err(|error| error.to_string())?;
+        connecting.await.map_err(|error| error.to_string())
+    }
+
+    /// Closes every connection and stops accepting.
+    pub async fn close(&self) {
+        self.quinn.close(CLOSE_DONE, b"shutting down");
+        let timeout = if self.accepts { DRAIN_TIMEOUT } else { FLUSH_TIMEOUT };
+        let _ = tokio::time::timeout(timeout, self.quinn.wait_idle()).await;
+        if self.fallback.has_tunneled.load(std::sync::atomic::Ordering::Relaxed) {
+            self.env.clock.sleep(FLUSH_TIMEOUT).await;
+        }
+    }
+}
+
+/// The first of several attempts that succeeds; if none does, why each failed.
+pub async fn first_of<T, A>(attempts: impl IntoIterator<Item = A>) -> Result<T, Failure>
+where
+    A: Future<Output = Result<T, Failure>>,
+{
+    let mut attempts: FuturesUnordered<A> = attempts.into_iter().collect();
+    let mut failures: Vec<Failure> = Vec::new();
+    while let Some(done) = attempts.next().await {
+        match done {
+            Ok(done) => return Ok(done),
+            Err(failure) => failures.push(failure),
+        }
+    }
+    // The combined failure is retryable if any of them is.
+    let codes = || failures.iter().map(|failure| failure.code);
+    let code = codes().find(|code| *code == Code::Retry).or(codes().next());
+    let said: Vec<&str> = failures.iter().map(|failure| failure.message.as_str()).collect();
+    Err(Failure::new(code.unwrap_or(Code::Invalid), said.join("; ")))
+}
+
+impl std::fmt::Debug for Endpoint {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Endpoint({:?})", self.quinn.local_addr())
+    }
+}

@@ -1,0 +1,39 @@
+//! Races the first dial of an administrative command against dials to the other orchestrators.
+//!
+//! A client does not race, so that a fleet stays spread evenly. Neither does a failover, which would otherwise return
+//! to a nearby orchestrator that has just failed a call.
+
+use std::time::Duration;
+
+use protocol::{failure::Failure, record::Orchestrator};
+
+use super::{Link, lock};
+use crate::{Peer, endpoint::first_of};
+
+/// The head start of the chosen orchestrator. A person does not notice it, and a needless dial costs a few packets.
+const HEAD_START: Duration = Duration::from_millis(50);
+
+impl Link {
+    /// Connects to `chosen` or to another orchestrator, and returns the address. A failure is that of `chosen`.
+    pub(super) async fn introduce_any(&self, chosen: &str) -> Result<(String, Peer, Orchestrator), Failure> {
+        let introduce = |address: String| async move {
+            let (peer, orchestrator) = self.introduce(&address).await?;
+            Ok::<_, Failure>((address, peer, orchestrator))
+        };
+        if !self.0.endpoint.is_persons || lock(&self.0.report).ever {
+            return introduce(chosen.to_owned()).await;
+        }
+        let mut others = self.trust().addresses;
+        others.retain(|other| other != chosen);
+        let others: Vec<_> = others.into_iter().map(introduce).collect();
+        let another = async {
+            self.0.env.clock.sleep(HEAD_START).await;
+            first_of(others).await
+        };
+        tokio::select! {
+            biased;
+            outcome = introduce(chosen.to_owned()) => outcome,
+            Ok(reached) = another => Ok(reached),
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! Keeps two processes with one orchestrator's key from both taking part.
+//!
+//! This happens when a data directory or a virtual machine is copied, and both run. A copy that won an
+//! election would keep the others from electing anyone else, while their proposals went to the original.
+//!
+//! Invariant: calls are accepted only from the process that this node's own calls reach. Another process
+//! is refused with `Superseded`, and then stops taking part until it is restarted. If the others have
+//! settled on different processes, both are refused, and the cluster goes on without that voter.
+
+use std::{net::SocketAddr, time::Duration};
+
+use protocol::{
+    failure::{Code, Failure},
+    ids::{NodeId, PublicKey},
+    record::Orchestrator,
+    wire,
+};
+use quinn::Connection;
+use tokio::{sync::watch, task::AbortHandle};
+
+use super::{DIAL_TIMEOUT, Dial, Peers};
+use crate::{Endpoint, Pace, Peer, tls::ProcessId};
+
+/// The time that a process has to show that it is still running.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// A copy counts as stopped after this many dials in a row have failed.
+const FAILED_DIALS_MAX: u32 = 3;
+
+/// The process at the other end of a connection.
+#[derive(Debug, Clone, Copy)]
+pub struct Process {
+    id: ProcessId,
+    address: SocketAddr,
+}
+
+impl Process {
+    pub(crate) fn of(connection: &Connection) -> Self {
+        Self { id: ProcessId::of(connection), address: connection.remote_address() }
+    }
+
+    /// Connects to this process. Returns nothing if another one, or none, answers at its address.
+    async fn dial(self, endpoint: &Endpoint, key: PublicKey) -> Option<Peer> {
+        let peer = endpoint.dial(&self.address.to_string(), Some(key), Pace::Busy, DIAL_TIMEOUT).await.ok()?;
+        (ProcessId::of(peer.connection()) == self.id).then_some(peer)
+    }
+}
+
+/// A second process with an orchestrator's key, which is watched for as long as it runs.
+pub(super) struct WatchedCopy {
+    process: Process,
+    is_running: watch::Receiver<bool>,
+    task: AbortHandle,
+}
+
+impl Drop for WatchedCopy {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl Peers {
+    /// Refuses a call of `node` that comes from another process than the one that this node reaches.
+    pub async fn admit(&self, node: NodeId, caller: Process) -> Result<(), Failure> {
+        let reached = self.with_slot(node, |slot| match &*slot.dial.borrow() {
+            Dial::Ready(peer) if peer.is_open() => Some(peer.clone()),
+            _ => None,
+        });
+        let Some(reached) = reached.filter(|peer| ProcessId::of(peer.connection()) != caller.id) else { return Ok(()) };
+        // After a restart the connection leads to a process that has ended, and cannot answer a new call.
+        match reached.call(wire::GetVersions {}, PROBE_TIMEOUT).await {
+            Ok(speech) if speech.active.is_some() => {
+                self.watch_copy(node, *reached.key(), caller);
+                let at = reached.address();
+                Err(Failure::new(Code::Superseded, format!("another process with the same keys is active at {at}")))
+            }
+            Ok(_) => self.switch(node, &reached, caller).await,
+            Err(_) if !reached.is_open() => Ok(()),
+            Err(_) => Err(Failure::retry("an earlier process with the same keys may still be running: try again")),
+        }
+    }
+
+    /// Returns the orchestrators of which a second process is running, each with the address of that process.
+    pub fn copies(&self) -> Vec<(Orchestrator, SocketAddr)> {
+        let running = |other: Orchestrator| {
+            let address = self.with_slot(other.id(), |slot| {
+                slot.copy.as_ref().filter(|copy| *copy.is_running.borrow()).map(|copy| copy.process.address)
+            })?;
+            Some((other, SocketAddr::new(address.ip().to_canonical(), address.port())))
+        };
+        self.others().into_iter().filter_map(running).collect()
+    }
+
+    /// Yields the orchestrator that has refused this process in favour of another with the same key, once one has.
+    pub fn refused_by(&self) -> watch::Receiver<Option<NodeId>> {
+        self.0.refused_by.subscribe()
+    }
+
+    /// Goes on with the caller, since the process that was reached takes no part in the cluster.
+    async fn switch(&self, node: NodeId, idle: &Peer, caller: Process) -> Result<(), Failure> {
+        self.watch_copy(node, *idle.key(), Process::of(idle.connection()));
+        let Some(peer) = caller.dial(&self.0.endpoint, *idle.key()).await else {
+            return Err(Failure::retry(format!(
+                "only another process with the same keys responds, at {}",
+                idle.address()
+            )));
+        };
+        self.notify_moved(&peer);
+        self.with_slot(node, |slot| {
+            slot.at = Some(caller.address);
+            slot.dial.send_replace(Dial::Ready(peer));
+        });
+        Ok(())
+    }
+
+    /// Holds a connection to a copy, so that it is reported exactly while it runs. A late call of a process
+    /// that has ended is never reported, because that process cannot be dialed.
+    fn watch_copy(&self, node: NodeId, key: PublicKey, process: Process) {
+        self.with_slot(node, |slot| {
+            if slot.copy.as_ref().is_some_and(|copy| copy.process.id == process.id && !copy.task.is_finished()) {
+                return;
+            }
+            let (endpoint, (report, is_running)) = (self.0.endpoint.clone(), watch::channel(false));
+            let task = self.0.tasks.spawn(async move {
+                let mut failed = 0;
+                while failed < FAILED_DIALS_MAX {
+                    let Some(peer) = process.dial(&endpoint, key).await else {
+                        report.send_replace(false);
+                        failed += 1;
+                        continue;
+                    };
+                    if !report.send_replace(true) {
+                        probe::sometimes("a second process with an orchestrator's keys is shut out");
+                        tracing::warn!(
+                            %node,
+                            address = %process.address,
+                            "a second process is running with an orchestrator's keys"
+                        );
+                    }
+                    failed = 0;
+                    peer.connection().closed().await;
+                }
+            });
+            slot.copy = Some(WatchedCopy { process, is_running, task });
+        });
+    }
+}

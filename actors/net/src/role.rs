@@ -1,0 +1,19 @@
+//! A role of a node, as the supervision tree starts it.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use protocol::failure::Failure;
+use ractor::ActorCell;
+
+/// Starts a role under the given supervisor.
+pub type StartRole = Arc<dyn Fn(ActorCell) -> BoxFuture<'static, Result<ActorCell, Failure>> + Send + Sync>;
+
+/// One role of a node.
+#[derive(Clone)]
+pub struct Role {
+    /// The name in messages.
+    pub name: &'static str,
+    /// Starts it, again if it fails.
+    pub start: StartRole,
+}

@@ -1,0 +1,173 @@
+//! Creates a cluster, and adopts the nodes that become its orchestrators.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use actors_net::{AGENT, Endpoint, Pace, any_port, identity::Identity};
+use env::Env;
+use protocol::{
+    crypto::{
+        adoption::{AdoptionCode, Side},
+        sign::Signer,
+    },
+    failure::{Code, Failure},
+    ids::{ClusterId, PublicKey},
+    record::{Admin, Keyset, Orchestrator, Payload, Record, Version},
+    wire,
+};
+
+use super::{PAUSE, TIMEOUT};
+
+/// The time for which an adoption is retried, long enough for a node to restart.
+const ADOPT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A node that is to be an orchestrator, as a person names it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Candidate {
+    /// The display name.
+    pub name: String,
+    /// The address on which it listens, as `host:port`.
+    pub address: String,
+    /// Its code, as it printed it at its start.
+    pub code: AdoptionCode,
+}
+
+/// Makes a cluster of nodes that wait to be adopted: asks each for its card, has
+/// the root sign keyset 1, and hands it to all of them.
+pub async fn init(
+    env: &Env,
+    name: &str,
+    candidates: &[Candidate],
+    root: &Signer,
+    admin_seed: [u8; 32],
+    admin_name: &str,
+) -> Result<Record, Failure> {
+    let addresses: Vec<String> = candidates.iter().map(|candidate| candidate.address.clone()).collect();
+    let identity = Identity::of_operator(admin_seed);
+    let endpoint = Endpoint::bind(env, &identity, any_port(&addresses), false)?.of_person();
+    let made = async {
+        let mut orchestrators = Vec::new();
+        let mut adopted = None;
+        for candidate in candidates {
+            let met = meet(&endpoint, candidate, &root.public()).await?;
+            orchestrators.push(met.0);
+            adopted = adopted.or(met.1);
+        }
+        let admins = vec![Admin::new(admin_name, identity.key())];
+        let keyset = Keyset {
+            name: name.into(),
+            admins,
+            orchestrators: orchestrators.clone(),
+            founds: true,
+            more: Default::default(),
+        };
+        let cluster = ClusterId::of_root(&root.public());
+        // If an interrupted attempt has adopted some nodes, reuse its keyset for the rest.
+        let record = match adopted {
+            Some(record) if names_the_same(&record, &keyset) => record,
+            Some(_) => {
+                return Err(Failure::invalid(
+                    "this cluster was initialized with different orchestrators: name the same ones, or, if one of \
+                     them is lost, restart all of them with empty data directories",
+                ));
+            }
+            None => Record::sign(root, cluster, Version::first(1), Payload::Keyset(keyset)),
+        };
+        for (orchestrator, candidate) in orchestrators.iter().zip(candidates) {
+            let adopted = adopt_one(env, &endpoint, orchestrator, &record, &candidate.code).await;
+            adopted.map_err(|failure| about(candidate, failure))?;
+        }
+        Ok(record)
+    }
+    .await;
+    endpoint.close().await;
+    made
+}
+
+/// Whether a keyset was made for the same nodes and admins.
+pub(super) fn names_the_same(record: &Record, keyset: &Keyset) -> bool {
+    let keys = |keyset: &Keyset| -> BTreeSet<PublicKey> {
+        let nodes = keyset.orchestrators.iter().map(|orchestrator| orchestrator.key);
+        nodes.chain(keyset.admins.iter().map(|admin| admin.key)).collect()
+    };
+    matches!(record.payload(), Payload::Keyset(known) if keys(known) == keys(keyset))
+}
+
+/// Asks a node for its card, and for the keyset by which this root has adopted it.
+pub(super) async fn meet(
+    endpoint: &Endpoint,
+    candidate: &Candidate,
+    root: &PublicKey,
+) -> Result<(Orchestrator, Option<Record>), Failure> {
+    // Dial without pinning a key, so that a wrong key is not reported as an unreachable node.
+    let dialed = endpoint.dial(&candidate.address, None, Pace::Busy, TIMEOUT).await;
+    let peer = dialed.map_err(|failure| about(candidate, failure))?;
+    let hello = peer.call(wire::Hello { agent: AGENT.into() }, TIMEOUT).await;
+    let welcome = hello.map_err(|failure| about(candidate, failure))?;
+    let session = peer.exporter(wire::ADOPTION_EXPORTER)?;
+    if welcome.proof != candidate.code.prove(Side::Node, &session, peer.key()) {
+        peer.close();
+        return Err(Failure::denied(format!(
+            "the node at {} does not have the code {}: give the code that it printed at startup. If this is that \
+             code, a different machine is answering at that address",
+            candidate.address, candidate.code
+        )));
+    }
+    let own = |keyset| {
+        Record::open(keyset, &ClusterId::of_root(root)).ok().filter(|record| record.keyset_under(root).is_some())
+    };
+    let adopted = match welcome.keyset.map(own) {
+        None => None,
+        Some(Some(record)) => Some(record),
+        Some(None) => {
+            return Err(Failure::invalid(format!(
+                "the node at {} belongs to another cluster. If that cluster is yours, do not erase the node: use \
+                 --home to name the directory with that cluster's keys. If it is no longer needed, start the node \
+                 with an empty data directory",
+                candidate.address
+            )));
+        }
+    };
+    let orchestrator = Orchestrator {
+        name: candidate.name.clone(),
+        key: *peer.key(),
+        sealing: welcome.card.sealing,
+        voter: welcome.card.voter,
+        address: candidate.address.clone(),
+        more: Default::default(),
+    };
+    peer.close();
+    Ok((orchestrator, adopted))
+}
+
+/// Adopts one node, with retries, because a partly adopted cluster is useless.
+pub(super) async fn adopt_one(
+    env: &Env,
+    endpoint: &Endpoint,
+    node: &Orchestrator,
+    keyset: &Record,
+    code: &AdoptionCode,
+) -> Result<(), Failure> {
+    let root = keyset.first_root().ok_or_else(|| Failure::internal("a keyset is not signed by a root key"))?;
+    let give_up = env.clock.monotonic() + ADOPT_TIMEOUT;
+    loop {
+        let attempt = async {
+            let peer = endpoint.dial(&node.address, Some(node.key), Pace::Busy, TIMEOUT).await?;
+            let session = peer.exporter(wire::ADOPTION_EXPORTER)?;
+            let proof = code.prove(Side::Operator(*keyset.hash()), &session, peer.key());
+            let adopt = wire::Adopt { keyset: keyset.signed().clone(), root, proof };
+            let adopted = peer.call(adopt, TIMEOUT).await;
+            peer.close();
+            adopted
+        };
+        match attempt.await {
+            Err(failure) if failure.code == Code::Retry && env.clock.monotonic() < give_up => {
+                env.clock.sleep(PAUSE).await;
+            }
+            done => return done,
+        }
+    }
+}
+
+fn about(candidate: &Candidate, failure: Failure) -> Failure {
+    Failure::new(failure.code, format!("{}: {}", candidate.address, failure.message))
+}

@@ -1,0 +1,156 @@
+//! The network side of administrative commands: creates a cluster, signs records and queries the orchestrators.
+//!
+//! Invariant: secrets leave the operator's machine only in encrypted form: the storage credential to the orchestrators'
+//! keys, and domain secrets to a token.
+
+mod addresses;
+mod admins;
+mod adoption;
+mod await_ledger_backup;
+mod copies;
+mod copy_checks;
+mod domains;
+mod fleet;
+mod names;
+mod offline;
+mod policies;
+mod public_address;
+mod rebuild;
+mod records;
+mod removal;
+mod retention;
+mod root;
+mod roster;
+mod storages_and_tokens;
+
+use std::time::Duration;
+
+use actors_net::{Endpoint, Link, Pace, Trust, any_port, identity::Identity, shared::Shared};
+pub use admins::{ChangedAdmins, Leaving};
+pub use adoption::{Candidate, init};
+pub use domains::Delivered;
+use env::Env;
+pub use policies::{Amended, Revision};
+use protocol::{
+    crypto::sign::Signer,
+    failure::Failure,
+    ids::{ClientId, ClusterId, TokenId},
+    record::{Orchestrator, Payload, Revocation},
+    replicated::{ClientAttest, Enrollment, SnapshotRecord, Tenure, audit::AuditEntry, ledger::TimeCheck},
+    time::UnixMillis,
+    wire::{self, Call},
+};
+pub use rebuild::{Rebuilt, Remains, Without, is_local, survivor};
+pub use roster::{Changed, Roster};
+pub use storages_and_tokens::{Expect, NewToken, mark, refuse_foreign};
+
+/// The timeout for a call to one node.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// The delay between attempts.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// An operator's connection to the cluster.
+pub struct Operator {
+    env: Env,
+    signer: Signer,
+    cluster: ClusterId,
+    endpoint: Endpoint,
+    link: Link,
+    offline: Shared<offline::Offline>,
+}
+
+impl Operator {
+    /// Connects when it is first needed.
+    pub fn new(env: &Env, admin_seed: [u8; 32], trust: Trust) -> Result<Self, Failure> {
+        let identity = Identity::of_operator(admin_seed);
+        let endpoint = Endpoint::bind(env, &identity, any_port(&trust.addresses), false)?.of_person();
+        let cluster = trust.cluster();
+        let link = Link::new(env, endpoint.clone(), trust, Pace::Busy, addresses::REMEDY);
+        let offline = Shared::new(Default::default());
+        Ok(Self { env: env.clone(), signer: Signer::from_seed(&admin_seed), cluster, endpoint, link, offline })
+    }
+
+    /// Closes the connection.
+    pub async fn close(&self) {
+        self.link.close().await;
+    }
+
+    /// The orchestrators' addresses and keys, as currently known.
+    pub fn trust(&self) -> Trust {
+        self.link.trust()
+    }
+
+    /// Calls whichever orchestrator answers.
+    pub async fn call<C: Call + Sync>(&self, call: C) -> Result<C::Reply, Failure> {
+        self.link.call(call).await
+    }
+
+    /// Everyone who is enrolled.
+    pub async fn clients(&self) -> Result<Vec<wire::ClientStatus>, Failure> {
+        let page =
+            |last: Option<&wire::ClientStatus>| wire::ListClients { after: last.map(|last| last.enrollment.client) };
+        self.link.list(page).await
+    }
+
+    /// A client's committed snapshots.
+    pub async fn snapshots(&self, client: ClientId) -> Result<Vec<SnapshotRecord>, Failure> {
+        let page = |last: Option<&SnapshotRecord>| wire::ListSnapshots {
+            client: Some(client),
+            after: last.map(|last| last.id),
+        };
+        self.link.list(page).await
+    }
+
+    /// The clients of which a snapshot cannot be restored whole.
+    pub async fn clients_missing_data(&self) -> Result<Vec<ClientAttest>, Failure> {
+        actors_net::listings::attests(&self.link, true).await
+    }
+
+    /// Every token that was made, and what became of it.
+    pub async fn tokens(&self) -> Result<Vec<wire::TokenStatus>, Failure> {
+        let page = |last: Option<&wire::TokenStatus>| wire::ListTokens { after: last.map(|last| last.token) };
+        self.link.list(page).await
+    }
+
+    /// The audit trail, oldest first.
+    pub async fn audit(&self) -> Result<Vec<AuditEntry>, Failure> {
+        let page = |last: Option<&AuditEntry>| wire::ListAudit { after: last.map_or(0, |last| last.number) };
+        self.link.list(page).await
+    }
+
+    /// Resets cluster time to the orchestrators' clocks if this machine's clock agrees. Returns the new time.
+    pub async fn set_time(&self, root: &Signer) -> Result<UnixMillis, Failure> {
+        self.keyset_record().await?;
+        self.check_root(root)?;
+        let check = TimeCheck { cluster: self.cluster, now: self.env.clock.now(), more: Default::default() };
+        self.call(wire::SetTime { check: check.sign(root) }).await
+    }
+
+    /// Revokes a client permanently, and closes its connections.
+    pub async fn revoke_client(&self, id: ClientId, reason: &str) -> Result<(), Failure> {
+        self.submit(vec![Payload::ClientRevocation(Revocation::new(id, reason))]).await
+    }
+
+    /// Revokes a client's current keys. Its recovery kit can issue new ones.
+    pub async fn revoke_keys(&self, client: &Enrollment, reason: &str) -> Result<(), Failure> {
+        self.submit(vec![Payload::ClientRevocation(Revocation::new(client.client, reason).through(client.authority))])
+            .await
+    }
+
+    /// The keys that a client has had, with their key rings.
+    pub async fn tenures(&self, client: ClientId) -> Result<Vec<Tenure>, Failure> {
+        self.link
+            .list(|last: Option<&Tenure>| wire::ListTenures { client, after: last.map_or(0, |last| last.number) })
+            .await
+    }
+
+    /// Revokes a token. Clients that enrolled with it are unaffected.
+    pub async fn revoke_token(&self, id: TokenId, reason: &str) -> Result<(), Failure> {
+        self.submit(vec![Payload::TokenRevocation(Revocation::new(id, reason))]).await
+    }
+
+    /// Asks every orchestrator of the newest keyset how it sees the cluster.
+    pub async fn status(&self) -> Result<Vec<(Orchestrator, Result<wire::NodeStatus, Failure>)>, Failure> {
+        Ok(self.roster().await?.nodes)
+    }
+}

@@ -1,0 +1,103 @@
+//! Dials one orchestrator, and stops waiting for it once the others confirm that it is offline.
+//!
+//! Invariant: a dial is cut short only on the word of a majority of the roster, so one compromised orchestrator cannot
+//! hide another from an admin.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use actors_net::{Pace, Peer};
+use control::network::addresses;
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use protocol::{
+    failure::Failure,
+    ids::NodeId,
+    record::Orchestrator,
+    wire::{self, NodeStatus},
+};
+
+use super::Operator;
+
+/// The timeout of a dial to an orchestrator that the others may still reach.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time before the others are asked. An orchestrator that only they cannot reach answers before they have.
+const HEAD_START: Duration = Duration::from_millis(50);
+/// The delay before they are asked again, since they need a second to notice a failure.
+const POLL_INTERVAL: Duration = Duration::from_millis(150);
+/// The time for which a confirmation holds, which spans the steps of one command.
+const CONFIRMED_FOR: Duration = Duration::from_secs(1);
+
+/// The orchestrators that can confirm that one is offline, and their recent confirmations.
+#[derive(Default)]
+pub(super) struct Offline {
+    pub roster: Vec<Orchestrator>,
+    /// The monotonic time until which each counts as offline.
+    until: BTreeMap<NodeId, Duration>,
+}
+
+impl Operator {
+    /// Opens a connection to one orchestrator.
+    pub(super) async fn dial(&self, node: &Orchestrator) -> Result<Peer, Failure> {
+        let until = self.offline.read().until.get(&node.id()).copied();
+        if until.is_none_or(|until| until <= self.env.clock.monotonic()) {
+            tokio::select! {
+                biased;
+                dialed = self.dial_until_timeout(node) => return dialed,
+                () = Box::pin(self.until_offline(node.id())) => {}
+            }
+            tracing::info!("a majority of the orchestrators reports that {} is offline", node.name);
+            self.offline.write(|offline| offline.until.insert(node.id(), self.env.clock.monotonic() + CONFIRMED_FOR));
+        }
+        Err(Failure::retry(format!("cannot reach {}: no answer on this UDP port", node.address)))
+    }
+
+    async fn dial_until_timeout(&self, node: &Orchestrator) -> Result<Peer, Failure> {
+        self.endpoint.dial(&addresses::with_public(node), Some(node.key), Pace::Busy, DIAL_TIMEOUT).await
+    }
+
+    async fn until_offline(&self, node: NodeId) {
+        self.env.clock.sleep(HEAD_START).await;
+        while !self.is_confirmed_offline(node).await {
+            self.env.clock.sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Asks the connected orchestrator first, so that a dial that is merely slow causes no further dials.
+    async fn is_confirmed_offline(&self, node: NodeId) -> bool {
+        let Some(connected) = self.link.peer().filter(|peer| NodeId::of_key(peer.key()) != node) else { return false };
+        if !reports_offline(&connected, node).await {
+            return false;
+        }
+        let roster = self.offline.read().roster.clone();
+        let mut reports = FuturesUnordered::new();
+        for other in &roster {
+            if other.id() != node && other.key != *connected.key() {
+                reports.push(self.confirms_offline(other, node));
+            }
+        }
+        let mut confirmations = 1;
+        while let Some(confirms) = reports.next().await {
+            confirmations += usize::from(confirms);
+            if 2 * confirmations > roster.len() {
+                return true;
+            }
+        }
+        false
+    }
+
+    async fn confirms_offline(&self, witness: &Orchestrator, node: NodeId) -> bool {
+        let Ok(peer) = self.dial_until_timeout(witness).await else { return false };
+        let confirms = reports_offline(&peer, node).await;
+        peer.close();
+        confirms
+    }
+}
+
+async fn reports_offline(witness: &Peer, node: NodeId) -> bool {
+    witness.call(wire::Status {}, DIAL_TIMEOUT).await.is_ok_and(|status| is_offline_in(&status, node))
+}
+
+/// An orchestrator that is cut off itself, or has just started, knows nothing about the others.
+fn is_offline_in(status: &NodeStatus, node: NodeId) -> bool {
+    let reaches_majority = 2 * status.peers.iter().filter(|peer| peer.alive).count() > status.peers.len();
+    reaches_majority && status.peers.iter().any(|peer| peer.node == node && !peer.alive)
+}

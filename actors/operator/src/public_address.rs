@@ -1,0 +1,42 @@
+//! Sets and tests the public addresses of orchestrators and storages.
+
+use actors_net::Pace;
+use protocol::{
+    crypto::sign::Signer,
+    failure::Failure,
+    ids::PublicKey,
+    record::{Payload, Storage, TunnelUrl},
+};
+
+use super::{Operator, Roster, TIMEOUT};
+
+impl Operator {
+    /// Signs a keyset in which the orchestrator with this key has this public address, or none.
+    pub async fn set_public_address(
+        &self,
+        roster: &Roster,
+        key: PublicKey,
+        address: Option<&TunnelUrl>,
+        root: &Signer,
+    ) -> Result<(), Failure> {
+        let mut keyset = roster.keyset.clone();
+        for node in keyset.orchestrators.iter_mut().filter(|node| node.key == key) {
+            node.set_public_address(address);
+        }
+        self.sign_keyset(roster, keyset, Vec::new(), root).await.map(drop)
+    }
+
+    /// Sets or clears the public address of a storage's primary location.
+    pub async fn set_public_storage_address(&self, mut storage: Storage, address: Option<&str>) -> Result<(), Failure> {
+        storage.set_public_address(address);
+        self.submit(vec![Payload::Storage(storage)]).await
+    }
+
+    /// Tests whether a client would reach the orchestrator with this key through a tunnel to `address`.
+    pub async fn test_tunnel(&self, key: PublicKey, address: &TunnelUrl) -> Result<(), Failure> {
+        // An address with a path is never tried over UDP.
+        let address = if address.is_direct() { format!("{address}/") } else { address.to_string() };
+        let endpoint = self.endpoint.clone().of_client();
+        endpoint.dial(&address, Some(key), Pace::Busy, TIMEOUT / 2).await.map(|peer| peer.close())
+    }
+}

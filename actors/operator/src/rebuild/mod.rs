@@ -1,0 +1,310 @@
+//! Rebuilds a lost cluster on new orchestrators from its ledger backup.
+//!
+//! Invariant: a rebuild can be interrupted at any step and repeated. It trusts only data signed by the root or by an
+//! orchestrator in a root-signed keyset. Commits outside the backup need their client's signature.
+
+mod backup;
+mod lagging;
+mod location;
+mod new_cluster;
+mod objects;
+mod promotion;
+mod pruned;
+mod roots;
+mod search;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use actors_net::Trust;
+use control::RecordSet;
+use env::{Env, ObjectStore};
+use protocol::{
+    codec,
+    crypto::sign::Signer,
+    failure::{Code, Failure},
+    names::ObjectName,
+    record::{Committed, Keyset, Location, SecretId, Storage, StorageCredential, StorageFlag},
+    replicated::{SnapshotRecord, cluster_version, ledger::Item},
+    time::UnixMillis,
+};
+
+use self::{
+    location::Found,
+    objects::{named, unusable},
+    search::Search,
+};
+pub use self::{location::is_local, new_cluster::survivor};
+use super::{Roster, storages_and_tokens::marked};
+
+/// The most incarnations accepted beyond a backup's. Without a limit, write access to the storage would be enough to
+/// exhaust the counter with one object name.
+const INCARNATIONS_LATER_MAX: u32 = 1000;
+/// The number of attempts to read a marker, and the delay between them.
+const MARKER_READS: usize = 5;
+const MARKER_PAUSE: Duration = Duration::from_secs(3);
+
+/// A storage, and the secret of its credential.
+type StorageAccess = (Storage, Option<Committed>);
+
+/// The state of a lost cluster, as recovered from storage.
+pub struct Remains {
+    /// The time of the backup.
+    pub at: UnixMillis,
+    /// Its name.
+    pub backup: ObjectName,
+    /// The name of the orchestrator that wrote it.
+    pub author: String,
+    /// The newest keyset in it, with its number.
+    pub keyset: (u64, Keyset),
+    /// The incarnation that begins now.
+    pub incarnation: u32,
+    /// The reasons why newer backups were unusable.
+    pub skipped: Vec<String>,
+    /// Snapshots that are in the storage and not in the backup: they were committed later.
+    pub later: usize,
+    /// Clients that have something in the storage, and of whom the backup does not know:
+    /// they joined later, and have to join again.
+    pub unknown: Vec<String>,
+    /// Names of clients that got new keys after it.
+    pub succeeded: Vec<String>,
+    /// Commits that the storage has damaged, or does not give: if they were snapshots, these are lost.
+    pub damaged: Vec<String>,
+    /// Whether the lost orchestrators used the credential that was given as well.
+    pub same_credential: bool,
+    /// The storage, if the lost orchestrators knew it by another address.
+    pub moved: Option<Storage>,
+    /// The storage, if it has kept its address and has another CA.
+    pub new_ca: Option<Storage>,
+    /// The storage's new record, if the location that was read is a copy, which now becomes its primary.
+    pub promoted: Option<Storage>,
+    /// Snapshots that are in the backup and not in that copy, or in a storage that has moved. They are forgotten.
+    pub absent: Vec<SnapshotRecord>,
+    /// Whether its marker is lost, or cannot be read.
+    pub is_unmarked: bool,
+    /// The lost log's cluster version.
+    level: u8,
+    records: RecordSet,
+    secrets: BTreeMap<SecretId, Committed>,
+    items: Vec<Item>,
+}
+
+/// Storages and backups to exclude from a rebuild.
+#[derive(Debug, Clone, Default)]
+pub struct Without {
+    /// Names of storages that are lost.
+    pub storages: Vec<String>,
+    /// Names of the ledger's backups.
+    pub backups: Vec<ObjectName>,
+}
+
+/// The result of a rebuild.
+pub struct Rebuilt {
+    /// The roster, once everything is in force.
+    pub roster: Roster,
+    /// The new orchestrators' keys and addresses.
+    pub trust: Trust,
+}
+
+impl Remains {
+    /// Reads the ledger backup, and later commits in all storages except those in `without`. `known` is the operator's
+    /// knowledge of the cluster. Nothing is written.
+    pub async fn read(
+        env: &Env,
+        storage: &Storage,
+        credential: &StorageCredential,
+        root: &Signer,
+        without: &Without,
+        known: &Trust,
+    ) -> Result<Self, Failure> {
+        let store = env.storages.store(storage, credential).map_err(unusable)?;
+        let Search { heads, found, mut skipped } = Search::of(env, &*store, root, without, known).await?;
+        let Some(mut remains) = found else {
+            let more = match skipped.first() {
+                Some(why) => format!(" The newest cannot be used: {why}."),
+                None => " Use --prefix to name the part of the bucket that contains `cluster` and `domain`.".into(),
+            };
+            return Err(Failure::not_found(format!(
+                "{}/{} holds no readable ledger backup of this cluster.{more}",
+                storage.bucket, storage.prefix
+            )));
+        };
+        let last = remains.incarnation.saturating_add(INCARNATIONS_LATER_MAX);
+        let seen = heads.iter().filter_map(|(path, _)| named(path)).map(|name| name.lease.incarnation);
+        remains.incarnation = seen.filter(|seen| *seen <= last).fold(remains.incarnation, u32::max);
+        let all = remains.storages();
+        let mut marker = marked(&*store).await?;
+        for _ in 1..MARKER_READS {
+            if matches!(&marker, Err(failure) if failure.code == Code::Retry) {
+                env.clock.sleep(MARKER_PAUSE).await;
+                marker = marked(&*store).await?;
+            }
+        }
+        // The storage has given other objects.
+        let repository = match marker {
+            Ok(repository) if all.iter().any(|known| known.repository == repository) => repository,
+            unread => {
+                remains.is_unmarked = true;
+                let is_there = |it: &Location| location::is_same(&it.storage, storage);
+                let same = all.iter().find(|known| known.locations().iter().any(is_there));
+                let alike = same.or_else(|| all.iter().find(|known| location::is_alike(known, storage)));
+                let unknown =
+                    || Failure::invalid("the storage's marker names a repository that is not in the ledger backup");
+                alike.ok_or_else(|| unread.err().unwrap_or_else(unknown))?.repository
+            }
+        };
+        let left_out: Vec<_> =
+            without.storages.iter().map(|name| location::named(&all, name)).collect::<Result<_, _>>()?;
+        let is_left_out = |other: &Storage| left_out.contains(&other.repository);
+        // The given storage may have been offline or rolled back. Others may hold a newer backup, with later
+        // revocations and storage addresses.
+        let (mut looked, mut away): (Vec<StorageAccess>, Vec<(StorageAccess, Failure)>) = Default::default();
+        let is_other = |place: &StorageAccess| place.0.repository != repository && !is_left_out(&place.0);
+        while let Some(place) =
+            remains.storage_accesses().into_iter().find(|place| is_other(place) && !looked.contains(place))
+        {
+            looked.push(place.clone());
+            let search = async { Search::of(env, &*remains.store(env, &place.0)?, root, without, known).await };
+            match search.await {
+                Ok(search) => {
+                    if let Some(newer) = search.found.filter(|found| found.age() > remains.age()) {
+                        let (incarnation, is_unmarked) =
+                            (remains.incarnation.max(newer.incarnation), remains.is_unmarked);
+                        remains = Self { incarnation, is_unmarked, ..newer };
+                        skipped = search.skipped;
+                    }
+                }
+                Err(failure) => away.push((place, failure)),
+            }
+        }
+        if let Some((place, failure)) = away.iter().find(|(place, _)| remains.storage_accesses().contains(place)) {
+            return Err(lost_too(&place.0, failure));
+        }
+        remains.skipped = skipped;
+        let last = remains.incarnation.saturating_add(INCARNATIONS_LATER_MAX);
+        for other in remains.storages().into_iter().filter(|other| !is_left_out(other)) {
+            let store = if other.repository == repository {
+                remains.promoted = remains.promote(&other, (storage, credential), env.clock.now())?;
+                let record = remains.promoted.clone().unwrap_or_else(|| other.clone());
+                remains.find(env, &record, (storage, credential)).await.unwrap_or_else(|| store.clone())
+            } else {
+                remains.store(env, &other)?
+            };
+            let roots = roots::find(&*store, other.repository, &remains.items, &*env.clock, last).await;
+            let roots = roots.map_err(|failure| lost_too(&other, &failure))?;
+            remains.incarnation = remains.incarnation.max(roots.incarnation);
+            remains.later += roots.snapshots;
+            remains.unknown.extend(roots.unknown.iter().map(ToString::to_string));
+            remains.succeeded.extend(roots.succeeded.iter().cloned());
+            remains.damaged.extend_from_slice(&roots.damaged);
+            roots.add_to(&mut remains.items);
+            let domains: Vec<_> = remains.records.domains().map(|domain| domain.id).collect();
+            let is_lagging = remains.changed_storage().is_some_and(|it| it.repository == other.repository);
+            if is_lagging {
+                remains.absent = lagging::adjust(&*store, other.repository, &domains, &mut remains.items).await?;
+            }
+            let adjusted = pruned::adjust(&*store, other.repository, &domains, &mut remains.items).await;
+            adjusted.map_err(|failure| lost_too(&other, &failure))?;
+        }
+        if remains.items.iter().any(Item::is_about_retention) {
+            remains.level = remains.level.max(cluster_version::RETENTION);
+        }
+        if remains.items.iter().any(Item::is_imported_snapshot) {
+            remains.level = remains.level.max(cluster_version::HISTORY);
+        }
+        remains.incarnation = remains
+            .incarnation
+            .checked_add(1)
+            .ok_or_else(|| Failure::internal("this ledger has been rebuilt too many times"))?;
+        Ok(remains)
+    }
+
+    /// A sort key that is greater for newer backups.
+    fn age(&self) -> (u64, UnixMillis) {
+        (self.keyset.0, self.at)
+    }
+
+    /// Another storage, with the credential that the lost orchestrators had.
+    fn store(&self, env: &Env, other: &Storage) -> Result<Arc<dyn ObjectStore>, Failure> {
+        let name = &other.name;
+        let sealed = self.secrets.get(&other.secret()).ok_or_else(|| {
+            Failure::corrupt(format!(
+                "the ledger backup has no credential for {name:?}: skip that storage with --without {name}"
+            ))
+        })?;
+        let credential: StorageCredential = codec::decode("storage credential", sealed.secret())?;
+        env.storages.store(other, &credential).map_err(unusable)
+    }
+
+    /// Locates the `named` storage. Returns Some if its recorded location differs and still works.
+    async fn find(
+        &mut self,
+        env: &Env,
+        known: &Storage,
+        (named, credential): (&Storage, &StorageCredential),
+    ) -> Option<Arc<dyn ObjectStore>> {
+        let secret = known.secret();
+        let lost = self.secrets.get(&secret).cloned();
+        self.same_credential = lost.as_ref().is_some_and(|lost| lost.secret() == codec::encode(credential));
+        let lost = lost.and_then(|lost| codec::decode::<StorageCredential>("storage credential", lost.secret()).ok());
+        let committed = |credential| Committed::new(env.rng.array(), codec::encode(credential));
+        self.new_ca = location::with_new_ca(env, known, named, credential).await;
+        let known = &self.new_ca.clone().unwrap_or_else(|| known.clone());
+        if !location::is_same(known, named) {
+            let credentials: Vec<&StorageCredential> = [credential].into_iter().chain(&lost).collect();
+            match location::probe(env, known, named, &credentials, !self.is_unmarked).await {
+                Found::There(store, credential) => {
+                    self.secrets.insert(secret, committed(&credential));
+                    return Some(store);
+                }
+                Found::Hidden => {}
+                Found::Moved => {
+                    let (repository, name) = (known.repository, known.name.clone());
+                    let mut moved = Storage { repository, name, more: known.more.clone(), ..named.clone() };
+                    moved.set(StorageFlag::PlainHttp, named.has(StorageFlag::PlainHttp));
+                    (self.moved, self.new_ca) = (Some(moved), None);
+                }
+            }
+        }
+        // The credential that was given takes the place of the one that is lost.
+        self.secrets.insert(secret, committed(credential));
+        None
+    }
+
+    /// The storages of the cluster.
+    fn storages(&self) -> Vec<Storage> {
+        self.records.storages().cloned().collect()
+    }
+
+    /// Each storage with its credential.
+    fn storage_accesses(&self) -> Vec<StorageAccess> {
+        let secret = |storage: &Storage| self.secrets.get(&storage.secret()).cloned();
+        self.records.storages().map(|storage| (storage.clone(), secret(storage))).collect()
+    }
+
+    /// The lost orchestrators' addresses.
+    pub fn addresses(&self) -> Vec<String> {
+        self.records.roster().into_iter().map(|node| node.address).collect()
+    }
+
+    /// The number of clients.
+    pub fn clients(&self) -> usize {
+        self.items.iter().filter(|item| matches!(item, Item::Client { .. })).count()
+    }
+
+    /// The number of snapshots, including those committed after the backup.
+    pub fn snapshots(&self) -> usize {
+        self.items.iter().filter(|item| matches!(item, Item::Snapshot(_))).count() - self.absent.len()
+    }
+}
+
+/// The error for a storage that cannot be read, with the advice to exclude it.
+fn lost_too(other: &Storage, failure: &Failure) -> Failure {
+    let name = &other.name;
+    Failure::new(
+        failure.code,
+        format!(
+            "{name}: {failure}; if the storage {name:?} is also lost, add --without {name}. Snapshots stored there \
+             after the ledger backup was written will then be missing from the ledger"
+        ),
+    )
+}

@@ -1,0 +1,308 @@
+//! Adopts the new orchestrators of a rebuild, and imports the recovered ledger into them.
+
+use std::time::Duration;
+
+use actors_net::{Endpoint, Pace, Trust, any_port, identity::Identity};
+use env::Env;
+use probe::Point;
+use protocol::{
+    codec,
+    crypto::sign::Signer,
+    failure::{Code, Failure},
+    ids::PublicKey,
+    limits,
+    record::{
+        Admin, Committed, Keyset, Orchestrator, Payload, PolicyIndex, Record, SecretId, SignedRecord, Storage, Subject,
+        Version,
+    },
+    replicated::{
+        cluster_version,
+        ledger::{Charter, EMPTY_DIGEST, Item, digest},
+    },
+    wire,
+};
+
+use super::{Rebuilt, Remains};
+use crate::{
+    Candidate, Operator, PAUSE, Roster, TIMEOUT,
+    adoption::{adopt_one, meet, names_the_same},
+    records::batches,
+};
+
+/// Bytes of pieces in one command: far enough below `limits::ENTRY_BYTES_MAX`.
+const IMPORT_BYTES: usize = 128 << 10;
+/// The most incarnations that one rebuild starts.
+const BEGINNINGS_MAX: usize = 3;
+/// The time that the new log may take to reach the lost one's cluster version.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(60);
+/// Secrets that are sealed and handed over at once.
+const SECRETS_AT_ONCE: usize = 32;
+
+impl Remains {
+    /// Adopts the candidates as the cluster's orchestrators, and imports the recovered state.
+    pub async fn rebuild(
+        &self,
+        env: &Env,
+        candidates: &[Candidate],
+        root: &Signer,
+        (admin_seed, admin_name): ([u8; 32], &str),
+        known: &Trust,
+    ) -> Result<Rebuilt, Failure> {
+        let addresses: Vec<String> = candidates.iter().map(|candidate| candidate.address.clone()).collect();
+        let identity = Identity::of_operator(admin_seed);
+        let endpoint = Endpoint::bind(env, &identity, any_port(&addresses), false)?.of_person();
+        let founded = self.adopt(env, &endpoint, candidates, root, (identity.key(), admin_name), known).await;
+        endpoint.close().await;
+        let trust = Trust { later_root: self.keyset.1.later_root(), ..Trust::new(known.root, founded?, addresses) };
+        let operator = Operator::new(env, admin_seed, trust)?;
+        let done = self.fill(&operator, root).await;
+        let trust = operator.trust();
+        operator.close().await;
+        Ok(Rebuilt { roster: done?, trust })
+    }
+
+    /// The admins' effective records, for import. The keyset and the lost orchestrators' records are left out.
+    fn handed_over(&self, operator: &Operator) -> Vec<SignedRecord> {
+        let is_admins = |record: &&Record| self.keyset.1.admins.iter().any(|admin| admin.key == *record.author());
+        // Clients reject versions below one that they have seen. Versions under the new keyset outrank all of those.
+        let version = Version::first(operator.trust().keyset_floor);
+        let renewed = |record: &Record| match record.payload() {
+            Payload::Storage(_) | Payload::Domain(_) | Payload::Policies(_) => operator.sign_again(record, version),
+            _ => Some(record.signed().clone()),
+        };
+        // Each admin's may have a generation that the others' lack.
+        let is_secrets = |record: &&Record| matches!(record.payload(), Payload::AdminSecrets(_));
+        let winners = self.records.winners().filter(|record| !is_secrets(record));
+        let all = winners.chain(self.records.iter().filter(is_secrets)).filter(is_admins).filter_map(renewed);
+        // The first policies may have reached clients, and not the backup.
+        let none = self.records.winner(&Subject::Policies).is_none().then(PolicyIndex::default);
+        all.chain(none.map(|index| operator.sign(version, Payload::Policies(index)))).collect()
+    }
+
+    /// Adopts the nodes under the next keyset, and returns its number.
+    async fn adopt(
+        &self,
+        env: &Env,
+        endpoint: &Endpoint,
+        candidates: &[Candidate],
+        root: &Signer,
+        (admin, admin_name): (PublicKey, &str),
+        known: &Trust,
+    ) -> Result<u64, Failure> {
+        let (mut orchestrators, mut adopted): (Vec<Orchestrator>, Option<Record>) = (Vec::new(), None);
+        for candidate in candidates {
+            let met = meet(endpoint, candidate, &known.root).await?;
+            orchestrators.push(met.0);
+            adopted = adopted.or(met.1);
+        }
+        let (number, last) = &self.keyset;
+        let mut keyset = Keyset { orchestrators: orchestrators.clone(), founds: true, ..last.clone() };
+        if keyset.admins.iter().all(|other| other.key != admin) {
+            // The lost machine's admin may have the same name.
+            let is_taken = keyset.admins.iter().any(|other| other.name == admin_name);
+            let name = if is_taken { format!("{admin_name}-{}", admin.short()) } else { admin_name.into() };
+            keyset.admins.push(Admin::new(name, admin));
+        }
+        let record = match adopted {
+            // An earlier attempt came this far.
+            Some(record) if names_the_same(&record, &keyset) => record,
+            Some(_) => {
+                return Err(Failure::invalid(
+                    "one of these nodes is already an orchestrator of this cluster: start it with an empty data \
+                     directory",
+                ));
+            }
+            None => {
+                let version = Version::first(known.keyset_floor.max(*number) + 1);
+                Record::sign(root, known.cluster(), version, Payload::Keyset(keyset))
+            }
+        };
+        for (node, candidate) in orchestrators.iter().zip(candidates) {
+            adopt_one(env, endpoint, node, &record, &candidate.code)
+                .await
+                .map_err(|failure| Failure::new(failure.code, format!("{}: {}", node.address, failure.message)))?;
+        }
+        Ok(record.version().keyset)
+    }
+
+    /// Imports the recovered state.
+    async fn fill(&self, operator: &Operator, root: &Signer) -> Result<Roster, Failure> {
+        if Self::is_done(operator).await? {
+            probe::sometimes("a rebuild finds that an earlier one has handed over everything");
+            return Self::finish(operator, root).await;
+        }
+        // Orchestrators refuse a storage with copies until the cluster version allows them.
+        self.await_cluster_version(operator).await?;
+        for records in batches(self.handed_over(operator).into_iter()) {
+            operator.call(wire::Submit { records }).await?;
+        }
+        let of_domains = |(id, _): &(&SecretId, &Committed)| matches!(id, SecretId::DomainIndex(_));
+        let secrets: Vec<(&SecretId, &Committed)> = self.secrets.iter().filter(of_domains).collect();
+        for some in secrets.chunks(SECRETS_AT_ONCE) {
+            let mut sealed = Vec::new();
+            for (id, secret) in some {
+                sealed.push(Payload::Secret(operator.seal(**id, secret).await?));
+            }
+            operator.submit(sealed).await?;
+        }
+        // This also corrects a different location from an earlier attempt.
+        let changed = self.changed_storage();
+        let now = |known: &Storage| changed.filter(|changed| changed.repository == known.repository).cloned();
+        for known in self.storages() {
+            let (mut storage, mut payloads) = (now(&known).unwrap_or(known), Vec::new());
+            for copy in storage.copies() {
+                if let Some(secret) = self.secrets.get(&copy.secret()) {
+                    payloads.push(Payload::Secret(operator.seal(copy.secret(), secret).await?));
+                }
+            }
+            let id = storage.secret();
+            if let Some(secret) = self.secrets.get(&id) {
+                storage.credential = secret.hash(&id);
+                payloads.push(Payload::Secret(operator.seal(id, secret).await?));
+            }
+            payloads.push(Payload::Storage(storage));
+            operator.submit(payloads).await?;
+        }
+        self.import(operator, root).await?;
+        Self::finish(operator, root).await
+    }
+
+    /// Completes rotations that the backup shows as unfinished, since data may already be encrypted under their keys.
+    async fn finish(operator: &Operator, root: &Signer) -> Result<Roster, Failure> {
+        for domain in operator.wrap_for_admins(root).await? {
+            operator.deliver(&domain).await?;
+        }
+        operator.settled().await
+    }
+
+    /// Waits until the new log has reached the lost one's cluster version.
+    async fn await_cluster_version(&self, operator: &Operator) -> Result<(), Failure> {
+        let give_up = operator.env.clock.monotonic() + VERSION_TIMEOUT;
+        while self.level >= cluster_version::KEYS_CHANGE
+            && operator.call(wire::GetVersions {}).await?.active < Some(self.level)
+        {
+            if operator.env.clock.monotonic() >= give_up {
+                return Err(Failure::retry(format!(
+                    "the new cluster has not reached cluster version {}: all of its orchestrators must be running, \
+                     with a nuthatch at least as new as that of the lost ones",
+                    self.level
+                )));
+            }
+            operator.env.clock.sleep(PAUSE).await;
+        }
+        Ok(())
+    }
+
+    /// Whether an earlier attempt has handed over everything, and was interrupted after that.
+    async fn is_done(operator: &Operator) -> Result<bool, Failure> {
+        let seen = operator.call(wire::Inspect {}).await?;
+        Ok(seen.readiness == wire::Readiness::Open && !seen.importing)
+    }
+
+    /// Starts or resumes the import, and returns the number of items already imported. If an earlier attempt found
+    /// different items, its import is discarded by starting another incarnation.
+    async fn begin(&self, operator: &Operator, root: &Signer) -> Result<u64, Failure> {
+        let mut charter = Charter {
+            cluster: operator.cluster,
+            incarnation: self.incarnation,
+            items: self.items.len() as u64,
+            digest: self.items.iter().fold(EMPTY_DIGEST, |before, item| digest(&before, item)),
+            more: Default::default(),
+        };
+        for _ in 0..BEGINNINGS_MAX {
+            match operator.call(wire::BeginRebuild { charter: charter.sign(root) }).await {
+                Err(failure) if failure.code == Code::Invalid => {
+                    if Self::is_done(operator).await? {
+                        return Ok(charter.items);
+                    }
+                    probe::sometimes("a rebuild begins in one more incarnation");
+                    let seen = operator.call(wire::Inspect {}).await?;
+                    charter.incarnation = charter.incarnation.max(seen.incarnation).checked_add(1).ok_or(failure)?;
+                }
+                begun => return begun,
+            }
+        }
+        Err(Failure::retry("another rebuild of this cluster is in progress: make sure that only one runs"))
+    }
+
+    async fn import(&self, operator: &Operator, root: &Signer) -> Result<(), Failure> {
+        let mut place = self.begin(operator, root).await?;
+        while let Some(rest) = self.items.get(usize::try_from(place).unwrap_or(usize::MAX)..)
+            && !rest.is_empty()
+        {
+            let most = if probe::buggify(Point::PieceByPiece) { 1 } else { limits::IMPORT_ITEMS_MAX };
+            let items = fitting(rest, most).to_vec();
+            let after = operator.call(wire::Import { from: place, items }).await?;
+            if after <= place {
+                return Err(Failure::new(
+                    Code::Internal,
+                    "the import is making no progress: run the same command again",
+                ));
+            }
+            place = after;
+            if probe::buggify(Point::RebuildBreaksOff) {
+                return Err(Failure::retry("the rebuild was interrupted on the operator's machine"));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The longest prefix that fits in one command, with at least one item.
+fn fitting(rest: &[Item], most: usize) -> &[Item] {
+    let mut bytes = 0;
+    let fits = |item: &&Item| {
+        bytes += codec::encode(*item).len();
+        bytes <= IMPORT_BYTES
+    };
+    let count = rest.iter().take(most).take_while(fits).count().max(1);
+    rest.get(..count).unwrap_or(rest)
+}
+
+/// Returns the address of an old orchestrator that is still running. While there is one, the ledger is not lost.
+pub async fn survivor(env: &Env, admin_seed: [u8; 32], trust: &Trust) -> Result<Option<String>, Failure> {
+    let identity = Identity::of_operator(admin_seed);
+    let endpoint = Endpoint::bind(env, &identity, any_port(&trust.addresses), false)?.of_person();
+    let looks = trust.addresses.iter().map(|address| async {
+        let peer = endpoint.dial(address, None, Pace::Busy, TIMEOUT).await.ok()?;
+        let at_work = match peer.call(wire::Inspect {}, TIMEOUT).await {
+            Ok(seen) => seen.readiness == wire::Readiness::Open && !seen.importing,
+            // A survivor refuses an operator who has only the root key and is not an admin.
+            Err(refusal) if matches!(refusal.code, Code::Denied | Code::Retry) => {
+                let shown = peer.call(wire::Hello { agent: actors_net::AGENT.into() }, TIMEOUT).await;
+                let shown = shown.ok().and_then(|welcome| Record::open(welcome.keyset?, &trust.cluster()).ok());
+                let is_stranger = |keyset: &Keyset| keyset.admins.iter().all(|admin| admin.key != identity.key());
+                shown.is_some_and(|record| record.keyset_under(&trust.root).is_some_and(is_stranger))
+            }
+            Err(_) => false,
+        };
+        peer.close();
+        at_work.then(|| address.clone())
+    });
+    let found = futures_util::future::join_all(looks).await.into_iter().flatten().next();
+    endpoint.close().await;
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::{
+        ids::{ClientId, DomainId, LeaseId, RepositoryId, Sha256},
+        names::{ObjectName, ObjectPrefix},
+        replicated::Suspect,
+    };
+
+    use super::*;
+
+    #[test]
+    fn import_batch_fits_in_one_command() {
+        let (repository, domain) = (RepositoryId([1; 16]), DomainId([2; 16]));
+        let name = ObjectName { lease: LeaseId { incarnation: 1, index: 1 }, hash: Sha256([3; 32]) };
+        let doubt = Suspect { key: ObjectPrefix::Pack(domain).object(name), is_missing: true };
+        let item = Item::Suspect { repository, domain, doubt, epoch: 1, own: Some(ClientId([4; 16])) };
+        let one = codec::encode(&item).len();
+        let items = vec![item; 2 * IMPORT_BYTES / one];
+        assert_eq!(fitting(&items, usize::MAX).len(), IMPORT_BYTES / one);
+        assert_eq!([fitting(&items, 7).len(), fitting(&items[..3], usize::MAX).len()], [7, 3]);
+    }
+}

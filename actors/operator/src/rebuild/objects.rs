@@ -1,0 +1,75 @@
+//! Reads and verifies the objects that the lost cluster stored.
+//!
+//! Invariant: the returned bytes match the hash in the object's name.
+
+use std::time::Duration;
+
+use actors_net::unreadable::UNREAD_MIN;
+use bytes::Bytes;
+use env::{Clock, ObjectStore, store::StoreError};
+use protocol::{
+    failure::{Code, Failure},
+    format::ledger::HEADS,
+    ids::Sha256,
+    limits,
+    names::{MARKER, ObjectName},
+};
+
+/// The number of reads of a corrupt object, in case it was damaged in transit.
+const READS_MAX: usize = 3;
+const PAUSE: Duration = Duration::from_secs(10);
+/// The number of other objects to try if the marker is unreadable too.
+const OTHERS_READ: usize = 4;
+
+/// Reads an object that is named after its bytes.
+///
+/// Fails with `Corrupt` if the storage has other bytes, or cannot read them, with `Retry` if it does not answer, and
+/// with `Invalid` if it refuses.
+pub async fn read(store: &dyn ObjectStore, path: &str, clock: &dyn Clock) -> Result<Bytes, Failure> {
+    let name = named(path).ok_or_else(|| Failure::corrupt("its name does not contain a content hash"))?;
+    let (began, mut damaged) = (clock.monotonic(), 0);
+    while damaged < READS_MAX {
+        match store.get(path, limits::OBJECT_BYTES_MAX).await {
+            Ok(bytes) if Sha256::of(&bytes) == name.hash => return Ok(bytes),
+            Ok(_) => damaged += 1,
+            Err(error @ StoreError::Unclear { .. }) => {
+                // A bad sector and a storage outage give the same error.
+                if !gives_another(store, path).await {
+                    return Err(unusable(error));
+                }
+                if clock.monotonic().saturating_sub(began) >= UNREAD_MIN {
+                    return Err(Failure::corrupt(format!("the storage lists it but cannot read it: {error}")));
+                }
+                clock.sleep(PAUSE).await;
+            }
+            Err(error @ StoreError::TooLong { .. }) => return Err(Failure::corrupt(error.to_string())),
+            Err(error) => return Err(unusable(error)),
+        }
+    }
+    Err(Failure::corrupt("its content does not match its hash: it was damaged in the storage"))
+}
+
+/// Whether the storage answers for its marker, or gives one of the newest backups' heads.
+async fn gives_another(store: &dyn ObjectStore, path: &str) -> bool {
+    if !matches!(store.get(MARKER, limits::MARKER_BYTES_MAX).await, Err(StoreError::Unclear { .. })) {
+        return true;
+    }
+    let heads = store.list(HEADS).await.unwrap_or_default();
+    for (other, _) in heads.iter().rev().filter(|(other, _)| other != path).take(OTHERS_READ) {
+        if store.get_range(other, 0..1).await.is_ok() {
+            return true;
+        }
+    }
+    false
+}
+
+/// The name that an object of a listing has.
+pub fn named(path: &str) -> Option<ObjectName> {
+    path.rsplit_once('/')?.1.parse().ok()
+}
+
+/// Converts a storage error. Only transient ones can be retried.
+pub fn unusable(error: StoreError) -> Failure {
+    let code = if matches!(error, StoreError::Unclear { .. }) { Code::Retry } else { Code::Invalid };
+    Failure::new(code, error.to_string())
+}

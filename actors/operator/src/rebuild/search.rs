@@ -1,0 +1,82 @@
+//! Finds the newest backup of a ledger that a storage has.
+
+use std::collections::BTreeSet;
+
+use actors_net::Trust;
+use env::{Env, ObjectStore};
+use protocol::{
+    crypto::sign::Signer,
+    failure::{Code, Failure},
+    format::ledger::HEADS,
+};
+
+use super::{
+    Remains, Without, backup,
+    objects::{named, unusable},
+};
+
+/// The most skipped backups to report.
+const SKIPPED_MAX: usize = 16;
+
+/// The result of searching one storage.
+pub struct Search {
+    /// All backups of ledgers that it has.
+    pub heads: Vec<(String, u64)>,
+    /// The newest that can be used.
+    pub found: Option<Remains>,
+    /// The reasons why newer backups were unusable.
+    pub skipped: Vec<String>,
+}
+
+impl Search {
+    /// Looks for the newest backup in a storage.
+    pub async fn of(
+        env: &Env,
+        store: &dyn ObjectStore,
+        root: &Signer,
+        without: &Without,
+        known: &Trust,
+    ) -> Result<Self, Failure> {
+        let (cluster, keyset_floor) = (known.cluster(), known.keyset_floor);
+        let heads = store.list(HEADS).await.map_err(unusable)?;
+        let is_left_out = |path: &str| named(path).is_some_and(|name| without.backups.contains(&name));
+        let (mut skipped, mut found) = (Vec::new(), None);
+        let (mut behind, mut spoilt) = (BTreeSet::new(), BTreeSet::new());
+        // Prefer the newest keyset, since a removed orchestrator may have left backups with later names. Fall back to
+        // any keyset, since the newest may not have been backed up.
+        for floor in [keyset_floor, 0] {
+            let mut place = None;
+            for (path, _) in heads.iter().rev().filter(|(path, _)| !is_left_out(path)) {
+                let own_place = named(path).map(|name| name.lease);
+                if place.is_some() && place != own_place {
+                    break;
+                }
+                match backup::read(store, path, &*env.clock, (&cluster, root), floor, &behind, &mut spoilt).await {
+                    Ok(Some((author, remains))) => {
+                        if remains.keyset.0 < keyset_floor {
+                            behind.insert(author);
+                        } else {
+                            // An idle log can have several backups at the same position.
+                            place = own_place;
+                        }
+                        found = found.into_iter().chain([remains]).max_by_key(Remains::age);
+                    }
+                    Ok(None) => {}
+                    // A storage that does not answer now is no reason to begin from an older one, and neither is a
+                    // program that is too old for the newest.
+                    Err(failure) if matches!(failure.code, Code::Retry | Code::Denied) => return Err(failure),
+                    Err(failure) => {
+                        let why = format!("{path}: {failure}");
+                        if skipped.len() < SKIPPED_MAX && !skipped.contains(&why) {
+                            skipped.push(why);
+                        }
+                    }
+                }
+            }
+            if found.is_some() {
+                break;
+            }
+        }
+        Ok(Self { heads, found, skipped })
+    }
+}

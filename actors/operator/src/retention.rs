@@ -1,0 +1,98 @@
+//! An operator's calls about retention, pruning and usage.
+
+use actors_net::listings::review;
+use protocol::{
+    failure::{Code, Failure},
+    ids::{ClientId, LeaseId, RepositoryId, SnapshotId},
+    limits,
+    record::{AcceptedImports, Payload, ReleasedHolds, Storage},
+    replicated::{MarkAction, MarkStatement, PruneAction, PruneStatement},
+    wire,
+};
+
+use super::Operator;
+
+/// Attempts at a statement whose number another admin has just used.
+const ATTEMPTS_MAX: usize = 5;
+
+impl Operator {
+    /// All snapshots of a client with their marks. With `retention`, the policy's reasons are added, with those fields
+    /// set to other values.
+    pub async fn review_snapshots(
+        &self,
+        client: ClientId,
+        retention: Option<Vec<(String, String)>>,
+    ) -> Result<wire::SnapshotReview, Failure> {
+        review(&self.link, client, retention).await
+    }
+
+    /// Changes the marks of snapshots. It is refused if somebody else has changed the client's marks since `seen`.
+    pub async fn mark_snapshots(
+        &self,
+        (client, seen): (ClientId, &wire::SnapshotReview),
+        action: MarkAction,
+        snapshots: &[SnapshotId],
+    ) -> Result<(), Failure> {
+        let (cluster, incarnation) = (self.cluster, seen.incarnation);
+        for (number, some) in (seen.statements + 1..).zip(snapshots.chunks(limits::MARKS_AT_ONCE)) {
+            let (snapshots, more) = (some.to_vec(), Default::default());
+            let statement = MarkStatement { cluster, incarnation, client, number, action, snapshots, more };
+            self.call(wire::MarkSnapshots { statement: statement.sign(&self.signer) }).await?;
+        }
+        Ok(())
+    }
+
+    /// Lets retention apply to a client's imports up to the one under the lease `through`.
+    pub async fn accept_imports(&self, client: ClientId, through: LeaseId) -> Result<(), Failure> {
+        self.submit(vec![Payload::AcceptedImports(AcceptedImports { client, through, more: Default::default() })]).await
+    }
+
+    /// Releases the holds that a client's snapshots have caused, up to the one under the lease `through`.
+    pub async fn release_holds(&self, client: ClientId, through: LeaseId) -> Result<(), Failure> {
+        self.submit(vec![Payload::ReleasedHolds(ReleasedHolds { client, through, more: Default::default() })]).await
+    }
+
+    /// States the capacity of a storage, or withdraws it.
+    pub async fn set_capacity(&self, mut storage: Storage, capacity: Option<u64>) -> Result<(), Failure> {
+        storage.set_capacity(capacity);
+        self.submit(vec![Payload::Storage(storage)]).await
+    }
+
+    /// The state of pruning in every storage.
+    pub async fn pruning(&self) -> Result<wire::PruningStatus, Failure> {
+        self.call(wire::GetPruning {}).await
+    }
+
+    /// Starts, schedules or stops the pruning of a storage.
+    pub async fn order_prune(&self, repository: RepositoryId, action: PruneAction) -> Result<(), Failure> {
+        let mut attempts = 0;
+        loop {
+            let wire::PruningStatus { incarnation, storages, .. } = self.pruning().await?;
+            let number = storages.iter().find(|it| it.repository == repository).map_or(0, |it| it.statements) + 1;
+            let (cluster, more) = (self.cluster, Default::default());
+            let statement = PruneStatement { cluster, incarnation, repository, number, action, more };
+            attempts += 1;
+            match self.call(wire::OrderPrune { statement: statement.sign(&self.signer) }).await {
+                Err(failure) if failure.code == Code::Superseded && attempts < ATTEMPTS_MAX => {}
+                done => return done,
+            }
+        }
+    }
+
+    /// The space that a storage has used on each UTC day up to today, oldest first, for at most 400 days. It is empty
+    /// until the first backup or measurement at cluster version 6.
+    pub async fn usage_history(&self, repository: RepositoryId) -> Result<Vec<wire::UsageSample>, Failure> {
+        match self.call(wire::GetUsageHistory { repository }).await {
+            // An older orchestrator does not know the call.
+            Err(failure) if failure.code == Code::Invalid => Ok(Vec::new()),
+            answer => answer,
+        }
+    }
+
+    /// The measured usage of each client in a storage.
+    pub async fn usage(&self, repository: RepositoryId) -> Result<Vec<wire::NamedUsage>, Failure> {
+        let page =
+            |last: Option<&wire::NamedUsage>| wire::ListUsage { repository, after: last.map(|last| last.client) };
+        self.link.list(page).await
+    }
+}

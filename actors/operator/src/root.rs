@@ -1,0 +1,144 @@
+//! Root key operations: rotating the root key, and regaining access when no admin is left.
+//!
+//! Invariant: each step may be interrupted and the whole repeated. A keyset is signed on top of the newest that a
+//! majority shows.
+
+use actors_net::{AGENT, Pace};
+use protocol::{
+    crypto::sign::Signer,
+    failure::{Code, Failure},
+    ids::{Hash, PublicKey},
+    record::{Admin, Payload, Record, StorageFlag, Version},
+    replicated::cluster_version,
+    wire,
+};
+
+use super::{ChangedAdmins, Operator, TIMEOUT, roster::keyset_of};
+
+impl Operator {
+    /// Fails unless this is the root key of the newest keyset that was seen.
+    pub fn check_root(&self, root: &Signer) -> Result<(), Failure> {
+        match root.public() == self.trust().newest_root() {
+            true => Ok(()),
+            false => Err(Failure::denied(format!(
+                "this is root key {}, but the cluster's root key is {}: get root.json from the person who rotated \
+                 the key, or rerun an interrupted `nuthatch cluster rotate-root`",
+                root.public().short(),
+                self.trust().newest_root().short()
+            ))),
+        }
+    }
+
+    /// Replaces the root key with `next`. Nodes that learn of it reject `root`. Returns the keyset's number.
+    pub async fn rotate_root(&self, root: &Signer, next: &Signer) -> Result<u64, Failure> {
+        let roster = self.roster().await?;
+        let before = self.applied().await?;
+        let mut number = roster.record.version().keyset;
+        // Else an earlier attempt came this far.
+        if *roster.record.author() != next.public() {
+            self.check_root(root)?;
+            if self.call(wire::GetVersions {}).await?.active < Some(cluster_version::KEYS_CHANGE) {
+                return Err(Failure::invalid(
+                    "not all orchestrators support root key rotation: upgrade nuthatch on them",
+                ));
+            }
+            let mut records = self.trust().records();
+            records
+                .insert_all(self.known_to_most(&roster, Vec::new()).await?.into_iter().chain([roster.record.clone()]));
+            number += 1;
+            // Clients accept only an escrow key that the newest root has signed.
+            let escrowed = records.domains().filter_map(|domain| Some((domain, domain.escrow(&root.public())?)));
+            let renewed = escrowed.map(|(domain, key)| Payload::Domain(self.with_escrow(domain, Some(key), next)));
+            let renewed = renewed.map(|domain| self.sign(Version::first(number), domain)).collect();
+            let mut keyset = roster.keyset.clone();
+            // The thief of the old key may have named it.
+            keyset.set_release_key(None);
+            keyset.follow_root(self.cluster, root, next.public())?;
+            self.sign_keyset(&roster, keyset, renewed, next).await?;
+        }
+        // The re-signed domain records may have overwritten a concurrent rotation.
+        for domain in self.wrap_for_admins(next).await? {
+            self.deliver(&domain).await?;
+        }
+        // Until then only the old key opens a backup of the ledger.
+        let is_in_use = |payload: &Payload| matches!(payload, Payload::Storage(it) if !it.has(StorageFlag::Removed));
+        if self.records(Vec::new()).await?.iter().any(|record| is_in_use(record.payload())) {
+            self.wait_for_backup(before).await?;
+        }
+        Ok(number)
+    }
+
+    /// Sets or clears the key whose releases clients install. Idempotent.
+    pub async fn set_release_key(&self, key: Option<PublicKey>, root: &Signer) -> Result<(), Failure> {
+        let roster = self.roster().await?;
+        self.check_root(root)?;
+        if roster.keyset.release_key() != key {
+            let mut keyset = roster.keyset.clone();
+            keyset.set_release_key(key);
+            self.sign_keyset(&roster, keyset, Vec::new(), root).await?;
+        }
+        Ok(())
+    }
+
+    /// Makes this operator an admin, who need not be one to do so.
+    pub async fn regain(&self, name: &str, root: &Signer) -> Result<ChangedAdmins, Failure> {
+        let newest = self.keyset_of_most().await?;
+        self.check_root(root)?;
+        let (admin, mut keyset) = (Admin::new(name, self.key()), keyset_of(&newest)?);
+        if keyset.admins.iter().all(|known| known.key != admin.key) {
+            super::admins::check_newcomer(&keyset, &admin)?;
+            keyset.admins.push(admin.clone());
+            keyset.founds = false;
+            let record =
+                Record::sign(root, self.cluster, Version::first(newest.version().keyset + 1), Payload::Keyset(keyset));
+            // An orchestrator takes a newer keyset from anybody.
+            let adopt =
+                wire::Adopt { keyset: record.signed().clone(), root: self.trust().root, proof: Hash::default() };
+            self.call(adopt).await?;
+            self.spread(&record).await?;
+        } else {
+            self.spread(&newest).await?;
+        }
+        self.add_admin(admin, root).await
+    }
+
+    /// Replicates a keyset that names this operator from one orchestrator to a majority.
+    async fn spread(&self, keyset: &Record) -> Result<(), Failure> {
+        let submit = wire::Submit { records: vec![keyset.signed().clone()] };
+        let submitted =
+            self.link.exchange(|peer| {
+                let submit = submit.clone();
+                // Other orchestrators do not know this operator yet, so a refusal causes failover.
+                async move {
+                    peer.call(submit, 3 * TIMEOUT).await.map_err(|failure| Failure::new(Code::Retry, failure.message))
+                }
+            });
+        submitted.await?;
+        self.link.learn_keyset(keyset.signed().clone())
+    }
+
+    /// The newest keyset in the orchestrators' `Hello` replies. A majority must answer.
+    async fn keyset_of_most(&self) -> Result<Record, Failure> {
+        // From the first that answers the link learns where the others are.
+        let hello = || wire::Hello { agent: AGENT.into() };
+        self.call(hello()).await?;
+        let (trust, mut records) = (self.trust(), self.trust().records());
+        let asked = trust.addresses.iter().map(|address| async move {
+            let peer = self.endpoint.dial(address, None, Pace::Busy, TIMEOUT).await.ok()?;
+            let shown = peer.call(hello(), TIMEOUT).await;
+            peer.close();
+            Some((*peer.key(), Record::open(shown.ok()?.keyset?, &self.cluster).ok()?))
+        });
+        let (keys, shown): (Vec<_>, Vec<_>) = futures_util::future::join_all(asked).await.into_iter().flatten().unzip();
+        records.insert_all(shown);
+        let roster = records.roster();
+        let answered = roster.iter().filter(|node| keys.contains(&node.key)).count();
+        match records.keyset_record().filter(|_| 2 * answered > roster.len()) {
+            Some(newest) => self.link.learn_keyset(newest.signed().clone()).map(|()| newest.clone()),
+            None => Err(Failure::retry(format!(
+                "only {answered} of {} orchestrators respond, which is not a quorum",
+                roster.len()
+            ))),
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! The queue of admin actions that wait to be committed to the audit trail.
+//!
+//! Invariant: a record is accepted with or without a quorum. With one, its audit entry is committed before the admin
+//! gets the reply. Otherwise the entry waits in memory, and is lost if this node fails before the quorum returns.
+
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use actors_net::shared::Shared;
+use control::RecordSet;
+use futures_util::future::join_all;
+use protocol::{
+    failure::{Code, Failure},
+    limits,
+    record::SignedRecord,
+    replicated::Command,
+};
+
+use crate::consensus::Log;
+
+/// The time that an admin's request waits for its audit entry. The record takes effect either way.
+const ENTRY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The number of entries proposed concurrently. A partition can leave a long queue.
+const AT_ONCE: usize = 64;
+
+/// Admin actions that await their audit entries. Clones share the queue.
+#[derive(Clone, Default)]
+pub struct Acts {
+    waiting: Arc<Mutex<VecDeque<SignedRecord>>>,
+    /// Held while the queue is flushed, so that entries are committed once and in order.
+    entering: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Acts {
+    fn with<R>(&self, look: impl FnOnce(&mut VecDeque<SignedRecord>) -> R) -> R {
+        look(&mut self.waiting.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Queues submitted records, dropping the oldest on overflow.
+    pub fn note(&self, records: Vec<SignedRecord>) {
+        self.with(|waiting| {
+            waiting.extend(records);
+            let over = waiting.len().saturating_sub(limits::ACTS_WAITING_MAX);
+            if over > 0 {
+                tracing::warn!(
+                    dropped = over,
+                    "too many admin actions are waiting for a quorum; some will be missing from the audit trail"
+                );
+                waiting.drain(..over);
+            }
+        });
+    }
+
+    /// Commits the queued actions to the audit trail.
+    pub async fn enter(&self, log: &Log, records: &Shared<RecordSet>) -> Result<(), Failure> {
+        let _entering = self.entering.lock().await;
+        loop {
+            let next: Vec<SignedRecord> = self.with(|waiting| waiting.iter().take(AT_ONCE).cloned().collect());
+            if next.is_empty() {
+                return Ok(());
+            }
+            let entered = join_all(next.iter().map(|record| enter(log, records, record))).await;
+            for (record, entered) in next.iter().zip(entered) {
+                match entered {
+                    // Later entries of this batch will be proposed again; the ledger ignores duplicates.
+                    Err(failure) if failure.code == Code::Retry => return Err(failure),
+                    // Its author may have been removed since, which also invalidates the record.
+                    Err(failure) => tracing::warn!(%failure, "cannot add an admin action to the audit trail"),
+                    Ok(()) => {}
+                }
+                self.with(|waiting| {
+                    if waiting.front() == Some(record) {
+                        waiting.pop_front();
+                    }
+                });
+            }
+        }
+    }
+
+    /// Flushes the queue, waiting at most `ENTRY_TIMEOUT` for a quorum.
+    pub async fn try_flush(&self, log: &Log, records: &Shared<RecordSet>) {
+        if !matches!(tokio::time::timeout(ENTRY_TIMEOUT, self.enter(log, records)).await, Ok(Ok(()))) {
+            tracing::info!("an admin action will be added to the audit trail when there is a quorum");
+        }
+    }
+}
+
+async fn enter(log: &Log, records: &Shared<RecordSet>, record: &SignedRecord) -> Result<(), Failure> {
+    let witness = || log.propose(Command::AppendAudit { record: record.clone() });
+    match witness().await {
+        // The author may be an admin only in a keyset that the ledger has not admitted yet. Admit it only after a
+        // denial, because it may instead remove an author who was still an admin when acting.
+        Err(failure) if failure.code == Code::Denied => {
+            log.admit_newest(records).await?;
+            witness().await.map(drop)
+        }
+        done => done.map(drop),
+    }
+}

@@ -1,0 +1,118 @@
+use control::RecordSet;
+use protocol::{
+    crypto::sign::Signer,
+    ids::{ClientId, ClusterId, DomainId, RepositoryId},
+    record::{Admin, Chunker, Codec, Domain, Keyset, Payload, Record, Revocation, Storage, Trust, Version},
+};
+
+use super::*;
+
+const OURS: DomainId = DomainId([1; 16]);
+const OTHER: DomainId = DomainId([2; 16]);
+
+fn root() -> Signer {
+    Signer::from_seed(&[1; 32])
+}
+
+fn admin() -> Signer {
+    Signer::from_seed(&[2; 32])
+}
+
+fn add(set: &mut RecordSet, number: u64, payload: Payload) {
+    let (signer, version) = match payload {
+        Payload::Keyset(_) => (root(), Version::first(number)),
+        _ => (admin(), Version { keyset: 1, counter: number }),
+    };
+    let cluster = ClusterId::of_root(&root().public());
+    set.insert(Record::sign(&signer, cluster, version, payload));
+}
+
+fn domain(id: DomainId) -> Payload {
+    Payload::Domain(Domain {
+        id,
+        name: "home".into(),
+        repository: RepositoryId([3; 16]),
+        trust: Trust::Trusting,
+        chunker: Chunker { min: 1 << 18, average: 1 << 20, max: 4 << 20 },
+        codec: Codec::Zstd(1),
+        generation: 0,
+        more: Default::default(),
+        index: Default::default(),
+    })
+}
+
+fn records() -> RecordSet {
+    let mut set = RecordSet::new(ClusterId::of_root(&root().public()), root().public());
+    let admins = vec![Admin::new("ann", admin().public())];
+    add(
+        &mut set,
+        1,
+        Payload::Keyset(Keyset {
+            name: "test".into(),
+            admins,
+            orchestrators: Vec::new(),
+            founds: true,
+            more: Default::default(),
+        }),
+    );
+    let storage = Storage {
+        repository: RepositoryId([3; 16]),
+        name: "main".into(),
+        endpoint: "https://storage.example".into(),
+        region: "r".into(),
+        bucket: "b".into(),
+        prefix: "p".into(),
+        virtual_host: false,
+        authorities: Vec::new(),
+        more: Default::default(),
+        credential: Default::default(),
+    };
+    add(&mut set, 1, Payload::Storage(storage));
+    add(&mut set, 1, domain(OURS));
+    set
+}
+
+#[test]
+fn watcher_wakes_only_for_changes_to_its_domain() {
+    let (configurations, mut set) = (Configurations::default(), records());
+    let mut waits = configurations.follow(OURS, &set);
+    let first = waits.borrow_and_update().clone().unwrap();
+    assert_eq!(*first.records, configuration(&OURS, &set).unwrap());
+
+    add(&mut set, 1, domain(OTHER));
+    add(&mut set, 1, Payload::ClientRevocation(Revocation::new(ClientId([9; 16]), "")));
+    configurations.update(&set);
+    assert!(!waits.has_changed().unwrap());
+
+    add(&mut set, 2, domain(OURS));
+    configurations.update(&set);
+    assert!(waits.has_changed().unwrap());
+    let second = waits.borrow_and_update().clone().unwrap();
+    assert_ne!(first.hash, second.hash);
+    assert_eq!(second.hash, Watch::edition(&configuration(&OURS, &set).unwrap()));
+}
+
+#[test]
+fn new_watcher_sees_a_change_before_update_runs() {
+    let (configurations, mut set) = (Configurations::default(), records());
+    let mut early = configurations.follow(OURS, &set);
+    early.mark_unchanged();
+    add(&mut set, 2, domain(OURS));
+    let late = configurations.follow(OURS, &set);
+    let expected = Watch::edition(&configuration(&OURS, &set).unwrap());
+    assert_eq!(late.borrow().as_ref().unwrap().hash, expected);
+    assert!(early.has_changed().unwrap());
+}
+
+#[test]
+fn unknown_domain_can_be_watched_and_unwatched_domain_is_dropped() {
+    let (configurations, mut set) = (Configurations::default(), records());
+    let waits = configurations.follow(OTHER, &set);
+    assert!(waits.borrow().is_none());
+    add(&mut set, 1, domain(OTHER));
+    configurations.update(&set);
+    assert!(waits.borrow().is_some());
+    drop(waits);
+    configurations.update(&set);
+    assert!(configurations.domains.lock().unwrap().is_empty());
+}

@@ -1,0 +1,148 @@
+//! Rollback detection: checks whether this disk is the one on which the node voted, or an old copy of it.
+//!
+//! A copied file has a new inode, and a reverted virtual machine has a new generation id; such a node does not vote. A
+//! file overwritten in place only has a new ctime, which some systems also cause at each start by setting attributes.
+//! In that case all peers are consulted first (`super::promises`). I3 does not cover a rollback that none of this
+//! detects.
+//!
+//! Invariant: the identity file's mark is saved before this node first votes or acknowledges an entry. From then on,
+//! only `vouch` accepts a different inode or generation id.
+
+use std::io;
+
+use actors_net::{identity, small_file};
+use env::{Env, disk::Mark};
+use protocol::failure::Failure;
+use serde::{Deserialize, Serialize};
+
+use crate::consensus::log_marker;
+
+/// Holds the saved mark of the identity file.
+const MARK_FILE: &str = "disk-mark";
+/// Exists if a peer has revealed a rollback, and holds the explanation.
+const OLD_FILE: &str = "disk-old";
+
+/// The contents of `MARK_FILE`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Kept {
+    inode: u64,
+    born_ns: Option<i128>,
+    changed_ns: i128,
+    machine: Option<Vec<u8>>,
+}
+
+impl Kept {
+    fn of(mark: Mark) -> Self {
+        let Mark { inode, born_ns, changed_ns, machine } = mark;
+        Self { inode, born_ns, changed_ns, machine }
+    }
+
+    /// Describes the difference, if any. Ignores fields that are unknown on either side.
+    fn differs_from(&self, now: &Self) -> Option<&'static str> {
+        let is_copy = self.inode != now.inode || self.born_ns.zip(now.born_ns).is_some_and(|(then, now)| then != now);
+        match (&self.machine, &now.machine) {
+            _ if is_copy => Some("its files are copies"),
+            (Some(then), Some(now)) if then != now => Some("the machine was cloned or rolled back to a snapshot"),
+            _ => None,
+        }
+    }
+}
+
+/// The result of the rollback check.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Verdict {
+    /// This is the disk on which the node last voted.
+    Newest,
+    /// Files may have been overwritten in place, so the peers must be consulted.
+    Uncertain,
+    /// The node must not vote. The message gives the reason and the remedy.
+    Old(String),
+}
+
+/// Checks the disk for a rollback. It may be moved or copied freely until it holds a Raft log.
+pub fn check(env: &Env) -> Result<Verdict, Failure> {
+    let place = env.disk.location();
+    if let Some(why) = small_file::read::<String>(&*env.disk, OLD_FILE)? {
+        return Ok(Verdict::Old(format!("{why}. The data directory {place} can no longer be used: {REMEDY}")));
+    }
+    let now = mark(env)?;
+    let kept = if log_marker::is_noted(env)? { small_file::read::<Kept>(&*env.disk, MARK_FILE)? } else { None };
+    let touched = kept.as_ref().is_some_and(|kept| kept.changed_ns != now.changed_ns);
+    match kept.and_then(|kept| kept.differs_from(&now)) {
+        Some(what) => Ok(Verdict::Old(format!(
+            "the data directory {place} was moved or restored ({what}). The node may have lost votes or log entries \
+             that it acknowledged, so it does not join the cluster. If the directory was restored from an older \
+             copy: {REMEDY}. If it was only moved or changed owner while the node was stopped, confirm that with \
+             `nuthatch node vouch`"
+        ))),
+        None if touched => Ok(Verdict::Uncertain),
+        None => note(env, now).map(|()| Verdict::Newest),
+    }
+}
+
+const REMEDY: &str = "start the node with an empty data directory, and replace the old node with it (on the \
+                      operator's machine: `nuthatch orchestrator add NAME=HOST:PORT#CODE --replace NAME`; if most \
+                      orchestrators are affected, `nuthatch cluster rebuild`)";
+
+/// Saves the current mark, after all peers have confirmed that this disk lost nothing.
+pub fn settle(env: &Env) -> Result<(), Failure> {
+    note(env, mark(env)?)
+}
+
+/// Permanently records that a peer has revealed a rollback.
+pub fn record_rollback(env: &Env, why: &str) -> Result<(), Failure> {
+    small_file::write(&*env.disk, OLD_FILE, &why)
+}
+
+/// Accepts the operator's assurance that this disk was not rolled back. Fails if a peer has shown that it was.
+pub fn vouch(env: &Env) -> Result<(), Failure> {
+    if let Some(why) = small_file::read::<String>(&*env.disk, OLD_FILE)? {
+        return Err(Failure::denied(format!("{why}: {REMEDY}")));
+    }
+    small_file::write(&*env.disk, MARK_FILE, &mark(env)?)
+}
+
+fn mark(env: &Env) -> Result<Kept, Failure> {
+    let mark = env.disk.mark(identity::FILE).map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => {
+            Failure::not_found(format!("{} holds no node keys: no node has run there yet", env.disk.location()))
+        }
+        _ => small_file::failure("read", &*env.disk, &error),
+    })?;
+    Ok(Kept::of(mark))
+}
+
+fn note(env: &Env, mut now: Kept) -> Result<(), Failure> {
+    let kept = small_file::read::<Kept>(&*env.disk, MARK_FILE)?;
+    // Keep the old generation id if it cannot be read this time.
+    now.machine = now.machine.or_else(|| kept.as_ref().and_then(|kept| kept.machine.clone()));
+    if kept.as_ref() == Some(&now) { Ok(()) } else { small_file::write(&*env.disk, MARK_FILE, &now) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use testkit::MemoryDisk;
+
+    use super::*;
+
+    #[test]
+    fn changed_ctime_needs_peer_confirmation_and_changed_inode_needs_vouching() {
+        let disk = Arc::new(MemoryDisk::default());
+        let env = testkit::env(disk.clone());
+        disk.mark_as(7, 1);
+        assert_eq!(check(&env), Ok(Verdict::Newest));
+        disk.set(log_marker::FILE, b"");
+        disk.mark_as(7, 2);
+        assert_eq!((check(&env), check(&env)), (Ok(Verdict::Uncertain), Ok(Verdict::Uncertain)));
+        settle(&env).unwrap();
+        assert_eq!(check(&env), Ok(Verdict::Newest));
+        disk.mark_as(8, 2);
+        assert!(matches!(check(&env), Ok(Verdict::Old(why)) if why.contains("its files are copies")));
+        vouch(&env).unwrap();
+        assert_eq!(check(&env), Ok(Verdict::Newest));
+        record_rollback(&env, "it forgot a vote").unwrap();
+        assert!(vouch(&env).is_err() && matches!(check(&env), Ok(Verdict::Old(_))));
+    }
+}

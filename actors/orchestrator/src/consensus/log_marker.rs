@@ -1,0 +1,63 @@
+//! The marker file that records that this disk has held a Raft log, so that a lost log is detected.
+//!
+//! Invariant: the marker is written before this node's first Raft reply. An empty log with a marker was lost, and the
+//! node must not vote again, because it could contradict its earlier votes and acknowledgements (I3).
+
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use actors_net::small_file;
+use env::Env;
+use protocol::failure::Failure;
+
+use crate::consensus::Log;
+
+pub(super) const FILE: &str = "log-began";
+
+/// Remembers that the log has begun. Clones share it.
+#[derive(Clone)]
+pub struct LogMarker {
+    env: Env,
+    noted: Arc<AtomicBool>,
+}
+
+impl LogMarker {
+    /// Reads the marker. Fails if the log was lost.
+    pub async fn check(env: &Env, log: &Log) -> Result<Self, Failure> {
+        let (disk, noted) = (&*env.disk, is_noted(env)?);
+        let is_gone = log.is_lost() || noted && !log.has_begun().await;
+        if is_gone {
+            return Err(Failure::corrupt(format!(
+                "the Raft log in {} is lost, so this node can no longer vote: replace it with a node that has an \
+                 empty data directory (`nuthatch orchestrator add` with --replace)",
+                disk.location()
+            )));
+        }
+        Ok(Self { env: env.clone(), noted: Arc::new(AtomicBool::new(noted)) })
+    }
+
+    /// Writes the marker once the log is initialized. Called before each reply to another voter.
+    pub async fn note(&self, log: &Log) -> Result<(), Failure> {
+        if self.noted.load(Ordering::Acquire) || !log.has_begun().await {
+            return Ok(());
+        }
+        let disk = &*self.env.disk;
+        disk.replace(FILE, b"").map_err(|error| small_file::failure("write", disk, &error))?;
+        self.noted.store(true, Ordering::Release);
+        Ok(())
+    }
+}
+
+/// Whether the marker exists.
+pub fn is_noted(env: &Env) -> Result<bool, Failure> {
+    match env.disk.read(FILE) {
+        Ok(_) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(small_file::failure("read", &*env.disk, &error)),
+    }
+}

@@ -1,0 +1,481 @@
+//! The replicated Raft log, and its interface to the rest of an orchestrator.
+//!
+//! Any orchestrator accepts proposals and batches them into an entry, which the leader writes. A proposal with an
+//! unclear outcome is retried; commands are idempotent.
+//!
+//! Invariant: `propose` returns after the command is committed and applied here, so later reads of the ledger see it.
+
+mod clocks;
+mod cluster_version;
+pub(crate) mod disk_rollback;
+mod early_election;
+mod forgery;
+pub(crate) mod log_marker;
+mod membership;
+mod network;
+mod promises;
+mod proposer;
+mod raft_snapshot;
+mod read_barrier;
+mod retries;
+mod state_machine;
+mod store;
+pub mod types;
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::AtomicU64},
+    time::Duration,
+};
+
+use actors_net::{Peers, Process, shared::Shared};
+use control::ledger::Ledger;
+use env::Env;
+use openraft::{
+    Config, SnapshotPolicy,
+    error::{ClientWriteError, InitializeError, RaftError},
+};
+use probe::Point;
+use protocol::{
+    codec,
+    failure::Failure,
+    ids::{ClientId, NodeId, PublicKey},
+    limits,
+    replicated::{Applied, Command, Entry, Lease, Outcome, View, cluster_version::ClusterVersions},
+    time::UnixMillis,
+    wire,
+};
+use ractor::{Actor, ActorCell, ActorRef};
+use tokio::sync::{Semaphore, watch};
+
+pub use self::forgery::Forgery;
+use self::{
+    clocks::Clocks,
+    forgery::Forgeries,
+    network::{Arrivals, Network},
+    proposer::{Message, Pending, Proposer},
+    read_barrier::Syncs,
+    state_machine::Machine,
+    store::Store,
+    types::{Member, Raft},
+};
+
+/// This is also the timeout of an append, so it is well above a round trip plus an fsync on a slow disk.
+const HEARTBEAT_MS: u64 = 250;
+/// Short enough for clients to resume within 5 seconds of a leader's failure.
+const ELECTION_MS: std::ops::Range<u64> = 900..1500;
+/// Entries after which a Raft snapshot is written and the log is compacted.
+const ENTRIES_PER_SNAPSHOT: u64 = 2_000;
+/// Entries kept after compaction for lagging voters. They must cover the duration of a snapshot transfer.
+const ENTRIES_KEPT: u64 = 2 * ENTRIES_PER_SNAPSHOT;
+/// Entries in one message of replication: together they fit in a frame.
+const ENTRIES_PER_MESSAGE: u64 = 8;
+/// The retry budget of a proposal, which spans several elections.
+const TIMEOUT: Duration = Duration::from_secs(12);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A handle to the log. Clones are cheap.
+#[derive(Clone)]
+pub struct Log {
+    actor: ActorRef<Message>,
+    core: Core,
+    network: Network,
+    credit: Arc<Semaphore>,
+    syncs: Arc<Syncs>,
+    is_lost: bool,
+    forgeries: Forgeries,
+}
+
+/// State shared by the handle and the actor.
+#[derive(Clone)]
+pub struct Core {
+    env: Env,
+    raft: Raft,
+    ledger: Shared<Ledger>,
+    progress: watch::Receiver<u64>,
+    peers: Peers,
+    clocks: Clocks,
+    voter: u64,
+    versions: ClusterVersions,
+    /// The last term against whose leader this node has started an early election.
+    contested_term: Arc<AtomicU64>,
+}
+
+/// This node's view of the Raft state.
+#[derive(Debug, Clone)]
+pub struct LogStatus {
+    /// The voter believed to lead.
+    pub leader: Option<u64>,
+    /// Raft's term.
+    pub term: u64,
+    /// Index applied here.
+    pub applied: u64,
+    /// Nodes that vote.
+    pub voters: Vec<NodeId>,
+}
+
+/// The parameters of `Log::start`.
+pub struct Opening {
+    /// This node's voter id.
+    pub voter: u64,
+    /// The ledger before the first entry.
+    pub empty: Ledger,
+    /// Whether the disk may have been rolled back, so that all peers must be consulted first.
+    pub may_be_rolled_back: bool,
+    /// The cluster versions that this program supports.
+    pub versions: ClusterVersions,
+}
+
+impl Log {
+    /// Opens the log from disk and starts its actor under `supervisor`.
+    pub async fn start(env: &Env, opening: Opening, peers: Peers, supervisor: &ActorCell) -> Result<Self, Failure> {
+        let Opening { voter, empty, may_be_rolled_back: doubtful, versions: levels } = opening;
+        let refuse = |error: &dyn std::fmt::Display| Failure::internal(format!("cannot start Raft: {error}"));
+        let store = Store::open(env, voter, levels, empty).await?;
+        store.memory().set_rollback_suspected(doubtful);
+        let (progress, watched) = watch::channel(0);
+        let forgeries = Forgeries::open(env)?;
+        let machine = Machine::restore(store.clone(), forgeries.clone(), env.clock.clone(), progress);
+        let ledger = machine.ledger();
+        let (entries_per_snapshot, entries_kept) = match probe::buggify(Point::SnapshotEarly) {
+            true => (8, 2),
+            false => (ENTRIES_PER_SNAPSHOT, ENTRIES_KEPT),
+        };
+        let config = Config {
+            cluster_name: "nuthatch".into(),
+            heartbeat_interval: HEARTBEAT_MS,
+            election_timeout_min: ELECTION_MS.start,
+            election_timeout_max: ELECTION_MS.end,
+            snapshot_policy: SnapshotPolicy::LogsSinceLast(entries_per_snapshot),
+            max_in_snapshot_log_to_keep: entries_kept,
+            max_payload_entries: ENTRIES_PER_MESSAGE,
+            ..Config::default()
+        };
+        let config = Arc::new(config.validate().map_err(|error| refuse(&error))?);
+        let clocks = Clocks::new(env, &peers);
+        let (memory, mark, is_lost) = (store.memory().clone(), store.mark().clone(), store.is_lost());
+        let arrivals = Arrivals::new(store.images().clone(), store.mark().clone(), env.blocking.clone());
+        let network = Network { peers: peers.clone(), memory, mark, clocks: clocks.clone(), arrivals };
+        let raft = Raft::new(voter, config, network.clone(), store, machine).await.map_err(|error| refuse(&error))?;
+        let core = Core {
+            env: env.clone(),
+            raft,
+            ledger,
+            progress: watched,
+            peers,
+            clocks,
+            voter,
+            versions: levels,
+            contested_term: Arc::default(),
+        };
+        let (actor, _) = Actor::spawn_linked(None, Proposer, core.clone(), supervisor.clone())
+            .await
+            .map_err(|error| refuse(&error))?;
+        let credit = Arc::new(Semaphore::new(limits::PROPOSALS_WAITING_MAX));
+        Ok(Self { actor, core, network, credit, syncs: Arc::default(), is_lost, forgeries })
+    }
+
+    /// Whether this disk has a Raft snapshot but has lost its log.
+    pub fn is_lost(&self) -> bool {
+        self.is_lost
+    }
+
+    /// The first forged Raft snapshot that this node received.
+    pub fn forgery(&self) -> Option<Forgery> {
+        self.forgeries.first()
+    }
+
+    /// Whether the log has entries, or had some, or has voted.
+    pub async fn has_begun(&self) -> bool {
+        self.core.raft.is_initialized().await.unwrap_or(false)
+    }
+
+    /// Makes these nodes the first voters. All of them may call it, with the same
+    /// members; a log that has begun is left alone.
+    pub async fn begin(&self, members: BTreeMap<u64, NodeId>) -> Result<(), Failure> {
+        let members: BTreeMap<u64, Member> =
+            members.into_iter().map(|(voter, node)| (voter, Member { node })).collect();
+        if self.has_begun().await {
+            return Ok(());
+        }
+        match self.core.raft.initialize(members).await {
+            Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
+            Err(error) => Err(Failure::internal(format!("cannot initialize the Raft log: {error}"))),
+        }
+    }
+
+    /// The ledger as applied here.
+    pub fn ledger(&self) -> &Shared<Ledger> {
+        &self.core.ledger
+    }
+
+    /// Commits a command. If the future is dropped, the command may or may not be committed.
+    pub async fn propose(&self, command: Command) -> Result<Applied, Failure> {
+        self.replicate(command.caller(), command).await
+    }
+
+    /// Like `propose`, on behalf of the client with this TLS key.
+    pub async fn propose_for(&self, key: &PublicKey, command: Command) -> Result<Applied, Failure> {
+        let client = command.caller();
+        let command = self.ledger().read().with_key_certificate(key, command)?;
+        self.replicate(client, command).await
+    }
+
+    async fn replicate(&self, client: Option<ClientId>, command: Command) -> Result<Applied, Failure> {
+        check_size(std::slice::from_ref(&command))?;
+        let permit = self.credit.clone().try_acquire_owned().map_err(|_| {
+            Failure::retry(
+                "too many requests are waiting to be committed on this orchestrator: try again, or try another \
+                 orchestrator",
+            )
+        })?;
+        let busy = || Failure::retry("Raft is restarting on this orchestrator: try again");
+        let decided =
+            ractor::call!(self.actor, |reply| Message::Propose(Box::new(Pending::new(command, reply, permit))));
+        let (index, outcome) = decided.map_err(|_| busy())??;
+        self.core.applied(index).await?;
+        match (outcome?, client) {
+            (Applied::Granted(lease), Some(client)) => self.core.with_view(&client, lease).map(Applied::Granted),
+            (decided, _) => Ok(decided),
+        }
+    }
+
+    /// Waits until this node has applied everything that was committed before the call.
+    pub async fn sync(&self) -> Result<(), Failure> {
+        self.syncs.join(|| self.core.sync()).await
+    }
+
+    /// Waits until the ledger meets a condition, which is tested whenever entries have been applied.
+    pub async fn wait_until(&self, is_met: impl Fn(&Ledger) -> bool) {
+        let mut progress = self.core.progress.clone();
+        while !is_met(&self.ledger().read()) {
+            if progress.changed().await.is_err() {
+                // Raft has stopped, and the supervisor is about to stop the caller.
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
+    /// The commit index, if this node is the leader.
+    pub async fn read_index(&self) -> Result<u64, Failure> {
+        self.core.read_index().await
+    }
+
+    /// Commits another orchestrator's commands, if this node is the leader.
+    pub async fn take_proposals(&self, mut commands: Vec<Command>) -> Result<wire::ProposalResult, Failure> {
+        if commands.len() > limits::COMMANDS_PER_ENTRY_MAX {
+            return Err(Failure::invalid(format!("a proposal with {} commands exceeds the limit", commands.len())));
+        }
+        check_size(&commands)?;
+        // Only the leader may update alerts, or a compromised follower could mark them all as delivered.
+        for command in &mut commands {
+            if let Command::UpdateAlerts { changes } = command {
+                changes.clear();
+            }
+        }
+        self.core.write(commands).await
+    }
+
+    /// Handles a Raft message from a peer.
+    pub async fn take_raft(&self, from: (NodeId, Process), call: &wire::Raft) -> Result<Vec<u8>, Failure> {
+        if call.to != self.core.voter {
+            return Err(Failure::denied(format!("voter {} is no longer at this node: its disk was replaced", call.to)));
+        }
+        network::take(&self.core.raft, &self.network, from, &call.message).await
+    }
+
+    /// The latest vote and acknowledgement that this node has seen from a voter.
+    pub fn promise_of(&self, voter: u64) -> Option<wire::Promise> {
+        self.network.memory.of(voter)
+    }
+
+    /// Whether this node must still consult all peers about a possible rollback.
+    pub fn rollback_suspected(&self) -> watch::Receiver<bool> {
+        self.network.memory.rollback_suspected()
+    }
+
+    /// The reason why this node must stop voting, once a peer has revealed a rollback.
+    pub fn verdict(&self) -> watch::Receiver<Option<String>> {
+        self.network.memory.verdict()
+    }
+
+    /// Cluster time, or `None` if too few clocks agree.
+    pub fn time(&self) -> Option<UnixMillis> {
+        self.core.clocks.time()
+    }
+
+    /// Fails if the local clock disagrees with cluster time.
+    pub fn check_clock(&self) -> Result<(), Failure> {
+        self.core.clocks.check()
+    }
+
+    /// Whether this node leads.
+    pub fn leads(&self) -> bool {
+        self.core.leader().is_some_and(|(voter, _)| voter == self.core.voter)
+    }
+
+    /// This node's view of the Raft state.
+    pub fn status(&self) -> LogStatus {
+        let metrics = self.core.raft.metrics().borrow().clone();
+        LogStatus {
+            leader: metrics.current_leader,
+            term: metrics.current_term,
+            applied: *self.core.progress.borrow(),
+            voters: {
+                let membership = metrics.membership_config.membership();
+                let node = |voter| membership.get_node(&voter).map(|member| member.node);
+                membership.voter_ids().filter_map(node).collect()
+            },
+        }
+    }
+
+    /// Stops replication.
+    pub async fn stop(&self) {
+        // Stop the actor first, or it would treat Raft's shutdown as a failure.
+        let _ = self.actor.stop_and_wait(None, None).await;
+        let _ = self.core.raft.shutdown().await;
+    }
+}
+
+impl Core {
+    fn leader(&self) -> Option<(u64, NodeId)> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow();
+        let voter = metrics.current_leader?;
+        let member = metrics.membership_config.membership().get_node(&voter)?;
+        Some((voter, member.node))
+    }
+
+    /// Waits until this node has applied `index`.
+    async fn applied(&self, index: u64) -> Result<(), Failure> {
+        let mut progress = self.progress.clone();
+        let caught_up = tokio::time::timeout(TIMEOUT, progress.wait_for(|applied| *applied >= index)).await;
+        match caught_up {
+            Ok(Ok(_)) => Ok(()),
+            _ => Err(Failure::retry("this orchestrator lags behind the others: try another orchestrator")),
+        }
+    }
+
+    /// Writes one entry, if this node leads.
+    async fn write(&self, commands: Vec<Command>) -> Result<wire::ProposalResult, Failure> {
+        self.check_versions(&commands)?;
+        let entry = Entry { at: self.clocks.majority(), commands };
+        match self.raft.client_write(entry).await {
+            Ok(written) => {
+                let outcomes = written.data.into_iter().map(without_view).collect();
+                Ok(wire::ProposalResult { index: written.log_id.index, outcomes })
+            }
+            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
+                Err(Failure::retry("this orchestrator is not the leader"))
+            }
+            Err(RaftError::APIError(error)) => Err(Failure::internal(error.to_string())),
+            Err(RaftError::Fatal(error)) => {
+                Err(Failure::retry(format!("Raft has stopped on this orchestrator: {error}")))
+            }
+        }
+    }
+
+    /// Rejects commands above the cluster version, which some voter might be unable to decode.
+    fn check_versions(&self, commands: &[Command]) -> Result<(), Failure> {
+        let level = self.ledger.read().cluster_version();
+        let early = |command: &&Command| match command {
+            Command::RaiseVersion { level, .. } => !self.versions.speaks(*level),
+            command => command.level() > level,
+        };
+        match commands.iter().find(early) {
+            None => Ok(()),
+            Some(command) => Err(Failure::retry(format!(
+                "this needs cluster version {}, but this orchestrator is at {level}: try again after all \
+                 orchestrators are upgraded",
+                command.level()
+            ))),
+        }
+    }
+
+    /// Fills the view of a lease whose grant was applied here.
+    fn with_view(&self, client: &ClientId, lease: Lease) -> Result<Lease, Failure> {
+        let ledger = self.ledger.read();
+        match ledger.open_lease(&lease.id).and_then(|open| ledger.view(open)) {
+            Some(view) => Ok(Lease { view, ..lease }),
+            None => Err(ledger.ended(client, &lease.id)),
+        }
+    }
+
+    /// An index that covers everything committed before this call. It is read first, and then a quorum confirms that
+    /// this node is still the leader.
+    async fn read_index(&self) -> Result<u64, Failure> {
+        let read = self.raft.get_read_log_id().await;
+        let (read, _) =
+            read.map_err(|error| Failure::retry(format!("this orchestrator is not the leader: {error}")))?;
+        Ok(read.map_or(0, |read| read.index))
+    }
+
+    /// Runs `here` if this node is the leader and `there` otherwise, retrying until the timeout.
+    async fn at_leader<T, Here, There, A, B>(&self, here: Here, there: There) -> Result<T, Failure>
+    where
+        Here: Fn() -> A,
+        There: Fn(NodeId) -> B,
+        A: Future<Output = Result<T, Failure>>,
+        B: Future<Output = Result<T, Failure>>,
+    {
+        let attempt = || async {
+            match self.leader() {
+                Some((voter, _)) if voter == self.voter => tokio::time::timeout(ATTEMPT_TIMEOUT, here()).await.ok(),
+                Some((voter, node)) => {
+                    tokio::select! {
+                        biased;
+                        answer = there(node) => Some(answer),
+                        () = Box::pin(self.until_replaced(voter, node)) => None,
+                    }
+                }
+                None => None,
+            }
+        };
+        retries::until_answered(&*self.env.clock, TIMEOUT, attempt).await
+    }
+
+    async fn sync(&self) -> Result<(), Failure> {
+        let index = self
+            .at_leader(|| self.read_index(), |node| self.peers.call(node, wire::ReadIndex {}, ATTEMPT_TIMEOUT))
+            .await?;
+        self.applied(index).await
+    }
+
+    async fn replicate(&self, commands: Vec<Command>) -> Result<wire::ProposalResult, Failure> {
+        self.at_leader(
+            || self.write(commands.clone()),
+            |node| self.peers.call(node, wire::Propose { commands: commands.clone() }, ATTEMPT_TIMEOUT),
+        )
+        .await
+    }
+}
+
+/// Checks that the commands fit in a frame, both when forwarded and when replicated.
+fn check_size(commands: &[Command]) -> Result<(), Failure> {
+    let bytes: usize = commands.iter().map(|command| codec::encode(command).len()).sum();
+    if bytes <= limits::ENTRY_BYTES_MAX {
+        return Ok(());
+    }
+    Err(Failure::invalid(format!(
+        "a log entry of {bytes} bytes is too large: the limit is {}; commit in smaller parts",
+        limits::ENTRY_BYTES_MAX
+    )))
+}
+
+/// Strips a lease's view. One view can fill a frame and a reply can hold many leases, so each proposer restores the
+/// view from its own ledger.
+fn without_view(outcome: Outcome) -> Outcome {
+    match outcome {
+        Ok(Applied::Granted(mut lease)) => {
+            let View { epoch, index, .. } = lease.view;
+            lease.view = View { epoch, index, ..View::default() };
+            Ok(Applied::Granted(lease))
+        }
+        other => other,
+    }
+}
+
+/// The error for a result that does not match the proposed command.
+pub fn unexpected(decided: &Applied) -> Failure {
+    Failure::internal(format!("the ledger returned an unexpected result: {decided:?}"))
+}

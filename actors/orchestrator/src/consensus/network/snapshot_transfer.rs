@@ -1,0 +1,359 @@
+//! Transfers a Raft snapshot to a voter that needs entries which the log no longer has.
+//!
+//! The voter lists the hashes of the ledger parts that it has, and receives only the differences. Each step may be lost
+//! or repeated.
+//!
+//! Invariant: a voter installs a snapshot completely or not at all.
+
+#![expect(clippy::result_large_err, reason = "openraft chose the size of its errors")]
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use control::{
+    Ledger,
+    ledger::difference::{Changes, PartHash},
+};
+use env::{Blocking, run_blocking};
+use openraft::{
+    error::{Fatal, RPCError},
+    raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse},
+    storage::Snapshot,
+};
+use protocol::{
+    codec::{self, blob::Blob},
+    failure::Failure,
+};
+use serde::{Deserialize, Serialize};
+use tokio::{sync::Mutex, task::JoinSet};
+
+use super::{Appended, Message, Route, Vote, promised, unreachable};
+use crate::{
+    consensus,
+    consensus::{
+        cluster_version::Mark,
+        raft_snapshot::{RaftSnapshot, RaftSnapshotStore},
+        types::{LogId, Member, Raft, SnapshotMeta},
+    },
+};
+
+/// The size and timeout of one piece. 0.5 Mbit/s is enough for it and the concurrent heartbeats.
+const PIECE_BYTES: usize = 128 << 10;
+const PIECE_TIMEOUT: Duration = Duration::from_secs(12);
+const PIECE_TRIES: usize = 5;
+/// Hashes in one answer: as many bytes as a piece has.
+const LISTED_MAX: usize = 8 << 10;
+/// An upper bound on the number of parts in a ledger.
+const PARTS_MAX: u64 = 16 << 20;
+const PART_BYTES_MAX: usize = 64 << 20;
+/// The number of parts compared between yields to the runtime.
+const PARTS_PER_YIELD: usize = 256;
+/// The time allowed for a voter to hash or save a large ledger, and the polling interval meanwhile.
+const WORK_TIMEOUT: Duration = Duration::from_secs(600);
+const WORK_PAUSE: Duration = Duration::from_millis(200);
+/// openraft sends no heartbeats during a snapshot transfer, so this module does.
+const HEARTBEAT: Duration = Duration::from_millis(consensus::HEARTBEAT_MS);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// One message to the voter.
+#[derive(Serialize, Deserialize)]
+pub struct Step {
+    pub vote: Vote,
+    meta: SnapshotMeta,
+    ask: Ask,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Ask {
+    /// List the voter's part hashes from this offset. Offset 0 is polled until they are computed.
+    List(u64),
+    /// A piece of the encoded changes, with its sequence number from 0.
+    Take(u64, Blob),
+    /// Install the snapshot. Polled until that is done.
+    End,
+}
+
+/// The voter's reply to a step.
+#[derive(Serialize, Deserialize)]
+pub enum Answer {
+    /// A page of part hashes. An empty page ends the list.
+    Listed(Vec<PartHash>),
+    /// The piece was received, or the requested work is still in progress.
+    Taken,
+    /// The transfer's state is missing or unusable, so the sender must start over.
+    Lost,
+    /// The snapshot is installed or, if this vote is higher, the sender is no longer the leader.
+    Over(Vote),
+}
+
+type Asked = Result<Answer, RPCError<u64, Member, Fatal<u64>>>;
+pub type Sent = Result<SnapshotResponse<u64>, RPCError<u64, Member, Fatal<u64>>>;
+
+impl Route {
+    /// Sends a Raft snapshot, and records the voter's acknowledgement.
+    pub async fn send_raft_snapshot(&self, vote: Vote, meta: SnapshotMeta, image: &RaftSnapshot) -> Sent {
+        let lost = || Err(unreachable(&Failure::retry("the voter has lost the partly transferred Raft snapshot")));
+        let over = |own: Vote| {
+            self.network.check_term(&own).map_err(|failure| unreachable(&failure))?;
+            if own == vote {
+                self.network.memory.note(self.target, promised(&vote, meta.last_log_id));
+            }
+            Ok(SnapshotResponse::new(own))
+        };
+        let step = |ask| Message::Snapshot(Step { vote, meta: meta.clone(), ask });
+        let (mut there, mut listed) = (BTreeSet::new(), 0);
+        loop {
+            let answer = if listed == 0 {
+                self.await_work(&step(Ask::List(0))).await?
+            } else {
+                self.ask(step(Ask::List(listed))).await?
+            };
+            match answer {
+                Answer::Listed(some) if some.is_empty() || listed >= PARTS_MAX => break,
+                Answer::Listed(some) => {
+                    listed += some.len() as u64;
+                    there.extend(some);
+                }
+                Answer::Over(own) => return over(own),
+                Answer::Lost | Answer::Taken => return lost(),
+            }
+        }
+        let (mut bytes, mut number) = (Vec::new(), 0);
+        let mut changes = (1..).zip(image.0.changes_for(there)).peekable();
+        while let Some((count, change)) = changes.next() {
+            if let Some(change) = change {
+                bytes.extend_from_slice(&codec::encode(&change));
+            }
+            if count % PARTS_PER_YIELD == 0 {
+                tokio::task::yield_now().await;
+            }
+            while bytes.len() >= PIECE_BYTES || (changes.peek().is_none() && !bytes.is_empty()) {
+                let rest = bytes.split_off(bytes.len().min(PIECE_BYTES));
+                let piece = Blob(std::mem::replace(&mut bytes, rest));
+                match self.ask(step(Ask::Take(number, piece))).await? {
+                    Answer::Taken => number += 1,
+                    Answer::Over(own) => return over(own),
+                    Answer::Listed(_) | Answer::Lost => return lost(),
+                }
+            }
+        }
+        match self.await_work(&step(Ask::End)).await? {
+            Answer::Over(own) => over(own),
+            _ => lost(),
+        }
+    }
+
+    /// Polls until the voter has finished. Tolerates lost connections, which a busy disk can cause.
+    async fn await_work(&self, message: &Message) -> Asked {
+        let done = tokio::time::timeout(WORK_TIMEOUT, async {
+            loop {
+                match self.send(message, PIECE_TIMEOUT).await {
+                    Ok(Answer::Taken) | Err(RPCError::Unreachable(_)) => self.network.clocks.sleep(WORK_PAUSE).await,
+                    answer => return answer,
+                }
+            }
+        });
+        done.await.unwrap_or_else(|_| {
+            Err(unreachable(&Failure::retry("the voter did not install the Raft snapshot in time")))
+        })
+    }
+
+    async fn ask(&self, message: Message) -> Asked {
+        for _ in 1..PIECE_TRIES {
+            match self.send(&message, PIECE_TIMEOUT).await {
+                Err(RPCError::Unreachable(_)) => self.network.clocks.sleep(super::BACKOFF).await,
+                answer => return answer,
+            }
+        }
+        self.send(&message, PIECE_TIMEOUT).await
+    }
+
+    /// Sends heartbeats until the future is dropped.
+    pub async fn send_heartbeats(&self, vote: Vote) -> std::convert::Infallible {
+        loop {
+            let heartbeat = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+            // Ignore errors: the concurrent transfer notices them.
+            let _: Appended =
+                self.send::<AppendEntriesResponse<u64>, _>(&Message::Append(heartbeat), HEARTBEAT_TIMEOUT).await;
+            self.network.clocks.sleep(HEARTBEAT).await;
+        }
+    }
+}
+
+/// Receives Raft snapshots. Clones share the transfer in progress.
+#[derive(Clone)]
+pub struct Arrivals {
+    snapshots: RaftSnapshotStore,
+    mark: Mark,
+    blocking: Arc<dyn Blocking>,
+    arriving: Arc<Mutex<Option<Arriving>>>,
+}
+
+/// A partly received Raft snapshot.
+struct Arriving {
+    vote: Vote,
+    last: Option<LogId>,
+    /// The local snapshot that the changes apply to.
+    base: RaftSnapshot,
+    work: Work,
+    /// The number of pieces received.
+    pieces: u64,
+    /// The beginning of a change whose rest has not come yet.
+    rest: Vec<u8>,
+    changes: Changes,
+}
+
+/// The phase of a transfer.
+enum Work {
+    /// Hashing the parts of the base.
+    Lists(JoinSet<Vec<PartHash>>),
+    /// Receiving changes.
+    Takes(Vec<PartHash>),
+    /// Installing the snapshot.
+    Ends(JoinSet<Result<SnapshotResponse<u64>, TransferError>>),
+    /// Installed, or refused because of this vote. Kept in case the reply is lost.
+    Done(Vote),
+}
+
+/// A failure to install a Raft snapshot.
+enum TransferError {
+    Raft(Fatal<u64>),
+    Unreadable(Failure),
+}
+
+impl Arrivals {
+    pub fn new(images: RaftSnapshotStore, mark: Mark, blocking: Arc<dyn Blocking>) -> Self {
+        Self { snapshots: images, mark, blocking, arriving: Arc::default() }
+    }
+
+    /// Discards the transfer's state, once the voter receives entries again.
+    pub fn forget(&self) {
+        if let Ok(mut arriving) = self.arriving.try_lock() {
+            *arriving = None;
+        }
+    }
+
+    /// Handles one step of a transfer.
+    pub async fn take(&self, raft: &Raft, step: Step) -> Result<Result<Answer, Fatal<u64>>, Failure> {
+        let Step { vote, meta, ask } = step;
+        let last = meta.last_log_id;
+        let mut arriving = self.arriving.lock().await;
+        // Skip this check for `End`: openraft does not respond while it installs a snapshot.
+        if !matches!(ask, Ask::End) {
+            match raft.with_raft_state(|state| *state.vote_ref()).await {
+                Ok(own) if own > vote => return Ok(Ok(Answer::Over(own))),
+                // Prepare nothing until the sender's heartbeat has established it as the leader.
+                Ok(own) if own != vote => {
+                    let begins = matches!(ask, Ask::List(0));
+                    return Ok(Ok(if begins { Answer::Taken } else { Answer::Lost }));
+                }
+                Ok(_) => {}
+                Err(error) => return Ok(Err(error)),
+            }
+        }
+        let is_this = |begun: &&mut Arriving| (begun.vote, begun.last) == (vote, last);
+        if matches!(ask, Ask::List(0)) {
+            if raft.metrics().borrow().snapshot >= last {
+                *arriving = None;
+                return Ok(Ok(Answer::Over(vote)));
+            }
+            // A new listing after the first piece restarts the transfer.
+            if arriving.as_mut().filter(is_this).is_none_or(|begun| begun.pieces > 0) {
+                *arriving = Some(self.begin(vote, last));
+            }
+        }
+        let Some(begun) = arriving.as_mut().filter(is_this) else { return Ok(Ok(Answer::Lost)) };
+        let answer = match ask {
+            Ask::List(from) => Ok(begun.list(from)),
+            Ask::Take(number, Blob(bytes)) => Ok(begun.read(number, bytes)),
+            Ask::End => self.end(begun, raft, meta),
+        };
+        match answer {
+            // The sender will start over.
+            Ok(Answer::Lost) => {
+                *arriving = None;
+                Ok(Ok(Answer::Lost))
+            }
+            Ok(answer) => Ok(Ok(answer)),
+            Err(trouble) => {
+                *arriving = None;
+                match trouble {
+                    TransferError::Raft(error) => Ok(Err(error)),
+                    TransferError::Unreadable(failure) => Err(failure),
+                }
+            }
+        }
+    }
+
+    fn begin(&self, vote: Vote, last: Option<LogId>) -> Arriving {
+        let base = self.snapshots.kept().map_or_else(|| self.snapshots.empty(), |kept| kept.snapshot);
+        let (listed, blocking, mut lists) = (base.clone(), self.blocking.clone(), JoinSet::new());
+        lists.spawn(async move { run_blocking(&*blocking, move || listed.0.fingerprints().collect()).await });
+        let (rest, changes) = (Vec::new(), Changes::default());
+        Arriving { vote, last, base, work: Work::Lists(lists), pieces: 0, rest, changes }
+    }
+
+    /// Starts the installation, or polls its progress.
+    fn end(&self, begun: &mut Arriving, raft: &Raft, meta: SnapshotMeta) -> Result<Answer, TransferError> {
+        let vote = begun.vote;
+        match &mut begun.work {
+            Work::Done(own) => Ok(Answer::Over(*own)),
+            Work::Ends(ends) => match ends.try_join_next() {
+                None => Ok(Answer::Taken),
+                Some(Ok(taken)) => {
+                    let own = taken?.vote;
+                    (begun.work, begun.base) = (Work::Done(own), self.snapshots.empty());
+                    Ok(Answer::Over(own))
+                }
+                Some(Err(_)) => Err(TransferError::Raft(Fatal::Panicked)),
+            },
+            Work::Lists(_) | Work::Takes(_) if !begun.changes.are_complete() => Ok(Answer::Lost),
+            Work::Lists(_) | Work::Takes(_) => {
+                let (changes, base) = (std::mem::take(&mut begun.changes), begun.base.clone());
+                let (empty, blocking, raft) = (self.snapshots.empty(), self.blocking.clone(), raft.clone());
+                let mark = self.mark.clone();
+                let mut ends = JoinSet::new();
+                ends.spawn(async move {
+                    let make = move || base.0.changed_by(changes, Ledger::clone(&empty.0));
+                    let made = run_blocking(&*blocking, make).await;
+                    let made = made.map_err(|error| TransferError::Unreadable(Failure::invalid(error.to_string())))?;
+                    mark.check(made.cluster_version()).map_err(TransferError::Unreadable)?;
+                    let snapshot = Snapshot { meta, snapshot: Box::new(RaftSnapshot(Arc::new(made))) };
+                    raft.install_full_snapshot(vote, snapshot).await.map_err(TransferError::Raft)
+                });
+                begun.work = Work::Ends(ends);
+                Ok(Answer::Taken)
+            }
+        }
+    }
+}
+
+impl Arriving {
+    fn list(&mut self, from: u64) -> Answer {
+        if let Work::Lists(lists) = &mut self.work {
+            match lists.try_join_next() {
+                Some(Ok(there)) => self.work = Work::Takes(there),
+                Some(Err(_)) => return Answer::Lost,
+                None => return Answer::Taken,
+            }
+        }
+        let Work::Takes(there) = &self.work else { return Answer::Lost };
+        let rest = there.iter().skip(usize::try_from(from).unwrap_or(usize::MAX));
+        Answer::Listed(rest.take(LISTED_MAX).copied().collect())
+    }
+
+    /// Appends a piece, and decodes the changes that it completes.
+    fn read(&mut self, number: u64, bytes: Vec<u8>) -> Answer {
+        if number != self.pieces {
+            return if number < self.pieces { Answer::Taken } else { Answer::Lost };
+        }
+        self.pieces += 1;
+        self.rest.extend(bytes);
+        let mut rest = &self.rest[..];
+        while let Some((change, after)) = codec::decode_first(rest) {
+            self.changes.take(change);
+            rest = after;
+        }
+        self.rest = rest.to_vec();
+        if self.rest.len() > PART_BYTES_MAX { Answer::Lost } else { Answer::Taken }
+    }
+}

@@ -1,0 +1,175 @@
+//! The Raft snapshot: the ledger's state at one log position, which lets the entries up to there be deleted.
+//!
+//! Invariant: a snapshot becomes current only when it is completely on disk, and reads back as the same ledger. It is
+//! stored in parts, and only changed parts are rewritten.
+
+#[cfg(test)]
+mod tests;
+
+use std::{fmt, sync::Arc};
+
+use actors_net::{
+    db,
+    db::{Db, Io},
+    shared::Shared,
+};
+use control::{Ledger, ledger::PartKey};
+use env::{Env, run_blocking};
+use protocol::{
+    codec::{self, DecodeError},
+    failure::Failure,
+    replicated::cluster_version::{self, ClusterVersions},
+};
+use redb::{Durability, ReadTransaction, ReadableTable, TableDefinition, WriteTransaction};
+use serde::de::DeserializeOwned;
+use tokio::sync::Mutex;
+
+use super::{
+    cluster_version::Mark,
+    types::{LogId, SnapshotMeta},
+};
+
+const DATABASE: db::What = db::What { name: "ledger", remedy: super::store::REMEDY };
+const PARTS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("parts");
+pub(super) const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
+const CLUSTER_VERSION: &str = "level";
+const POSITION: &str = "place";
+
+/// An immutable copy of the ledger. Clones share it.
+#[derive(Clone)]
+pub struct RaftSnapshot(pub Arc<Ledger>);
+
+impl fmt::Debug for RaftSnapshot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "RaftSnapshot({:?})", self.0.applied())
+    }
+}
+
+/// A Raft snapshot with openraft's metadata.
+#[derive(Debug, Clone)]
+pub struct Kept {
+    pub meta: SnapshotMeta,
+    pub snapshot: RaftSnapshot,
+}
+
+impl Kept {
+    /// The last entry in it.
+    pub fn last(&self) -> Option<LogId> {
+        self.meta.last_log_id
+    }
+}
+
+/// Stores a node's current Raft snapshot. Clones share it.
+#[derive(Clone)]
+pub struct RaftSnapshotStore {
+    database: Db,
+    empty: RaftSnapshot,
+    kept: Shared<Option<Kept>>,
+    /// The snapshot on disk. `None` if there is none, or if it is unknown after a failed write.
+    written: Arc<Mutex<Option<RaftSnapshot>>>,
+}
+
+impl RaftSnapshotStore {
+    /// Opens the store and reads its snapshot into `empty`. An unsupported cluster version is `Invalid`, and the
+    /// snapshot is left unchanged.
+    pub async fn open(env: &Env, levels: ClusterVersions, empty: Ledger) -> Result<(Self, Option<Kept>), Failure> {
+        let database = Db::open(env, DATABASE).await?;
+        // Both tables exist from the start, so that readers never meet a missing one.
+        let make = |transaction: &WriteTransaction| {
+            transaction.open_table(PARTS)?;
+            transaction.open_table(META)?;
+            Ok(())
+        };
+        database.write(Durability::Immediate, make).await.map_err(|error| database.failure(&error))?;
+        let level = database
+            .read(|transaction| meta(transaction, CLUSTER_VERSION))
+            .map_err(|error| database.failure(&error))?;
+        Mark::new(levels, level.unwrap_or(cluster_version::FIRST), &env.disk.location())?;
+        let (reading, ledger) = (database.clone(), empty.clone());
+        let kept = run_blocking(&*env.blocking, move || reading.read(|transaction| read(transaction, ledger))).await;
+        let kept = kept.map_err(|error| database.failure(&error))?;
+        let written = Arc::new(Mutex::new(kept.as_ref().map(|kept| kept.snapshot.clone())));
+        let images = Self { database, empty: RaftSnapshot(Arc::new(empty)), kept: Shared::new(kept.clone()), written };
+        Ok((images, kept))
+    }
+
+    /// Durably saves a snapshot as the current one. Returns false, without saving, if the current one is newer.
+    pub async fn keep(&self, new: Kept) -> Io<bool> {
+        // A received snapshot and a locally built one may be ready at the same time.
+        let mut written = self.written.lock().await;
+        if self.kept.read().as_ref().is_some_and(|kept| kept.last() > new.last()) {
+            return Ok(false);
+        }
+        let (before, next) = (written.take(), new.clone());
+        self.database
+            .write(Durability::Immediate, move |transaction| write(transaction, before.as_ref(), &next))
+            .await?;
+        *written = Some(new.snapshot.clone());
+        self.kept.write(|kept| *kept = Some(new));
+        Ok(true)
+    }
+
+    /// The current snapshot.
+    pub fn kept(&self) -> Option<Kept> {
+        self.kept.read().clone()
+    }
+
+    /// A ledger before its first entry.
+    pub fn empty(&self) -> RaftSnapshot {
+        self.empty.clone()
+    }
+
+    /// Converts a database error into a message for the operator.
+    pub fn failure(&self, error: &redb::Error) -> Failure {
+        self.database.failure(error)
+    }
+}
+
+/// Writes the parts that differ from `before`, or all parts without it.
+fn write(
+    transaction: &WriteTransaction,
+    before: Option<&RaftSnapshot>,
+    Kept { meta, snapshot: image }: &Kept,
+) -> Io<()> {
+    if before.is_none() {
+        transaction.delete_table(PARTS)?;
+    }
+    let mut parts = transaction.open_table(PARTS)?;
+    for (key, bytes) in image.0.changed_since(before.map(|before| &*before.0)) {
+        let key = codec::encode(&key);
+        match bytes {
+            Some(bytes) => _ = parts.insert(key.as_slice(), bytes.as_slice())?,
+            None => _ = parts.remove(key.as_slice())?,
+        }
+    }
+    let mut table = transaction.open_table(META)?;
+    table.insert(CLUSTER_VERSION, codec::encode(&image.0.cluster_version()).as_slice())?;
+    table.insert(POSITION, codec::encode(meta).as_slice())?;
+    Ok(())
+}
+
+/// Reads the stored snapshot, if any, into an empty ledger.
+fn read(transaction: &ReadTransaction, mut ledger: Ledger) -> Io<Option<Kept>> {
+    let Some(meta) = meta(transaction, POSITION)? else { return Ok(None) };
+    for part in transaction.open_table(PARTS)?.iter()? {
+        let (key, bytes) = part?;
+        let key: PartKey = decode("key of a part", key.value())?;
+        ledger.put_part(&key, bytes.value()).map_err(|error| undecodable(&error))?;
+    }
+    Ok(Some(Kept { meta, snapshot: RaftSnapshot(Arc::new(ledger)) }))
+}
+
+/// Reads a value from the `META` table.
+pub(super) fn meta<T: DeserializeOwned>(transaction: &ReadTransaction, key: &'static str) -> Io<Option<T>> {
+    let table = transaction.open_table(META)?;
+    let bytes = table.get(key)?;
+    bytes.map(|bytes| decode(key, bytes.value())).transpose()
+}
+
+fn decode<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Io<T> {
+    codec::decode(what, bytes).map_err(|error| undecodable(&error))
+}
+
+pub(super) fn undecodable(error: &DecodeError) -> redb::Error {
+    redb::Error::Corrupted(error.to_string())
+}

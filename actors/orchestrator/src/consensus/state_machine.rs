@@ -1,0 +1,150 @@
+//! The Raft state machine: applies committed entries to the ledger, and builds and installs Raft snapshots.
+//!
+//! Invariant: this is the only writer of the shared ledger.
+
+use std::{sync::Arc, time::Duration};
+
+use actors_net::shared::Shared;
+use control::Ledger;
+use env::Clock;
+use openraft::{
+    EntryPayload, OptionalSend, RaftSnapshotBuilder,
+    storage::{RaftLogStorage as _, RaftStateMachine, Snapshot},
+};
+use probe::Point;
+use protocol::replicated::Outcome;
+use tokio::sync::watch;
+
+use super::{
+    forgery::Forgeries,
+    raft_snapshot::{Kept, RaftSnapshot},
+    store::Store,
+    types::{LogId, Member, Membership, RaftEntry, SnapshotMeta, StorageError, TypeConfig},
+};
+
+/// The in-memory state machine, rebuilt from the last Raft snapshot and the entries after it.
+pub struct Machine {
+    ledger: Shared<Ledger>,
+    applied: Option<LogId>,
+    membership: Membership,
+    progress: watch::Sender<u64>,
+    store: Store,
+    clock: Arc<dyn Clock>,
+    forgeries: Forgeries,
+}
+
+impl Machine {
+    /// Starts from the current Raft snapshot. `progress` publishes the applied index.
+    pub fn restore(store: Store, forgeries: Forgeries, clock: Arc<dyn Clock>, progress: watch::Sender<u64>) -> Self {
+        let (applied, membership, image) = match store.images().kept() {
+            Some(Kept { meta, snapshot: image }) => (meta.last_log_id, meta.last_membership, image),
+            None => (None, Membership::default(), store.images().empty()),
+        };
+        let ledger = Shared::new(Ledger::clone(&image.0));
+        let machine = Self { ledger, applied, membership, progress, store, clock, forgeries };
+        machine.publish_progress();
+        machine
+    }
+
+    /// The ledger, for readers.
+    pub fn ledger(&self) -> Shared<Ledger> {
+        self.ledger.clone()
+    }
+
+    /// Records the voters in the audit trail once a membership change is complete.
+    fn note_voters(&self) {
+        let membership = self.membership.membership();
+        if membership.get_joint_config().len() == 1 {
+            let node = |voter| membership.get_node(&voter).map(|member| member.node);
+            let voters = membership.voter_ids().filter_map(node).collect();
+            self.ledger.write(|ledger| ledger.note_voters(voters));
+        }
+    }
+
+    fn publish_progress(&self) {
+        self.progress.send_replace(self.applied.map_or(0, |applied| applied.index));
+    }
+}
+
+/// Saves a copy of the state as a Raft snapshot.
+pub struct Builder {
+    kept: Kept,
+    store: Store,
+}
+
+impl RaftSnapshotBuilder<TypeConfig> for Builder {
+    async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>, StorageError> {
+        self.store.keep_raft_snapshot(self.kept.clone()).await?;
+        Ok(snapshot(self.kept.clone()))
+    }
+}
+
+fn snapshot(Kept { meta, snapshot: image }: Kept) -> Snapshot<TypeConfig> {
+    Snapshot { meta, snapshot: Box::new(image) }
+}
+
+impl RaftStateMachine<TypeConfig> for Machine {
+    type SnapshotBuilder = Builder;
+
+    async fn applied_state(
+        &mut self,
+    ) -> Result<(Option<LogId>, openraft::StoredMembership<u64, Member>), StorageError> {
+        Ok((self.applied, self.membership.clone()))
+    }
+
+    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Vec<Outcome>>, StorageError>
+    where
+        I: IntoIterator<Item = RaftEntry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let mut outcomes = Vec::new();
+        for entry in entries {
+            outcomes.push(match entry.payload {
+                EntryPayload::Blank => Vec::new(),
+                EntryPayload::Normal(decided) => self.ledger.write(|ledger| ledger.apply(entry.log_id.index, &decided)),
+                EntryPayload::Membership(membership) => {
+                    self.membership = Membership::new(Some(entry.log_id), membership);
+                    self.note_voters();
+                    Vec::new()
+                }
+            });
+            self.applied = Some(entry.log_id);
+        }
+        self.publish_progress();
+        Ok(outcomes)
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Builder {
+        let image = RaftSnapshot(Arc::new(self.ledger.read().clone()));
+        let last_log_id = self.applied;
+        let snapshot_id = last_log_id.map_or(0, |last| last.index).to_string();
+        let meta = SnapshotMeta { last_log_id, last_membership: self.membership.clone(), snapshot_id };
+        Builder { kept: Kept { meta, snapshot: image }, store: self.store.clone() }
+    }
+
+    /// Required by openraft but never called: snapshots arrive through `network::snapshot_transfer`.
+    async fn begin_receiving_snapshot(&mut self) -> Result<Box<RaftSnapshot>, StorageError> {
+        Ok(Box::new(self.store.images().empty()))
+    }
+
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, image: Box<RaftSnapshot>) -> Result<(), StorageError> {
+        probe::sometimes("a voter gets the ledger as a snapshot");
+        if probe::buggify(Point::SnapshotReadSlowly) {
+            self.clock.sleep(Duration::from_secs(3)).await;
+        }
+        let leader = self.store.read_vote().await?.and_then(|vote| vote.leader_id().voted_for());
+        let contradictions = image.0.contradictions(&self.ledger.read());
+        self.forgeries.note(leader, &contradictions);
+        let kept = Kept { meta: meta.clone(), snapshot: RaftSnapshot::clone(&image) };
+        self.store.keep_raft_snapshot(kept).await.inspect_err(|_| self.store.give_up_raft_snapshot())?;
+        self.applied = meta.last_log_id;
+        self.membership = meta.last_membership.clone();
+        self.ledger.write(|ledger| *ledger = Ledger::clone(&image.0));
+        self.publish_progress();
+        Ok(())
+    }
+
+    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig>>, StorageError> {
+        Ok(self.store.images().kept().map(snapshot))
+    }
+}

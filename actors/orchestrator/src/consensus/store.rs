@@ -1,0 +1,341 @@
+//! The Raft log on disk: entries and the vote in one redb database. The Raft snapshot (`raft_snapshot`) is in another,
+//! so that writing it delays no entry.
+//!
+//! Invariant: everything reported to openraft as durable has been fsynced (`Durability::Immediate`). The commit index
+//! and the peers' promises are only saved with the next entry, since a separate transaction would double the pages
+//! written. That is safe: the index is a hint, as a restarted leader must be re-elected (see `read_vote`), and the
+//! promises only guard against rare accidents.
+
+#![expect(clippy::result_large_err, reason = "openraft chose the size of its errors")]
+
+use std::{
+    fmt::Debug,
+    ops::RangeBounds,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use actors_net::{
+    db,
+    db::{Db, Io},
+};
+use control::Ledger;
+use env::Env;
+use openraft::{
+    LogState, OptionalSend, RaftLogReader, Vote,
+    storage::{LogFlushed, RaftLogStorage},
+};
+use protocol::{
+    codec,
+    failure::Failure,
+    replicated::cluster_version::{self, ClusterVersions},
+    wire::Promise,
+};
+use redb::{Durability, ReadTransaction, ReadableTable, TableDefinition};
+use serde::{Serialize, de::DeserializeOwned};
+use tokio::sync::watch;
+
+use super::{
+    cluster_version::Mark,
+    promises::Memory,
+    raft_snapshot::{Kept, META, RaftSnapshotStore, meta, undecodable},
+    types::{LogId, RaftEntry, StorageError, TypeConfig},
+};
+
+/// Advice for a damaged log or Raft snapshot.
+pub const REMEDY: &str = "this node can no longer vote, because it may have lost votes or log entries that it \
+                          acknowledged: remove it from the cluster and replace it with a node that has an empty data \
+                          directory, which fetches the log from the others";
+const DATABASE: db::What = db::What { name: "log", remedy: REMEDY };
+const ENTRIES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("entries");
+const VOTE: &str = "vote";
+const COMMITTED: &str = "committed";
+const PURGED: &str = "purged";
+const PROMISES: &str = "promises";
+const CLUSTER_VERSION: &str = "level";
+const LOST: &str = "lost";
+
+/// The log's storage. Clones share one database.
+#[derive(Clone)]
+pub struct Store {
+    database: Db,
+    memory: Memory,
+    mark: Mark,
+    snapshots: RaftSnapshotStore,
+    /// The last commit index from openraft. The saved one may be an entry behind.
+    committed: Arc<Mutex<Option<LogId>>>,
+    /// Whether the log is lost while a Raft snapshot remains.
+    is_lost: bool,
+    covered: watch::Sender<Covered>,
+}
+
+/// The part of the log that the current Raft snapshot covers.
+#[derive(Debug, Clone, Copy, Default)]
+struct Covered {
+    /// The last covered entry.
+    index: Option<u64>,
+    /// Whether installing a received snapshot has failed.
+    is_broken: bool,
+}
+
+impl Store {
+    /// Opens the log in the data directory. `empty` is the ledger before the first entry. An unsupported cluster
+    /// version is `Invalid`, and the log is left unchanged.
+    pub async fn open(env: &Env, voter: u64, levels: ClusterVersions, empty: Ledger) -> Result<Self, Failure> {
+        let database = Db::open(env, DATABASE).await?;
+        // Both tables exist from the start, so that readers never meet a missing one.
+        let make = |transaction: &redb::WriteTransaction| {
+            transaction.open_table(ENTRIES)?;
+            transaction.open_table(META)?;
+            Ok(())
+        };
+        let made = database.write(Durability::Immediate, make).await;
+        made.map_err(|error| database.failure(&error))?;
+        let level = database
+            .read(|transaction| meta(transaction, CLUSTER_VERSION))
+            .map_err(|error| database.failure(&error))?;
+        let mark = Mark::new(levels, level.unwrap_or(cluster_version::FIRST), &env.disk.location())?;
+        let (images, image) = RaftSnapshotStore::open(env, levels, empty).await?;
+        image.iter().for_each(|image| mark.raise(image.snapshot.0.cluster_version()));
+        let last = image.and_then(|image| image.last());
+        let read = |transaction: &ReadTransaction| {
+            let is_lost = meta::<Vote<u64>>(transaction, VOTE)?.is_none() && last.is_some();
+            let is_lost = is_lost || meta(transaction, LOST)?.unwrap_or(false);
+            let promises = (kept(transaction, last)?, meta(transaction, PROMISES)?);
+            let committed = meta::<Option<LogId>>(transaction, COMMITTED)?.flatten();
+            Ok((promises, committed, meta(transaction, PURGED)?, is_lost))
+        };
+        let read = database.read(read).map_err(|error| database.failure(&error))?;
+        let ((promised, promises), committed, purged, is_lost) = read;
+        // A snapshot without a vote means that the log was lost. Save that fact, so that a later vote cannot hide it.
+        if is_lost {
+            let note = |transaction: &redb::WriteTransaction| {
+                transaction.open_table(META)?.insert(LOST, codec::encode(&true).as_slice())?;
+                Ok(())
+            };
+            database.write(Durability::Immediate, note).await.map_err(|error| database.failure(&error))?;
+        }
+        if purged > last {
+            return Err(Failure::corrupt(format!(
+                "the Raft snapshot in {} is missing, is older than the start of the log, or was written by a \
+                 pre-release build: {REMEDY}",
+                env.disk.location()
+            )));
+        }
+        Ok(Self {
+            covered: watch::Sender::new(Covered { index: last.map(|last| last.index), is_broken: false }),
+            database,
+            memory: Memory::new(voter, promised, promises.unwrap_or_default()),
+            mark,
+            snapshots: images,
+            committed: Arc::new(Mutex::new(committed)),
+            is_lost,
+        })
+    }
+
+    /// The highest cluster version in the log.
+    pub fn mark(&self) -> &Mark {
+        &self.mark
+    }
+
+    /// Whether the log is lost while a Raft snapshot remains, which does not record this node's promises.
+    pub fn is_lost(&self) -> bool {
+        self.is_lost
+    }
+
+    /// The voters' promises.
+    pub fn memory(&self) -> &Memory {
+        &self.memory
+    }
+
+    fn committed(&self) -> MutexGuard<'_, Option<LogId>> {
+        self.committed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Runs one write transaction, which is durable when this returns.
+    async fn write<F>(&self, work: F) -> Result<(), StorageError>
+    where
+        F: FnOnce(&redb::WriteTransaction) -> Io<()> + Send + 'static,
+    {
+        self.database.write(Durability::Immediate, work).await.map_err(|error| self.write_error(error))
+    }
+
+    /// Logs the error with its remedy, which openraft's own message omits.
+    fn read_error(&self, error: redb::Error) -> StorageError {
+        tracing::error!("{}", self.database.failure(&error));
+        openraft::StorageIOError::read(&error).into()
+    }
+
+    fn write_error(&self, error: redb::Error) -> StorageError {
+        tracing::error!("{}", self.database.failure(&error));
+        openraft::StorageIOError::write(&error).into()
+    }
+
+    async fn write_meta<T: Serialize>(&self, key: &'static str, value: &T) -> Result<(), StorageError> {
+        let bytes = codec::encode(value);
+        self.write(move |transaction| {
+            transaction.open_table(META)?.insert(key, bytes.as_slice())?;
+            Ok(())
+        })
+        .await
+    }
+
+    fn read_meta<T: DeserializeOwned>(&self, key: &'static str) -> Result<Option<T>, StorageError> {
+        self.database.read(|transaction| meta(transaction, key)).map_err(|error| self.read_error(error))
+    }
+
+    /// Saves a Raft snapshot as the current one, unless that is newer.
+    pub async fn keep_raft_snapshot(&self, kept: Kept) -> Result<(), StorageError> {
+        let (last, level) = (kept.last(), kept.snapshot.0.cluster_version());
+        let counts = self.snapshots.keep(kept).await.map_err(|error| {
+            let failure = self.snapshots.failure(&error);
+            tracing::error!("{failure}");
+            StorageError::from(openraft::StorageIOError::write_snapshot(None, &failure))
+        })?;
+        if counts {
+            self.mark.raise(level);
+            // A newer snapshot may have been saved meanwhile.
+            self.covered.send_modify(|covered| covered.index = covered.index.max(last.map(|last| last.index)));
+        }
+        Ok(())
+    }
+
+    /// Signals that a received snapshot could not be installed, so that `purge` stops waiting.
+    pub fn give_up_raft_snapshot(&self) {
+        self.covered.send_modify(|covered| covered.is_broken = true);
+    }
+
+    pub fn images(&self) -> &RaftSnapshotStore {
+        &self.snapshots
+    }
+}
+
+fn last_entry(transaction: &ReadTransaction) -> Io<Option<RaftEntry>> {
+    let table = transaction.open_table(ENTRIES)?;
+    let Some((_, bytes)) = table.last()? else { return Ok(None) };
+    codec::decode("log entry", bytes.value()).map(Some).map_err(|error| undecodable(&error))
+}
+
+/// The latest promise that the saved vote, the log and the snapshot's position back up.
+fn kept(transaction: &ReadTransaction, image: Option<LogId>) -> Io<Promise> {
+    let vote: Option<Vote<u64>> = meta(transaction, VOTE)?;
+    let purged: Option<LogId> = meta(transaction, PURGED)?;
+    let last = last_entry(transaction)?.map(|entry| entry.log_id);
+    let ends = [last, purged, image];
+    let leader = vote.map(|vote| *vote.leader_id()).unwrap_or_default();
+    Ok(Promise {
+        term: leader.term,
+        candidate: leader.voted_for().unwrap_or_default(),
+        index: ends.into_iter().flatten().map(|end| end.index).max().unwrap_or(0),
+    })
+}
+
+impl RaftLogReader<TypeConfig> for Store {
+    async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: R,
+    ) -> Result<Vec<RaftEntry>, StorageError> {
+        let read = |transaction: &ReadTransaction| {
+            let table = transaction.open_table(ENTRIES)?;
+            let entries = table.range(range)?;
+            let entry = |bytes: &[u8]| codec::decode("log entry", bytes).map_err(|error| undecodable(&error));
+            entries.map(|row| entry(row?.1.value())).collect()
+        };
+        self.database.read(read).map_err(|error| self.read_error(error))
+    }
+}
+
+impl RaftLogStorage<TypeConfig> for Store {
+    type LogReader = Self;
+
+    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, StorageError> {
+        let last_purged_log_id: Option<LogId> = self.read_meta(PURGED)?;
+        let last = self.database.read(last_entry).map_err(|error| self.read_error(error))?;
+        let last_log_id = last.map(|entry| entry.log_id).or(last_purged_log_id);
+        Ok(LogState { last_purged_log_id, last_log_id })
+    }
+
+    async fn get_log_reader(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StorageError> {
+        self.write_meta(VOTE, vote).await
+    }
+
+    /// A restarted leader must stand for election again: in its old term it could
+    /// answer "linearizable" reads from before acknowledged writes.
+    async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, StorageError> {
+        let vote: Option<Vote<u64>> = self.read_meta(VOTE)?;
+        Ok(vote.map(|vote| Vote { committed: false, ..vote }))
+    }
+
+    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
+        *self.committed() = committed;
+        Ok(())
+    }
+
+    async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
+        Ok(*self.committed())
+    }
+
+    async fn append<I>(&mut self, entries: I, callback: LogFlushed<TypeConfig>) -> Result<(), StorageError>
+    where
+        I: IntoIterator<Item = RaftEntry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let entries: Vec<RaftEntry> = entries.into_iter().collect();
+        let level = self.mark.raised_by(&entries);
+        let entries: Vec<(u64, Vec<u8>)> =
+            entries.iter().map(|entry| (entry.log_id.index, codec::encode(entry))).collect();
+        let committed = codec::encode(&*self.committed());
+        let promises = self.memory.unsaved().map(|promises| codec::encode(&promises));
+        self.write(move |transaction| {
+            let mut table = transaction.open_table(ENTRIES)?;
+            for (index, bytes) in &entries {
+                table.insert(index, bytes.as_slice())?;
+            }
+            let mut table = transaction.open_table(META)?;
+            table.insert(COMMITTED, committed.as_slice())?;
+            if let Some(promises) = promises {
+                table.insert(PROMISES, promises.as_slice())?;
+            }
+            if let Some(level) = level {
+                table.insert(CLUSTER_VERSION, codec::encode(&level).as_slice())?;
+            }
+            Ok(())
+        })
+        .await?;
+        level.inspect(|level| self.mark.raise(*level));
+        callback.log_io_completed(Ok(()));
+        Ok(())
+    }
+
+    async fn truncate(&mut self, from: LogId) -> Result<(), StorageError> {
+        probe::sometimes("entries that were never decided are cut off the log");
+        self.write(move |transaction| {
+            transaction.open_table(ENTRIES)?.retain_in(from.index.., |_, _| false)?;
+            Ok(())
+        })
+        .await
+    }
+
+    /// Waits until a saved snapshot covers `through`. A received snapshot is installed concurrently; until then these
+    /// entries are the only copy, and new ones must not leave a gap after them.
+    async fn purge(&mut self, through: LogId) -> Result<(), StorageError> {
+        let mut covered = self.covered.subscribe();
+        let is_settled = |covered: &Covered| covered.is_broken || covered.index >= Some(through.index);
+        // `self` holds the sender.
+        let is_broken = covered.wait_for(is_settled).await.is_ok_and(|covered| covered.is_broken);
+        if is_broken {
+            let failure = Failure::internal("cannot install a received Raft snapshot");
+            return Err(openraft::StorageIOError::write(&failure).into());
+        }
+        let mark = codec::encode(&through);
+        self.write(move |transaction| {
+            transaction.open_table(META)?.insert(PURGED, mark.as_slice())?;
+            transaction.open_table(ENTRIES)?.retain_in(..=through.index, |_, _| false)?;
+            Ok(())
+        })
+        .await
+    }
+}

@@ -1,0 +1,140 @@
+//! The state that the components of an adopted orchestrator share.
+//!
+//! Requests and jobs depend on this module, and never on each other.
+
+use std::sync::{Arc, atomic::AtomicBool};
+
+use actors_net::{Connections, Meter, Peers, identity::Identity, shared::Shared};
+use control::{Ledger, Standing, health::issues, retention::SignedDates};
+use env::Env;
+use protocol::{
+    crypto::sign::Signed,
+    failure::Failure,
+    ids::{DomainId, Hash, NodeId, PublicKey, RepositoryId},
+    record::SignedRecord,
+    replicated::{HealthIssue, cluster_version::ClusterVersions},
+    time::UnixMillis,
+    wire::BackupStatus,
+};
+use tokio::sync::watch;
+
+use crate::{
+    address::Address,
+    audit::Acts,
+    configurations::Configurations,
+    consensus::{Forgery, Log, log_marker::LogMarker},
+    damage::scrub::Scrubber,
+    enrollment_secrets::EnrollmentSecrets,
+    gossip::Gossip,
+    records::Records,
+    secrets::Secrets,
+};
+
+/// The incarnation of a ledger that was never rebuilt.
+pub const FIRST_INCARNATION: u32 = 1;
+
+/// Handles to the orchestrator's components. Clones are cheap.
+#[derive(Clone)]
+pub struct Context {
+    pub env: Env,
+    /// This node.
+    pub me: NodeId,
+    /// Its keys.
+    pub identity: Identity,
+    /// The signed records, which are eventually consistent.
+    pub records: Records,
+    /// Client configurations, for long polls.
+    pub configurations: Configurations,
+    /// The Raft log and the ledger.
+    pub log: Log,
+    /// The cluster versions that this program supports.
+    pub cluster_versions: ClusterVersions,
+    /// This node's signed statement of those versions.
+    pub statement: Signed,
+    /// Whether this node has begun to take part in the log.
+    pub began: LogMarker,
+    /// The liveness of the other orchestrators.
+    pub gossip: Gossip,
+    /// The other orchestrators.
+    pub peers: Peers,
+    /// This node's own address.
+    pub address: Address,
+    /// Shared secrets, and the storages opened with them.
+    pub secrets: Secrets,
+    pub enrollment_secrets: EnrollmentSecrets,
+    /// Checks objects that are reported as damaged.
+    pub scrubber: Scrubber,
+    pub connections: Connections,
+    /// Bytes from clients over connections that have ended.
+    pub client_bytes: Arc<Meter>,
+    /// The status of the ledger backups.
+    pub backups: watch::Receiver<Option<BackupStatus>>,
+    /// Whether the backup status was requested since the last backup started.
+    pub backups_asked: Arc<AtomicBool>,
+    /// The digest of the records in the newest backup that all working storages have, while this node leads.
+    pub records_backed_up: Shared<Option<Hash>>,
+    /// The last ledger backup in each copy.
+    pub copy_backups: Shared<super::copy::backups::CopyBackups>,
+    /// The targets at which this node's alerts do not arrive.
+    pub unreached: Shared<Vec<String>>,
+    /// The space of the storages, the progress of backups, and the findings of the health checks.
+    pub health: super::health::Observations,
+    /// Pending entries for the audit trail.
+    pub acts: Acts,
+    /// Whether this node was adopted for a rebuild.
+    pub rebuilds: bool,
+    /// Held while index segments are written and published, so that the publisher and a prune run take turns.
+    pub publishing: Arc<tokio::sync::Mutex<()>>,
+    /// A cache of the dates in commit objects whose signatures this node has verified.
+    pub signed_dates: Shared<SignedDates>,
+    /// The confirmed finding of this node's audit of retention and pruning.
+    pub audit_finding: Shared<Option<HealthIssue>>,
+}
+
+impl Context {
+    /// Each storage that was not removed, with each domain that has stored something in it.
+    pub fn stored_domains(&self) -> Vec<(RepositoryId, DomainId)> {
+        let (records, ledger) = (self.records.set().read(), self.log.ledger().read());
+        ledger.reuses().map(|(key, _)| *key).filter(|(repository, _)| !records.is_storage_removed(repository)).collect()
+    }
+
+    /// The role of a key's holder, according to this replica.
+    pub fn standing(&self, key: &PublicKey) -> Standing {
+        Standing::of(&self.records.set().read(), &self.log.ledger().read(), key)
+    }
+
+    /// The time that a majority of clocks agrees on, or else the local time.
+    pub fn now(&self) -> UnixMillis {
+        self.log.time().unwrap_or_else(|| self.env.clock.now())
+    }
+
+    /// The health issue for a forged ledger, if a leader has sent one.
+    pub fn forgery(&self) -> Option<HealthIssue> {
+        let Forgery { by, at, first, count } = self.log.forgery()?;
+        let sender = self.records.set().read().roster().into_iter().find(|node| Some(node.voter) == by);
+        Some(issues::forged(sender.as_ref().map(|node| &*node.name), at, &first, count))
+    }
+
+    /// Wakes the clients that wait, if policies or orders have changed.
+    pub fn notify_fleet(&self) {
+        self.configurations.update_fleet(&self.records.set().read(), &self.log.ledger().read());
+    }
+
+    /// Adds the last committed policy index to the local records if needed, and returns it.
+    pub async fn serve_committed(&self) -> Result<Option<SignedRecord>, Failure> {
+        let decided = self.log.ledger().read().amendments(0).next_back().map(|last| last.index.clone());
+        let Some(index) = decided else { return Ok(None) };
+        if self.records.set().read().get(&index.hash()).is_none() {
+            let record = self.records.set().read().committed_index(index.clone());
+            if let Some(record) = record {
+                self.records.insert(vec![record]).await?;
+            }
+        }
+        Ok(Some(index))
+    }
+
+    /// Whether this node is waiting for a rebuild to start.
+    pub fn is_rebuilt_later(&self, ledger: &Ledger) -> bool {
+        self.rebuilds && ledger.incarnation() == FIRST_INCARNATION
+    }
+}

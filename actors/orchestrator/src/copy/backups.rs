@@ -1,0 +1,95 @@
+//! Ledger backups in copies. The ledger backup job writes them, and a round waits until its copy has a current one.
+//!
+//! Invariant: nothing is written to a copy that is found to hold a backup of a later incarnation.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use control::ledger::backup::Fingerprint;
+use env::ObjectStore as _;
+use protocol::{
+    failure::Failure,
+    format::ledger::{HEADS, Head},
+    ids::RepositoryId,
+    limits,
+    names::ObjectName,
+    record::Slot,
+};
+
+use super::Task;
+use crate::{context::Context, index::store::unanswered, marker_check::VerifiedStore};
+
+/// The number of later heads that are read. Those of another cluster do not count.
+const LATER_HEADS_MAX: usize = 4;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The time for which a round waits for its backup.
+const TIMEOUT: Duration = Duration::from_secs(900);
+
+/// The last ledger backup in each copy. A copy has no entry while the backup that it wanted is being written.
+pub type CopyBackups = BTreeMap<(RepositoryId, Slot), CopyBackup>;
+
+/// The state of a copy's ledger backup.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum CopyBackup {
+    /// A round waits for a new backup.
+    Wanted,
+    /// The backup with this head holds this state.
+    Written(ObjectName, Fingerprint),
+    Failed(String),
+}
+
+/// Fails if this cluster was rebuilt from the copy, which then belongs to the new cluster. Returns the heads there.
+pub async fn check_owner(context: &Context, store: &VerifiedStore) -> Result<Vec<ObjectName>, Failure> {
+    let (cluster, incarnation) = {
+        let ledger = context.log.ledger().read();
+        (*ledger.cluster(), ledger.incarnation())
+    };
+    let listed = store.unchecked().list(HEADS).await.map_err(|error| unanswered(&error))?;
+    let heads: Vec<ObjectName> = listed.iter().filter_map(|(path, _)| path.rsplit_once('/')?.1.parse().ok()).collect();
+    let later: Vec<ObjectName> =
+        heads.iter().rev().filter(|head| head.lease.incarnation > incarnation).take(LATER_HEADS_MAX).copied().collect();
+    for name in later {
+        let bytes = store.get(&format!("{HEADS}/{name}"), limits::OBJECT_BYTES_MAX).await;
+        if Head::open(&bytes.map_err(|error| unanswered(&error))?, &cluster).is_ok() {
+            return Err(Failure::superseded(
+                "a cluster that was rebuilt from this one has taken over the copy, so nothing is written to it. Shut \
+                 down these old orchestrators, or remove the copy from them",
+            ));
+        }
+    }
+    Ok(heads)
+}
+
+impl Task {
+    fn backup(&self) -> Option<CopyBackup> {
+        self.context.copy_backups.read().get(&(self.repository(), self.own.location.slot)).cloned()
+    }
+
+    /// Asks for a ledger backup, unless one of these heads in the copy is current.
+    pub(super) fn request_backup(&self, heads: &[ObjectName]) {
+        let records = self.context.records.set().read().digest();
+        let applied = self.context.log.ledger().read().changed().unwrap_or_default();
+        let is_current = matches!(
+            self.backup(),
+            Some(CopyBackup::Written(head, of)) if heads.contains(&head) && (of.records, of.applied) == (records, applied)
+        );
+        if !is_current {
+            let copy = (self.repository(), self.own.location.slot);
+            self.context.copy_backups.write(|backups| backups.insert(copy, CopyBackup::Wanted));
+        }
+    }
+
+    /// Waits for the backup, without which no cluster could be rebuilt from the copy.
+    pub(super) async fn await_backup(&self) -> Result<(), Failure> {
+        let clock = &self.context.env.clock;
+        let deadline = clock.monotonic() + TIMEOUT;
+        let reason = loop {
+            match self.backup() {
+                Some(CopyBackup::Written(..)) => return Ok(()),
+                Some(CopyBackup::Failed(reason)) => break reason,
+                _ if clock.monotonic() >= deadline => break "it timed out".into(),
+                Some(CopyBackup::Wanted) | None => clock.sleep(POLL_INTERVAL).await,
+            }
+        };
+        Err(Failure::retry(format!("the ledger backup to {} failed: {reason}", self.own.name())))
+    }
+}

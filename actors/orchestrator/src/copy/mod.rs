@@ -1,0 +1,178 @@
+//! The leader's work on one location of a storage: rounds, repairs, scrubs and sweeps.
+//!
+//! Invariant: each side receives the objects that it lacks, and a copy deletes only what a prune has recorded as deleted
+//! (I21, I22). Nothing is remembered about objects, so any step can be interrupted and repeated by another leader.
+//! `docs/design/copies.md` gives the reasons.
+
+pub mod backups;
+mod concurrent;
+mod deletions;
+mod mark;
+mod progress;
+mod repair;
+mod round;
+mod scrub;
+mod store;
+mod sweep;
+mod transfer;
+
+use std::collections::BTreeSet;
+
+use actors_net::shared::Shared;
+use control::copies::Due;
+use env::{ObjectStore as _, store::Deletion};
+use protocol::{
+    failure::Failure,
+    ids::{DomainId, LeaseId, RepositoryId},
+    names::ObjectKey,
+    record::{Slot, Storage},
+    replicated::{Applied, Command, CopyRequest, CopyStep, DeleteProtection, LocationState},
+    time::UnixMillis,
+};
+
+pub use self::round::LastRound;
+use self::{progress::Progress, store::LocationStore};
+use super::context::Context;
+use crate::consensus::unexpected;
+
+/// The work on one location, under one claim and one version of the storage's record.
+pub struct Task {
+    pub context: Context,
+    /// The location that is worked on.
+    pub own: LocationStore,
+    /// The primary, which may be the same location.
+    primary: LocationStore,
+    storage: Storage,
+    claim: LeaseId,
+    progress: Progress,
+    /// The suspect objects that a repair has found damaged in this primary. Retries do not download them again unless a
+    /// copy can replace them.
+    confirmed_damage: Shared<BTreeSet<ObjectKey>>,
+}
+
+/// The state that a leader keeps between the runs in one location.
+#[derive(Default)]
+pub struct Memory {
+    /// Its last complete round.
+    pub round: Option<LastRound>,
+    /// The number of sweeps in a row that a failed request has stopped.
+    failed_sweeps: u32,
+    /// The objects and bytes that the current run has deleted. It sweeps a full copy both before and after its round.
+    deleted: (u64, u64),
+    is_probed: bool,
+}
+
+impl Task {
+    /// Claims a location.
+    pub async fn open(context: &Context, storage: &Storage, slot: Slot) -> Result<Self, Failure> {
+        let own = LocationStore::open(context, storage, slot)?;
+        let primary = LocationStore::open(context, storage, storage.primary().slot)?;
+        let claim = match context.log.propose(Command::ClaimLocation { repository: storage.repository, slot }).await? {
+            Applied::Claimed(claim) => claim,
+            other => return Err(unexpected(&other)),
+        };
+        let progress = Progress::new(context.env.clock.clone());
+        let (context, storage, confirmed_damage) = (context.clone(), storage.clone(), Shared::new(BTreeSet::new()));
+        let task = Self { context, own, primary, storage, claim, progress, confirmed_damage };
+        task.check_claim().await?;
+        Ok(task)
+    }
+
+    pub fn repository(&self) -> RepositoryId {
+        self.storage.repository
+    }
+
+    /// The location's state in the ledger. It fails if another leader has claimed the location.
+    pub fn state(&self) -> Result<LocationState, Failure> {
+        let state = self.context.log.ledger().read().location_state(&self.repository(), self.own.location.slot);
+        match state.claim == Some(self.claim) {
+            true => Ok(state),
+            false => Err(Failure::fenced("another leader has taken over this location")),
+        }
+    }
+
+    /// The end of the newest complete round of any copy.
+    pub fn newest_round_end(&self) -> Option<UnixMillis> {
+        let ledger = self.context.log.ledger().read();
+        let copies = self.storage.copies().into_iter();
+        copies.filter_map(|copy| Some(ledger.location_state(&self.repository(), copy.slot).round?.ended)).max()
+    }
+
+    /// Commits one step to the log.
+    pub async fn step(&self, step: CopyStep) -> Result<(), Failure> {
+        let (repository, slot, claim) = (self.repository(), self.own.location.slot, self.claim);
+        self.context.log.propose(Command::Copy { repository, slot, claim, step }).await.map(drop)
+    }
+
+    /// Fails unless this location and the primary are online.
+    pub async fn check_online(&self) -> Result<(), Failure> {
+        let (own, primary) = tokio::join!(self.own.check_marker(), self.primary.check_marker());
+        own.and(primary)
+    }
+
+    /// Does the work that is due, and reports its progress.
+    pub async fn run(&self, due: Due, request: CopyRequest, memory: &mut Memory) -> Result<(), Failure> {
+        self.progress.begin_listing();
+        memory.deleted = (0, 0);
+        tokio::select! {
+            biased;
+            done = Box::pin(self.work(due, request, memory)) => done,
+            failure = Box::pin(self.report_progress()) => Err(failure),
+        }
+    }
+
+    async fn work(&self, due: Due, request: CopyRequest, memory: &mut Memory) -> Result<(), Failure> {
+        if due.round {
+            let mut round = Box::pin(self.round(memory)).await;
+            if round.is_err() && due.sweep && request.prune {
+                // The copy may be full, and the sweep may free enough space.
+                Box::pin(self.sweep(request, memory)).await?;
+                round = Box::pin(self.round(memory)).await;
+            }
+            round?;
+        }
+        if due.sweep || due.round && !memory.is_probed {
+            memory.is_probed = self.probe_protection().await;
+        }
+        let scrubbed = Box::pin(self.scrub(due.prefixes)).await;
+        if due.sweep {
+            Box::pin(self.sweep(request, memory)).await?;
+        }
+        scrubbed
+    }
+
+    /// Records whether a delete in this location can be undone. Returns false if that could not be determined.
+    async fn probe_protection(&self) -> bool {
+        let protection = match self.own.objects.deletion().await {
+            Ok(Deletion::Delayed) => DeleteProtection::Delayed,
+            Ok(Deletion::Immediate(why)) => DeleteProtection::Immediate(why),
+            Ok(Deletion::Refused(why)) => DeleteProtection::Refused(why),
+            Err(_) => return false,
+        };
+        self.step(CopyStep::Protection(protection)).await.is_ok()
+    }
+
+    /// Fails unless a quorum confirms the claim, and the storage's record is unchanged.
+    async fn check_claim(&self) -> Result<(), Failure> {
+        self.context.log.sync().await?;
+        self.state()?;
+        match self.context.records.set().read().storage(&self.repository()) == Some(&self.storage) {
+            true => Ok(()),
+            false => Err(Failure::fenced("the locations of the storage have changed")),
+        }
+    }
+
+    /// The same, and fails if a rebuilt cluster has taken over the copy.
+    async fn check_current(&self) -> Result<(), Failure> {
+        if !self.own.is_primary {
+            self.own.check_owner().await?;
+        }
+        self.check_claim().await
+    }
+
+    /// The domains that have stored something in this repository.
+    fn domains(&self) -> Vec<DomainId> {
+        let stored = self.context.stored_domains().into_iter();
+        stored.filter(|(repository, _)| *repository == self.repository()).map(|(_, domain)| domain).collect()
+    }
+}

@@ -1,0 +1,237 @@
+//! Replaces missing and damaged objects with intact ones from another location.
+//!
+//! Invariant: an object is deleted only after it was found damaged, and while verified bytes of it are at hand. Only
+//! damage in the primary makes an object suspect.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use control::copies::{Listing, Object, is_just_promoted};
+use futures_util::future::join_all;
+use protocol::{
+    failure::{Code, Failure},
+    ids::DomainId,
+    limits,
+    names::{ObjectKey, ObjectPrefix},
+    replicated::{CopyStep, Suspect},
+};
+
+use super::{
+    Task, concurrent,
+    store::{Content, LocationStore},
+};
+use crate::{damage::inventory, index::store::DomainStore};
+
+/// The numbers of required objects that no listing has, by whether the primary has them nevertheless.
+pub struct Unlisted {
+    pub present: u64,
+    pub missing: u64,
+}
+
+impl Task {
+    /// The suspect objects of the repository, each with the epoch in which it became suspect.
+    pub fn suspects(&self) -> BTreeMap<ObjectKey, u64> {
+        let ledger = self.context.log.ledger().read();
+        let mut suspects = BTreeMap::new();
+        for (_, reuse) in ledger.reuses().filter(|((repository, _), _)| *repository == self.repository()) {
+            suspects.extend(reuse.suspects().filter_map(|it| Some((it.key, reuse.suspects_since(&it.key)?))));
+        }
+        suspects
+    }
+
+    /// The suspect segments of pruned domains. When one returns to use, the index is rebuilt from the packs for the last
+    /// time, so a round must bring back the lost packs first.
+    pub fn segments_awaiting_round(&self) -> BTreeSet<ObjectKey> {
+        let (suspects, ledger) = (self.suspects(), self.context.log.ledger().read());
+        let is_pruned = |domain| ledger.reuse(&self.repository(), &domain).is_some_and(|it| it.pruning().is_pruned());
+        suspects
+            .into_keys()
+            .filter(|key| matches!(key.place, ObjectPrefix::Index(domain) if is_pruned(domain)))
+            .collect()
+    }
+
+    /// Repairs these suspect objects from the copies, and returns them to use.
+    pub async fn repair_suspects(&self, mut keys: Vec<ObjectKey>) -> Result<(), Failure> {
+        let waiting = self.segments_awaiting_round();
+        keys.retain(|key| !waiting.contains(key));
+        self.repair_suspects_from(&self.online_copies().await, keys).await
+    }
+
+    pub(super) async fn repair_suspects_from(
+        &self,
+        copies: &[LocationStore],
+        keys: Vec<ObjectKey>,
+    ) -> Result<(), Failure> {
+        // The lengths are unknown, and only bound the memory.
+        let suspects: Listing = keys.into_iter().map(|key| (key.into(), limits::PACK_BYTES_TARGET as u64)).collect();
+        let repair = |object, _| self.repair_suspect(copies, object);
+        concurrent::select(&suspects, self.primary.bytes_in_flight(), repair).await.map(drop)
+    }
+
+    /// Returns whether the object is in use again.
+    async fn repair_suspect(&self, copies: &[LocationStore], object: Object) -> Result<bool, Failure> {
+        let Some((key, domain)) = object.key().zip(self.primary.domain_of(object)) else { return Ok(false) };
+        let store = DomainStore::open(&self.context, self.repository(), domain)?;
+        let is_new_primary = is_just_promoted(&self.primary.location, self.context.now());
+        match self.fetch(copies, object).await? {
+            Some(bytes) => match self.primary.read(object).await? {
+                Content::Intact(_) => {}
+                // A prune may have deleted it meanwhile.
+                Content::Missing if store.suspects_since(&key).is_none() => return Ok(false),
+                Content::Missing => {
+                    let is_written = self.primary.write(object, &bytes).await?;
+                    self.record_repairs(&self.primary, (is_written && !is_new_primary).into()).await?;
+                }
+                Content::Corrupt | Content::Unreadable => self.replace(&self.primary, object, &bytes).await?,
+            },
+            // The object may have been damaged only in the former primary.
+            None if is_new_primary && !self.confirmed_damage.read().contains(&key) => {}
+            None => return Ok(false),
+        }
+        // A pack with the right hash stays suspect if its author wrote a false table of contents.
+        if store.judge(key).await?.is_some() {
+            self.confirmed_damage.write(|keys| keys.insert(key));
+            return Ok(false);
+        }
+        store.clear_suspect(&[key]).await.map(|()| true)
+    }
+
+    /// Reads an object in `target`, and replaces it if it is damaged. Returns whether it was replaced. A missing object
+    /// is left to the next round, which knows whether it was pruned.
+    pub(super) async fn verify(&self, target: &LocationStore, object: Object) -> Result<bool, Failure> {
+        if matches!(target.read(object).await?, Content::Intact(_) | Content::Missing) {
+            return Ok(false);
+        }
+        if !target.is_primary {
+            return Box::pin(self.repair_from(std::slice::from_ref(&self.primary), target, object)).await;
+        }
+        match Box::pin(self.repair_from(&self.online_copies().await, target, object)).await {
+            Err(failure) if failure.code != Code::Fenced => {
+                // Backups must stop reusing it, and the repair of suspect objects tries again.
+                tracing::warn!(%object, %failure, "cannot repair an object yet");
+                self.report_damage(target, object).await.map(|()| false)
+            }
+            repaired => repaired,
+        }
+    }
+
+    /// Verifies an object in the primary and in this copy. Returns whether either was replaced.
+    pub(super) async fn repair_both(&self, object: Object) -> Result<bool, Failure> {
+        Ok(self.verify(&self.primary, object).await? || self.verify(&self.own, object).await?)
+    }
+
+    async fn repair_from(
+        &self,
+        sources: &[LocationStore],
+        target: &LocationStore,
+        object: Object,
+    ) -> Result<bool, Failure> {
+        match self.fetch(sources, object).await? {
+            Some(bytes) => self.replace(target, object, &bytes).await.map(|()| true),
+            None => self.report_damage(target, object).await.map(|()| false),
+        }
+    }
+
+    async fn online_copies(&self) -> Vec<LocationStore> {
+        let opened = self.storage.copies().into_iter().map(|copy| async move {
+            let store = LocationStore::open(&self.context, &self.storage, copy.slot).ok()?;
+            store.check_marker().await.ok()?;
+            Some(store)
+        });
+        join_all(opened).await.into_iter().flatten().collect()
+    }
+
+    /// The bytes from the first source that has them intact. Returns None only if every source has answered.
+    async fn fetch(&self, sources: &[LocationStore], object: Object) -> Result<Option<Bytes>, Failure> {
+        let mut outcome = Ok(None);
+        for source in sources {
+            match source.read(object).await {
+                Ok(Content::Intact(bytes)) => return Ok(Some(bytes)),
+                Ok(Content::Missing) => {}
+                Ok(Content::Corrupt | Content::Unreadable) => self.report_damage(source, object).await?,
+                Err(failure) => outcome = Err(failure),
+            }
+        }
+        outcome
+    }
+
+    /// Replaces a damaged object with verified bytes.
+    async fn replace(&self, target: &LocationStore, object: Object, bytes: &Bytes) -> Result<(), Failure> {
+        let _replacing = target.objects.replacing.lock().await;
+        // A scrub, a round and the repair of suspect objects can all find the same damage.
+        if matches!(target.read(object).await?, Content::Intact(_)) {
+            return Ok(());
+        }
+        self.check_current().await?;
+        // Most of a damaged pack is still readable, so it is not deleted from a location that refuses uploads.
+        match target.write(object, bytes).await {
+            Err(failure) if failure.code != Code::Retry => return Err(failure),
+            // A server that never overwrites may close the connection instead of saying so.
+            Err(_) | Ok(_) => {}
+        }
+        if !matches!(target.read(object).await?, Content::Intact(_)) {
+            self.check_claim().await?;
+            target.delete(object).await?;
+            target.write(object, bytes).await?;
+            target.confirm(object, bytes.len() as u64).await?;
+        }
+        tracing::info!(location = target.name(), %object, "replaced a damaged object");
+        self.record_repairs(target, 1).await
+    }
+
+    pub(super) async fn record_repairs(&self, target: &LocationStore, objects: u64) -> Result<(), Failure> {
+        if objects == 0 {
+            return Ok(());
+        }
+        tracing::warn!(location = target.name(), objects, "repaired missing or damaged objects from another location");
+        self.step(CopyStep::Repaired { slot: target.location.slot, objects }).await
+    }
+
+    /// Logs damage that was not repaired. In the primary, the object becomes suspect.
+    pub(super) async fn report_damage(&self, location: &LocationStore, object: Object) -> Result<(), Failure> {
+        tracing::warn!(location = location.name(), %object, "an object is damaged");
+        if location.is_primary { self.mark_suspect(&[object], false).await } else { Ok(()) }
+    }
+
+    pub(super) async fn mark_suspect(&self, objects: &[Object], is_missing: bool) -> Result<(), Failure> {
+        let mut domains: BTreeMap<DomainId, Vec<Suspect>> = BTreeMap::new();
+        for (key, domain) in objects.iter().filter_map(|object| object.key().zip(self.primary.domain_of(*object))) {
+            domains.entry(domain).or_default().push(Suspect { key, is_missing });
+        }
+        for (domain, suspects) in domains {
+            match DomainStore::open(&self.context, self.repository(), domain)?.mark_suspect(&suspects).await {
+                // The suspect set is full, which must not keep the intact objects from being copied.
+                Err(failure) if failure.code == Code::Invalid => tracing::warn!(%failure, "cannot record damage"),
+                marked => marked?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Marks the required objects as suspect that are neither in one of these listings nor in the primary.
+    pub(super) async fn check_required(
+        &self,
+        required: &BTreeSet<ObjectKey>,
+        listings: &[&Listing],
+    ) -> Result<Unlisted, Failure> {
+        let suspects = self.suspects();
+        let unlisted: Listing = (required.iter().filter(|key| !suspects.contains_key(key)))
+            .map(|key| (Object::from(*key), 0))
+            .filter(|(object, _)| !listings.iter().any(|listing| listing.contains(object)))
+            .collect();
+        let is_missing = |object, _| async move { Ok(self.primary.head(object).await?.is_none()) };
+        let missing = concurrent::select(&unlisted, u64::MAX, is_missing).await?;
+        let objects: Vec<Object> = missing.iter().map(|(object, _)| object).collect();
+        self.mark_suspect(&objects, true).await?;
+        Ok(Unlisted { present: unlisted.count() - missing.count(), missing: missing.count() })
+    }
+
+    /// Marks what a promoted location lacks as suspect. No round does so while the former primary is offline.
+    pub async fn check_promoted(&self) -> Result<(), Failure> {
+        let required = self.context.log.ledger().read().required_objects(&self.repository());
+        for domain in self.domains() {
+            Box::pin(inventory::check_all(&self.context, self.repository(), domain)).await?;
+        }
+        self.check_required(&required, &[&self.primary.list_all().await?]).await.map(drop)
+    }
+}

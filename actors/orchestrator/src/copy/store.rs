@@ -1,0 +1,279 @@
+//! Requests to one location, with retries, the bandwidth limit, and errors that name the location.
+//!
+//! Invariant: bytes count as intact only if they match the hash in their name, and as corrupt only if they fail twice.
+//! A failed request says nothing about an object until the scrubber has judged it.
+
+use std::{ops::Range, sync::Arc, time::Duration};
+
+use actors_net::{shared::Shared, throttle::FixedRate};
+use bytes::Bytes;
+use control::copies::{Directory, Listing, Object};
+use env::{
+    ObjectStore as _, TicketedStore, run_blocking,
+    store::{StoreError, Throttle},
+};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use protocol::{
+    failure::{Code, Failure},
+    ids::{DomainId, Sha256},
+    limits,
+    names::ObjectName,
+    record::{Location, Slot, Storage},
+};
+
+use super::backups;
+use crate::{
+    context::Context,
+    damage::scrub::Scrubber,
+    index::store::{DomainStore, with_retries},
+    marker_check::{Marker, VerifiedStore},
+};
+
+/// The directory of all commits.
+pub const COMMITS: &str = "client";
+/// The directory of all packs, segments and records.
+const DATA: &str = "domain";
+/// Uploads rely on a reading of the marker that is at most this old. `Task::transfer` confirms them afterwards.
+const MARKER_AGE_MAX: Duration = Duration::from_secs(1);
+/// The time for which the objects in flight may fill a limited line. More would only bring each closer to its timeout.
+const THROTTLED_SECS: u64 = 4;
+
+/// The result of reading a whole object.
+pub enum Content {
+    Intact(Bytes),
+    Missing,
+    /// Its bytes are wrong.
+    Corrupt,
+    /// The location works, but cannot read this object.
+    Unreadable,
+}
+
+/// Access to one location.
+pub struct LocationStore {
+    pub location: Location,
+    pub is_primary: bool,
+    pub objects: Arc<VerifiedStore>,
+    /// The bandwidth limit, and the connection whose uploads obey it.
+    throttled: Option<(Arc<dyn Throttle>, Arc<dyn TicketedStore>)>,
+    /// For a copy it has a scrubber of its own, so that the copy's failures never count against the primary.
+    context: Context,
+}
+
+impl LocationStore {
+    /// Opens a location of a storage.
+    pub fn open(context: &Context, storage: &Storage, slot: Slot) -> Result<Self, Failure> {
+        let location = storage.location(slot).ok_or_else(|| Failure::fenced("the location was removed"))?;
+        let objects = context.secrets.location_store(&storage.repository, Some(slot))?;
+        let mut throttled = None;
+        if let Some(rate) = location.settings.bandwidth {
+            let throttle: Arc<dyn Throttle> = Arc::new(FixedRate::new(context.env.clock.clone(), rate));
+            let uploads = context.env.storages.ticketed(&location.storage);
+            throttled = Some((throttle, uploads.map_err(|error| Failure::invalid(error.to_string()))?));
+        }
+        let is_primary = slot == storage.primary().slot;
+        let scrubber = if is_primary { context.scrubber.clone() } else { Scrubber::default() };
+        Ok(Self { location, is_primary, objects, throttled, context: Context { scrubber, ..context.clone() } })
+    }
+
+    pub fn name(&self) -> &str {
+        &self.location.storage.name
+    }
+
+    /// The bytes that may be on their way to or from this location.
+    pub fn bytes_in_flight(&self) -> u64 {
+        let limited = self.location.settings.bandwidth.map(|rate| rate.saturating_mul(THROTTLED_SECS));
+        limited.unwrap_or(u64::MAX).clamp(1, limits::COPY_BYTES_IN_FLIGHT)
+    }
+
+    /// Waits until the bandwidth limit allows a download of this length.
+    pub async fn admit(&self, len: u64) {
+        if let Some((throttle, _)) = &self.throttled {
+            throttle.admit(len.min(limits::OBJECT_BYTES_MAX as u64) as usize).await;
+        }
+    }
+
+    fn failure(&self, error: &StoreError) -> Failure {
+        let name = self.name();
+        match error {
+            StoreError::Unclear { .. } => Failure::retry(format!("{name}: {error}")),
+            StoreError::Full { .. } if !self.is_primary => Failure::invalid(format!(
+                "{name} is full. Enlarge it, or run `nuthatch storage copy run {name} --prune` to delete the pruned \
+                 objects whose delay has passed"
+            )),
+            _ => Failure::invalid(format!("{name}: {error}")),
+        }
+    }
+
+    /// Repeats a request that gets no clear answer.
+    async fn request<T, A>(&self, request: impl Fn() -> A) -> Result<T, Failure>
+    where
+        A: Future<Output = Result<T, StoreError>>,
+    {
+        with_retries(&self.context.env, || async { request().await.map_err(|error| self.failure(&error)) }).await
+    }
+
+    /// Fails unless the location holds the repository.
+    pub async fn check_marker(&self) -> Result<(), Failure> {
+        let holds = match self.request(|| self.objects.marker()).await? {
+            Marker::Ours => return Ok(()),
+            Marker::Missing => "does not hold the repository's marker",
+            Marker::Foreign(_) => "holds another repository",
+        };
+        let advice = "check that the right disk is mounted, and that the bucket has not been emptied";
+        Err(Failure::new(Code::Unavailable, format!("{} {holds}: {advice}", self.name())))
+    }
+
+    /// Fails if a rebuilt cluster has taken over the location. Returns the heads of its ledger backups.
+    pub async fn check_owner(&self) -> Result<Vec<ObjectName>, Failure> {
+        let heads = with_retries(&self.context.env, || backups::check_owner(&self.context, &self.objects)).await;
+        heads.map_err(|failure| Failure::new(failure.code, format!("{}: {}", self.name(), failure.message)))
+    }
+
+    /// Lists these directories concurrently, between two readings of the marker.
+    pub async fn list(&self, directories: &[String]) -> Result<Listing, Failure> {
+        self.request(|| self.try_list(directories)).await
+    }
+
+    async fn try_list(&self, directories: &[String]) -> Result<Listing, StoreError> {
+        let listing = &Shared::new(Listing::default());
+        let list = |directory: String| async move {
+            let mut insert = |path: &str, len: u64| {
+                if let Some(object) = Object::parse(path) {
+                    listing.write(|listing| listing.insert(object, len));
+                }
+            };
+            self.objects.unchecked().list_each(&directory, &mut insert).await
+        };
+        self.objects.check_marker(MARKER_AGE_MAX).await?;
+        let listed = stream::iter(directories.to_vec()).map(list).buffer_unordered(limits::COPY_OBJECTS_IN_FLIGHT);
+        listed.try_collect::<()>().await?;
+        self.objects.check_marker(Duration::ZERO).await?;
+        Ok(listing.write(std::mem::take))
+    }
+
+    /// Lists every object. The commits come first, so the listing has all data that was stored before any of them.
+    pub async fn list_all(&self) -> Result<Listing, Failure> {
+        self.request(|| async {
+            let commits = self.try_list(&[COMMITS.into()]).await?;
+            let mut listing = self.try_list(&[DATA.into()]).await?;
+            commits.iter().for_each(|(commit, len)| listing.insert(commit, len));
+            Ok(listing)
+        })
+        .await
+    }
+
+    /// Lists every object of a location to which no client writes, so that the order does not matter.
+    pub async fn list_all_unordered(&self) -> Result<Listing, Failure> {
+        self.list(&[COMMITS.into(), DATA.into()]).await
+    }
+
+    /// The length of an object, if it exists.
+    pub async fn head(&self, object: Object) -> Result<Option<u64>, Failure> {
+        let path = object.to_string();
+        self.request(|| async { found(self.objects.head(&path).await) }).await
+    }
+
+    /// Reads and verifies a whole object.
+    pub async fn read(&self, object: Object) -> Result<Content, Failure> {
+        match self.read_once(object).await? {
+            // The transfer may have damaged it.
+            Content::Corrupt => self.read_once(object).await,
+            content => Ok(content),
+        }
+    }
+
+    async fn read_once(&self, object: Object) -> Result<Content, Failure> {
+        let path = object.to_string();
+        let get = || async {
+            match self.objects.get(&path, limits::OBJECT_BYTES_MAX).await {
+                Err(StoreError::TooLong { .. }) => Ok(Some(Bytes::new())),
+                read => found(read),
+            }
+        };
+        let bytes = match self.request(get).await {
+            Ok(Some(bytes)) => bytes,
+            Ok(None) => return Ok(Content::Missing),
+            Err(failure) => return Box::pin(self.require_damage(object, failure)).await.map(|()| Content::Unreadable),
+        };
+        object.key().iter().for_each(|key| self.context.scrubber.was_read(key));
+        let hashed = bytes.clone();
+        let hash = run_blocking(&*self.context.env.blocking, move || Sha256::of(&hashed)).await;
+        Ok(if hash == object.name.hash && !bytes.is_empty() { Content::Intact(bytes) } else { Content::Corrupt })
+    }
+
+    /// Reads a range. Returns None if the object is missing or unreadable.
+    pub async fn read_range(&self, object: Object, range: Range<u64>) -> Result<Option<Bytes>, Failure> {
+        let path = object.to_string();
+        match self.request(|| async { found(self.objects.get_range(&path, range.clone()).await) }).await {
+            Err(failure) => Box::pin(self.require_damage(object, failure)).await.map(|()| None),
+            read => read,
+        }
+    }
+
+    /// Returns the failure of a read, unless the fault is the object's. No snapshot depends on a record or on the commit
+    /// of an unknown client, so for those it is enough that the location works.
+    async fn require_damage(&self, object: Object, failure: Failure) -> Result<(), Failure> {
+        self.check_marker().await?;
+        let Some((key, domain)) = object.key().zip(self.domain_of(object)) else { return Ok(()) };
+        let mut store = DomainStore::open(&self.context, self.location.storage.repository, domain)?;
+        store.objects = self.objects.clone();
+        let is_damaged = self.is_primary && store.is_damaged(&key) || matches!(store.judge(key).await, Ok(Some(_)));
+        if is_damaged { Ok(()) } else { Err(failure) }
+    }
+
+    /// The domain of a pack, segment or commit, if the cluster knows it.
+    pub fn domain_of(&self, object: Object) -> Option<DomainId> {
+        let ledger = self.context.log.ledger().read();
+        let domain = match object.directory {
+            Directory::Snapshot(client) => ledger.enrollment(&client)?.domain,
+            _ => object.prunable_in()?,
+        };
+        ledger.has_stored(&self.location.storage.repository, &domain).then_some(domain)
+    }
+
+    /// Stores verified bytes. Returns false if the location keeps an object of that name instead.
+    pub async fn write(&self, object: Object, bytes: &Bytes) -> Result<bool, Failure> {
+        let (path, hash) = (object.to_string(), object.name.hash);
+        let put = || async {
+            self.objects.check_marker(MARKER_AGE_MAX).await?;
+            let written = match &self.throttled {
+                None => self.objects.unchecked().put_hashed(&path, bytes.clone(), &hash).await,
+                Some((throttle, uploads)) => {
+                    let ticket =
+                        self.objects.mint_put(&path, bytes.len() as u64, &hash, self.context.env.clock.now())?;
+                    uploads.put_throttled(&ticket, bytes.clone(), throttle.clone()).await
+                }
+            };
+            match written {
+                Err(StoreError::Exists { .. }) => Ok(false),
+                written => written.map(|()| true),
+            }
+        };
+        self.request(put).await
+    }
+
+    /// Fails unless the location shows an object that was written, with this length.
+    pub async fn confirm(&self, object: Object, len: u64) -> Result<(), Failure> {
+        let path = object.to_string();
+        let head = || async {
+            if found(self.objects.head(&path).await)? == Some(len) {
+                return Ok(());
+            }
+            let reason = "the storage accepted the object, but does not show it whole: check its disk".into();
+            Err(StoreError::Unclear { what: path.clone(), reason })
+        };
+        self.request(head).await
+    }
+
+    pub async fn delete(&self, object: Object) -> Result<(), Failure> {
+        let path = object.to_string();
+        self.request(|| self.objects.delete(&path)).await
+    }
+}
+
+fn found<T>(answer: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
+    match answer {
+        Err(StoreError::NotFound { .. }) => Ok(None),
+        answer => answer.map(Some),
+    }
+}

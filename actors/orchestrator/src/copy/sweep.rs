@@ -1,0 +1,143 @@
+//! The sweep: checks the snapshots in a copy, and deletes the objects that a prune deleted long enough ago.
+//!
+//! Invariant: an object is deleted only if its newest deletion record is older than the delay, the primary lacks it, and
+//! no snapshot in the copy needs it (I21, I22). Segments are deleted before packs.
+
+use control::copies::{Directory, Listing, Object};
+use protocol::{
+    failure::{Code, Failure},
+    ids::DomainId,
+    replicated::{CopyPhase, CopyRequest, CopyRound, CopyStep, CopySweep},
+};
+
+use super::{Memory, Task, concurrent, mark::CopiedDomain};
+use crate::prune::census::named;
+
+/// Objects that are deleted between two checks of the claim and the record.
+const DELETES_PER_CHECK: usize = 128;
+/// Attempts after which a failed request is reported as the sweep's problem, because each attempt reads every table.
+const ATTEMPTS_MAX: u32 = 4;
+
+impl Task {
+    /// Sweeps every domain, and records the result. A problem fails the run only if a person asked for the sweep.
+    pub(super) async fn sweep(&self, request: CopyRequest, memory: &mut Memory) -> Result<(), Failure> {
+        self.progress.begin_listing();
+        self.check_current().await?;
+        let (objects, bytes) = memory.deleted;
+        let mut sweep = CopySweep { at: self.context.now(), objects, bytes, ..CopySweep::default() };
+        let (primary, copy) = tokio::try_join!(self.primary.list_all(), self.own.list_all())?;
+        let mut only_copy: Listing = copy.iter().filter(|(object, _)| !primary.contains(object)).collect();
+        drop(primary);
+        for domain in self.domains() {
+            let swept = Box::pin(self.sweep_domain(domain, &copy, &mut only_copy, request, &mut sweep)).await;
+            let Err(failure) = swept else { continue };
+            if failure.code != Code::Invalid {
+                memory.failed_sweeps += 1;
+                if failure.code != Code::Retry || memory.failed_sweeps < ATTEMPTS_MAX {
+                    return Err(failure);
+                }
+            }
+            sweep.problem.get_or_insert(failure.message);
+        }
+        memory.failed_sweeps = 0;
+        let CopySweep { objects, bytes, kept, problem, .. } = sweep.clone();
+        if let Some(round) = self.state()?.round.filter(|_| bytes > memory.deleted.1) {
+            let stored = copy.bytes().saturating_sub(bytes - memory.deleted.1);
+            self.step(CopyStep::Round(CopyRound { stored, ..round })).await?;
+        }
+        memory.deleted = (objects, bytes);
+        tracing::info!(copy = self.own.name(), objects, bytes, kept, problem, "copy sweep finished");
+        self.step(CopyStep::Sweep(sweep)).await?;
+        problem.filter(|_| request.prune || request.read).map_or(Ok(()), |problem| Err(Failure::invalid(problem)))
+    }
+
+    async fn sweep_domain(
+        &self,
+        domain: DomainId,
+        copy: &Listing,
+        only_copy: &mut Listing,
+        request: CopyRequest,
+        sweep: &mut CopySweep,
+    ) -> Result<(), Failure> {
+        self.progress.begin(CopyPhase::Checking, 0, 0);
+        let copied = CopiedDomain::new(self, domain, copy)?;
+        let mut marked = copied.mark().await?;
+        if copied.repair().await? {
+            drop(marked);
+            marked = copied.mark().await?;
+        }
+        sweep.snapshots += marked.snapshots;
+        if !marked.broken.is_empty() {
+            return Err(Failure::invalid(format!(
+                "the directories of {} cannot be read in the copy, and the primary could not repair them, so nothing \
+                 of their domain is deleted. Run `nuthatch verify` on those machines, and forget the snapshots that \
+                 are lost",
+                named(&marked.broken)
+            )));
+        }
+        if !marked.incomplete.is_empty() {
+            let advice = "Run `nuthatch verify` on those machines to check the primary";
+            sweep.problem.get_or_insert(format!("the copy lacks data of {}. {advice}", named(&marked.incomplete)));
+        }
+        if !self.may_delete(request) {
+            return Ok(());
+        }
+        let mut packs = self.deletions(domain, only_copy).await?.due;
+        self.spare_objects_in_use(domain, &mut packs);
+        let segments = packs.extract(|object| object.directory == Directory::Index(domain));
+        let needed = copied.needed(&marked, &packs).await?;
+        copied.repair().await?;
+        packs.remove(|pack| needed.contains(pack));
+        sweep.kept += needed.count();
+        // Only the pruned segments lead a restore to the packs that are kept.
+        let segments = if needed.is_empty() { segments } else { Listing::default() };
+        self.progress.begin(CopyPhase::Deleting, segments.count() + packs.count(), segments.bytes() + packs.bytes());
+        for objects in [segments, packs] {
+            self.delete_all(&objects, request, sweep).await?;
+        }
+        Ok(())
+    }
+
+    /// Whether an admin allows deletions, and a majority of the clocks agrees on the time by which delays are judged.
+    fn may_delete(&self, request: CopyRequest) -> bool {
+        let is_enabled = self.context.log.ledger().read().prune_schedule(&self.repository()).1.is_some();
+        (is_enabled || request.prune) && self.context.log.time().is_some()
+    }
+
+    /// Spares the segments in use and the suspect objects, which the primary needs back whatever a record says.
+    fn spare_objects_in_use(&self, domain: DomainId, due: &mut Listing) {
+        let ledger = self.context.log.ledger().read();
+        let Some(reuse) = ledger.reuse(&self.repository(), &domain) else { return };
+        let in_use = reuse.segments_in_use();
+        due.remove(|object| in_use.contains(&object.name) || object.key().is_some_and(|key| reuse.is_suspect(&key)));
+    }
+
+    async fn delete_all(&self, objects: &Listing, request: CopyRequest, sweep: &mut CopySweep) -> Result<(), Failure> {
+        let mut rest = objects.iter();
+        loop {
+            let some: Listing = rest.by_ref().take(DELETES_PER_CHECK).collect();
+            if some.is_empty() {
+                return Ok(());
+            }
+            // A promotion is refused while the ledger shows this phase, so it is committed before the record is checked.
+            self.step(self.progress.report()).await?;
+            self.check_current().await?;
+            if !self.may_delete(request) {
+                return Ok(());
+            }
+            let deleted = concurrent::select(&some, u64::MAX, |object, len| self.delete_pruned(object, len)).await?;
+            sweep.objects += deleted.count();
+            sweep.bytes += deleted.bytes();
+        }
+    }
+
+    /// Returns false if the primary has the object after all: the prune may have been undone during the mark.
+    async fn delete_pruned(&self, object: Object, len: u64) -> Result<bool, Failure> {
+        let is_pruned = self.primary.head(object).await?.is_none();
+        if is_pruned {
+            self.own.delete(object).await?;
+        }
+        self.progress.advance(len);
+        Ok(is_pruned)
+    }
+}

@@ -1,0 +1,264 @@
+//! Finds the chunks that snapshots need and the storage is missing, without a client's key.
+//!
+//! Invariant: a chunk is present only if a published segment locates it in a pack that is not suspect. Memory use is
+//! bounded, whatever a client has committed.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+};
+
+use control::ledger::Published;
+use futures_util::{StreamExt as _, stream};
+use probe::Limit;
+use protocol::{
+    failure::Failure,
+    format::{
+        chunk,
+        keys::KeeperKey,
+        node::{self, Needs},
+    },
+    ids::{ChunkId, ClientId},
+    names::ObjectName,
+};
+use repo::packs::{RangeLimits, join_ranges};
+
+use crate::index::{
+    lookup,
+    lookup::Heads,
+    store::{DomainStore, Location},
+};
+
+/// The number of nodes per index lookup.
+pub const NODES_AT_ONCE: usize = 1024;
+/// The number of chunks per index lookup. It is large because each lookup may read much of the index.
+pub const CHUNKS_AT_ONCE: usize = 256 << 10;
+/// The limit on ids in memory: 200 MB.
+const IDS_MAX: usize = 4 << 20;
+/// Ranges that are read at the same time.
+const RANGES_IN_FLIGHT: usize = 4;
+
+/// The missing data of a snapshot.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Missing {
+    /// The number of missing chunks and nodes.
+    pub chunks: u64,
+    /// Whether some of them are in no index segment.
+    pub never_stored: bool,
+}
+
+/// The result of reading a tree node at one location.
+enum Read {
+    /// The nodes and chunks that it references.
+    Needs(Needs),
+    /// It exists, but none of the client's keeper keys decrypts its references.
+    Closed,
+    /// It is not there.
+    Other,
+}
+
+/// The locations of chunks in packs that are not suspect.
+type Homes = BTreeMap<ChunkId, Vec<Location>>;
+
+/// Finds the missing chunks of one client's snapshots.
+pub struct MissingChunkFinder<'a> {
+    store: &'a DomainStore,
+    keepers: Vec<KeeperKey>,
+    published: Vec<(ObjectName, Published)>,
+    heads: Heads,
+    /// Whether every consulted segment was readable.
+    all_read: AtomicBool,
+    /// Whether `published` includes segments that only the client vouches for. Then no pack is marked as suspect.
+    has_own_segments: bool,
+}
+
+impl<'a> MissingChunkFinder<'a> {
+    pub fn new(store: &'a DomainStore, client: ClientId, keepers: Vec<KeeperKey>) -> Self {
+        // A backup that began before a prune's fence may have reused a chunk that only a replaced segment still names.
+        let published = store.reuse(|reuse| {
+            let all = reuse.published().iter().chain(reuse.pruning().replaced());
+            all.filter(|(_, it)| it.scope.is_none_or(|scope| scope == client)).map(|(name, it)| (*name, *it)).collect()
+        });
+        let published = published.unwrap_or_default();
+        Self {
+            store,
+            keepers,
+            published,
+            heads: Heads::default(),
+            all_read: AtomicBool::new(true),
+            has_own_segments: false,
+        }
+    }
+
+    /// A finder that also searches the client's unpublished segments, so that it can read a snapshot at once.
+    pub fn with_own_segments(store: &'a DomainStore, client: ClientId, keepers: Vec<KeeperKey>) -> Self {
+        // These come first, so that a segment which is published meanwhile is not missed.
+        let own = store.own_segments(&client);
+        let mut finder = Self { has_own_segments: true, ..Self::new(store, client, keepers) };
+        let any_id = |run| Published { scope: Some(client), run, rows: 0, first: 0, last: u32::MAX };
+        finder.published.extend(own.into_iter().map(|name| (name, any_id(name.lease))));
+        finder
+    }
+
+    /// The stored lengths of those of these sorted chunks that the index knows, in suspect packs too.
+    pub async fn lengths(&self, ids: &[ChunkId]) -> Result<BTreeMap<ChunkId, u32>, Failure> {
+        let (found, _) = lookup::seek(self.store, self.published.clone(), ids, &self.heads).await?;
+        Ok(found.into_iter().map(|location| (location.id, location.len)).collect())
+    }
+
+    /// Counts the missing chunks below `roots`. The trees below `base` are known to be complete, so only the
+    /// differences are read.
+    pub async fn missing(&self, roots: &[ChunkId], base: &[ChunkId]) -> Result<Missing, Failure> {
+        let (mut missing, mut seen, mut chunks) = (Missing::default(), BTreeSet::new(), BTreeSet::new());
+        let mut fresh: BTreeSet<ChunkId> = roots.iter().copied().collect();
+        let mut known: BTreeSet<ChunkId> = base.iter().copied().collect();
+        loop {
+            let both: BTreeSet<ChunkId> = fresh.intersection(&known).copied().collect();
+            fresh.retain(|id| !both.contains(id) && seen.insert(*id));
+            known.retain(|id| !both.contains(id));
+            if fresh.is_empty() {
+                break;
+            }
+            let (mut below_known, mut needed_known) = (BTreeSet::new(), BTreeSet::new());
+            // Ignore unreadable nodes of the base, which only serves to save work.
+            let mut unread = Missing::default();
+            for some in known.into_iter().collect::<Vec<_>>().chunks(probe::limit(Limit::AttestBatchIds, NODES_AT_ONCE))
+            {
+                self.needs(some, &mut unread, &mut |_, needs| {
+                    // Use only as much of a large base as fits in half the memory budget.
+                    if below_known.len() + needed_known.len() + needs.nodes.len() + needs.chunks.len() <= IDS_MAX / 2 {
+                        below_known.extend(needs.nodes);
+                        needed_known.extend(needs.chunks);
+                    }
+                    Ok(())
+                })
+                .await?;
+            }
+            let mut below = BTreeSet::new();
+            for some in fresh.into_iter().collect::<Vec<_>>().chunks(probe::limit(Limit::AttestBatchIds, NODES_AT_ONCE))
+            {
+                let held = seen.len() + needed_known.len();
+                self.needs(some, &mut missing, &mut |_, needs| {
+                    below.extend(needs.nodes);
+                    chunks.extend(needs.chunks.into_iter().filter(|id| !needed_known.contains(id)));
+                    check(held + below.len() + chunks.len())
+                })
+                .await?;
+                if chunks.len() >= probe::limit(Limit::AttestBatchIds, CHUNKS_AT_ONCE) {
+                    self.count(std::mem::take(&mut chunks), &mut missing).await?;
+                }
+            }
+            (fresh, known) = (below, below_known);
+        }
+        self.count(chunks, &mut missing).await?;
+        missing.never_stored &= self.all_read.load(Relaxed);
+        Ok(missing)
+    }
+
+    /// Adds the chunks without a usable location to `missing`.
+    async fn count(&self, chunks: BTreeSet<ChunkId>, missing: &mut Missing) -> Result<(), Failure> {
+        for some in chunks.into_iter().collect::<Vec<_>>().chunks(CHUNKS_AT_ONCE) {
+            self.homes(some, missing).await?;
+        }
+        Ok(())
+    }
+
+    /// Locates chunks in packs that are not suspect, and adds the others to `missing`.
+    async fn homes(&self, ids: &[ChunkId], missing: &mut Missing) -> Result<Vec<Location>, Failure> {
+        if ids.is_empty() {
+            return Ok(Vec::new());
+        }
+        let doubted = self.store.suspect_keys();
+        let (mut found, all_read) = lookup::seek(self.store, self.published.clone(), ids, &self.heads).await?;
+        self.all_read.fetch_and(all_read, Relaxed);
+        let heard_of: BTreeSet<ChunkId> = found.iter().map(|home| home.id).collect();
+        found.retain(|home| !doubted.contains(&self.store.pack(home.pack.name)));
+        let there: BTreeSet<ChunkId> = found.iter().map(|home| home.id).collect();
+        for id in ids.iter().filter(|id| !there.contains(id)) {
+            missing.chunks += 1;
+            missing.never_stored |= !heard_of.contains(id);
+        }
+        Ok(found)
+    }
+
+    /// Passes each node's references to the callback, and adds nodes without an intact copy to `missing`.
+    pub async fn needs(
+        &self,
+        nodes: &[ChunkId],
+        missing: &mut Missing,
+        tell: &mut (dyn FnMut(ChunkId, Needs) -> Result<(), Failure> + Send),
+    ) -> Result<(), Failure> {
+        let mut homes = Homes::new();
+        for home in self.homes(nodes, missing).await? {
+            homes.entry(home.id).or_default().push(home);
+        }
+        while !homes.is_empty() {
+            // Try one location per node in each pass.
+            let mut now: Vec<Location> = homes.values_mut().filter_map(Vec::pop).collect();
+            now.sort_unstable_by_key(|home| (home.pack.name, home.offset));
+            let ranges = join_ranges(now, RangeLimits::ORCHESTRATOR, |home| (home.pack, home.offset, home.len, 0));
+            let mut read = stream::iter(ranges).map(|range| self.read(range)).buffered(RANGES_IN_FLIGHT);
+            let mut false_packs = BTreeSet::new();
+            while let Some(some) = read.next().await {
+                for (home, needs) in some? {
+                    match needs {
+                        Read::Needs(needs) => {
+                            homes.remove(&home.id);
+                            tell(home.id, needs)?;
+                        }
+                        // Any other copy has the same bytes, so do not try it.
+                        Read::Closed => missing.chunks += u64::from(homes.remove(&home.id).is_some()),
+                        Read::Other if self.has_own_segments => {}
+                        Read::Other => _ = false_packs.insert(home.pack.name),
+                    }
+                }
+            }
+            drop(read);
+            self.judge(false_packs).await?;
+            let before = homes.len();
+            homes.retain(|_, left| !left.is_empty());
+            missing.chunks += (before - homes.len()) as u64;
+        }
+        Ok(())
+    }
+
+    /// Scrubs these packs and marks the damaged ones as suspect, so that the next backup avoids them.
+    async fn judge(&self, packs: BTreeSet<ObjectName>) -> Result<(), Failure> {
+        for pack in packs {
+            if let Some((doubt, reason)) = self.store.judge(self.store.pack(pack)).await? {
+                tracing::warn!(key = %doubt.key, reason, "a tree pack is suspect");
+                self.store.mark_suspect(&[doubt]).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads nodes that lie close together.
+    async fn read(&self, homes: Vec<Location>) -> Result<Vec<(Location, Read)>, Failure> {
+        let Some((first, last)) = homes.first().zip(homes.last()) else { return Ok(Vec::new()) };
+        let (start, end) = (first.offset, last.offset.saturating_add(last.len));
+        let bytes = self.store.part(self.store.pack(first.pack.name), u64::from(start)..u64::from(end)).await?;
+        let open = |home: &Location| {
+            let at = (home.offset - start) as usize;
+            let sealed = bytes.as_ref().and_then(|bytes| bytes.get(at..at + home.len as usize));
+            let Some(sealed) = sealed.filter(|sealed| chunk::id_of(sealed) == home.id) else { return Ok(Read::Other) };
+            let mut ours = None;
+            for keeper in &self.keepers {
+                match node::needs(keeper, sealed) {
+                    Ok(needs) => return Ok(Read::Needs(needs)),
+                    Err(error) => ours = ours.or(error.is_ours().then_some(error)),
+                }
+            }
+            // A newer program wrote it: nothing is lost.
+            ours.map_or(Ok(Read::Closed), |error| Err(Failure::invalid(error.to_string())))
+        };
+        homes.into_iter().map(|home| Ok((home, open(&home)?))).collect()
+    }
+}
+
+pub fn check(ids: usize) -> Result<(), Failure> {
+    match ids <= IDS_MAX {
+        true => Ok(()),
+        false => Err(Failure::invalid("a snapshot refers to too many chunks at once to be checked")),
+    }
+}

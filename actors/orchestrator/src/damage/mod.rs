@@ -1,0 +1,11 @@
+//! Damage handling on orchestrators: finds stored objects that are missing, corrupt or unreadable, and the snapshots
+//! that need them.
+//!
+//! `client::damage` is the client's side, and `control::damage` holds the resulting set of suspect objects.
+
+pub mod client_reports;
+pub mod inventory;
+pub mod missing_chunks;
+pub(crate) mod prefetch;
+pub mod recheck;
+pub(crate) mod scrub;

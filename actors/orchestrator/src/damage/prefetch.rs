@@ -1,0 +1,196 @@
+//! Sends the requests of a storage check all at once, so that a backup waits for one round trip instead of five.
+//!
+//! `inventory` works in steps, because the result of each decides what the next may mark as suspect. Usually nothing
+//! is wrong, and its requests can be predicted. They are sent here while the storage's marker is being read.
+//!
+//! Invariant: nothing is decided or changed here, and only successful answers are kept. `inventory` repeats every
+//! request that failed, was not predicted or was answered too long ago. No answer outlives the call that asked for it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use futures_util::future::{join, join_all};
+use protocol::{
+    format::index::PackRow,
+    ids::{ClientId, RepositoryId},
+    names::{ObjectKey, ObjectName},
+};
+use tokio::sync::Semaphore;
+
+use super::inventory::{self, PACKS};
+use crate::{
+    context::Context,
+    index::{lookup, lookup::NewestPacks, store::DomainStore},
+};
+
+/// Requests in flight for all clients together. It covers a usual check, and stays below the number of new
+/// connections that the built-in storage admits at once.
+const REQUESTS_MAX: usize = 48;
+/// A prefetch that takes longer is abandoned, which bounds the delay that a hanging request adds to a check.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// The time for which answers stay valid. A check that had to wait, such as for an election, asks again.
+const LIFETIME: Duration = Duration::from_secs(1);
+/// Segments whose newest packs are remembered, at about a kilobyte each. Beyond that, all are forgotten.
+const SEGMENTS_MAX: usize = 4096;
+
+/// The answers to the requests that were sent ahead of one check.
+#[derive(Default)]
+pub struct Prefetched {
+    /// The time from the first request until the answers expire, by the monotonic clock. None if nothing was sent.
+    period: Option<Range<Duration>>,
+    lengths: BTreeMap<ObjectKey, u64>,
+    packs: BTreeMap<ObjectName, Vec<PackRow>>,
+}
+
+impl Prefetched {
+    /// Returns the time before which no request was sent.
+    pub fn began(&self) -> Option<Duration> {
+        self.period.as_ref().map(|period| period.start)
+    }
+
+    /// Returns the length of an object, if the storage has just reported it.
+    pub fn length(&self, key: &ObjectKey, now: Duration) -> Option<u64> {
+        self.lengths.get(key).copied().filter(|_| self.is_fresh(now))
+    }
+
+    /// Returns the newest packs that a segment names, if it has just been read.
+    pub fn packs(&self, segment: &ObjectName, now: Duration) -> Option<&[PackRow]> {
+        self.packs.get(segment).map(Vec::as_slice).filter(|_| self.is_fresh(now))
+    }
+
+    fn is_fresh(&self, now: Duration) -> bool {
+        self.period.as_ref().is_some_and(|period| period.contains(&now))
+    }
+}
+
+/// Runs the prefetches of one orchestrator. Clones share the limit and the predictions.
+#[derive(Clone)]
+pub struct Prefetcher {
+    requests: Arc<Semaphore>,
+    /// The result of the last reading of each segment, which predicts the next one.
+    segments: Arc<Mutex<BTreeMap<ObjectName, NewestPacks>>>,
+}
+
+impl Default for Prefetcher {
+    fn default() -> Self {
+        Self { requests: Arc::new(Semaphore::new(REQUESTS_MAX)), segments: Arc::default() }
+    }
+}
+
+impl Prefetcher {
+    /// Sends the requests that a check for this client is expected to make. A busy orchestrator sends none, because its
+    /// clients share the steps of their checks instead.
+    pub async fn run(&self, context: &Context, repository: RepositoryId, client: ClientId) -> Prefetched {
+        let domain = context.log.ledger().read().enrollment(&client).map(|enrollment| enrollment.domain);
+        let store = domain.and_then(|domain| DomainStore::open(context, repository, domain).ok());
+        let Some(store) = store.filter(|_| self.requests.available_permits() > 0) else {
+            return Prefetched::default();
+        };
+        let (commits, segments) = inventory::newest_objects(context, &store, client);
+        tokio::time::timeout(TIMEOUT, self.fetch(&store, commits, segments)).await.unwrap_or_default()
+    }
+
+    async fn fetch(&self, store: &DomainStore, commits: Vec<ObjectKey>, segments: Vec<ObjectName>) -> Prefetched {
+        let began = store.env.clock.monotonic();
+        let suspects = store.suspect_keys();
+        let segments: BTreeSet<ObjectName> =
+            segments.into_iter().filter(|name| !suspects.contains(&store.segment(*name))).collect();
+        let mut predicted: BTreeSet<ObjectKey> = commits.into_iter().collect();
+        let mut reads = Vec::new();
+        for name in segments {
+            let known = self.segments().get(&name).cloned();
+            predicted.insert(store.segment(name));
+            predicted.extend(known.iter().flat_map(|known| &known.packs).map(|pack| store.pack(pack.name)));
+            reads.push(self.read_segment(store, name, known));
+        }
+        let first: Vec<ObjectKey> = predicted.difference(&suspects).copied().collect();
+        let rest = async {
+            let packs: BTreeMap<ObjectName, Vec<PackRow>> = join_all(reads).await.into_iter().flatten().collect();
+            let mut keys: BTreeSet<ObjectKey> = packs.values().flatten().map(|pack| store.pack(pack.name)).collect();
+            keys.retain(|key| !predicted.contains(key) && !suspects.contains(key));
+            (self.lengths(store, keys.into_iter().collect()).await, packs)
+        };
+        let ((more, packs), mut lengths) = join(rest, self.lengths(store, first)).await;
+        lengths.extend(more);
+        Prefetched { period: Some(began..store.env.clock.monotonic() + LIFETIME), lengths, packs }
+    }
+
+    /// Returns the newest packs of a segment. A segment that is `known` is read again all the same, because the check
+    /// must notice if it has become unreadable, but its parts can be requested together.
+    async fn read_segment(
+        &self,
+        store: &DomainStore,
+        name: ObjectName,
+        known: Option<NewestPacks>,
+    ) -> Option<(ObjectName, Vec<PackRow>)> {
+        if let Some(NewestPacks { packs, reads }) = known {
+            let mut comparisons = Vec::new();
+            for (range, hash) in reads {
+                comparisons.push(self.is_unchanged(store, name, range, hash));
+            }
+            if join_all(comparisons).await.contains(&false) {
+                self.segments().remove(&name);
+                return None;
+            }
+            return Some((name, packs));
+        }
+        let _turn = self.requests.acquire().await.ok()?;
+        let NewestPacks { packs, reads } = lookup::peek_newest_packs(store, name).await?;
+        let packs: Vec<PackRow> = packs.into_iter().rev().take(PACKS).collect();
+        let mut segments = self.segments();
+        if segments.len() >= SEGMENTS_MAX {
+            segments.clear();
+        }
+        segments.insert(name, NewestPacks { packs: packs.clone(), reads });
+        Some((name, packs))
+    }
+
+    async fn is_unchanged(&self, store: &DomainStore, name: ObjectName, range: Range<u64>, hash: blake3::Hash) -> bool {
+        let _turn = self.requests.acquire().await;
+        let path = store.segment(name).to_string();
+        store.objects.get_range(&path, range).await.is_ok_and(|bytes| blake3::hash(&bytes) == hash)
+    }
+
+    async fn lengths(&self, store: &DomainStore, keys: Vec<ObjectKey>) -> BTreeMap<ObjectKey, u64> {
+        let heads = keys.into_iter().map(|key| async move {
+            let _turn = self.requests.acquire().await;
+            store.objects.head(&key.to_string()).await.ok().map(|len| (key, len))
+        });
+        join_all(heads).await.into_iter().flatten().collect()
+    }
+
+    fn segments(&self) -> MutexGuard<'_, BTreeMap<ObjectName, NewestPacks>> {
+        self.segments.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::{
+        ids::{DomainId, LeaseId, Sha256},
+        names::ObjectPrefix,
+    };
+
+    use super::*;
+
+    #[test]
+    fn answers_are_used_only_for_their_object_and_until_they_expire() {
+        let name = |index| ObjectName { lease: LeaseId { incarnation: 1, index }, hash: Sha256([0; 32]) };
+        let key = |index| ObjectPrefix::Index(DomainId([1; 16])).object(name(index));
+        let (began, expired) = (Duration::from_secs(5), Duration::from_secs(6));
+        let prefetched = Prefetched {
+            period: Some(began..expired),
+            lengths: BTreeMap::from([(key(1), 10)]),
+            packs: BTreeMap::from([(name(1), Vec::new())]),
+        };
+        assert_eq!(prefetched.began(), Some(began));
+        for (index, now, is_used) in [(1, began, true), (2, began, false), (1, expired, false)] {
+            assert_eq!(prefetched.length(&key(index), now), is_used.then_some(10));
+            assert_eq!(prefetched.packs(&name(index), now).is_some(), is_used);
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! Checks suspect objects again, and clears those that are back or intact so that backups can reuse them (I16).
+
+use std::time::Duration;
+
+use env::store::StoreError;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use protocol::{
+    failure::{Code, Failure},
+    names::{MARKER, ObjectKey, ObjectPrefix},
+};
+
+use super::inventory::CHECKS_IN_FLIGHT;
+use crate::index::{
+    repair,
+    store::{DomainStore, unanswered},
+};
+
+/// The time limit for reading damaged objects again.
+const REREAD_TIMEOUT: Duration = Duration::from_secs(600);
+/// The smallest sample of missing objects. If one of them is back, others may be.
+const SUSPECTS_CHECKED: usize = 4;
+/// The number of turns that cover all missing objects. With only a sample, a client that names many objects which never
+/// existed could hide those that come back.
+const TURNS: usize = 16;
+
+/// Clears the missing objects that are back. It first probes a random sample, or the share for this `turn`.
+pub async fn review(store: &DomainStore, turn: Option<usize>) -> Result<(), Failure> {
+    let missing: Vec<ObjectKey> =
+        store.suspects().into_iter().filter(|doubt| doubt.is_missing).map(|doubt| doubt.key).collect();
+    let (start, count) = match turn {
+        Some(turn) => {
+            let count = SUSPECTS_CHECKED.max(missing.len().div_ceil(TURNS));
+            (turn.wrapping_mul(count), count)
+        }
+        None => (usize::from_le_bytes(store.env.rng.array()), SUSPECTS_CHECKED),
+    };
+    let Some(start) = start.checked_rem(missing.len()) else { return Ok(()) };
+    let some = missing.iter().cycle().skip(start).take(count.min(missing.len())).copied().collect();
+    if there(store, some).await?.is_empty() {
+        return Ok(());
+    }
+    store.clear_suspect(&there(store, missing).await?).await
+}
+
+/// Clears the damaged or unreadable objects that are intact again. It reads the others only if a random one is.
+pub async fn reread(store: &DomainStore) -> Result<(), Failure> {
+    let mut damaged: Vec<ObjectKey> =
+        store.suspects().into_iter().filter(|doubt| !doubt.is_missing).map(|doubt| doubt.key).collect();
+    let Some(first) = usize::from_le_bytes(store.env.rng.array()).checked_rem(damaged.len()) else { return Ok(()) };
+    damaged.rotate_left(first);
+    let (mut sound, clock) = (Vec::new(), &store.env.clock);
+    let give_up = clock.monotonic() + REREAD_TIMEOUT;
+    // Publishing waits for this, so leave the rest to the next hourly run.
+    for key in damaged.into_iter().take_while(|_| clock.monotonic() < give_up) {
+        match store.judge(key).await {
+            Ok(None) => sound.push(key),
+            // Only a failure of the first object ends the loop, so that one bad object cannot keep the rest suspect.
+            Ok(Some(_)) | Err(_) if sound.is_empty() => break,
+            Ok(Some(_)) | Err(_) => {}
+        }
+    }
+    store.clear_suspect(&sound).await
+}
+
+/// Returns the objects that exist and look intact, without reading them in full.
+async fn there(store: &DomainStore, keys: Vec<ObjectKey>) -> Result<Vec<ObjectKey>, Failure> {
+    let looks = stream::iter(keys).map(|key| async move {
+        let there = match store.objects.head(&key.to_string()).await {
+            Ok(len) => match (key.place, u32::try_from(len)) {
+                // Reading it may have shown that it came back damaged.
+                (ObjectPrefix::Pack(_), Ok(len)) => match repair::locations(store, key, len).await {
+                    Ok(Ok(rows)) => !rows.is_empty() && !store.is_damaged(&key),
+                    Ok(Err(damaged)) => {
+                        store.mark_suspect(&[damaged]).await?;
+                        false
+                    }
+                    // This program does not understand the pack's format, which is not damage.
+                    Err(failure) if failure.code == Code::Invalid => true,
+                    Err(failure) => return Err(failure),
+                },
+                _ => len > 0,
+            },
+            Err(StoreError::NotFound { .. }) => false,
+            Err(error) => match store.objects.head(MARKER).await {
+                Ok(_) => false,
+                Err(_) => return Err(unanswered(&error)),
+            },
+        };
+        Ok(there.then_some(key))
+    });
+    let found: Vec<Option<ObjectKey>> = looks.buffer_unordered(CHECKS_IN_FLIGHT).try_collect().await?;
+    Ok(found.into_iter().flatten().collect())
+}

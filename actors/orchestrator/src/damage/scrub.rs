@@ -1,0 +1,181 @@
+//! Reads and checks an object that was reported as damaged.
+//!
+//! Invariant: an object is judged bad only from its content, from a definite "not found" (see `marker_check`), or from
+//! repeated read failures before and after another object was read. An outage proves nothing.
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use actors_net::unreadable::UnreadableObjects;
+use bytes::Bytes;
+use env::{Env, ObjectStore, run_blocking, store::StoreError};
+use protocol::{
+    codec::DecodeError,
+    format::{keys::IndexKeys, pack},
+    ids::Sha256,
+    limits,
+    names::{MARKER, ObjectKey, ObjectPrefix},
+    replicated::Suspect,
+};
+
+/// The timeout for reading one object. A stalled transfer fails sooner.
+pub const TIMEOUT: Duration = Duration::from_secs(300);
+const ATTEMPTS: u32 = 3;
+const BEFORE_LAST: u32 = ATTEMPTS - 1;
+const PAUSE: Duration = Duration::from_secs(2);
+/// The time for which an archived object is reported. The leader tries a suspect object again every hour.
+const ARCHIVED_REPORT: Duration = Duration::from_secs(6 * 3600);
+
+/// The result of a scrub.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Verdict {
+    /// The content matches the hash in its name.
+    Sound,
+    /// The object is damaged, unreadable or missing.
+    Bad { doubt: Suspect, reason: String },
+    /// The scrub was inconclusive. If `again` is set, the caller should retry after that delay.
+    Unknown { reason: String, again: Option<Duration> },
+}
+
+/// Scrubs objects. Clones share the record of failures.
+#[derive(Debug, Clone, Default)]
+pub struct Scrubber {
+    unread: UnreadableObjects,
+    /// The object that was last found in an archive class against the admin's will, and when, by the monotonic clock.
+    archived: Arc<Mutex<Option<(ObjectKey, Duration)>>>,
+}
+
+impl Scrubber {
+    /// Reads a whole object and verifies it. A pack with the right hash is still bad if its table of contents lists
+    /// chunks that it lacks. A refused read counts against the object only if one of the `others` is readable.
+    pub async fn scrub(
+        &self,
+        env: &Env,
+        store: &dyn ObjectStore,
+        key: &ObjectKey,
+        index: &IndexKeys,
+        others: &[ObjectKey],
+    ) -> Verdict {
+        let bad = |is_missing, reason| Verdict::Bad { doubt: Suspect { key: *key, is_missing }, reason };
+        match read(env, store, key, others).await {
+            Ok(bytes) => {
+                self.was_read(key);
+                let (key, index) = (*key, index.clone());
+                run_blocking(&*env.blocking, move || judge_bytes(&key, &bytes, &index)).await
+            }
+            Err(Failed::NotFound) => bad(true, "it is not in the storage".into()),
+            Err(Failed::TooLong(reason)) => bad(false, reason),
+            Err(Failed::Archived { is_intended: true }) => {
+                self.was_read(key);
+                Verdict::Sound
+            }
+            Err(Failed::Archived { is_intended: false }) => {
+                *self.last_archived() = Some((*key, env.clock.monotonic()));
+                bad(false, "it is in an archive storage class".into())
+            }
+            Err(Failed::Unclear(reason)) => Verdict::Unknown { reason, again: None },
+            Err(Failed::Alone(reason)) => match self.unread.note(key, env.clock.monotonic()).left() {
+                None => {
+                    bad(false, format!("the storage cannot read this object, although it can read others: {reason}"))
+                }
+                again => Verdict::Unknown { reason, again },
+            },
+        }
+    }
+
+    /// Clears the recorded failures of an object that was read.
+    pub fn was_read(&self, key: &ObjectKey) {
+        self.unread.was_read(key);
+        self.last_archived().take_if(|(archived, _)| archived == key);
+    }
+
+    /// An object that was recently found in an archive class.
+    pub fn archived(&self, now: Duration) -> Option<ObjectKey> {
+        self.last_archived().filter(|(_, at)| now.saturating_sub(*at) < ARCHIVED_REPORT).map(|(key, _)| key)
+    }
+
+    fn last_archived(&self) -> MutexGuard<'_, Option<(ObjectKey, Duration)>> {
+        self.archived.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A failure to read an object.
+enum Failed {
+    NotFound,
+    TooLong(String),
+    Archived {
+        is_intended: bool,
+    },
+    /// Only this object is unreadable, as with a bad sector or a changed server-side encryption key.
+    Alone(String),
+    Unclear(String),
+}
+
+async fn read(env: &Env, store: &dyn ObjectStore, key: &ObjectKey, others: &[ObjectKey]) -> Result<Bytes, Failed> {
+    let path = key.to_string();
+    for attempt in 1.. {
+        let read = tokio::time::timeout(TIMEOUT, store.get(&path, limits::OBJECT_BYTES_MAX));
+        let (reason, is_refused) = match read.await.map_err(|_| Failed::Unclear("the storage timed out".into()))? {
+            Ok(bytes) => return Ok(bytes),
+            Err(StoreError::NotFound { .. }) => return Err(Failed::NotFound),
+            Err(StoreError::Archived { is_intended, .. }) => return Err(Failed::Archived { is_intended }),
+            Err(error @ StoreError::TooLong { .. }) => return Err(Failed::TooLong(error.to_string())),
+            Err(error @ StoreError::Unclear { .. }) => (error.to_string(), false),
+            Err(error @ StoreError::Refused { .. }) => (error.to_string(), true),
+            Err(error) => return Err(Failed::Unclear(error.to_string())),
+        };
+        match attempt {
+            ATTEMPTS => return Err(Failed::Alone(reason)),
+            // Probe before the last attempt, so that an outage that ends meanwhile is not blamed on the object.
+            BEFORE_LAST => {
+                let others = if is_refused { others } else { &[] };
+                gives_any(store, others).await.map_err(|error| Failed::Unclear(error.to_string()))?;
+            }
+            _ => {}
+        }
+        env.clock.sleep(PAUSE).await;
+    }
+    Err(Failed::Unclear("no read was attempted".into()))
+}
+
+/// Checks that one of these objects is readable, or the marker if there are none. The marker is weaker evidence,
+/// because access to a whole domain may be denied.
+async fn gives_any(store: &dyn ObjectStore, others: &[ObjectKey]) -> Result<(), StoreError> {
+    let mut given = store.get(MARKER, limits::MARKER_BYTES_MAX).await.map(drop);
+    for other in others {
+        given = store.get_range(&other.to_string(), 0..1).await.map(drop);
+        if given.is_ok() {
+            break;
+        }
+    }
+    given
+}
+
+fn judge_bytes(key: &ObjectKey, bytes: &[u8], index: &IndexKeys) -> Verdict {
+    let bad = |reason| Verdict::Bad { doubt: Suspect { key: *key, is_missing: false }, reason };
+    if Sha256::of(bytes) != key.name.hash {
+        return bad("its content does not match the hash in its name".into());
+    }
+    match key.place {
+        ObjectPrefix::Pack(_) => match false_chunks(bytes, index) {
+            Ok(0) => Verdict::Sound,
+            Ok(count) => bad(format!("{count} chunks listed in its table of contents are not in it")),
+            // The hash matches, and a newer program may understand the format.
+            Err(error) if error.is_ours() => Verdict::Sound,
+            Err(error) => bad(error.to_string()),
+        },
+        _ => Verdict::Sound,
+    }
+}
+
+/// Counts the chunks in a pack's table that do not hash to their ids.
+fn false_chunks(bytes: &[u8], index: &IndexKeys) -> Result<usize, DecodeError> {
+    let (rows, _) = pack::open(index, bytes)?;
+    let is_false = |row: &&pack::Row| {
+        let sealed = bytes.get(row.offset as usize..row.offset as usize + row.len as usize);
+        sealed.is_none_or(|sealed| *blake3::hash(sealed).as_bytes() != row.id.0)
+    };
+    Ok(rows.iter().filter(is_false).count())
+}

@@ -1,0 +1,154 @@
+//! The store of enrollment secrets. A token and its enrollment secret together decrypt the domain's secrets for a new
+//! client.
+//!
+//! Invariant: a secret never enters the Raft log or a backup. Only its receipt is committed, so that all orchestrators
+//! erase their copy once every use of the token is acknowledged, or the token has expired.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use actors_net::{
+    db,
+    db::{Db, Io},
+};
+use env::{Clock, Env};
+use protocol::{codec, failure::Failure, ids::TokenId, time::UnixMillis, wire::PutEnrollmentSecret};
+use redb::{Durability, ReadOnlyTable, ReadTransaction, ReadableTable, TableDefinition};
+use serde::{Deserialize, Serialize};
+
+const DATABASE: db::What = db::What {
+    name: "vault",
+    remedy: "stop this node, move the file away and start the node again; the other orchestrators hold the same \
+             enrollment secrets. If this is the only orchestrator, replace all unused tokens with new ones",
+};
+const SECRETS: TableDefinition<'_, &[u8; 32], &[u8]> = TableDefinition::new("releases");
+
+type SecretsTable = ReadOnlyTable<&'static [u8; 32], &'static [u8]>;
+
+#[derive(Serialize, Deserialize)]
+struct Kept {
+    value: [u8; 32],
+    expires: UnixMillis,
+}
+
+/// A secret is erased only after this process has seen its token as expired for this long without a break, so that a
+/// briefly wrong clock destroys no token.
+const EXPIRED_FOR: Duration = Duration::from_secs(3600);
+
+/// This node's enrollment secrets. redb serializes its writers, so this needs no actor.
+#[derive(Clone)]
+pub struct EnrollmentSecrets {
+    db: Db,
+    clock: Arc<dyn Clock>,
+    /// The monotonic time at which each token was first seen as expired.
+    expired: Arc<Mutex<BTreeMap<TokenId, Duration>>>,
+}
+
+impl EnrollmentSecrets {
+    /// Opens the database in the node's data directory.
+    pub async fn open(env: &Env) -> Result<Self, Failure> {
+        let values = Self { db: Db::open(env, DATABASE).await?, clock: env.clock.clone(), expired: Arc::default() };
+        // The table exists from the start, so that readers never meet a missing one.
+        values.change(|_| Ok(())).await?;
+        Ok(values)
+    }
+
+    async fn change<T, F>(&self, work: F) -> Result<T, Failure>
+    where
+        T: Send + 'static,
+        F: FnOnce(&mut redb::Table<'_, &'static [u8; 32], &'static [u8]>) -> Io<T> + Send + 'static,
+    {
+        let change = |transaction: &redb::WriteTransaction| work(&mut transaction.open_table(SECRETS)?);
+        self.db.write(Durability::Immediate, change).await.map_err(|error| self.db.failure(&error))
+    }
+
+    fn read<T>(&self, work: impl FnOnce(&SecretsTable) -> Io<T>) -> Result<T, Failure> {
+        let read = |transaction: &ReadTransaction| work(&transaction.open_table(SECRETS)?);
+        // Retryable, because another orchestrator's disk may be healthy.
+        let elsewhere = |error| Failure::retry(format!("{}; try another orchestrator", self.db.failure(&error)));
+        self.db.read(read).map_err(elsewhere)
+    }
+
+    /// Stores an enrollment secret until it expires.
+    pub async fn put(&self, put: PutEnrollmentSecret) -> Result<(), Failure> {
+        self.change(move |table| {
+            let known = table.get(&put.token.0)?.is_some();
+            if !known {
+                let kept = Kept { value: put.value, expires: put.expires };
+                table.insert(&put.token.0, codec::encode(&kept).as_slice())?;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// All stored secrets, for transfer to another orchestrator.
+    pub fn all(&self) -> Result<Vec<PutEnrollmentSecret>, Failure> {
+        self.read(|releases| {
+            let mut all = Vec::new();
+            for entry in releases.iter()? {
+                let (token, bytes) = entry?;
+                let Kept { value, expires } = parse(bytes.value())?;
+                all.push(PutEnrollmentSecret { token: TokenId(*token.value()), value, expires });
+            }
+            Ok(all)
+        })
+    }
+
+    /// A token's enrollment secret, unless it has been erased.
+    pub fn get(&self, token: &TokenId) -> Result<Option<[u8; 32]>, Failure> {
+        self.read(|releases| {
+            let Some(bytes) = releases.get(&token.0)? else { return Ok(None) };
+            Ok(Some(parse(bytes.value())?.value))
+        })
+    }
+
+    /// Erases the secrets of finished tokens and, if the time is known, of tokens that expired `EXPIRED_FOR` ago.
+    pub async fn sweep(&self, now: Option<UnixMillis>, is_done: impl Fn(&TokenId) -> bool) -> Result<(), Failure> {
+        let over = self.read(|releases| {
+            let mut over = Vec::new();
+            for entry in releases.iter()? {
+                let (token, bytes) = entry?;
+                let (id, expires) = (TokenId(*token.value()), parse(bytes.value())?.expires);
+                if self.is_expired(id, now.is_some_and(|now| expires < now)) || is_done(&id) {
+                    over.push(id.0);
+                }
+            }
+            Ok(over)
+        })?;
+        if over.is_empty() {
+            return Ok(());
+        }
+        self.expired(|expired| expired.retain(|token, _| !over.contains(&token.0)));
+        self.change(move |table| {
+            for token in &over {
+                table.remove(token)?;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Whether a token has been expired for `EXPIRED_FOR`. `now` says whether it is currently expired.
+    fn is_expired(&self, token: TokenId, now: bool) -> bool {
+        let at = self.clock.monotonic();
+        self.expired(|expired| {
+            if !now {
+                expired.remove(&token);
+                return false;
+            }
+            at.saturating_sub(*expired.entry(token).or_insert(at)) >= EXPIRED_FOR
+        })
+    }
+
+    fn expired<T>(&self, look: impl FnOnce(&mut BTreeMap<TokenId, Duration>) -> T) -> T {
+        look(&mut self.expired.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+fn parse(bytes: &[u8]) -> Io<Kept> {
+    codec::decode("enrollment secret", bytes).map_err(|error| redb::Error::Corrupted(error.to_string()))
+}

@@ -1,0 +1,221 @@
+//! The entry point for incoming calls: answers them itself before the node is adopted, and forwards them afterwards.
+//!
+//! Invariant: once `close` has returned, no call holds a reference to the request handlers.
+
+use std::{net::SocketAddr, sync::Arc};
+
+use actors_net::{AGENT, Incoming, Meter, Rank, Ranks, Service, identity::Identity, shared::Shared};
+use async_trait::async_trait;
+use control::Standing;
+use protocol::{
+    crypto::adoption::{AdoptionCode, Side},
+    failure::Failure,
+    ids::{ClusterId, Hash, PublicKey},
+    record::{Payload, Record, SignedRecord},
+    replicated::cluster_version::ClusterVersions,
+    wire::{self, Answer, Reply, Request},
+};
+use ractor::ActorRef;
+use tokio::sync::{Semaphore, watch};
+
+use super::{Message, Settings, context::Context, requests::Requests};
+
+/// Effectively unlimited: the server already bounds the number of calls.
+const CALLS_MAX: u32 = u32::MAX >> 4;
+
+/// The service that receives all incoming calls.
+pub struct Gate {
+    identity: Identity,
+    versions: ClusterVersions,
+    code: Option<AdoptionCode>,
+    open: Shared<Option<Open>>,
+    /// The keyset that removed this node.
+    removed_by: Shared<Option<SignedRecord>>,
+    /// The reason why this node cannot participate: its disk fails or is unsafe to vote with.
+    unfit: Shared<Option<String>>,
+    client_bytes: Arc<Meter>,
+    actor: ActorRef<Message>,
+}
+
+/// The request handlers and the calls in progress, once the gate forwards calls.
+#[derive(Clone)]
+struct Open {
+    requests: Requests,
+    /// Set to cancel the calls in progress.
+    ended: watch::Sender<bool>,
+    /// One permit is taken by each call under way.
+    calls: Arc<Semaphore>,
+}
+
+impl Gate {
+    /// Creates a closed gate.
+    pub fn new(identity: Identity, settings: &Settings, client_bytes: Arc<Meter>, actor: ActorRef<Message>) -> Self {
+        let (open, removed_by, unfit) = (Shared::new(None), Shared::new(None), Shared::new(None));
+        let (levels, code) = (settings.cluster_versions, settings.code.clone());
+        Self { identity, versions: levels, code, open, removed_by, unfit, client_bytes, actor }
+    }
+
+    /// Starts forwarding calls.
+    pub fn open(&self, requests: Requests) {
+        let visits = Arc::new(Semaphore::new(CALLS_MAX as usize));
+        let open = Open { requests, ended: watch::Sender::new(false), calls: visits };
+        self.removed_by.write(|keyset| *keyset = None);
+        self.unfit.write(|unfit| *unfit = None);
+        self.open.write(|now| *now = Some(open));
+    }
+
+    /// Marks this node as removed. Callers receive the keyset, which names the orchestrators to use instead.
+    pub fn removed(&self, keyset: SignedRecord) {
+        self.removed_by.write(|removed_by| *removed_by = Some(keyset));
+    }
+
+    /// Sets the reason for not participating that callers receive until the gate opens.
+    pub fn unfit(&self, why: String) {
+        self.unfit.write(|unfit| *unfit = Some(why));
+    }
+
+    /// Stops forwarding, cancels the calls in progress and waits for them to end.
+    pub async fn close(&self) {
+        let Some(Open { requests, ended, calls: visits }) = self.open.write(Option::take) else { return };
+        drop(requests);
+        ended.send_replace(true);
+        // It fails only if the semaphore is closed, which nobody does.
+        let _ = visits.acquire_many(CALLS_MAX).await;
+    }
+
+    /// The handlers' context, if the gate is open.
+    pub fn context(&self) -> Option<Context> {
+        self.open.read().as_ref().map(|open| open.requests.context.clone())
+    }
+
+    /// The proof that one side of a connection has the code. None if there is no code.
+    fn proof(&self, incoming: &Incoming, side: Side) -> Result<Option<Hash>, Failure> {
+        let session = incoming.exporter(wire::ADOPTION_EXPORTER)?;
+        Ok(self.code.as_ref().map(|code| code.prove(side, &session, &self.identity.key())))
+    }
+
+    fn welcome(&self, incoming: &Incoming) -> Result<wire::Welcome, Failure> {
+        let keyset = self
+            .context()
+            .and_then(|context| context.records.set().read().keyset_record().map(|record| record.signed().clone()))
+            .or_else(|| self.removed_by.read().clone());
+        let proof = self.proof(incoming, Side::Node)?.unwrap_or_default();
+        Ok(wire::Welcome { agent: AGENT.into(), card: self.identity.card(), keyset, proof })
+    }
+
+    fn supported_versions(&self) -> wire::SupportedVersions {
+        let context = self.context();
+        let active = context.as_ref().map(|context| context.log.ledger().read().cluster_version());
+        let statement = context.map(|context| context.statement);
+        wire::SupportedVersions { levels: self.versions, active, statement }
+    }
+
+    async fn adopt(&self, incoming: &Incoming, adopt: wire::Adopt) -> Result<(), Failure> {
+        // Verify outside the actor, so that unauthenticated peers cannot keep it busy.
+        check_adoption(&adopt, &self.identity)?;
+        let keyset = adopt.keyset.clone();
+        let is_proved = self.proof(incoming, Side::Operator(keyset.hash()))? == Some(adopt.proof);
+        ractor::call!(self.actor, |reply| Message::Adopt(Box::new(adopt), is_proved, reply))
+            .map_err(|_| Failure::retry("the node is restarting: try again"))??;
+        // A node that was offline for long may know no current peer. The keyset names them.
+        match self.context() {
+            Some(context) => context.records.insert(context.records.open(vec![keyset])?).await,
+            None => Ok(()),
+        }
+    }
+
+    /// This node's readiness, and the reason why the gate is closed.
+    fn readiness(&self) -> (wire::Readiness, String) {
+        match (&*self.unfit.read(), &*self.removed_by.read()) {
+            (Some(why), _) => (wire::Readiness::Unfit, why.clone()),
+            (None, Some(_)) => (wire::Readiness::Removed, "it was removed from its cluster".into()),
+            (None, None) => {
+                let why = "it is starting, or is waiting to be adopted by `nuthatch cluster init` or `nuthatch \
+                           orchestrator add`";
+                (wire::Readiness::Waiting, why.into())
+            }
+        }
+    }
+
+    async fn forward(&self, incoming: Incoming) -> Answer {
+        let not_ready =
+            || Failure::retry(format!("node {} is not ready: {}", self.identity.node(), self.readiness().1));
+        let Some(Open { requests, ended, calls: visits }) = self.open.read().clone() else { return Err(not_ready()) };
+        let Ok(_visit) = visits.acquire().await else { return Err(not_ready()) };
+        // Dropped before the permit is.
+        let requests = requests;
+        let mut ended = ended.subscribe();
+        tokio::select! {
+            answer = requests.answer(incoming) => answer,
+            _ = ended.wait_for(|ended| *ended) => {
+                Err(Failure::retry("this orchestrator is restarting: try again, or try another orchestrator"))
+            }
+        }
+    }
+}
+
+#[async_trait]
+impl Service for Gate {
+    async fn answer(&self, incoming: Incoming) -> Answer {
+        match &incoming.request {
+            Request::Hello(_) => self.welcome(&incoming).map(Reply::Welcome),
+            Request::GetVersions(_) => Ok(Reply::Versions(self.supported_versions())),
+            Request::GetReferral(_) => Ok(Reply::Referred(None)),
+            Request::Adopt(adopt) => self.adopt(&incoming, adopt.clone()).await.map(Reply::Adopted),
+            Request::Inspect(_) if self.open.read().is_none() => {
+                let (readiness, why) = self.readiness();
+                let (agent, voter) = (AGENT.into(), self.identity.voter());
+                let (incarnation, importing, backup) = (0, false, None);
+                Ok(Reply::Inspected(wire::Inspection { agent, voter, readiness, why, incarnation, importing, backup }))
+            }
+            _ => self.forward(incoming).await,
+        }
+    }
+
+    fn gossip(&self, from: &PublicKey, message: Vec<u8>) {
+        if let Some(context) = self.context()
+            && let Standing::Orchestrator(node) = context.standing(from)
+        {
+            context.gossip.take(node, &message);
+        }
+    }
+
+    fn is_peer(&self, address: SocketAddr) -> bool {
+        self.open.read().as_ref().is_some_and(|open| open.requests.context.peers.is_at(address))
+    }
+
+    fn left(&self, key: &PublicKey, received: u64) {
+        if self.rank(key) != Some(Rank::Member) {
+            self.client_bytes.add(received);
+        }
+    }
+}
+
+impl Ranks for Gate {
+    fn rank(&self, key: &PublicKey) -> Option<Rank> {
+        let standing = self.open.read().as_ref().map(|open| open.requests.context.standing(key))?;
+        Some(match standing {
+            Standing::Orchestrator(_) | Standing::Admin(_) => Rank::Member,
+            Standing::Client(_) | Standing::Guest(_) | Standing::Person(_) => Rank::Client,
+            Standing::Revoked => Rank::Refused,
+            // A replaced key may stay connected, so that each call can return the reason for its refusal.
+            Standing::Unauthenticated | Standing::Replaced => Rank::Unauthenticated,
+        })
+    }
+}
+
+/// Checks that the request has a root-signed keyset that lists this node with its current keys.
+fn check_adoption(adopt: &wire::Adopt, identity: &Identity) -> Result<(), Failure> {
+    let record = Record::open(adopt.keyset.clone(), &ClusterId::of_root(&adopt.root))?;
+    let Payload::Keyset(keyset) = record.payload() else {
+        return Err(Failure::invalid("the adoption request contains a record that is not a keyset"));
+    };
+    if record.keyset_under(&adopt.root).is_none() {
+        return Err(Failure::denied("the keyset is not signed by the cluster's root key"));
+    }
+    let card = identity.card();
+    let named = keyset.orchestrators.iter().any(|orchestrator| {
+        orchestrator.key == identity.key() && orchestrator.voter == card.voter && orchestrator.sealing == card.sealing
+    });
+    if named { Ok(()) } else { Err(Failure::invalid("the keyset does not list this node with its current keys")) }
+}

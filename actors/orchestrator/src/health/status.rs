@@ -1,0 +1,179 @@
+//! An orchestrator's answers about itself, which are the input of the cluster's health checks.
+
+use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
+
+use control::{Ledger, Standing, health::issues};
+use env::run_blocking;
+use futures_util::{StreamExt as _, stream};
+use protocol::{
+    ids::{ClientId, RepositoryId},
+    record::Storage,
+    wire,
+};
+
+use super::storages;
+use crate::{context::Context, marker_check::Marker};
+
+/// The timeout for a request to a storage. It is shorter than the caller's.
+const STORAGE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Targets that a status names as not reached.
+const UNREACHED_MAX: usize = 16;
+
+/// This node's readiness and, on the leader, the ledger backup and the storages that were full when last asked.
+pub fn inspect(context: &Context) -> wire::Inspection {
+    let full = storages::full(context);
+    let ledger = context.log.ledger().read();
+    wire::Inspection {
+        agent: actors_net::AGENT.into(),
+        voter: context.identity.voter(),
+        readiness: wire::Readiness::Open,
+        why: String::new(),
+        incarnation: ledger.incarnation(),
+        importing: ledger.is_importing() || context.is_rebuilt_later(&ledger),
+        backup: backup_status(context, &ledger).map(|backup| with_full_storages(backup, full)),
+    }
+}
+
+/// Adds the storages that say they are full. The ledger's backups do not show that while they fit into a reserve.
+fn with_full_storages(mut backup: wire::BackupStatus, full: Vec<String>) -> wire::BackupStatus {
+    backup.full.extend(full);
+    backup.full.sort();
+    backup.full.dedup();
+    backup
+}
+
+/// Answers `Inspect`. The storages are asked again for a person, but not for the regular checks of a peer.
+pub async fn inspect_for(context: &Context, caller: &Standing) -> wire::Inspection {
+    if context.log.leads() && !matches!(caller, Standing::Orchestrator(_)) {
+        refresh_space(context).await;
+    }
+    inspect(context)
+}
+
+/// Answers `GetDiagnostics`. For a person, it reads every storage's marker and requests a ledger backup, which tests
+/// writing.
+pub async fn diagnostics_for(context: &Context, caller: &Standing) -> wire::NodeDiagnostics {
+    let last = last_diagnostics(context).await;
+    if matches!(caller, Standing::Orchestrator(_)) {
+        return last;
+    }
+    context.backups_asked.store(true, Ordering::Relaxed);
+    let all: Vec<Storage> = context.records.set().read().storages().cloned().collect();
+    let checks = all.into_iter().map(|storage| async move {
+        let why = reach(context, &storage.repository).await.err()?;
+        Some(wire::Unreachable { storage: storage.name, why })
+    });
+    let checks = stream::iter(checks).buffered(storages::AT_ONCE).collect::<Vec<_>>();
+    let (unreachable, ()) = tokio::join!(checks, refresh_space(context));
+    wire::NodeDiagnostics { unreachable: unreachable.into_iter().flatten().collect(), ..last }
+}
+
+/// The space on this node's disk, and the storages that did not answer when last asked.
+pub async fn last_diagnostics(context: &Context) -> wire::NodeDiagnostics {
+    let disk = context.env.disk.clone();
+    let space = run_blocking(&*context.env.blocking, move || disk.space()).await.ok();
+    wire::NodeDiagnostics {
+        disk: space.map(|it| wire::DiskSpaceReport {
+            place: context.env.disk.location(),
+            free: it.free,
+            total: it.total,
+        }),
+        unreachable: storages::unreachable(context),
+    }
+}
+
+/// Without an answer in time, the last one stands.
+async fn refresh_space(context: &Context) {
+    let _ = tokio::time::timeout(STORAGE_TIMEOUT, storages::refresh(context, true)).await;
+}
+
+/// Reads a storage's marker. The error is a message for the user.
+async fn reach(context: &Context, repository: &RepositoryId) -> Result<(), String> {
+    let store = context.secrets.verified_store(repository).map_err(|failure| failure.message)?;
+    store.request_expiry_check();
+    match tokio::time::timeout(STORAGE_TIMEOUT, store.marker()).await {
+        Ok(Ok(Marker::Missing)) => {
+            Err("its marker is missing: check that its disk is mounted and that the bucket is right. If its data is \
+                 permanently lost, run `nuthatch storage add` with --start-over, or with --refill if it has a copy"
+                .into())
+        }
+        Ok(Ok(marker)) => marker.objection().map_or(Ok(()), Err),
+        Ok(Err(error)) => Err(error.to_string()),
+        Err(_) => Err("the request timed out".into()),
+    }
+}
+
+/// The ledger backup's status, if this node leads. Until it has written a backup, the log's record is used.
+fn backup_status(context: &Context, ledger: &Ledger) -> Option<wire::BackupStatus> {
+    let told = context.backups.borrow().clone();
+    let noted = ledger.backup().filter(|_| context.log.leads());
+    match (told, noted) {
+        (told, Some(noted)) if told.as_ref().is_none_or(|told| told.at.is_none()) => Some(wire::BackupStatus {
+            at: Some(noted.at),
+            applied: noted.applied,
+            clients: noted.clients,
+            snapshots: noted.snapshots,
+            trouble: told.as_ref().and_then(|told| told.trouble.clone()),
+            full: told.map(|told| told.full).unwrap_or_default(),
+        }),
+        (told, _) => told,
+    }
+}
+
+/// This node's view of the cluster.
+pub fn status(context: &Context) -> wire::NodeStatus {
+    let (log, now) = (context.log.status(), context.log.time());
+    let mut alive = context.gossip.alive();
+    alive.retain(|node| *node == context.me || !context.peers.is_silent(*node));
+    let open = context.connections.open();
+    let clients: Vec<u64> = open
+        .iter()
+        .filter(|(key, _)| matches!(context.standing(key), Standing::Client(_) | Standing::Unauthenticated))
+        .map(|(_, bytes)| *bytes)
+        .collect();
+    // A machine has several connections while it backs up or restores.
+    let machines: BTreeSet<ClientId> = open.iter().filter_map(|(key, _)| context.standing(key).client()).collect();
+    let storages = storages::describe(context);
+    let mut own: Vec<_> = context.forgery().into_iter().collect();
+    own.extend(context.peers.copies().iter().map(|(node, at)| issues::copied_orchestrator(&node.name, at)));
+    own.extend((*context.health.clocks_disagree.read() && now.is_none()).then(issues::clocks_disagree));
+    own.extend(context.audit_finding.read().clone());
+    own.extend(context.scrubber.archived(context.env.clock.monotonic()).map(|key| issues::archived(&key.to_string())));
+    own.extend(context.secrets.stores().iter().filter_map(|store| store.expiry_issue()).map(|(_, issue)| issue));
+    own.extend(context.unreached.read().iter().take(UNREACHED_MAX).map(|target| issues::unreached(target)));
+    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let (number, roster) = (records.keyset().map_or(0, |(number, _)| number), records.roster());
+    let peer = |other: &protocol::record::Orchestrator| wire::PeerStatus {
+        node: other.id(),
+        name: other.name.clone(),
+        address: other.address.clone(),
+        alive: other.id() == context.me || alive.contains(&other.id()),
+        voter: log.voters.contains(&other.id()),
+    };
+    let stored = || ledger.reuses().filter(|((repository, _), _)| !records.is_storage_removed(repository));
+    wire::NodeStatus {
+        node: context.me,
+        keyset: number,
+        leader: log.leader,
+        term: log.term,
+        applied: log.applied,
+        decided: ledger.cluster_time(),
+        clock: context.env.clock.now(),
+        records: records.digest(),
+        records_count: records.count() as u64,
+        peers: roster.iter().map(peer).collect(),
+        clients_connected: machines.len() as u64,
+        client_bytes_received: context.client_bytes.closed() + clients.iter().sum::<u64>(),
+        leases_overdue: now.map_or(0, |now| ledger.overdue_leases(now).count() as u64),
+        clients_shared: ledger.cloned_clients().filter(|client| !records.client_revoked(client)).count() as u64,
+        time_ahead: now.and_then(|now| ledger.misdated(now)),
+        tokens_overused: ledger.refused_redemptions().filter(|(token, _)| !records.token_revoked(token)).count() as u64,
+        segments_waiting: stored().map(|(_, reuse)| reuse.own().len() as u64).sum(),
+        objects_doubted: stored().map(|(_, reuse)| reuse.suspects().count() as u64).sum(),
+        voters: log.voters,
+        more: Default::default(),
+    }
+    .with_storages(storages)
+    .with_health_issues(&own)
+    .with_records_backed_up(*context.records_backed_up.read())
+}

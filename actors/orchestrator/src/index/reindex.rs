@@ -1,0 +1,128 @@
+//! Rebuilds the index of a pruned domain from its packs, because the clients' own segments are gone or outdated there.
+//!
+//! Invariant: among strangers, a row is published for all members only after its chunk was hashed (I11).
+
+use env::store::StoreError;
+use futures_util::{StreamExt as _, stream};
+use protocol::{
+    failure::{Code, Failure},
+    ids::ClientId,
+    limits,
+    names::ObjectName,
+    record::Trust,
+    replicated::{Command, Suspect},
+};
+
+use super::{
+    promote, repair,
+    run_writer::RunWriter,
+    store::{Location, Publisher, Read, unanswered, with_retries},
+};
+use crate::context::Context;
+
+/// Packs that are read at the same time: among strangers each is read whole.
+const PACKS_IN_FLIGHT: usize = 4;
+
+/// Indexes every pack again, and then lets go of the published segments that are missing or damaged.
+pub async fn reindex(context: &Context, publisher: &Publisher) -> Result<(), Failure> {
+    let (repository, domain) = (publisher.repository, publisher.domain);
+    let state = publisher.reuse(|reuse| {
+        (reuse.pruning().reindex(), reuse.suspect_published().take(limits::MARKS_AT_ONCE).collect::<Vec<_>>())
+    });
+    let (request, segments) = state.unwrap_or_default();
+    let mut packs = publisher.list("pack").await?;
+    {
+        // A running backup brings its own segments.
+        let ledger = context.log.ledger().read();
+        packs.retain(|(name, _)| ledger.open_lease(&name.lease).is_none());
+    }
+    for (name, _) in &mut packs {
+        if publisher.reuse(|reuse| reuse.pruning().has_deleted(name)).unwrap_or(false) {
+            *name = copy_returned(publisher, *name).await?.unwrap_or(*name);
+        }
+    }
+    tracing::info!(domain = domain.short(), packs = packs.len(), "rebuilding the index from the packs");
+    index_packs(publisher, packs).await?;
+    context
+        .log
+        .propose(Command::Reindexed { repository, domain, claim: publisher.claim, request, segments })
+        .await
+        .map(drop)
+}
+
+/// Stores a pack that has returned after its deletion under a new name. Its repacked copy may be lost with the disk on
+/// which the run worked, and its own name is never published again, because a late delete could still remove it.
+/// Returns None if the pack is damaged or the storage is full; then the next prune repacks what is needed of it.
+async fn copy_returned(publisher: &Publisher, name: ObjectName) -> Result<Option<ObjectName>, Failure> {
+    let Read::Sound(bytes) = with_retries(&publisher.env, || publisher.read(publisher.pack(name))).await? else {
+        return Ok(None);
+    };
+    tracing::warn!(pack = %name, "a pruned pack has reappeared in the storage; indexing it under a new name");
+    let copy = ObjectName { lease: publisher.claim, ..name };
+    let path = publisher.pack(copy).to_string();
+    let put = || async {
+        match publisher.objects.put_hashed(&path, bytes.clone(), &copy.hash).await {
+            Ok(()) | Err(StoreError::Exists { .. }) => Ok(Some(copy)),
+            Err(StoreError::Full { .. }) => Ok(None),
+            Err(error) => Err(unanswered(&error)),
+        }
+    };
+    with_retries(&publisher.env, put).await
+}
+
+/// Publishes the chunks of these packs for the whole domain. Packs that cannot be read are left out.
+pub async fn index_packs(publisher: &Publisher, mut packs: Vec<(ObjectName, u64)>) -> Result<(), Failure> {
+    let (trust, withdrawn) =
+        (publisher.trust(), publisher.reuse(|reuse| reuse.pruning().withdrawn()).unwrap_or_default());
+    packs.retain(|(name, len)| !withdrawn.contains(name) && *len <= limits::OBJECT_BYTES_MAX as u64);
+    let reads = stream::iter(packs).map(|(name, len)| async move {
+        with_retries(&publisher.env, || locations(publisher, trust, name, len as u32)).await
+    });
+    let (mut reads, mut rows, mut damaged) = (reads.buffered(PACKS_IN_FLIGHT), Vec::new(), Vec::new());
+    while let Some(read) = reads.next().await {
+        match read {
+            Ok(Ok(more)) => rows.extend(more),
+            // Anybody can store junk, so it takes only a part of the room that there is for suspect objects.
+            Ok(Err(doubt)) => damaged.extend((damaged.len() < limits::SUSPECTS_OWN_MAX).then_some(doubt)),
+            Err(failure) if failure.code == Code::Invalid => {
+                tracing::warn!(%failure, "leaving a pack out of the index")
+            }
+            Err(failure) => return Err(failure),
+        }
+        if rows.len() >= limits::SEGMENT_ROWS_MAX {
+            publish_rows(publisher, None, std::mem::take(&mut rows)).await?;
+        }
+    }
+    match publisher.mark_suspect(&damaged).await {
+        Err(failure) if failure.code != Code::Invalid => Err(failure),
+        _ => publish_rows(publisher, None, rows).await,
+    }
+}
+
+async fn locations(
+    publisher: &Publisher,
+    trust: Trust,
+    name: ObjectName,
+    len: u32,
+) -> Result<Result<Vec<Location>, Suspect>, Failure> {
+    match trust {
+        Trust::Trusting => repair::locations(publisher, publisher.pack(name), len).await,
+        Trust::Untrusting => Ok(promote::locations(publisher, name).await?.map_err(|(doubt, _)| doubt)),
+    }
+}
+
+/// Publishes rows, in any order, as one run.
+pub async fn publish_rows(
+    publisher: &Publisher,
+    scope: Option<ClientId>,
+    mut rows: Vec<Location>,
+) -> Result<(), Failure> {
+    rows.sort_unstable();
+    let mut writer = RunWriter::new(publisher);
+    for row in rows {
+        writer.push(row).await?;
+    }
+    let mut publication = publisher.publication(scope);
+    publication.segments = writer.finish().await?;
+    if publication.segments.is_empty() { Ok(()) } else { publisher.publish(publication).await }
+}

@@ -1,0 +1,419 @@
+//! Access to one domain's objects, keys and ledger state for index work, and the operations that publish segments.
+
+use std::{
+    collections::BTreeSet,
+    ops::{Deref, Range},
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use control::ledger::{PackSources, Published, Reuse};
+use env::{Env, ObjectStore, run_blocking, store::StoreError};
+use protocol::{
+    codec::DecodeError,
+    crypto::sign::Signer,
+    failure::{Code, Failure},
+    format::{
+        index::{ChunkRow, IndexObject, PackRow},
+        keys::IndexKeys,
+    },
+    ids::{ChunkId, ClientId, DomainId, LeaseId, PublicKey, RepositoryId, Sha256},
+    limits,
+    names::{MARKER, ObjectKey, ObjectName, ObjectPrefix},
+    record::Trust,
+    replicated::{Applied, Command, Publication, Suspect},
+};
+
+use crate::{
+    consensus::{Log, unexpected},
+    context::Context,
+    damage::scrub::{TIMEOUT, Verdict},
+};
+
+/// Tables, heads or blocks that are read at the same time.
+pub const READS_IN_FLIGHT: usize = 8;
+/// A failed read that took longer than this counts as hanging.
+const HANGS: Duration = Duration::from_secs(10);
+/// The number of segments of each kind to probe. One must be readable before a denied object counts as lost.
+const OTHERS: usize = 3;
+
+/// Attempts at one request of a long job, and the pause after the first. Each pause is twice the one before.
+const ATTEMPTS_MAX: u32 = 4;
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// A chunk's location: one row of a run. Ordered by chunk, then by pack.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Location {
+    pub id: ChunkId,
+    pub pack: PackRow,
+    /// The offset of the encrypted chunk in the pack.
+    pub offset: u32,
+    /// Its encrypted length.
+    pub len: u32,
+}
+
+/// A repository and domain that is worked on.
+pub struct DomainStore {
+    pub env: Env,
+    pub repository: RepositoryId,
+    pub domain: DomainId,
+    pub index: IndexKeys,
+    pub objects: Arc<dyn ObjectStore>,
+    context: Context,
+}
+
+/// A `DomainStore` with a claim to publish.
+pub struct Publisher {
+    pub store: DomainStore,
+    pub claim: LeaseId,
+    pub signer: Signer,
+}
+
+impl Deref for Publisher {
+    type Target = DomainStore;
+    fn deref(&self) -> &DomainStore {
+        &self.store
+    }
+}
+
+/// An object that was read whole.
+pub enum Read {
+    /// Its bytes match the hash in its name.
+    Sound(Bytes),
+    /// It is missing, or damaged.
+    Bad { doubt: Suspect, reason: String },
+}
+
+impl DomainStore {
+    pub fn open(context: &Context, repository: RepositoryId, domain: DomainId) -> Result<Self, Failure> {
+        Ok(Self {
+            env: context.env.clone(),
+            repository,
+            domain,
+            index: context.secrets.index_keys(&domain)?,
+            objects: context.secrets.store(&repository)?,
+            context: context.clone(),
+        })
+    }
+
+    fn log(&self) -> &Log {
+        &self.context.log
+    }
+
+    /// Runs CPU-bound work on a thread.
+    pub async fn run<T, F>(&self, work: F) -> T
+    where
+        T: Send + 'static,
+        F: FnOnce() -> T + Send + 'static,
+    {
+        run_blocking(&*self.env.blocking, work).await
+    }
+
+    /// Reads the ledger's state of this domain. None if it has stored nothing here.
+    pub fn reuse<T>(&self, read: impl FnOnce(&Reuse) -> T) -> Option<T> {
+        self.log().ledger().read().reuse(&self.repository, &self.domain).map(read)
+    }
+
+    /// Whether the members trust each other. Without the domain's record, they do not.
+    pub fn trust(&self) -> Trust {
+        self.context.records.set().read().domain(&self.domain).map_or(Trust::Untrusting, |domain| domain.trust)
+    }
+
+    /// The names and lengths of the domain's objects in the directory `pack` or `index`.
+    pub async fn list(&self, directory: &str) -> Result<Vec<(ObjectName, u64)>, Failure> {
+        let path = format!("domain/{}/{directory}", self.domain);
+        let list = || async { self.objects.list(&path).await.map_err(|error| unanswered(&error)) };
+        let listed = with_retries(&self.env, list).await?;
+        Ok(listed.into_iter().filter_map(|(path, len)| Some((path.parse::<ObjectKey>().ok()?.name, len))).collect())
+    }
+
+    /// The error for a published segment that could not be read. If it is damaged, it is suspect from now on.
+    pub async fn unreadable_segment(&self, name: ObjectName) -> Failure {
+        let judged = async {
+            let doubts: Vec<Suspect> =
+                self.judge(self.segment(name)).await?.into_iter().map(|(doubt, _)| doubt).collect();
+            self.mark_suspect(&doubts).await
+        };
+        judged.await.err().unwrap_or_else(|| Failure::retry(format!("{} cannot be read", self.segment(name))))
+    }
+
+    /// The keys that may have signed a client's commits and own segments.
+    pub fn commit_keys(&self, client: &ClientId) -> Vec<PublicKey> {
+        self.log().ledger().read().commit_keys(client)
+    }
+
+    /// The leases whose packs one of a client's own segments may name.
+    pub fn pack_sources(&self, client: &ClientId, segment: &ObjectName) -> PackSources {
+        self.log().ledger().read().pack_sources(client, &self.repository, segment.lease)
+    }
+
+    /// The original client of a clone. All its clones share one limit of suspect objects.
+    pub fn eldest(&self, client: &ClientId) -> ClientId {
+        self.log().ledger().read().original_client(client)
+    }
+
+    /// The suspect objects, with reasons.
+    pub fn suspects(&self) -> Vec<Suspect> {
+        let ledger = self.log().ledger().read();
+        let reuse = ledger.reuse(&self.repository, &self.domain);
+        reuse.map(|reuse| reuse.suspects().copied().collect()).unwrap_or_default()
+    }
+
+    /// The suspect epoch, which rises when objects become suspect.
+    pub fn epoch(&self) -> u64 {
+        self.log().ledger().read().reuse(&self.repository, &self.domain).map_or(0, |reuse| reuse.epoch())
+    }
+
+    /// The keys of the suspect objects.
+    pub fn suspect_keys(&self) -> BTreeSet<ObjectKey> {
+        self.suspects().into_iter().map(|doubt| doubt.key).collect()
+    }
+
+    /// Whether everything that members of the domain have stored is published.
+    pub fn is_settled(&self) -> bool {
+        self.log().ledger().read().reuse(&self.repository, &self.domain).is_some_and(Reuse::is_settled)
+    }
+
+    /// Whether an object is suspect for a reason other than being missing.
+    pub fn is_damaged(&self, key: &ObjectKey) -> bool {
+        let ledger = self.log().ledger().read();
+        ledger.reuse(&self.repository, &self.domain).is_some_and(|reuse| reuse.is_damaged(key))
+    }
+
+    /// The epoch in which an object became suspect.
+    pub fn suspects_since(&self, key: &ObjectKey) -> Option<u64> {
+        self.log().ledger().read().reuse(&self.repository, &self.domain)?.suspects_since(key)
+    }
+
+    /// A client's own segments that wait to be published.
+    pub fn own_segments(&self, client: &ClientId) -> Vec<ObjectName> {
+        let ledger = self.log().ledger().read();
+        let own = ledger.reuse(&self.repository, &self.domain).into_iter().flat_map(|reuse| reuse.own());
+        own.filter(|(holder, _)| holder == client).map(|(_, name)| *name).collect()
+    }
+
+    /// The segments that a client may rely on: published ones and its own, but not others' unvalidated ones.
+    pub fn segments(&self, client: &ClientId) -> Vec<ObjectName> {
+        let published = self.published(|_| true).into_iter().map(|(name, _)| name);
+        published.chain(self.own_segments(client)).collect()
+    }
+
+    /// Published segments for members that `wanted` names.
+    pub fn published(&self, wanted: impl Fn(&Option<ClientId>) -> bool) -> Vec<(ObjectName, Published)> {
+        let ledger = self.log().ledger().read();
+        let reuse = ledger.reuse(&self.repository, &self.domain);
+        let published = reuse.into_iter().flat_map(|reuse| reuse.published());
+        published.filter(|(_, segment)| wanted(&segment.scope)).map(|(name, segment)| (*name, *segment)).collect()
+    }
+
+    pub fn pack(&self, name: ObjectName) -> ObjectKey {
+        ObjectPrefix::Pack(self.domain).object(name)
+    }
+
+    pub fn segment(&self, name: ObjectName) -> ObjectKey {
+        ObjectPrefix::Index(self.domain).object(name)
+    }
+
+    /// Reads a whole object, and verifies it against the hash in its name.
+    pub async fn read(&self, key: ObjectKey) -> Result<Read, Failure> {
+        let path = key.to_string();
+        let read = tokio::time::timeout(TIMEOUT, self.objects.get(&path, limits::OBJECT_BYTES_MAX)).await;
+        let bytes = match read.map_err(|_| Failure::retry(format!("the storage timed out reading {key}")))? {
+            Ok(bytes) => {
+                self.context.scrubber.was_read(&key);
+                bytes
+            }
+            Err(StoreError::NotFound { .. }) => {
+                let doubt = Suspect { key, is_missing: true };
+                return Ok(Read::Bad { doubt, reason: "it is not in the storage".into() });
+            }
+            // Report a permanently unreadable object as bad.
+            Err(error) => {
+                let judged = self.judge(key).await?;
+                return judged
+                    .map_or_else(|| Err(unanswered(&error)), |(doubt, reason)| Ok(Read::Bad { doubt, reason }));
+            }
+        };
+        let hashed = bytes.clone();
+        let hash = self.run(move || Sha256::of(&hashed)).await;
+        match hash == key.name.hash {
+            true => Ok(Read::Sound(bytes)),
+            false => Ok(Read::Bad {
+                doubt: Suspect { key, is_missing: false },
+                reason: "its content does not match the hash in its name".into(),
+            }),
+        }
+    }
+
+    /// Reads a range. Returns None if the object is missing or unreadable; an unreadable one becomes suspect.
+    pub async fn part(&self, key: ObjectKey, range: Range<u64>) -> Result<Option<Bytes>, Failure> {
+        // That one part can be read says nothing of the others.
+        let (path, began) = (key.to_string(), self.env.clock.monotonic());
+        match self.objects.get_range(&path, range.clone()).await {
+            Ok(bytes) => return Ok(Some(bytes)),
+            Err(StoreError::NotFound { .. }) => return Ok(None),
+            Err(_) => {}
+        }
+        let hangs = self.env.clock.monotonic().saturating_sub(began) > HANGS;
+        let judged = if self.is_damaged(&key) { None } else { Some(self.judge(key).await?) };
+        if let Some(Some((doubt, reason))) = &judged {
+            tracing::warn!(%key, reason, "an object is suspect");
+            self.mark_suspect(&[*doubt]).await?;
+        }
+        let is_sound = matches!(judged, Some(None));
+        // Retry: the error may have been transient, or the damage may lie outside this range.
+        if is_sound || !hangs {
+            match self.objects.get_range(&path, range).await {
+                Ok(bytes) => return Ok(Some(bytes)),
+                Err(error) if is_sound => return Err(unanswered(&error)),
+                Err(_) => {}
+            }
+        }
+        self.objects.head(MARKER).await.map(|_| None).map_err(|error| unanswered(&error))
+    }
+
+    /// Scrubs an object that is reported as bad.
+    pub async fn scrub(&self, key: ObjectKey) -> Verdict {
+        let mut others = self.others();
+        others.retain(|other| *other != key);
+        self.context.scrubber.scrub(&self.env, &*self.objects, &key, &self.index, &others).await
+    }
+
+    /// The newest segments of each kind, as controls: if all are unreadable too, the fault may be the storage's.
+    fn others(&self) -> Vec<ObjectKey> {
+        let mut published = self.published(|_| true);
+        published.sort_by_key(|(_, segment)| std::cmp::Reverse(segment.run));
+        let published = published.into_iter().take(OTHERS).map(|(name, _)| name);
+        let ledger = self.log().ledger().read();
+        let snapshots = ledger.newest(&self.repository, &self.domain, OTHERS);
+        let own = snapshots.into_iter().filter_map(|snapshot| snapshot.commit.segments.last().copied());
+        published.chain(own).map(|name| self.segment(name)).collect()
+    }
+
+    /// Scrubs an object, and returns the finding if it is bad.
+    pub async fn judge(&self, key: ObjectKey) -> Result<Option<(Suspect, String)>, Failure> {
+        match self.scrub(key).await {
+            Verdict::Sound => Ok(None),
+            Verdict::Bad { doubt, reason } => Ok(Some((doubt, reason))),
+            Verdict::Unknown { reason, .. } => Err(Failure::retry(reason)),
+        }
+    }
+
+    /// Marks objects as suspect.
+    pub async fn mark_suspect(&self, objects: &[Suspect]) -> Result<(), Failure> {
+        for some in objects.chunks(limits::SUSPECTS_AT_ONCE) {
+            let command =
+                Command::MarkSuspect { repository: self.repository, domain: self.domain, objects: some.to_vec() };
+            match self.log().propose(command).await? {
+                Applied::SuspectMarked(_) => {}
+                other => return Err(unexpected(&other)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes objects into use again.
+    pub async fn clear_suspect(&self, objects: &[ObjectKey]) -> Result<(), Failure> {
+        for some in objects.chunks(limits::SUSPECTS_AT_ONCE) {
+            let command =
+                Command::ClearSuspect { repository: self.repository, domain: self.domain, objects: some.to_vec() };
+            match self.log().propose(command).await? {
+                Applied::SuspectCleared => {}
+                other => return Err(unexpected(&other)),
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Publisher {
+    /// Publishes under this node's claim, and takes a new one if it has none.
+    pub async fn open(context: &Context, repository: RepositoryId, domain: DomainId) -> Result<Self, Failure> {
+        let store = DomainStore::open(context, repository, domain)?;
+        let claim = match store.reuse(Reuse::claim).flatten() {
+            Some((claim, node)) if node == context.me => claim,
+            _ => match context.log.propose(Command::ClaimPublisher { node: context.me, repository, domain }).await? {
+                Applied::Claimed(claim) => claim,
+                other => return Err(unexpected(&other)),
+            },
+        };
+        Ok(Self { store, claim, signer: context.identity.signer() })
+    }
+
+    /// An empty publication.
+    pub fn publication(&self, scope: Option<ClientId>) -> Publication {
+        Publication {
+            claim: self.claim,
+            repository: self.repository,
+            domain: self.domain,
+            scope,
+            segments: Vec::new(),
+            covers_own: Vec::new(),
+            covers: Vec::new(),
+            mends: Vec::new(),
+        }
+    }
+
+    pub async fn publish(&self, publication: Publication) -> Result<(), Failure> {
+        match self.log().propose(Command::PublishSegments { publication }).await? {
+            Applied::Published => Ok(()),
+            other => Err(unexpected(&other)),
+        }
+    }
+}
+
+/// Converts a storage error into a retryable failure.
+pub fn unanswered(error: &StoreError) -> Failure {
+    Failure::retry(error.to_string())
+}
+
+/// Repeats a request that gets no clear answer. A job of a million requests would otherwise never end.
+pub async fn with_retries<T, A>(env: &Env, request: impl Fn() -> A) -> Result<T, Failure>
+where
+    A: Future<Output = Result<T, Failure>>,
+{
+    for attempt in 0..ATTEMPTS_MAX - 1 {
+        match request().await {
+            Err(failure) if failure.code == Code::Retry => {}
+            done => return done,
+        }
+        env.clock.sleep(PAUSE * (1 << attempt)).await;
+    }
+    request().await
+}
+
+/// A segment that was read whole.
+pub struct Whole {
+    pub segment: IndexObject,
+    bytes: Bytes,
+    packs: Vec<PackRow>,
+}
+
+impl Whole {
+    /// Opens head and pack table.
+    pub fn open(bytes: Bytes, index: &IndexKeys) -> Result<Self, DecodeError> {
+        let mut whole = Self { segment: IndexObject::open(&bytes, index)?, bytes, packs: Vec::new() };
+        for number in 0..whole.segment.blocks::<PackRow>() {
+            whole.packs.extend(whole.segment.block::<PackRow>(&whole.bytes, number)?);
+        }
+        Ok(whole)
+    }
+
+    /// The number of blocks in the chunk table.
+    pub fn blocks(&self) -> usize {
+        self.segment.blocks::<ChunkRow>()
+    }
+
+    /// The chunks in a block.
+    pub fn locations(&self, number: usize) -> Result<Vec<Location>, DecodeError> {
+        let location = |ChunkRow { id, pack, offset, len }| {
+            let pack = self.packs.get(pack as usize).ok_or_else(|| DecodeError::Malformed {
+                what: "index segment",
+                reason: "it names a pack that is not in its table".into(),
+            })?;
+            Ok(Location { id, pack: *pack, offset, len })
+        };
+        self.segment.block(&self.bytes, number)?.into_iter().map(location).collect()
+    }
+}

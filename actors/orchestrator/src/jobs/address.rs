@@ -1,0 +1,150 @@
+//! The address job, which lets the orchestrators find each other again after their addresses change.
+//!
+//! `net::peers` handles the move of a single node. If all move at once, they can still reach the storage. So each
+//! writes its new address record there, and a node that reaches no peer reads the others' records.
+//!
+//! Invariant: a record from the storage is trusted only by its signature, like any other.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use env::{ObjectStore, store::StoreError};
+use protocol::{
+    failure::Failure,
+    format::address,
+    ids::{Hash, NodeId, RepositoryId, Sha256},
+    record::{SignedRecord, Subject},
+};
+
+use crate::{address::announce_address, context::Context, rounds};
+
+const INTERVAL: Duration = Duration::from_secs(3);
+/// Rounds without a peer before the first lookup. The peers may just be starting.
+const ROUNDS_ALONE: u32 = 3;
+/// After this many rounds without a peer, lookups slow down to one per this many rounds.
+const ROUNDS_BETWEEN_LOOKUPS: u32 = 20;
+/// Rounds before a failed write is retried.
+const ROUNDS_AFTER_TROUBLE: u32 = 20;
+/// The number of address records read per peer.
+const RECORDS_PER_PEER: usize = 8;
+/// The timeout of storage requests and name resolution.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Runs the job.
+pub async fn run(context: Context) {
+    let mut work = Work { context, alone: 0, left: BTreeSet::new(), pause: 0 };
+    loop {
+        rounds::wait(&*work.context.env.clock, INTERVAL).await;
+        if let Err(failure) = work.round().await {
+            tracing::warn!(%failure, "cannot update the orchestrators' addresses");
+        }
+    }
+}
+
+struct Work {
+    context: Context,
+    /// Rounds in a row without any other orchestrator.
+    alone: u32,
+    /// The address records already written, by storage and hash.
+    left: BTreeSet<(RepositoryId, Hash)>,
+    /// Rounds to wait before a storage is tried again.
+    pause: u32,
+}
+
+impl Work {
+    async fn round(&mut self) -> Result<(), Failure> {
+        self.alone = if self.context.peers.is_alone() { self.alone.saturating_add(1) } else { 0 };
+        let looks = self.alone >= ROUNDS_ALONE
+            && (self.alone < ROUNDS_BETWEEN_LOOKUPS || self.alone.is_multiple_of(ROUNDS_BETWEEN_LOOKUPS));
+        let own = if looks { self.own_address().await } else { None };
+        announce_address(&self.context, own.as_deref()).await?;
+        self.store_address().await;
+        if looks {
+            self.read_peer_addresses().await?;
+        }
+        Ok(())
+    }
+
+    /// This node's local address, or its name in the keyset if that resolves to it.
+    async fn own_address(&self) -> Option<String> {
+        let own = self.context.peers.own_address()?;
+        let named = {
+            let records = self.context.records.set().read();
+            let (_, keyset) = records.keyset()?;
+            keyset.orchestrators.iter().find(|node| node.id() == self.context.me)?.address.clone()
+        };
+        for address in control::network::addresses::each(&named) {
+            let led = tokio::time::timeout(TIMEOUT, self.context.env.net.resolve(address)).await;
+            if led.is_ok_and(|led| led.is_ok_and(|led| led.contains(&own))) {
+                return Some(address.to_owned());
+            }
+        }
+        Some(own.to_string())
+    }
+
+    fn stores(&self) -> Vec<(RepositoryId, Arc<dyn ObjectStore>)> {
+        let storages: Vec<RepositoryId> =
+            self.context.records.set().read().storages().map(|storage| storage.repository).collect();
+        let store = |id: RepositoryId| Some((id, self.context.secrets.store(&id).ok()?));
+        storages.into_iter().filter_map(store).collect()
+    }
+
+    /// Writes this node's address record, if it has one, to each storage that lacks it.
+    async fn store_address(&mut self) {
+        self.pause = self.pause.saturating_sub(1);
+        let record = {
+            let records = self.context.records.set().read();
+            records.winner(&Subject::Address(self.context.me)).cloned()
+        };
+        let Some(record) = record.filter(|_| self.pause == 0) else { return };
+        let bytes = Bytes::from(address::encode(record.signed()));
+        let name = address::name(record.version(), Sha256::of(&bytes));
+        let path = format!("{}/{name}", address::prefix(&self.context.me));
+        for (storage, store) in self.stores() {
+            if self.left.contains(&(storage, *record.hash())) {
+                continue;
+            }
+            match tokio::time::timeout(TIMEOUT, store.put_new(&path, bytes.clone())).await {
+                // The name contains the hash, so an existing object is identical.
+                Ok(Ok(()) | Err(StoreError::Exists { .. })) => _ = self.left.insert((storage, *record.hash())),
+                _ => self.pause = ROUNDS_AFTER_TROUBLE,
+            }
+        }
+    }
+
+    /// Reads the peers' address records from the storages.
+    async fn read_peer_addresses(&self) -> Result<(), Failure> {
+        let others: Vec<NodeId> = self.context.peers.others().iter().map(|other| other.id()).collect();
+        let mut found: Vec<SignedRecord> = Vec::new();
+        for (_, store) in self.stores() {
+            for other in &others {
+                let newest = tokio::time::timeout(TIMEOUT, newest(&*store, other)).await;
+                found.extend(newest.ok().and_then(Result::ok).unwrap_or_default());
+            }
+        }
+        let before = self.context.peers.others();
+        // Insert them one by one, so that an invalid record does not reject the rest.
+        for signed in found {
+            if let Err(failure) = self.context.records.take(vec![signed]).await {
+                tracing::debug!(%failure, "ignoring an address record in the storage that cannot be verified");
+            }
+        }
+        if before != self.context.peers.others() {
+            probe::sometimes("all orchestrators moved, and find each other by the storage");
+            tracing::info!("no other orchestrator was reachable; found their new addresses in the storage");
+        }
+        Ok(())
+    }
+}
+
+/// An orchestrator's newest address records in a storage. They are unverified: any writer could have put them there.
+async fn newest(store: &dyn ObjectStore, node: &NodeId) -> Result<Vec<SignedRecord>, StoreError> {
+    let mut found = Vec::new();
+    for (path, _) in store.list(&address::prefix(node)).await?.iter().rev().take(RECORDS_PER_PEER) {
+        match store.get(path, address::LEN_MAX).await {
+            Ok(bytes) => found.extend(address::decode(&bytes).ok()),
+            Err(error) => tracing::debug!(%error, "cannot read an address record in the storage"),
+        }
+    }
+    Ok(found)
+}

@@ -1,0 +1,264 @@
+//! The leader's alert job: detects health issues and delivers alerts. The other orchestrators send `reminders`.
+//!
+//! Invariant: a delivery is committed only after the target has acknowledged it. Losing the leader in between causes a
+//! duplicate message with the same ids.
+
+mod reminders;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use control::{
+    RecordSet, alerts,
+    health::{Judge, Terms, is_of_storage},
+};
+use env::notifier::Notice;
+use futures_util::future::join_all;
+use protocol::{
+    failure::Failure,
+    ids::{Hash, LeaseId},
+    limits,
+    record::{Channel, Target},
+    replicated::{
+        Alert, AlertChange, Command, Condition, Enrollment, HealthIssue, IssueKind, Severity, cluster_version,
+    },
+    time::UnixMillis,
+    wire::Health,
+};
+use tokio::sync::Mutex;
+
+use crate::{context::Context, health::observed, rounds};
+
+/// The pause between two rounds: about this long, or this many times as long as a round took if that is longer.
+const INTERVAL: Duration = Duration::from_secs(3);
+const REST_FACTOR: u32 = 20;
+/// The number of clients evaluated under one lock of the ledger.
+const AT_ONCE: usize = 500;
+/// The delivery timeout, and the initial and maximum backoff for a failing target.
+const TIMEOUT: Duration = Duration::from_secs(30);
+const PAUSE_FIRST: Duration = Duration::from_secs(5);
+const PAUSE_MAX: Duration = Duration::from_secs(300);
+/// Tags that one alert names.
+const TAGS_MAX: usize = 16;
+/// Alerts in one message: a fleet that fails as one is a few messages.
+const NOTICE_MAX: usize = 1000;
+
+/// This node's observations and sent reminders. They outlive the job, so a leader cannot reset timers by crashing it.
+#[derive(Clone, Default)]
+pub struct Seen(Arc<Mutex<reminders::State>>);
+
+/// Runs the job.
+pub async fn run(context: Context, seen: Seen) {
+    let (judge, rests) = Default::default();
+    let mut watch = Watch { context, judge, rests };
+    let mut seen = seen.0.lock().await;
+    loop {
+        let rest = watch.round(&mut seen).await.inspect_err(|failure| tracing::warn!(%failure, "cannot update alerts"));
+        rounds::wait(&*watch.context.env.clock, rest.unwrap_or_default().max(INTERVAL)).await;
+    }
+}
+
+struct Watch {
+    context: Context,
+    judge: Judge,
+    /// The end of each target's backoff, and the length of its next one.
+    rests: BTreeMap<String, (Duration, Duration)>,
+}
+
+/// A client that was judged.
+struct Case<'a> {
+    enrollment: &'a Enrollment,
+    joined: UnixMillis,
+    /// The lease of its newest snapshot.
+    newest: Option<LeaseId>,
+    tags: Vec<String>,
+    terms: &'a Terms,
+}
+
+impl Case<'_> {
+    fn condition(&self, records: &RecordSet, concern: HealthIssue) -> Condition {
+        let (client, about) = (Some(self.enrollment.client), records.client_name(self.enrollment).to_owned());
+        let notify = alerts::notified(records, &self.terms.values.notify);
+        Condition { client, about, tags: self.tags.iter().take(TAGS_MAX).cloned().collect(), notify, concern }
+    }
+}
+
+/// A condition that belongs to no client.
+fn unowned(about: String, concern: HealthIssue) -> Condition {
+    Condition { client: None, about, tags: Vec::new(), notify: Vec::new(), concern }
+}
+
+impl Watch {
+    /// Runs one round, and returns the pause before the next.
+    async fn round(&mut self, seen: &mut reminders::State) -> Result<Duration, Failure> {
+        let context = self.context.clone();
+        let is_wanted = {
+            let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+            let has_any = records.targets().next().is_some() || ledger.alerts(None).next().is_some();
+            has_any
+                && ledger.cluster_version() >= cluster_version::FLEET
+                && !ledger.is_importing()
+                && !context.is_rebuilt_later(&ledger)
+        };
+        // These alerts question the ledger, so they must not depend on it.
+        self.alert_on_forgery(seen).await;
+        self.report_audit(seen).await;
+        // A leader that has lost all peers still considers itself the leader.
+        if !is_wanted || !context.log.leads() || context.log.sync().await.is_err() {
+            context.unreached.write(Vec::clear);
+            if is_wanted {
+                self.remind(seen).await;
+            }
+            return Ok(Duration::ZERO);
+        }
+        let began = context.env.clock.monotonic();
+        let (mut holding, mut unknown) = self.of_cluster();
+        match context.log.time() {
+            Some(now) => {
+                let is_heard =
+                    |records: &RecordSet, it: &Condition| records.targets().any(|(to, _)| alerts::is_routed_to(to, it));
+                self.each_client(now, |records, case, health| {
+                    let conditions = health.concerns.into_iter().map(|concern| case.condition(records, concern));
+                    holding
+                        .extend(conditions.filter(|it| it.concern.severity > Severity::Info || is_heard(records, it)));
+                })
+                .await;
+            }
+            None => unknown.extend(IssueKind::ALL),
+        }
+        let holding = holding.into_iter().map(|condition| (condition.key(), condition)).collect();
+        let changes = alerts::changes(
+            &context.log.ledger().read(),
+            &context.records.set().read(),
+            holding,
+            &unknown,
+            context.now(),
+        );
+        let took = context.env.clock.monotonic() - began;
+        self.commit(&changes).await?;
+        self.deliver().await;
+        self.end_reminders(seen).await;
+        Ok(took * REST_FACTOR)
+    }
+
+    /// Judges all clients.
+    async fn each_client(&mut self, now: UnixMillis, mut judged: impl FnMut(&RecordSet, Case<'_>, Health)) {
+        let mut after = None;
+        self.judge.tidy();
+        self.judge.observe(observed(&self.context));
+        loop {
+            let before = after;
+            {
+                let (records, ledger) = (self.context.records.set().read(), self.context.log.ledger().read());
+                for enrollment in ledger.enrollments_after(before).take(AT_ONCE) {
+                    after = Some(enrollment.client);
+                    if let Some((mut health, terms)) = self.judge.health(&records, &ledger, enrollment, now) {
+                        health.concerns.retain(|issue| !is_of_storage(issue));
+                        let tags = std::mem::take(&mut health.tags);
+                        let joined = ledger.corrected(enrollment.at);
+                        let newest = ledger.snapshot_newest(&enrollment.client).map(|newest| newest.commit.lease);
+                        judged(&records, Case { enrollment, joined, newest, tags, terms: &terms }, health);
+                    }
+                }
+            }
+            if after == before {
+                return;
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// The cluster's health issues, and the kinds that this node cannot evaluate.
+    fn of_cluster(&self) -> (Vec<Condition>, Vec<IssueKind>) {
+        let context = &self.context;
+        let open: BTreeMap<Hash, Condition> = {
+            let ledger = context.log.ledger().read();
+            let open = ledger.alerts(None).filter(|(_, it)| it.condition.client.is_none() && it.over.is_none());
+            open.map(|(key, alert)| (*key, alert.condition.clone())).collect()
+        };
+        let mut holding = context.health.findings.read().alerted(&open, context.env.clock.monotonic());
+        let targets = self.targets();
+        holding.retain(|it| {
+            it.concern.severity > Severity::Info || targets.iter().any(|(to, _)| alerts::is_routed_to(to, it))
+        });
+        let mut unknown = Vec::new();
+        if context.backups.borrow().as_ref().is_none_or(|status| status.at.is_none() || status.trouble.is_some()) {
+            unknown.push(IssueKind::LedgerBackup);
+        }
+        if context.secrets.stores().iter().any(|store| !store.is_expiry_known()) {
+            unknown.push(IssueKind::Lifecycle);
+        }
+        (holding, unknown)
+    }
+
+    fn cluster(&self) -> String {
+        self.context.records.set().read().keyset().map(|(_, keyset)| keyset.name.clone()).unwrap_or_default()
+    }
+
+    fn targets(&self) -> Vec<(Target, Channel)> {
+        self.context.records.set().read().targets().map(|(it, to)| (it.clone(), to.clone())).collect()
+    }
+
+    async fn commit(&self, changes: &[AlertChange]) -> Result<(), Failure> {
+        for some in changes.chunks(limits::ALERT_CHANGES_MAX) {
+            self.context.log.propose(Command::UpdateAlerts { changes: some.to_vec() }).await?;
+        }
+        Ok(())
+    }
+
+    /// Delivers pending alerts to all targets concurrently.
+    async fn deliver(&mut self) {
+        let now = self.context.env.clock.monotonic();
+        let targets = self.targets();
+        self.rests.retain(|name, _| targets.iter().any(|(target, _)| target.name == *name));
+        // No heartbeat while alerts have not got through for minutes: it is the one way left to say so.
+        let is_beat = |channel: &Channel| matches!(channel, Channel::Heartbeat { .. });
+        let is_deaf = |target: &Target| self.rests.get(&target.name).is_some_and(|rest| rest.1 == PAUSE_MAX);
+        let is_well = !targets.iter().any(|(target, channel)| !is_beat(channel) && is_deaf(target));
+        let due: Vec<_> = targets
+            .iter()
+            .filter(|(_, channel)| is_well || !is_beat(channel))
+            .filter(|(target, _)| self.rests.get(&target.name).is_none_or(|rest| rest.0 <= now))
+            .collect();
+        let told = join_all(due.iter().map(|(target, channel)| self.notify(target, channel))).await;
+        for ((target, channel), told) in due.into_iter().zip(told) {
+            let pause = self.rests.get(&target.name).map_or(PAUSE_FIRST, |rest| rest.1);
+            let rest = match (told, channel) {
+                (Ok(()), Channel::Heartbeat { every_secs, .. }) => {
+                    (now + Duration::from_secs((*every_secs).into()), PAUSE_FIRST)
+                }
+                (Ok(()), _) => (now, PAUSE_FIRST),
+                (Err(why), _) => {
+                    tracing::warn!(to = target.name, why, "cannot deliver an alert; will retry");
+                    (self.context.env.clock.monotonic() + pause, PAUSE_MAX.min(2 * pause))
+                }
+            };
+            self.rests.insert(target.name.clone(), rest);
+        }
+        let failing = self.rests.iter().filter(|(_, rest)| rest.1 > PAUSE_FIRST).map(|(name, _)| name.clone());
+        self.context.unreached.write(|unreached| *unreached = failing.collect());
+    }
+
+    async fn notify(&self, target: &Target, channel: &Channel) -> Result<(), String> {
+        let mut owed: Vec<Alert> = {
+            let now = self.context.now();
+            let (records, ledger) = (self.context.records.set().read(), self.context.log.ledger().read());
+            let owed = ledger.alerts(None).map(|(_, alert)| alert).filter(|alert| alerts::is_owed(target, alert));
+            owed.filter(|alert| !records.holds_back(alert, now)).take(NOTICE_MAX).cloned().collect()
+        };
+        if owed.is_empty() && !matches!(channel, Channel::Heartbeat { .. }) {
+            return Ok(());
+        }
+        owed.sort_by_key(|alert| (alert.over.is_some(), std::cmp::Reverse(alert.condition.concern.severity)));
+        let changes: Vec<AlertChange> = owed.iter().map(|alert| alerts::notified_change(alert, target)).collect();
+        let severities: Vec<Severity> = owed.iter().map(|alert| alert.condition.concern.severity).collect();
+        let id = format!("{:.32}", Hash::of(&protocol::codec::encode(&(&changes, severities))).to_string());
+        self.send(channel, id, owed).await?;
+        self.commit(&changes).await.map_err(|failure| failure.message)
+    }
+
+    async fn send(&self, channel: &Channel, id: String, alerts: Vec<Alert>) -> Result<(), String> {
+        let notice = Notice { id, cluster: self.cluster(), alerts };
+        let sent = tokio::time::timeout(TIMEOUT, self.context.env.notifier.send(channel, &notice)).await;
+        sent.map_err(|_| "the request timed out")?
+    }
+}

@@ -1,0 +1,212 @@
+//! The attestation job: checks, with only keeper keys, that the storage has every chunk of a snapshot, and commits
+//! the result.
+//!
+//! It runs on the leader. Pending work is in the ledger, so the next leader resumes it.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use control::ledger::Unattested;
+use env::store::StoreError;
+use protocol::{
+    failure::Failure,
+    format::commit::CommitObject,
+    ids::{ChunkId, ClientId, RepositoryId},
+    limits,
+    names::ObjectPrefix,
+    replicated::{Applied, Command, IncompleteSnapshot, SnapshotRecord},
+};
+
+use crate::{
+    consensus::unexpected,
+    context::Context,
+    damage::{
+        inventory,
+        missing_chunks::{Missing, MissingChunkFinder},
+    },
+    index::store::{DomainStore, unanswered},
+    rounds,
+};
+
+const INTERVAL: Duration = Duration::from_secs(2);
+/// The minimum delay before a client's failed attestation is retried.
+const REST: Duration = Duration::from_secs(60);
+/// The timeout for one client's attestation.
+const TIMEOUT: Duration = Duration::from_secs(3600);
+/// After this time, results are committed and the remaining snapshots wait for another turn.
+const TURN: Duration = Duration::from_secs(600);
+/// Rechecking stops after this many snapshots that still have missing chunks, unless one has become complete.
+const AGAIN_IN_VAIN: u32 = 2;
+
+/// Runs the job. It attests one client at a time, to limit the load on the storage.
+pub async fn run(context: Context) {
+    let clock = context.env.clock.clone();
+    let mut work = Work { context, rests: BTreeMap::new(), last: None };
+    loop {
+        let began = clock.monotonic();
+        work.rests.retain(|_, until| *until > began);
+        let Some(whose) = work.next() else {
+            rounds::wait(&*clock, INTERVAL).await;
+            continue;
+        };
+        let done = tokio::time::timeout(TIMEOUT, work.attest(&whose.0, &whose.1)).await;
+        // Leave at least half of the time to other clients.
+        let mut rest = clock.monotonic().saturating_sub(began);
+        if let Err(failure) = done.unwrap_or_else(|_| Err(Failure::retry("the check timed out"))) {
+            tracing::warn!(client = whose.0.short(), %failure, "cannot check snapshots for missing data; will retry");
+            rest = rest.max(REST);
+        }
+        work.last = Some(whose);
+        work.rests.insert(whose, clock.monotonic() + rest);
+        // An attestation can finish without waiting, and must not starve other tasks.
+        tokio::task::yield_now().await;
+    }
+}
+
+type Whose = (ClientId, RepositoryId);
+
+struct Work {
+    context: Context,
+    /// The earliest time of each client's next attestation.
+    rests: BTreeMap<Whose, Duration>,
+    /// The round-robin cursor.
+    last: Option<Whose>,
+}
+
+impl Work {
+    /// The next client that is due.
+    fn next(&self) -> Option<Whose> {
+        let context = &self.context;
+        if !context.log.leads() {
+            return None;
+        }
+        let (ledger, records) = (context.log.ledger().read(), context.records.set().read());
+        let is_due = |whose: &Whose| !self.rests.contains_key(whose) && !records.client_revoked(&whose.0);
+        // Resume at the cursor, because there may be 100,000 clients.
+        let from_last = ledger.unattested(self.last.map(|(client, _)| client));
+        let after_last = from_last.filter(|whose| Some(*whose) > self.last);
+        after_last.chain(ledger.unattested(None)).find(is_due)
+    }
+
+    /// Attests a client's pending snapshots, and commits the result.
+    async fn attest(&self, client: &ClientId, repository: &RepositoryId) -> Result<(), Failure> {
+        let due = self.context.log.ledger().read().to_attest(client, repository);
+        let Some(Unattested { domain, keepers, mut found, base, fresh, again }) = due else {
+            return Ok(());
+        };
+        let clock = &self.context.env.clock;
+        let began = clock.monotonic();
+        inventory::require_marker(&self.context, repository).await?;
+        let store = DomainStore::open(&self.context, *repository, domain)?;
+        let indexed =
+            || (store.suspect_keys(), store.published(|_| true).into_iter().map(|(name, _)| name).collect::<Vec<_>>());
+        // Read in this order, so that a publication in between is detected and causes a recheck.
+        let before = indexed();
+        let is_settled = store.is_settled();
+        let batch = || {
+            store
+                .reuse(|reuse| (reuse.pruning().batch().map(|batch| (batch.id, batch.phase)), reuse.pruning().totals()))
+        };
+        let batch_before = batch();
+        let looker = MissingChunkFinder::new(&store, *client, keepers);
+        let mut whole = match &base {
+            Some(base) => self.nodes(&store, base).await?.unwrap_or_default(),
+            None => Vec::new(),
+        };
+        for snapshot in &fresh {
+            match self.missing(&store, &looker, snapshot, &whole).await? {
+                (None, nodes) => whole = nodes,
+                (Some(missing), _) => found.lacking.push(lacking(snapshot, missing, is_settled)),
+            }
+            found.through = snapshot.commit.sequence;
+            // Commit the results so far, before a timeout can discard them.
+            if clock.monotonic().saturating_sub(began) > TURN {
+                break;
+            }
+        }
+        let (mut whole_again, mut lack) = (0, 0);
+        for snapshot in &again {
+            let (missing, _) = self.missing(&store, &looker, snapshot, &whole).await?;
+            found.lacking.retain(|lacking| lacking.snapshot != snapshot.id);
+            match missing {
+                None => whole_again += 1,
+                Some(missing) => {
+                    found.lacking.push(lacking(snapshot, missing, is_settled));
+                    lack += 1;
+                }
+            }
+            // The others probably miss the same chunks. They are rechecked when more is published.
+            if whole_again == 0 && lack == AGAIN_IN_VAIN {
+                break;
+            }
+        }
+        // A prune may have deleted the segments that this began with. That is no reason for an alarm.
+        if !found.lacking.is_empty() && batch() != batch_before {
+            return Ok(());
+        }
+        if !again.is_empty() {
+            found.again = whole_again > 0;
+        }
+        // A concurrent publication may have the missing chunks, and only a settled index shows that a chunk was never
+        // stored.
+        let came = || indexed() != before || !is_settled && store.is_settled();
+        loop {
+            found.again = (found.again || came()) && !found.lacking.is_empty();
+            let attest = Command::RecordAttest { client: *client, repository: *repository, attest: found.clone() };
+            match self.context.log.propose(attest).await? {
+                Applied::Attested => {}
+                other => return Err(unexpected(&other)),
+            }
+            // The ledger schedules no recheck for publications that preceded this commit, so test again.
+            if found.again || found.lacking.is_empty() || !came() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns a snapshot's missing chunks, if any, and the result of `nodes`.
+    async fn missing(
+        &self,
+        store: &DomainStore,
+        looker: &MissingChunkFinder<'_>,
+        snapshot: &SnapshotRecord,
+        whole: &[ChunkId],
+    ) -> Result<(Option<Missing>, Vec<ChunkId>), Failure> {
+        let Some(nodes) = self.nodes(store, snapshot).await? else {
+            return Ok((Some(Missing { chunks: 1, never_stored: false }), Vec::new()));
+        };
+        let missing = looker.missing(&nodes, whole).await?;
+        Ok(((missing.chunks > 0).then_some(missing), nodes))
+    }
+
+    /// The nodes of a snapshot's root directory, and its `held` nodes. None if its commit is missing or damaged.
+    async fn nodes(&self, store: &DomainStore, snapshot: &SnapshotRecord) -> Result<Option<Vec<ChunkId>>, Failure> {
+        let key = ObjectPrefix::Snapshot(snapshot.client).object(snapshot.commit.object);
+        // One unreadable commit must not keep the client's other snapshots from being attested.
+        if store.is_damaged(&key) {
+            return Ok(None);
+        }
+        let bytes = match store.objects.get(&key.to_string(), limits::COMMIT_BYTES_MAX).await {
+            Ok(bytes) => bytes,
+            Err(StoreError::NotFound { .. } | StoreError::TooLong { .. }) => return Ok(None),
+            Err(error) => return Err(unanswered(&error)),
+        };
+        match CommitObject::open(&bytes, &store.commit_keys(&snapshot.client)) {
+            Ok(body) => Ok(Some([body.nodes, body.held].concat())),
+            // A newer program wrote it: nothing is lost.
+            Err(error) if error.is_ours() => Err(Failure::invalid(error.to_string())),
+            Err(_) => Ok(None),
+        }
+    }
+}
+
+fn lacking(snapshot: &SnapshotRecord, missing: Missing, is_settled: bool) -> IncompleteSnapshot {
+    let never_stored = missing.never_stored && is_settled;
+    tracing::warn!(
+        client = snapshot.client.short(),
+        snapshot = snapshot.id.short(),
+        chunks = missing.chunks,
+        never_stored,
+        "a snapshot has missing chunks"
+    );
+    IncompleteSnapshot { snapshot: snapshot.id, chunks: missing.chunks, never_stored }
+}

@@ -1,0 +1,160 @@
+//! Every orchestrator's own check of retention and pruning, against its own ledger.
+//!
+//! Invariant: it takes the leader's word for nothing. It reports only what it has found twice, because a policy change
+//! or a deletion in progress can mislead a single check.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use control::{health::issues, retention};
+use probe::Limit;
+use protocol::{
+    failure::Failure,
+    ids::{ClientId, DomainId, RepositoryId},
+    limits,
+    replicated::{ForgottenBy, cluster_version},
+};
+
+use crate::{
+    context::Context,
+    index::store::DomainStore,
+    prune::{Activity, census, is_archive},
+    retention::{history, signed_dates},
+};
+
+/// The pause after the start, and between a finding and its confirmation, in seconds.
+const PAUSE_SECS: usize = 3600;
+/// The time between two checks of the expired snapshots.
+const EXPIRIES_INTERVAL: Duration = Duration::from_secs(86_400);
+/// The time between two checks of a domain's data.
+const DATA_INTERVAL: Duration = Duration::from_secs(limits::PRUNE_INTERVAL_SECS);
+
+fn pause() -> Duration {
+    Duration::from_secs(probe::limit(Limit::AuditPauseSecs, PAUSE_SECS) as u64)
+}
+
+/// The schedule and result of one check.
+#[derive(Default)]
+struct Check {
+    next: Duration,
+    /// The pause after the last attempt, if that failed. It doubles, because a provider may charge for every read.
+    backoff: Duration,
+    is_suspected: bool,
+    finding: Option<String>,
+}
+
+impl Check {
+    fn note(&mut self, found: Result<Option<String>, Failure>, now: Duration, interval: Duration) {
+        let backoff = std::mem::take(&mut self.backoff);
+        match found {
+            Ok(None) => *self = Self { next: now + interval, ..Self::default() },
+            Ok(Some(finding)) if self.is_suspected => {
+                tracing::error!(finding, "the audit of retention and pruning found a problem");
+                (self.finding, self.next) = (Some(finding), now + EXPIRIES_INTERVAL);
+            }
+            Ok(Some(_)) => self.is_suspected = true,
+            Err(failure) => {
+                self.backoff = (backoff.max(pause()) * 2).min(interval / 2);
+                self.next = now + self.backoff;
+                tracing::warn!(%failure, retry_in = ?self.backoff, "cannot run the audit of retention and pruning");
+            }
+        }
+    }
+}
+
+/// Runs for as long as the orchestrator does.
+pub async fn run(context: Context) {
+    let (clock, mut expiries, mut data) = (context.env.clock.clone(), Check::default(), BTreeMap::<_, Check>::new());
+    loop {
+        clock.sleep(pause()).await;
+        if context.log.ledger().read().cluster_version() < cluster_version::RETENTION {
+            continue;
+        }
+        if expiries.next <= clock.monotonic() {
+            expiries.note(check_expiries(&context).await, clock.monotonic(), EXPIRIES_INTERVAL);
+        }
+        // Each domain has its own schedule, so that a failure in one does not have the others read again.
+        let domains = pruned_domains(&context);
+        data.retain(|key, _| domains.contains(key));
+        for key in domains {
+            let check = data.entry(key).or_default();
+            if check.next <= clock.monotonic() {
+                check.note(check_data(&context, key).await, clock.monotonic(), DATA_INTERVAL);
+            }
+        }
+        let finding = data.values().chain([&expiries]).find_map(|check| check.finding.as_deref());
+        context.audit_finding.write(|concern| *concern = finding.map(issues::audit_failed));
+    }
+}
+
+/// Looks for a snapshot that expired although its signed policy keeps it.
+async fn check_expiries(context: &Context) -> Result<Option<String>, Failure> {
+    let clients: Vec<(ClientId, String)> = {
+        let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+        let current = ForgottenBy::Policy(ledger.policy_entry());
+        let has_any = |client| ledger.forgotten(client).any(|it| retention::is_expired(it) || it.by == current);
+        ledger
+            .enrollments()
+            .filter(|it| has_any(&it.client))
+            .map(|it| (it.client, records.client_name(it).into()))
+            .collect()
+    };
+    let mut failed = None;
+    for (client, name) in clients {
+        let found = async {
+            let (history, now) = (history(context, &client, &[])?, context.env.clock.now());
+            let audited: Vec<_> = history.audited(now).map(|(snapshot, _)| snapshot.clone()).collect();
+            Ok::<_, Failure>(history.unjustified(&signed_dates(context, audited).await?, now))
+        };
+        match found.await.as_deref() {
+            Ok([]) => {}
+            Ok([first, ..]) => {
+                return Ok(Some(format!(
+                    "snapshot {} of {name:?} has expired although its policy keeps it",
+                    first.short()
+                )));
+            }
+            Err(failure) => failed = Some(failure.clone()),
+        }
+    }
+    failed.map_or(Ok(None), Err)
+}
+
+/// The domains that are pruned or have been, except in storages whose packs are archived.
+fn pruned_domains(context: &Context) -> Vec<(RepositoryId, DomainId)> {
+    let mut domains = context.stored_domains();
+    domains.retain(|(repository, _)| !is_archive(context, repository));
+    let ledger = context.log.ledger().read();
+    domains.retain(|(repository, domain)| {
+        let is_pruned = ledger.reuse(repository, domain).is_some_and(|reuse| reuse.pruning().is_pruned());
+        is_pruned || ledger.prune_schedule(repository).1.is_some()
+    });
+    domains
+}
+
+/// Looks for an unpurged snapshot that lacks data.
+async fn check_data(
+    context: &Context,
+    (repository, domain): (RepositoryId, DomainId),
+) -> Result<Option<String>, Failure> {
+    let store = DomainStore::open(context, repository, domain)?;
+    let lacking = census::take(context, &store, None, &Activity::default()).await?.missing_data;
+    Ok((!lacking.is_empty()).then(|| format!("the storage is missing data of {}", census::named(&lacking))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn audit_backs_off_until_a_check_succeeds() {
+        let mut check = Check::default();
+        let mut hours_after = |found| {
+            let now = check.next;
+            check.note(found, now, DATA_INTERVAL);
+            check.next.saturating_sub(now).as_secs() / 3600
+        };
+        let failed = || Err(Failure::retry("the storage does not answer"));
+        assert_eq!([(); 8].map(|()| hours_after(failed())), [2, 4, 8, 16, 32, 64, 84, 84]);
+        assert_eq!([Ok(None), failed(), Ok(Some("missing".into())), failed()].map(hours_after), [168, 2, 0, 2]);
+    }
+}

@@ -1,0 +1,98 @@
+//! Runs a job's endless loop under the orchestrator's supervisor.
+//!
+//! Invariant: if the loop ends or panics, its actor fails, so that the orchestrator reopens all of its parts.
+
+use actors_net::tasks::Tasks;
+use futures_util::future::BoxFuture;
+use protocol::failure::Failure;
+use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
+
+/// Starts `work`, which is called `name` in errors.
+pub async fn start(name: &'static str, supervisor: &ActorCell, work: BoxFuture<'static, ()>) -> Result<(), Failure> {
+    let (tasks, job) = (Tasks::new(), Job(name));
+    let started = Actor::spawn_linked(None, job, tasks.clone(), supervisor.clone()).await;
+    let (actor, _) = started.map_err(|error| Failure::internal(format!("cannot start {name}: {error}")))?;
+    let ended = Ended(actor);
+    tasks.spawn(async move {
+        let _ended = ended;
+        work.await;
+    });
+    Ok(())
+}
+
+struct Job(&'static str);
+
+impl Actor for Job {
+    type Msg = ();
+    type State = Tasks;
+    type Arguments = Tasks;
+
+    async fn pre_start(&self, _: ActorRef<()>, tasks: Tasks) -> Result<Tasks, ActorProcessingErr> {
+        Ok(tasks)
+    }
+
+    async fn handle(&self, _: ActorRef<()>, (): (), _: &mut Tasks) -> Result<(), ActorProcessingErr> {
+        Err(format!("{} has stopped", self.0).into())
+    }
+
+    async fn post_stop(&self, _: ActorRef<()>, tasks: &mut Tasks) -> Result<(), ActorProcessingErr> {
+        tasks.abort_all();
+        Ok(())
+    }
+}
+
+/// Notifies the actor when the loop is dropped.
+struct Ended(ActorRef<()>);
+
+impl Drop for Ended {
+    fn drop(&mut self) {
+        let _ = self.0.cast(());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use ractor::SupervisionEvent;
+    use tokio::sync::mpsc;
+
+    use super::*;
+
+    /// Starts a job that panics. Like the orchestrator, it restarts the job only after `ActorFailed`.
+    struct Supervisor(mpsc::Sender<()>);
+
+    impl Actor for Supervisor {
+        type Msg = ();
+        type State = ();
+        type Arguments = ();
+
+        async fn pre_start(&self, myself: ActorRef<()>, (): ()) -> Result<(), ActorProcessingErr> {
+            let runs = self.0.clone();
+            let work = async move {
+                runs.send(()).await.unwrap();
+                panic!("a bug in the job");
+            };
+            Ok(start("the job", &myself.get_cell(), Box::pin(work)).await?)
+        }
+
+        async fn handle_supervisor_evt(
+            &self,
+            myself: ActorRef<()>,
+            event: SupervisionEvent,
+            (): &mut (),
+        ) -> Result<(), ActorProcessingErr> {
+            let SupervisionEvent::ActorFailed(..) = event else { return Ok(()) };
+            self.pre_start(myself, ()).await
+        }
+    }
+
+    #[tokio::test]
+    async fn panicking_job_is_restarted() {
+        let (sender, mut runs) = mpsc::channel(1);
+        let _supervisor = Actor::spawn(None, Supervisor(sender), ()).await.unwrap();
+        for _ in 0..3 {
+            assert_eq!(tokio::time::timeout(Duration::from_secs(30), runs.recv()).await, Ok(Some(())));
+        }
+    }
+}

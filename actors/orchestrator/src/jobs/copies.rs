@@ -1,0 +1,202 @@
+//! The leader's job of keeping copies complete, and of scrubbing and repairing every location.
+//!
+//! Invariant: each location has a task of its own, so a slow or offline copy delays no other work. A task ends when this
+//! node stops leading, or when the storage's record changes.
+
+use std::{collections::BTreeMap, convert::Infallible, time::Duration};
+
+use actors_net::tasks::Tasks;
+use control::copies::{Due, Facts, is_just_promoted};
+use protocol::{
+    failure::{Code, Failure},
+    ids::RepositoryId,
+    names::ObjectKey,
+    record::{Slot, Storage},
+    replicated::{CopyStep, LocationState, cluster_version},
+};
+use tokio::task::AbortHandle;
+
+use crate::{
+    context::Context,
+    copy::{Memory, Task},
+    rounds,
+};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a first failure. Each further one doubles it.
+const PAUSE_MIN: Duration = Duration::from_secs(5);
+/// The longest pause after a run that failed, and may have cost many requests.
+const PAUSE_MAX: Duration = Duration::from_secs(3600);
+/// The longest pause while a location is offline, so that a disk is noticed soon after it is plugged in.
+const OFFLINE_PAUSE_MAX: Duration = Duration::from_secs(60);
+
+type LocationKey = (RepositoryId, Slot);
+
+/// Exponential backoff, by the monotonic clock.
+#[derive(Default)]
+struct Backoff {
+    pause: Duration,
+    until: Duration,
+}
+
+impl Backoff {
+    fn fail(&mut self, now: Duration, pause_max: Duration) {
+        self.pause = (2 * self.pause).clamp(PAUSE_MIN, pause_max);
+        self.until = now + self.pause;
+    }
+}
+
+/// Runs for as long as the orchestrator does.
+pub async fn run(context: Context) {
+    let (tasks, mut running) = (Tasks::new(), BTreeMap::<LocationKey, (Storage, AbortHandle)>::new());
+    loop {
+        wait(&context).await;
+        let wanted = locations(&context);
+        running.retain(|key, (storage, task)| {
+            if wanted.get(key) != Some(&*storage) {
+                task.abort();
+                return false;
+            }
+            !task.is_finished()
+        });
+        for (key, storage) in wanted {
+            let start = || (storage.clone(), tasks.spawn(Box::pin(maintain(context.clone(), storage, key.1))));
+            running.entry(key).or_insert_with(start);
+        }
+    }
+}
+
+/// Waits for the next second, or for a request through any orchestrator.
+async fn wait(context: &Context) {
+    let requests = context.log.ledger().read().copy_request_count();
+    tokio::select! {
+        biased;
+        () = context.log.wait_until(|ledger| ledger.copy_request_count() != requests) => {}
+        () = rounds::wait(&*context.env.clock, INTERVAL) => {}
+    }
+}
+
+/// The locations that need a task, each with the record of its storage.
+fn locations(context: &Context) -> BTreeMap<LocationKey, Storage> {
+    let (mut wanted, leads) = (BTreeMap::new(), context.log.leads());
+    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let is_rebuilding = ledger.is_importing() || context.is_rebuilt_later(&ledger);
+    if !leads || is_rebuilding || ledger.cluster_version() < cluster_version::COPIES {
+        return wanted;
+    }
+    for storage in records.storages() {
+        // A person can have a storage read that has no locations.
+        if storage.has_locations() || ledger.location_state(&storage.repository, 0).requested > 0 {
+            wanted.extend(storage.locations().iter().map(|it| ((storage.repository, it.slot), storage.clone())));
+        }
+    }
+    wanted
+}
+
+/// Works on one location until its claim ends.
+async fn maintain(context: Context, storage: Storage, slot: Slot) {
+    let failure = match Task::open(&context, &storage, slot).await {
+        Err(failure) => failure,
+        Ok(task) => tokio::select! {
+            biased;
+            Err(failure) = Box::pin(run_when_due(&task)) => failure,
+            never = Box::pin(repair_suspects(&task)), if task.own.is_primary => match never {},
+        },
+    };
+    tracing::warn!(%failure, storage = storage.name, slot, "the work on a location has stopped, and will start again");
+    context.env.clock.sleep(PAUSE_MIN).await;
+}
+
+async fn run_when_due(task: &Task) -> Result<Infallible, Failure> {
+    let (clock, mut memory, mut backoff) = (&task.context.env.clock, Memory::default(), Backoff::default());
+    loop {
+        let state = task.state()?;
+        let (due, is_requested) = (due(task, &state, &memory), state.requested > state.answered);
+        let has_work = due != Due::default() || state.error.is_some() || state.progress.is_some();
+        let may_run = is_requested || has_work && backoff.until <= clock.monotonic();
+        if !may_run {
+            wait(&task.context).await;
+            continue;
+        }
+        let mut done = task.check_online().await.map_err(|offline| (offline, OFFLINE_PAUSE_MAX));
+        if done.is_ok()
+            && let Err(failure) = task.run(due, state.request, &mut memory).await
+        {
+            // A disk that was unplugged during the run explains the failure better than the request that noticed it.
+            let offline = task.check_online().await.err();
+            done = Err(offline.map_or((failure, PAUSE_MAX), |offline| (offline, OFFLINE_PAUSE_MAX)));
+        }
+        let error = match done {
+            Ok(()) => {
+                backoff = Backoff { until: clock.monotonic() + INTERVAL, ..Backoff::default() };
+                None
+            }
+            Err((failure, _)) if failure.code == Code::Fenced => return Err(failure),
+            Err((failure, pause_max)) => {
+                backoff.fail(clock.monotonic(), pause_max);
+                Some(failure.message)
+            }
+        };
+        // A disk that stays unplugged for weeks must not fill the logs.
+        let is_news = error.as_ref() != state.error.as_ref().map(|error| &error.message);
+        if is_news && error.is_some() {
+            tracing::warn!(location = task.own.name(), error, "copying or scrubbing failed");
+        }
+        if is_news || is_requested || task.state()?.progress.is_some() {
+            task.step(CopyStep::Finish { request: state.requested, error }).await?;
+            task.context.log.sync().await?;
+        }
+    }
+}
+
+fn due(task: &Task, state: &LocationState, memory: &Memory) -> Due {
+    let last_commit = task.context.log.ledger().read().last_commit(&task.repository());
+    let (last, suspects) = (memory.round.as_ref(), task.suspects());
+    let facts = Facts {
+        now: task.context.now(),
+        is_primary: task.own.is_primary,
+        has_changed: last_commit >= state.round.map(|round| round.began),
+        is_urgent: last.is_some_and(|round| {
+            let has_regained = round.omitted.iter().any(|key| !suspects.contains_key(key));
+            has_regained || !task.segments_awaiting_round().is_subset(&round.segments)
+        }),
+        listing: last.map(|round| round.listing),
+    };
+    Due::of(&task.own.location, state, facts)
+}
+
+/// Repairs each of the primary's objects as soon as it becomes suspect. The rest are tried again with growing pauses,
+/// and after each round, which shows that a copy is online.
+async fn repair_suspects(task: &Task) -> Infallible {
+    let clock = &*task.context.env.clock;
+    let (mut tried, mut backoff, mut last_round) = (BTreeMap::<ObjectKey, u64>::new(), Backoff::default(), None);
+    let mut promotion = is_just_promoted(&task.own.location, task.context.now()).then(Backoff::default);
+    loop {
+        if let Some(retry) = promotion.as_mut().filter(|retry| retry.until <= clock.monotonic()) {
+            match Box::pin(task.check_promoted()).await {
+                Ok(()) => promotion = None,
+                Err(failure) => {
+                    tracing::warn!(%failure, "cannot check the promoted location for missing objects");
+                    retry.fail(clock.monotonic(), PAUSE_MAX);
+                }
+            }
+        }
+        let (suspects, round) = (task.suspects(), task.newest_round_end());
+        let mut keys: Vec<ObjectKey> =
+            suspects.keys().filter(|key| tried.get(*key) != suspects.get(key)).copied().collect();
+        if !keys.is_empty() {
+            backoff = Backoff::default();
+        } else if backoff.until <= clock.monotonic() || round != last_round {
+            keys.extend(suspects.keys());
+            last_round = round;
+        }
+        tried = suspects;
+        if !keys.is_empty() {
+            if let Err(failure) = task.repair_suspects(keys).await {
+                tracing::warn!(%failure, location = task.own.name(), "cannot repair suspect objects yet");
+            }
+            backoff.fail(clock.monotonic(), PAUSE_MAX);
+        }
+        rounds::wait(clock, INTERVAL).await;
+    }
+}

@@ -1,0 +1,24 @@
+//! Copies enrollment secrets to new orchestrators, and erases those that are no longer needed.
+
+use actors_net::PASS_ON_TIMEOUT;
+use control::access::tokens;
+use protocol::{failure::Failure, ids::NodeId};
+
+use crate::context::Context;
+
+/// Erases enrollment secrets that are no longer needed.
+pub async fn sweep(context: &Context) -> Result<(), Failure> {
+    let is_over = |token: &_| tokens::is_over(&context.records.set().read(), &context.log.ledger().read(), token);
+    context.enrollment_secrets.sweep(context.log.time(), is_over).await
+}
+
+/// Sends the enrollment secrets to an orchestrator that may have missed them, being new or offline.
+pub async fn hand_over(context: &Context, to: NodeId) -> Result<(), Failure> {
+    for release in context.enrollment_secrets.all()? {
+        let is_over = tokens::is_over(&context.records.set().read(), &context.log.ledger().read(), &release.token);
+        if !is_over {
+            context.peers.call(to, release, PASS_ON_TIMEOUT).await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,106 @@
+//! Runs the checks of `nuthatch status` on every orchestrator, so that alerts and metrics show the same findings.
+
+use std::time::Duration;
+
+use control::cluster_health::{self, Answers, ClusterView, Wording, time};
+use futures_util::future::join_all;
+use protocol::{
+    failure::{Code, Failure},
+    record::{Orchestrator, Payload},
+    wire::{self, Call},
+};
+
+use crate::{
+    context::Context,
+    health::{progress, status, storages},
+    rounds,
+};
+
+/// The pause between two rounds of checks. A full storage must be alerted within a minute.
+const INTERVAL: Duration = Duration::from_secs(10);
+/// The interval at which the progress of backups is passed on.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+const PEER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Runs the job.
+pub async fn run(context: Context) {
+    tokio::join!(Box::pin(check_regularly(&context)), share_progress(&context));
+}
+
+async fn share_progress(context: &Context) {
+    loop {
+        rounds::wait(&*context.env.clock, PROGRESS_INTERVAL).await;
+        progress::pass_on(context).await;
+    }
+}
+
+async fn check_regularly(context: &Context) {
+    storages::refresh(context, false).await;
+    loop {
+        rounds::wait(&*context.env.clock, INTERVAL).await;
+        storages::refresh(context, false).await;
+        let log = &context.log;
+        let clocks_disagree = log.leads() && log.time().is_none() && log.sync().await.is_ok() && log.time().is_none();
+        context.health.clocks_disagree.write(|known| *known = clocks_disagree);
+        check(context).await;
+    }
+}
+
+async fn check(context: &Context) {
+    let (record, roster) = {
+        let records = context.records.set().read();
+        (records.keyset_record().cloned(), records.roster())
+    };
+    let Some(record) = record else { return };
+    let Payload::Keyset(keyset) = record.payload() else { return };
+    let diagnostics = status::last_diagnostics(context).await;
+    let (own, inspection) = (status::status(context), status::inspect(context));
+    let active = Some(context.log.ledger().read().cluster_version());
+    let versions = wire::SupportedVersions { levels: context.cluster_versions, active, statement: None };
+    let (statuses, inspections, speeches, examinations) = tokio::join!(
+        ask_each(context, &roster, wire::Status {}, &own),
+        ask_each(context, &roster, wire::Inspect {}, &inspection),
+        ask_each(context, &roster, wire::GetVersions {}, &versions),
+        ask_each(context, &roster, wire::GetDiagnostics {}, &diagnostics),
+    );
+    let mut nodes: Vec<_> = roster.into_iter().zip(statuses).collect();
+    for (node, answer) in &mut nodes {
+        // Releases up to 0.2.0 refuse these calls from a peer. The refusal shows that the peer takes part.
+        if answer.as_ref().is_err_and(|failure| failure.code == Code::Denied) {
+            *answer = Ok(wire::NodeStatus { node: node.id(), more: Default::default(), ..own.clone() });
+        }
+    }
+    let view = ClusterView::new(&record, keyset, &nodes, own.voters.iter().copied().collect());
+    let answers = Answers { inspections, speeches, examinations };
+    let wording = Wording { how_to_free_space: env::store::HOW_TO_FREE_SPACE, ..Wording::ALERT };
+    // This node's clock is among those in the view, so it needs no check as the caller's.
+    let mut findings = cluster_health::check(&view, &answers, time::reference_clock(&view, own.clock), &wording);
+    {
+        let records = context.records.set().read();
+        let storages: Vec<_> = records.storages().cloned().collect();
+        let domains: Vec<_> = records.domains().filter(|domain| !domain.is_removed()).cloned().collect();
+        findings.check_configuration(&storages, &domains);
+    }
+    let now = context.env.clock.monotonic();
+    context.health.findings.write(|known| known.update(&findings, &keyset.name, now));
+}
+
+/// The answer of each orchestrator, in the order of the roster. This node's answer is `own`.
+async fn ask_each<C>(
+    context: &Context,
+    roster: &[Orchestrator],
+    call: C,
+    own: &C::Reply,
+) -> Vec<Result<C::Reply, Failure>>
+where
+    C: Call<Reply: Clone + Sync>,
+{
+    let mut calls = Vec::new();
+    for node in roster {
+        let (node, call) = (node.id(), call.clone());
+        calls.push(async move {
+            if node == context.me { Ok(own.clone()) } else { context.peers.call(node, call, PEER_TIMEOUT).await }
+        });
+    }
+    join_all(calls).await
+}

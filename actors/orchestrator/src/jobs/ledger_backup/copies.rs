@@ -1,0 +1,102 @@
+//! Ledger backups to copies. They follow the same schedule as those to storages, so no revocation waits behind data.
+//!
+//! Invariant: a failure is reported only to the copy's round. An offline copy neither raises the alert about ledger
+//! backups nor delays a key rotation.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use control::ledger::backup::{Fingerprint, is_behind, is_due, time_for};
+use protocol::{failure::Failure, ids::RepositoryId, record::Slot};
+use tokio::task::{AbortHandle, JoinSet};
+
+use super::{
+    BackupTarget, Newest, RETRY_DELAY,
+    writing::{self, Content, Failed},
+};
+use crate::{
+    context::Context,
+    copy::backups::{CopyBackup, check_owner},
+    index::store::with_retries,
+    marker_check::VerifiedStore,
+};
+
+type CopyKey = (RepositoryId, Slot);
+
+/// The state of the backups to all copies since this node became the leader.
+#[derive(Default)]
+pub struct CopyTargets {
+    idle: BTreeMap<CopyKey, BackupTarget>,
+    busy: BTreeMap<CopyKey, AbortHandle>,
+    tasks: JoinSet<(CopyKey, BackupTarget)>,
+}
+
+impl CopyTargets {
+    /// The copies to back up now. With `joins`, a storage is due, and all copies that are behind join it.
+    pub fn due(&mut self, context: &Context, state: &Fingerprint, joins: bool, now: Duration) -> Vec<CopyKey> {
+        self.busy.retain(|_, task| !task.is_finished());
+        while let Some(done) = self.tasks.try_join_next() {
+            self.idle.extend(done.ok());
+        }
+        let mut known = BTreeSet::new();
+        for storage in context.records.set().read().storages() {
+            known.extend(storage.copies().iter().map(|copy| (storage.repository, copy.slot)));
+        }
+        self.idle.retain(|copy, _| known.contains(copy));
+        let mut due = Vec::new();
+        for copy in known.into_iter().filter(|copy| !self.busy.contains_key(copy)) {
+            let target = self.idle.entry(copy).or_default();
+            target.last.iter_mut().for_each(|last| last.written.forget(now));
+            let last = target.last(now);
+            let is_outdated = is_due(last.as_ref(), state, false) || joins && is_behind(last.as_ref(), state);
+            let is_wanted = context.copy_backups.read().get(&copy) == Some(&CopyBackup::Wanted);
+            if is_wanted || is_outdated && target.rests_until <= now {
+                due.push(copy);
+            }
+        }
+        due
+    }
+
+    /// Starts a backup to a copy that is due.
+    pub fn begin(&mut self, context: &Context, copy: CopyKey, content: &Arc<Content>) {
+        let Some(mut target) = self.idle.remove(&copy) else { return };
+        context.copy_backups.write(|backups| backups.remove(&copy));
+        let (context, content) = (context.clone(), content.clone());
+        let task = self.tasks.spawn(async move {
+            if let Err(Failed { why, bytes }) = Box::pin(write(&context, copy, &mut target, &content)).await {
+                target.rests_until = context.env.clock.monotonic() + RETRY_DELAY.max(time_for(bytes));
+                publish(&context, copy, CopyBackup::Failed(why.text));
+            }
+            (copy, target)
+        });
+        self.busy.insert(copy, task);
+    }
+}
+
+async fn write(context: &Context, copy: CopyKey, target: &mut BackupTarget, content: &Content) -> Result<(), Failed> {
+    let began = context.env.clock.monotonic();
+    let store = open(context, copy).await.map_err(|failure| failure.message)?;
+    let before = target.last.as_ref().map(|last| &last.written);
+    let written = writing::write(&context.env, &*store, &copy.0, content, before).await?;
+    let head = written.head;
+    target.last = Some(Newest { of: content.of, began, written });
+    target.rests_until = Duration::ZERO;
+    // Old backups are removed first, because a disk may be unplugged as soon as its round has ended.
+    target.heads.tidy(&context.env, &*store, &content.head.cluster, &head).await;
+    publish(context, copy, CopyBackup::Written(head, content.of));
+    Ok(())
+}
+
+async fn open(context: &Context, (repository, slot): CopyKey) -> Result<Arc<VerifiedStore>, Failure> {
+    let store = context.secrets.location_store(&repository, Some(slot))?;
+    with_retries(&context.env, || check_owner(context, &store)).await?;
+    Ok(store)
+}
+
+/// Publishes a result, unless a round has asked for another backup since this one began.
+fn publish(context: &Context, copy: CopyKey, result: CopyBackup) {
+    context.copy_backups.write(|backups| _ = backups.entry(copy).or_insert(result));
+}

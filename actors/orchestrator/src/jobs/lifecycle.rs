@@ -1,0 +1,21 @@
+//! Watches each storage for a lifecycle rule that deletes live objects, which its owner can add at any time.
+//!
+//! The results are kept with the stores, so a storage is checked again as soon as its record changes.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use crate::context::Context;
+
+/// The pause between two looks for a storage whose check is due.
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// The loop of the job.
+pub async fn run(context: Context) {
+    loop {
+        let stores = context.secrets.stores();
+        join_all(stores.iter().map(|store| store.check_expiry())).await;
+        context.env.clock.sleep(INTERVAL).await;
+    }
+}

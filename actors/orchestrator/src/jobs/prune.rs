@@ -1,0 +1,211 @@
+//! The leader's job of pruning and measuring. The ledger says what is due, so the next leader goes on with it.
+
+use std::{collections::BTreeMap, convert::Infallible, mem::discriminant, time::Duration};
+
+use control::{ledger::PruneTask, quota, retention};
+use protocol::{
+    failure::{Code, Failure},
+    ids::{DomainId, LeaseId, RepositoryId},
+    limits,
+    replicated::{Command, Measurement, PruneOptions, PruneProgress, PruneStep, cluster_version},
+};
+
+use crate::{
+    context::Context,
+    prune::{Activity, Run, measure},
+    rounds,
+};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The time between two reports of a run's progress, and between two searches for a quota in the policies.
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+const QUOTA_INTERVAL: Duration = Duration::from_secs(10);
+/// The time after which a run that waits for backups asks whether the storage is full, and then asks again.
+const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The longest pause after a failure. Each is twice the one before.
+const REST_MAX: Duration = Duration::from_secs(600);
+/// The time after which a measurement for a quota is tried again, and the number of times that failures double it.
+const MEASURE_AGAIN: Duration = Duration::from_secs(3600);
+const MEASURE_DOUBLINGS_MAX: u32 = 6;
+/// Attempts after which a failure counts: one that should pass, and one that should not.
+const ATTEMPTS_TRANSIENT: u32 = 5;
+const ATTEMPTS_PERMANENT: u32 = 2;
+/// The time for which an open batch waits for a storage that does not answer, before it is cancelled.
+const BATCH_TIMEOUT: Duration = Duration::from_secs(86_400);
+
+type DomainKey = (RepositoryId, DomainId);
+
+/// This leader's memory of one domain.
+#[derive(Default)]
+struct Memory {
+    /// The claim of its run.
+    claim: Option<LeaseId>,
+    /// Failures in a row, and the time of the first.
+    failures: (u32, Duration),
+    rest_until: Duration,
+    measure_after: Duration,
+    measure_doublings: u32,
+    /// The time of the next check for a full storage, while its run waits for backups.
+    full_check_at: Option<Duration>,
+}
+
+/// Runs for as long as the orchestrator does.
+pub async fn run(context: Context) {
+    let (clock, mut memories) = (context.env.clock.clone(), BTreeMap::<DomainKey, Memory>::new());
+    let (mut has_quota, mut quota_checked) = (false, Duration::ZERO);
+    let mut has_advanced = false;
+    loop {
+        // The next phase of a run starts at once.
+        if !std::mem::take(&mut has_advanced) {
+            rounds::wait(&*clock, INTERVAL).await;
+        }
+        if !context.log.leads() {
+            memories.clear();
+            continue;
+        }
+        if clock.monotonic() >= quota_checked + QUOTA_INTERVAL {
+            has_quota = retention::any_policy_sets(&context.records.set().read(), quota::is_field);
+            quota_checked = clock.monotonic();
+        }
+        for key in context.stored_domains() {
+            let memory = memories.entry(key).or_default();
+            if let Err(failure) = Box::pin(restart_stuck_backups(&context, key, memory)).await {
+                tracing::warn!(%failure, domain = key.1.short(), "cannot restart the backups that wait for space");
+            }
+            let may_measure = has_quota && memory.measure_after <= clock.monotonic();
+            let Some(task) = due(&context, key, may_measure).filter(|_| memory.rest_until <= clock.monotonic()) else {
+                continue;
+            };
+            match Box::pin(perform(&context, key, task, memory)).await {
+                Ok(()) => {
+                    memory.failures = Default::default();
+                    has_advanced |=
+                        due(&context, key, false).is_some_and(|next| discriminant(&next) != discriminant(&task));
+                }
+                Err(failure) => Box::pin(handle_failure(&context, key, task, memory, failure)).await,
+            }
+        }
+    }
+}
+
+fn due(context: &Context, (repository, domain): DomainKey, may_measure: bool) -> Option<PruneTask> {
+    let now = context.log.time().filter(|_| context.log.leads())?;
+    let ledger = context.log.ledger().read();
+    if ledger.cluster_version() < cluster_version::RETENTION || ledger.is_importing() {
+        return None;
+    }
+    ledger.prune_task(&repository, &domain, now).or_else(|| {
+        let reuse = ledger.reuse(&repository, &domain).filter(|_| may_measure)?;
+        let is_stale = reuse.usage().is_none_or(|usage| usage.at.plus_secs(limits::PRUNE_INTERVAL_SECS) <= now);
+        is_stale.then_some(PruneTask::Measure(0, PruneOptions::default()))
+    })
+}
+
+/// Closes the leases that a run waits for, if the storage is full. Their backups wait for the space that the run would
+/// free, so both would wait until the leases expire. Each backup starts again under a lease from after the fence.
+async fn restart_stuck_backups(context: &Context, key: DomainKey, memory: &mut Memory) -> Result<(), Failure> {
+    let mut closes = blocking_leases(context, key);
+    if closes.is_empty() {
+        memory.full_check_at = None;
+        return Ok(());
+    }
+    let now = context.env.clock.monotonic();
+    if now < *memory.full_check_at.get_or_insert(now + FULL_CHECK_INTERVAL) {
+        return Ok(());
+    }
+    memory.full_check_at = None;
+    let is_full = context.secrets.store(&key.0)?.is_full().await.unwrap_or(false);
+    // A bucket does not say that it is full, so there each client's own report decides about its lease.
+    let is_stuck = |client| crate::health::progress::waits_for_space(context, &client);
+    closes.retain(|close| is_full || matches!(close, Command::CloseLease { client, .. } if is_stuck(*client)));
+    if !closes.is_empty() {
+        let (domain, backups) = (key.1.short(), closes.len());
+        tracing::warn!(domain, backups, "the storage is full, so the prune restarts the backups that it waits for");
+        for close in closes {
+            context.log.propose(close).await?;
+        }
+    }
+    Ok(())
+}
+
+/// The commands that would close the leases that a run is waiting for.
+fn blocking_leases(context: &Context, (repository, domain): DomainKey) -> Vec<Command> {
+    let Some(now) = context.log.time() else { return Vec::new() };
+    let ledger = context.log.ledger().read();
+    let leases = ledger.leases_blocking_prune(&repository, &domain, now).into_iter();
+    leases.map(|lease| Command::CloseLease { client: lease.client, lease: lease.id }).collect()
+}
+
+async fn perform(context: &Context, key: DomainKey, task: PruneTask, memory: &mut Memory) -> Result<(), Failure> {
+    if let PruneTask::Measure(request, options) = task {
+        let measured = measure(context, key, request, options).await;
+        memory.measure_doublings =
+            if measured.is_ok() { 0 } else { MEASURE_DOUBLINGS_MAX.min(memory.measure_doublings + 1) };
+        memory.measure_after = context.env.clock.monotonic() + MEASURE_AGAIN * (1 << memory.measure_doublings);
+        return measured;
+    }
+    let activity = Activity::default();
+    let run = Run::open(context, key, memory.claim.filter(|_| !matches!(task, PruneTask::Start(_))), &activity).await?;
+    memory.claim = Some(run.claim);
+    let work = async {
+        match task {
+            PruneTask::Start(options) => Box::pin(run.start(options)).await,
+            PruneTask::Fence => Box::pin(run.fence()).await,
+            PruneTask::Delete(options) => Box::pin(run.delete(options)).await,
+            PruneTask::Cancel => Box::pin(run.cancel("an admin has disabled pruning")).await,
+            PruneTask::Close => run.close_interrupted().await,
+            PruneTask::Measure(..) => Ok(()),
+        }
+    };
+    tokio::select! {
+        biased;
+        done = work => done,
+        never = report(context, &run, &activity) => match never {},
+    }
+}
+
+/// Writes the activity into the ledger now and then, so that any orchestrator can show it.
+async fn report(context: &Context, run: &Run<'_>, activity: &Activity) -> Infallible {
+    let mut reported = PruneProgress::default();
+    loop {
+        context.env.clock.sleep(REPORT_INTERVAL).await;
+        let progress = activity.get();
+        if progress != reported && run.step(PruneStep::Progress(progress.clone())).await.is_ok() {
+            reported = progress;
+        }
+    }
+}
+
+/// Pauses after a failure. One that persists ends the run, so that a person hears of it and purging is never blocked.
+async fn handle_failure(context: &Context, key: DomainKey, task: PruneTask, memory: &mut Memory, failure: Failure) {
+    tracing::warn!(%failure, domain = key.1.short(), ?task, "pruning failed");
+    let now = context.env.clock.monotonic();
+    let (count, since) = if memory.failures.0 == 0 { (1, now) } else { (memory.failures.0 + 1, memory.failures.1) };
+    (memory.failures, memory.rest_until) = ((count, since), now + REST_MAX.min(INTERVAL * (1 << (count - 1).min(10))));
+    let is_transient = matches!(failure.code, Code::Retry | Code::Unavailable | Code::Fenced);
+    if count < if is_transient { ATTEMPTS_TRANSIENT } else { ATTEMPTS_PERMANENT } {
+        return;
+    }
+    let ended = async {
+        if let PruneTask::Measure(request, _) = task {
+            let measurement = Measurement::Domain { request, result: Err(failure.message.clone()) };
+            context.log.propose(Command::RecordUsage { repository: key.0, domain: key.1, measurement }).await?;
+            return Ok(true);
+        }
+        let activity = Activity::default();
+        let run = Run::open(context, key, memory.claim, &activity).await?;
+        memory.claim = Some(run.claim);
+        let progress = PruneProgress { error: Some(failure.message.clone()), ..PruneProgress::default() };
+        run.step(PruneStep::Progress(progress)).await?;
+        // Cancelling needs the storage too, so an open batch outwaits an ordinary outage.
+        if run.has_batch() && is_transient && now < since + BATCH_TIMEOUT {
+            return Ok(false);
+        }
+        run.cancel(&failure.message).await.map(|()| true)
+    };
+    match ended.await {
+        Ok(true) => (memory.failures, memory.rest_until) = Default::default(),
+        Ok(false) => {}
+        Err(failure) => tracing::warn!(%failure, domain = key.1.short(), "cannot end a failed prune run yet"),
+    }
+}

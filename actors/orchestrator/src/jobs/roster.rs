@@ -1,0 +1,180 @@
+//! Puts a new keyset into effect: commits it, adjusts the Raft voters, and gives new orchestrators the shared secrets.
+//!
+//! Invariant: every round derives the remaining work from the records and the log, so an interruption only delays it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use actors_net::PASS_ON_TIMEOUT;
+use control::{RecordSet, voting::voters::Step};
+use protocol::{
+    crypto::sign::Signed,
+    failure::Failure,
+    ids::{Hash, NodeId},
+    record::{Keyset, Orchestrator, Payload, Record, SecretId, SharedSecret, Subject},
+    replicated::Command,
+    wire,
+};
+
+use crate::{context::Context, secrets::box_for};
+
+/// The maximum number of membership changes per round.
+const STEPS_MAX: usize = 4;
+/// The chance per round, out of 256, that an orchestrator re-encrypts a secret although another is first in line.
+const OTHERS_CHANCE: u8 = 16;
+
+/// Brings the voters in line with the keyset that the log has admitted. For the
+/// leader.
+pub async fn follow_roster(context: &Context) -> Result<(), Failure> {
+    let Some(roster) = context.log.ledger().read().keyset().map(|(_, keyset)| members(keyset)) else {
+        return Ok(());
+    };
+    for _ in 0..STEPS_MAX {
+        if context.log.follows(&roster) {
+            return Ok(());
+        }
+        // Ask directly, because gossip may not know a new node yet.
+        let alive = answering(context).await;
+        match context.log.follow_roster(&roster, &alive).await? {
+            Some(step) => tracing::info!(step = describe_step(&step), "updating the Raft voters to match the keyset"),
+            None => return Ok(()),
+        }
+    }
+    Ok(())
+}
+
+/// The nodes of the roster that respond and support the cluster version, including this one.
+async fn answering(context: &Context) -> BTreeSet<NodeId> {
+    let level = context.log.ledger().read().cluster_version();
+    let speeches = peer_versions(context).await;
+    let fit = speeches.iter().filter(|(_, speech)| speech.levels.speaks(level));
+    fit.map(|(node, _)| *node).chain([context.me]).collect()
+}
+
+/// The supported versions of the peers that respond.
+async fn peer_versions(context: &Context) -> Vec<(NodeId, wire::SupportedVersions)> {
+    let calls = context.peers.others().into_iter().map(|other| async move {
+        let answer = context.peers.call(other.id(), wire::GetVersions {}, PASS_ON_TIMEOUT).await;
+        answer.ok().map(|speech| (other.id(), speech))
+    });
+    futures_util::future::join_all(calls).await.into_iter().flatten().collect()
+}
+
+/// Raises the cluster version to the highest that the whole roster supports. For the leader.
+pub async fn raise_cluster_version(context: &Context) -> Result<(), Failure> {
+    for _ in context.cluster_versions.first..context.cluster_versions.last {
+        raise_once(context).await?;
+    }
+    Ok(())
+}
+
+async fn raise_once(context: &Context) -> Result<(), Failure> {
+    let (level, roster) = {
+        let ledger = context.log.ledger().read();
+        let Some((_, keyset)) = ledger.keyset() else { return Ok(()) };
+        (ledger.cluster_version().saturating_add(1), members(keyset))
+    };
+    // A voter that is not in the roster has not been asked, and may still be needed.
+    if !context.cluster_versions.speaks(level) || !context.log.follows(&roster) {
+        return Ok(());
+    }
+    let speeches = peer_versions(context).await;
+    let speaking = speeches.into_iter().filter(|(_, speech)| speech.levels.speaks(level));
+    let mut statements: BTreeMap<NodeId, Signed> =
+        speaking.filter_map(|(node, speech)| Some((node, speech.statement?))).collect();
+    statements.insert(context.me, context.statement.clone());
+    let is_missing = |node: &NodeId| !statements.contains_key(node);
+    if roster.values().any(is_missing) {
+        return Ok(());
+    }
+    let statements = roster.values().filter_map(|node| statements.remove(node)).collect();
+    context.log.propose(Command::RaiseVersion { level, statements }).await?;
+    tracing::info!(level, "raised the cluster version, because all orchestrators support it");
+    Ok(())
+}
+
+/// Exchanges keysets with the peers. This is the only way for a node that was offline to learn that it was removed, or
+/// that all the peers it knew were replaced.
+pub async fn ask_for_keyset(context: &Context) -> Result<(), Failure> {
+    let Some(own) = context.records.set().read().keyset_record().cloned() else { return Ok(()) };
+    let Some(root) = own.first_root() else { return Ok(()) };
+    let adopt = || wire::Adopt { keyset: own.signed().clone(), root, proof: Hash::default() };
+    let asked = context.peers.others().into_iter().map(|other| async move {
+        let hello = wire::Hello { agent: actors_net::AGENT.into() };
+        let shown = context.peers.call(other.id(), hello, PASS_ON_TIMEOUT).await.ok()?.keyset?;
+        let shown = context.records.set().read().open(shown).ok()?;
+        Some((other.id(), shown)).filter(|(_, shown)| matches!(shown.payload(), Payload::Keyset(_)))
+    });
+    let shown: Vec<_> = futures_util::future::join_all(asked).await.into_iter().flatten().collect();
+    let late = shown.iter().filter(|(_, shown)| shown.version() < own.version());
+    let told = late.map(|(node, _)| context.peers.call(*node, adopt(), PASS_ON_TIMEOUT));
+    futures_util::future::join_all(told).await;
+    let newer: Vec<Record> =
+        shown.into_iter().map(|(_, shown)| shown).filter(|shown| shown.version() > own.version()).collect();
+    if newer.is_empty() { Ok(()) } else { context.records.insert(newer).await }
+}
+
+/// Re-encrypts each shared secret that lacks a valid record for the whole roster. The first live holder in the roster
+/// does so at once, the others after a random delay.
+pub async fn wrap_for_newcomers(context: &Context) -> Result<(), Failure> {
+    let sealed: Vec<Record> = {
+        let records = context.records.set().read();
+        let Some((_, keyset)) = records.keyset() else { return Ok(()) };
+        records.secrets().filter_map(|id| rewrap(context, &records, keyset, id)).collect()
+    };
+    if sealed.is_empty() {
+        return Ok(());
+    }
+    let push = wire::Push { records: sealed.iter().map(|record| record.signed().clone()).collect() };
+    context.records.insert(sealed).await?;
+    let _ = context.peers.broadcast(push).await;
+    Ok(())
+}
+
+/// Encrypts one secret to the whole roster, if that is needed and it is this node's turn.
+fn rewrap(context: &Context, records: &RecordSet, keyset: &Keyset, id: SecretId) -> Option<Record> {
+    let wanted = &records.commitment(&id)?;
+    let has_box = |record: &Record, member: &Orchestrator| box_for(record, member.sealing).is_some();
+    let covers = |record: &&Record| keyset.orchestrators.iter().all(|member| has_box(record, member));
+    let mut complete = records.about(Subject::Secret(id)).filter(covers);
+    if complete.any(|record| context.secrets.is_good(record, &id, wanted)) {
+        return None;
+    }
+    // The record's author may have been removed. Only the content is verified.
+    let committed = context.secrets.find(records, &id).ok()?;
+    let alive = context.gossip.alive();
+    let is_holder = |member: &&Orchestrator| {
+        let is_there = member.id() == context.me || alive.contains(&member.id());
+        is_there && records.sealed(id).into_iter().any(|record| has_box(record, member))
+    };
+    // The first holder acts at once. In case it cannot, the others act after a random number of rounds.
+    let is_first = keyset.orchestrators.iter().find(is_holder).is_some_and(|holder| holder.id() == context.me);
+    let [chance] = context.env.rng.array();
+    if !is_first && chance >= OTHERS_CHANCE {
+        return None;
+    }
+    let sealed = match SharedSecret::seal(id, &committed, keyset.orchestrators.iter().map(|member| member.sealing)) {
+        Ok(sealed) => sealed,
+        Err(error) => {
+            tracing::warn!(?id, %error, "cannot encrypt a shared secret, because an orchestrator's key is invalid");
+            return None;
+        }
+    };
+    let own = records.about(Subject::Secret(id)).find(|record| *record.author() == context.identity.key());
+    let before = own.map(Record::version).unwrap_or_default();
+    tracing::info!(?id, "re-encrypted a shared secret for the new list of orchestrators");
+    let cluster = *context.log.ledger().read().cluster();
+    Some(Record::sign(&context.identity.signer(), cluster, before.next(before.keyset)?, Payload::Secret(sealed)))
+}
+
+/// Maps the roster's voter ids to node ids.
+fn members(keyset: &Keyset) -> BTreeMap<u64, NodeId> {
+    keyset.orchestrators.iter().map(|member| (member.voter, member.id())).collect()
+}
+
+fn describe_step(step: &Step) -> String {
+    match step {
+        Step::Learn(_, node) => format!("added {node} as a learner"),
+        Step::Vote(voters) => format!("set {} voter(s)", voters.len()),
+        Step::Forget(gone) => format!("removed {} node(s)", gone.len()),
+    }
+}

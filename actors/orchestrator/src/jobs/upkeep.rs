@@ -1,0 +1,137 @@
+//! The periodic maintenance job. On the leader it commits a newer keyset, adjusts the voters to it, raises the cluster
+//! version and closes expired leases. On every orchestrator it gives shared secrets and enrollment secrets to new
+//! orchestrators, erases enrollment secrets that are no longer needed, closes connections whose key is no longer
+//! authorized, and wakes the clients that watch for changes.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use actors_net::{Service, shared::Shared, tasks::Tasks};
+use protocol::{ids::NodeId, replicated::Command};
+
+use super::{enrollment_secrets, roster};
+use crate::{context::Context, rounds};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Leases closed in one round.
+const CLOSES_MAX: usize = 64;
+/// Rounds after which the others are asked for their keyset.
+const ROUNDS_PER_KEYSET: u64 = 8;
+/// Rounds between queries for the peers' supported versions.
+const ROUNDS_PER_VERSION_CHECK: u64 = 4;
+/// Versions are queried in each of these first rounds, because clients wait for a new cluster to reach its version.
+const ROUNDS_EARLY: u64 = 16;
+/// Rounds between reviews of all connections. Keys and shares also end through the ledger, with no record change.
+const ROUNDS_PER_REVIEW: u64 = 60;
+
+/// Runs the rounds. Returns if the enrollment secrets cannot be erased, so that the orchestrator restarts from disk.
+pub async fn run(context: Context, service: Arc<dyn Service>) {
+    let mut state = State { context, rounds: 0, handed: Shared::new(BTreeSet::new()), tasks: Tasks::new() };
+    loop {
+        rounds::wait(&*state.context.env.clock, INTERVAL).await;
+        if state.context.log.leads() {
+            state.lead().await;
+        }
+        if let Err(failure) = enrollment_secrets::sweep(&state.context).await {
+            tracing::error!(%failure, "cannot erase enrollment secrets");
+            return;
+        }
+        state.share().await;
+        if state.rounds.is_multiple_of(ROUNDS_PER_REVIEW) {
+            state.context.connections.review(&*service);
+        }
+    }
+}
+
+/// Applies record changes. It is a separate job, because a revocation must not wait for a quorum as the rounds do.
+pub fn follow_records(context: Context, service: Arc<dyn Service>) -> impl Future<Output = ()> {
+    // Subscribe before the job first runs, so that no change is missed.
+    let mut changes = context.records.changes();
+    async move {
+        while changes.changed().await.is_ok() {
+            context.connections.review(&*service);
+            context.configurations.update(&context.records.set().read());
+            context.notify_fleet();
+        }
+        // The records close during shutdown, which must not count as a failure of this job.
+        std::future::pending().await
+    }
+}
+
+/// Delivers committed changes to clients, whichever node proposed them. The next round retries failures.
+pub async fn serve_committed(context: Context) {
+    loop {
+        let _ = context.serve_committed().await;
+        context.notify_fleet();
+        rounds::wait(&*context.env.clock, INTERVAL).await;
+    }
+}
+
+/// Commits audit entries, which may wait long for a quorum. The next round retries failures.
+pub async fn commit_audit_entries(context: Context) {
+    loop {
+        let _ = context.acts.enter(&context.log, context.records.set()).await;
+        rounds::wait(&*context.env.clock, INTERVAL).await;
+    }
+}
+
+struct State {
+    context: Context,
+    rounds: u64,
+    /// The peers that were sent the enrollment secrets since they came online.
+    handed: Shared<BTreeSet<NodeId>>,
+    tasks: Tasks,
+}
+
+impl State {
+    /// Shares keysets and secrets with new or returning peers. Runs on every orchestrator.
+    async fn share(&mut self) {
+        self.rounds += 1;
+        if self.rounds.is_multiple_of(ROUNDS_PER_KEYSET)
+            && let Err(failure) = roster::ask_for_keyset(&self.context).await
+        {
+            tracing::warn!(%failure, "cannot save a keyset");
+        }
+        if let Err(failure) = roster::wrap_for_newcomers(&self.context).await {
+            tracing::warn!(%failure, "cannot encrypt the shared secrets for a new orchestrator");
+        }
+        let alive = self.context.gossip.alive();
+        self.handed.write(|handed| handed.retain(|node| alive.contains(node)));
+        for node in self.context.peers.others().iter().map(|other| other.id()).filter(|node| alive.contains(node)) {
+            if self.handed.write(|handed| handed.insert(node)) {
+                let (context, handed) = (self.context.clone(), self.handed.clone());
+                self.tasks.spawn(async move {
+                    if enrollment_secrets::hand_over(&context, node).await.is_err() {
+                        handed.write(|handed| handed.remove(&node));
+                    }
+                });
+            }
+        }
+    }
+
+    /// One round of the leader's work. The next round retries failures.
+    async fn lead(&self) {
+        let commands: Vec<Command> = {
+            let (now, ledger) = (self.context.log.time(), self.context.log.ledger().read());
+            let overdue = now.into_iter().flat_map(|now| ledger.overdue_leases(now)).take(CLOSES_MAX);
+            overdue.map(|lease| Command::CloseLease { client: lease.client, lease: lease.id }).collect()
+        };
+        if let Err(failure) = self.context.log.admit_newest(self.context.records.set()).await {
+            tracing::warn!(%failure, "cannot commit the newest keyset");
+        }
+        if let Err(failure) = roster::follow_roster(&self.context).await {
+            tracing::warn!(%failure, "cannot update the Raft voters to match the keyset yet");
+        }
+        if (self.rounds < ROUNDS_EARLY || self.rounds.is_multiple_of(ROUNDS_PER_VERSION_CHECK))
+            && let Err(failure) = roster::raise_cluster_version(&self.context).await
+        {
+            tracing::warn!(%failure, "cannot raise the cluster version");
+        }
+        for command in commands {
+            probe::sometimes("a lease is closed, since its time is over");
+            if let Err(failure) = self.context.log.propose(command).await {
+                tracing::warn!(%failure, "cannot close an expired lease");
+                return;
+            }
+        }
+    }
+}

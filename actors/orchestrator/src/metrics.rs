@@ -1,0 +1,253 @@
+//! An orchestrator's metrics: its own state, and each client's state according to the ledger that it has applied.
+
+use actors_net::metrics::Page;
+use control::{alerts, cluster_health::Watchlist};
+use protocol::{replicated::HealthIssue, wire::StorageHealth};
+
+use super::{context::Context, health};
+
+/// The number of clients evaluated for each hold of the ledger's lock.
+const AT_ONCE: usize = 500;
+
+/// Adds the orchestrator's metrics. `context` is None if the node is not an active cluster member.
+pub fn measure(context: Option<Context>, page: &mut Page) {
+    page.gauge(
+        "orchestrator_ready",
+        "1 if this node is an active member of a cluster, otherwise 0.",
+        &[],
+        Some(context.is_some().into()),
+    );
+    let Some(context) = context else { return };
+    let log = context.log.status();
+    page.gauge(
+        "orchestrator_leads",
+        "1 if this orchestrator is the Raft leader, otherwise 0.",
+        &[],
+        Some(context.log.leads().into()),
+    );
+    page.gauge(
+        "orchestrator_applied_index",
+        "Index of the last Raft log entry that this orchestrator has applied.",
+        &[],
+        Some(log.applied),
+    );
+    page.gauge(
+        "orchestrator_voters",
+        "Number of orchestrators that are Raft voters.",
+        &[],
+        Some(log.voters.len() as u64),
+    );
+    let help = "1 if a leader has sent this orchestrator a ledger that contradicts committed entries, otherwise 0.";
+    page.gauge("orchestrator_ledger_forged", help, &[], Some(context.log.forgery().is_some().into()));
+    let alive = context.gossip.alive();
+    let alive = log.voters.iter().filter(|voter| **voter == context.me || alive.contains(voter)).count();
+    page.gauge(
+        "orchestrator_voters_alive",
+        "Number of voters that this orchestrator sees as online, including itself.",
+        &[],
+        Some(alive as u64),
+    );
+    page.gauge(
+        "orchestrator_connections",
+        "Number of open connections to this orchestrator.",
+        &[],
+        Some(context.connections.open().len() as u64),
+    );
+    {
+        let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+        page.time(
+            "ledger_backup_timestamp_seconds",
+            "Time of the last ledger backup.",
+            &[],
+            ledger.backup().map(|last| last.at),
+        );
+        let index = records.policy_index().ok().flatten();
+        page.gauge("policy_number", "Current policy revision.", &[], index.map(|index| index.number));
+        let doubted = ledger.reuses().map(|(_, reuse)| reuse.suspects().count() as u64).sum();
+        page.gauge(
+            "objects_doubted",
+            "Number of objects that were found to be missing or damaged.",
+            &[],
+            Some(doubted),
+        );
+        for (target, _) in records.targets() {
+            let owed = ledger.alerts(None).filter(|(_, alert)| alerts::is_owed(target, alert)).count() as u64;
+            page.gauge(
+                "alerts_untold",
+                "Number of alerts that have not been delivered to the target yet.",
+                &[("target", &target.name)],
+                Some(owed),
+            );
+        }
+    }
+    cluster_issues(&context.health.findings.read(), page);
+    health::storages::describe(&context).iter().for_each(|state| storage(state, page));
+    usage(&context, page);
+    clients(&context, page);
+}
+
+fn cluster_issues(findings: &Watchlist, page: &mut Page) {
+    for condition in findings.current() {
+        let issue = &condition.concern;
+        let labels = [("about", &*condition.about), ("kind", issue.kind.name()), ("severity", issue.severity.name())];
+        page.gauge(
+            "cluster_concern",
+            "A current health issue of the cluster; the value is always 1.",
+            &labels,
+            Some(1),
+        );
+    }
+}
+
+fn client_issues(who: [(&str, &str); 2], issues: &[HealthIssue], page: &mut Page) {
+    for issue in issues {
+        let labels = [who[0], who[1], ("kind", issue.kind.name()), ("severity", issue.severity.name())];
+        page.gauge("client_concern", "A current health issue of the client; the value is always 1.", &labels, Some(1));
+    }
+}
+
+/// The space of a storage, and the age of its copies.
+fn storage(storage: &StorageHealth, page: &mut Page) {
+    let (labels, space) = ([("storage", &*storage.name)], storage.space);
+    let help = "Space that the storage has for backups, as measured or as stated by an admin.";
+    page.gauge("storage_capacity_bytes", help, &labels, space.map(|it| it.capacity));
+    page.gauge("storage_free_bytes", "Space that is left for backups.", &labels, space.map(|it| it.free));
+    let left = space.and_then(|it| it.days_left()).map(|days| days.saturating_mul(86_400));
+    page.gauge("storage_full_in_seconds", "Time until the storage is full, at its recent growth.", &labels, left);
+    for (copy, complete) in &storage.copies {
+        let help = "Start time of the copy's last complete round. The copy has all earlier backups.";
+        page.time("copy_complete_timestamp_seconds", help, &[labels[0], ("copy", copy.as_str())], *complete);
+    }
+}
+
+/// The figures of `storage usage`, and the results of pruning.
+fn usage(context: &Context, page: &mut Page) {
+    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    for ((repository, domain), reuse) in ledger.reuses() {
+        let Some((storage, domain)) = records.storage(repository).zip(records.domain(domain)) else { continue };
+        let (labels, usage) = ([("storage", &*storage.name), ("domain", &*domain.name)], reuse.usage());
+        page.time("usage_timestamp_seconds", "Time of the last usage measurement.", &labels, usage.map(|it| it.at));
+        for (name, help, value) in [
+            ("usage_stored_bytes", "Total size of all packs and index segments.", usage.map(|it| it.stored)),
+            ("usage_live_bytes", "Size of the data that snapshots need, after deduplication.", usage.map(|it| it.live)),
+            (
+                "usage_referenced_bytes",
+                "Size of the data that snapshots need, before deduplication.",
+                usage.map(|it| it.referenced),
+            ),
+            (
+                "usage_forgotten_bytes",
+                "Size of the data that only forgotten snapshots need.",
+                usage.map(|it| it.forgotten),
+            ),
+            ("usage_freeable_bytes", "Space that the next prune run will free.", usage.map(|it| it.freeable)),
+        ] {
+            page.gauge(name, help, &labels, value);
+        }
+        let last = reuse.pruning().last();
+        page.time("prune_last_timestamp_seconds", "End time of the last prune run.", &labels, last.map(|it| it.at));
+        page.gauge(
+            "prune_last_freed_bytes",
+            "Space that the last prune run freed.",
+            &labels,
+            last.map(|it| it.totals.bytes_freed()),
+        );
+        page.gauge(
+            "prune_last_failed",
+            "1 if the last prune run stopped early, otherwise 0.",
+            &labels,
+            last.map(|it| it.problem.is_some().into()),
+        );
+    }
+}
+
+fn clients(context: &Context, page: &mut Page) {
+    let (mut judge, now, mut after) = (health::judge(context), context.now(), None);
+    loop {
+        let (records, ledger, before) = (context.records.set().read(), context.log.ledger().read(), after);
+        for enrollment in ledger.enrollments_after(before).take(AT_ONCE) {
+            after = Some(enrollment.client);
+            let Some((health, _)) = judge.health(&records, &ledger, enrollment, now) else { continue };
+            let (id, tags) = (enrollment.client.to_string(), health.tags.join(","));
+            let (who, report) = ([("client", &*id), ("name", records.client_name(enrollment))], health.report.as_ref());
+            let (domain, agent) = (records.domain(&enrollment.domain), report.map_or("", |(_, report)| &report.agent));
+            let info =
+                [who[0], who[1], ("domain", domain.map_or("", |it| &it.name)), ("tags", &tags), ("agent", agent)];
+            page.gauge("client_info", "A client that is expected to back up; the value is always 1.", &info, Some(1));
+            let help = "Time of the client's newest complete snapshot that has no known missing data.";
+            page.time("client_last_success_timestamp_seconds", help, &who, health.newest);
+            page.gauge(
+                "client_overdue_after_seconds",
+                "Age of the last successful backup at which the client counts as late.",
+                &who,
+                health.overdue_secs,
+            );
+            let next_run = report.and_then(|(_, report)| report.next_run);
+            page.time(
+                "client_next_run_timestamp_seconds",
+                "Time at which the client's next backup is due, as reported by the client.",
+                &who,
+                next_run,
+            );
+            for storage in records.storages() {
+                let usage = ledger.client_usage(&enrollment.client, &storage.repository);
+                let labels = [who[0], who[1], ("storage", &storage.name)];
+                page.gauge(
+                    "client_own_bytes",
+                    "Size of the data that only this client needs.",
+                    &labels,
+                    usage.map(|it| it.own),
+                );
+                page.gauge(
+                    "client_shared_bytes",
+                    "Size of this client's data that other clients also need.",
+                    &labels,
+                    usage.map(|it| it.shared),
+                );
+            }
+            let help = "Time of the client's newest snapshot that a copy of the storage holds.";
+            page.time("client_last_copied_timestamp_seconds", help, &who, health.newest_copied().flatten());
+            client_issues(who, &health.concerns, page);
+        }
+        if after == before {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use actors_net::metrics::Metrics;
+    use control::cluster_health::{Finding, Findings};
+    use protocol::replicated::{IssueKind, Severity};
+
+    use super::*;
+
+    #[test]
+    fn every_kind_has_a_series() {
+        let issues = IssueKind::ALL.map(|kind| HealthIssue {
+            kind,
+            severity: Severity::Critical,
+            text: String::new(),
+            advice: String::new(),
+        });
+        let findings: Findings = issues.iter().map(|issue| Finding::of("main", issue.clone())).collect();
+        let (metrics, mut watchlist) = (Metrics::default(), Watchlist::default());
+        watchlist.update(&findings, "home", Duration::ZERO);
+        metrics.set("test", move |page| {
+            cluster_issues(&watchlist, page);
+            client_issues([("client", "1"), ("name", "a")], &issues, page);
+        });
+        let text = metrics.text();
+        for kind in IssueKind::NAMES {
+            for series in [r#"cluster_concern{about="main""#, r#"client_concern{client="1",name="a""#] {
+                assert!(
+                    text.contains(&format!(r#"nuthatch_{series},kind="{kind}",severity="critical"}} 1"#)),
+                    "{kind}"
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Measures a storage that archives its packs on purpose. The index stands in for the tables that cannot be read.
+//!
+//! Invariant: the result serves only for figures. Such a storage is neither pruned nor audited for missing data.
+
+use std::{collections::BTreeMap, ops::Range};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use env::store::StoreError;
+use protocol::{
+    failure::Failure,
+    format::{index::PackRow, pack::Row},
+    ids::RepositoryId,
+    limits,
+    names::ObjectName,
+    record::StorageFlag,
+};
+use repo::packs::Table;
+
+use super::mark::{Mark, PackSource};
+use crate::{
+    context::Context,
+    index::store::{DomainStore, Location, Read, Whole, with_retries},
+};
+
+/// The reason why such a storage is not pruned.
+pub const CANNOT_PRUNE: &str = "this storage was added with --allow-archive, and archived packs cannot be pruned";
+
+/// Whether an admin has said that this storage archives packs on purpose.
+pub fn is_archive(context: &Context, repository: &RepositoryId) -> bool {
+    context.records.set().read().storage(repository).is_some_and(|storage| storage.has(StorageFlag::Archive))
+}
+
+/// The packs of a domain, among which an archived one is unreadable instead of an error.
+pub struct Archive<'a>(pub &'a DomainStore);
+
+#[async_trait]
+impl PackSource for Archive<'_> {
+    async fn read_range(&self, pack: ObjectName, range: Range<u64>) -> Result<Option<Bytes>, Failure> {
+        let store = self.0;
+        let read = || async {
+            match store.objects.get_range(&store.pack(pack).to_string(), range.clone()).await {
+                Ok(bytes) => Ok(Some(bytes)),
+                Err(StoreError::Archived { .. }) => Ok(None),
+                Err(_) => store.part(store.pack(pack), range.clone()).await,
+            }
+        };
+        with_retries(&store.env, read).await
+    }
+}
+
+impl Archive<'_> {
+    /// Adds the packs that are in the index, so that the mark reads only the tables of the others.
+    pub async fn add_indexed(&self, mark: &Mark) -> Result<(), Failure> {
+        for (pack, mut rows) in self.indexed_tables().await?.into_values() {
+            rows.sort_unstable_by_key(|row| row.offset);
+            rows.dedup_by_key(|row| row.offset);
+            mark.add(Table { pack, key: self.0.index.newest().number, rows }).await?;
+        }
+        Ok(())
+    }
+
+    /// The rows of all published segments, by pack. Several segments may have the same row.
+    async fn indexed_tables(&self) -> Result<BTreeMap<ObjectName, (PackRow, Vec<Row>)>, Failure> {
+        let (store, mut tables) = (self.0, BTreeMap::new());
+        let segments = store.published(|_| true);
+        if segments.iter().map(|(_, segment)| segment.rows).sum::<u64>() > limits::MARK_CHUNKS_MAX as u64 {
+            return Err(Failure::invalid(format!(
+                "this domain's index has more than {} rows, which is more than one measurement can hold",
+                limits::MARK_CHUNKS_MAX
+            )));
+        }
+        for (name, _) in segments {
+            let Read::Sound(bytes) = with_retries(&store.env, || store.read(store.segment(name))).await? else {
+                return Err(store.unreadable_segment(name).await);
+            };
+            let whole = Whole::open(bytes, &store.index)?;
+            for block in 0..whole.blocks() {
+                for Location { id, pack, offset, len } in whole.locations(block)? {
+                    tables.entry(pack.name).or_insert((pack, Vec::new())).1.push(Row { id, offset, len });
+                }
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(tables)
+    }
+}

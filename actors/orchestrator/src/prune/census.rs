@@ -1,0 +1,276 @@
+//! A census of one domain: the mark, run on the ledger's snapshots and the storage's listing.
+//!
+//! Invariant: the roots are read linearizably, and the packs are listed after that. A stale listing therefore only
+//! hides candidates or makes a snapshot look broken.
+
+use std::ops::Range;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use control::{
+    ledger::{MarkInput, MemberRoots, Root},
+    prune::{Indexed, Plan, Repacking},
+};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use protocol::{
+    failure::Failure,
+    format::commit::CommitObject,
+    ids::{ClientId, SnapshotId},
+    limits,
+    names::{ObjectKey, ObjectName, ObjectPrefix},
+    replicated::{ClientUsage, Command, Measurement, PruneOptions, Usage},
+};
+
+use super::{
+    Activity,
+    archive::{Archive, is_archive},
+    mark::{Mark, PackListing, PackSource, Tree, Walk, cache_name},
+};
+use crate::{
+    context::Context,
+    index::{
+        lookup,
+        store::{DomainStore, READS_IN_FLIGHT, Read, unanswered, with_retries},
+    },
+};
+
+/// Snapshots that one message names.
+const NAMED_MAX: usize = 20;
+
+/// A snapshot, and the name of its client.
+pub type NamedSnapshot = (String, SnapshotId);
+
+/// The result of a mark.
+pub struct Census {
+    /// All chunks, and who needs them.
+    pub mark: Mark,
+    /// The figures that do not follow from the chunks.
+    pub usage: Usage,
+    /// The bytes of all index segments, and of those that nothing uses any more.
+    pub segments: (u64, u64),
+    /// Snapshots of which data is missing.
+    pub missing_data: Vec<NamedSnapshot>,
+    /// The clients in the order of the mark, each with its newest sequence number.
+    clients: Vec<(ClientId, u64)>,
+}
+
+#[async_trait]
+impl PackSource for DomainStore {
+    async fn read_range(&self, pack: ObjectName, range: Range<u64>) -> Result<Option<Bytes>, Failure> {
+        with_retries(&self.env, || self.part(self.pack(pack), range.clone())).await
+    }
+}
+
+/// The members whose interrupted backups a run with these options gives up.
+pub fn abandonable(context: &Context, store: &DomainStore, options: PruneOptions) -> Vec<ClientId> {
+    let now = context.now();
+    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    ledger.abandonable((&store.repository, &store.domain), now, |client| options.now || records.client_revoked(client))
+}
+
+/// Some snapshots in words.
+pub fn named(snapshots: &[NamedSnapshot]) -> String {
+    let some = snapshots.iter().take(NAMED_MAX).map(|(client, id)| format!("{} of {client:?}", id.short()));
+    let more = snapshots.len().saturating_sub(NAMED_MAX);
+    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+    format!("snapshot {}{more}", some.collect::<Vec<_>>().join(", "))
+}
+
+/// Marks everything that the unpurged snapshots need. A `preview` leaves out what a run with those options would purge
+/// and give up first.
+pub async fn take(
+    context: &Context,
+    store: &DomainStore,
+    preview: Option<PruneOptions>,
+    activity: &Activity,
+) -> Result<Census, Failure> {
+    context.log.sync().await?;
+    let (input, mut usage) = roots(context, store, preview)?;
+    activity.begin("listing the storage", 0);
+    let mark = with_retries(&store.env, || list_packs(store)).await?.into_mark().await?;
+    let segments = store.list("index").await?;
+    // Only a preview may rely on the index, because nothing is deleted by it.
+    let archive = (preview.is_some() && is_archive(context, &store.repository)).then_some(Archive(store));
+    let source: &dyn PackSource = match &archive {
+        Some(archive) => {
+            archive.add_indexed(&mark).await?;
+            archive
+        }
+        None => store,
+    };
+    let cache = archive.is_none().then(|| cache_name(&store.repository, &store.domain));
+    usage.unreadable = mark.load(source, &store.index, cache, activity).await?;
+    classify(store, &input, &mark).await?;
+    activity.begin("finding the data that snapshots need", input.members.len());
+    let mut walk = Walk::new(&mark);
+    for member in &input.members {
+        let walked = walk_member(store, source, &mut walk, member).await;
+        walked.map_err(|it| Failure::new(it.code, format!("client {:?}: {}", member.name, it.message)))?;
+        activity.advance(1);
+    }
+    let (results, mut broken, mut lacking) = (walk.finish().await?, Vec::new(), Vec::new());
+    for (member, found) in input.members.iter().zip(results) {
+        for (root, found) in member.roots.iter().zip(found) {
+            // After a rebuild, a snapshot that was purged can count as merely forgotten.
+            broken.extend((found.is_broken && !root.was_purged).then(|| (member.name.clone(), root.id)));
+            lacking.extend((found.is_missing_data && !root.is_forgotten).then(|| (member.name.clone(), root.id)));
+            *(if root.is_forgotten { &mut usage.snapshots_forgotten } else { &mut usage.snapshots }) += 1;
+            usage.referenced = usage.referenced.saturating_add(if root.is_forgotten { 0 } else { found.bytes });
+        }
+    }
+    usage.blocked = (!broken.is_empty()).then(|| {
+        format!(
+            "the directories of {} cannot be read, so it is unknown which data they need. Check that the storage has \
+             the right disk and all its objects. If the client has not backed up since its keys changed, one backup may be \
+             enough. Only if the objects are lost for good, restore what is left of these snapshots, and then give them \
+             up with `nuthatch snapshot forget --client NAME --now ID`",
+            named(&broken)
+        )
+    });
+    let (in_use, claim) = store.reuse(|reuse| (reuse.segments_in_use(), reuse.claim())).unwrap_or_default();
+    let is_stale = |name: &ObjectName| {
+        let is_current = name.lease >= input.horizon || claim.is_some_and(|(claim, _)| claim == name.lease);
+        !in_use.contains(name) && !input.pending.contains(&name.lease) && !is_current
+    };
+    let stale = segments.iter().filter(|(name, _)| is_stale(name)).map(|(_, len)| len).sum();
+    let clients = input.members.iter().map(|member| (member.client, member.through)).collect();
+    Ok(Census {
+        mark,
+        usage,
+        segments: (segments.iter().map(|(_, len)| len).sum(), stale),
+        missing_data: lacking,
+        clients,
+    })
+}
+
+/// One attempt to list the packs, without holding their names in memory.
+async fn list_packs(store: &DomainStore) -> Result<PackListing, Failure> {
+    let (directory, mut listing) = (format!("domain/{}/pack", store.domain), PackListing::new(&store.env));
+    let mut visit = |path: &str, len: u64| {
+        if let Ok(key) = path.parse::<ObjectKey>() {
+            listing.push(key.name, len);
+        }
+    };
+    store.objects.list_each(&directory, &mut visit).await.map_err(|error| unanswered(&error))?;
+    Ok(listing)
+}
+
+/// Whether downloads may cost money. Only the built-in storage reports its disk; one that does not answer may be a bucket.
+pub async fn is_bucket(store: &DomainStore) -> bool {
+    !store.objects.space().await.is_ok_and(|space| space.disk.is_some())
+}
+
+fn roots(context: &Context, store: &DomainStore, preview: Option<PruneOptions>) -> Result<(MarkInput, Usage), Failure> {
+    let abandoned = preview.map(|options| abandonable(context, store, options)).unwrap_or_default();
+    let now = context.now();
+    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let input = ledger.mark_input(&store.repository, &store.domain, &abandoned);
+    let mut input = input.ok_or_else(|| Failure::not_found("this domain has stored nothing in this storage"))?;
+    for member in &mut input.members {
+        ledger.enrollment(&member.client).into_iter().for_each(|it| member.name = records.client_name(it).into());
+    }
+    let mut usage = Usage { at: now, committed: input.committed, ..Usage::default() };
+    for member in input.members.iter_mut().filter(|_| preview.is_some()) {
+        let due = ledger.purgeable(&member.client, &store.repository, now);
+        member.roots.retain(|root| !due.contains(&root.sequence));
+        usage.snapshots_due += due.len() as u64;
+    }
+    Ok((input, usage))
+}
+
+/// Notes for each pack how the index names it, and whether a backup may still use it.
+async fn classify(store: &DomainStore, input: &MarkInput, mark: &Mark) -> Result<(), Failure> {
+    let (doubted, withdrawn) =
+        (store.suspect_keys(), store.reuse(|reuse| reuse.pruning().withdrawn()).unwrap_or_default());
+    let (horizon, pending, domain) = (input.horizon, input.pending.clone(), store.domain);
+    mark.update_all(move |name, pack| {
+        pack.is_pending = name.lease >= horizon || pending.contains(&name.lease);
+        pack.is_suspect = doubted.contains(&ObjectPrefix::Pack(domain).object(name));
+    })
+    .await?;
+    let segments: Vec<(ObjectName, Option<Indexed>)> = store
+        .reuse(|reuse| {
+            let scope = |is_private| Some(if is_private { Indexed::Privately } else { Indexed::ForAll });
+            let published = reuse.published().iter().map(|(name, it)| (*name, scope(it.scope.is_some())));
+            published.chain(reuse.own().iter().map(|(_, name)| (*name, None))).collect()
+        })
+        .unwrap_or_default();
+    let reads = stream::iter(segments).map(|(name, indexed)| async move {
+        (name, indexed, with_retries(&store.env, || lookup::packs(store, name)).await)
+    });
+    let mut reads = reads.buffered(READS_IN_FLIGHT);
+    while let Some((name, indexed, named)) = reads.next().await {
+        let named = match named? {
+            None if indexed.is_some() => return Err(store.unreadable_segment(name).await),
+            named => named.unwrap_or_default(),
+        };
+        let named: Vec<ObjectName> = named.iter().map(|row| row.name).filter(|it| !withdrawn.contains(it)).collect();
+        mark.update(named, move |pack| {
+            pack.indexed = pack.indexed.max(indexed.unwrap_or_default());
+            pack.is_pending |= indexed.is_none();
+        })
+        .await;
+    }
+    Ok(())
+}
+
+/// Marks one client's snapshots.
+async fn walk_member(
+    store: &DomainStore,
+    source: &dyn PackSource,
+    walk: &mut Walk<'_>,
+    member: &MemberRoots,
+) -> Result<(), Failure> {
+    let trees = stream::iter(member.roots.clone()).map(|root| tree(store, member, root)).buffered(READS_IN_FLIGHT);
+    let trees: Vec<Option<Tree>> = trees.try_collect().await?;
+    walk.client(source, &member.keepers, &trees).await.map(drop)
+}
+
+/// None if the commit is lost or damaged.
+async fn tree(store: &DomainStore, member: &MemberRoots, root: Root) -> Result<Option<Tree>, Failure> {
+    let key = ObjectPrefix::Snapshot(member.client).object(root.object);
+    let Read::Sound(bytes) = with_retries(&store.env, || store.read(key)).await? else { return Ok(None) };
+    let body = CommitObject::open(&bytes, &member.commit_keys).ok();
+    Ok(body.map(|body| Tree { nodes: [body.nodes, body.held].concat(), is_kept: !root.is_forgotten }))
+}
+
+impl Census {
+    /// Fails if some snapshot's needs are unknown.
+    pub fn check_complete(&self) -> Result<(), Failure> {
+        self.usage.blocked.as_ref().map_or(Ok(()), |why| Err(Failure::invalid(why.clone())))
+    }
+
+    /// Plans a batch. The plan's usage is complete.
+    pub async fn plan(&self, store: &DomainStore, options: PruneOptions) -> Result<Plan, Failure> {
+        let repacking = Repacking::new(options, is_bucket(store).await);
+        let (mut plan, (segments, stale)) = (self.mark.plan(repacking).await?, self.segments);
+        let Usage { stored, live, forgotten, freeable, to_copy, unused, pending, .. } = plan.usage;
+        let (stored, freeable) = (stored + self.usage.unreadable + segments, freeable + stale);
+        plan.usage = Usage { stored, live, forgotten, freeable, to_copy, unused, pending, ..self.usage.clone() };
+        Ok(plan)
+    }
+
+    /// Writes the figures into the ledger.
+    pub async fn record(
+        &self,
+        context: &Context,
+        store: &DomainStore,
+        request: u64,
+        plan: &Plan,
+    ) -> Result<(), Failure> {
+        let bytes = plan.own_and_shared.iter().copied().chain(std::iter::repeat((0, 0)));
+        let clients = self.clients.iter().copied().zip(bytes);
+        let clients: Vec<_> =
+            clients.map(|((client, through), (own, shared))| (client, ClientUsage { own, shared, through })).collect();
+        let mut parts: Vec<_> =
+            clients.chunks(limits::MARKS_AT_ONCE).map(|some| Measurement::Clients(some.to_vec())).collect();
+        parts.push(Measurement::Domain { request, result: Ok(Box::new(plan.usage.clone())) });
+        for measurement in parts {
+            context
+                .log
+                .propose(Command::RecordUsage { repository: store.repository, domain: store.domain, measurement })
+                .await?;
+        }
+        Ok(())
+    }
+}

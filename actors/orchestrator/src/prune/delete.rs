@@ -1,0 +1,190 @@
+//! The second half of a run: mark again, verify the copies, condemn and delete.
+//!
+//! Invariant: a pack with a needed chunk is condemned only if that chunk was just read and hashed in another pack that
+//! the index names for the whole domain. Segments are deleted before packs, so that no segment left in the storage
+//! names a deleted pack. The mark may have used cached tables, so those of both packs are read again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::{StreamExt as _, stream};
+use protocol::{
+    failure::Failure,
+    format::{index::PackRow, pack::Row},
+    ids::ChunkId,
+    names::{ObjectKey, ObjectName},
+    replicated::{PruneOptions, PruneStep},
+};
+
+use super::{
+    Ending, Run, census, check_deletion,
+    mark::{self, Home, Mark, MarkedPack, Selection, TABLES_IN_FLIGHT},
+    strays,
+};
+use crate::index::{
+    lookup::{Heads, seek},
+    store::{unanswered, with_retries},
+};
+
+/// Chunks whose copies are looked up together.
+const CHUNKS_AT_ONCE: usize = 64 << 10;
+/// Objects that are deleted between two checks that this run is still current, and at the same time.
+const DELETES_PER_CHECK: usize = 128;
+const DELETES_IN_FLIGHT: usize = 8;
+
+/// Needed chunks of retired packs: the lowest index key among those packs, and their names.
+type Wanted = BTreeMap<ChunkId, (u32, Vec<ObjectName>)>;
+
+impl Run<'_> {
+    /// Deletes the packs of the fenced batch that are still unneeded, and the segments that nothing uses.
+    pub async fn delete(&self, options: PruneOptions) -> Result<(), Failure> {
+        let (context, store) = (self.context, &self.store);
+        check_deletion(context, &store.repository, options).await?;
+        let strays = strays::find(context, store).await?;
+        strays::check_known(context, &strays, options)?;
+        let mut census = census::take(context, store, None, self.activity).await?;
+        census.check_complete()?;
+        let retired = self.reuse(|reuse| reuse.pruning().retired().clone());
+        let unneeded = self.unneeded(&census.mark, &retired).await?;
+        self.spare(&retired.iter().filter(|name| !unneeded.contains_key(name)).copied().collect::<Vec<_>>()).await?;
+        self.write_records(&strays, true).await?;
+        let segments = store.list("index").await?;
+        // The checks above say nothing about a location that was promoted meanwhile.
+        self.check_current().await?;
+        self.step(PruneStep::Condemn).await?;
+
+        let (segments, more) = self
+            .reuse(|reuse| (reuse.condemned_segments(&segments), reuse.pruning().batch().is_some_and(|it| it.more)));
+        let segment_bytes: u64 = segments.iter().map(|(_, len)| len).sum();
+        let segments: Vec<_> = segments.into_iter().map(|(name, len)| (store.segment(name), len)).collect();
+        let packs: Vec<_> = unneeded.iter().map(|(name, len)| (store.pack(*name), *len)).collect();
+        self.activity.begin("deleting", segments.len() + packs.len());
+        let mut ending = Ending { is_recorded: true, more: more && !packs.is_empty(), ..Ending::default() };
+        if let Err(failure) = self.write_deletion_records(&segments, &packs).await {
+            return self.finish(Ending { more: false, problem: Some(failure.message), ..ending }).await;
+        }
+        for objects in [segments, packs] {
+            if let Err(failure) = self.delete_all(objects, &mut ending).await {
+                return self.finish(Ending { more: false, problem: Some(failure.message), ..ending }).await;
+            }
+        }
+        census.mark.update(unneeded.into_keys().collect(), |pack| pack.is_absent = true).await;
+        census.segments = (census.segments.0.saturating_sub(segment_bytes), 0);
+        let plan = census.plan(store, options).await?;
+        census.record(context, store, 0, &plan).await?;
+        self.finish(ending).await
+    }
+
+    /// The retired packs that may be deleted, with their lengths. A pack that the mark could not read is not among them.
+    async fn unneeded(
+        &self,
+        mark: &Mark,
+        retired: &BTreeSet<ObjectName>,
+    ) -> Result<BTreeMap<ObjectName, u64>, Failure> {
+        let mut packs = mark.select_named(retired.iter().copied().collect(), Selection::Needed).await?;
+        packs.retain(|_, pack| !pack.state.is_pending);
+        self.activity.begin("checking the packs to delete", 0);
+        self.retain_confirmed(&mut packs).await?;
+        let mut unneeded: BTreeMap<ObjectName, u64> =
+            packs.values().map(|it| (it.row.name, it.row.len.into())).collect();
+        let sources: Vec<_> = packs.into_values().filter(|pack| !pack.offsets.is_empty()).collect();
+        self.activity.begin("verifying the copies of needed data", sources.len());
+        let mut wanted = Wanted::new();
+        for (number, source) in sources.iter().enumerate() {
+            match self.stored_table(source.row).await? {
+                None => _ = unneeded.remove(&source.row.name),
+                Some(rows) => {
+                    for row in rows.iter().filter(|row| source.has(row.offset)) {
+                        let (key, holders) = wanted.entry(row.id).or_insert((source.state.key, Vec::new()));
+                        *key = source.state.key.min(*key);
+                        holders.push(source.row.name);
+                    }
+                }
+            }
+            if wanted.len() >= CHUNKS_AT_ONCE || number + 1 == sources.len() {
+                for id in self.without_copy(&wanted, mark).await? {
+                    wanted.get(&id).into_iter().flat_map(|(_, holders)| holders).for_each(|it| _ = unneeded.remove(it));
+                }
+                wanted.clear();
+            }
+            self.activity.advance(1);
+        }
+        Ok(unneeded)
+    }
+
+    /// Reads a pack's table from the storage. None if it is not the one that the mark used.
+    async fn stored_table(&self, pack: PackRow) -> Result<Option<Vec<Row>>, Failure> {
+        let store = &self.store;
+        let rows = mark::reread_table(store, &store.index, pack).await?;
+        if rows.is_none() {
+            // Otherwise every later run would propose the same deletion.
+            let (disk, name) = (store.env.disk.clone(), mark::cache_name(&store.repository, &store.domain));
+            let removed = store.run(move || disk.remove(&name)).await;
+            tracing::warn!(pack = %pack.name, ?removed, "a pack's table has become unreadable; dropping the table cache");
+        }
+        Ok(rows)
+    }
+
+    /// Keeps only the packs whose tables in the storage are those that the mark used.
+    async fn retain_confirmed(&self, packs: &mut BTreeMap<ObjectName, MarkedPack>) -> Result<(), Failure> {
+        let rows: Vec<PackRow> = packs.values().map(|pack| pack.row).collect();
+        let tables = stream::iter(rows).map(|row| async move { (row.name, self.stored_table(row).await) });
+        let mut tables = tables.buffered(TABLES_IN_FLIGHT);
+        while let Some((name, table)) = tables.next().await {
+            if table?.is_none() {
+                packs.remove(&name);
+            }
+        }
+        Ok(())
+    }
+
+    /// The chunks among these that cannot be read from a pack that stays.
+    async fn without_copy(&self, wanted: &Wanted, mark: &Mark) -> Result<Vec<ChunkId>, Failure> {
+        let (store, ids) = (&self.store, wanted.keys().copied().collect::<Vec<_>>());
+        let segments = store.published(|scope| scope.is_none());
+        let (found, _) = seek(store, segments, &ids, &Heads::default()).await?;
+        let (withdrawn, doubted) = (self.reuse(|reuse| reuse.pruning().withdrawn()), store.suspect_keys());
+        let mut names: BTreeSet<ObjectName> = found.iter().map(|location| location.pack.name).collect();
+        names.retain(|name| !withdrawn.contains(name) && !doubted.contains(&store.pack(*name)));
+        let mut packs = mark.select_named(names.into_iter().collect(), Selection::Nothing).await?;
+        self.retain_confirmed(&mut packs).await?;
+        let mut homes: BTreeMap<ChunkId, Vec<Home>> = ids.into_iter().map(|id| (id, Vec::new())).collect();
+        for location in found {
+            let name = location.pack.name;
+            let is_old_enough =
+                packs.get(&name).zip(wanted.get(&location.id)).is_some_and(|(it, (key, _))| it.state.key <= *key);
+            if is_old_enough {
+                let home = Home { pack: location.pack, offset: location.offset, len: location.len };
+                homes.entry(location.id).or_default().push(home);
+            }
+        }
+        let unread = mark::read_chunks(store, homes.clone(), &mut |_, _| Ok(())).await?;
+        // Unless a bad copy becomes suspect, backups reuse it, and every later run retires and spares the same source.
+        let bad: BTreeSet<ObjectName> =
+            unread.iter().filter_map(|id| homes.get(id)).flatten().map(|home| home.pack.name).collect();
+        for name in bad {
+            if let Some((doubt, reason)) = store.judge(store.pack(name)).await? {
+                tracing::warn!(key = %doubt.key, reason, "a copy of needed data is damaged; marking it as suspect");
+                store.mark_suspect(&[doubt]).await?;
+            }
+        }
+        Ok(unread)
+    }
+
+    async fn delete_all(&self, objects: Vec<(ObjectKey, u64)>, ending: &mut Ending) -> Result<(), Failure> {
+        let store = &self.store;
+        for some in objects.chunks(DELETES_PER_CHECK).map(<[_]>::to_vec) {
+            self.check_current().await?;
+            let deletes = stream::iter(some).map(|(key, len)| async move {
+                let path = key.to_string();
+                let delete = || async { store.objects.delete(&path).await.map_err(|error| unanswered(&error)) };
+                with_retries(&store.env, delete).await.map(|()| len)
+            });
+            let mut deletes = deletes.buffer_unordered(DELETES_IN_FLIGHT);
+            while let Some(len) = deletes.next().await.transpose()? {
+                (ending.objects, ending.bytes) = (ending.objects + 1, ending.bytes + len);
+                self.activity.advance(1);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,189 @@
+//! The mark phase: loads the tables of all packs, and walks snapshots to find the chunks that they need.
+//!
+//! The steps are `PackListing`, `Mark::load` and `Walk`. The other methods of `Mark` then answer questions.
+//!
+//! Invariant: it uses no index and no key that opens data. Its result does not depend on how much of it fits into memory.
+
+mod cache;
+mod load;
+mod packs;
+mod partitions;
+mod read;
+mod scratch;
+mod spool;
+#[cfg(test)]
+mod tests;
+mod walk;
+
+use std::collections::BTreeMap;
+
+use actors_net::shared::Shared;
+use control::prune::{Pack, Plan, Repacking, Row, Tallies};
+use env::{Env, run_blocking};
+use protocol::{failure::Failure, format::index::PackRow, ids::ChunkId, names::ObjectName};
+
+use self::partitions::Partitions;
+pub use self::{
+    cache::cache_name,
+    load::PackListing,
+    read::{Home, PackSource, TABLES_IN_FLIGHT, Visitor, read_chunks, read_chunks_across, reread_table},
+    walk::{Found, Tree, Walk},
+};
+pub use super::Activity;
+
+/// All stored chunks of one domain, and who needs them.
+pub struct Mark {
+    env: Env,
+    memory_bytes: usize,
+    data: Shared<Partitions>,
+}
+
+/// A pack whose table the mark has read, with some of its chunks.
+#[derive(Debug, Clone)]
+pub struct MarkedPack {
+    /// Its name, its length and the hash of that table.
+    pub row: PackRow,
+    /// Its state.
+    pub state: Pack,
+    /// The offsets of the chunks, in ascending order.
+    pub offsets: Vec<u32>,
+    /// Whether any of them is a tree node.
+    pub has_nodes: bool,
+}
+
+impl MarkedPack {
+    /// Whether the chunk at this offset is among them.
+    pub fn has(&self, offset: u32) -> bool {
+        self.offsets.binary_search(&offset).is_ok()
+    }
+}
+
+/// The chunks that `Mark::select` returns with each pack.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Selection {
+    /// None. This needs no pass over the chunks.
+    Nothing,
+    /// Those that a snapshot needs.
+    Needed,
+    /// Those that a snapshot needs, and that have no better copy.
+    Useful,
+}
+
+impl Mark {
+    /// Runs work that computes or waits for the disk on a thread.
+    async fn run<T: Send + 'static>(&self, work: impl FnOnce(&mut Partitions) -> T + Send + 'static) -> T {
+        let data = self.data.clone();
+        run_blocking(&*self.env.blocking, move || data.write(work)).await
+    }
+
+    /// Calls `step` with the number of each partition. Each call is a job, so that other work gets the thread in between.
+    async fn pass<S: Send + 'static>(
+        &self,
+        mut state: S,
+        step: impl Fn(&mut Partitions, usize, &mut S) -> Result<(), Failure> + Copy + Send + 'static,
+    ) -> Result<S, Failure> {
+        let count = self.data.read().count();
+        for number in 0..count {
+            state = self.run(move |data| step(data, number, &mut state).map(|()| state)).await?;
+        }
+        Ok(state)
+    }
+
+    /// Changes the state of every pack whose table was read.
+    pub async fn update_all(&self, change: impl Fn(ObjectName, &mut Pack) + Send + 'static) -> Result<(), Failure> {
+        self.run(move |data| data.packs.update_all(&data.scratch, change)).await
+    }
+
+    /// Changes the state of those among these packs that were listed.
+    pub async fn update(&self, names: Vec<ObjectName>, change: impl Fn(&mut Pack) + Send + 'static) {
+        self.run(move |data| {
+            for name in &names {
+                if let Some(number) = data.packs.number(name) {
+                    change(&mut data.packs.states[number]);
+                }
+            }
+        })
+        .await;
+    }
+
+    /// The state of a pack whose table was read.
+    pub fn state(&self, name: &ObjectName) -> Option<Pack> {
+        let data = self.data.read();
+        data.packs.number(name).map(|number| data.packs.states[number]).filter(|pack| !pack.is_absent)
+    }
+
+    /// The places that may hold each of these chunks, with damaged packs last.
+    pub async fn homes(&self, ids: Vec<ChunkId>) -> Result<BTreeMap<ChunkId, Vec<Home>>, Failure> {
+        self.run(move |data| ids.into_iter().map(|id| data.homes(&id).map(|homes| (id, homes))).collect()).await
+    }
+
+    /// Plans a batch.
+    pub async fn plan(&self, repacking: Repacking) -> Result<Plan, Failure> {
+        let tallies = self.run(|data| Tallies::new(&data.packs.states, &data.client_bytes)).await;
+        let count = |data: &mut Partitions, number: usize, tallies: &mut Tallies| {
+            data.chunks(number).map(|chunks| tallies.add(&chunks, &data.packs.states))
+        };
+        let tallies = self.pass(tallies, count).await?;
+        Ok(self.run(move |data| tallies.plan(&data.packs.states, repacking)).await)
+    }
+
+    /// The packs with these numbers from a plan, in the order of their names.
+    pub async fn select(&self, numbers: Vec<u32>, selection: Selection) -> Result<Vec<MarkedPack>, Failure> {
+        let find = move |data: &mut Partitions| {
+            let mut packs = BTreeMap::new();
+            for number in numbers {
+                if let Some((row, state)) = data.packs.get(&data.scratch, number as usize)? {
+                    packs.insert(number, MarkedPack { row, state, offsets: Vec::new(), has_nodes: false });
+                }
+            }
+            Ok::<_, Failure>(packs)
+        };
+        let mut packs = self.run(find).await?;
+        if selection != Selection::Nothing && !packs.is_empty() {
+            packs = self.pass(packs, move |data, number, packs| select_in(data, number, selection, packs)).await?;
+            packs.values_mut().for_each(|pack| pack.offsets.sort_unstable());
+        }
+        Ok(packs.into_values().collect())
+    }
+
+    /// The same by names. Packs whose tables were not read are left out.
+    pub async fn select_named(
+        &self,
+        names: Vec<ObjectName>,
+        selection: Selection,
+    ) -> Result<BTreeMap<ObjectName, MarkedPack>, Failure> {
+        let numbers: Vec<u32> =
+            names.iter().filter_map(|name| self.data.read().packs.number(name)).map(|it| it as u32).collect();
+        let packs = self.select(numbers, selection).await?;
+        let mut packs: BTreeMap<_, _> = packs.into_iter().map(|pack| (pack.row.name, pack)).collect();
+        // A number stands for only a part of a name.
+        Ok(names.iter().filter_map(|name| packs.remove_entry(name)).collect())
+    }
+}
+
+/// Adds the selected chunks of one partition to their packs.
+fn select_in(
+    data: &Partitions,
+    number: usize,
+    selection: Selection,
+    packs: &mut BTreeMap<u32, MarkedPack>,
+) -> Result<(), Failure> {
+    // Few rows belong to these packs, and a bitmap rejects the others much faster than the map.
+    let mut bitmap = vec![0_u8; data.packs.states.len().div_ceil(8)];
+    packs.keys().for_each(|pack| bitmap[*pack as usize / 8] |= 1 << (pack % 8));
+    let is_selected = |row: &Row| bitmap[row.pack as usize / 8] & (1 << (row.pack % 8)) != 0;
+    let mut add = |row: &Row| {
+        if let Some(pack) = packs.get_mut(&row.pack) {
+            pack.offsets.push(row.offset);
+            pack.has_nodes |= row.is_node();
+        }
+    };
+    for copies in data.chunks(number)?.needed().filter(|copies| copies.iter().any(is_selected)) {
+        if selection == Selection::Useful {
+            control::prune::each_useful(copies, &data.packs.states, |row, _| add(row));
+        } else {
+            copies.iter().for_each(&mut add);
+        }
+    }
+    Ok(())
+}

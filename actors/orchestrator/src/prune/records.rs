@@ -1,0 +1,92 @@
+//! Prune records, which tell readers without a ledger that a commit has lost its data, and deletion records, which
+//! tell copies that an object was deleted on purpose.
+//!
+//! Invariant: before a run deletes, the records in the storage name every commit whose data it does not keep. The run
+//! reads them instead of remembering what it wrote, because the storage may have been put back to an earlier day.
+
+use std::collections::BTreeSet;
+
+use control::ledger::StrayCommits;
+use env::store::StoreError;
+use futures_util::{StreamExt as _, stream};
+use protocol::{
+    failure::Failure,
+    format::{
+        deleted::{self, DeletionRecord},
+        pruned,
+    },
+    ids::{Sha256, SnapshotId},
+    limits,
+    names::{ObjectKey, ObjectName},
+    replicated::cluster_version,
+};
+
+use super::Run;
+use crate::index::store::{DomainStore, READS_IN_FLIGHT, unanswered, with_retries};
+
+/// The commits that the domain's records name. A record that cannot be read names none, so they are recorded again.
+pub async fn read(store: &DomainStore) -> Result<BTreeSet<SnapshotId>, Failure> {
+    let directory = pruned::directory(&store.domain);
+    let list = || async { store.objects.list(&directory).await.map_err(|error| unanswered(&error)) };
+    let reads = stream::iter(with_retries(&store.env, list).await?).map(|(path, _)| async move {
+        let get = || async { store.objects.get(&path, pruned::BYTES_MAX).await.map_err(|error| unanswered(&error)) };
+        with_retries(&store.env, get).await.ok().and_then(|bytes| pruned::decode(&bytes).ok())
+    });
+    let (mut reads, mut recorded) = (reads.buffered(READS_IN_FLIGHT), BTreeSet::new());
+    while let Some(ids) = reads.next().await {
+        recorded.extend(ids.unwrap_or_default());
+    }
+    Ok(recorded)
+}
+
+impl Run<'_> {
+    /// Records the purged snapshots and the stray commits that no record names. With `always`, it writes a record even
+    /// if there are none: a rebuild learns from it that something was deleted.
+    pub(super) async fn write_records(&self, strays: &StrayCommits, always: bool) -> Result<(), Failure> {
+        let DomainStore { repository, domain, .. } = &self.store;
+        let recorded = read(&self.store).await?;
+        let mut purged = self.context.log.ledger().read().purged_snapshots(repository, domain);
+        purged.extend(strays.names().map(|name| SnapshotId(name.hash.0)));
+        purged.extend(strays.abandoned.iter().map(|key| SnapshotId(key.name.hash.0)));
+        purged.retain(|id| !recorded.contains(id));
+        let mut records: Vec<Vec<u8>> = purged.chunks(limits::PRUNE_BATCH_MAX).map(pruned::encode).collect();
+        records.extend((always && purged.is_empty()).then(|| pruned::encode(&[])));
+        self.store_records(&pruned::directory(domain), records).await
+    }
+
+    /// Records the objects that are about to be deleted. Without the records, a copy would send them back.
+    pub(super) async fn write_deletion_records(
+        &self,
+        segments: &[(ObjectKey, u64)],
+        packs: &[(ObjectKey, u64)],
+    ) -> Result<(), Failure> {
+        let (context, DomainStore { repository, domain, .. }) = (self.context, &self.store);
+        if context.log.ledger().read().cluster_version() < cluster_version::COPIES {
+            return Ok(());
+        }
+        let [segments, packs] = [segments, packs].map(|all| all.iter().map(|(key, _)| key.name).collect::<Vec<_>>());
+        // Without a majority of clocks, the local one may be behind, which would shorten the delay of the copies.
+        let latest = context.log.ledger().read().cluster_time().max(context.env.clock.now());
+        let at = context.log.time().unwrap_or(latest);
+        let records = DeletionRecord::naming(at, &segments, &packs).iter().map(DeletionRecord::encode).collect();
+        let stored = self.store_records(&deleted::directory(domain), records).await;
+        // Without copies the records only serve one that is being seeded, so a full storage is pruned without them.
+        let has_copies = context.records.set().read().storage(repository).is_some_and(|it| !it.copies().is_empty());
+        if has_copies { stored } else { Ok(()) }
+    }
+
+    async fn store_records(&self, directory: &str, records: Vec<Vec<u8>>) -> Result<(), Failure> {
+        let DomainStore { objects, env, .. } = &self.store;
+        for record in records.into_iter().map(bytes::Bytes::from) {
+            let path = format!("{directory}/{}", ObjectName { lease: self.claim, hash: Sha256::of(&record) });
+            let put = || async {
+                match objects.put_new(&path, record.clone()).await {
+                    Ok(()) | Err(StoreError::Exists { .. }) => Ok(()),
+                    Err(error) => Err(unanswered(&error)),
+                }
+            };
+            with_retries(env, put).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,271 @@
+//! Repacking: copies the needed chunks out of mostly unused packs, without decrypting them.
+//!
+//! Invariant: a copy is hashed, stored and published for the whole domain before its source is retired. Its table is
+//! encrypted with the source's index key.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use env::store::StoreError;
+use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use protocol::{
+    failure::Failure,
+    format::{
+        chunk,
+        index::PackRow,
+        keys::IndexKeys,
+        pack::{self, PackWriter},
+    },
+    ids::{ChunkId, Sha256},
+    limits,
+    names::ObjectName,
+};
+use repo::packs::RangeLimits;
+
+use super::{
+    Run,
+    census::is_bucket,
+    mark::{self, Home, MarkedPack},
+};
+use crate::index::{
+    reindex::publish_rows,
+    store::{Location, Publisher, Read, unanswered, with_retries},
+};
+
+/// New packs that are filled, hashed or uploaded at the same time.
+const PACKS_IN_FLIGHT: usize = 3;
+/// The unneeded bytes that a read from a bucket may span. At Amazon's prices, they cost as much as another request.
+const BUCKET_GAP_BYTES: u32 = 4 << 10;
+
+/// Chunks with their encrypted bytes.
+type ReadChunks = Vec<(ChunkId, Bytes)>;
+
+/// The sources that have not been read yet.
+struct Unread {
+    sources: std::iter::Peekable<std::vec::IntoIter<MarkedPack>>,
+    /// The chunks that earlier sources have supplied. Two sources may hold the same one.
+    copied: BTreeSet<ChunkId>,
+    /// The unneeded bytes that one read may span.
+    gap: u32,
+}
+
+/// A new pack in memory.
+struct Filled {
+    writer: PackWriter,
+    /// The number of its sources' index key.
+    key: u32,
+    /// The sources whose needed chunks are all in this pack or in earlier ones.
+    sources: Vec<ObjectName>,
+}
+
+/// The result of storing new packs.
+#[derive(Default)]
+pub(super) struct Copies {
+    /// Rows that await publication.
+    rows: Vec<Location>,
+    /// Sources whose needed chunks are all stored again.
+    pub sources: Vec<ObjectName>,
+    /// The bytes that were written.
+    pub bytes: u64,
+    /// Whether the storage refused a copy for lack of space.
+    pub is_full: bool,
+}
+
+impl Run<'_> {
+    /// Copies what is needed out of these packs. It stops early when the storage is full, so that the run can still free
+    /// the packs that need no further copying.
+    pub(super) async fn repack(&self, mut sources: Vec<MarkedPack>) -> Result<Copies, Failure> {
+        self.activity.begin("repacking", sources.len());
+        // Concurrent uploads would compete for the last free space, and could all fail where one would have fitted.
+        let is_full = !sources.is_empty() && self.store.objects.is_full().await.unwrap_or(false);
+        let in_flight = if is_full { 1 } else { PACKS_IN_FLIGHT };
+        let gap = if is_bucket(&self.store).await { BUCKET_GAP_BYTES } else { RangeLimits::ORCHESTRATOR.gap };
+        sources.sort_by_key(group_of);
+        let unread = Unread { sources: sources.into_iter().peekable(), copied: BTreeSet::new(), gap };
+        let filled = stream::try_unfold(unread, |unread| self.fill_pack(unread)).boxed();
+        // The results must arrive in order, because a source may rely on chunks in an earlier pack.
+        let mut stored = filled.map_ok(|pack| self.store_pack(pack).boxed()).try_buffered(in_flight).boxed();
+        let mut copies = Copies::default();
+        while let Some(stored) = stored.try_next().await? {
+            let Some(Copies { rows, sources, bytes, .. }) = stored else {
+                tracing::warn!("the storage is full, so this run repacks nothing more");
+                copies.is_full = true;
+                break;
+            };
+            copies.rows.extend(rows);
+            copies.sources.extend(sources);
+            copies.bytes += bytes;
+            if copies.rows.len() >= limits::SEGMENT_ROWS_MAX {
+                self.publish_copies(&mut copies).await?;
+            }
+        }
+        // This cancels the remaining uploads to a full storage.
+        drop(stored);
+        self.publish_copies(&mut copies).await?;
+        Ok(copies)
+    }
+
+    /// Fills one pack from the next sources that share an index key and a kind of content. None if no source is left.
+    async fn fill_pack(&self, mut unread: Unread) -> Result<Option<(Filled, Unread)>, Failure> {
+        let Some((key, has_nodes)) = unread.sources.peek().map(group_of) else { return Ok(None) };
+        let target = if has_nodes { limits::TREE_PACK_BYTES_TARGET } else { limits::PACK_BYTES_TARGET };
+        let mut filled = Filled { writer: PackWriter::new(target), key, sources: Vec::new() };
+        while filled.writer.len() < target * 3 / 4
+            && let Some(source) = unread.sources.next_if(|next| group_of(next) == (key, has_nodes))
+        {
+            let name = source.row.name;
+            if let Some(chunks) = self.read_needed(source, unread.gap).await? {
+                let new = chunks.iter().filter(|(id, _)| unread.copied.insert(*id));
+                new.for_each(|(id, sealed)| filled.writer.push(*id, sealed));
+                filled.sources.push(name);
+            }
+            self.activity.advance(1);
+        }
+        Ok(Some((filled, unread)))
+    }
+
+    /// Reads a source's needed chunks. None if it is damaged or false, and must be left as it is.
+    ///
+    /// The table is authenticated and each chunk is checked against its id. The whole pack is read only if that
+    /// fails, to tell a damaged pack from a false one.
+    async fn read_needed(&self, source: MarkedPack, gap: u32) -> Result<Option<ReadChunks>, Failure> {
+        let (store, PackRow { name, len, .. }) = (&self.store, source.row);
+        // No client writes a pack of this size, and together with the open pack it could exceed the limit for objects.
+        if len as usize > limits::OBJECT_BYTES_MAX - limits::PACK_BYTES_TARGET {
+            return Ok(None);
+        }
+        if let Some(chunks) = self.read_ranges(&source, gap).await? {
+            return Ok(Some(chunks));
+        }
+        match with_retries(&store.env, || store.read(store.pack(name))).await? {
+            Read::Sound(bytes) => {
+                let index = store.index.clone();
+                let chunks = store.run(move || needed_chunks(&index, &source, &bytes)).await;
+                if chunks.is_none() {
+                    tracing::error!(pack = %name, "a pack does not hold the chunks in its table; it is not repacked");
+                }
+                Ok(chunks)
+            }
+            Read::Bad { doubt, reason } => {
+                tracing::warn!(key = %doubt.key, reason, "cannot repack a pack; marking it as suspect");
+                store.mark_suspect(&[doubt]).await.map(|()| None)
+            }
+        }
+    }
+
+    /// Reads only the table and the needed chunks, in the order of their offsets. None if any of them is bad.
+    async fn read_ranges(&self, source: &MarkedPack, gap: u32) -> Result<Option<ReadChunks>, Failure> {
+        let (store, pack) = (&self.store, source.row);
+        let Some(mut rows) = mark::reread_table(store, &store.index, pack).await? else { return Ok(None) };
+        rows.retain(|row| source.has(row.offset));
+        let wanted: BTreeMap<ChunkId, Vec<Home>> =
+            rows.into_iter().map(|row| (row.id, vec![Home { pack, offset: row.offset, len: row.len }])).collect();
+        let mut chunks = Vec::new();
+        let unread = mark::read_chunks_across(gap, store, wanted, &mut |id, sealed| {
+            chunks.push((*id, Bytes::copy_from_slice(sealed)));
+            Ok(())
+        })
+        .await?;
+        Ok(unread.is_empty().then_some(chunks))
+    }
+
+    /// Stores a new pack. None if the storage is full.
+    async fn store_pack(&self, Filled { writer, key, sources }: Filled) -> Result<Option<Copies>, Failure> {
+        if writer.is_empty() {
+            return Ok(Some(Copies { sources, ..Copies::default() }));
+        }
+        let store = &self.store;
+        let index = IndexKeys::of(vec![store.index.get("pack", key)?.clone()]);
+        let index = index.ok_or_else(|| Failure::internal("a pack has no index key"))?;
+        let finish = move || {
+            let pack = writer.finish(&index);
+            (Sha256::of(&pack.bytes), pack)
+        };
+        let (hash, pack::Pack { bytes, rows, tail }) = store.run(finish).await;
+        let pack = PackRow { name: ObjectName { lease: self.claim, hash }, len: bytes.len() as u32, tail };
+        let (path, bytes) = (store.pack(pack.name).to_string(), Bytes::from(bytes));
+        let put = || async {
+            match store.objects.put_hashed(&path, bytes.clone(), &hash).await {
+                Ok(()) | Err(StoreError::Exists { .. }) => Ok(true),
+                Err(StoreError::Full { .. }) => Ok(false),
+                Err(error) => Err(unanswered(&error)),
+            }
+        };
+        let is_stored = with_retries(&store.env, put).await?;
+        let rows = rows.into_iter().map(|row| Location { id: row.id, pack, offset: row.offset, len: row.len });
+        Ok(is_stored.then(|| Copies { rows: rows.collect(), sources, bytes: pack.len.into(), is_full: false }))
+    }
+
+    async fn publish_copies(&self, copies: &mut Copies) -> Result<(), Failure> {
+        if copies.rows.is_empty() {
+            return Ok(());
+        }
+        let _publishing = self.context.publishing.lock().await;
+        // The claim is taken first. A run that begins after the check ends it, and with it this publication.
+        let publisher = Publisher::open(self.context, self.store.repository, self.store.domain).await?;
+        self.check_current().await?;
+        publish_rows(&publisher, None, std::mem::take(&mut copies.rows)).await
+    }
+}
+
+/// Sources share a new pack only if they agree in this. A copy keeps its index key, so that the same recovery kits open it,
+/// and tree nodes stay apart from file data.
+fn group_of(source: &MarkedPack) -> (u32, bool) {
+    (source.state.key, source.has_nodes)
+}
+
+/// The chunks to copy out of a source's bytes. None if the table is not the one that the mark read, or if a needed chunk
+/// does not match its id.
+fn needed_chunks(index: &IndexKeys, source: &MarkedPack, bytes: &Bytes) -> Option<ReadChunks> {
+    let (rows, _) = pack::open(index, bytes).ok().filter(|(_, tail)| *tail == source.row.tail)?;
+    let checked = |row: pack::Row| {
+        let sealed = bytes.slice(row.offset as usize..row.offset as usize + row.len as usize);
+        (chunk::id_of(&sealed) == row.id).then_some((row.id, sealed))
+    };
+    rows.into_iter().filter(|row| source.has(row.offset)).map(checked).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::{format::keys::IndexKey, ids::LeaseId};
+
+    use super::*;
+
+    /// A pack of these chunks, of which the first is needed.
+    fn source_of(index: &IndexKeys, chunks: [&[u8]; 2]) -> (MarkedPack, pack::Pack) {
+        let mut writer = PackWriter::new(0);
+        chunks.into_iter().for_each(|sealed| writer.push(chunk::id_of(sealed), sealed));
+        let built = writer.finish(index);
+        let name = ObjectName { lease: LeaseId { incarnation: 0, index: 1 }, hash: Sha256::of(&built.bytes) };
+        let pack = PackRow { name, len: built.bytes.len() as u32, tail: built.tail };
+        (
+            MarkedPack {
+                row: pack,
+                state: Default::default(),
+                has_nodes: false,
+                offsets: [built.rows[0].offset].into(),
+            },
+            built,
+        )
+    }
+
+    #[test]
+    fn only_intact_chunks_of_the_marked_pack_are_copied() {
+        let key = IndexKey { number: 1, secret: [6; 32] };
+        let index: IndexKeys = IndexKeys::of(vec![key]).unwrap();
+        let chunks: [&[u8]; 2] = [&[1; 100], &[2; 100]];
+        let (source, built) = source_of(&index, chunks);
+        let expected = Some(vec![(chunk::id_of(chunks[0]), Bytes::copy_from_slice(chunks[0]))]);
+        let with_damage = |offset: usize| {
+            let mut bytes = built.bytes.clone();
+            bytes[offset] ^= 1;
+            needed_chunks(&index, &source, &bytes.into())
+        };
+        assert_eq!(needed_chunks(&index, &source, &built.bytes.clone().into()), expected);
+        assert_eq!(with_damage(built.rows[1].offset as usize), expected, "damage in an unneeded chunk");
+        assert_eq!(with_damage(built.rows[0].offset as usize), None, "damage in a needed chunk");
+        assert_eq!(with_damage(built.rows[1].offset as usize + 110), None, "damage in the table");
+        let (_, other) = source_of(&index, [chunks[1], chunks[0]]);
+        assert_eq!(needed_chunks(&index, &source, &other.bytes.into()), None, "another pack");
+    }
+}

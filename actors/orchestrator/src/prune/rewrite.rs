@@ -1,0 +1,125 @@
+//! Takes retired packs out of the index, and puts spared ones back.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use control::ledger::Published;
+use protocol::{
+    failure::Failure,
+    ids::{ClientId, LeaseId},
+    limits,
+    names::ObjectName,
+    replicated::PruneStep,
+};
+
+use super::Run;
+use crate::index::{
+    lookup,
+    merge::merge,
+    reindex::{index_packs, publish_rows},
+    store::{Publisher, Read, Whole, with_retries},
+};
+
+impl Run<'_> {
+    /// Rewrites every published run that names a retired pack, and then sets the fence.
+    pub async fn fence(&self) -> Result<(), Failure> {
+        let retired = self.reuse(|reuse| reuse.pruning().retired().clone());
+        let mut clean = BTreeSet::new();
+        loop {
+            let runs = self.runs_before_batch(&clean);
+            if runs.is_empty() || retired.is_empty() {
+                return self.step(PruneStep::Fence).await;
+            }
+            self.activity.begin("removing unneeded packs from the index", runs.len());
+            for (scope, names) in runs {
+                if self.named_by(&names).await?.is_disjoint(&retired) {
+                    clean.extend(names);
+                } else {
+                    let _publishing = self.context.publishing.lock().await;
+                    // The publisher may have merged the run meanwhile, which leaves retired packs out as well.
+                    if self.reuse(|reuse| names.iter().all(|name| reuse.published().contains_key(name))) {
+                        merge(&self.publisher().await?, scope, vec![names]).await?;
+                    }
+                }
+                if self.reuse(|reuse| reuse.needs_reindex()) {
+                    return Err(Failure::retry("an index segment is damaged, and the index is being rebuilt"));
+                }
+                self.activity.advance(1);
+            }
+            self.check_current().await?;
+        }
+    }
+
+    /// The published runs that are older than the batch and not known to be clean, each in the order of its chunk ids.
+    fn runs_before_batch(&self, clean: &BTreeSet<ObjectName>) -> Vec<(Option<ClientId>, Vec<ObjectName>)> {
+        let batch = self.reuse(|reuse| reuse.pruning().batch().map(|batch| batch.id));
+        let mut segments = self.store.published(|_| true);
+        segments.retain(|(name, _)| Some(name.lease) < batch && !clean.contains(name));
+        segments.sort_by_key(|(name, segment)| (segment.first, segment.last, *name));
+        let mut runs: BTreeMap<(Option<ClientId>, LeaseId), Vec<ObjectName>> = BTreeMap::new();
+        segments.into_iter().for_each(|(name, it)| runs.entry((it.scope, it.run)).or_default().push(name));
+        runs.into_iter().map(|((scope, _), names)| (scope, names)).collect()
+    }
+
+    /// The packs that these published segments name.
+    async fn named_by(&self, segments: &[ObjectName]) -> Result<BTreeSet<ObjectName>, Failure> {
+        let (store, mut named) = (&self.store, BTreeSet::new());
+        for name in segments.iter().copied() {
+            match with_retries(&store.env, || lookup::packs(store, name)).await? {
+                Some(packs) => named.extend(packs.into_iter().map(|pack| pack.name)),
+                None => return Err(store.unreadable_segment(name).await),
+            }
+        }
+        Ok(named)
+    }
+
+    /// Takes packs out of the batch, and publishes the rows of all that have left it.
+    pub(super) async fn spare(&self, packs: &[ObjectName]) -> Result<(), Failure> {
+        for some in packs.chunks(limits::MARKS_AT_ONCE) {
+            let _publishing = self.context.publishing.lock().await;
+            self.step(PruneStep::Spare { packs: some.to_vec() }).await?;
+        }
+        let (spared, replaced): (BTreeSet<ObjectName>, BTreeMap<ObjectName, Published>) =
+            self.reuse(|reuse| (reuse.pruning().spared().clone(), reuse.pruning().replaced().clone()));
+        if spared.is_empty() {
+            return Ok(());
+        }
+        self.activity.begin("returning needed packs to the index", replaced.len());
+        let (store, mut unindexed, mut is_any_lost) = (&self.store, spared.clone(), false);
+        for (name, segment) in replaced {
+            self.activity.advance(1);
+            let Read::Sound(bytes) = with_retries(&store.env, || store.read(store.segment(name))).await? else {
+                is_any_lost = true;
+                continue;
+            };
+            let (whole, mut rows) = (Whole::open(bytes, &store.index)?, Vec::new());
+            for block in 0..whole.blocks() {
+                rows.extend(whole.locations(block)?.into_iter().filter(|row| spared.contains(&row.pack.name)));
+            }
+            rows.iter().for_each(|row| _ = unindexed.remove(&row.pack.name));
+            if !rows.is_empty() {
+                let _publishing = self.context.publishing.lock().await;
+                publish_rows(&self.publisher().await?, segment.scope, rows).await?;
+            }
+        }
+        if is_any_lost {
+            unindexed = spared;
+        } else if !unindexed.is_empty() {
+            // Before the fence, some runs were never rewritten.
+            let older: Vec<ObjectName> =
+                self.runs_before_batch(&BTreeSet::new()).into_iter().flat_map(|it| it.1).collect();
+            let named = self.named_by(&older).await?;
+            unindexed.retain(|pack| !named.contains(pack));
+        }
+        if unindexed.is_empty() {
+            return Ok(());
+        }
+        let mut packs = store.list("pack").await?;
+        packs.retain(|(name, _)| unindexed.contains(name));
+        let _publishing = self.context.publishing.lock().await;
+        index_packs(&self.publisher().await?, packs).await
+    }
+
+    async fn publisher(&self) -> Result<Publisher, Failure> {
+        Publisher::open(self.context, self.store.repository, self.store.domain).await
+    }
+}

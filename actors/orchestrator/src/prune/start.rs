@@ -1,0 +1,105 @@
+//! The first half of a run: purge, mark, repack and retire.
+
+use control::retention::is_expired;
+use protocol::{
+    failure::Failure,
+    ids::{ClientId, LeaseId},
+    limits,
+    names::ObjectName,
+    replicated::{PruneOptions, PruneStep},
+};
+
+use super::{Ending, Run, census, check_deletion, mark::Selection, repack::Copies, strays};
+use crate::retention;
+
+/// The problem of a run that frees nothing because the storage refuses its copies.
+const NO_SPACE: &str = "the storage is too full to repack, and no pack can be deleted without that. Free a little space \
+    on its disk or raise its quota, and prune again. Objects that earlier runs deleted take space for as long as the \
+    storage keeps them";
+
+impl Run<'_> {
+    /// Opens a batch of everything that can go, or ends the run if there is nothing.
+    pub async fn start(&self, options: PruneOptions) -> Result<(), Failure> {
+        let (context, store) = (self.context, &self.store);
+        self.activity.begin("checking the storage", 0);
+        check_deletion(context, &store.repository, options).await?;
+        let strays = strays::find(context, store).await?;
+        strays::check_known(context, &strays, options)?;
+        self.purge().await?;
+        self.write_records(&strays, false).await?;
+        let commits = strays.names().map(|name| name.lease);
+        self.abandon(commits.collect(), census::abandonable(context, store, options)).await?;
+
+        let census = census::take(context, store, None, self.activity).await?;
+        let (complete, has_stale_segments) = (census.check_complete(), census.segments.1 > 0);
+        let plan = census.plan(store, options).await?;
+        // Also while a run is blocked, people see current figures.
+        census.record(context, store, 0, &plan).await?;
+        complete?;
+        let dead = census.mark.select(plan.dead, Selection::Nothing).await?;
+        let sources = census.mark.select(plan.sources, Selection::Useful).await?;
+        drop(census);
+        let Copies { sources, bytes: copied, is_full, .. } = self.repack(sources).await?;
+        let packs: Vec<ObjectName> = dead.iter().map(|pack| pack.row.name).chain(sources).collect();
+        if packs.is_empty() && !has_stale_segments {
+            let problem = is_full.then(|| NO_SPACE.into());
+            return self.finish(Ending { is_recorded: true, problem, ..Ending::default() }).await;
+        }
+        let _publishing = context.publishing.lock().await;
+        let (first, rest) = packs.split_at(packs.len().min(limits::MARKS_AT_ONCE));
+        self.step(PruneStep::Retire { packs: first.to_vec(), copied, more: plan.more }).await?;
+        for some in rest.chunks(limits::MARKS_AT_ONCE) {
+            self.step(PruneStep::Retire { packs: some.to_vec(), copied: 0, more: plan.more }).await?;
+        }
+        Ok(())
+    }
+
+    /// Purges the forgotten snapshots that are due. Expired ones are evaluated again first.
+    async fn purge(&self) -> Result<(), Failure> {
+        let (context, repository) = (self.context, &self.store.repository);
+        let now = context.now();
+        let clients: Vec<ClientId> = {
+            let ledger = context.log.ledger().read();
+            let members = ledger.enrollments().filter(|it| it.domain == self.store.domain).map(|it| it.client);
+            members.filter(|client| !ledger.purgeable(client, repository, now).is_empty()).collect()
+        };
+        self.activity.begin("purging forgotten snapshots", clients.len());
+        for client in clients {
+            let evaluated = retention::apply(context, &client).await.inspect_err(|failure| {
+                tracing::warn!(
+                    client = client.short(),
+                    %failure,
+                    "expired snapshots stay until retention can be evaluated"
+                );
+            });
+            let confirmed = evaluated.ok().and_then(|history| history.purge_policy());
+            let (policy, due): (u64, Vec<u64>) = {
+                let ledger = context.log.ledger().read();
+                let mut due = ledger.purgeable(&client, repository, now);
+                for snapshot in ledger.history(&client).into_iter().filter(|it| it.repository == *repository) {
+                    let forgotten = ledger.mark_of(snapshot).and_then(|mark| mark.forgotten().copied());
+                    if confirmed.is_none() && forgotten.is_some_and(|it| is_expired(&it)) {
+                        due.remove(&snapshot.commit.sequence);
+                    }
+                }
+                (confirmed.unwrap_or_else(|| ledger.policy_entry()), due.into_iter().collect())
+            };
+            for some in due.chunks(limits::MARKS_AT_ONCE) {
+                self.step(PruneStep::Purge { client, policy, snapshots: some.to_vec() }).await?;
+            }
+            self.activity.advance(1);
+        }
+        Ok(())
+    }
+
+    /// Gives up interrupted backups. Their commit objects are noted first, or they would count as unknown afterwards.
+    async fn abandon(&self, commits: Vec<LeaseId>, clients: Vec<ClientId>) -> Result<(), Failure> {
+        for some in commits.chunks(limits::MARKS_AT_ONCE) {
+            self.step(PruneStep::Abandon { clients: Vec::new(), commits: some.to_vec() }).await?;
+        }
+        for some in clients.chunks(limits::MARKS_AT_ONCE) {
+            self.step(PruneStep::Abandon { clients: some.to_vec(), commits: Vec::new() }).await?;
+        }
+        Ok(())
+    }
+}

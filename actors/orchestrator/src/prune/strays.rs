@@ -1,0 +1,70 @@
+//! Stray commits: commit objects in the storage that are not snapshots in the ledger.
+//!
+//! Invariant: a commit that may be a snapshot which the ledger has lost stops a run, unless an admin gives it up.
+
+use control::ledger::StrayCommits;
+use protocol::{
+    failure::Failure,
+    format::commit::CommitObject,
+    ids::SnapshotId,
+    limits,
+    names::{ObjectKey, ObjectPrefix},
+    replicated::PruneOptions,
+};
+
+use super::records;
+use crate::{
+    context::Context,
+    index::store::{DomainStore, Read, unanswered, with_retries},
+};
+
+/// Finds the stray commits. A run may give up all but the unknown ones.
+pub async fn find(context: &Context, store: &DomainStore) -> Result<StrayCommits, Failure> {
+    let list = || async { store.objects.list("client").await.map_err(|error| unanswered(&error)) };
+    let listed = with_retries(&store.env, list).await?;
+    let listed: Vec<ObjectKey> = listed.into_iter().filter_map(|(path, _)| path.parse().ok()).collect();
+    context.log.sync().await?;
+    let mut strays = context.log.ledger().read().stray_commits(&store.repository, &store.domain, &listed);
+    for key in std::mem::take(&mut strays.interrupted) {
+        match may_be_lost_snapshot(context, store, key).await? {
+            true => strays.unknown.push(key),
+            false => strays.interrupted.push(key),
+        }
+    }
+    if !strays.unknown.is_empty() {
+        // A rebuilt ledger does not remember the commits that earlier runs gave up.
+        let recorded = records::read(store).await?;
+        strays.abandoned.extend(strays.unknown.extract_if(.., |key| recorded.contains(&SnapshotId(key.name.hash.0))));
+    }
+    Ok(strays)
+}
+
+/// Judges a commit whose lease ended without it. One that cannot be read at present may be complete.
+async fn may_be_lost_snapshot(context: &Context, store: &DomainStore, key: ObjectKey) -> Result<bool, Failure> {
+    let read = with_retries(&store.env, || store.read(key)).await?;
+    let (Read::Sound(bytes), ObjectPrefix::Snapshot(client)) = (read, key.place) else { return Ok(true) };
+    let Ok(body) = CommitObject::open(&bytes, &store.commit_keys(&client)) else { return Ok(false) };
+    let (now, made, commit) = (context.now(), body.at, body.facts(key.name));
+    let ledger = context.log.ledger().read();
+    Ok(commit.lease == key.name.lease
+        && ledger.may_be_lost_snapshot((&client, &store.repository), (&commit, made), now))
+}
+
+/// Fails if there are unknown commits, because their data would look unneeded.
+pub fn check_known(context: &Context, strays: &StrayCommits, options: PruneOptions) -> Result<(), Failure> {
+    let Some(first) = strays.unknown.first().filter(|_| !options.ignore_unknown) else {
+        return Ok(());
+    };
+    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let owner = if let ObjectPrefix::Snapshot(client) = first.place { ledger.enrollment(&client) } else { None };
+    let id = SnapshotId(first.name.hash.0).short();
+    let first = owner.map_or_else(|| first.to_string(), |it| format!("{id} of {:?}", records.client_name(it)));
+    Err(Failure::invalid(format!(
+        "the storage holds {} commit(s) that the orchestrators do not know, such as {first}. If a backup was interrupted \
+         at its very end, pruning continues once that backup has been repeated, or after {} days. If an orchestrator was \
+         restored from an old disk, or the cluster was rebuilt, they may be successful backups: restore what matters with \
+         --from-storage first. `nuthatch storage prune --ignore-unknown` deletes their data",
+        strays.unknown.len(),
+        limits::ABANDON_SECS / 86_400
+    )))
+}

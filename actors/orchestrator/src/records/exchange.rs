@@ -1,0 +1,83 @@
+//! One reconciliation of records with one peer: fetches those missing here, and pushes those missing there.
+//!
+//! Invariant: the records are the only lasting state, so the next exchange continues an interrupted one.
+
+use std::time::Duration;
+
+use actors_net::Peers;
+use control::records::{
+    reconcile::{Direction, Session},
+    served,
+};
+use protocol::{
+    failure::Failure,
+    ids::{Hash, NodeId},
+    limits,
+    record::{Record, SignedRecord, reconcile::Prefix},
+    wire,
+};
+
+use super::Records;
+
+/// The timeout of one comparison call.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout for a frame of records. A full one (`limits::RECORDS_BYTES_MAX`) needs 70 KiB/s.
+const RECORDS_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// An exchange of records with a peer.
+pub struct Exchange {
+    pub records: Records,
+    pub peers: Peers,
+    pub peer: NodeId,
+}
+
+impl Exchange {
+    /// Compares these ranges, and transfers the differences.
+    pub async fn run(&self, ranges: Vec<Prefix>, direction: Direction) {
+        let mut session = Session::new(ranges, direction);
+        // A failure is harmless: other peers may have the records, and this one is retried soon.
+        if let Err(failure) = self.go_on(&mut session).await {
+            tracing::debug!(peer = %self.peer, %failure, "cannot synchronize records");
+        }
+    }
+
+    async fn go_on(&self, session: &mut Session) -> Result<(), Failure> {
+        loop {
+            let asked = session.ask(self.records.set().read().by_hash());
+            let Some(probes) = asked else { return Ok(()) };
+            let parts = self.peers.call(self.peer, wire::Reconcile { probes }, TIMEOUT).await?;
+            let found = session.take(self.records.set().read().by_hash(), parts)?;
+            self.fetch(found.missing).await?;
+            self.push(found.surplus).await?;
+        }
+    }
+
+    async fn fetch(&self, lacking: Vec<Hash>) -> Result<(), Failure> {
+        let mut rest = lacking.as_slice();
+        while !rest.is_empty() {
+            let asked = &rest[..rest.len().min(limits::RECORDS_PER_FRAME_MAX)];
+            let call = wire::Fetch { hashes: asked.to_vec() };
+            let mut given = self.peers.call(self.peer, call, RECORDS_TIMEOUT).await?;
+            rest = &rest[served(asked, given.last().map(SignedRecord::hash))..];
+            // Ignore records that were not requested.
+            given.retain(|signed| asked.contains(&signed.hash()));
+            self.records.take(given).await?;
+        }
+        Ok(())
+    }
+
+    async fn push(&self, surplus: Vec<Hash>) -> Result<(), Failure> {
+        let mut rest = surplus.as_slice();
+        while !rest.is_empty() {
+            let records: Vec<SignedRecord> = {
+                let set = self.records.set().read();
+                set.fetch(rest).map(Record::signed).cloned().collect()
+            };
+            rest = &rest[served(rest, records.last().map(SignedRecord::hash))..];
+            if !records.is_empty() {
+                self.peers.call(self.peer, wire::Push { records }, RECORDS_TIMEOUT).await?;
+            }
+        }
+        Ok(())
+    }
+}

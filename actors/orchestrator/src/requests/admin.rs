@@ -1,0 +1,183 @@
+//! Handlers for admin calls, and for orchestrators that read each other's records.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use control::access::authorization::may_see;
+use protocol::{
+    failure::Failure,
+    ids::{NodeId, PublicKey, TokenId},
+    record::{Payload, Record, SecretId, SignedRecord, Subject, TokenTerms},
+    replicated::{Applied, Command, Enrollment, audit::AuditEntry},
+    time::UnixMillis,
+    wire,
+};
+
+use crate::{
+    consensus::unexpected,
+    context::Context,
+    health,
+    requests::{Caller, client_status, not_here_yet},
+};
+
+/// Takes records from an admin, and passes them on.
+pub async fn submit(context: &Context, naming: &tokio::sync::Mutex<()>, call: wire::Submit) -> Result<(), Failure> {
+    let records = context.records.open(call.records)?;
+    let is_act = |record: &&Record| {
+        !matches!(record.payload(), Payload::Address(_) | Payload::MemberSecrets(_) | Payload::Policy(_))
+    };
+    let acts = records.iter().filter(is_act).map(|record| record.signed().clone()).collect();
+    check_authors(context, &records)?;
+    let push = wire::Push { records: records.iter().map(|record| record.signed().clone()).collect() };
+    let keyset = records.iter().any(|record| matches!(record.payload(), Payload::Keyset(_)));
+    let turn = naming.lock().await;
+    check_names(context, &records)?;
+    super::copies::check_records(context, &records).await?;
+    context.records.insert(records).await?;
+    drop(turn);
+    context.acts.note(acts);
+    // The next request may go to any orchestrator, so push to all reachable ones first. The others pull later.
+    let (told, ()) =
+        tokio::join!(context.peers.broadcast(push), context.acts.try_flush(&context.log, context.records.set()));
+    let kept = told.len() + 1;
+    // The next keyset is made from this one, so it must not be lost with one disk.
+    let voters = context.log.status().voters.len();
+    if keyset && kept <= voters / 2 {
+        return Err(Failure::retry(format!(
+            "only {kept} of {voters} orchestrators stored the new keyset: try again when the cluster has a quorum"
+        )));
+    }
+    Ok(())
+}
+
+/// Refuses a new domain or storage whose name is in use. A rebuild hands over what there was, duplicates included.
+fn check_names(context: &Context, records: &[Record]) -> Result<(), Failure> {
+    let (set, ledger) = (context.records.set().read(), context.log.ledger().read());
+    if ledger.is_importing() || context.is_rebuilt_later(&ledger) {
+        return Ok(());
+    }
+    records.iter().try_for_each(|record| set.check_name_is_free(record))
+}
+
+/// Rejects records that would be dropped because of their author, so that the sender gets an error.
+fn check_authors(context: &Context, records: &[Record]) -> Result<(), Failure> {
+    let set = context.records.set().read();
+    let (number, keyset) = set.keyset().ok_or_else(not_here_yet)?;
+    // Admins relay the address records that orchestrators sign themselves. The author may have been removed since.
+    let is_own =
+        |record: &Record| matches!(record.subject(), Subject::Address(node) if NodeId::of_key(record.author()) == node);
+    let acts: Vec<Record> = records.iter().filter(|record| !is_own(record)).cloned().collect();
+    let Some(refused) = set.refused(&acts) else { return Ok(()) };
+    let is_admin = keyset.admins.iter().any(|admin| admin.key == *refused.author());
+    Err(match refused.payload() {
+        Payload::Unknown(..) => {
+            Failure::invalid("this orchestrator does not support a required record type: upgrade nuthatch on it first")
+        }
+        Payload::Keyset(_) => Failure::denied("a keyset is not signed by this cluster's root key"),
+        _ if !is_admin => Failure::denied("a record's author is not an admin of this cluster"),
+        Payload::Secret(_) if refused.version().keyset <= number => {
+            Failure::retry("this orchestrator has not received the record to which that secret belongs yet: try again")
+        }
+        _ => Failure::retry("this orchestrator has not received the newest keyset yet: try again"),
+    })
+}
+
+pub async fn list_clients(
+    context: &Context,
+    caller: &Caller<'_>,
+    call: &wire::ListClients,
+) -> Result<wire::Page<wire::ClientStatus>, Failure> {
+    context.log.sync().await?;
+    let (mut judge, now) = (health::judge(context), context.now());
+    let connected: BTreeSet<PublicKey> = context.connections.open().into_iter().map(|(key, _)| key).collect();
+    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let status = |enrollment: &Enrollment| {
+        let mut status = client_status(&records, &ledger, enrollment, connected.contains(&enrollment.keys.tls));
+        if let Some((health, _)) = judge.health(&records, &ledger, enrollment, now) {
+            status.more.set(wire::ClientStatus::HEALTH, &health);
+        }
+        status.more.set(wire::ClientStatus::ACTIVITY, &ledger.activity(&enrollment.client, now));
+        status
+    };
+    let is_shown = |enrollment: &&Enrollment| caller.owns().is_none_or(|own| own == enrollment.client);
+    Ok(wire::Page::of(ledger.enrollments_after(call.after).filter(is_shown).map(status)))
+}
+
+pub async fn list_tokens(context: &Context, call: &wire::ListTokens) -> Result<wire::Page<wire::TokenStatus>, Failure> {
+    context.log.sync().await?;
+    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let refused: BTreeMap<_, _> = ledger.refused_redemptions().collect();
+    let status = |terms: &TokenTerms| wire::TokenStatus {
+        token: terms.token,
+        name: terms.name.clone(),
+        domain: terms.domain,
+        uses: terms.uses,
+        redeemed: ledger.redeemed(&terms.token),
+        expires: terms.expires,
+        revoked: records.token_revoked(&terms.token),
+        refused: refused.get(&terms.token).map(|refusals| wire::TokenRefusals {
+            count: refusals.count,
+            last_at: refusals.last_at,
+            last_name: refusals.last_name.clone(),
+        }),
+    };
+    let after = call.after.unwrap_or(TokenId([0; 32]));
+    Ok(wire::Page::of(records.tokens_after(&after).map(status)))
+}
+
+pub fn get_records(context: &Context, caller: &Caller<'_>, call: &wire::GetRecords) -> wire::Page<SignedRecord> {
+    let records = context.records.set().read();
+    let is_rest = |record: &&Record| match call.after {
+        Some(after) if call.all => record.subject_and_author() > after,
+        // Another one may win by now.
+        Some((subject, _)) => record.subject() > subject,
+        None => true,
+    };
+    let page = |found: &mut dyn Iterator<Item = &Record>| {
+        wire::Page::of(
+            found
+                .filter(is_rest)
+                .filter(|record| may_see(&caller.standing, &record.subject()))
+                .map(|record| record.signed().clone()),
+        )
+    };
+    if call.subjects.is_empty() {
+        let is_public = |record: &&Record| {
+            !matches!(record.subject(), Subject::Secret(SecretId::StorageMinting(_) | SecretId::StorageLocation(..)))
+        };
+        return match call.all {
+            true => page(&mut records.iter().filter(is_public)),
+            // There is one for each client, and for each change of a policy.
+            false => page(
+                &mut records
+                    .winners()
+                    .filter(is_public)
+                    .filter(|record| !matches!(record.subject(), Subject::MemberSecrets(_) | Subject::Policy(_))),
+            ),
+        };
+    }
+    let subjects: BTreeSet<Subject> = call.subjects.iter().copied().collect();
+    match call.all {
+        true => page(&mut subjects.into_iter().flat_map(|subject| records.about(subject))),
+        false => page(&mut subjects.iter().filter_map(|subject| records.winner(subject))),
+    }
+}
+
+pub async fn set_time(context: &Context, call: wire::SetTime) -> Result<UnixMillis, Failure> {
+    match context.log.propose(Command::SetTime { check: call.check }).await? {
+        Applied::TimeSet(decided) => Ok(decided),
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// Commits a command that starts or continues a rebuild.
+pub async fn commit_rebuild_step(context: &Context, command: Command) -> Result<u64, Failure> {
+    match context.log.propose(command).await? {
+        Applied::Imported(count) => Ok(count),
+        other => Err(unexpected(&other)),
+    }
+}
+
+pub async fn list_audit(context: &Context, call: &wire::ListAudit) -> Result<wire::Page<AuditEntry>, Failure> {
+    context.log.sync().await?;
+    Ok(wire::Page::of(context.log.ledger().read().audit(call.after).cloned()))
+}

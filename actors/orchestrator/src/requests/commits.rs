@@ -1,0 +1,125 @@
+//! The handler for commits: reads and checks the commit object before the snapshot is entered in the ledger.
+
+use std::{sync::Arc, time::Duration};
+
+use control::commits::check::{self, ReadCommit};
+use env::store::StoreError;
+use protocol::{
+    failure::{Code, Failure},
+    ids::{ClientId, SnapshotId},
+    limits,
+    replicated::{Applied, Command, cluster_version},
+    wire,
+};
+use tokio::sync::Semaphore;
+
+use crate::{
+    consensus::unexpected,
+    context::Context,
+    requests::{Busy, Caller, await_cluster_version, checked, not_here_yet},
+};
+
+/// The timeout for a storage request, well below the caller's timeout for the commit.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(4);
+const FETCH_ATTEMPTS: u32 = 3;
+/// Commit objects that are read at the same time.
+const AT_ONCE: usize = 8;
+
+/// Limits concurrent reads of commit objects, which can be large.
+#[derive(Clone)]
+pub struct Reading {
+    turns: Arc<Semaphore>,
+    /// The clients with a read in progress.
+    clients: Busy,
+}
+
+impl Default for Reading {
+    fn default() -> Self {
+        Self { turns: Arc::new(Semaphore::new(AT_ONCE)), clients: Busy::default() }
+    }
+}
+
+/// Reads a commit object, and commits its snapshot to the ledger.
+pub async fn commit(
+    context: &Context,
+    reading: &Reading,
+    caller: &Caller<'_>,
+    call: wire::Commit,
+) -> Result<SnapshotId, Failure> {
+    let client = caller.client()?;
+    let commit_key = {
+        let ledger = context.log.ledger().read();
+        ledger.enrollment(&client).map(|enrollment| enrollment.keys.commit).ok_or_else(not_here_yet)?
+    };
+    context.log.check_clock()?;
+    checked(context, || check_lease(context, &client, &call)).await?;
+    let path = protocol::names::ObjectPrefix::Snapshot(client).object(call.commit.object).to_string();
+    if !is_open(context, &call) {
+        context.log.sync().await?;
+        if !is_open(context, &call) {
+            // An ended lease never reopens, so the ledger already has the answer.
+            let snapshot = context.log.ledger().read().late_commit_outcome(&client, &call.commit)?;
+            // A retried commit must not succeed if its object has been lost since.
+            let store = context.secrets.store(&call.repository)?;
+            // A power loss may have left an empty object.
+            return if ask(|| store.head(&path)).await? > 0 { Ok(snapshot) } else { Err(gone()) };
+        }
+    }
+    let store = context.secrets.store(&call.repository)?;
+    let read = {
+        // Of each client one at a time, so that a noisy one leaves others their turn.
+        let _own = reading.clients.begin(client)?;
+        let ended = |_| Failure::retry("this orchestrator is shutting down");
+        let _turn = reading.turns.acquire().await.map_err(ended)?;
+        let bytes = ask(|| store.get(&path, limits::COMMIT_BYTES_MAX)).await?;
+        ReadCommit::of(&bytes, &[commit_key])?
+    };
+    let expected = check::Expected { client: &client, repository: &call.repository, claimed: &call.commit };
+    check::agree(expected, &read)?;
+    let command = match read.imported {
+        None => Command::Commit { client, commit: call.commit },
+        Some(original) => {
+            await_cluster_version(context, cluster_version::HISTORY).await?;
+            Command::CommitImport { client, commit: call.commit, original }
+        }
+    };
+    match caller.propose(context, command).await? {
+        Applied::Committed(snapshot) => Ok(snapshot),
+        other => Err(unexpected(&other)),
+    }
+}
+
+fn is_open(context: &Context, call: &wire::Commit) -> bool {
+    context.log.ledger().read().open_lease(&call.commit.lease).is_some()
+}
+
+/// Checks that an open lease belongs to this client and repository. An ended lease is left to the ledger, because the
+/// call may repeat an accepted commit.
+fn check_lease(context: &Context, client: &ClientId, call: &wire::Commit) -> Result<(), Failure> {
+    let ledger = context.log.ledger().read();
+    match ledger.open_lease(&call.commit.lease) {
+        Some(lease) if lease.client != *client || lease.repository != call.repository => {
+            Err(Failure::denied(format!("lease {} was granted for another client or repository", lease.id)))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Asks the storage for a commit object. A request that gets no clear answer is sent again: it
+/// may have been lost.
+async fn ask<T, A: Future<Output = Result<T, StoreError>>>(request: impl Fn() -> A) -> Result<T, Failure> {
+    let mut last = Failure::retry("the storage timed out");
+    for _ in 0..FETCH_ATTEMPTS {
+        match tokio::time::timeout(FETCH_TIMEOUT, request()).await {
+            Ok(Ok(answer)) => return Ok(answer),
+            Ok(Err(StoreError::NotFound { .. })) => return Err(gone()),
+            Ok(Err(error)) => last = Failure::retry(format!("cannot read the commit object: {error}")),
+            Err(_) => {}
+        }
+    }
+    Err(last)
+}
+
+fn gone() -> Failure {
+    Failure::new(Code::NotFound, "the commit object is missing from the storage: run the backup again")
+}

@@ -1,0 +1,78 @@
+//! Handlers that send a client its configuration, on request and whenever it changes.
+//!
+//! Invariant: a waiting client costs only its slot; unrelated changes cause no work for it.
+
+use std::time::Duration;
+
+use protocol::{
+    failure::Failure,
+    ids::ClientId,
+    record::{SignedRecord, Subject},
+    wire,
+};
+
+use crate::{
+    configurations,
+    context::Context,
+    requests::{Caller, domain_of, not_here_yet},
+};
+
+/// The part of the caller's timeout that is reserved for delivering the reply.
+const MARGIN: Duration = Duration::from_secs(5);
+
+pub fn configure(context: &Context, caller: &Caller<'_>) -> Result<Vec<SignedRecord>, Failure> {
+    let client = caller.reads_as()?;
+    let domain = domain_of(context, &client)?;
+    let mut told = configurations::configuration(&domain, &context.records.set().read()).ok_or_else(not_here_yet)?;
+    let is_member = caller.standing.client().is_some();
+    if is_member {
+        match of_member(context, &client) {
+            Ok(own) => return Ok([told, own].concat()),
+            Err(failure) => {
+                tracing::debug!(%failure, "sending a client only the configuration for restores, without a policy")
+            }
+        }
+    }
+    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    // The index lets a member detect a missing policy.
+    let subjects = configurations::storages(&domain, &records, &ledger).chain(is_member.then_some(Subject::Policies));
+    told.extend(subjects.filter_map(|subject| records.winner(&subject)).map(|record| record.signed().clone()));
+    Ok(told)
+}
+
+/// Waits for another configuration than the caller has.
+pub async fn watch(
+    context: &Context,
+    caller: &Caller<'_>,
+    call: &wire::Watch,
+) -> Result<Option<Vec<SignedRecord>>, Failure> {
+    let client = caller.client()?;
+    let domain = domain_of(context, &client)?;
+    let mut common = context.configurations.follow(domain, &context.records.set().read());
+    let mut fleet = context.configurations.follow_fleet();
+    // Wait for 50 to 100% of the timeout, so that clients notified together do not poll again together.
+    let half = caller.incoming.timeout.saturating_sub(MARGIN) / 2;
+    let wait = half + context.env.rng.jitter(half);
+    let news = async {
+        loop {
+            let newest = common.borrow_and_update().clone();
+            let told =
+                newest.zip(of_member(context, &client).ok()).map(|(common, own)| [&common.records[..], &own].concat());
+            if let Some(told) = told.filter(|told| wire::Watch::edition(told) != call.seen) {
+                return Ok(told);
+            }
+            let changed = tokio::select! {
+                changed = common.changed() => changed,
+                changed = fleet.changed() => changed,
+            };
+            changed.map_err(|_| Failure::retry("this orchestrator is shutting down"))?;
+        }
+    };
+    tokio::time::timeout(wait, news).await.ok().transpose()
+}
+
+fn of_member(context: &Context, client: &ClientId) -> Result<Vec<SignedRecord>, Failure> {
+    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let enrollment = ledger.enrollment(client).ok_or_else(not_here_yet)?;
+    configurations::of_member(enrollment, &records, &ledger, context.env.clock.now())
+}

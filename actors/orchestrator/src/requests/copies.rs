@@ -1,0 +1,80 @@
+//! Handlers for calls about the copies of a storage.
+
+use control::copies;
+use env::ObjectStore as _;
+use protocol::{
+    failure::Failure,
+    names::{ObjectKey, ObjectName},
+    record::{Payload, Record, StorageFlag},
+    replicated::{Applied, Command, cluster_version},
+    wire,
+};
+
+use super::{Busy, Caller, await_cluster_version, check_repository, checked, domain_of, propose_when_supported};
+use crate::{consensus::unexpected, context::Context, index::store::unanswered};
+
+pub async fn status(context: &Context) -> Result<Vec<wire::StorageCopies>, Failure> {
+    context.log.sync().await?;
+    Ok(copies::status(&context.records.set().read(), &context.log.ledger().read()))
+}
+
+pub async fn run(context: &Context, call: wire::RunCopy) -> Result<u64, Failure> {
+    let wire::RunCopy { repository, slot, request } = call;
+    // No task would ever answer for a location that cannot be opened.
+    context.secrets.location_store(&repository, Some(slot))?;
+    let location = context.records.set().read().storage(&repository).and_then(|storage| storage.location(slot));
+    if (request.prune || request.read) && location.is_some_and(|it| it.storage.has(StorageFlag::Archive)) {
+        return Err(Failure::invalid("this location archives its objects, so it can be neither read nor pruned"));
+    }
+    match propose_when_supported(context, Command::RequestCopy { repository, slot, request }).await? {
+        Applied::CopyRequested(number) => Ok(number),
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// Lists a copy's index segments, for one request of each client at a time.
+pub async fn list_segments(
+    context: &Context,
+    listing: &Busy,
+    caller: &Caller<'_>,
+    call: &wire::ListCopySegments,
+) -> Result<wire::Page<ObjectName>, Failure> {
+    let client = caller.reads_as()?;
+    checked(context, || check_repository(context, &client, &call.repository)).await?;
+    let _turn = listing.begin(client)?;
+    let store = context.secrets.location_store(&call.repository, Some(call.slot))?;
+    let directory = format!("domain/{}/index", domain_of(context, &client)?);
+    let listed = store.list(&directory).await.map_err(|error| unanswered(&error))?;
+    let names = listed.iter().filter_map(|(path, _)| Some(path.parse::<ObjectKey>().ok()?.name));
+    let mut segments: Vec<ObjectName> = names.filter(|name| Some(*name) > call.after).collect();
+    context.log.ledger().read().retain_usable_segments(&client, &call.repository, &mut segments);
+    Ok(wire::Page::of(segments))
+}
+
+/// Checks the changes that submitted records make to the locations of storages.
+pub async fn check_records(context: &Context, records: &[Record]) -> Result<(), Failure> {
+    if introduces_locations(context, records)? {
+        await_cluster_version(context, cluster_version::COPIES).await?;
+    }
+    Ok(())
+}
+
+/// Whether a storage gains its first locations. It fails for a change that is not allowed. A rebuild hands over the
+/// records as they were.
+fn introduces_locations(context: &Context, records: &[Record]) -> Result<bool, Failure> {
+    let (set, ledger) = (context.records.set().read(), context.log.ledger().read());
+    if ledger.is_importing() || context.is_rebuilt_later(&ledger) {
+        return Ok(false);
+    }
+    let mut introduces = false;
+    for record in records {
+        let Payload::Storage(new) = record.payload() else { continue };
+        if set.winner(&record.subject()).is_some_and(|winner| winner.version() > record.version()) {
+            continue;
+        }
+        let known = set.storage(&new.repository);
+        known.map_or(Ok(()), |known| copies::check_change(&ledger, known, new))?;
+        introduces |= new.has_locations() && known.is_none_or(|known| !known.has_locations());
+    }
+    Ok(introduces)
+}

@@ -1,0 +1,282 @@
+//! Handlers for the index that clients read with, and for their reports of damaged objects.
+//!
+//! Invariant: a report alone makes nothing suspect. This orchestrator reads the object and must find it missing,
+//! corrupt or forged. A missing object must be known to have existed (I16). A scrub outlives its caller, because a disk
+//! may take longer to fail than the caller waits.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use actors_net::tasks::Tasks;
+use control::access::tickets;
+use futures_util::future::try_join;
+use protocol::{
+    failure::{Code, Failure},
+    ids::{ClientId, DomainId, RepositoryId},
+    names::{ObjectKey, ObjectName, ObjectPrefix},
+    replicated::{Applied, Command, Suspect, View},
+    wire,
+};
+use tokio::sync::{Semaphore, oneshot};
+
+use crate::{
+    consensus::unexpected,
+    context::Context,
+    damage::{client_reports::Charged, inventory, inventory::Compared, prefetch::Prefetcher, scrub::Verdict},
+    index::store::DomainStore,
+    requests::{Busy, Caller, check_repository, checked, not_here_yet},
+};
+
+/// The limit on concurrent scrubs.
+const AT_ONCE: usize = 2;
+
+/// Running scrubs and earlier results. Clones share them.
+#[derive(Clone)]
+pub struct ReportScrubs {
+    turns: Arc<Semaphore>,
+    /// The clients with a report in progress.
+    clients: Busy,
+    /// The suspect objects for whose existence there is only one client's claim.
+    charged: Arc<Mutex<Charged>>,
+    /// Objects with a scheduled recheck.
+    unsettled: Arc<Mutex<BTreeSet<ObjectKey>>>,
+    /// Storage inventory checks.
+    checks: Checks,
+    /// Sends the requests of those checks ahead of time.
+    prefetcher: Prefetcher,
+    /// Tasks that outlive their callers and end when the gate closes. They must not hold a `ReportScrubs` or
+    /// `Requests`, which would be a reference cycle.
+    tasks: Tasks,
+}
+
+impl Default for ReportScrubs {
+    fn default() -> Self {
+        let turns = Arc::new(Semaphore::new(AT_ONCE));
+        let (clients, charged, unsettled, checks, prefetcher, tasks) = Default::default();
+        Self { turns, clients, charged, unsettled, checks, prefetcher, tasks }
+    }
+}
+
+/// Checks the storage for missing objects, and summarizes the suspect ones. Later calls reuse earlier results.
+pub async fn check_storage(
+    context: &Context,
+    looks: &ReportScrubs,
+    caller: &Caller<'_>,
+    repository: RepositoryId,
+) -> Result<wire::SuspectSummary, Failure> {
+    let client = caller.client()?;
+    check_repository(context, &client, &repository)?;
+    let prefetch = Box::pin(async { Ok(looks.prefetcher.run(context, repository, client).await) });
+    let ((), early) = try_join(inventory::require_marker(context, &repository), prefetch).await?;
+    context.log.sync().await?;
+    let domain = context.log.ledger().read().enrollment(&client).map(|enrollment| enrollment.domain);
+    let domain = domain.ok_or_else(not_here_yet)?;
+    let place = (repository, domain);
+    let (shared, own) = (looks.checks.turn(place, None), looks.checks.turn(place, Some(client)));
+    let (checking, charged) = (context.clone(), looks.charged.clone());
+    let (answer, answered) = oneshot::channel();
+    let asked = context.env.clock.monotonic();
+    looks.tasks.spawn(async move {
+        let mut compared = shared.lock_owned().await;
+        if answer.is_closed() {
+            return;
+        }
+        let mut checked = inventory::check(&checking, place, asked, &early, &mut compared).await;
+        drop(compared);
+        if checked.is_ok() {
+            // Checking one client's own segments must not block other clients.
+            let eldest = checking.log.ledger().read().original_client(&client);
+            let believe = |objects: &[ObjectName]| lock(&charged).charge(&eldest, objects);
+            let mut own = own.lock().await;
+            if answer.is_closed() {
+                return;
+            }
+            checked = inventory::check_own(&checking, place, client, &early, &mut own, &believe).await;
+        }
+        let _ = answer.send(checked);
+    });
+    answered.await.map_err(|_| Failure::retry("this orchestrator is shutting down"))??;
+    let view = context.log.ledger().read().current_view(&client, &repository);
+    view.map(|view| wire::SuspectSummary::of(&view)).ok_or_else(not_here_yet)
+}
+
+/// Returns the index view that a client reads with.
+pub async fn get_view(context: &Context, caller: &Caller<'_>, call: &wire::GetView) -> Result<View, Failure> {
+    let client = caller.reads_as()?;
+    check_repository(context, &client, &call.repository)?;
+    match inventory::require_marker(context, &call.repository).await {
+        // The client may reach the storage though this orchestrator does not.
+        Err(failure) if failure.code == Code::Unavailable => return Err(failure),
+        _ => {}
+    }
+    context.log.sync().await?;
+    context.log.ledger().read().read_view(&client, &call.repository).ok_or_else(not_here_yet)
+}
+
+/// Scrubs the objects that a client reports, and returns those confirmed as bad.
+pub async fn report(
+    context: &Context,
+    looks: &ReportScrubs,
+    caller: &Caller<'_>,
+    call: wire::Report,
+) -> Result<Vec<ObjectKey>, Failure> {
+    let client = caller.client()?;
+    check_repository(context, &client, &call.repository)?;
+    context.log.check_clock()?;
+    checked(context, || tickets::may_report(&context.log.ledger().read(), &client, &call)).await?;
+    let domain = context.log.ledger().read().enrollment(&client).map(|enrollment| enrollment.domain);
+    let place = (call.repository, domain.ok_or_else(not_here_yet)?);
+    // One at a time for each client, so that a noisy one leaves others their turn.
+    let turn = looks.clients.begin(client)?;
+    let (turns, charged, checks) = (looks.turns.clone(), looks.charged.clone(), looks.checks.clone());
+    let look =
+        ReportScrub { context: context.clone(), client, place, turns, charged, waiting: looks.unsettled.clone() };
+    let (answer, answered) = oneshot::channel();
+    looks.tasks.spawn(async move {
+        let mut found = look.at(&call.objects).await;
+        drop(turn);
+        let unsettled = found.as_mut().map(|found| std::mem::take(&mut found.unsettled)).unwrap_or_default();
+        let decided = look.mark_suspect(found).await;
+        let more_missing = decided.as_ref().is_ok_and(|(_, more_missing)| *more_missing);
+        let _ = answer.send(decided.map(|(bad, _)| bad));
+        if more_missing {
+            checks.compare(&look.context, place).await;
+        }
+        if look.again(unsettled).await {
+            checks.compare(&look.context, place).await;
+        }
+    });
+    answered.await.map_err(|_| Failure::retry("this orchestrator is shutting down"))?
+}
+
+/// The scrub of one client's report.
+struct ReportScrub {
+    context: Context,
+    client: ClientId,
+    place: (RepositoryId, DomainId),
+    turns: Arc<Semaphore>,
+    charged: Arc<Mutex<Charged>>,
+    /// Objects with a scheduled recheck.
+    waiting: Arc<Mutex<BTreeSet<ObjectKey>>>,
+}
+
+#[derive(Default)]
+struct Found {
+    /// Newly found bad objects.
+    suspects: Vec<Suspect>,
+    /// Objects that were already suspect.
+    known: Vec<ObjectKey>,
+    /// Objects to recheck, with their delays.
+    unsettled: BTreeMap<ObjectKey, Duration>,
+}
+
+impl ReportScrub {
+    /// Scrubs these objects.
+    async fn at(&self, objects: &[ObjectKey]) -> Result<Found, Failure> {
+        let Self { context, client, place: (repository, domain), .. } = self;
+        let store = DomainStore::open(context, *repository, *domain)?;
+        let mut found = Found::default();
+        for key in objects {
+            // An earlier scrub may have finished after its caller left. Repeating it could take minutes.
+            if store.is_damaged(key) {
+                found.known.push(*key);
+                continue;
+            }
+            let _turn = self.turns.acquire().await.map_err(|_| Failure::retry("this orchestrator is shutting down"))?;
+            match store.scrub(*key).await {
+                Verdict::Sound => {
+                    tracing::info!(%key, client = client.short(), "an object that was reported as damaged is intact")
+                }
+                Verdict::Bad { doubt, reason } => {
+                    tracing::warn!(%key, reason, client = client.short(), "an object is suspect");
+                    found.suspects.push(doubt);
+                }
+                Verdict::Unknown { reason, again } => {
+                    tracing::warn!(%key, reason, "cannot check an object");
+                    found.unsettled.extend(again.map(|again| (*key, again)));
+                }
+            }
+        }
+        let eldest = store.eldest(client);
+        let charge = |object| lock(&self.charged).charge(&eldest, &[object]);
+        found.suspects = inventory::known(context, self.place, client, found.suspects, charge).await?;
+        Ok(found)
+    }
+
+    /// Marks the findings as suspect. Returns the bad objects, and whether packs or segments are newly missing.
+    async fn mark_suspect(&self, found: Result<Found, Failure>) -> Result<(Vec<ObjectKey>, bool), Failure> {
+        let Found { suspects: doubts, known, .. } = found?;
+        let bad = doubts.iter().map(|doubt| doubt.key).chain(known).collect();
+        if doubts.is_empty() {
+            return Ok((bad, false));
+        }
+        let is_shared = |key: &ObjectKey| matches!(key.place, ObjectPrefix::Pack(_) | ObjectPrefix::Index(_));
+        let is_missing = doubts.iter().any(|doubt| doubt.is_missing && is_shared(&doubt.key));
+        let (log, (repository, domain)) = (&self.context.log, self.place);
+        let epoch = log.ledger().read().reuse(&repository, &domain).map_or(0, |reuse| reuse.epoch());
+        match log.propose(Command::MarkSuspect { repository, domain, objects: doubts }).await? {
+            Applied::SuspectMarked(now) => Ok((bad, is_missing && now > epoch)),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Rechecks possibly transient failures until they are settled. Returns whether more objects are missing.
+    async fn again(&self, mut unsettled: BTreeMap<ObjectKey, Duration>) -> bool {
+        unsettled.retain(|key, _| lock(&self.waiting).insert(*key));
+        let waiting: Vec<ObjectKey> = unsettled.keys().copied().collect();
+        let mut more_missing = false;
+        while let Some(wait) = unsettled.values().max() {
+            self.context.env.clock.sleep(*wait).await;
+            let objects: Vec<ObjectKey> = unsettled.into_keys().collect();
+            let mut found = self.at(&objects).await;
+            unsettled = found.as_mut().map(|found| std::mem::take(&mut found.unsettled)).unwrap_or_default();
+            match self.mark_suspect(found).await {
+                Ok((_, more)) => more_missing |= more,
+                Err(failure) => tracing::warn!(%failure, "cannot recheck unreadable objects"),
+            }
+        }
+        lock(&self.waiting).retain(|key| !waiting.contains(key));
+        more_missing
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Serializes inventory checks: one at a time for a domain's shared objects, and one for each member's own.
+#[derive(Clone, Default)]
+struct Checks {
+    turns: Arc<Mutex<Turns>>,
+    /// Domains with a queued full comparison.
+    waiting: Arc<Mutex<BTreeSet<(RepositoryId, DomainId)>>>,
+}
+
+type Turns = BTreeMap<(RepositoryId, DomainId, Option<ClientId>), Arc<tokio::sync::Mutex<Compared>>>;
+
+impl Checks {
+    fn turn(
+        &self,
+        (repository, domain): (RepositoryId, DomainId),
+        client: Option<ClientId>,
+    ) -> Arc<tokio::sync::Mutex<Compared>> {
+        lock(&self.turns).entry((repository, domain, client)).or_default().clone()
+    }
+
+    /// Runs a full comparison, since one missing object suggests more. The next backup waits for it.
+    async fn compare(&self, context: &Context, place: (RepositoryId, DomainId)) {
+        if !lock(&self.waiting).insert(place) {
+            return;
+        }
+        let _turn = self.turn(place, None).lock_owned().await;
+        // This comparison may miss later losses, so allow another to be queued.
+        lock(&self.waiting).remove(&place);
+        let (repository, domain) = place;
+        if let Err(failure) = inventory::check_all(context, repository, domain).await {
+            tracing::warn!(%failure, domain = domain.short(), "cannot check the storage for missing objects");
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! Handlers for enrollment: redeeming tokens, and storing and releasing their enrollment secrets.
+
+use control::{Standing, access::tokens, ledger};
+use protocol::{
+    failure::{Code, Failure},
+    ids::TokenId,
+    limits,
+    record::Subject,
+    replicated::{Applied, Command, Enrollment},
+    wire,
+};
+
+use crate::{consensus::unexpected, context::Context, requests::Caller};
+
+/// Enrolls the caller by redeeming its token.
+pub async fn redeem(context: &Context, caller: &Caller<'_>, call: wire::Redeem) -> Result<Enrollment, Failure> {
+    // The caller is unauthenticated, so validate the request before it burdens the log.
+    if call.redemption.body.len() > limits::REDEMPTION_BYTES_MAX {
+        return Err(Failure::invalid("the enrollment request is too large"));
+    }
+    let redemption = ledger::read_redemption(&call.redemption)?;
+    if redemption.exporter != caller.incoming.exporter(wire::REDEMPTION_EXPORTER)? {
+        return Err(Failure::denied("the enrollment request was signed for another connection"));
+    }
+    if redemption.keys.tls != caller.incoming.caller {
+        return Err(Failure::denied("the enrollment request names a different TLS key than the connection uses"));
+    }
+    let subject = Subject::Token(redemption.token);
+    let known = || context.records.set().read().winner(&subject).map(|record| record.signed().clone());
+    let terms = match known() {
+        Some(terms) => terms,
+        None => {
+            let all_answered = fetch(context, &subject).await;
+            known().ok_or_else(|| match all_answered {
+                true => Failure::not_found("this cluster does not know the token"),
+                // The token's record may have reached only one orchestrator.
+                false => Failure::retry(
+                    "no reachable orchestrator knows the token, but an offline one may: try again when all of them \
+                     are running",
+                ),
+            })?
+        }
+    };
+    if context.records.set().read().token_revoked(&redemption.token) {
+        return Err(Failure::denied("the token was revoked: ask an admin for a new one"));
+    }
+    // The terms' author must be an admin of the keyset that the log has admitted.
+    match context.log.admit_newest(context.records.set()).await {
+        Err(failure) if failure.code == Code::Retry => return Err(failure),
+        // After a partition, the local keyset may differ from the log's. The log's wins.
+        _ => {}
+    }
+    match context.log.propose(Command::RedeemToken { terms, redemption: call.redemption }).await? {
+        Applied::Redeemed(mut enrollment) => {
+            if context.records.set().read().shares_name(&context.log.ledger().read(), &enrollment) {
+                enrollment.more.set(Enrollment::NAME_IN_USE, &());
+            }
+            Ok(enrollment)
+        }
+        other => Err(unexpected(&other)),
+    }
+}
+
+pub fn release(context: &Context, caller: &Caller<'_>, token: TokenId) -> Result<wire::EnrollmentSecret, Failure> {
+    let client = caller.client()?;
+    if !context.log.ledger().read().has_redeemed(&client, &token) {
+        return Err(Failure::denied("this client did not redeem that token"));
+    }
+    let terms = context.records.set().read().token(&token).cloned();
+    let terms = terms.ok_or_else(|| Failure::retry("the token's record has not reached this orchestrator yet"))?;
+    match context.enrollment_secrets.get(&token)? {
+        Some(value) => Ok(wire::EnrollmentSecret { value, terms }),
+        None if context.log.time().is_some_and(|now| terms.expires < now) => Err(Failure::denied(
+            "the token expired before this machine finished enrolling: ask an admin for a new token and enroll \
+             with that",
+        )),
+        None => {
+            Err(Failure::retry("this orchestrator does not have the token's enrollment secret, but another one may"))
+        }
+    }
+}
+
+pub async fn acknowledge(context: &Context, caller: &Caller<'_>, token: TokenId) -> Result<(), Failure> {
+    let client = caller.client()?;
+    match context.log.propose(Command::AcknowledgeToken { client, token }).await? {
+        Applied::Acknowledged => Ok(()),
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// Stores an enrollment secret. One from an admin is copied to a majority, so that every quorum can release it.
+pub async fn put_enrollment_secret(
+    context: &Context,
+    caller: &Caller<'_>,
+    call: wire::PutEnrollmentSecret,
+) -> Result<(), Failure> {
+    if !matches!(caller.standing, Standing::Admin(_)) {
+        // The sending orchestrator may not know yet that the secret is no longer needed.
+        return if tokens::is_over(&context.records.set().read(), &context.log.ledger().read(), &call.token) {
+            Ok(())
+        } else {
+            context.enrollment_secrets.put(call).await
+        };
+    }
+    context.enrollment_secrets.put(call.clone()).await?;
+    let (roster, kept) = (context.peers.others().len() + 1, context.peers.broadcast(call).await.len() + 1);
+    if kept > roster / 2 {
+        return Ok(());
+    }
+    Err(Failure::retry(format!(
+        "only {kept} of {roster} orchestrators stored the token's enrollment secret: try again when the cluster has \
+         a quorum"
+    )))
+}
+
+/// Asks the others for the record of a subject that has not arrived here. Whether all
+/// of them answered.
+async fn fetch(context: &Context, subject: &Subject) -> bool {
+    let found = context.peers.broadcast(wire::GetRecords::about(vec![*subject])).await;
+    let all_answered = found.len() == context.peers.others().len();
+    for page in found {
+        // Records that do not verify are left out: their sender is of no use to us.
+        if let Ok(records) = context.records.open(page.items)
+            && let Err(failure) = context.records.insert(records).await
+        {
+            tracing::warn!(%failure, "cannot save a record fetched from another orchestrator");
+        }
+    }
+    all_answered
+}

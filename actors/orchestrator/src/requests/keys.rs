@@ -1,0 +1,162 @@
+//! Handlers for key management: key ring deposits, client recovery, domain secret rotation and shares.
+
+use protocol::{
+    crypto::sign,
+    failure::Failure,
+    format::escrow::EscrowKey,
+    ids::ClientId,
+    record::{SecretId, SignedRecord, Subject},
+    replicated::{Applied, Command, Enrollment, KitProof, Tenure},
+    wire,
+};
+
+use crate::{
+    configurations,
+    consensus::unexpected,
+    context::Context,
+    requests::{Caller, client_status, domain_of, not_here_yet, propose_when_supported},
+};
+
+/// Keeps the caller's key ring.
+pub async fn deposit(context: &Context, caller: &Caller<'_>, call: wire::DepositKeyRing) -> Result<(), Failure> {
+    let news = context.log.ledger().read().check_deposition(&call.deposition)?;
+    match news {
+        None => Ok(()),
+        Some(news) if news.client != caller.client()? => {
+            Err(Failure::denied("a client may deposit only its own key ring"))
+        }
+        // Copies for escrow keys of the client's choosing would displace the real ones.
+        Some(news) if news.custody.escrow.is_some_and(|key| Some(key) != escrow_of(context, &news.client)) => {
+            Err(Failure::invalid("the domain's escrow key has changed"))
+        }
+        Some(_) => {
+            match propose_when_supported(context, Command::DepositKeyRing { deposition: call.deposition }).await? {
+                Applied::Deposited => Ok(()),
+                other => Err(unexpected(&other)),
+            }
+        }
+    }
+}
+
+fn escrow_of(context: &Context, client: &ClientId) -> Option<EscrowKey> {
+    let domain = domain_of(context, client).ok()?;
+    let records = context.records.set().read();
+    records.domain(&domain)?.escrow(records.root())
+}
+
+/// Gives the holder of a recovery kit the data needed to recover its client.
+pub async fn find_client(
+    context: &Context,
+    caller: &Caller<'_>,
+    call: &wire::FindClient,
+) -> Result<wire::Predecessor, Failure> {
+    let proof: KitProof = call.proof.open("proof of a recovery kit", sign::KIT_PROOF)?;
+    if proof.exporter != caller.incoming.exporter(wire::KIT_EXPORTER)? {
+        return Err(Failure::denied("the proof was signed for another connection"));
+    }
+    context.log.sync().await?;
+    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let enrollment = ledger.client_of_kit(&call.proof.author, &proof)?;
+    let Enrollment { client, name, domain, .. } = enrollment;
+    if records.client_revoked(client) {
+        return Err(ended(name));
+    }
+    let ring = ledger.ring(client).cloned().ok_or_else(|| {
+        Failure::invalid(format!(
+            "{name:?} never deposited its key ring with the orchestrators, because it ran an older nuthatch; \
+             {WITHOUT}"
+        ))
+    })?;
+    let mut told = configurations::configuration(domain, &records).ok_or_else(not_here_yet)?;
+    told.extend(records.winner(&Subject::MemberSecrets(*client)).map(|record| record.signed().clone()));
+    let copies = ledger.copies(client).filter(|copy| !records.client_revoked(&copy.client));
+    Ok(wire::Predecessor {
+        status: client_status(&records, &ledger, enrollment, false),
+        ring,
+        records: told,
+        machine: ledger.last_machine(client).cloned(),
+        copies: copies.map(|copy| (copy.client, copy.name.clone())).collect(),
+        more: Default::default(),
+    })
+}
+
+/// Gives a client the caller's keys.
+pub async fn replace_keys(
+    context: &Context,
+    caller: &Caller<'_>,
+    call: wire::ReplaceKeys,
+) -> Result<Enrollment, Failure> {
+    // The caller is unauthenticated, so validate the request before proposing it.
+    context.log.sync().await?;
+    let (keys, enrollment) = {
+        let ledger = context.log.ledger().read();
+        let (succession, _, enrollment) = ledger.check_succession(&call.succession)?;
+        (succession.keys, enrollment.clone())
+    };
+    if keys.tls != caller.incoming.caller {
+        return Err(Failure::denied("the key change request names a different TLS key than the connection uses"));
+    }
+    if context.records.set().read().client_revoked(&enrollment.client) {
+        return Err(ended(&enrollment.name));
+    }
+    if keys == enrollment.keys {
+        probe::sometimes("a machine takes a client's place again, with the same keys");
+        return Ok(enrollment);
+    }
+    match propose_when_supported(context, Command::ReplaceKeys { succession: call.succession }).await? {
+        Applied::KeysReplaced(enrollment) => Ok(enrollment),
+        other => Err(unexpected(&other)),
+    }
+}
+
+const WITHOUT: &str = "its recovery kit can still read its snapshots: nuthatch restore --kit-file - --from-storage";
+
+fn ended(name: &str) -> Failure {
+    Failure::denied(format!("{name:?} was permanently revoked and cannot be recovered on another machine; {WITHOUT}"))
+}
+
+pub async fn list_tenures(context: &Context, call: &wire::ListTenures) -> Result<wire::Page<Tenure>, Failure> {
+    context.log.sync().await?;
+    let ledger = context.log.ledger().read();
+    Ok(wire::Page::of(ledger.tenures(&call.client).iter().filter(|tenure| tenure.number > call.after).cloned()))
+}
+
+/// Returns the domain's newer secrets. Orchestrators supply the index keys, because every reader needs them, including
+/// one that enrolled during a rotation.
+pub fn secrets(context: &Context, caller: &Caller<'_>) -> Result<wire::LaterSecrets, Failure> {
+    let index = context.secrets.open(&SecretId::DomainIndex(domain_of(context, &caller.reads_as()?)?))?;
+    let records = context.records.set().read();
+    let sealed =
+        |client: ClientId| records.winner(&Subject::MemberSecrets(client)).map(|record| record.signed().clone());
+    Ok(wire::LaterSecrets { generations: caller.standing.client().and_then(sealed), index: index.to_bytes().to_vec() })
+}
+
+/// Commits a domain's next generation.
+pub async fn rotate(context: &Context, call: wire::Rotate) -> Result<SignedRecord, Failure> {
+    // Its author may have become an admin just now.
+    context.log.admit_newest(context.records.set()).await?;
+    match propose_when_supported(context, Command::RotateSecrets { secrets: call.secrets }).await? {
+        Applied::Rotated(newest) => Ok(newest),
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// Begins, renews or ends a share.
+pub async fn put_share(context: &Context, call: wire::PutShare) -> Result<(), Failure> {
+    match propose_when_supported(context, Command::UpdateShare { offer: call.offer }).await? {
+        Applied::ShareUpdated => Ok(()),
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// The caller's shares, or the one that it may read.
+pub async fn list_shares(context: &Context, caller: &Caller<'_>) -> Result<wire::Shares, Failure> {
+    context.log.sync().await?;
+    let ledger = context.log.ledger().read();
+    if let Some(client) = caller.standing.client() {
+        return Ok(ledger.shares(&client));
+    }
+    let (owner, share) =
+        ledger.share(&caller.incoming.caller).ok_or_else(|| Failure::denied("the share has expired or was revoked"))?;
+    Ok(wire::Shares { owner, offers: 0, shares: vec![share.clone()] })
+}

@@ -1,0 +1,406 @@
+//! Answers calls to an orchestrator that belongs to a cluster.
+//!
+//! Invariant: every call is authorized by the caller's current role. A refusal that replica lag could explain is
+//! returned only after a linearizable read (`sync`).
+
+mod admin;
+mod commits;
+mod configuration;
+mod copies;
+mod damage_reports;
+mod fleet;
+mod joining;
+mod keys;
+mod leases;
+mod peers;
+mod retention;
+mod snapshots;
+mod tickets;
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use actors_net::Incoming;
+use control::{Ledger, RecordSet, Standing, access::rate_limit::Budgets, may, policy::Selection};
+use protocol::{
+    failure::Failure,
+    ids::{ClientId, DomainId, RepositoryId},
+    record::Role,
+    replicated::{Applied, Command, Enrollment},
+    wire::{self, Answer, Reply, Request},
+};
+
+use crate::{
+    context::Context,
+    health::{progress, status},
+};
+
+/// The number and interval of polls while a new cluster raises its version.
+const VERSION_POLLS: u32 = 50;
+const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Answers calls. Clones share what is under way.
+#[derive(Clone)]
+pub struct Requests {
+    pub context: Context,
+    commits: commits::Reading,
+    damage: damage_reports::ReportScrubs,
+    /// Per-client rate limits on log proposals.
+    budgets: Arc<Mutex<Budgets>>,
+    /// Held from the check of a new record's name until the record is inserted.
+    naming: Arc<tokio::sync::Mutex<()>>,
+    /// The clients for which a copy is being listed.
+    listing: Busy,
+}
+
+impl Requests {
+    pub fn new(context: Context) -> Self {
+        let (commits, damage, budgets, naming, listing) = Default::default();
+        Self { context, commits, damage, budgets, naming, listing }
+    }
+
+    /// Answers one call.
+    pub async fn answer(&self, incoming: Incoming) -> Answer {
+        let context = &self.context;
+        let standing = permit(context, &incoming).await?;
+        if let Standing::Orchestrator(node) = standing {
+            context.peers.admit(node, incoming.process()).await?;
+        }
+        self.check_budget(&standing, &incoming.request)?;
+        let caller = Caller { standing, incoming: &incoming };
+        match incoming.request.clone() {
+            Request::Hello(_) | Request::Adopt(_) | Request::GetVersions(_) | Request::GetReferral(_) => {
+                Err(Failure::internal("a handshake request reached the wrong handler"))
+            }
+            Request::Redeem(call) => joining::redeem(context, &caller, call).await.map(Reply::Redeemed),
+            Request::GetEnrollmentSecret(call) => {
+                joining::release(context, &caller, call.token).map(Reply::EnrollmentSecret)
+            }
+            Request::Acknowledge(call) => {
+                joining::acknowledge(context, &caller, call.token).await.map(Reply::Acknowledged)
+            }
+            Request::Configure(_) => configuration::configure(context, &caller).map(Reply::Configured),
+            Request::Watch(call) => configuration::watch(context, &caller, &call).await.map(Reply::Watched),
+            Request::Grant(call) => leases::grant(context, &caller, call).await.map(Reply::Granted),
+            Request::MintPuts(call) => tickets::mint_puts(context, &caller, &call).await.map(Reply::MintedPuts),
+            Request::MintGets(call) => tickets::mint_gets(context, &caller, &call, None).await.map(Reply::MintedGets),
+            Request::MintCopyGets(call) => {
+                tickets::mint_gets(context, &caller, &call.gets, Some(call.slot)).await.map(Reply::MintedCopyGets)
+            }
+            Request::ListCopySegments(call) => {
+                copies::list_segments(context, &self.listing, &caller, &call).await.map(Reply::CopySegments)
+            }
+            Request::GetCopies(_) => copies::status(context).await.map(Reply::Copies),
+            Request::RunCopy(call) => copies::run(context, call).await.map(Reply::CopyRequested),
+            Request::Commit(call) => commits::commit(context, &self.commits, &caller, call).await.map(Reply::Committed),
+            Request::Close(call) => leases::close(context, &caller, call).await.map(Reply::Closed),
+            Request::CheckStorage(call) => {
+                damage_reports::check_storage(context, &self.damage, &caller, call.repository)
+                    .await
+                    .map(Reply::CheckedStorage)
+            }
+            Request::GetView(call) => damage_reports::get_view(context, &caller, &call).await.map(Reply::Surveyed),
+            Request::Report(call) => {
+                damage_reports::report(context, &self.damage, &caller, call).await.map(Reply::Reported)
+            }
+            Request::RecordPresence(call) => {
+                leases::record_presence(context, &caller, call).await.map(Reply::PresenceRecorded)
+            }
+            Request::Separate(call) => leases::separate(context, &caller, call).await.map(Reply::Separated),
+            Request::StoreKeeperKey(call) => {
+                snapshots::store_keeper_key(context, &caller, call).await.map(Reply::KeeperKeyStored)
+            }
+            Request::ListAttests(call) => snapshots::list_attests(context, &caller, call).await.map(Reply::Attests),
+            Request::DepositKeyRing(call) => keys::deposit(context, &caller, call).await.map(Reply::Deposited),
+            Request::FindClient(call) => {
+                keys::find_client(context, &caller, &call).await.map(Box::new).map(Reply::FoundClient)
+            }
+            Request::ReplaceKeys(call) => keys::replace_keys(context, &caller, call).await.map(Reply::KeysReplaced),
+            Request::ListTenures(call) => keys::list_tenures(context, &call).await.map(Reply::Tenures),
+            Request::GetSecrets(_) => keys::secrets(context, &caller).map(Reply::Secrets),
+            Request::Rotate(call) => keys::rotate(context, call).await.map(Reply::Rotated),
+            Request::PutShare(call) => keys::put_share(context, call).await.map(Reply::ShareUpdated),
+            Request::ListShares(_) => keys::list_shares(context, &caller).await.map(Reply::Shares),
+            Request::ListSnapshots(call) => {
+                snapshots::list_snapshots(context, &caller, &call).await.map(Reply::Snapshots)
+            }
+            Request::Submit(call) => admin::submit(context, &self.naming, call).await.map(Reply::Submitted),
+            Request::PutEnrollmentSecret(call) => {
+                joining::put_enrollment_secret(context, &caller, call).await.map(Reply::EnrollmentSecretStored)
+            }
+            Request::Status(_) => Ok(Reply::StatusIs(status::status(context))),
+            Request::Inspect(_) => Ok(Reply::Inspected(status::inspect_for(context, &standing).await)),
+            Request::GetDiagnostics(_) => Ok(Reply::Diagnostics(status::diagnostics_for(context, &standing).await)),
+            Request::ReportProgress(call) => progress::record(context, &standing, call).map(Reply::ProgressReported),
+            Request::ListAudit(call) => admin::list_audit(context, &call).await.map(Reply::Audit),
+            Request::BeginRebuild(call) => {
+                admin::commit_rebuild_step(context, Command::BeginRebuild { charter: call.charter })
+                    .await
+                    .map(Reply::RebuildBegun)
+            }
+            Request::Import(call) => {
+                let wire::Import { from, items } = call;
+                admin::commit_rebuild_step(context, Command::ImportItems { from, items }).await.map(Reply::Imported)
+            }
+            Request::SetTime(call) => admin::set_time(context, call).await.map(Reply::TimeSet),
+            Request::ListClients(call) => admin::list_clients(context, &caller, &call).await.map(Reply::Clients),
+            Request::ListTokens(call) => admin::list_tokens(context, &call).await.map(Reply::Tokens),
+            Request::GetRecords(call) => Ok(Reply::Records(admin::get_records(context, &caller, &call))),
+            Request::GetPolicies(_) => fleet::policies(context).await.map(Reply::Policies),
+            Request::AmendPolicies(call) => fleet::amend(context, call).await.map(Reply::Amended),
+            Request::ListAmendments(call) => fleet::list_amendments(context, &call).await.map(Reply::Amendments),
+            Request::RecordRuns(call) => fleet::record_runs(context, &caller, call).await.map(Reply::RunsRecorded),
+            Request::PutOrder(call) => fleet::put_order(context, &caller, call).await.map(Reply::OrderAdded),
+            Request::ListOrders(call) => fleet::list_orders(context, &caller, &call).await.map(Reply::Orders),
+            Request::ListAlerts(call) => fleet::list_alerts(context, &call).await.map(Reply::Alerts),
+            Request::TestAlert(call) => fleet::test_alert(context, &call).await.map(Reply::Tested),
+            Request::ReviewSnapshots(call) => retention::review(context, call).await.map(Reply::ReviewedSnapshots),
+            Request::MarkSnapshots(call) => retention::mark(context, &caller, call).await.map(Reply::MarkedSnapshots),
+            Request::OrderPrune(call) => retention::order_prune(context, call).await.map(Reply::OrderedPrune),
+            Request::GetPruning(_) => retention::status(context).await.map(Reply::Pruning),
+            Request::ListUsage(call) => retention::list_usage(context, &call).await.map(Reply::Usages),
+            Request::GetUsageHistory(call) => retention::usage_history(context, &call).await.map(Reply::UsageHistory),
+            Request::Raft(call) => peers::take_raft(context, &caller, &call).await.map(Reply::RaftResponse),
+            Request::GetPromise(call) => Ok(Reply::Recalled(context.log.promise_of(call.voter))),
+            Request::Propose(call) => context.log.take_proposals(call.commands).await.map(Reply::Proposed),
+            Request::ReadIndex(_) => context.log.read_index().await.map(Reply::ReadIndexIs),
+            Request::Push(call) => context.records.take(call.records).await.map(Reply::Pushed),
+            Request::Reconcile(call) => context.records.answer(&call).map(Reply::Reconciled),
+            Request::Fetch(call) => context.records.give(&call).map(Reply::Fetched),
+            Request::Moved(call) => peers::moved(context, &caller, call).await.map(Reply::Noted),
+        }
+    }
+}
+
+impl Requests {
+    /// Refuses a client that exceeds its rate limit on proposals.
+    fn check_budget(&self, standing: &Standing, request: &Request) -> Result<(), Failure> {
+        let Some(client) = standing.client().filter(|_| is_replicated(request)) else { return Ok(()) };
+        let now = self.context.env.clock.monotonic();
+        let taken = self.budgets.lock().unwrap_or_else(PoisonError::into_inner).take(&client, now);
+        taken.map_err(|wait| {
+            tracing::warn!(client = client.short(), call = request.name(), "rate-limiting a client");
+            Failure::retry(format!("this client has sent too many requests: try again in {} s", wait.as_secs() + 1))
+        })
+    }
+}
+
+/// Whether a client's request causes a log proposal.
+fn is_replicated(request: &Request) -> bool {
+    matches!(
+        request,
+        Request::Redeem(_)
+            | Request::Acknowledge(_)
+            | Request::Grant(_)
+            | Request::Commit(_)
+            | Request::Close(_)
+            | Request::Report(_)
+            | Request::RecordPresence(_)
+            | Request::Separate(_)
+            | Request::StoreKeeperKey(_)
+            | Request::DepositKeyRing(_)
+            | Request::PutShare(_)
+            | Request::RecordRuns(_)
+    )
+}
+
+/// Authorizes a call, and returns the caller's role. An unknown caller may be a client whose enrollment is not applied
+/// here yet, which a linearizable read settles.
+async fn permit(context: &Context, incoming: &Incoming) -> Result<Standing, Failure> {
+    let standing = context.standing(&incoming.caller);
+    // A new node without the log knows no clients. Fail at once, so that the caller tries another.
+    if matches!(standing, Standing::Client(_) | Standing::Unauthenticated) && !context.log.takes_part() {
+        return Err(not_here_yet());
+    }
+    if matches!(standing, Standing::Client(_) | Standing::Unauthenticated) {
+        let ledger = context.log.ledger().read();
+        if ledger.is_importing() || context.is_rebuilt_later(&ledger) {
+            return Err(Failure::retry("the cluster's ledger is being rebuilt from its backup: try again soon"));
+        }
+    }
+    let permitted = match may(&standing, &incoming.request) {
+        Err(_) if standing == Standing::Unauthenticated => {
+            context.log.sync().await?;
+            let standing = context.standing(&incoming.caller);
+            if standing != Standing::Unauthenticated {
+                probe::sometimes("a stranger turns out to be known, after a look at the leader");
+            }
+            may(&standing, &incoming.request).map(|()| standing)
+        }
+        permitted => permitted.map(|()| standing),
+    }?;
+    if let Standing::Guest(_) = permitted {
+        context.log.check_clock()?;
+        let (now, ledger) = (context.env.clock.now(), context.log.ledger().read());
+        if ledger.share(&incoming.caller).is_none_or(|(_, share)| share.expires <= now) {
+            return Err(Failure::denied("the share has expired"));
+        }
+    }
+    if let Standing::Person(_) = permitted {
+        context.log.check_clock()?;
+        let expires = context.records.set().read().person(&incoming.caller).map(|person| person.expires);
+        if expires.is_none_or(|expires| expires <= context.env.clock.now()) {
+            return Err(Failure::denied("your role has expired: ask an admin to renew it with `nuthatch person add`"));
+        }
+    }
+    Ok(permitted)
+}
+
+/// Checks against this replica; if it says no, catches up and checks again.
+pub async fn checked(context: &Context, check: impl Fn() -> Result<(), Failure>) -> Result<(), Failure> {
+    if check().is_ok() {
+        return Ok(());
+    }
+    context.log.sync().await?;
+    check()
+}
+
+/// A client reads where members of its domain have stored, or it is to.
+pub fn check_repository(context: &Context, client: &ClientId, repository: &RepositoryId) -> Result<(), Failure> {
+    let domain = domain_of(context, client)?;
+    let is_used = {
+        let ledger = context.log.ledger().read();
+        ledger.has_stored(repository, &domain) || ledger.lease(client, repository).is_some()
+    };
+    if is_used { Ok(()) } else { check_storage_of(context, client, repository) }
+}
+
+/// A client writes where its policy says, and nowhere else.
+pub fn check_storage_of(context: &Context, client: &ClientId, repository: &RepositoryId) -> Result<(), Failure> {
+    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let selection = Selection::of(&records, ledger.enrollment(client).ok_or_else(not_here_yet)?)?;
+    let storage = selection.storage(&records)?;
+    match selection.number {
+        _ if storage.repository == *repository => Ok(()),
+        0 if records.storage(repository).is_none() => {
+            Err(Failure::denied(format!("repository {repository} does not belong to this client's domain")))
+        }
+        // Either of the two may not have heard of a change yet.
+        _ => Err(Failure::retry(format!(
+            "this client's policy names another storage, {:?}: if this persists, update nuthatch on the client",
+            storage.name
+        ))),
+    }
+}
+
+/// Proposes a command that needs a later cluster version. Waits briefly for a new cluster to reach it.
+pub async fn propose_when_supported(context: &Context, command: Command) -> Result<Applied, Failure> {
+    await_cluster_version(context, command.level()).await?;
+    context.log.propose(command).await
+}
+
+/// Catches up, and fails unless the cluster has reached this version.
+pub async fn await_cluster_version(context: &Context, level: u8) -> Result<(), Failure> {
+    for _ in 0..VERSION_POLLS {
+        if context.log.ledger().read().cluster_version() >= level || !context.cluster_versions.speaks(level) {
+            break;
+        }
+        context.env.clock.sleep(VERSION_POLL_INTERVAL).await;
+    }
+    context.log.sync().await?;
+    match context.log.ledger().read().cluster_version() >= level {
+        true => Ok(()),
+        false => Err(Failure::invalid(
+            "not all orchestrators support this yet: upgrade nuthatch on them, and make sure that all of them are \
+             running",
+        )),
+    }
+}
+
+/// The domain of a client.
+pub fn domain_of(context: &Context, client: &ClientId) -> Result<DomainId, Failure> {
+    let ledger = context.log.ledger().read();
+    ledger.enrollment(client).map(|enrollment| enrollment.domain).ok_or_else(not_here_yet)
+}
+
+pub fn client_status(
+    records: &RecordSet,
+    ledger: &Ledger,
+    enrollment: &Enrollment,
+    connected: bool,
+) -> wire::ClientStatus {
+    let client = &enrollment.client;
+    let mut status = wire::ClientStatus {
+        enrollment: Enrollment { name: records.client_name(enrollment).into(), ..enrollment.clone() },
+        revoked: records.keys_revoked(client, enrollment.authority),
+        connected,
+        snapshots: ledger.snapshots_count(client) as u64,
+        newest: ledger.last_taken(client),
+        lease: ledger.leases(client).next().map(|lease| lease.id),
+        machines: ledger.machines(client),
+        more: Default::default(),
+    };
+    if let Some(custody) = ledger.custody(client) {
+        status.more.set(wire::ClientStatus::CUSTODY, &custody);
+    }
+    if status.revoked && !records.client_revoked(client) {
+        status.more.set(wire::ClientStatus::RECOVERABLE, &());
+    }
+    status
+}
+
+/// An authorized call and its caller's role.
+pub struct Caller<'a> {
+    pub standing: Standing,
+    pub incoming: &'a Incoming,
+}
+
+impl Caller<'_> {
+    /// The client that calls, if it is one.
+    pub fn client(&self) -> Result<ClientId, Failure> {
+        self.standing.client().ok_or_else(|| Failure::denied("only an enrolled client may make this request"))
+    }
+
+    /// Proposes a client's command, which is rejected if the caller's keys have been replaced by then.
+    pub async fn propose(&self, context: &Context, command: Command) -> Result<Applied, Failure> {
+        context.log.propose_for(&self.incoming.caller, command).await
+    }
+
+    /// The only client that it may look at, if it is the owner of one.
+    pub fn owns(&self) -> Option<ClientId> {
+        match self.standing {
+            Standing::Person(Role::Owner(client)) => Some(client),
+            _ => None,
+        }
+    }
+
+    /// The calling client, or the share's owner if the caller is a guest.
+    pub fn reads_as(&self) -> Result<ClientId, Failure> {
+        self.standing.reads_as().ok_or_else(|| Failure::denied("only an enrolled client may make this request"))
+    }
+}
+
+/// This node lags behind what the caller knows.
+pub fn not_here_yet() -> Failure {
+    Failure::retry("this orchestrator has not caught up with the cluster yet: try again, or try another orchestrator")
+}
+
+/// Limits each client to one request of a kind at a time.
+#[derive(Clone, Default)]
+pub struct Busy(Arc<Mutex<BTreeSet<ClientId>>>);
+
+/// A client's turn; it ends when this is dropped.
+pub struct Turn(Busy, ClientId);
+
+impl Busy {
+    fn clients(&self) -> MutexGuard<'_, BTreeSet<ClientId>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Gives a client its turn, unless it has it.
+    pub fn begin(&self, client: ClientId) -> Result<Turn, Failure> {
+        match self.clients().insert(client) {
+            true => Ok(Turn(self.clone(), client)),
+            false => Err(Failure::retry("an earlier request of the same kind from this client is still in progress")),
+        }
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        self.0.clients().remove(&self.1);
+    }
+}

@@ -1,0 +1,140 @@
+//! Handlers for calls about retention, pruning and usage.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use control::{policy::Selection, retention};
+use protocol::{
+    failure::Failure,
+    record::Subject,
+    replicated::{Command, PruneAction, PruneOptions, PruneStatement, SnapshotRecord, cluster_version},
+    wire,
+};
+
+use crate::{
+    context::Context,
+    prune::check_deletion,
+    requests::{Caller, await_cluster_version, propose_when_supported},
+    retention::{judged_dates, measured_history},
+};
+
+/// Separated machines that one review names.
+const SEPARATED_MAX: usize = 20;
+/// The time for which a review measures new snapshots, so that it is final also right after a backup.
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A client's snapshots with their marks, and the retention policy's reasons if those are asked for.
+pub async fn review(context: &Context, call: wire::ReviewSnapshots) -> Result<wire::SnapshotReview, Failure> {
+    context.log.sync().await?;
+    let (mut rules, mut hold, mut reasons) = (Vec::new(), None, BTreeMap::new());
+    if let Some(overrides) = &call.retention {
+        context.serve_committed().await?;
+        let history = measured_history(context, &call.client, overrides, MEASURE_TIMEOUT).await?;
+        reasons = history.reasons(&judged_dates(context, &history).await?);
+        (rules, hold) = (history.keep.texts(), history.pause);
+    }
+    let now = context.now();
+    let ledger = context.log.ledger().read();
+    let reviewed = |snapshot: &SnapshotRecord| {
+        let mut record = SnapshotRecord { at: ledger.corrected(snapshot.at), ..snapshot.clone() };
+        record.commit.segments.clear();
+        let keep = reasons.get(&snapshot.id).map(|reasons| reasons.iter().map(ToString::to_string).collect());
+        wire::ReviewedSnapshot { record, mark: ledger.mark_of(snapshot), keep }
+    };
+    let all = ledger.history(&call.client);
+    let start =
+        call.after.and_then(|after| all.iter().position(|snapshot| snapshot.id == after)).map_or(0, |at| at + 1);
+    let separated = ledger.enrollments().filter(|it| it.former.is_some_and(|former| former.client == call.client));
+    Ok(wire::SnapshotReview {
+        incarnation: ledger.incarnation(),
+        statements: ledger.statements(&call.client),
+        rules,
+        hold,
+        shares: ledger.shares(&call.client).shares.iter().filter(|share| share.expires > now).count() as u64,
+        separated: separated.take(SEPARATED_MAX).map(|it| it.name.clone()).collect(),
+        snapshots: wire::Page::of(all.into_iter().skip(start).map(reviewed)),
+    })
+}
+
+/// Commits the caller's statement about snapshots.
+pub async fn mark(context: &Context, caller: &Caller<'_>, call: wire::MarkSnapshots) -> Result<(), Failure> {
+    let key = caller.incoming.caller;
+    if call.statement.author != key {
+        return Err(Failure::denied("a statement must be sent by the person who signed it"));
+    }
+    let person = context.records.set().read().winner(&Subject::Person(key)).map(|record| record.signed().clone());
+    context.log.admit_newest(context.records.set()).await?;
+    propose_when_supported(context, Command::MarkSnapshots { statement: call.statement, person }).await.map(drop)
+}
+
+/// Commits an admin's statement about pruning, unless the storage is not fit for it.
+pub async fn order_prune(context: &Context, call: wire::OrderPrune) -> Result<(), Failure> {
+    let PruneStatement { repository, action, .. } = PruneStatement::open(&call.statement)?;
+    await_cluster_version(context, cluster_version::RETENTION).await?;
+    let scheduled = context.log.ledger().read().prune_schedule(&repository).1.is_some_and(|it| it.irreversible);
+    match action {
+        PruneAction::Enable(options) => check_deletion(context, &repository, options).await?,
+        PruneAction::Run(options) => {
+            check_deletion(
+                context,
+                &repository,
+                PruneOptions { irreversible: options.irreversible || scheduled, ..options },
+            )
+            .await?;
+        }
+        PruneAction::Disable | PruneAction::Measure(_) | PruneAction::Reindex => {}
+    }
+    context.log.admit_newest(context.records.set()).await?;
+    propose_when_supported(context, Command::OrderPrune { statement: call.statement }).await.map(drop)
+}
+
+/// The state of pruning in every storage.
+pub async fn status(context: &Context) -> Result<wire::PruningStatus, Failure> {
+    context.log.sync().await?;
+    let now = context.now();
+    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let storages = records.storages().map(|storage| {
+        let (repository, (statements, schedule)) = (storage.repository, ledger.prune_schedule(&storage.repository));
+        let domains =
+            ledger.reuses().filter(|((stored_in, _), _)| *stored_in == repository).filter_map(|((_, domain), _)| {
+                let name = records.domain(domain).map_or_else(|| domain.short(), |domain| domain.name.clone());
+                Some(wire::DomainPruning { name, ..ledger.prune_status(&repository, domain, now)? })
+            });
+        wire::StoragePruning {
+            repository,
+            name: storage.name.clone(),
+            statements,
+            schedule,
+            domains: domains.collect(),
+        }
+    });
+    Ok(wire::PruningStatus {
+        incarnation: ledger.incarnation(),
+        has_retention: retention::any_policy_sets(&records, retention::is_field),
+        storages: storages.collect(),
+    })
+}
+
+/// The measured usage of each client in one repository.
+pub async fn list_usage(context: &Context, call: &wire::ListUsage) -> Result<wire::Page<wire::NamedUsage>, Failure> {
+    context.log.sync().await?;
+    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let rows = ledger.enrollments_after(call.after).filter_map(|enrollment| {
+        let usage = ledger.client_usage(&enrollment.client, &call.repository)?;
+        let quota = Selection::of(&records, enrollment).ok().and_then(|selection| selection.only("quota").quota);
+        Some(wire::NamedUsage {
+            client: enrollment.client,
+            name: records.client_name(enrollment).into(),
+            domain: enrollment.domain,
+            usage,
+            quota,
+        })
+    });
+    Ok(wire::Page::of(rows))
+}
+
+/// The space that one repository has used on each day.
+pub async fn usage_history(context: &Context, call: &wire::GetUsageHistory) -> Result<Vec<wire::UsageSample>, Failure> {
+    context.log.sync().await?;
+    let now = context.now();
+    Ok(context.log.ledger().read().usage_history(&call.repository, now))
+}

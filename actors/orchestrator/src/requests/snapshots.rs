@@ -1,0 +1,83 @@
+//! Handlers that list snapshots and their missing chunks.
+
+use control::{Ledger, snapshots::HoldMarks};
+use protocol::{
+    failure::Failure,
+    replicated::{Applied, ClientAttest, Command, Mark, SnapshotRecord},
+    wire,
+};
+
+use crate::{consensus::unexpected, context::Context, requests::Caller};
+
+pub async fn list_snapshots(
+    context: &Context,
+    caller: &Caller<'_>,
+    call: &wire::ListSnapshots,
+) -> Result<wire::Page<SnapshotRecord>, Failure> {
+    let own = caller.standing.reads_as();
+    let client = match (own, call.client) {
+        (Some(own), None) => own,
+        (Some(own), Some(asked)) if own == asked => own,
+        (Some(_), Some(_)) => return Err(Failure::denied("a client may list only its own snapshots")),
+        (None, Some(asked)) => asked,
+        (None, None) => return Err(Failure::invalid("name the client whose snapshots to list")),
+    };
+    context.log.sync().await?;
+    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let holds = HoldMarks::of(&records, &ledger, &client);
+    let snapshots = if own.is_some() { ledger.readable_snapshots(&client) } else { ledger.history(&client) };
+    let start = match call.after {
+        None => 0,
+        Some(after) => {
+            1 + snapshots.iter().position(|snapshot| snapshot.id == after).ok_or_else(|| {
+                Failure::not_found(format!(
+                    "cannot continue the listing after snapshot {after}, which does not exist: list from the start"
+                ))
+            })?
+        }
+    };
+    // The last snapshot of the previous page may have been forgotten since, so they are left out only now.
+    let visible = snapshots.into_iter().skip(start).filter(|snapshot| !ledger.is_forgotten(snapshot));
+    Ok(wire::Page::of(visible.map(|snapshot| holds.mark(as_listed(&ledger, snapshot)))))
+}
+
+/// A snapshot with its pin, and without possibly pruned segments, which a reader would mistake for damage.
+fn as_listed(ledger: &Ledger, snapshot: &SnapshotRecord) -> SnapshotRecord {
+    let mut listed = snapshot.clone();
+    if ledger.mark_of(snapshot) == Some(Mark::Pinned) {
+        listed.more.set(SnapshotRecord::PINNED, &());
+    }
+    let reuse = ledger.enrollment(&snapshot.client).and_then(|it| ledger.reuse(&snapshot.repository, &it.domain));
+    if let Some(reuse) = reuse.filter(|reuse| reuse.pruning().is_pruned()) {
+        listed.commit.segments.retain(|name| reuse.own().contains(&(snapshot.client, *name)));
+    }
+    listed
+}
+
+/// Stores the caller's keeper key, which reveals the chunks that its snapshots need.
+pub async fn store_keeper_key(
+    context: &Context,
+    caller: &Caller<'_>,
+    call: wire::StoreKeeperKey,
+) -> Result<(), Failure> {
+    let client = caller.client()?;
+    if context.log.ledger().read().keepers(&client).contains(&call.keeper) {
+        return Ok(());
+    }
+    match caller.propose(context, Command::StoreKeeperKey { client, keeper: call.keeper }).await? {
+        Applied::KeeperKeyStored => Ok(()),
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// Lists the caller's attestation results, or all clients' for an admin.
+pub async fn list_attests(
+    context: &Context,
+    caller: &Caller<'_>,
+    call: wire::ListAttests,
+) -> Result<wire::Page<ClientAttest>, Failure> {
+    context.log.sync().await?;
+    let (ledger, own) = (context.log.ledger().read(), caller.standing.client());
+    let attests = ledger.attests(own, call.after);
+    Ok(wire::Page::of(attests.filter(|one| !call.lacking || !one.attest.lacking.is_empty())))
+}

@@ -1,0 +1,51 @@
+//! Handlers that issue tickets, each of which authorizes one storage request.
+
+use control::access::tickets;
+use env::ObjectStore as _;
+use protocol::{failure::Failure, record::Slot, wire};
+
+use crate::{
+    context::Context,
+    requests::{Caller, checked},
+};
+
+pub async fn mint_puts(
+    context: &Context,
+    caller: &Caller<'_>,
+    call: &wire::MintPuts,
+) -> Result<Vec<wire::PutTicket>, Failure> {
+    let client = caller.client()?;
+    checked(context, || tickets::may_put(&context.log.ledger().read(), &client, call)).await?;
+    // A call without objects only asks whether the lease is open.
+    if !call.objects.is_empty() {
+        context.secrets.verified_store(&call.repository)?.check_uploads().await?;
+    }
+    let store = context.secrets.store(&call.repository)?;
+    let now = context.env.clock.now();
+    context.log.check_clock()?;
+    let mint = |object: &wire::PutRequest| {
+        store
+            .mint_put(&object.key.to_string(), object.len, &object.key.name.hash, now)
+            .map_err(|error| Failure::invalid(error.to_string()))
+    };
+    call.objects.iter().map(mint).collect()
+}
+
+/// Issues read tickets for the location in `slot`, or with `None` for the primary.
+pub async fn mint_gets(
+    context: &Context,
+    caller: &Caller<'_>,
+    call: &wire::MintGets,
+    slot: Option<Slot>,
+) -> Result<Vec<wire::ReadTicket>, Failure> {
+    let client = caller.reads_as()?;
+    let may_get = if caller.standing.client().is_some() { tickets::may_get } else { tickets::guest_may_get };
+    context.log.check_clock()?;
+    checked(context, || may_get(&context.log.ledger().read(), &client, call)).await?;
+    let store = context.secrets.location_store(&call.repository, slot)?;
+    let now = context.env.clock.now();
+    let mint = |key: &protocol::names::ObjectKey| {
+        store.mint_get(&key.to_string(), now).map_err(|error| Failure::invalid(error.to_string()))
+    };
+    call.objects.iter().map(mint).collect()
+}

@@ -1,0 +1,158 @@
+//! The secrets that orchestrators share, and the storage connections, which are opened on first use with their
+//! decrypted credentials.
+//!
+//! Invariant: a secret is valid if it matches an admin-signed commitment, regardless of its record's author and
+//! version, so no orchestrator can substitute another. It is decrypted only in memory, and dropped when replaced.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use actors_net::{identity::Identity, shared::Shared};
+use control::records::RecordSet;
+use env::{Env, ObjectStore};
+use protocol::{
+    codec,
+    failure::Failure,
+    format::keys::IndexKeys,
+    ids::{DomainId, EncryptionKey, Hash, RepositoryId},
+    record::{Committed, Payload, Record, SecretId, Slot, StorageCredential, Subject},
+};
+
+use super::marker_check::VerifiedStore;
+
+/// Decrypts the shared secrets, and caches the storage connections that use them.
+#[derive(Clone)]
+pub struct Secrets(Arc<Inner>);
+
+struct Inner {
+    env: Env,
+    identity: Identity,
+    records: Shared<RecordSet>,
+    /// The stores by repository and slot. The primary has the key `None`.
+    made: Mutex<BTreeMap<(RepositoryId, Option<Slot>), Made>>,
+    /// The cache of `is_good`: the record hash and commitment last verified for each secret.
+    good: Mutex<BTreeMap<SecretId, (Hash, Hash)>>,
+}
+
+struct Made {
+    /// The hash of the storage record that it was built from.
+    from: Hash,
+    store: Arc<VerifiedStore>,
+}
+
+impl Secrets {
+    /// Secrets of the storages in `records`.
+    pub fn new(env: &Env, identity: Identity, records: Shared<RecordSet>) -> Self {
+        let (made, good) = (Mutex::default(), Mutex::default());
+        Self(Arc::new(Inner { env: env.clone(), identity, records, made, good }))
+    }
+
+    /// The store of a repository.
+    pub fn store(&self, repository: &RepositoryId) -> Result<Arc<dyn ObjectStore>, Failure> {
+        Ok(self.verified_store(repository)?)
+    }
+
+    /// The stores of all storages whose credential this orchestrator has.
+    pub fn stores(&self) -> Vec<Arc<VerifiedStore>> {
+        let repositories: Vec<_> = self.0.records.read().storages().map(|storage| storage.repository).collect();
+        repositories.iter().filter_map(|repository| self.verified_store(repository).ok()).collect()
+    }
+
+    /// The store of a repository, for callers that ask about its marker.
+    pub fn verified_store(&self, repository: &RepositoryId) -> Result<Arc<VerifiedStore>, Failure> {
+        self.location_store(repository, None)
+    }
+
+    /// The store of the location in a slot, or with `None` of the primary.
+    pub fn location_store(&self, repository: &RepositoryId, slot: Option<Slot>) -> Result<Arc<VerifiedStore>, Failure> {
+        let inner = &*self.0;
+        let records = inner.records.read();
+        if records.is_storage_removed(repository) {
+            return Err(Failure::not_found(format!("the storage of repository {repository} was removed")));
+        }
+        let storage_record = records.winner(&Subject::Storage(*repository));
+        // Retryable: the caller has a record that names the repository, so this node has just not received it yet.
+        let storage_record = storage_record.ok_or_else(|| {
+            Failure::retry(format!("the storage of repository {repository} has not reached this orchestrator yet"))
+        })?;
+        let from = *storage_record.hash();
+        let mut made = lock(&inner.made);
+        if let Some(made) = made.get(&(*repository, slot)).filter(|made| made.from == from) {
+            return Ok(made.store.clone());
+        }
+        let Payload::Storage(storage) = storage_record.payload() else {
+            return Err(Failure::internal("a record is stored under the wrong subject"));
+        };
+        let location = match slot {
+            None => storage.primary(),
+            Some(slot) if slot >= storage.next_slot() => {
+                return Err(Failure::retry("that copy has not reached this orchestrator yet"));
+            }
+            Some(slot) => storage.location(slot).ok_or_else(|| Failure::not_found("that copy was removed"))?,
+        };
+        let storage = if slot.is_some() { &location.storage } else { storage };
+        let opened = self.find(&records, &location.secret())?;
+        let credential: StorageCredential = codec::decode("storage credential", opened.secret())?;
+        let store =
+            inner.env.storages.store(storage, &credential).map_err(|error| Failure::invalid(error.to_string()))?;
+        let store = Arc::new(VerifiedStore::new(store, storage, inner.env.clock.clone()));
+        made.insert((*repository, slot), Made { from, store: store.clone() });
+        Ok(store)
+    }
+
+    /// Decrypts a shared secret.
+    pub fn open(&self, id: &SecretId) -> Result<Committed, Failure> {
+        self.find(&self.0.records.read(), id)
+    }
+
+    /// The index keys of a domain.
+    pub fn index_keys(&self, domain: &DomainId) -> Result<IndexKeys, Failure> {
+        let opened = self.open(&SecretId::DomainIndex(*domain))?;
+        Ok(codec::decode("index keys", opened.secret())?)
+    }
+
+    /// Decrypts a shared secret from these records.
+    pub fn find(&self, records: &RecordSet, id: &SecretId) -> Result<Committed, Failure> {
+        let missing = || Failure::retry(format!("the secret {id:?} has not reached this orchestrator yet"));
+        let wanted = records.commitment(id).ok_or_else(missing)?;
+        records.sealed(*id).into_iter().find_map(|record| self.open_in(record, id, &wanted)).ok_or_else(missing)
+    }
+
+    /// Whether every box of a record holds the secret with the commitment `wanted`.
+    pub fn is_good(&self, record: &Record, id: &SecretId, wanted: &Hash) -> bool {
+        let known = (*record.hash(), *wanted);
+        if lock(&self.0.good).get(id) == Some(&known) {
+            return true;
+        }
+        let opened = self.open_in(record, id, wanted);
+        let is_good = opened.is_some_and(|opened| match record.payload() {
+            Payload::Secret(secret) => secret.is_of(&opened),
+            _ => false,
+        });
+        if is_good {
+            lock(&self.0.good).insert(*id, known);
+        }
+        is_good
+    }
+
+    /// Opens this orchestrator's box in a record. None if it has none, or another secret is in it.
+    fn open_in(&self, record: &Record, id: &SecretId, wanted: &Hash) -> Option<Committed> {
+        let key = self.0.identity.sealing();
+        let opened = key.open(box_for(record, key.public())?, &codec::encode(&Subject::Secret(*id))).ok()?;
+        Committed::from_bytes(&opened).ok().filter(|opened| opened.hash(id) == *wanted)
+    }
+}
+
+/// The box of a shared secret that one orchestrator can open.
+pub fn box_for(record: &Record, key: EncryptionKey) -> Option<&protocol::crypto::encryption::EncryptedBox> {
+    match record.payload() {
+        Payload::Secret(secret) => secret.box_for(key),
+        _ => None,
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
