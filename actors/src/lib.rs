@@ -52,11 +52,14 @@ pub fn orchestrator(env: &Env, listen: SocketAddr, settings: actors_orchestrator
         Some(code) => code.clone(),
         None => actors_orchestrator::load_or_create_code(env),
     };
-    let (address, settings) =
-        (endpoint.address()?, actors_orchestrator::Settings { code: Some(code.clone()), ..settings });
+    let address = endpoint.address()?;
+    let settings = actors_orchestrator::Settings { code: Some(code.clone()), ..settings };
     let env = env.clone();
     let start: StartRole = Arc::new(move |supervisor| {
-        let (env, identity, endpoint, settings) = (env.clone(), identity.clone(), endpoint.clone(), settings.clone());
+        let env = env.clone();
+        let identity = identity.clone();
+        let endpoint = endpoint.clone();
+        let settings = settings.clone();
         Box::pin(async move {
             let actor = actors_orchestrator::start(&env, &identity, endpoint, settings, &supervisor).await?;
             Ok(actor.get_cell())
@@ -188,7 +191,8 @@ impl State {
         if !running.restarts.add(self.env.clock.monotonic()) {
             return Err(format!("the role {} keeps failing: see the errors above", running.role.name).into());
         }
-        let (clock, myself) = (self.env.clock.clone(), myself.clone());
+        let clock = self.env.clock.clone();
+        let myself = myself.clone();
         self.tasks.spawn(async move {
             clock.sleep(RESTART_PAUSE).await;
             let _ = myself.cast(Message::Restart(place));
@@ -246,7 +250,8 @@ mod tests {
 
     #[test]
     fn only_recent_restarts_count() {
-        let (mut restarts, second) = (Restarts::default(), Duration::from_secs(1));
+        let mut restarts = Restarts::default();
+        let second = Duration::from_secs(1);
         for number in 0..RESTARTS_MAX as u32 {
             assert!(restarts.add(second * number));
         }

@@ -15,7 +15,9 @@ use protocol::{
 const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
 
 fn client(number: u64) -> ClientStatus {
-    let (key, sealing, tags) = (PublicKey([1; 32]), EncryptionKey([2; 32]), vec!["laptop".to_owned(), "sales".into()]);
+    let key = PublicKey([1; 32]);
+    let sealing = EncryptionKey([2; 32]);
+    let tags = vec!["laptop".to_owned(), "sales".into()];
     let newest = Some(UnixMillis(NOW.0 - number * 10_000));
     // Every tenth name has characters of double width.
     let name = format!("{}-{number}", if number.is_multiple_of(10) { "東京" } else { "workstation" });

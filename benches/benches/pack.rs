@@ -10,7 +10,8 @@ use protocol::{
 };
 
 fn pack(criterion: &mut Criterion) {
-    let (index, mut group) = (IndexKeys::new([6; 32]), criterion.benchmark_group("pack"));
+    let index = IndexKeys::new([6; 32]);
+    let mut group = criterion.benchmark_group("pack");
     for (name, chunk_len) in [("4 KiB chunks", 4 << 10), ("1 MiB chunks", 1 << 20)] {
         let data = benches::random(limits::PACK_BYTES_TARGET);
         let chunks: Vec<_> = data.chunks(chunk_len).map(|sealed| (chunk::id_of(sealed), sealed)).collect();

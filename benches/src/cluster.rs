@@ -56,7 +56,8 @@ impl Nodes {
             work.join("objects"),
         );
         let (storage, [endpoint]) = Node::start(program, work, "storage", &roles, ["serving "])?;
-        let (program, work) = (program.to_owned(), work.to_owned());
+        let program = program.to_owned();
+        let work = work.to_owned();
         Ok(Self { program, work, orchestrators, endpoint, _storage: storage })
     }
 

@@ -122,7 +122,9 @@ impl AsyncUdpSocket for Small {
         let mut buffer = tokio::io::ReadBuf::new(buffer);
         let Poll::Ready(from) = self.0.poll_recv_from(context, &mut buffer)? else { return Poll::Pending };
         *meta = RecvMeta::default();
-        (meta.addr, meta.len, meta.stride) = (from, buffer.filled().len(), buffer.filled().len());
+        meta.addr = from;
+        meta.len = buffer.filled().len();
+        meta.stride = buffer.filled().len();
         Poll::Ready(Ok(1))
     }
 

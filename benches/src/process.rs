@@ -38,7 +38,8 @@ pub fn read_all(processes: &[u32]) -> Result<Reading, BenchError> {
 /// Reads a process's usage. `None` if it has exited.
 pub fn read(process: u32) -> Option<Reading> {
     let file = |name: &str| fs::read_to_string(format!("/proc/{process}/{name}")).ok();
-    let (status, io) = (file("status")?, file("io")?);
+    let status = file("status")?;
+    let io = file("io")?;
     let number = |text: &str, field: &str| {
         let value = text.lines().find_map(|line| line.strip_prefix(field))?;
         value.trim().trim_end_matches(" kB").parse::<u64>().ok()
@@ -55,7 +56,8 @@ pub fn read(process: u32) -> Option<Reading> {
 
 /// Raises the file descriptor limit to allow this many sockets.
 pub fn raise_descriptors(sockets: u64) -> Result<(), BenchError> {
-    let (needed, mut limit) = (sockets + DESCRIPTORS_BESIDE, getrlimit(Resource::Nofile));
+    let needed = sockets + DESCRIPTORS_BESIDE;
+    let mut limit = getrlimit(Resource::Nofile);
     if limit.maximum.is_some_and(|maximum| maximum < needed) {
         return Err(BenchError(format!(
             "this takes {needed} file descriptors, and {} are allowed: raise the limit (`ulimit -Hn`), or lower --live",

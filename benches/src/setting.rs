@@ -70,7 +70,8 @@ impl Setting {
         let runtime = runtime.map_err(|error| BenchError(format!("cannot start threads: {error}")))?;
         runtime.block_on(async {
             let listen = |kind| signal(kind).map_err(|error| BenchError(format!("cannot listen for signals: {error}")));
-            let (mut interrupted, mut told) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+            let mut interrupted = listen(SignalKind::interrupt())?;
+            let mut told = listen(SignalKind::terminate())?;
             tokio::select! {
                 measured = measure(&nuthatch, work.path()) => measured,
                 _ = interrupted.recv() => Err(BenchError("interrupted: everything is ended and removed".into())),

@@ -20,18 +20,22 @@ fuzz_target!(|data: &[u8]| {
         let root = signer().public();
         let cluster = ClusterId::of_root(&root);
         let admins = vec![Admin::new("admin", root)];
-        let (name, orchestrators, more) = ("fuzz".into(), Vec::new(), Default::default());
+        let name = "fuzz".into();
+        let orchestrators = Vec::new();
+        let more = Default::default();
         let keyset = Keyset { name, admins, orchestrators, founds: true, more };
         let keyset = Record::sign(&signer(), cluster, Version::first(1), Payload::Keyset(keyset));
         let admit = Command::AdmitKeyset { keyset: keyset.signed().clone() };
         let mut ledger = Ledger::new(cluster, root, 1);
         ledger.apply(1, &Entry { at: Some(UnixMillis(1)), commands: vec![admit] });
-        let (mut rest, mut index) = (data, 2);
+        let mut rest = data;
+        let mut index = 2;
         while let Ok((mut entry, after)) = postcard::take_from_bytes::<Entry>(rest) {
             entry.commands.iter_mut().for_each(|command| sign(command, cluster));
             let outcomes = ledger.apply(index, &entry);
             assert_eq!(outcomes.len(), entry.commands.len(), "every command has its outcome");
-            (rest, index) = (after, index + 1);
+            rest = after;
+            index = index + 1;
         }
         let mut again = Ledger::new(cluster, root, 0);
         ledger.parts().for_each(|(key, part)| again.put_part(&key, &part).expect("what was written is read"));
@@ -46,7 +50,8 @@ fn sign(command: &mut Command, cluster: ClusterId) {
             record(terms, cluster);
             let mut body = redemption.body.clone();
             if let Ok(mut read) = codec::decode::<Redemption>("redemption", &body) {
-                (read.cluster, read.token) = (cluster, TokenId(signer().public().0));
+                read.cluster = cluster;
+                read.token = TokenId(signer().public().0);
                 body = codec::encode(&read);
             }
             *redemption = Signed::new(&signer(), sign::REDEMPTION, body);
@@ -61,7 +66,8 @@ fn record(signed: &mut SignedRecord, cluster: ClusterId) {
         read.cluster = cluster;
         if let Ok(mut terms) = codec::decode::<TokenTerms>("terms", &signed.body.0) {
             terms.token = TokenId(signer().public().0);
-            (read.subject, signed.body.0) = (Subject::Token(terms.token), codec::encode(&terms));
+            read.subject = Subject::Token(terms.token);
+            signed.body.0 = codec::encode(&terms);
         }
         read.body = Hash::of(&signed.body.0);
         head = codec::encode(&read);

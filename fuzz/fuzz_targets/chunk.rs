@@ -25,7 +25,8 @@ fuzz_target!(|data: &[u8]| {
     // The output is never longer than the reference claims.
     bounded_by(2 * (limits::CHUNK_BYTES_MAX + data.len()), || {
         let mut opener = ChunkDecryptor::new().expect("there is memory for a context");
-        let (id, key) = (chunk::id_of(payload), MessageKey([1; 32]));
+        let id = chunk::id_of(payload);
+        let key = MessageKey([1; 32]);
         let wrong = ChunkRef { id, key, len, under: Under::Generation(0) };
         assert!(opener.open(&KEYS, payload, &wrong).is_err(), "no key opens what it did not seal");
         // Encrypt with the key that matches the plaintext, and with a wrong one.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use fuzz::{OneFile, bounded};
 use libfuzzer_sys::fuzz_target;
-use node_session::home::Home;
 use node_host::passphrase::Passphrase;
+use node_session::home::Home;
 
 fuzz_target!(|data: &[u8]| {
     bounded(data, || {

@@ -3,7 +3,17 @@
 
 use fuzz::{bounded, index_keys, signer};
 use libfuzzer_sys::fuzz_target;
-use protocol::{codec::{self, blob::Blob, extensions::Extensions}, crypto::{sign, siv}, format::{self, filter::Filter, index::{self, ChunkRow, IndexObject, PackRow, Row, Scope}, keys}, ids::{ChunkId, DomainId, RepositoryId}};
+use protocol::{
+    codec::{self, blob::Blob, extensions::Extensions},
+    crypto::{sign, siv},
+    format::{
+        self,
+        filter::Filter,
+        index::{self, ChunkRow, IndexObject, PackRow, Row, Scope},
+        keys,
+    },
+    ids::{ChunkId, DomainId, RepositoryId},
+};
 
 /// The offsets of the signature and the encrypted header.
 const SIGNATURE: usize = 16 + 4 + 4 + 32;
@@ -31,7 +41,8 @@ type Block = (Blob, u32, u32, [u8; 32]);
 /// Appends one encrypted block to `blocks`, and returns its table's entry for the header.
 fn table<R: Row>(number: u32, rows: &[u8], blocks: &mut Vec<u8>) -> (u32, Vec<Block>) {
     let place = [number.to_le_bytes(), [0; 4]].concat();
-    let (mut sealed, key) = (rows.to_vec(), keys::index_object_key(index_keys().newest()));
+    let mut sealed = rows.to_vec();
+    let key = keys::index_object_key(index_keys().newest());
     let tag = siv::seal_in_place(&key, &place, &mut sealed);
     blocks.extend_from_slice(&sealed);
     let first = Blob(rows.get(..R::KEY_LEN).unwrap_or_default().to_vec());

@@ -17,7 +17,8 @@ fuzz_target!(|data: &[u8]| {
         if let Ok((rows, _)) = pack::open(&index, data) {
             come_back(data, &rows);
         }
-        let (trailer, len) = (&data[data.len().saturating_sub(TRAILER_LEN)..], data.len() as u64);
+        let trailer = &data[data.len().saturating_sub(TRAILER_LEN)..];
+        let len = data.len() as u64;
         if let Ok(End::Longer(tail_len)) = pack::open_end(&index, trailer, len) {
             let _ = pack::open_end(&index, &data[data.len() - tail_len as usize..], len);
         }

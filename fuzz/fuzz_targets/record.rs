@@ -23,7 +23,8 @@ fuzz_target!(|data: &[u8]| {
         let _ = Release::open(data, &signer().public(), "1.2.0");
         let Some((mut head, body)) = message::<(RecordHead, Blob)>(data) else { return };
         // Fix the cluster id and body hash, so that decoding gets past those checks.
-        (head.cluster, head.body) = (cluster, Hash::of(&body.0));
+        head.cluster = cluster;
+        head.body = Hash::of(&body.0);
         let head = Signed::new(&signer(), sign::RECORD, codec::encode(&head));
         let Ok(record) = Record::open(SignedRecord { head, body }, &cluster) else { return };
         assert_eq!(record.subject(), record.payload().subject());

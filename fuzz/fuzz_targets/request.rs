@@ -7,7 +7,8 @@ use libfuzzer_sys::fuzz_target;
 fuzz_target!(|data: &[u8]| {
     bounded(data, || {
         let mut lines = data.split(|byte| *byte == b'\n');
-        let (method, path) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
+        let method = lines.next().unwrap_or_default();
+        let path = lines.next().unwrap_or_default();
         let mut request = http::Request::builder().method(method).uri(path);
         for line in lines {
             let mut parts = line.splitn(2, |byte| *byte == b':');

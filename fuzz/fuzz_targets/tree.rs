@@ -3,7 +3,16 @@
 
 use fuzz::{bounded, node};
 use libfuzzer_sys::fuzz_target;
-use protocol::{codec::blob::Blob, format::{chunk::{ChunkRef, MessageKey, Under}, list::Item as _, node::Node, tree::{self, Branch, Entry, Names, NodeBuilder}}, ids::ChunkId};
+use protocol::{
+    codec::blob::Blob,
+    format::{
+        chunk::{ChunkRef, MessageKey, Under},
+        list::Item as _,
+        node::Node,
+        tree::{self, Branch, Entry, Names, NodeBuilder},
+    },
+    ids::ChunkId,
+};
 
 fuzz_target!(|data: &[u8]| {
     bounded(data, || {

@@ -26,7 +26,8 @@ pub async fn serve(env: &Env, listener: &TcpListener, metrics: &Metrics) {
             *response.status_mut() = StatusCode::NOT_FOUND;
             return Ok::<_, Infallible>(response);
         }
-        let (mut last, metrics) = (last.lock().await, metrics.clone());
+        let mut last = last.lock().await;
+        let metrics = metrics.clone();
         let (at, text) = match last.take().filter(|(at, _)| env.clock.monotonic() < *at + FRESH) {
             Some(fresh) => fresh,
             None => {

@@ -64,7 +64,8 @@ impl fmt::Debug for KitWords {
 impl KitWords {
     /// The words for a client's kit; None if that was not made from a seed.
     pub fn new(kit: &Kit, client: &ClientId) -> Option<Self> {
-        let (mut seed, mut beginning) = (kit.seed()?, [0; BEGINNING_LEN]);
+        let mut seed = kit.seed()?;
+        let mut beginning = [0; BEGINNING_LEN];
         beginning.copy_from_slice(&client.0[..BEGINNING_LEN]);
         let words = Self { seed, client: beginning };
         seed.zeroize();

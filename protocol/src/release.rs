@@ -101,7 +101,8 @@ mod tests {
 
     #[test]
     fn release_with_wrong_key_version_or_flipped_bit_is_refused() {
-        let (key, other) = (Signer::from_seed(&[1; 32]), Signer::from_seed(&[2; 32]));
+        let key = Signer::from_seed(&[1; 32]);
+        let other = Signer::from_seed(&[2; 32]);
         let files = vec![ReleaseFile { name: Form::Program.name("1.2.0", "x86_64"), len: 1, hash: Hash::of(b"x") }];
         let release = Release { version: "1.2.0".into(), files, more: Extensions::default() };
         let bytes = release.sign(&key);

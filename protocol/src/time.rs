@@ -66,9 +66,11 @@ impl fmt::Display for FileTime {
 /// The proleptic Gregorian date of seconds since 1970, after Howard Hinnant's
 /// `civil_from_days`.
 fn civil(secs: i64, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    let (days, rest) = (secs.div_euclid(86_400), secs.rem_euclid(86_400));
+    let days = secs.div_euclid(86_400);
+    let rest = secs.rem_euclid(86_400);
     let shifted = days + 719_468;
-    let (era, day_of_era) = (shifted.div_euclid(146_097), shifted.rem_euclid(146_097));
+    let era = shifted.div_euclid(146_097);
+    let day_of_era = shifted.rem_euclid(146_097);
     let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
     let month_from_march = (5 * day_of_year + 2) / 153;

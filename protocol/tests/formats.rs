@@ -270,7 +270,8 @@ fn chunk_by_hand(plain: &[u8]) -> Vec<u8> {
 #[test]
 fn golden_chunk() {
     for (cipher, name) in [(Cipher::ChaCha20Poly1305, "chunk-1"), (Cipher::Aes256Gcm, "chunk-2")] {
-        let (chunk_key, mut sealed) = (chunk_key(cipher), Vec::new());
+        let chunk_key = chunk_key(cipher);
+        let mut sealed = Vec::new();
         chunk::begin(&mut sealed, PayloadCodec::Raw, 5);
         sealed.extend_from_slice(b"hello");
         let key = chunk_key.of(b"hello");
@@ -331,7 +332,8 @@ fn golden_pack() {
     let pack = a_pack();
     let stored = golden("pack", &pack.bytes);
     assert_eq!(pack::open(&index_keys(), &stored).unwrap(), (pack.rows.clone(), pack.tail));
-    let (len, last) = (stored.len() as u64, |count: usize| &stored[stored.len() - count..]);
+    let len = stored.len() as u64;
+    let last = |count: usize| &stored[stored.len() - count..];
     let tail = last(pack.tail.len as usize);
     assert_eq!(pack::open_tail(&index_keys(), tail, len, &pack.tail).unwrap(), pack.rows);
     for wrong in [Tail { len: pack.tail.len + 1, ..pack.tail }, Tail { hash: Hash([0; 32]), ..pack.tail }] {
@@ -395,7 +397,8 @@ fn golden_nodes() {
 #[test]
 fn a_node_refers_to_all_that_it_needs_and_to_nothing_else() {
     let pieces = [1, 2].map(|number| Piece::Chunk(reference(number)));
-    let (whole, list) = (Piece::node(&pieces), PieceList { len: content::total(&pieces), node: reference(9) });
+    let whole = Piece::node(&pieces);
+    let list = PieceList { len: content::total(&pieces), node: reference(9) };
     let with = |change: &dyn Fn(&mut Node)| {
         let mut node = whole.clone();
         change(&mut node);
@@ -441,7 +444,8 @@ fn golden_commit() {
 /// The kit alone is enough to authenticate a commit and decrypt its key ring.
 #[test]
 fn a_kit_opens_the_key_ring_of_a_commit() {
-    let (signer, client) = (Signer::from_seed(&[4; 32]), ClientId([3; 16]));
+    let signer = Signer::from_seed(&[4; 32]);
+    let client = ClientId([3; 16]);
     let stored = CommitObject::seal(&commit(), &signer);
     let (body, authority) = CommitBody::with_authority(&stored, &client).unwrap();
     assert!(authority.open_ring(&KIT.ring_key(&authority).unwrap(), &body.ring.0) == Ok(ring()));
@@ -460,7 +464,8 @@ fn a_kit_opens_the_key_ring_of_a_commit() {
 
 #[test]
 fn a_new_kit_shows_that_the_one_before_has_handed_over() {
-    let (first, new) = (KeyCertificate::open(&commit().authority).unwrap(), Kit([9; 32]));
+    let first = KeyCertificate::open(&commit().authority).unwrap();
+    let new = Kit([9; 32]);
     let signed = KIT.authorize_next(&first, PublicKey([5; 32]), &new);
     let stored = codec::decode("authority", &golden("next-kit", &codec::encode(&signed))).unwrap();
     let second = KeyCertificate::open(&stored).unwrap();
@@ -484,7 +489,8 @@ fn each_key_certificate_has_its_own_ring_key() {
 }
 
 fn ledger_head() -> ledger::Head {
-    let (root, node) = (Signer::from_seed(&[1; 32]), Signer::from_seed(&[2; 32]));
+    let root = Signer::from_seed(&[1; 32]);
+    let node = Signer::from_seed(&[2; 32]);
     let cluster = ClusterId::of_root(&root.public());
     let orchestrator = Orchestrator {
         key: node.public(),
@@ -541,7 +547,8 @@ fn golden_address() {
 
 #[test]
 fn golden_ledger_backup() {
-    let (root, author) = (Signer::from_seed(&[1; 32]), Signer::from_seed(&[2; 32]));
+    let root = Signer::from_seed(&[1; 32]);
+    let author = Signer::from_seed(&[2; 32]);
     let stored = golden("ledger-head", &ledger_head().seal(&author));
     let (signed_by, head) = ledger::Head::open(&stored, &ledger_head().cluster).unwrap();
     assert_eq!((signed_by, &head), (author.public(), &ledger_head()));
@@ -600,8 +607,10 @@ fn another_draft_is_refused_by_its_marker() {
 fn every_flipped_bit_is_noticed() {
     let signer = Signer::from_seed(&[4; 32]);
     let manifest = sealed_manifest();
-    let (commit, pack) = (CommitObject::seal(&commit(), &signer), a_pack().bytes);
-    let (node, keys) = (node(&entries()), NodeKeys::new(&SECRET));
+    let commit = CommitObject::seal(&commit(), &signer);
+    let pack = a_pack().bytes;
+    let node = node(&entries());
+    let keys = NodeKeys::new(&SECRET);
     let (node, reference) = sealed(&node);
     let chunks = 16..pack.len() - a_pack().tail.len as usize;
     let flipped = |bytes: &[u8], at: usize| {
@@ -755,7 +764,8 @@ fn build(chunks: impl Iterator<Item = ChunkRef>, nodes: &mut Nodes) -> Content {
 #[test]
 fn an_edit_in_a_long_file_changes_few_nodes() {
     let keyed = |number: u32| ChunkRef { key: MessageKey(reference(number).id.0), ..reference(number) };
-    let (mut before, mut after) = (Nodes::new(), Nodes::new());
+    let mut before = Nodes::new();
+    let mut after = Nodes::new();
     build((0..60_000).map(keyed), &mut before);
     build((0..60_000).filter(|number| *number != 30_000).map(keyed), &mut after);
     assert!(before.len() > 20);
@@ -769,7 +779,8 @@ fn content_of_any_length_comes_back() {
         let content = build((0..count).map(reference), &mut nodes);
         assert!(content.len() <= 64);
         assert_eq!(nodes.is_empty(), count <= 64);
-        let (mut cursor, mut back) = (Cursor::new(content), Vec::new());
+        let mut cursor = Cursor::new(content);
+        let mut back = Vec::new();
         while let Some(piece) = cursor.next() {
             match piece {
                 Piece::List(list) => cursor.enter(content::decode(&nodes[&list.node.id], &list).unwrap()),
@@ -834,7 +845,8 @@ proptest! {
 
     #[test]
     fn sealed_nodes_open_or_are_refused(bytes in mangled(sealed(&node(&entries())).0)) {
-        let (keys, reference) = (NodeKeys::new(&SECRET), sealed(&node(&entries())).1);
+        let keys = NodeKeys::new(&SECRET);
+        let reference = sealed(&node(&entries())).1;
         let _ = node::needs(keys.keeper(), &bytes);
         let _ = keys.open(&bytes, &ChunkRef { id: chunk::id_of(&bytes), ..reference });
     }
@@ -855,7 +867,8 @@ proptest! {
     #[test]
     fn chunk_encryption_round_trips(plain in proptest::collection::vec(any::<u8>(), 0..2000), flip in any::<proptest::sample::Index>()) {
         for cipher in [Cipher::ChaCha20Poly1305, Cipher::Aes256Gcm] {
-            let (mut sealed, mut buffer) = (b"before".to_vec(), Vec::new());
+            let mut sealed = b"before".to_vec();
+            let mut buffer = Vec::new();
             chunk::begin(&mut sealed, PayloadCodec::Zstd, plain.len());
             sealed.extend_from_slice(&plain);
             let key = chunk_key(cipher).of(&plain);

@@ -78,7 +78,8 @@ fn golden_index_object() {
 
 #[test]
 fn every_row_is_found() {
-    let (rows, packs) = (chunks(5000), packs(2000));
+    let rows = chunks(5000);
+    let packs = packs(2000);
     let bytes = object(&rows, &packs);
     let object = open(&bytes).unwrap();
     assert_eq!((object.blocks::<ChunkRow>(), object.blocks::<PackRow>()), (4, 3));

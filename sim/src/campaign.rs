@@ -79,7 +79,9 @@ impl Campaign {
         let mut tally = Tally::default();
         thread::scope(|scope| {
             for _ in 0..self.jobs {
-                let (give, next, play) = (give.clone(), &next, &play);
+                let give = give.clone();
+                let next = &next;
+                let play = &play;
                 scope.spawn(move || {
                     loop {
                         let number = next.fetch_add(1, Ordering::Relaxed);
@@ -191,7 +193,8 @@ impl Tally {
     /// Prints a table of the scenarios, the coverage and the totals.
     pub fn tell(&self, out: &mut dyn Write) -> io::Result<()> {
         let line = |out: &mut dyn Write, name: &str, row: &Row| {
-            let (hours, each) = (hours(row.simulated), row.real.as_secs_f64() / row.runs.max(1) as f64);
+            let hours = hours(row.simulated);
+            let each = row.real.as_secs_f64() / row.runs.max(1) as f64;
             let Row { runs, failed, events, packets, .. } = row;
             writeln!(out, "{name:14} {runs:7} {failed:7} {hours:9.2} {events:12} {packets:12} {each:9.2}")
         };
@@ -206,7 +209,8 @@ impl Tally {
         }
         line(out, "all", &all)?;
         self.print_coverage(out)?;
-        let (real, simulated) = (self.real.as_secs_f64(), all.simulated.as_secs_f64());
+        let real = self.real.as_secs_f64();
+        let simulated = all.simulated.as_secs_f64();
         writeln!(
             out,
             "{} seeds, {} failed, {real:.1} s, {:.2} seeds a second, {:.2} simulated hours ({:.0} times real time), {} events",

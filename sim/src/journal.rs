@@ -70,7 +70,8 @@ impl Subscriber for Journal {
         let mut line = Line(String::new());
         event.record(&mut line);
         let text = line.0.replace('\n', " ");
-        let (level, target) = (event.metadata().level(), event.metadata().target());
+        let level = event.metadata().level();
+        let target = event.metadata().target();
         self.kernel.log(format_args!("{level} {target}{text}"));
     }
 

@@ -235,7 +235,8 @@ impl Jobs {
 
 impl Seeds {
     fn campaign(&self) -> Campaign {
-        let (scenario, jobs) = (self.scenario.scenario.0, self.jobs.count());
+        let scenario = self.scenario.scenario.0;
+        let jobs = self.jobs.count();
         Campaign { scenario, from: self.from, seeds: self.seeds, lasts: None, jobs }
     }
 }
@@ -265,7 +266,9 @@ fn run(command: Command) -> anyhow::Result<bool> {
         Command::Run(seeds) => play(&seeds.campaign(), run_once),
         Command::Soak { minutes, from, jobs, scenario } => {
             let lasts = Some(Duration::from_secs(minutes.saturating_mul(60)));
-            let (scenario, from, jobs) = (scenario.scenario.0, from.unwrap_or_else(fresh_seed), jobs.count());
+            let scenario = scenario.scenario.0;
+            let from = from.unwrap_or_else(fresh_seed);
+            let jobs = jobs.count();
             play(&Campaign { scenario, from, seeds: u64::MAX, lasts, jobs }, run_once)
         }
         Command::Meta(seeds) => play(&seeds.campaign(), run_twice),
@@ -371,7 +374,8 @@ fn commit() -> Option<String> {
 /// Describes the first difference between two runs of one seed. Identical failures are left for `sim run` to report.
 fn difference(one: &Report, other: &Report) -> Option<String> {
     if let Some((line, a, b)) = first_difference(&one.trace, &other.trace) {
-        let (a, b) = (String::from_utf8_lossy(a), String::from_utf8_lossy(b));
+        let a = String::from_utf8_lossy(a);
+        let b = String::from_utf8_lossy(b);
         return Some(format!("the traces differ from line {line} on\n  {a}\n  {b}"));
     }
     let same = (&one.hash, &one.failure, one.time) == (&other.hash, &other.failure, other.time);

@@ -16,7 +16,8 @@ const WORLD: &str = "*";
 
 /// Writes a trace as a timeline.
 pub fn tell(out: &mut dyn Write, trace: &[u8], names: &[String]) -> io::Result<()> {
-    let (mut packets, mut syncs) = (0_u64, 0_u64);
+    let mut packets = 0_u64;
+    let mut syncs = 0_u64;
     let width = names.iter().map(String::len).max().unwrap_or_default().max(8);
     for line in String::from_utf8_lossy(trace).lines() {
         let Some((at, what)) = line.trim_start().split_once(' ') else { continue };

@@ -239,7 +239,8 @@ impl Client {
     /// Long-polls for a changed configuration, and applies it as `refresh` does. Returns whether there was one. Makes
     /// one attempt; on `Retry` another orchestrator can be tried.
     pub async fn watch(&mut self) -> Result<bool, Failure> {
-        let (link, this) = (&self.link, &*self);
+        let link = &self.link;
+        let this = &*self;
         let watched = link.once(|peer| async move {
             let news = peer.call(wire::Watch { seen: this.seen }, WATCH_TIMEOUT).await?;
             news.map(|signed| this.read_answer(signed, Need::Policy)).transpose()
@@ -318,7 +319,8 @@ impl Client {
         }
         self.verified.clone_from(&configuration.verified);
         if configuration.policy_failure.is_none() {
-            (self.seen, self.followed) = (edition, Some(configuration.followed.clone()));
+            self.seen = edition;
+            self.followed = Some(configuration.followed.clone());
         }
         Ok(())
     }

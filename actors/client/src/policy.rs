@@ -124,7 +124,8 @@ impl Sources {
             ));
         }
         for item in resolved.items("sources") {
-            let (text, literal) = (shown_value(&item.text), Path::new(&item.text));
+            let text = shown_value(&item.text);
+            let literal = Path::new(&item.text);
             progress.access(Some(literal));
             let wildcard = Wildcard::parse_on(&item.text, layers.system);
             match (follow(files, literal), wildcard) {

@@ -87,8 +87,10 @@ impl TicketedObjects {
         repository: RepositoryId,
         writing: Option<Writing>,
     ) -> Self {
-        let (read_tickets, readable) = (Mutex::default(), ReadFailures::default());
-        let (reporting, is_told) = (tokio::sync::Mutex::default(), AtomicBool::new(false));
+        let read_tickets = Mutex::default();
+        let readable = ReadFailures::default();
+        let reporting = tokio::sync::Mutex::default();
+        let is_told = AtomicBool::new(false);
         Self {
             env: env.clone(),
             link,
@@ -269,9 +271,11 @@ impl TicketedObjects {
     where
         A: Future<Output = Result<T, Attempt>>,
     {
-        let (mut failures, mut refusals) = (0, 0);
+        let mut failures = 0;
+        let mut refusals = 0;
         let began = self.env.clock.monotonic();
-        let (give_up, give_up_refused) = (began + tries.unclear_for, began + tries.refused_for);
+        let give_up = began + tries.unclear_for;
+        let give_up_refused = began + tries.refused_for;
         loop {
             let link = self.link.report();
             let error = match attempt().await {
@@ -489,7 +493,8 @@ mod tests {
     fn a_ticket_for_something_else_is_not_used() {
         let name = |hash| ObjectName { lease: LeaseId { incarnation: 1, index: 2 }, hash: Sha256([hash; 32]) };
         let key = ObjectPrefix::Pack(DomainId([3; 16])).object(name(4));
-        let (own, other) = (key.to_string(), ObjectPrefix::Pack(DomainId([3; 16])).object(name(5)).to_string());
+        let own = key.to_string();
+        let other = ObjectPrefix::Pack(DomainId([3; 16])).object(name(5)).to_string();
         let ticket =
             PutTicket { path: own.clone(), len: 10, hash: key.name.hash, headers: Vec::new(), expires: UnixMillis(0) };
         assert!(is_for(&ticket, Some(&own), &key, 10));

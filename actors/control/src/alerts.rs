@@ -67,7 +67,8 @@ pub fn notified(records: &RecordSet, names: &[String]) -> Vec<String> {
 
 /// Whether a condition is routed to a target.
 pub fn is_routed_to(target: &Target, condition: &Condition) -> bool {
-    let (matcher, concern) = (&target.matcher, &condition.concern);
+    let matcher = &target.matcher;
+    let concern = &condition.concern;
     let is_anybodys = condition.client.is_none() || condition.notify.iter().any(|name| name == "*");
     // These can conceal late clients, so they match `late`. Cluster-wide ones bypass the tag and name filters.
     let hides = concern.severity == Severity::Critical && HIDING.contains(&concern.kind);
@@ -94,7 +95,8 @@ pub fn changes(
     unknown: &[IssueKind],
     now: UnixMillis,
 ) -> Vec<AlertChange> {
-    let (mut changes, mut room) = (Vec::new(), limits::ALERTS_MAX);
+    let mut changes = Vec::new();
+    let mut room = limits::ALERTS_MAX;
     for (key, alert) in ledger.alerts(None) {
         room = room.saturating_sub(1);
         let mut holds = holding.remove(key);
@@ -121,7 +123,8 @@ pub fn changes(
 
 /// The change that records that a target was notified of this state of an alert.
 pub fn notified_change(alert: &Alert, target: &Target) -> AlertChange {
-    let (key, over) = (alert.condition.key(), alert.over.is_some());
+    let key = alert.condition.key();
+    let over = alert.over.is_some();
     AlertChange::Notified { key, entry: alert.entry, over, target: target.name.clone() }
 }
 
@@ -141,7 +144,8 @@ impl Reminder {
     fn end(&mut self, time: UnixMillis) {
         let alert = &mut self.alert;
         if alert.over.is_none() && alert.entry == 0 && !alert.told.is_empty() {
-            (alert.over, alert.told) = (Some(time), Vec::new());
+            alert.over = Some(time);
+            alert.told = Vec::new();
         }
     }
 }
@@ -187,7 +191,8 @@ impl Reminders {
         for (key, noted) in ledger.alerts(None).filter(|(_, noted)| noted.over.is_none()) {
             let alert = self.0.get_mut(key).map(|reminder| &mut reminder.alert);
             if let Some(alert) = alert.filter(|alert| alert.told.is_empty() && alert.over.is_none()) {
-                (alert.entry, alert.since) = (noted.entry, noted.since);
+                alert.entry = noted.entry;
+                alert.since = noted.since;
             }
         }
     }
@@ -240,7 +245,8 @@ mod tests {
         let heard = |matcher: Matcher| {
             ["*", "ops", "other"].map(|notify| is_routed_to(&target(matcher.clone()), &late(notify)))
         };
-        let (any, words) = (Matcher::default, |word: &str| vec!["x".to_owned(), word.to_owned()]);
+        let any = Matcher::default;
+        let words = |word: &str| vec!["x".to_owned(), word.to_owned()];
         assert_eq!(heard(Matcher { kinds: words("late"), tags: words("db"), ..any() }), [true, true, false]);
         assert_eq!(heard(Matcher { only_named: true, ..any() }), [false, true, false]);
         for other in [
@@ -265,7 +271,8 @@ mod tests {
 
     #[test]
     fn followers_remind_once_in_turn_of_lasting_conditions() {
-        let (ops, hours) = (target(Matcher::default()), |hours: u64| Duration::from_secs(hours * 3600));
+        let ops = target(Matcher::default());
+        let hours = |hours: u64| Duration::from_secs(hours * 3600);
         let reminded = |rank, is_late: fn(u64) -> bool| {
             let mut reminders = Reminders::default();
             let mut look = |hour: &u64| {
@@ -283,7 +290,9 @@ mod tests {
 
     #[test]
     fn new_leader_resolves_its_reminders_and_keeps_timers() {
-        let (ops, mut reminders, later) = (target(Matcher::default()), Reminders::default(), Duration::from_secs(9));
+        let ops = target(Matcher::default());
+        let mut reminders = Reminders::default();
+        let later = Duration::from_secs(9);
         let waiting = (Condition { client: Some(client(1)), ..late("*") }, later);
         reminders.note(vec![(late("*"), Duration::ZERO), waiting], 0, (Duration::ZERO, UnixMillis(1)));
         let told: Vec<Alert> = reminders.owed(&ops, Duration::ZERO).cloned().collect();
@@ -320,7 +329,8 @@ mod tests {
 
     #[test]
     fn escalation_notifies_again_and_severity_never_drops() {
-        let (mut ledger, ops) = (testing::enrolled(1), target(Matcher::default()));
+        let mut ledger = testing::enrolled(1);
+        let ops = target(Matcher::default());
         testing::raise(&mut ledger);
         let records = RecordSet::new(testing::cluster(), testing::key(ROOT));
         assert_eq!(notified(&records, &["opps".into()]), ["*"]);
@@ -338,7 +348,8 @@ mod tests {
 
     #[test]
     fn opening_and_resolution_are_acknowledged_separately() {
-        let (mut ledger, ops) = (testing::enrolled(1), target(Matcher::default()));
+        let mut ledger = testing::enrolled(1);
+        let ops = target(Matcher::default());
         testing::raise(&mut ledger);
         let mut records = RecordSet::new(testing::cluster(), testing::key(ROOT));
         records.insert_all([testing::keyset(1), testing::record(ADMINS[0], 0, Payload::Target(ops.clone()))]);

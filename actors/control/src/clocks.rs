@@ -122,7 +122,8 @@ mod tests {
 
     #[test]
     fn follower_falls_back_on_the_leaders_majority_time() {
-        let (others, ahead) = (nodes(4), UnixMillis(NOW.0 + YEARS));
+        let others = nodes(4);
+        let ahead = UnixMillis(NOW.0 + YEARS);
         let mut clocks = Clocks::default();
         assert_eq!(clocks.time(&others, ahead, AT), None);
         clocks.record_majority(NOW, AT);

@@ -100,7 +100,8 @@ mod tests {
     fn client_accepts_orders_only_from_admins_and_authorized_people() {
         let mut records = RecordSet::new(cluster(), key(ROOT));
         let person = |by, number, role, expires| {
-            let (key, name) = (key(number), "somebody".into());
+            let key = key(number);
+            let name = "somebody".into();
             record(
                 by,
                 0,
@@ -119,11 +120,14 @@ mod tests {
         ]);
         let member = Member { client: client(0), domain: DomainId([1; 16]), tags: vec!["a".into()] };
         let is_believed = |by, to: &Selector, expires| {
-            let (id, given, expires) = (OrderId([1; 16]), UnixMillis(1), UnixMillis(expires));
+            let id = OrderId([1; 16]);
+            let given = UnixMillis(1);
+            let expires = UnixMillis(expires);
             let order = Order { id, to: to.clone(), task: Task::BackUp, given, expires, more: Default::default() };
             verify(&record(by, 0, Payload::Order(order)), &records, &member, UnixMillis(5)).is_some()
         };
-        let (own, tag) = (Selector::Client(client(0)), Selector::Tag("a".into()));
+        let own = Selector::Client(client(0));
+        let tag = Selector::Tag("a".into());
         let authors = [ADMINS[0], ORCHESTRATORS[0], 80, 81, 82, 83, 84, 85, 86];
         assert_eq!(authors.into_iter().filter(|by| is_believed(*by, &own, 9)).collect::<Vec<_>>(), [ADMINS[0], 80, 81]);
         assert_eq!(authors.into_iter().filter(|by| is_believed(*by, &tag, 9)).collect::<Vec<_>>(), [ADMINS[0], 80]);

@@ -114,7 +114,8 @@ pub fn authority(keys: &ClientKeys) -> Signed {
 }
 
 pub fn redemption(token_number: u8, keys: ClientKeys, name: &str) -> Signed {
-    let (authority, name) = (authority(&keys), name.into());
+    let authority = authority(&keys);
+    let name = name.into();
     let redemption = Redemption {
         cluster: cluster(),
         token: token(token_number),
@@ -261,7 +262,8 @@ pub fn commit_of(lease: &Lease, complete: bool) -> CommitFacts {
 /// The records of these policies in their order, and last that of their index.
 pub fn policy_records(number: u64, policies: &crate::policy::Policies) -> Vec<Record> {
     use protocol::record::{Policy, PolicyIndex};
-    let (mut index, mut records) = (PolicyIndex { number, ..PolicyIndex::default() }, Vec::new());
+    let mut index = PolicyIndex { number, ..PolicyIndex::default() };
+    let mut records = Vec::new();
     for (salt, (selector, layer)) in (0..).zip(policies) {
         let policy = Policy { salt: [salt; 16], layer: layer.clone(), more: Default::default() };
         index.policies.insert(selector.clone(), policy.hash());

@@ -206,7 +206,8 @@ impl Listing {
             // Free the slots of callers that have enrolled since.
             self.unauthenticated.retain(|(key, _)| matches!(ranks.rank(key), Some(Rank::Unauthenticated) | None));
         }
-        let (own, from) = ((key, connection.stable_id()), connection.remote_address().ip());
+        let own = (key, connection.stable_id());
+        let from = connection.remote_address().ip();
         let leaves = match self.unauthenticated.take(own, from, now) {
             Some(place) => place.evicted,
             None => Some(own),

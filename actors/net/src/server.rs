@@ -79,7 +79,9 @@ pub async fn serve(endpoint: Endpoint, service: Arc<dyn Service>, connections: C
     while let Some(incoming) = endpoint.accept().await {
         let is_peer = |address| service.is_peer(address);
         let Some(handshake) = handshakes.admit(incoming, is_peer, endpoint.now()) else { continue };
-        let (endpoint, service, connections) = (endpoint.clone(), service.clone(), connections.clone());
+        let endpoint = endpoint.clone();
+        let service = service.clone();
+        let connections = connections.clone();
         open.spawn(async move {
             if let Some(connection) = handshake.done().await {
                 serve_connection(connection, service, connections, endpoint).await;
@@ -101,7 +103,8 @@ async fn serve_connection(connection: Connection, service: Arc<dyn Service>, con
         tokio::select! {
             stream = connection.accept_bi() => {
                 let Ok((send, receive)) = stream else { break };
-                let (service, connection) = (service.clone(), connection.clone());
+                let service = service.clone();
+                let connection = connection.clone();
                 calls.spawn(serve_call(send, receive, key, service, connection));
             }
             stream = connection.accept_uni() => {

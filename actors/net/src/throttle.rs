@@ -17,7 +17,8 @@ impl Pacer {
     /// Waits until `bytes` may be sent at `rate` bytes per second.
     pub async fn admit(&self, clock: &dyn Clock, bytes: usize, rate: u64) {
         let mut free_at = self.0.lock().await;
-        let (now, duration) = (clock.monotonic(), Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64));
+        let now = clock.monotonic();
+        let duration = Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64);
         *free_at = now.saturating_sub(SAVED_MAX).max(*free_at) + duration;
         if let Some(wait) = free_at.checked_sub(now) {
             clock.sleep(wait).await;

@@ -78,7 +78,8 @@ mod tests {
     fn object_is_given_up_only_after_sustained_failures() {
         let name = ObjectName { lease: LeaseId { incarnation: 1, index: 1 }, hash: Sha256([1; 32]) };
         let segment = ObjectPrefix::Index(DomainId([0; 16])).object(name);
-        let (unread, now) = (UnreadableObjects::default(), Duration::from_secs(10));
+        let unread = UnreadableObjects::default();
+        let now = Duration::from_secs(10);
         let left =
             |after: u64| unread.note(&segment, now + Duration::from_secs(after)).left().map(|left| left.as_secs());
         assert_eq!([left(0), left(30), left(120), left(600)], [Some(120), Some(90), None, None]);

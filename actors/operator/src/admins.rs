@@ -72,7 +72,8 @@ impl Leaving<'_> {
     /// Removes the admin, which invalidates all their signatures. This operator re-signs their effective records; the
     /// subjects in `except` revert to other authors' records instead.
     pub async fn remove(&self, except: &BTreeSet<Subject>, root: &Signer) -> Result<ChangedAdmins, Failure> {
-        let (operator, number) = (self.operator, self.roster.record.version().keyset);
+        let operator = self.operator;
+        let number = self.roster.record.version().keyset;
         operator.check_root(root)?;
         let mut keyset = self.roster.keyset.clone();
         keyset.admins.retain(|admin| admin.key != self.admin.key);
@@ -179,7 +180,8 @@ impl Operator {
         let give_up = self.env.clock.monotonic() + TIMEOUT;
         loop {
             let answers = join_all(roster.nodes.iter().map(|(node, _)| ask(node))).await;
-            let (count, mut failed) = (answers.len(), None);
+            let count = answers.len();
+            let mut failed = None;
             let answers =
                 answers.into_iter().filter_map(|answer| answer.map_err(|failure| failed = Some(failure)).ok());
             let answered: Vec<T> = answers.collect();

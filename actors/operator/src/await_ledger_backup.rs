@@ -22,7 +22,8 @@ impl Operator {
     /// `applied` is the log position before they were submitted. It is used only for a leader of 0.1.0, which does not
     /// report the records of its backup. Records are not in the log, so the position need not advance with them.
     pub(super) async fn wait_for_backup(&self, applied: u64) -> Result<(), Failure> {
-        let (roster, give_up) = (self.roster().await?, self.env.clock.monotonic() + TIMEOUT);
+        let roster = self.roster().await?;
+        let give_up = self.env.clock.monotonic() + TIMEOUT;
         loop {
             let (inspections, statuses) =
                 futures_util::join!(self.ask_each(&roster, wire::Inspect {}), self.ask_each(&roster, wire::Status {}));

@@ -82,7 +82,8 @@ impl Operator {
         secrets: &Welcome,
     ) -> Result<Domain, Failure> {
         let id = DomainId(self.env.rng.array());
-        let (index_id, index) = (SecretId::DomainIndex(id), committed(secrets));
+        let index_id = SecretId::DomainIndex(id);
+        let index = committed(secrets);
         let domain = Domain {
             id,
             index: index.hash(&index_id),
@@ -146,8 +147,8 @@ impl Operator {
         let known = self.known(id).await?;
         let mut secrets = self.own_copy(&known)?;
         let keyset = known.roster.record.version().keyset;
-        let (mut last, before) =
-            (secrets.generation().max(keys::last_generation(keyset.saturating_sub(1))), self.applied().await?);
+        let mut last = secrets.generation().max(keys::last_generation(keyset.saturating_sub(1)));
+        let before = self.applied().await?;
         for _ in 0..ROTATIONS_MAX {
             let next = self.next_generation(&secrets, last, keyset)?;
             let sealed = self.for_admins(&known.roster.keyset, *id, &next)?;
@@ -177,7 +178,8 @@ impl Operator {
 
     /// Sends a domain's newest secrets to the members that lack them.
     pub async fn deliver(&self, id: &DomainId) -> Result<Delivered, Failure> {
-        let (known, before) = (self.known(id).await?, self.applied().await?);
+        let known = self.known(id).await?;
+        let before = self.applied().await?;
         let secrets = self.own_copy(&known)?;
         if secrets.generation() > known.domain.generation {
             // A rotation was interrupted.
@@ -224,10 +226,13 @@ impl Operator {
 
     /// Distributes secrets: first to members, then to the domain record and the orchestrators.
     async fn publish(&self, id: &DomainId, secrets: &Welcome) -> Result<Delivered, Failure> {
-        let (known, secrets) = (self.known(id).await?, &mut secrets.clone());
+        let known = self.known(id).await?;
+        let secrets = &mut secrets.clone();
         // Another admin may have rotated it under another keyset.
         self.own_copy(&known).iter().for_each(|all| secrets.add(all));
-        let (roster, generation, mut records) = (&known.roster, secrets.generation(), Vec::new());
+        let roster = &known.roster;
+        let generation = secrets.generation();
+        let mut records = Vec::new();
         let clients = self.clients().await?.into_iter().filter(|client| client.enrollment.domain == *id);
         let (left_out, mut members): (Vec<_>, Vec<_>) = clients.partition(ClientStatus::is_ended);
         members.retain(|member| member.custody().unwrap_or_default().generation != generation);
@@ -252,7 +257,8 @@ impl Operator {
     async fn announce(&self, id: &DomainId, secrets: &Welcome) -> Result<bool, Failure> {
         let known = self.known(id).await?;
         let Some(steps @ 1..) = secrets.generation().checked_sub(known.domain.generation) else { return Ok(true) };
-        let (index_id, index) = (SecretId::DomainIndex(*id), committed(secrets));
+        let index_id = SecretId::DomainIndex(*id);
+        let index = committed(secrets);
         let domain = Domain { generation: secrets.generation(), index: index.hash(&index_id), ..known.domain.clone() };
         let raised = |version: Version| Version {
             counter: version.counter.saturating_add(u64::from(steps) * GENERATION_STEP),
@@ -307,7 +313,8 @@ impl Operator {
     }
 
     fn for_member(&self, member: &ClientStatus, secrets: &Welcome, version: Version) -> Result<SignedRecord, Failure> {
-        let (enrollment, fill) = (&member.enrollment, &mut |bytes: &mut [u8]| self.env.rng.fill(bytes));
+        let enrollment = &member.enrollment;
+        let fill = &mut |bytes: &mut [u8]| self.env.rng.fill(bytes);
         // A revoked machine's own key is left out, but its recovery kit can still decrypt.
         let to: Vec<EncryptionKey> =
             (!member.revoked).then_some(enrollment.keys.sealing).into_iter().chain([enrollment.kit.opening]).collect();

@@ -33,7 +33,8 @@ impl Operator {
     }
 
     fn new_order(&self, to: Selector, task: Task, waits: Duration) -> Order {
-        let (id, given) = (OrderId(self.env.rng.array()), self.env.clock.now());
+        let id = OrderId(self.env.rng.array());
+        let given = self.env.clock.now();
         Order { id, to, task, given, expires: given.plus_secs(waits.as_secs()), more: Default::default() }
     }
 
@@ -45,7 +46,9 @@ impl Operator {
     /// Holds back the alerts about a client until a time. `None` ends the silence.
     pub async fn silence(&self, client: ClientId, until: Option<UnixMillis>, reason: &str) -> Result<(), Failure> {
         self.require_history_version("silencing alerts").await?;
-        let (until, reason, more) = (until.unwrap_or_default(), reason.into(), Default::default());
+        let until = until.unwrap_or_default();
+        let reason = reason.into();
+        let more = Default::default();
         self.submit(vec![Payload::Silence(Silence { client, until, reason, more })]).await
     }
 
@@ -94,7 +97,8 @@ impl Operator {
 
     /// Everyone who is enrolled; `connected` to any orchestrator that answers, and not only to the one in use.
     pub async fn clients_anywhere(&self) -> Result<Vec<wire::ClientStatus>, Failure> {
-        let (mut all, asked) = (self.clients().await?, self.link.report().connected.map(|node| node.key));
+        let mut all = self.clients().await?;
+        let asked = self.link.report().connected.map(|node| node.key);
         let others = self.located(&self.keyset_record().await?).await?;
         let looks = others.iter().filter(|node| Some(node.key) != asked).map(|node| self.connected_to(node, all.len()));
         let connected: BTreeSet<ClientId> = join_all(looks).await.into_iter().flatten().collect();
@@ -105,7 +109,8 @@ impl Operator {
     /// Corrects the numbers of connected clients, so that a machine whose processes use several orchestrators counts
     /// only at the first. `count` is the approximate number of enrolled clients.
     pub async fn count_clients_once(&self, roster: &mut super::Roster, count: usize) {
-        let (mut lists, mut counters) = (Vec::new(), Vec::new());
+        let mut lists = Vec::new();
+        let mut counters = Vec::new();
         for (node, status) in &mut roster.nodes {
             let Some(status) = status.as_mut().ok().filter(|status| status.clients_connected > 0) else { continue };
             lists.push(self.connected_to(node, count));
@@ -123,9 +128,12 @@ impl Operator {
 
     /// The clients connected to one orchestrator. `count` is the approximate number of enrolled clients.
     async fn connected_to(&self, node: &Orchestrator, count: usize) -> Vec<ClientId> {
-        let (mut connected, mut after, mut listed) = (Vec::new(), None, 0);
+        let mut connected = Vec::new();
+        let mut after = None;
+        let mut listed = 0;
         while let Ok(page) = self.ask(node, wire::ListClients { after }).await {
-            (after, listed) = (page.items.last().map(|last| last.enrollment.client), listed + page.items.len());
+            after = page.items.last().map(|last| last.enrollment.client);
+            listed = listed + page.items.len();
             connected.extend(page.items.iter().filter(|it| it.connected).map(|it| it.enrollment.client));
             if !page.more || after.is_none() || listed >= count {
                 break;

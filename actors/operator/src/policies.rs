@@ -93,7 +93,8 @@ impl Operator {
     /// None if another change has come first.
     async fn amend_once(&self, message: &str, revision: &mut Revision<'_>) -> Result<Option<Amended>, Failure> {
         let base = self.policy_base().await?;
-        let (roster, mut records) = (self.roster().await?, self.trust().records());
+        let roster = self.roster().await?;
+        let mut records = self.trust().records();
         let shown = base.index.map(|signed| Record::open(signed, &self.cluster)).transpose()?;
         records.insert_all(
             self.known_to_most(&roster, vec![Subject::Policies])
@@ -119,11 +120,10 @@ impl Operator {
         if before.as_ref() == Some(&after) {
             return Ok(Some(Amended { number: last.number, before: after.clone(), after }));
         }
-        let (before, keyset) = (before.unwrap_or_default(), roster.record.version().keyset);
-        let (mut index, mut fresh) = (
-            PolicyIndex { number: last.number.saturating_add(1), message: message.into(), ..last.clone() },
-            Vec::new(),
-        );
+        let before = before.unwrap_or_default();
+        let keyset = roster.record.version().keyset;
+        let mut index = PolicyIndex { number: last.number.saturating_add(1), message: message.into(), ..last.clone() };
+        let mut fresh = Vec::new();
         index.policies.retain(|selector, _| after.contains_key(selector));
         for (selector, layer) in after.iter().filter(|(selector, layer)| before.get(selector) != Some(layer)) {
             control::policy::check(selector, layer, before.get(selector)).map_err(Failure::invalid)?;

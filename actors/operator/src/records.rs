@@ -22,7 +22,8 @@ const RECORDS_BYTES: usize = limits::RECORDS_BYTES_MAX / 2;
 
 /// Splits records into batches that each fit in one call.
 pub(super) fn batches(records: impl Iterator<Item = SignedRecord>) -> Vec<Vec<SignedRecord>> {
-    let (mut batches, mut bytes): (Vec<Vec<_>>, _) = (Vec::new(), 0);
+    let mut batches: Vec<Vec<_>> = Vec::new();
+    let mut bytes = 0;
     for record in records {
         bytes += record.len_max();
         match batches.last_mut() {
@@ -160,12 +161,15 @@ impl Operator {
         let call = wire::GetRecords { all: true, ..wire::GetRecords::about(subjects) };
         let mut records = self.list_records(None, call.clone()).await?;
         let newest = self.keyset_record().await?;
-        let (keyset, nodes) = (roster::keyset_of(&newest)?, self.located(&newest).await?);
+        let keyset = roster::keyset_of(&newest)?;
+        let nodes = self.located(&newest).await?;
         let asked = nodes.iter().map(|node| self.ask(node, call.clone()));
         for page in futures_util::future::join_all(asked).await.into_iter().flatten() {
             records.extend(page.items.into_iter().filter_map(|signed| Record::open(signed, &self.cluster).ok()));
         }
-        let (number, root, mut newest) = (newest.version().keyset, self.trust().newest_root(), BTreeMap::new());
+        let number = newest.version().keyset;
+        let root = self.trust().newest_root();
+        let mut newest = BTreeMap::new();
         let counts = |record: &&Record| {
             // Secrets of different authors do not compete, so only this admin's own version matters.
             let bears = !matches!(record.subject(), Subject::Secret(_)) || *record.author() == self.signer.public();

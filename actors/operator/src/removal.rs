@@ -85,7 +85,8 @@ impl Operator {
                 return in_use(has_snapshots(client, count));
             }
             if !client.is_ended() {
-                let (name, id) = (&client.enrollment.name, client.enrollment.client.short());
+                let name = &client.enrollment.name;
+                let id = client.enrollment.client.short();
                 return in_use(format!("{name:?} is a member. Run `nuthatch client revoke {id} --yes` first"));
             }
         }
@@ -116,7 +117,8 @@ impl Operator {
 }
 
 fn has_snapshots(client: &ClientStatus, count: usize) -> String {
-    let (name, id) = (&client.enrollment.name, client.enrollment.client.short());
+    let name = &client.enrollment.name;
+    let id = client.enrollment.client.short();
     format!(
         "{name:?} has {count} snapshot(s) in it. To give them up, run `nuthatch snapshot forget --client {id} --all --yes`"
     )

@@ -33,9 +33,11 @@ impl Operator {
         action: MarkAction,
         snapshots: &[SnapshotId],
     ) -> Result<(), Failure> {
-        let (cluster, incarnation) = (self.cluster, seen.incarnation);
+        let cluster = self.cluster;
+        let incarnation = seen.incarnation;
         for (number, some) in (seen.statements + 1..).zip(snapshots.chunks(limits::MARKS_AT_ONCE)) {
-            let (snapshots, more) = (some.to_vec(), Default::default());
+            let snapshots = some.to_vec();
+            let more = Default::default();
             let statement = MarkStatement { cluster, incarnation, client, number, action, snapshots, more };
             self.call(wire::MarkSnapshots { statement: statement.sign(&self.signer) }).await?;
         }
@@ -69,7 +71,8 @@ impl Operator {
         loop {
             let wire::PruningStatus { incarnation, storages, .. } = self.pruning().await?;
             let number = storages.iter().find(|it| it.repository == repository).map_or(0, |it| it.statements) + 1;
-            let (cluster, more) = (self.cluster, Default::default());
+            let cluster = self.cluster;
+            let more = Default::default();
             let statement = PruneStatement { cluster, incarnation, repository, number, action, more };
             attempts += 1;
             match self.call(wire::OrderPrune { statement: statement.sign(&self.signer) }).await {

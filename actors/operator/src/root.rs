@@ -84,7 +84,8 @@ impl Operator {
     pub async fn regain(&self, name: &str, root: &Signer) -> Result<ChangedAdmins, Failure> {
         let newest = self.keyset_of_most().await?;
         self.check_root(root)?;
-        let (admin, mut keyset) = (Admin::new(name, self.key()), keyset_of(&newest)?);
+        let admin = Admin::new(name, self.key());
+        let mut keyset = keyset_of(&newest)?;
         if keyset.admins.iter().all(|known| known.key != admin.key) {
             super::admins::check_newcomer(&keyset, &admin)?;
             keyset.admins.push(admin.clone());
@@ -122,7 +123,8 @@ impl Operator {
         // From the first that answers the link learns where the others are.
         let hello = || wire::Hello { agent: AGENT.into() };
         self.call(hello()).await?;
-        let (trust, mut records) = (self.trust(), self.trust().records());
+        let trust = self.trust();
+        let mut records = self.trust().records();
         let asked = trust.addresses.iter().map(|address| async move {
             let peer = self.endpoint.dial(address, None, Pace::Busy, TIMEOUT).await.ok()?;
             let shown = peer.call(hello(), TIMEOUT).await;

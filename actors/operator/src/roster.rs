@@ -87,7 +87,8 @@ impl Roster {
         let gone = BTreeSet::from([leaving.id()]);
         let staying: BTreeSet<NodeId> =
             self.keyset.orchestrators.iter().map(Orchestrator::id).filter(|node| !gone.contains(node)).collect();
-        let (voters, answering) = (self.voters(), self.answering());
+        let voters = self.voters();
+        let answering = self.answering();
         // A newcomer, which answers, makes up for the one that leaves.
         let after = if joins { &voters } else { &staying };
         let there = answering.intersection(&voters).filter(|node| !gone.contains(node)).count();
@@ -421,7 +422,8 @@ fn check_newcomer(roster: &Roster, newcomer: &Orchestrator, replaced: Option<&Or
 }
 
 fn check_majority(roster: &Roster) -> Result<(), Failure> {
-    let (voters, answering) = (roster.voters(), roster.answering());
+    let voters = roster.voters();
+    let answering = roster.answering();
     let there = voters.intersection(&answering).count();
     if there > voters.len() / 2 {
         return Ok(());

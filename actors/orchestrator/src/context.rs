@@ -94,7 +94,8 @@ pub struct Context {
 impl Context {
     /// Each storage that was not removed, with each domain that has stored something in it.
     pub fn stored_domains(&self) -> Vec<(RepositoryId, DomainId)> {
-        let (records, ledger) = (self.records.set().read(), self.log.ledger().read());
+        let records = self.records.set().read();
+        let ledger = self.log.ledger().read();
         ledger.reuses().map(|(key, _)| *key).filter(|(repository, _)| !records.is_storage_removed(repository)).collect()
     }
 

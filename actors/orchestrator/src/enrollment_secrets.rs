@@ -112,7 +112,8 @@ impl EnrollmentSecrets {
             let mut over = Vec::new();
             for entry in releases.iter()? {
                 let (token, bytes) = entry?;
-                let (id, expires) = (TokenId(*token.value()), parse(bytes.value())?.expires);
+                let id = TokenId(*token.value());
+                let expires = parse(bytes.value())?.expires;
                 if self.is_expired(id, now.is_some_and(|now| expires < now)) || is_done(&id) {
                     over.push(id.0);
                 }

@@ -19,7 +19,8 @@ use crate::damage::missing_chunks::{CHUNKS_AT_ONCE, Missing, MissingChunkFinder,
 /// Measures and records the snapshots of a client that have no extent. It skips those that have lost data.
 pub async fn measure_new(context: &Context, client: &ClientId) -> Result<(), Failure> {
     let (domain, keepers, snapshots) = {
-        let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+        let records = context.records.set().read();
+        let ledger = context.log.ledger().read();
         let Some(enrollment) = ledger.enrollment(client) else { return Ok(()) };
         let judged = ledger
             .extents(client)
@@ -28,16 +29,19 @@ pub async fn measure_new(context: &Context, client: &ClientId) -> Result<(), Fai
         (enrollment.domain, ledger.keepers(client).to_vec(), snapshots)
     };
     for chain in snapshots.chunk_by(|(one, _), (next, _)| one.repository == next.repository) {
-        let (repository, mut bases) = (chain[0].0.repository, BTreeMap::new());
+        let repository = chain[0].0.repository;
+        let mut bases = BTreeMap::new();
         let store = DomainStore::open(context, repository, domain)?;
         let finder = MissingChunkFinder::with_own_segments(&store, *client, keepers.clone());
         for (snapshot, known) in chain {
-            let (mut size, base) = (*known, bases.get(&snapshot.commit.lineage).copied());
+            let mut size = *known;
+            let base = bases.get(&snapshot.commit.lineage).copied();
             if size.is_none()
                 && let Some(extent) = measure(context, &finder, snapshot, base).await.or_else(skip_if_permanent)?
             {
                 size = Some(extent.size);
-                let (client, sequence) = (*client, snapshot.commit.sequence);
+                let client = *client;
+                let sequence = snapshot.commit.sequence;
                 context.log.propose(Command::RecordExtent { client, repository, sequence, extent }).await?;
             }
             bases.extend(size.map(|size| (snapshot.commit.lineage, (snapshot, size))));
@@ -110,7 +114,9 @@ async fn tree_size(
     base: &[ChunkId],
     mut size: TreeSize,
 ) -> Result<Option<TreeSize>, Failure> {
-    let (mut level, mut chunks, mut missing) = (Difference::default(), Difference::default(), Missing::default());
+    let mut level = Difference::default();
+    let mut chunks = Difference::default();
+    let mut missing = Missing::default();
     level.add(roots, 1);
     level.add(base, -1);
     while !level.0.is_empty() {

@@ -50,8 +50,11 @@ struct Open {
 impl Gate {
     /// Creates a closed gate.
     pub fn new(identity: Identity, settings: &Settings, client_bytes: Arc<Meter>, actor: ActorRef<Message>) -> Self {
-        let (open, removed_by, unfit) = (Shared::new(None), Shared::new(None), Shared::new(None));
-        let (levels, code) = (settings.cluster_versions, settings.code.clone());
+        let open = Shared::new(None);
+        let removed_by = Shared::new(None);
+        let unfit = Shared::new(None);
+        let levels = settings.cluster_versions;
+        let code = settings.code.clone();
         Self { identity, versions: levels, code, open, removed_by, unfit, client_bytes, actor }
     }
 
@@ -164,8 +167,11 @@ impl Service for Gate {
             Request::Adopt(adopt) => self.adopt(&incoming, adopt.clone()).await.map(Reply::Adopted),
             Request::Inspect(_) if self.open.read().is_none() => {
                 let (readiness, why) = self.readiness();
-                let (agent, voter) = (AGENT.into(), self.identity.voter());
-                let (incarnation, importing, backup) = (0, false, None);
+                let agent = AGENT.into();
+                let voter = self.identity.voter();
+                let incarnation = 0;
+                let importing = false;
+                let backup = None;
                 Ok(Reply::Inspected(wire::Inspection { agent, voter, readiness, why, incarnation, importing, backup }))
             }
             _ => self.forward(incoming).await,

@@ -232,7 +232,8 @@ impl Actor for Gossiper {
 
     async fn pre_start(&self, myself: ActorRef<Message>, state: State) -> Result<State, ActorProcessingErr> {
         state.watch(&myself);
-        let (clock, mut changes) = (state.env.clock.clone(), state.records.changes());
+        let clock = state.env.clock.clone();
+        let mut changes = state.records.changes();
         state.tasks.spawn(async move {
             loop {
                 if myself.cast(Message::Tick).is_err() {
@@ -285,7 +286,8 @@ impl Actor for Gossiper {
 
 impl State {
     fn watch(&self, myself: &ActorRef<Message>) {
-        let (death, watcher) = (self.handle.termination_watcher(), myself.clone());
+        let death = self.handle.termination_watcher();
+        let watcher = myself.clone();
         self.tasks.spawn(async move {
             let reason = death.await.err().map_or_else(|| "it ended".to_owned(), |error| error.to_string());
             let _ = watcher.cast(Message::Died(reason));

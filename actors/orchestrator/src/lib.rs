@@ -357,7 +357,8 @@ impl State {
 
     /// Notifies this actor if another voter detects a disk rollback. Once that is ruled out, marks the disk as current.
     fn watch_memory(&self, myself: &ActorRef<Message>, log: &Log) {
-        let (env, mut doubt) = (self.env.clone(), log.rollback_suspected());
+        let env = self.env.clone();
+        let mut doubt = log.rollback_suspected();
         if *doubt.borrow() {
             tracing::warn!(
                 "the files in the data directory were changed by another program; this node will rejoin Raft after \
@@ -375,7 +376,8 @@ impl State {
                 }
             });
         }
-        let (myself, mut verdict) = (myself.clone(), log.verdict());
+        let myself = myself.clone();
+        let mut verdict = log.verdict();
         self.tasks.spawn(async move {
             if let Ok(why) = verdict.wait_for(Option::is_some).await
                 && let Some(why) = &*why
@@ -387,7 +389,8 @@ impl State {
 
     /// Tells this actor when another orchestrator refuses this process as a duplicate.
     fn watch_duplicate(&self, myself: &ActorRef<Message>, context: &Context) {
-        let (myself, mut refused_by) = (myself.clone(), context.peers.refused_by());
+        let myself = myself.clone();
+        let mut refused_by = context.peers.refused_by();
         self.tasks.spawn(async move {
             if let Ok(Some(by)) = refused_by.wait_for(Option::is_some).await.map(|by| *by) {
                 let _ = myself.cast(Message::Duplicate(by));
@@ -397,8 +400,11 @@ impl State {
 
     /// Tells this actor when a keyset comes that does not name this node.
     fn watch_roster(&self, myself: &ActorRef<Message>, context: &Context) {
-        let (myself, gate) = (myself.clone(), self.gate.clone());
-        let (mut changes, me, set) = (context.records.changes(), context.me, context.records.set().clone());
+        let myself = myself.clone();
+        let gate = self.gate.clone();
+        let mut changes = context.records.changes();
+        let me = context.me;
+        let set = context.records.set().clone();
         self.tasks.spawn(async move {
             loop {
                 let keyset = not_naming(&set.read(), me);
@@ -415,7 +421,8 @@ impl State {
     }
 
     fn reopen_later(&self, myself: &ActorRef<Message>) {
-        let (clock, myself) = (self.env.clock.clone(), myself.clone());
+        let clock = self.env.clock.clone();
+        let myself = myself.clone();
         self.tasks.spawn(async move {
             clock.sleep(REOPEN_PAUSE).await;
             let _ = myself.cast(Message::Reopen);

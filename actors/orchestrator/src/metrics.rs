@@ -54,7 +54,8 @@ pub fn measure(context: Option<Context>, page: &mut Page) {
         Some(context.connections.open().len() as u64),
     );
     {
-        let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+        let records = context.records.set().read();
+        let ledger = context.log.ledger().read();
         page.time(
             "ledger_backup_timestamp_seconds",
             "Time of the last ledger backup.",
@@ -108,7 +109,8 @@ fn client_issues(who: [(&str, &str); 2], issues: &[HealthIssue], page: &mut Page
 
 /// The space of a storage, and the age of its copies.
 fn storage(storage: &StorageHealth, page: &mut Page) {
-    let (labels, space) = ([("storage", &*storage.name)], storage.space);
+    let labels = [("storage", &*storage.name)];
+    let space = storage.space;
     let help = "Space that the storage has for backups, as measured or as stated by an admin.";
     page.gauge("storage_capacity_bytes", help, &labels, space.map(|it| it.capacity));
     page.gauge("storage_free_bytes", "Space that is left for backups.", &labels, space.map(|it| it.free));
@@ -122,10 +124,12 @@ fn storage(storage: &StorageHealth, page: &mut Page) {
 
 /// The figures of `storage usage`, and the results of pruning.
 fn usage(context: &Context, page: &mut Page) {
-    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let records = context.records.set().read();
+    let ledger = context.log.ledger().read();
     for ((repository, domain), reuse) in ledger.reuses() {
         let Some((storage, domain)) = records.storage(repository).zip(records.domain(domain)) else { continue };
-        let (labels, usage) = ([("storage", &*storage.name), ("domain", &*domain.name)], reuse.usage());
+        let labels = [("storage", &*storage.name), ("domain", &*domain.name)];
+        let usage = reuse.usage();
         page.time("usage_timestamp_seconds", "Time of the last usage measurement.", &labels, usage.map(|it| it.at));
         for (name, help, value) in [
             ("usage_stored_bytes", "Total size of all packs and index segments.", usage.map(|it| it.stored)),
@@ -162,15 +166,22 @@ fn usage(context: &Context, page: &mut Page) {
 }
 
 fn clients(context: &Context, page: &mut Page) {
-    let (mut judge, now, mut after) = (health::judge(context), context.now(), None);
+    let mut judge = health::judge(context);
+    let now = context.now();
+    let mut after = None;
     loop {
-        let (records, ledger, before) = (context.records.set().read(), context.log.ledger().read(), after);
+        let records = context.records.set().read();
+        let ledger = context.log.ledger().read();
+        let before = after;
         for enrollment in ledger.enrollments_after(before).take(AT_ONCE) {
             after = Some(enrollment.client);
             let Some((health, _)) = judge.health(&records, &ledger, enrollment, now) else { continue };
-            let (id, tags) = (enrollment.client.to_string(), health.tags.join(","));
-            let (who, report) = ([("client", &*id), ("name", records.client_name(enrollment))], health.report.as_ref());
-            let (domain, agent) = (records.domain(&enrollment.domain), report.map_or("", |(_, report)| &report.agent));
+            let id = enrollment.client.to_string();
+            let tags = health.tags.join(",");
+            let who = [("client", &*id), ("name", records.client_name(enrollment))];
+            let report = health.report.as_ref();
+            let domain = records.domain(&enrollment.domain);
+            let agent = report.map_or("", |(_, report)| &report.agent);
             let info =
                 [who[0], who[1], ("domain", domain.map_or("", |it| &it.name)), ("tags", &tags), ("agent", agent)];
             page.gauge("client_info", "A client that is expected to back up; the value is always 1.", &info, Some(1));
@@ -234,7 +245,8 @@ mod tests {
             advice: String::new(),
         });
         let findings: Findings = issues.iter().map(|issue| Finding::of("main", issue.clone())).collect();
-        let (metrics, mut watchlist) = (Metrics::default(), Watchlist::default());
+        let metrics = Metrics::default();
+        let mut watchlist = Watchlist::default();
         watchlist.update(&findings, "home", Duration::ZERO);
         metrics.set("test", move |page| {
             cluster_issues(&watchlist, page);

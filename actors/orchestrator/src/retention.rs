@@ -28,7 +28,8 @@ const MEASURE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// A client's snapshots and rules, as this node knows them.
 pub fn history(context: &Context, client: &ClientId, overrides: &[(String, String)]) -> Result<History, Failure> {
     let now = context.now();
-    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let records = context.records.set().read();
+    let ledger = context.log.ledger().read();
     History::of((&records, &ledger), client, overrides, now)
 }
 
@@ -76,7 +77,8 @@ pub async fn judged_dates(context: &Context, history: &History) -> Result<Signed
 
 /// The dates in the commit objects of these snapshots. Fails if a storage does not answer.
 pub async fn signed_dates(context: &Context, snapshots: Vec<SnapshotRecord>) -> Result<SignedDates, Failure> {
-    let (mut dates, mut unread) = (SignedDates::new(), Vec::new());
+    let mut dates = SignedDates::new();
+    let mut unread = Vec::new();
     for snapshot in snapshots {
         let cached = context.signed_dates.read().get(&snapshot.id).copied();
         match cached {

@@ -45,7 +45,8 @@ struct Made {
 impl Secrets {
     /// Secrets of the storages in `records`.
     pub fn new(env: &Env, identity: Identity, records: Shared<RecordSet>) -> Self {
-        let (made, good) = (Mutex::default(), Mutex::default());
+        let made = Mutex::default();
+        let good = Mutex::default();
         Self(Arc::new(Inner { env: env.clone(), identity, records, made, good }))
     }
 

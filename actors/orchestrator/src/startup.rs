@@ -57,7 +57,9 @@ impl State {
 
     async fn try_open_parts(&mut self, myself: &ActorRef<Message>) -> Result<(), Failure> {
         let adoption = self.membership.clone().ok_or_else(|| Failure::internal("this node has not been adopted"))?;
-        let (env, me, supervisor) = (&self.env, self.identity.node(), myself.get_cell());
+        let env = &self.env;
+        let me = self.identity.node();
+        let supervisor = myself.get_cell();
         let cluster = ClusterId::of_root(&adoption.root);
 
         let disk = disk_rollback::check(env)?;

@@ -22,7 +22,9 @@ pub struct Cutter {
 impl Cutter {
     /// A cutter of these sizes; refuses sizes that FastCDC cannot cut by.
     pub fn new(chunker: &Chunker, gear: &[u64; 256]) -> Result<Self, RepoError> {
-        let (min, average, max) = (chunker.min as usize, chunker.average as usize, chunker.max as usize);
+        let min = chunker.min as usize;
+        let average = chunker.average as usize;
+        let max = chunker.max as usize;
         let even = min.is_multiple_of(2) && average.is_multiple_of(2) && max.is_multiple_of(2);
         let known = (256..=4 << 20).contains(&average) && min >= 64 && max <= limits::CHUNK_BYTES_MAX;
         if !even || !known || min > average || average > max {

@@ -32,8 +32,10 @@ pub async fn search_path(
     snapshots: &[&SnapshotRecord],
     path: &Path,
 ) -> Result<PathSearch, RepoError> {
-    let (view, names) = (View::new(context.clone(), segments), paths::components(path)?);
-    let (mut found, mut position) = (PathSearch::default(), 0_usize);
+    let view = View::new(context.clone(), segments);
+    let names = paths::components(path)?;
+    let mut found = PathSearch::default();
+    let mut position = 0_usize;
     // Each manifest is read, because a wildcard gives the snapshots of one lineage different sources. The first
     // snapshot usually ends the search, so the batches start small.
     while position < snapshots.len() {

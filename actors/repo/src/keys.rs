@@ -129,8 +129,8 @@ impl Keys {
     /// Derives read-only keys from a key ring, for data signed with `commit_keys`.
     pub fn of_ring(ring: &Ring, client: ClientId, commit_keys: Vec<PublicKey>) -> Result<Self, RepoError> {
         let Ring { domain, generations, index, own, .. } = ring;
-        let (repository, secrets) =
-            (domain.repository, Secrets::new(own, generations, index.clone().sealing_for(domain.generation))?);
+        let repository = domain.repository;
+        let secrets = Secrets::new(own, generations, index.clone().sealing_for(domain.generation))?;
         Ok(Self { repository, domain: domain.clone(), client, commit_keys, writing: None, excerpt: None, secrets })
     }
 

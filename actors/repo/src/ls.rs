@@ -46,7 +46,8 @@ pub async fn ls(
             return Ok(());
         }
     };
-    let (mut walk, mut unread) = (Walk::new(job.path, content), None);
+    let mut walk = Walk::new(job.path, content);
+    let mut unread = None;
     while let Some(event) = walk.next(&view.trees).await? {
         let go_on = match event {
             Event::Enter(path, entry) => {

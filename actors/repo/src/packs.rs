@@ -38,7 +38,8 @@ pub async fn read_table<E, F: Future<Output = Result<Bytes, E>>>(
         opened = pack::open_end(index, &end, len);
     }
     // A pack whose table decodes has a key number, and its length fits into 32 bits.
-    let (key, len) = (pack::key_number(&end).unwrap_or_default(), len as u32);
+    let key = pack::key_number(&end).unwrap_or_default();
+    let len = len as u32;
     Ok(opened.and_then(End::table).map(|(rows, tail)| Table { pack: PackRow { name, len, tail }, key, rows }))
 }
 
@@ -65,7 +66,10 @@ pub fn join_ranges<T, P: PartialEq>(
     locate: impl Fn(&T) -> (P, u32, u32, u32),
 ) -> Vec<Vec<T>> {
     let mut groups: Vec<Vec<T>> = Vec::new();
-    let (mut last_pack, mut start, mut last_end, mut plain_total) = (None, 0, 0_u32, 0);
+    let mut last_pack = None;
+    let mut start = 0;
+    let mut last_end = 0_u32;
+    let mut plain_total = 0;
     for chunk in chunks {
         let (pack, offset, len, plain_len) = locate(&chunk);
         let end = offset.saturating_add(len);
@@ -78,10 +82,12 @@ pub fn join_ranges<T, P: PartialEq>(
             Some(group) if fits => group.push(chunk),
             _ => {
                 groups.push(vec![chunk]);
-                (start, plain_total) = (offset, u64::from(plain_len));
+                start = offset;
+                plain_total = u64::from(plain_len);
             }
         }
-        (last_pack, last_end) = (Some(pack), end);
+        last_pack = Some(pack);
+        last_end = end;
     }
     groups
 }

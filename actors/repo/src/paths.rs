@@ -74,7 +74,8 @@ pub fn with_drive_directory(relative: &Path) -> PathBuf {
 pub fn resolve_parents(files: &dyn Files, path: &Path) -> PathBuf {
     let (Some(parent), Some(last)) = (path.parent(), path.file_name()) else { return path.into() };
     let mut waiting: Vec<OsString> = parent.iter().rev().map(Into::into).collect();
-    let (mut real, mut links) = (PathBuf::new(), 0);
+    let mut real = PathBuf::new();
+    let mut links = 0;
     while let Some(name) = waiting.pop() {
         if name == ".." {
             real.pop();

@@ -109,7 +109,8 @@ pub async fn find_alike(
     directory: tree::Directory,
     name: &Blob,
 ) -> Result<Option<Entry>, RepoError> {
-    let (mut stream, mut found) = (DirectoryStream::new(directory), None);
+    let mut stream = DirectoryStream::new(directory);
+    let mut found = None;
     while let Some(entry) = stream.next(trees).await? {
         if is_alike(&entry.name.0, &name.0) && found.replace(entry).is_some() {
             return Ok(None);
@@ -123,7 +124,8 @@ pub async fn stored_spelling(view: &View, snapshot: &Snapshot, typed: &Path) -> 
     if !path::is_windows(typed) {
         return Ok(typed.to_path_buf());
     }
-    let (mut spelled, mut names) = (PathBuf::from("/"), paths::components(typed)?);
+    let mut spelled = PathBuf::from("/");
+    let mut names = paths::components(typed)?;
     for index in 0..names.len() {
         let found = view.trees.find(snapshot.manifest.directory(), &names[..=index]).await?;
         let Some(entry) = found else { return Ok(typed.to_path_buf()) };

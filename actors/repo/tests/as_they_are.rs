@@ -282,7 +282,8 @@ async fn a_file_of_many_names_is_forgotten_when_all_were_seen() {
 
 #[tokio::test]
 async fn a_file_that_changes_between_its_names_is_read_again() {
-    let (before, after) = (noise(1, 100_000), noise(1, 100_000).iter().map(|byte| !byte).collect::<Vec<_>>());
+    let before = noise(1, 100_000);
+    let after = noise(1, 100_000).iter().map(|byte| !byte).collect::<Vec<_>>();
     // The first hard link is either read or reused from the parent snapshot.
     for is_known in [false, true] {
         let mut world = World::new();
@@ -369,7 +370,8 @@ proptest! {
         label in proptest::collection::vec(any::<u8>(), 0..2000),
     ) {
         let mut world = World::new();
-        let (mut at, mut written) = (0, Vec::new());
+        let mut at = 0;
+        let mut written = Vec::new();
         for Stretch { hole, seed, len } in pieces {
             at += hole;
             written.push((at, noise(seed, len)));

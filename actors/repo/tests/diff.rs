@@ -91,7 +91,8 @@ async fn each_kind_of_difference_is_reported_in_order() {
 #[tokio::test]
 async fn data_moved_within_a_file_is_not_counted_as_added() {
     let mut world = World::new();
-    let (one, other) = (noise(1, 600_000), noise(2, 600_000));
+    let one = noise(1, 600_000);
+    let other = noise(2, 600_000);
     world.files.write("/src/f", [one.clone(), other.clone()].concat());
     world.backup(&["/src"]).await;
     world.files.write("/src/f", [other, one].concat());
@@ -143,7 +144,8 @@ async fn consumer_can_stop_a_diff_early() {
     }
     world.backup(&["/"]).await;
     let [before, after] = &world.history[..] else { unreachable!("two backups were made") };
-    let (before, after) = (before.facts.object, after.facts.object);
+    let before = before.facts.object;
+    let after = after.facts.object;
     let job = DiffJob { before, after, segments: world.segments(), path: "/".into() };
     let mut told = 0;
     let mut visit = |_: &repo::Change<'_>| {

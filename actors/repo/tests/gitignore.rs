@@ -61,7 +61,8 @@ fn kept_by_git(directory: &Path, ignore_files: &[(&str, String)]) -> BTreeSet<St
 }
 
 async fn kept_by_backup(ignore_files: &[(&str, String)]) -> BTreeSet<String> {
-    let (mut world, source) = (World::new(), Path::new("/src"));
+    let mut world = World::new();
+    let source = Path::new("/src");
     files().iter().for_each(|path| world.files.write(source.join(path), ""));
     for (parent, text) in ignore_files {
         world.files.write(source.join(parent).join(".nuthatchignore"), text.clone());
@@ -97,8 +98,8 @@ fn ignore_files_agree_with_git() {
     let config = ProptestConfig { cases, failure_persistence: None, ..ProptestConfig::default() };
     let result = TestRunner::new(config).run(&(text(), text()), |(outer, inner)| {
         let ignore_files = [("", outer), ("a", inner)];
-        let (git, backup) =
-            (kept_by_git(directory.path(), &ignore_files), runtime.block_on(kept_by_backup(&ignore_files)));
+        let git = kept_by_git(directory.path(), &ignore_files);
+        let backup = runtime.block_on(kept_by_backup(&ignore_files));
         prop_assert!(git == backup, "only git keeps {:?}; only the backup keeps {:?}", &git - &backup, &backup - &git);
         Ok(())
     });

@@ -46,13 +46,15 @@ async fn everything_comes_back() {
 /// Current readers must accept padding, which future writers may add to hide chunk lengths.
 #[test]
 fn a_chunk_may_have_padding() {
-    let (world, generation) = (World::new(), support::generation());
+    let world = World::new();
+    let generation = support::generation();
     let plain = [noise(1, 5000), vec![7; 5000]].concat();
     let frame = |plain| zstd::bulk::compress(plain, 3).unwrap();
     let padding = [&0x184D_2A50_u32.to_le_bytes()[..], &100_u32.to_le_bytes(), &[0; 100]].concat();
     let frames = [frame(&plain[..5000]), padding.clone(), frame(&plain[5000..]), padding].concat();
     let chunk_key = keys::chunk_key(&generation);
-    let (key, mut sealed) = (chunk_key.of(&plain), Vec::new());
+    let key = chunk_key.of(&plain);
+    let mut sealed = Vec::new();
     chunk::begin(&mut sealed, PayloadCodec::Zstd, frames.len());
     sealed.extend(frames);
     let id = chunk::seal(generation.cipher, &key, &mut sealed, 0);

@@ -19,8 +19,9 @@ async fn unchanged_files_are_not_opened_and_little_is_fetched() {
         world.files.write(format!("/src/d{}/f{number}", number % 7), noise(number, 5000));
     }
     world.backup(SOURCE).await;
-    let (opens, puts, gets) =
-        (world.files.opens(), world.objects.puts.load(Ordering::SeqCst), world.objects.gets.load(Ordering::SeqCst));
+    let opens = world.files.opens();
+    let puts = world.objects.puts.load(Ordering::SeqCst);
+    let gets = world.objects.gets.load(Ordering::SeqCst);
     let second = world.backup(SOURCE).await;
     assert_eq!(world.files.opens(), opens);
     assert_eq!((second.stats.files_unchanged, second.stats.bytes_read, second.stats.chunks_new), (200, 0, 0));

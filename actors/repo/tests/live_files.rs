@@ -143,7 +143,8 @@ async fn excluded_path_is_not_touched() {
         world.files.change("/src/nas", |metadata| metadata.device = 8);
         world.files.on_access("/src/nas", || unreachable!("the excluded mount was touched"));
         let job = BackupJob { rules, ..world.job(&["/src"]) };
-        let (files, blocking) = (world.context.files.clone(), &*world.context.blocking);
+        let files = world.context.files.clone();
+        let blocking = &*world.context.blocking;
         repo::count(files, blocking, &job.sources, &job.rules, &Progress::default()).await;
         let stats = world.try_backup(job).await.unwrap().stats;
         assert_eq!((stats.files, stats.excluded), (1, 1));
@@ -152,9 +153,12 @@ async fn excluded_path_is_not_touched() {
 
 #[tokio::test]
 async fn progress_names_the_path_that_is_being_accessed() {
-    let (world, progress, seen) = (World::new(), Arc::new(Progress::default()), Arc::new(Mutex::new(Vec::new())));
+    let world = World::new();
+    let progress = Arc::new(Progress::default());
+    let seen = Arc::new(Mutex::new(Vec::new()));
     world.files.write("/src/nas/file", "remote");
-    let (watched, record) = (progress.clone(), seen.clone());
+    let watched = progress.clone();
+    let record = seen.clone();
     world.files.on_access("/src/nas", move || record.lock().unwrap().push(watched.last_access().path));
     repo::backup(world.context.clone(), world.job(&["/src"]), &mut None, progress.clone()).await.unwrap();
     let seen = seen.lock().unwrap();

@@ -81,7 +81,8 @@ fn import() -> Stream {
 
 /// Backs up in parts of so many bytes until it is complete.
 async fn in_parts(world: &mut World, stream: Option<Stream>, part_bytes: u64) -> Vec<Outcome> {
-    let (mut checkpoint, mut parts) = (None, Vec::new());
+    let mut checkpoint = None;
+    let mut parts = Vec::new();
     while parts.last().is_none_or(|part: &Outcome| !part.facts.complete) {
         let job = BackupJob { part_bytes, ..job(world, &stream) };
         let part = world.go_on(job, &mut checkpoint).await.unwrap();
@@ -104,7 +105,8 @@ async fn comes_back(world: &World, is_stream: bool, target: &str) {
 #[tokio::test]
 async fn a_file_that_takes_many_parts_is_read_once() {
     let mut world = world();
-    let (files, len) = (53, HUGE + 50 * 50_000 + 200_000);
+    let files = 53;
+    let len = HUGE + 50 * 50_000 + 200_000;
     let parts = in_parts(&mut world, None, 3 << 20).await;
     assert!(parts.len() >= 5, "{} parts", parts.len());
     // The huge file has the length of a database, so its first 16 bytes are checked for SQLite's header.
@@ -147,11 +149,14 @@ async fn a_part_of_an_import_needs_all_that_it_has_read() {
 
 async fn assert_parts_need_all_chunks(world: &World, parts: &[Outcome]) {
     assert!(parts.len() >= 3, "{} parts", parts.len());
-    let (keeper, index) = (world.context.keys.keeper(), IndexKeys::new([6; 32]));
+    let keeper = world.context.keys.keeper();
+    let index = IndexKeys::new([6; 32]);
     for (number, part) in parts.iter().enumerate() {
-        let (mut nodes, mut chunks) = (BTreeMap::new(), BTreeSet::new());
+        let mut nodes = BTreeMap::new();
+        let mut chunks = BTreeSet::new();
         for path in world.objects.paths("/pack/") {
-            let (name, bytes) = (path.parse::<ObjectKey>().unwrap().name, world.objects.whole(&path));
+            let name = path.parse::<ObjectKey>().unwrap().name;
+            let bytes = world.objects.whole(&path);
             for row in pack::open(&index, &bytes).unwrap().0 {
                 let sealed = &bytes[row.offset as usize..(row.offset + row.len) as usize];
                 match node::needs(&keeper, sealed) {
@@ -205,7 +210,9 @@ async fn lose(world: &World, checkpoint: &mut Option<Checkpoint>, job: BackupJob
 
 #[tokio::test]
 async fn an_import_outlasts_its_leases_and_a_second_one_stores_nothing() {
-    let (mut world, stream, mut checkpoint) = (World::with_chunker(CHUNKER), Some(import()), None);
+    let mut world = World::with_chunker(CHUNKER);
+    let stream = Some(import());
+    let mut checkpoint = None;
     lose(&world, &mut checkpoint, BackupJob { lease: lease(&world, 1, &[]), ..job(&world, &stream) }, 0).await;
     for (number, left, part_bytes) in [(2, &[1][..], 1), (3, &[], u64::MAX)] {
         let next = BackupJob { lease: lease(&world, number, left), part_bytes, ..job(&world, &stream) };
@@ -372,10 +379,12 @@ async fn a_list_of_chunks_that_was_lost_is_made_again_by_a_backup_in_parts() {
     // The cache still has what is in it.
     world.objects.remove(&trees);
     let doubted = SuspectObject { name: trees.parse::<ObjectKey>().unwrap().name, epoch: 1, is_segment: false };
-    let (mut checkpoint, mut parts) = (None, 0);
+    let mut checkpoint = None;
+    let mut parts = 0;
     while parts == 0 || !world.history.last().unwrap().facts.complete {
         let mut next = BackupJob { part_bytes: 1, ..world.job(SOURCE) };
-        (next.lease.view.epoch, next.lease.view.doubted) = (1, vec![doubted]);
+        next.lease.view.epoch = 1;
+        next.lease.view.doubted = vec![doubted];
         // The first part's parent predates the loss. Later parts build on the previous part.
         next.lease.parent.as_mut().unwrap().epoch = u64::from(parts > 0);
         next.lease.parent_complete = None;

@@ -378,7 +378,8 @@ async fn temporary_file_of_a_concurrent_restore_is_not_used() {
     let mut world = World::new();
     world.files.write("/src/f", noise(1, 100 << 20));
     world.backup(&["/src"]).await;
-    let (inner, files) = (world.objects.clone(), (*world.files).clone());
+    let inner = world.objects.clone();
+    let files = (*world.files).clone();
     let mut context = world.context.clone();
     context.objects = Arc::new(Crowded { inner, files, left: AtomicUsize::new(1) });
     let job = world.restore_job(Some("/src"), "/out");
@@ -616,7 +617,8 @@ async fn hard_links_over_the_link_limit_become_copies() {
         assert_eq!((outcome.problems.count, outcome.copied), (0, copied), "{outcome:?}");
         for name in ["a", "b", "c", "d"] {
             assert_eq!(world.files.read(format!("{target}/{name}")), noise(1, 3_000_000), "{name}");
-            let (restored, source) = (format!("{target}/{name}"), format!("/src/{name}"));
+            let restored = format!("{target}/{name}");
+            let source = format!("/src/{name}");
             let [restored, source] = [restored, source].map(|path| world.files.metadata(path.as_ref()).unwrap());
             assert_eq!((restored.mode, restored.mtime, restored.links), (source.mode, source.mtime, links_max));
             let link = world.files.metadata(format!("{target}/link-{name}").as_ref()).unwrap();
@@ -660,7 +662,8 @@ async fn a_directory_of_somebody_else_is_not_given_away() {
     // An unfinished directory is resumed only if it was created for this name, even with an inherited group.
     world.files.change("/out/home", |metadata| metadata.uid = 1001);
     let at = |path: &str| blake3::hash(path.as_bytes()).to_hex()[..16].to_owned();
-    let (bob, own) = ("/out/home/bob", 1000);
+    let bob = "/out/home/bob";
+    let own = 1000;
     for (begun_at, mode, began, owner) in [
         (bob, UNFINISHED_DIRECTORY_MODE, own, 1001),
         (bob, 0o2000 | UNFINISHED_DIRECTORY_MODE, own, 1001),
@@ -1004,7 +1007,9 @@ async fn a_file_of_somebody_else_is_not_given_away() {
             let _ = world.files.remove("/secret".as_ref());
             world.files.write("/secret", content);
             world.files.change("/secret", |metadata| {
-                (metadata.uid, metadata.mode, metadata.mtime) = (0, 0o600, mtime);
+                metadata.uid = 0;
+                metadata.mode = 0o600;
+                metadata.mtime = mtime;
             });
             world.files.unlink("/out/f");
             world.files.hard_link("/secret".as_ref(), "/out/f".as_ref()).unwrap();

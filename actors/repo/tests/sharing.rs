@@ -195,7 +195,8 @@ async fn chunk_is_read_from_any_surviving_pack() {
         first.objects.remove(&ObjectPrefix::Pack(DOMAIN).object(pack.name).to_string());
     }
     restores(&second, &outcome, reading(&[whole]), "/whole").await;
-    let (older, newer) = (publish(&first, &one), publish(&first, &both[..]));
+    let older = publish(&first, &one);
+    let newer = publish(&first, &both[..]);
     restores(&second, &outcome, reading(&[newer, older]), "/apart").await;
 }
 

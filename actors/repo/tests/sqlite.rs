@@ -409,7 +409,9 @@ async fn database_in_a_file_system_snapshot_is_read_like_any_file() {
 #[tokio::test]
 async fn dry_run_reads_no_part_of_a_database() {
     let world = wal_world();
-    let (context, sources, listener) = (world.context.clone(), vec!["/src".into()], Arc::new(|_: &repo::Finding| ()));
+    let context = world.context.clone();
+    let sources = vec!["/src".into()];
+    let listener = Arc::new(|_: &repo::Finding| ());
     let run = repo::dry_run(context, sources, Rules::default(), None, listener, Arc::default(), Default::default());
     assert_eq!(run.await.unwrap().files, 4);
     assert_eq!(world.files.bytes_read(), 0);

@@ -96,7 +96,8 @@ async fn twice(world: &mut World) -> Vec<String> {
     let first = world.objects.paths("/pack/");
     let mut again = world.job(&["/src"]);
     again.lease.view.own.clear();
-    (again.lease.parent, again.lease.parent_complete) = (None, None);
+    again.lease.parent = None;
+    again.lease.parent_complete = None;
     world.cache.pages.lock().unwrap().clear();
     world.try_backup(again).await.unwrap();
     assert!(world.objects.paths("/pack/").len() > first.len());

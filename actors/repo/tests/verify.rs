@@ -141,7 +141,8 @@ async fn damaged_data_is_found_by_reading_it_and_named_by_file() {
     assert_eq!(report.packs_read_named, std::slice::from_ref(&path));
     // A second snapshot, made without knowing of the first, stored it again.
     let mut second = world.job(&["/src"]);
-    (second.lease.view.own, second.lease.parent) = (Vec::new(), None);
+    second.lease.view.own = Vec::new();
+    second.lease.parent = None;
     let second = world.try_backup(second).await.unwrap();
     let mut own = [world.segments().own, second.facts.segments.clone()].concat();
     let verify = async |own: &[protocol::names::ObjectName], read| {

@@ -63,7 +63,8 @@ struct Machine {
 
 impl Machine {
     fn new() -> Self {
-        let (world, cluster) = (World::new(), Arc::new(Cluster::default()));
+        let world = World::new();
+        let cluster = Arc::new(Cluster::default());
         let reader = Box::new(MemoryReader(cluster.clone(), world.context.clone()));
         Self { catalog: Catalog::new(reader, Vec::new(), Default::default(), world.clock.clone()), world, cluster }
     }
@@ -183,7 +184,8 @@ async fn shared_subtrees_are_read_once() {
     let nodes_read = async |mut search: Search| {
         let mut counts = Vec::new();
         for (position, listed) in machine.catalog.snapshots().iter().enumerate() {
-            let (view, before) = (machine.catalog.view(&listed.record).await.unwrap(), search.nodes_read());
+            let view = machine.catalog.view(&listed.record).await.unwrap();
+            let before = search.nodes_read();
             search.add(&view, listed.contents.as_ref().unwrap(), position, &mut |_, _| {}).await.unwrap();
             counts.push(search.nodes_read() - before);
         }
@@ -245,12 +247,14 @@ async fn match_is_reported_before_older_snapshots_are_read() {
     machine.back_up().await;
     machine.world.files.write("/src/file", "the second");
     let newest = machine.back_up().await;
-    let (objects, mut reported) = (&machine.world.objects, Vec::new());
+    let objects = &machine.world.objects;
+    let mut reported = Vec::new();
     let mut on_match = |snapshot, path: &Path, _: &Entry| {
         reported.push((snapshot, path.display().to_string()));
         *objects.fail_gets.lock().unwrap() = Some(RepoError::new(Kind::Retry, "the storage is down"));
     };
-    let (pattern, never) = (NamePattern::parse("file", false).unwrap(), CancellationToken::new());
+    let pattern = NamePattern::parse("file", false).unwrap();
+    let never = CancellationToken::new();
     let found = snapshots::find(&machine.catalog, pattern, Path::new("/"), 10, &mut on_match, &never).await;
     assert_eq!(found.unwrap_err().kind, Kind::Retry);
     assert_eq!(reported, [(newest.id, "/src/file".to_owned())]);

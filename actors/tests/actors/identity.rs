@@ -5,7 +5,8 @@ use testkit::{CountingRng, MemoryDisk};
 
 #[test]
 fn keys_are_made_once_and_kept() {
-    let (disk, rng) = (MemoryDisk::default(), CountingRng::default());
+    let disk = MemoryDisk::default();
+    let rng = CountingRng::default();
     let first = Identity::load_or_create(&disk, &rng).unwrap();
     let again = Identity::load_or_create(&disk, &rng).unwrap();
     assert_eq!((first.key(), first.voter()), (again.key(), again.voter()));

@@ -31,7 +31,8 @@ fn saved_profile_round_trips() {
 #[test]
 fn older_record_versions_are_rejected() {
     let mut profile = profile();
-    let (one, two) = (Subject::Domain(DomainId([1; 16])), Subject::Domain(DomainId([2; 16])));
+    let one = Subject::Domain(DomainId([1; 16]));
+    let two = Subject::Domain(DomainId([2; 16]));
     let at = |keyset, counter| Version { keyset, counter };
     assert!(profile.raise_floors(&[(one, at(1, 5)), (two, at(1, 1))]).unwrap());
     assert!(!profile.raise_floors(&[(one, at(1, 5)), (two, at(1, 1))]).unwrap());

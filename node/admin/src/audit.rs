@@ -76,7 +76,8 @@ impl Log {
     /// Downloads the audit log.
     pub async fn fetch(session: &OperatorSession) -> Result<Self, CliError> {
         let cluster = ClusterId::of_root(&session.operator.trust().root);
-        let (keyset, entries) = (session.operator.keyset().await?.1, session.operator.audit().await?);
+        let keyset = session.operator.keyset().await?.1;
+        let entries = session.operator.audit().await?;
         let names = keyset.orchestrators.iter().map(|node| (node.id(), node.name.clone())).collect();
         Ok(Self { cluster, names, labels: labels(session).await?, entries })
     }
@@ -108,7 +109,8 @@ impl Log {
 
 /// Looks up the names of the things that entries identify only by id.
 async fn labels(session: &OperatorSession) -> Result<BTreeMap<String, String>, CliError> {
-    let (records, clients) = (session.operator.records(Vec::new()).await?, session.operator.clients().await?);
+    let records = session.operator.records(Vec::new()).await?;
+    let clients = session.operator.clients().await?;
     let records = records.iter().filter_map(|record| match record.payload() {
         Payload::Domain(domain) => Some((domain.id.short(), domain.name.clone())),
         Payload::Storage(storage) => Some((storage.repository.short(), storage.name.clone())),
@@ -235,7 +237,8 @@ impl<'a> Entry<'a> {
             }),
             _ => None,
         };
-        let (number, at_ms) = (self.entry.number, self.entry.at.0);
+        let number = self.entry.number;
+        let at_ms = self.entry.at.0;
         EntryJson { number, at_ms, who: &self.who, act: self.act, about: &self.about, signature }
     }
 

@@ -108,7 +108,8 @@ async fn add(session: &OperatorSession, args: &AddArgs, output: Output) -> Resul
     }
     let root = args.root.unlock(session)?;
     let changed = session.operator.add_orchestrator(candidate, args.replace.as_deref(), &root).await.map_err(again)?;
-    let (node, name) = (&changed.node, text::safe(&changed.node.name));
+    let node = &changed.node;
+    let name = text::safe(&changed.node.name);
     output.note(&format!("Signed keyset {}. Waiting for {name} to catch up and vote ...", changed.keyset));
     let voters = session.operator.settled().await.map_err(again)?.voters().len();
     let replaced = changed.replaced.as_ref().map(|node| node.name.as_str());
@@ -187,7 +188,8 @@ async fn remove(session: &OperatorSession, args: &RemoveArgs, output: Output) ->
     let leaving = find(&roster, &args.name)?;
     roster.check_leave(leaving, false)?;
     let others = roster.keyset.orchestrators.iter().filter(|node| node.key != leaving.key);
-    let (name, others) = (text::safe(&leaving.name), others.map(|node| node.name.as_str()).collect::<Vec<_>>());
+    let name = text::safe(&leaving.name);
+    let others = others.map(|node| node.name.as_str()).collect::<Vec<_>>();
     let would = [
         format!("remove {name} ({}) from the cluster, so that it stops serving clients", leaving.address),
         format!("leave {}: {}", human::counted(others.len() as u64, "orchestrator"), text::safe(&others.join(", "))),

@@ -134,7 +134,8 @@ struct Removed<'a> {
 
 async fn remove(args: RemoveArgs, output: Output) -> Result<(), CliError> {
     let person = OperatorSession::with(&args.home, async |session| {
-        let (all, list) = (session.operator.people().await?, "nuthatch person list");
+        let all = session.operator.people().await?;
+        let list = "nuthatch person list";
         let person = choose::choose(&all, &args.person, "person", list, |it| &it.name, |it| it.key.to_string())?;
         session.operator.submit(vec![Payload::Person(Person { role: None, ..person.clone() })]).await?;
         Ok(person.clone())

@@ -22,7 +22,9 @@ pub fn without_dates(name: &str, made: Date) -> String {
     // In `01-03-2024-12-30`, only the archive's own date shows which of the numbers are the date.
     let near = [Ok(made), made.yesterday(), made.tomorrow()].into_iter().flatten();
     let exact = near.flat_map(|day| {
-        let (year, month, day) = (day.year(), day.month(), day.day());
+        let year = day.year();
+        let month = day.month();
+        let day = day.day();
         [year, year % 100].into_iter().flat_map(move |year| {
             [
                 format!("{year:02}/{month:02}/{day:02}$"),
@@ -40,7 +42,8 @@ pub fn without_dates(name: &str, made: Date) -> String {
 }
 
 fn replace(name: &str, format: &str, year: u64) -> String {
-    let (mut kept, mut rest) = (String::new(), name);
+    let mut kept = String::new();
+    let mut rest = name;
     while let Some(first) = rest.chars().next() {
         let after_date = ["", "a?", "t?"].iter().find_map(|before| {
             before.chars().chain(format.chars()).try_fold(rest, |text, letter| field(text, letter, year))

@@ -19,7 +19,8 @@ pub async fn lookup(host_and_port: &str) -> io::Result<Vec<SocketAddr>> {
         return Ok(vec![address]);
     }
     let permit = THREADS.acquire().await.map_err(io::Error::other)?;
-    let (name, (sender, answer)) = (host_and_port.to_owned(), oneshot::channel());
+    let name = host_and_port.to_owned();
+    let (sender, answer) = oneshot::channel();
     std::thread::Builder::new().name("dns".into()).spawn(move || {
         // The caller may have given up.
         let _ = sender.send(name.to_socket_addrs());

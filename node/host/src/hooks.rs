@@ -57,7 +57,9 @@ impl Hooks {
             .stdout(io::stderr())
             .stderr(Stdio::piped());
         let (mut child, mut group) = Group::spawn(&mut command).map_err(refused)?;
-        let (input, mut complaints, mut said) = (child.stdin.take(), child.stderr.take(), Vec::new());
+        let input = child.stdin.take();
+        let mut complaints = child.stderr.take();
+        let mut said = Vec::new();
         let feed = async move {
             // It need not read it.
             if let Some(mut input) = input {
@@ -173,7 +175,8 @@ mod tests {
     async fn time_out(text: &str, grace: Duration) -> (String, tempfile::TempDir) {
         let dir = tempfile::Builder::new().permissions(std::fs::Permissions::from_mode(0o700)).tempdir().unwrap();
         script(&dir.path().join("hook"), &format!("cd {}\n{text}", dir.path().display()), 0o755);
-        let (actions, timeout) = (Hooks(dir.path().into()), Duration::from_secs(3600));
+        let actions = Hooks(dir.path().into());
+        let timeout = Duration::from_secs(3600);
         let expire = async {
             let mut poll = interval(POLL);
             while !dir.path().join("ready").exists() {
@@ -219,7 +222,8 @@ mod tests {
         let dir = tempfile::Builder::new().permissions(std::fs::Permissions::from_mode(0o700)).tempdir().unwrap();
         let actions = Hooks(dir.path().into());
         let run = async |name, millis| {
-            let (variables, timeout) = (&[("WORD", "word".to_owned())], Duration::from_millis(millis));
+            let variables = &[("WORD", "word".to_owned())];
+            let timeout = Duration::from_millis(millis);
             actions.run(Hook { name, variables, input: b"word", timeout }).await
         };
         script(&dir.path().join("well"), r#"[ "$(cat)" = "$WORD" ] && { sleep 20 >/dev/null & }"#, 0o755);

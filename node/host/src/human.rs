@@ -132,7 +132,8 @@ pub fn columns(rows: &[Vec<String>], right: &[usize]) -> String {
             column.set_cell_alignment(CellAlignment::Right);
         }
     }
-    let (mut lines, mut all) = (table.lines(), String::new());
+    let mut lines = table.lines();
+    let mut all = String::new();
     for cells in rows {
         let mut line = lines.next().unwrap_or_default();
         line.push_str(&text::safe(cells.get(padded).map_or("", String::as_str)));

@@ -118,7 +118,8 @@ impl Secrets {
 
     /// Derives a key from a new passphrase, which is from now on also tried for decryption.
     pub fn add(&self, passphrase: &str) -> io::Result<Key> {
-        let (mut known, passphrase) = (self.known(), Passphrase::new(passphrase));
+        let mut known = self.known();
+        let passphrase = Passphrase::new(passphrase);
         known.next = Some(passphrase.clone());
         known.new_key(&passphrase)
     }
@@ -230,7 +231,8 @@ mod tests {
 
     #[test]
     fn keys_encrypted_with_the_raw_bytes_of_a_passphrase_file_still_open() {
-        let (raw, kdf) = ("\u{feff}cafe\u{301}", Kdf::new(&OsRandom));
+        let raw = "\u{feff}cafe\u{301}";
+        let kdf = Kdf::new(&OsRandom);
         let file = sealed(&(kdf.clone(), kdf.derive(raw).unwrap()), "client", b"keys");
         let secrets = Secrets::of(Path::new("/unused"));
         secrets.known().now = Passphrase::from_file(format!("{raw}\r\n").as_bytes()).unwrap();

@@ -118,7 +118,8 @@ pub fn safe_path(path: &(impl PathBytes + ?Sized)) -> String {
 
 /// Like [`safe_path`], but a directory ends with its system's separator.
 pub fn listed_path(path: &path::Path, is_directory: bool) -> String {
-    let (mut shown, separator) = (safe_path(path), if path::is_windows(path) { '\\' } else { '/' });
+    let mut shown = safe_path(path);
+    let separator = if path::is_windows(path) { '\\' } else { '/' };
     if is_directory && !shown.ends_with(separator) {
         shown.push(separator);
     }

@@ -102,7 +102,8 @@ impl State {
         }
         for (next, child) in (position + DOT_ENTRIES + 1..).zip(entries) {
             let (number, known) = inodes.reference(child.clone());
-            let (attributes, attributes_ttl) = (known.attributes(number), known.attributes_ttl());
+            let attributes = known.attributes(number);
+            let attributes_ttl = known.attributes_ttl();
             if reply.add_with_ttls(
                 number,
                 next,
@@ -132,7 +133,8 @@ impl Filesystem for Fuse {
 
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let Some(parent) = self.node(parent) else { return reply.error(Errno::ESTALE) };
-        let (state, name) = (self.state.clone(), name.to_owned());
+        let state = self.state.clone();
+        let name = name.to_owned();
         self.answer(async move {
             match state.tree.lookup(&parent, &name).await {
                 Ok(Some(node)) => {

@@ -94,7 +94,9 @@ impl Layout {
         if !refreshed.is_zero() && self.clock.monotonic() < *refreshed + age_max {
             return;
         }
-        let (catalog, clock, names) = (self.catalog.clone(), self.clock.clone(), self.names.clone());
+        let catalog = self.catalog.clone();
+        let clock = self.clock.clone();
+        let names = self.names.clone();
         self.tasks.spawn(async move {
             match Box::pin(catalog.refresh()).await {
                 Ok(listing) => *lock(&names) = Arc::new(Names::new(listing)),
@@ -111,10 +113,13 @@ impl Layout {
 
 impl Names {
     fn new(listing: Listing) -> Self {
-        let (mut ids, mut times, zone) = (BTreeMap::new(), BTreeMap::new(), TimeZone::system());
+        let mut ids = BTreeMap::new();
+        let mut times = BTreeMap::new();
+        let zone = TimeZone::system();
         // Older snapshots come first, so a new one never takes a name away.
         for (position, snapshot) in listing.iter().enumerate() {
-            let (short, time) = (snapshot.record.id.short(), time_name(snapshot, &zone));
+            let short = snapshot.record.id.short();
+            let time = time_name(snapshot, &zone);
             let id = if ids.contains_key(&short) { snapshot.record.id.to_string() } else { short };
             let time = if times.contains_key(&time) { format!("{time}-{id}") } else { time };
             ids.insert(id, position);

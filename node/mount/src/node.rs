@@ -156,7 +156,8 @@ impl Node {
             What::CharDevice { rdev } => (FileType::CharDevice, 0, *rdev),
             What::BlockDevice { rdev } => (FileType::BlockDevice, 0, *rdev),
         };
-        let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+        let major = rustix::fs::major(device);
+        let minor = rustix::fs::minor(device);
         FileAttr {
             ino: number,
             size,

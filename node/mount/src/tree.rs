@@ -75,7 +75,8 @@ impl Tree {
     async fn run_background(self: Arc<Self>, clock: Arc<dyn Clock>, mut started: mpsc::Receiver<FileStarted>) {
         let mut prefetcher: Option<Prefetcher> = None;
         loop {
-            let (mut period, mut is_used) = (clock.sleep(IDLE_TIMEOUT), false);
+            let mut period = clock.sleep(IDLE_TIMEOUT);
+            let mut is_used = false;
             loop {
                 let file = tokio::select! {
                     Some(file) = started.recv() => file,
@@ -111,7 +112,8 @@ impl Tree {
     pub async fn lookup(&self, parent: &Arc<Node>, name: &OsStr) -> Result<Option<Arc<Node>>, Errno> {
         match (&parent.role, &parent.entry.what) {
             (Role::Stored(source), What::Directory { content }) => {
-                let (view, path) = (self.view(parent).await?, [Blob(name.as_bytes().to_vec())]);
+                let view = self.view(parent).await?;
+                let path = [Blob(name.as_bytes().to_vec())];
                 let found = view.trees.find(content.clone(), &path).await;
                 Ok(found.map_err(|error| self.failed(parent, &error))?.map(|entry| Node::stored(parent, source, entry)))
             }
@@ -210,8 +212,8 @@ impl Tree {
             Role::Stored(source) => format!("{}:{}", source.record.id.short(), safe_path(&node.path())),
             _ => format!("snapshot {}", safe_path(node.name())),
         };
-        let (warning, mut last) =
-            (format!("cannot read {subject}: {}", error.full_message()), lock(&self.last_warning));
+        let warning = format!("cannot read {subject}: {}", error.full_message());
+        let mut last = lock(&self.last_warning);
         if *last != warning {
             tracing::warn!("{warning}");
             *last = warning;

@@ -153,7 +153,8 @@ impl ReadArgs {
 
     async fn open_with(&self, uses_disk_cache: bool, output: Output) -> Result<ReaderSession, CliError> {
         let filter = self.filter.resolve()?;
-        let (location, share) = (self.storage.location()?, self.share_file.as_deref().map(read_share).transpose()?);
+        let location = self.storage.location()?;
+        let share = self.share_file.as_deref().map(read_share).transpose()?;
         if location.is_none() && share.is_none() {
             let path = self.data.path()?;
             let (real, mut client) = match uses_disk_cache || !path.is_dir() {
@@ -164,7 +165,8 @@ impl ReadArgs {
                 Some(name) => client.read_from_copy(name).await,
                 None => Ok(()),
             };
-            let (reader, gaps) = (Box::new(client), ChainGaps::default());
+            let reader = Box::new(client);
+            let gaps = ChainGaps::default();
             let session = ReaderSession { real, reader, filter, gaps, _scratch: None };
             return match chosen {
                 Ok(()) => Ok(session),

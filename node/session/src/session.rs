@@ -70,7 +70,8 @@ async fn open(settings: EnvSettings) -> Result<RealEnv, CliError> {
 
 /// Converts the failure of a resumable operation, with the advice to run the command again.
 pub fn again(failure: Failure) -> CliError {
-    let (code, error) = (failure.code, CliError::from(failure));
+    let code = failure.code;
+    let error = CliError::from(failure);
     match code {
         Code::Retry => error.hint("Run the same command again to resume."),
         Code::Superseded => error.hint("Someone else has just made the same change."),

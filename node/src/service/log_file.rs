@@ -11,7 +11,8 @@ const LINE_BYTES_MAX: u64 = 64 << 10;
 
 /// Appends the lines of `source` to a file until `source` ends. At `bytes_max`, the file replaces `NAME.1.log`.
 pub fn record(source: impl Read, path: &Path, bytes_max: u64) {
-    let (mut source, mut line) = (BufReader::new(source), Vec::new());
+    let mut source = BufReader::new(source);
+    let mut line = Vec::new();
     while let Ok(1..) = source.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line) {
         // A full disk must not block or stop the agent.
         let _ = append(path, &line, bytes_max);

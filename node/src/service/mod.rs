@@ -64,7 +64,9 @@ pub async fn run(config: &Path, options: RunOptions) -> Result<(), CliError> {
         // On Windows, a job object ends the trial with its parent.
         #[cfg(target_os = "linux")]
         process::follow_parent()?;
-        (settings.roles, settings.metrics_listen, settings.client_schedule) = (vec![RoleName::Client], None, false);
+        settings.roles = vec![RoleName::Client];
+        settings.metrics_listen = None;
+        settings.client_schedule = false;
     }
     if !settings.roles.contains(&RoleName::Client) {
         crate::allocator::reuse_pack_buffers();

@@ -22,12 +22,18 @@ pub fn role(env: &Env, role: &StorageRole) -> Result<Role, CliError> {
         .map(|(access, secret_key)| Ok::<_, CliError>(StorageCredential::new(secret(access)?, secret(secret_key)?)));
     let given = given.transpose()?;
     let scheme = if role.tls.is_some() || !role.names.is_empty() { "https" } else { "http" };
-    let (env, role, bound) = (env.clone(), role.clone(), Arc::new(Mutex::new(None::<SocketAddr>)));
+    let env = env.clone();
+    let role = role.clone();
+    let bound = Arc::new(Mutex::new(None::<SocketAddr>));
     let start: StartRole = Arc::new(move |supervisor| {
-        let (env, bound, role, given) = (env.clone(), bound.clone(), role.clone(), given.clone());
+        let env = env.clone();
+        let bound = bound.clone();
+        let role = role.clone();
+        let given = given.clone();
         Box::pin(async move {
             let listen = bound.lock().unwrap_or_else(PoisonError::into_inner).unwrap_or(role.listen);
-            let (disk, rng) = (env.disk.clone(), env.rng.clone());
+            let disk = env.disk.clone();
+            let rng = env.rng.clone();
             let prepare = move || {
                 // This comes first, so that nothing is written where a disk is not mounted.
                 recognise(&role.dir, &*disk, &*rng)?;

@@ -98,11 +98,13 @@ fn status(state: ServiceState, code: u32) -> ServiceStatus {
 }
 
 async fn supervise_with_log(stop: &CancellationToken) -> io::Result<()> {
-    let (program, data) = (std::env::current_exe()?, os::system_data_dir());
+    let program = std::env::current_exe()?;
+    let data = os::system_data_dir();
     // Any user can create directories in ProgramData, and could plant a configuration or redirect the log.
     // This refuses such a directory. It also removes the rights that Explorer adds when an administrator opens it.
     private_dir(&data)?;
-    let ((reader, writer), path) = (io::pipe()?, data.join(LOG));
+    let (reader, writer) = io::pipe()?;
+    let path = data.join(LOG);
     let logged = CancellationToken::new();
     let logging = logged.clone().drop_guard();
     std::thread::Builder::new().name("log".into()).spawn(move || {

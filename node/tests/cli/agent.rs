@@ -70,7 +70,8 @@ impl Fleet {
 
     /// Installs a hook that logs its name to the file `acted` and then runs `script`.
     pub fn install_hook(&self, name: &str, script: &str) {
-        let (draft, path) = (self.path("draft"), self.path(&format!("actions/{name}")));
+        let draft = self.path("draft");
+        let path = self.path(&format!("actions/{name}"));
         put(&draft, &format!("#!/bin/sh\necho {name} $NUTHATCH_RESULT >>{:?}\n{script}\n", self.path("acted")));
         // Copy in a subprocess: a child that inherited an open write descriptor would cause ETXTBSY.
         assert!(std::process::Command::new("install").arg("-D").args([&draft, &path]).status().unwrap().success());

@@ -48,7 +48,8 @@ impl Receiver {
     }
 
     fn http(&self, mut stream: &TcpStream) -> std::io::Result<()> {
-        let (mut reader, mut request) = (BufReader::new(stream), String::new());
+        let mut reader = BufReader::new(stream);
+        let mut request = String::new();
         while reader.read_line(&mut request)? > 2 {}
         let len = request.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
         reader.by_ref().take(len.unwrap_or(0)).read_to_string(&mut request)?;
@@ -62,7 +63,8 @@ impl Receiver {
     }
 
     fn smtp(&self, mut stream: &TcpStream) -> std::io::Result<()> {
-        let (mut lines, mut mail) = (BufReader::new(stream).lines(), String::new());
+        let mut lines = BufReader::new(stream).lines();
+        let mut mail = String::new();
         stream.write_all(b"220 here\r\n")?;
         while let Some(line) = lines.next().transpose()? {
             mail += &format!("{line}\n");
@@ -85,8 +87,11 @@ fn alert_in(request: &str) -> Value {
 
 #[test]
 fn late_alert_and_its_resolution_survive_a_leader_crash() {
-    let (mut cluster, web, mail) = (Cluster::of_three(), Receiver::new(Receiver::http), Receiver::new(Receiver::smtp));
-    let (fleet, url) = (&cluster.fleet, |path: &str| format!("http://{}/{path}", web.address));
+    let mut cluster = Cluster::of_three();
+    let web = Receiver::new(Receiver::http);
+    let mail = Receiver::new(Receiver::smtp);
+    let fleet = &cluster.fleet;
+    let url = |path: &str| format!("http://{}/{path}", web.address);
     let add = |args: &[&str]| fleet.operator(&[&["alert", "add"], args].concat());
     put(&fleet.path("headers"), "Authorization: Bearer hush\n");
     add(&["hook", "--webhook", &url("hook"), "--header-file", &fleet.file("headers"), "--kind", "late"]).well();
@@ -145,7 +150,8 @@ fn late_alert_and_its_resolution_survive_a_leader_crash() {
 /// The detection of the forgery is tested in the simulator, with a planted fault.
 #[test]
 fn forged_ledger_alert_lasts_until_it_is_cleared() {
-    let (mut cluster, web) = (Cluster::of_three(), Receiver::new(Receiver::http));
+    let mut cluster = Cluster::of_three();
+    let web = Receiver::new(Receiver::http);
     cluster.fleet.operator(&["alert", "add", "hook", "--webhook", &format!("http://{}/", web.address)]).well();
     let noted = [&[2], &protocol::codec::encode(&(None::<u64>, 1u64, "the client \"a\" is gone", 3u64))[..]].concat();
     let file = cluster.fleet.path("two/forgery");

@@ -38,7 +38,8 @@ fn restores(fleet: &Fleet, source: &Path, target: &str) {
     assert!(same.status.success(), "{same:?}");
     let of = |root: &Path, name: &str| fs::symlink_metadata(root.join(name)).unwrap();
     for name in ["f0", "own", "other name", "link"] {
-        let (before, after) = (of(source, name), of(&below, name));
+        let before = of(source, name);
+        let after = of(&below, name);
         let told = |found: &fs::Metadata| (found.mode(), found.mtime(), found.mtime_nsec(), found.nlink());
         assert_eq!(told(&before), told(&after), "{name}");
     }

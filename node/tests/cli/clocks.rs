@@ -29,7 +29,8 @@ fn is_today(date: &Value) {
 fn a_clock_that_was_wrong_for_a_moment_is_undone() {
     let mut fleet = Fleet::ready();
     fleet.enroll("early", &fleet.token(&[])).well();
-    let (lasting, waiting) = (fleet.token(&["--expires", "3000d"]), fleet.token(&["--expires", "7d"]));
+    let lasting = fleet.token(&["--expires", "3000d"]);
+    let waiting = fleet.token(&["--expires", "7d"]);
     put(&fleet.path("source/file"), "kept\n");
     let source = fleet.path("source").to_str().unwrap().to_owned();
 

@@ -50,7 +50,8 @@ impl Bucket {
     fn of(fleet: &Fleet) -> Self {
         let given =
             |name: &str, built_in: &str| var("NUTHATCH_TEST_S3").map_or(built_in.into(), |_| var(name).unwrap());
-        let (access, secret) = (given("S3_ACCESS_KEY", "the-access-key"), given("S3_SECRET_KEY", "the-secret-key"));
+        let access = given("S3_ACCESS_KEY", "the-access-key");
+        let secret = given("S3_SECRET_KEY", "the-secret-key");
         put(&fleet.path("access"), &access);
         put(&fleet.path("secret"), &secret);
         let storage = Storage {
@@ -110,7 +111,8 @@ impl Wanted {
 
     /// Adds all client secrets that orchestrators and storage must never hold.
     fn add_keys(&mut self, profile: &Profile) {
-        let (keys, author) = (profile.present(), profile.present().author());
+        let keys = profile.present();
+        let author = profile.present().author();
         // After the client's id: the secret halves of its three keys.
         codec::encode(keys)[16..][..96].chunks(32).for_each(|seed| self.add("a private key", seed));
         author.own.iter().for_each(|own| self.add("an own secret", &own.secret));
@@ -136,9 +138,10 @@ fn dense(bytes: &[u8]) -> Vec<u8> {
 
 /// The writable memory of a process.
 fn memory(process: u32) -> Vec<Vec<u8>> {
-    let (maps, memory) =
-        (fs::read_to_string(format!("/proc/{process}/maps")), fs::File::open(format!("/proc/{process}/mem")));
-    let (maps, memory) = (maps.unwrap(), memory.unwrap());
+    let maps = fs::read_to_string(format!("/proc/{process}/maps"));
+    let memory = fs::File::open(format!("/proc/{process}/mem"));
+    let maps = maps.unwrap();
+    let memory = memory.unwrap();
     let read = |line: &str| {
         let (from, to) = line.split_once(" rw")?.0.split_once('-')?;
         let [from, to] = [from, to].map(|address| u64::from_str_radix(address, 16).unwrap());
@@ -160,11 +163,13 @@ fn files(fleet: &Fleet, directory: &str) -> Vec<Vec<u8>> {
 #[tokio::test]
 async fn orchestrators_and_storage_hold_no_key_to_a_backup() {
     let cluster = Cluster::of_three();
-    let (fleet, bucket) = (&cluster.fleet, Bucket::of(&cluster.fleet));
+    let fleet = &cluster.fleet;
+    let bucket = Bucket::of(&cluster.fleet);
     let clients = var("NUTHATCH_TEST_CLIENTS").map_or(3, |count| count.parse().unwrap());
     let key = run(nuthatch().args(["escrow", "create", "--json", "--output", &fleet.file("escrow")])).well();
     fleet.rooted(&["escrow", "set", "office", key["key"].as_str().unwrap(), "--yes"]).well();
-    let (token, mut wanted) = (token(fleet, clients), Wanted::default());
+    let token = token(fleet, clients);
+    let mut wanted = Wanted::default();
     for machine in (0..clients).map(|number| format!("machine number {number:04}")) {
         let mut content = vec![0; 20_000];
         blake3::Hasher::new().update(machine.as_bytes()).finalize_xof().fill(&mut content);
@@ -216,14 +221,17 @@ async fn orchestrators_and_storage_hold_no_key_to_a_backup() {
 #[tokio::test]
 async fn storage_writer_cannot_forge_files_or_keys_for_a_kit() {
     let fleet = Fleet::ready();
-    let (bucket, token) = (Bucket::of(&fleet), token(&fleet, 2));
+    let bucket = Bucket::of(&fleet);
+    let token = token(&fleet, 2);
     for machine in ["member", "a"] {
         put(&fleet.path("source/file"), &format!("that of {machine}\n").repeat(1000));
         fleet.enroll(machine, &token).well();
         fleet.back_up(machine).well();
     }
-    let (kit, client) = (keep(&fleet, "a", "kit"), profile(&fleet, "a").client());
-    let (mut commits, member) = (Vec::new(), profile(&fleet, "member").client());
+    let kit = keep(&fleet, "a", "kit");
+    let client = profile(&fleet, "a").client();
+    let mut commits = Vec::new();
+    let member = profile(&fleet, "member").client();
     for whose in [client, member] {
         let bytes = bucket.objects(&format!("client/{whose}")).await.remove(0).1;
         commits.push((CommitBody::with_authority(&bytes, &whose).unwrap(), bytes));
@@ -231,11 +239,13 @@ async fn storage_writer_cannot_forge_files_or_keys_for_a_kit() {
     let [((own, authority), _), ((members, _), as_it_is)] = &commits[..] else { unreachable!() };
 
     // The next commit of the client: with its authority, and with that of another kit; a member's; and rubbish.
-    let (thief, thiefs_kit) = (Signer::from_seed(&[1; 32]), Kit([2; 32]));
+    let thief = Signer::from_seed(&[1; 32]);
+    let thiefs_kit = Kit([2; 32]);
     let next =
         CommitBody { sequence: 2, manifest: members.manifest.clone(), nodes: members.nodes.clone(), ..own.clone() };
     let signed = thiefs_kit.authorize_next(authority, thief.public(), &thiefs_kit);
-    let (later, ring) = (KeyCertificate::open(&signed).unwrap(), profile(&fleet, "member").present().author());
+    let later = KeyCertificate::open(&signed).unwrap();
+    let ring = profile(&fleet, "member").present().author();
     let ring = KeyCertificate::open(&members.authority).unwrap().open_ring(&ring.ring_key, &members.ring.0).unwrap();
     let ring = Blob(later.wrap_ring(&thiefs_kit.ring_key(&later).unwrap(), &ring));
     let forged =
@@ -266,8 +276,10 @@ async fn forged_key_ring_from_old_keys_breaks_no_later_snapshot() {
     put(&fleet.path("source/file"), &"before\n".repeat(1000));
     fleet.enroll("a", &token(&fleet, 1)).well();
     fleet.back_up("a").well();
-    let (kit, stolen) = (keep(&fleet, "a", "kit"), profile(&fleet, "a"));
-    let (client, thief) = (stolen.client(), stolen.present().author());
+    let kit = keep(&fleet, "a", "kit");
+    let stolen = profile(&fleet, "a");
+    let client = stolen.client();
+    let thief = stolen.present().author();
 
     // It has rubbish under every number that comes later. A ticket would do to store it.
     let bytes = bucket.objects(&format!("client/{client}")).await.remove(0).1;

@@ -7,7 +7,8 @@ use super::fleet::{Fleet, nuthatch, put, run};
 #[test]
 fn the_demo_of_a_small_tree_does_all_that_it_says_and_leaves_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    let (source, scratch) = (dir.path().join("source"), dir.path().join("scratch"));
+    let source = dir.path().join("source");
+    let scratch = dir.path().join("scratch");
     std::fs::create_dir(&scratch).unwrap();
     for number in 0..40 {
         put(&source.join(format!("d{}/file{number}", number % 4)), &"some text\n".repeat(number * 50));
@@ -38,7 +39,8 @@ fn the_demo_refuses_to_back_itself_up() {
 #[test]
 fn the_demo_uses_an_s3_that_is_there_and_leaves_it_as_it_was() {
     let fleet = Fleet::waiting();
-    let (source, scratch) = (fleet.path("source"), fleet.path("scratch"));
+    let source = fleet.path("source");
+    let scratch = fleet.path("scratch");
     std::fs::create_dir(&scratch).unwrap();
     put(&source.join("file"), &"some text\n".repeat(1000));
     let demo = |bucket: &str| {

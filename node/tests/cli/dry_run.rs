@@ -7,7 +7,8 @@ fn a_dry_run_exits_as_the_backup_does() {
     let fleet = Fleet::ready();
     fleet.enroll("c", &fleet.token(&[])).well();
     ["source/disk/file", "source/other/file"].iter().for_each(|path| put(&fleet.path(path), "x"));
-    let (disk, other) = (fleet.file("source/disk"), fleet.file("source/other"));
+    let disk = fleet.file("source/disk");
+    let other = fleet.file("source/other");
     let set = |change: &str| fleet.operator(&["policy", "set", "cluster", change]).well();
     let both_exit = |code: i32, paths: &[&str]| {
         for command in [&["backup", "--dry-run"][..], &["backup"]] {

@@ -10,7 +10,9 @@ use super::fleet::{Fleet, run};
 fn sources_without_content_make_no_snapshot() {
     let fleet = Fleet::ready().with_source(&[]);
     fleet.enroll("c", &fleet.token(&[])).well();
-    let (source, pipe, link) = (fleet.file("source"), fleet.file("pipe"), fleet.file("link"));
+    let source = fleet.file("source");
+    let pipe = fleet.file("pipe");
+    let link = fleet.file("link");
     rustix::fs::mknodat(CWD, &pipe, FileType::Fifo, Mode::RUSR, 0).unwrap();
     symlink(&source, &link).unwrap();
     let create = |args: &[&str]| fleet.client("c", &[&["snapshot", "create"], args].concat());
@@ -30,7 +32,8 @@ fn sources_without_content_make_no_snapshot() {
 fn empty_snapshot_does_not_make_a_client_healthy() {
     let fleet = Fleet::ready().with_source(&[]);
     fleet.enroll("c", &fleet.token(&[])).well();
-    let (source, empty) = (fleet.file("source"), fleet.file("empty"));
+    let source = fleet.file("source");
+    let empty = fleet.file("empty");
     fs::create_dir(&empty).unwrap();
     for (args, health) in [
         (&[&*empty][..], "empty"),

@@ -35,7 +35,8 @@ fn encrypted_keys_require_their_passphrase() {
     fleet.enroll("a", &fleet.token(&[])).well();
     put(&fleet.path("one"), "correct horse\n");
     put(&fleet.path("two"), "battery staple\n");
-    let (source, data) = (fleet.path("source"), fleet.path("a"));
+    let source = fleet.path("source");
+    let data = fleet.path("a");
     plant(&source, 1, 9);
     let create = ["snapshot", "create", source.to_str().unwrap(), "--json"];
     let at = ["--data-dir", data.to_str().unwrap()];
@@ -86,7 +87,8 @@ fn encrypted_keys_require_their_passphrase() {
     };
     list("one").well();
     // An interrupted change leaves files under both passphrases, and can be resumed.
-    let (admin, before) = (home.join("admin.json"), fleet.path("before"));
+    let admin = home.join("admin.json");
+    let before = fleet.path("before");
     fs::copy(&admin, &before).unwrap();
     change(&fleet, &["--home", home.to_str().unwrap()], "two", Some("one")).well();
     fs::copy(&before, &admin).unwrap();

@@ -7,7 +7,8 @@ use super::fleet::Fleet;
 #[test]
 fn a_repeat_succeeds_with_any_token_of_the_cluster_and_changes_nothing() {
     let mut fleet = Fleet::ready();
-    let (old, new) = (fleet.token(&["--name", "old", "--uses", "2"]), fleet.token(&[]));
+    let old = fleet.token(&["--name", "old", "--uses", "2"]);
+    let new = fleet.token(&[]);
     let first = fleet.enroll("a", &old).well();
     assert_eq!(first["acted"], true);
     fleet.operator(&["token", "revoke", "old", "--yes"]).well();

@@ -66,7 +66,8 @@ fn two_of_three_escrow_parts_decrypt_backups_but_cannot_act_as_the_client() {
 #[test]
 fn personal_machine_uses_an_escrow_key_only_with_consent() {
     let fleet = Fleet::ready();
-    let (first, second) = (key(&fleet, "first"), key(&fleet, "second"));
+    let first = key(&fleet, "first");
+    let second = key(&fleet, "second");
     put(&fleet.path("source/file"), "content\n");
     let token = fleet.token(&[]);
     assert_eq!(fleet.enroll("early", &token).well()["escrow"], Value::Null);

@@ -38,7 +38,8 @@ fn dry_run_predicts_a_backup_of_listed_paths() {
     let create = ["snapshot", "create", "--files-from", &list, "--iexclude", "*.iso"];
 
     let dry = fleet.client("c", &[&create[..], &["--dry-run", "--exclude", "*.tmp,*.bak"]].concat());
-    let (lines, totals) = (objects(&dry), objects(&dry).pop().unwrap());
+    let lines = objects(&dry);
+    let totals = objects(&dry).pop().unwrap();
     assert!(dry.code == 0 && totals["files"] == 3 && totals["bytes_excluded"] == 15, "{dry:?}");
     assert!(totals["notes"].to_string().contains("commas"), "{dry:?}");
     let build = lines.iter().find(|line| line["path"] == fleet.file("source/a/build")).unwrap();

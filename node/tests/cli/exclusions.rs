@@ -34,7 +34,8 @@ fn all_files(fleet: &Fleet) -> Vec<String> {
 #[test]
 fn backup_and_restore_accept_the_same_spellings_of_a_path() {
     let fleet = fleet_with(&["docs/thesis"]);
-    let (source, thesis) = (fleet.file("source"), fleet.file("source/docs/thesis"));
+    let source = fleet.file("source");
+    let thesis = fleet.file("source/docs/thesis");
     let whole = format!("{}:{source}", fleet.client("c", &["snapshot", "create"]).well()["snapshot"].as_str().unwrap());
     put(thesis.as_ref(), "new work");
     let spellings = [&thesis, "/docs/thesis", "./docs/thesis", "~/docs/thesis", "$HOME/docs/thesis"];
@@ -59,7 +60,8 @@ fn backup_and_restore_accept_the_same_spellings_of_a_path() {
 fn rules_without_effect_are_reported() {
     let fleet = fleet_with(&["shared/.nobackup", "shared/file", "cache/CACHEDIR.TAG"]);
     fs::set_permissions(fleet.path("source/shared"), std::os::unix::fs::PermissionsExt::from_mode(0o777)).unwrap();
-    let (source, target) = (fleet.file("source"), fleet.file("target"));
+    let source = fleet.file("source");
+    let target = fleet.file("target");
     let rules = ["--exclude", "/typo", "--exclude", "*.tmp", "--exclude-if-present", ".nobackup", "--exclude-caches"];
     let made = in_source(&fleet, &[&["snapshot", "create", &source], &rules[..]].concat());
     assert_warns(&made, &["'/typo'", "shared/.nobackup is ignored", "cache/CACHEDIR.TAG is ignored"]);
@@ -78,7 +80,8 @@ fn rules_without_effect_are_reported() {
 fn command_line_and_fixed_policy_take_precedence_over_ignore_files() {
     let fleet = fleet_with(&["private/secret.txt", "public.txt"]);
     put(&fleet.path("source/.nuthatchignore"), "*\n!*/\n!*.txt\n");
-    let (source, rule) = (fleet.file("source"), format!("exclude+={}", fleet.file("source/private")));
+    let source = fleet.file("source");
+    let rule = format!("exclude+={}", fleet.file("source/private"));
     for args in [&[&source, "--exclude", "private/"][..], &["--set", &rule]] {
         assert_warns(&in_source(&fleet, &[&["snapshot", "create"], args].concat()), &["'!*/' is overruled"]);
         assert_eq!(fleet.stored("c"), ["public.txt"], "{args:?}");
@@ -94,7 +97,8 @@ fn command_line_and_fixed_policy_take_precedence_over_ignore_files() {
 #[test]
 fn rules_apply_below_a_source_that_is_a_symbolic_link() {
     let fleet = fleet_with(&["sub/private", "sub/public"]);
-    let (link, source) = (fleet.file("link"), fleet.file("source"));
+    let link = fleet.file("link");
+    let source = fleet.file("source");
     symlink(&source, &link).unwrap();
     fleet.client("c", &["snapshot", "create", &format!("{link}/"), "--exclude", &format!("{link}/*/private")]).well();
     assert_eq!(fleet.stored("c"), ["note", "sub/public"]);
@@ -113,7 +117,8 @@ fn rules_apply_below_a_source_that_is_a_symbolic_link() {
 #[test]
 fn data_directory_is_in_no_backup() {
     let fleet = Fleet::ready().with_source(&[]);
-    let (source, data) = (fleet.file("source"), fleet.file("source/data"));
+    let source = fleet.file("source");
+    let data = fleet.file("source/data");
     fs::create_dir(&data).unwrap();
     // The client knows its directory only by another name.
     symlink(&data, fleet.path("c")).unwrap();
@@ -136,7 +141,8 @@ fn data_directory_is_in_no_backup() {
 
 #[test]
 fn built_in_storage_is_not_backed_up_into_itself() {
-    let (fleet, other) = (fleet_with(&[]), Fleet::ready());
+    let fleet = fleet_with(&[]);
+    let other = Fleet::ready();
     fleet.client("c", &["snapshot", "create"]).well();
     assert_warns(&in_source(&fleet, &["snapshot", "create", &fleet.file("storage")]), &["objects/buckets is excluded"]);
     assert!(all_files(&fleet).iter().all(|path| !path.contains("/buckets/")));
@@ -157,7 +163,8 @@ fn named_paths_that_an_exclusion_matches_are_reported() {
     put(&fleet.path("list"), &names.map(|name| fleet.file(name)).join("\n"));
     fleet.operator(&["policy", "set", "cluster", &format!("exclude+={}", fleet.file("d/private"))]).well();
     let notes = |args: &[&str]| fleet.client("c", &[&["backup"], args].concat()).well()["notes"].to_string();
-    let (list, top) = (fleet.file("list"), fleet.file("d"));
+    let list = fleet.file("list");
+    let top = fleet.file("d");
     let listed = ["--files-from", &list, "--exclude", "*.key", "--exclude-if-present", ".skip"];
     // The ignore file counts only if its directory is a source.
     for (notes, count) in [(notes(&listed), 3), (notes(&[&listed[..], &[&top]].concat()), 4)] {

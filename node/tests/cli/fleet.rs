@@ -172,7 +172,8 @@ impl Fleet {
 
     /// Has the storage be at another address.
     pub fn relocate_storage(&mut self) {
-        let (config, old) = (self.path("storage.toml"), self.storage.said[0].clone());
+        let config = self.path("storage.toml");
+        let old = self.storage.said[0].clone();
         self.storage.kill();
         let text = std::fs::read_to_string(&config).unwrap();
         put(&config, &text.replace(old.trim_start_matches("http://"), "127.0.0.1:0"));
@@ -244,7 +245,8 @@ impl Fleet {
     }
 
     pub fn add_storage(&self, name: &str, more: &[&str]) -> Done {
-        let (access, secret) = (self.path("access"), self.path("secret"));
+        let access = self.path("access");
+        let secret = self.path("secret");
         let mut args = vec!["storage", "add", name, "--bucket", "bucket"];
         if !more.contains(&"--prefix") {
             args.extend(["--prefix", "fleet"]);

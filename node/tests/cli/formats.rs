@@ -87,7 +87,8 @@ impl Sample {
     /// Fails unless `target` holds exactly the files of a snapshot.
     #[track_caller]
     fn assert_restored(&self, number: usize, target: &Path) {
-        let (root, expected) = (target.join(SOURCE), self.snapshots[number]["files"].as_object().unwrap());
+        let root = target.join(SOURCE);
+        let expected = self.snapshots[number]["files"].as_object().unwrap();
         let paths = below(&root);
         assert_eq!(paths.len(), expected.len());
         for path in paths {
@@ -123,7 +124,8 @@ fn describe(path: &Path) -> Value {
         true => fs::read(path).unwrap(),
         false => fs::read_link(path).unwrap_or_default().into_os_string().into_encoded_bytes(),
     };
-    let (mut names, mut value) = ([0_u8; 1024], [0_u8; 4096]);
+    let mut names = [0_u8; 1024];
+    let mut value = [0_u8; 4096];
     let len = rustix::fs::llistxattr(path, &mut names[..]).unwrap();
     let mut xattrs = BTreeMap::new();
     for name in str::from_utf8(&names[..len]).unwrap().split('\0').filter(|name| name.starts_with("user.")) {
@@ -232,11 +234,13 @@ fn listed(fleet: &Fleet) -> Vec<Value> {
 
 #[test]
 fn format_1_is_imported_and_restores_identically() {
-    let (sample, fleet) = (Sample::unpack(1), new_cluster());
+    let sample = Sample::unpack(1);
+    let fleet = new_cluster();
     sample.run("snapshot list --data-dir client").fails(1, "corrupt", &["nuthatch import nuthatch-v1"]);
     let storage = sample.start_storage("127.0.0.1:0");
-    let (address, access, secret) =
-        (format!("{}/bucket/fleet", storage.said[0]), sample.file("access"), sample.file("secret"));
+    let address = format!("{}/bucket/fleet", storage.said[0]);
+    let access = sample.file("access");
+    let secret = sample.file("secret");
     import(&fleet, &sample, &[&address, "--access-key-file", &access, "--secret-key-file", &secret]).well();
     drop(storage);
     // A second run finds nothing new, also by another way to the same objects.
@@ -259,7 +263,8 @@ fn format_1_is_imported_and_restores_identically() {
 
 #[test]
 fn damage_in_format_1_is_reported_and_not_imported() {
-    let (sample, fleet) = (Sample::unpack(1), new_cluster());
+    let sample = Sample::unpack(1);
+    let fleet = new_cluster();
     let fails = |words: &[&str]| {
         let done = import(&fleet, &sample, &[&sample.file("storage")]);
         assert!(done.code != 0 && words.iter().all(|word| done.stdout.contains(word)), "{done:?}");

@@ -21,7 +21,8 @@ fn has_kind(issues: &Value, kind: &str) -> bool {
 #[track_caller]
 fn assert_everywhere(fleet: &Fleet, kind: &str) {
     eventually(|| fleet.operator(&["alert", "list"]).well(), |listed| has_kind(&listed["alerts"], kind));
-    let (status, metrics) = (fleet.operator(&["status"]).json(), scrape(&fleet.orchestrator.said[2]));
+    let status = fleet.operator(&["status"]).json();
+    let metrics = scrape(&fleet.orchestrator.said[2]);
     assert!(has_kind(&status["issues"], kind), "{status}");
     assert!(metrics.contains(&format!("nuthatch_cluster_concern{{about=\"main\",kind=\"{kind}\"")), "{metrics}");
 }
@@ -95,7 +96,8 @@ fn status_on_an_enrolled_machine_shows_that_machine() {
 #[test]
 #[ignore = "needs promtool"]
 fn every_kind_fires_a_prometheus_rule() {
-    let (mut series, mut expected) = (Vec::new(), Vec::new());
+    let mut series = Vec::new();
+    let mut expected = Vec::new();
     for kind in IssueKind::NAMES {
         for severity in ["warning", "critical"] {
             let labels = format!("kind=\"{kind}\", severity=\"{severity}\"");

@@ -27,7 +27,8 @@ fn ordered_restore_writes_only_below_the_configured_directory() {
     for role in ["operator", "viewer"] {
         fleet.operator(&["person", "add", role, &key_of(&fleet, role), "--role", role]).well();
     }
-    let (file, directory) = (fleet.file("source/letters/one"), fleet.file("source/letters"));
+    let file = fleet.file("source/letters/one");
+    let directory = fleet.file("source/letters");
     put(file.as_ref(), "first draft");
     let first = fleet.back_up("a").well()["snapshot"].as_str().unwrap().to_owned();
     put(file.as_ref(), "second draft");
@@ -40,7 +41,8 @@ fn ordered_restore_writes_only_below_the_configured_directory() {
     assert!(refused.code == 1 && refused.stdout.contains("set `restore_dir`"), "{refused:?}");
     drop(agent);
 
-    let (config, base) = (fleet.path("a.toml"), fleet.path("restores"));
+    let config = fleet.path("a.toml");
+    let base = fleet.path("restores");
     put(&config, &format!("{}restore_dir = {base:?}\n", fs::read_to_string(&config).unwrap()));
     let _agent = Node::start(&config, &["client "]);
     let restore = |source: &str| -> PathBuf {
@@ -48,10 +50,12 @@ fn ordered_restore_writes_only_below_the_configured_directory() {
         assert!(!done.stdout.contains("draft"), "{done:?}");
         base.join(done.well()["restore"]["directory"].as_str().unwrap())
     };
-    let (latest, earlier) = (restore(&file), restore(&format!("{first}:{directory}")));
+    let latest = restore(&file);
+    let earlier = restore(&format!("{first}:{directory}"));
     assert_eq!(fs::read_to_string(latest.join("one")).unwrap(), "second draft");
     assert_eq!(fs::read_to_string(earlier.join("letters/one")).unwrap(), "first draft");
-    let (private, original) = (fs::metadata(&latest).unwrap(), fs::metadata(&file).unwrap());
+    let private = fs::metadata(&latest).unwrap();
+    let original = fs::metadata(&file).unwrap();
     assert_eq!((private.mode() & 0o7777, private.uid()), (0o700, original.uid()));
 
     let why = |source: &str| order(source).json()["clients"][0]["why"].clone();
@@ -78,7 +82,8 @@ fn directory_of_an_ordered_restore_belongs_to_the_owner_of_the_file() {
     std::os::unix::fs::chown(&file, Some(OTHER_USER), None).unwrap();
     fleet.back_up("a").well();
 
-    let (config, base) = (fleet.path("a.toml"), fleet.path("restores"));
+    let config = fleet.path("a.toml");
+    let base = fleet.path("restores");
     let data = fleet.path("a");
     put(&config, &format!("data_dir = {data:?}\nroles = [\"client\"]\n[client]\nrestore_dir = {base:?}\n"));
     let _agent = Node::start(&config, &["client "]);
@@ -146,7 +151,8 @@ fn imports_keep_their_mark_through_a_rebuild_and_expire_only_once_accepted() {
     stay(&fleet.path("orchestrator.toml"), &fleet.orchestrator.said[0]);
     fleet.orchestrator = Node::start(&fleet.path("orchestrator.toml"), &["listening on ", "code "]);
     let node = format!("a={}#{}", fleet.orchestrator.said[0], fleet.orchestrator.said[1]);
-    let (access, secret) = (fleet.file("access"), fleet.file("secret"));
+    let access = fleet.file("access");
+    let secret = fleet.file("secret");
     let command = ["cluster", "rebuild", "--yes", "--orchestrator", &node];
     let storage = ["--endpoint", &fleet.storage.said[0], "--bucket", "bucket", "--prefix", "fleet"];
     let credential = ["--access-key-file", &access, "--secret-key-file", &secret];

@@ -50,7 +50,8 @@ fn fifteen_words_bring_everything_back() {
     backup("b");
     assert_eq!(backup("a")["has_kit"], false);
 
-    let (kit, other) = (words(&fleet, "a"), words(&fleet, "b"));
+    let kit = words(&fleet, "a");
+    let other = words(&fleet, "b");
     checked(&fleet, "a", &other).fails(1, "invalid", &["another client"]);
     checked(&fleet, "a", kit.rsplit_once(' ').unwrap().0).fails(1, "invalid", &["1 of them are missing"]);
     checked(&fleet, "a", "the-access-key").fails(1, "invalid", &["no recovery kit"]);

@@ -20,7 +20,8 @@ fn backup_is_encrypted_and_restores_identically() {
     assert_eq!(fs::metadata(&token).unwrap().permissions().mode() & 0o777, 0o600);
     fleet.client("c", &["enroll", "--token-file", token.to_str().unwrap(), "--name", "laptop"]).well();
 
-    let (name, words) = ("a-name-that-nobody-may-see", "words that nobody may see, again and again; ");
+    let name = "a-name-that-nobody-may-see";
+    let words = "words that nobody may see, again and again; ";
     let source = fleet.path("source");
     put(&source.join(name), &words.repeat(1000));
     put(&source.join("below/other"), "other\n");

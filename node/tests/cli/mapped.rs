@@ -33,7 +33,8 @@ fn backup_detects_mmap_write_with_unchanged_mtime() {
     let mut command = Command::new("python3");
     command.args(["-c", PROGRAM, database.to_str().unwrap()]).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut program = command.spawn().expect("python3 is installed");
-    let (mut told, mut said) = (program.stdin.take().unwrap(), BufReader::new(program.stdout.take().unwrap()));
+    let mut told = program.stdin.take().unwrap();
+    let mut said = BufReader::new(program.stdout.take().unwrap());
     let mut store = |place: u32| {
         writeln!(told, "{place}").unwrap();
         said.read_line(&mut String::new()).unwrap();

@@ -19,7 +19,8 @@ const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/prometheus"
 
 pub fn scrape(url: &str) -> String {
     let (address, _) = url.trim_start_matches("http://").split_once('/').unwrap();
-    let (mut stream, mut answer) = (TcpStream::connect(address).unwrap(), String::new());
+    let mut stream = TcpStream::connect(address).unwrap();
+    let mut answer = String::new();
     stream
         .write_all(b"GET /metrics HTTP/1.1\r\nhost: here\r\n\r\n")
         .and_then(|()| stream.read_to_string(&mut answer))

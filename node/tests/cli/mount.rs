@@ -40,7 +40,8 @@ impl Mounted {
     fn start(mut command: Command, point: PathBuf) -> Self {
         fs::create_dir_all(&point).unwrap();
         let child = command.arg(&point).arg("--json").stdout(Stdio::piped()).spawn().unwrap();
-        let (mut mounted, mut line) = (Self { child, point }, String::new());
+        let mut mounted = Self { child, point };
+        let mut line = String::new();
         BufReader::new(mounted.child.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
         assert!(line.contains(r#""ok":true"#), "{line}");
         mounted
@@ -152,7 +153,8 @@ fn a_mount_shows_snapshots_as_they_were_stored() {
     let copy = mounted.path(first.to_str().unwrap(), &source);
     assert_same(&source, &copy);
 
-    let (note, same) = (copy.join("docs/note").metadata().unwrap(), copy.join("same-note").metadata().unwrap());
+    let note = copy.join("docs/note").metadata().unwrap();
+    let same = copy.join("same-note").metadata().unwrap();
     assert_eq!((note.ino(), note.nlink()), (same.ino(), 2));
     let sparse = fs::File::open(copy.join("sparse")).unwrap();
     assert_eq!(sparse.metadata().unwrap().blocks() * 512, SPARSE_EXTENTS * 4096);

@@ -18,7 +18,8 @@ fn of_two_admins_who_choose_one_name_at_once_one_is_refused() {
     let cluster = Cluster::of_three();
     let fleet = &cluster.fleet;
     let listed = fleet.operator(&["admin", "list"]).well();
-    let (root, address) = (listed["root"].as_str().unwrap(), &cluster.node("two").said[0]);
+    let root = listed["root"].as_str().unwrap();
+    let address = &cluster.node("two").said[0];
     let made = fleet.admin("bob", &["admin", "create", "bob", "--root", root, "--orchestrator", address]).well();
     fleet.rooted(&["admin", "add", "bob", made["key"].as_str().unwrap()]).well();
     for name in ["first", "second", "third"] {
@@ -60,7 +61,8 @@ fn a_name_that_was_given_on_both_sides_of_a_partition_needs_an_id() {
     let fleet = &cluster.fleet;
     let domains = called(&fleet.operator(&["domain", "list"]).well()["domains"], "twice", "domain");
     let storages = called(&fleet.operator(&["storage", "list"]).well()["storages"], "twice", "repository");
-    let (domain_ids, storage_ids) = ([&domains[0][..12], &domains[1][..12]], [&storages[0][..12], &storages[1][..12]]);
+    let domain_ids = [&domains[0][..12], &domains[1][..12]];
+    let storage_ids = [&storages[0][..12], &storages[1][..12]];
     fleet.operator(&["token", "create", "--domain", "twice"]).fails(1, "invalid", &domain_ids);
     fleet.operator(&["policy", "set", "domain:twice", "transfers=2"]).fails(1, "invalid", &domain_ids);
     fleet.operator(&["domain", "create", "new", "--storage", "twice"]).fails(1, "invalid", &storage_ids);

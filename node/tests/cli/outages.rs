@@ -351,7 +351,8 @@ fn clients_follow_a_storage_to_its_new_address() {
 #[test]
 fn the_built_in_storage_does_not_begin_where_its_disk_is_not_mounted() {
     let mut fleet = Fleet::ready();
-    let (objects, disk) = (fleet.path("storage/objects"), fleet.path("disk"));
+    let objects = fleet.path("storage/objects");
+    let disk = fleet.path("disk");
     let start = |fleet: &Fleet| run(nuthatch().args(["node", "run", "--config"]).arg(fleet.path("storage.toml")));
     fleet.storage.kill();
     fs::rename(&objects, &disk).unwrap();

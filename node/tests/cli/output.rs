@@ -54,7 +54,8 @@ fn notes_are_in_the_last_json_object() {
 fn names_are_escaped_in_text_and_unchanged_in_json() {
     const NAME: &str = "s\x1b[31m\u{9b}\u{202e}\r";
     let fleet = backed_up();
-    let (source, gone) = (fleet.file(NAME), fleet.file("gone\x1b[1m"));
+    let source = fleet.file(NAME);
+    let gone = fleet.file("gone\x1b[1m");
     for name in [&b"red\x1b[31m"[..], b"two\nlines", b"\xfe", b"\xff"] {
         put(&fleet.path(NAME).join(OsStr::from_bytes(name)), "x");
     }

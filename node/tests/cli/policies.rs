@@ -21,7 +21,8 @@ fn explained(fleet: &Fleet, what: &str, field: &str) -> Vec<String> {
 #[test]
 fn backup_follows_the_merged_policy_that_explain_shows() {
     let fleet = Fleet::ready().with_source(&["exclude=*.tmp", "exclude+=cache/old"]);
-    let (source, big) = (fleet.file("source"), "x".repeat(5000));
+    let source = fleet.file("source");
+    let big = "x".repeat(5000);
     for (name, text) in [
         ("a.tmp", "x"),
         ("keep.tmp", "x"),
@@ -56,7 +57,8 @@ fn backup_follows_the_merged_policy_that_explain_shows() {
         ("films/big", "cluster"),
         ("no/f", "domain:laptops"),
     ] {
-        let (path, size) = (format!("{source}/{name}"), if name.ends_with("big") { "5kB" } else { "1B" });
+        let path = format!("{source}/{name}");
+        let size = if name.ends_with("big") { "5kB" } else { "1B" };
         let said = fleet.operator(&["policy", "test", "a", &path, "--size", size]).well();
         assert_eq!((&said["included"], &said["from"]), (&json!(stored.contains(&name.into())), &json!(from)), "{name}");
     }
@@ -91,7 +93,8 @@ fn always_read_applies_from_the_policy_and_from_set() {
 #[test]
 fn policies_survive_export_import_and_rollback() {
     let fleet = Fleet::ready();
-    let (dir, policy) = (fleet.file("git"), |args: &[&str]| fleet.operator(&[&["policy"], args].concat()));
+    let dir = fleet.file("git");
+    let policy = |args: &[&str]| fleet.operator(&[&["policy"], args].concat());
     fleet.enroll("a/b", &fleet.token(&[])).well();
     fleet.set("tag:laptop", &["--preset", "laptop", "-m", "to begin"]);
     fleet.set("client:a/b", &["nice=3"]);
@@ -160,7 +163,8 @@ fn a_change_without_a_majority_is_refused_with_the_command_to_repeat_it() {
 #[test]
 fn a_machine_that_moves_to_another_storage_restores_from_both_also_after_a_rebuild() {
     let mut cluster = Cluster::of_three();
-    let (fleet, other) = (&cluster.fleet, Fleet::waiting());
+    let fleet = &cluster.fleet;
+    let other = Fleet::waiting();
     fleet.add_storage("abroad", &["--endpoint", &other.storage.said[0]]).well();
     fleet.set("cluster", &[&format!("sources={}", fleet.file("source"))]);
     fleet.set("tag:abroad", &["storage=abroad"]);

@@ -224,7 +224,8 @@ fn clients_go_on_though_they_have_seen_newer_records_than_the_backup_has() {
     for _ in 0..2 {
         cluster.fleet.add_storage("main", &["--adopt"]).well();
     }
-    let (key, passphrase) = ("d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a", cluster.passphrase());
+    let key = "d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a";
+    let passphrase = cluster.passphrase();
     cluster.fleet.operator(&["admin", "add", "bob", key, "--passphrase-file", &passphrase]).well();
     back_up(&cluster, "c");
     NAMES.iter().for_each(|name| cluster.lose(name));
@@ -242,7 +243,8 @@ fn clients_go_on_though_they_have_seen_newer_records_than_the_backup_has() {
 /// Adds another storage, with a domain and a client.
 fn add_servers(cluster: &Cluster) {
     let at = |name: &str| cluster.fleet.path(name).to_str().unwrap().to_owned();
-    let (access, secret) = (at("access"), at("secret"));
+    let access = at("access");
+    let secret = at("secret");
     let mut add = vec!["storage", "add", "second", "--bucket", "bucket", "--prefix", "other"];
     add.extend(["--access-key-file", &access, "--secret-key-file", &secret]);
     add.extend(["--endpoint", &cluster.fleet.storage.said[0]]);
@@ -297,7 +299,8 @@ fn rebuild_uses_the_newest_ledger_backup_of_all_storages() {
     let (mut cluster, _) = at_work();
     add_servers(&cluster);
     let place = |prefix: &str| cluster.fleet.path("storage/objects/buckets/bucket").join(prefix).join("cluster");
-    let (now, then) = (place("fleet"), cluster.fleet.path("then"));
+    let now = place("fleet");
+    let then = cluster.fleet.path("then");
     assert!(Command::new("cp").arg("-a").args([&now, &then]).status().unwrap().success());
     cluster.fleet.enroll("d", &cluster.fleet.token(&[])).well();
     cluster.wait_status(|status| status["backup"]["clients"] == 3);
@@ -312,7 +315,8 @@ fn a_storage_that_has_moved_since_the_backup_is_found_where_it_is() {
     let (mut cluster, _) = at_work();
     let buckets = cluster.fleet.path("storage/objects/buckets");
     std::fs::create_dir(buckets.join("attic")).unwrap();
-    let (access, secret) = (cluster.fleet.path("access"), cluster.fleet.path("secret"));
+    let access = cluster.fleet.path("access");
+    let secret = cluster.fleet.path("secret");
     let add = |name: &str, bucket: &str, more: &[&str]| {
         let keys = ["--access-key-file", access.to_str().unwrap(), "--secret-key-file", secret.to_str().unwrap()];
         let place = ["--endpoint", &cluster.fleet.storage.said[0], "--bucket", bucket, "--prefix", name];
@@ -322,7 +326,8 @@ fn a_storage_that_has_moved_since_the_backup_is_found_where_it_is() {
     add("third", "bucket", &[]);
     cluster.fleet.enroll("d", &cluster.fleet.token(&[])).well();
     cluster.wait_status(|status| status["backup"]["clients"] == 2);
-    let (now, then) = (buckets.join("bucket/fleet/cluster"), cluster.fleet.path("then"));
+    let now = buckets.join("bucket/fleet/cluster");
+    let then = cluster.fleet.path("then");
     assert!(Command::new("cp").arg("-a").args([&now, &then]).status().unwrap().success());
 
     std::fs::rename(buckets.join("attic/second"), buckets.join("bucket/second")).unwrap();

@@ -33,7 +33,8 @@ fn recovery_by_kit_locks_out_the_stolen_machine() {
     // The thief has all that is on the disk, and that gives him no new keys.
     fleet.client("a", &["key", "rotate", "--yes"]).fails(1, "invalid", &["not on its disk"]);
 
-    let (back, thesis) = (fleet.file("back"), fleet.file("source/thesis"));
+    let back = fleet.file("back");
+    let thesis = fleet.file("source/thesis");
     let shown = recover(&fleet, "new", &kit, &["--to", &back]).well();
     assert_eq!((&shown["acted"], &shown["name"], &shown["snapshots"]), (&json!(false), &json!("a"), &json!(1)));
     assert!(!fleet.path("back").exists() && !fleet.path("new/client").exists());
@@ -123,7 +124,8 @@ fn the_root_key_alone_goes_on_when_the_operators_machine_is_gone() {
     fs::copy(fleet.path("home/root.json"), fleet.path("root.json")).unwrap();
     fs::rename(fleet.path("home"), fleet.path("thief")).unwrap();
     put(&fleet.path("wrong"), "battery staple\n");
-    let (key, at) = (fleet.file("root.json"), &fleet.orchestrator.said[0]);
+    let key = fleet.file("root.json");
+    let at = &fleet.orchestrator.said[0];
     let regain = ["admin", "recover", "ada", "--root-key", &key, "--orchestrator", at];
     fleet.operator(&[&regain[..], &["--passphrase-file", &fleet.file("wrong")]].concat()).fails(
         1,

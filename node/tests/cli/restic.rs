@@ -34,7 +34,8 @@ fn random(seed: [u8; 2]) -> impl FnMut(u64) -> u64 {
 
 /// Makes a history with gaps from minutes to months, as the snapshots of one host.
 fn history(repository: &Path, source: &Path, host: u8) -> Vec<Dated> {
-    let (mut below, mut secs) = (random([0, host]), 1_400_000_000);
+    let mut below = random([0, host]);
+    let mut secs = 1_400_000_000;
     let snapshot = |sequence| {
         let longest = [HOUR, 30 * HOUR, 240 * HOUR, 4000 * HOUR][below(4) as usize];
         secs += 1 + below(longest);
@@ -48,7 +49,9 @@ fn history(repository: &Path, source: &Path, host: u8) -> Vec<Dated> {
 fn policy(number: u8) -> (Keep, Vec<String>) {
     let mut below = random([1, number]);
     let mut count = |most| if below(2) == 0 { 0 } else { 1 + below(most) as u32 };
-    let (last, periods, hours) = (count(4), [6, 10, 8, 14, 4].map(&mut count), count(3000));
+    let last = count(4);
+    let periods = [6, 10, 8, 14, 4].map(&mut count);
+    let hours = count(3000);
     let mut args = vec!["forget".into(), "--dry-run".into(), "--no-lock".into(), format!("--keep-last={last}")];
     args.extend(PERIODS.iter().zip(periods).map(|(period, count)| format!("--keep-{period}={count}")));
     args.extend((hours > 0).then(|| format!("--keep-within={hours}h")));
@@ -59,7 +62,8 @@ fn policy(number: u8) -> (Keep, Vec<String>) {
 #[test]
 #[ignore = "needs minutes and restic 0.18"]
 fn retention_keeps_all_that_restic_keeps() {
-    let (dir, source) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let source = tempfile::tempdir().unwrap();
     restic(dir.path(), &["init".into()]);
     let histories: Vec<Vec<Dated>> = (0..HISTORIES).map(|host| history(dir.path(), source.path(), host)).collect();
     for (keep, args) in (0..POLICIES).map(policy).filter(|(keep, _)| !keep.is_off()) {

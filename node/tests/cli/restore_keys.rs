@@ -41,7 +41,8 @@ fn restore_skips_the_data_directory_in_use_and_says_so() {
     let fleet = with_old_snapshot();
     fs::rename(fleet.path("a"), fleet.path(DATA)).unwrap();
     symlink(fleet.path(DATA), fleet.path("alias")).unwrap();
-    let (source, from) = (fleet.file("source"), format!("latest:{}", fleet.file("source")));
+    let source = fleet.file("source");
+    let from = format!("latest:{}", fleet.file("source"));
     for (data, overwrite) in [(DATA, "if-changed"), ("alias", "always"), (DATA, "never")] {
         let done = fleet.client(data, &["restore", &from, &source, "--overwrite", overwrite]).well();
         assert_eq!(done["skipped_data_dirs"], json!([fleet.file(DATA)]), "{done}");
@@ -77,7 +78,8 @@ fn recover_keeps_the_new_keys_where_the_snapshot_has_the_old_ones() {
     let fleet = with_old_snapshot();
     // Everything is restored below `root`, where the new data directory has the place of the old one.
     let below = |path: &str| format!("root{}", fleet.file(path));
-    let (kit, data) = (words(&fleet, "a"), below(DATA));
+    let kit = words(&fleet, "a");
+    let data = below(DATA);
     fs::create_dir_all(fleet.path(&below("source/home"))).unwrap();
     for more in [&[][..], &["--overwrite", "always"]] {
         let done = recover(&fleet, &data, &kit, &[&["--to", &fleet.file("root"), "--yes"], more].concat()).well();

@@ -195,8 +195,10 @@ impl User {
 #[test]
 fn a_user_restores_into_a_read_only_directory_and_through_an_own_link() {
     let user = User::new();
-    let (source, file) = (user.0.path("user/source"), user.0.path("user/source/file"));
-    let (from, from_file) = (format!("latest:{}", source.display()), format!("latest:{}", file.display()));
+    let source = user.0.path("user/source");
+    let file = user.0.path("user/source/file");
+    let from = format!("latest:{}", source.display());
+    let from_file = format!("latest:{}", file.display());
     put(&file, "old\n");
     chmod(&source, 0o755);
     user.run(&["snapshot", "create", "source"]).well();
@@ -220,7 +222,8 @@ fn a_user_restores_into_a_read_only_directory_and_through_an_own_link() {
 fn a_user_restores_a_read_only_file_with_an_acl_and_extended_attributes() {
     const ACL: &str = "system.posix_acl_access";
     let user = User::new();
-    let (original, restored) = (user.0.path("user/source/file"), user.0.path("user/out/file"));
+    let original = user.0.path("user/source/file");
+    let restored = user.0.path("user/out/file");
     put(&original, "content\n");
     // Mode 444, and user 1001 may read: tag, permissions and id of each entry.
     let entries = [(1_u16, u32::MAX), (2, 1001), (4, u32::MAX), (16, u32::MAX), (32, u32::MAX)];
@@ -234,8 +237,8 @@ fn a_user_restores_a_read_only_file_with_an_acl_and_extended_attributes() {
         getxattr(&restored, name, &mut value).ok().map(|len| value[..len].to_vec())
     };
     let state = || (get("user.note"), get("user.extra"), get(ACL), mode(&restored));
-    let (expected, from) =
-        ((Some(b"kept".to_vec()), None, Some(acl.clone()), 0o444), format!("latest:{}", original.display()));
+    let expected = (Some(b"kept".to_vec()), None, Some(acl.clone()), 0o444);
+    let from = format!("latest:{}", original.display());
     user.run(&["snapshot", "create", "source"]).well();
     user.run(&["restore", &from, "out"]).well();
     assert_eq!(state(), expected);

@@ -154,7 +154,8 @@ fn stale_journal_fails_a_restore_unless_it_is_deleted() {
     back_up(&fleet);
     let wal = fleet.path("source/app.db-wal");
     fs::write(&wal, [&b"\x37\x7f\x06\x82"[..], &[1; 100]].concat()).unwrap();
-    let (latest, target) = (format!("latest:{}", fleet.file("source")), fleet.file("source"));
+    let latest = format!("latest:{}", fleet.file("source"));
+    let target = fleet.file("source");
     let restore =
         |more: &[&str]| fleet.client("a", &[&["restore", &latest, &target, "--overwrite", "always"], more].concat());
 

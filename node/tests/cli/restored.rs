@@ -142,7 +142,8 @@ fn restore_flags(of_file: IFlags, of_directory: IFlags) {
     };
     let fleet = Fleet::ready();
     fleet.enroll("c", &fleet.token(&[])).well();
-    let (source, target) = (fleet.path("source"), fleet.path("target"));
+    let source = fleet.path("source");
+    let target = fleet.path("target");
     ["plain", "kept", "dir/inside", "for-ever/record", "locked"].iter().for_each(|name| put(&source.join(name), name));
     fs::hard_link(source.join("locked"), source.join("also-locked")).unwrap();
     ["kept", "dir"].iter().for_each(|name| set(&source.join(name), NOT_DUMPED).unwrap());
@@ -199,7 +200,9 @@ fn a_path_of_four_thousand_bytes_comes_back() {
 fn a_restore_never_leads_out_of_its_target() {
     let fleet = Fleet::ready();
     fleet.enroll("c", &fleet.token(&[])).well();
-    let (source, target, outside) = (fleet.path("source"), fleet.path("target"), fleet.path("outside"));
+    let source = fleet.path("source");
+    let target = fleet.path("target");
+    let outside = fleet.path("outside");
     put(&source.join("dir/file"), "new\n");
     put(&source.join("file"), "new\n");
     fleet.client("c", &["snapshot", "create", source.to_str().unwrap()]).well();

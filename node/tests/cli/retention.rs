@@ -77,7 +77,8 @@ fn a_prune_frees_what_only_forgotten_snapshots_need() {
     admin(&fleet, &format!("{forget} --yes")).well();
 
     admin(&fleet, "snapshot forget --all-clients --forgotten --now --yes").well();
-    let (before, preview) = (stored(&fleet), admin(&fleet, "storage prune --dry-run --max-unused 0").well());
+    let before = stored(&fleet);
+    let preview = admin(&fleet, "storage prune --dry-run --max-unused 0").well();
     assert_eq!((number(&preview["domains"][0], "bytes_freeable") / MIB, stored(&fleet)), (4, before), "{preview}");
     let pruned = admin(&fleet, "storage prune --now --max-unused 0").well();
     assert_eq!((number(&pruned, "snapshots_purged"), number(&pruned, "bytes_freed") / MIB), (3, 4), "{pruned}");
@@ -142,7 +143,8 @@ fn the_policy_expires_snapshots_and_a_pin_keeps_one() {
 fn retention_keeps_the_newest_intact_snapshot_when_newer_ones_lose_data() {
     let fleet = Fleet::ready();
     fleet.enroll("a", &fleet.token(&[])).well();
-    let (mut made, mut own_packs) = (Vec::new(), Vec::new());
+    let mut made = Vec::new();
+    let mut own_packs = Vec::new();
     for seed in 1..=3 {
         let earlier = objects(&fleet, "/pack/");
         made.push(back_up(&fleet, "a", seed));

@@ -26,7 +26,8 @@ fn in_step(cluster: &Cluster) {
 #[test]
 fn a_restored_data_directory_is_not_voted_with() {
     let mut cluster = Cluster::of_three();
-    let (one, aside) = (cluster.fleet.path("one"), cluster.fleet.path("aside"));
+    let one = cluster.fleet.path("one");
+    let aside = cluster.fleet.path("aside");
     // While it runs, as a careless backup would.
     cluster.stop("one");
     copy(&one, &aside);
@@ -72,7 +73,8 @@ fn a_restored_data_directory_is_not_voted_with() {
 #[test]
 fn a_data_directory_that_was_only_moved_is_vouched_for() {
     let mut cluster = Cluster::of_three();
-    let (two, moved) = (cluster.fleet.path("two"), cluster.fleet.path("moved"));
+    let two = cluster.fleet.path("two");
+    let moved = cluster.fleet.path("moved");
     cluster.stop("two");
     copy(&two, &moved);
     std::fs::remove_dir_all(&two).unwrap();
@@ -107,7 +109,8 @@ fn changed_file_attributes_do_not_stop_an_orchestrator_from_voting() {
     cluster.fleet.enroll("c", &token).well();
 
     // One that was written over in place looks the same, and is found out by the others.
-    let (two, aside) = (cluster.fleet.path("two"), cluster.fleet.path("aside"));
+    let two = cluster.fleet.path("two");
+    let aside = cluster.fleet.path("aside");
     cluster.stop("two");
     copy(&two, &aside);
     cluster.again("two");

@@ -40,14 +40,17 @@ fn forward(server: String) -> String {
 #[ignore = "needs IPv6 on loopback"]
 fn one_forwarded_tcp_port_serves_clients_and_obeys_admin_listen() {
     let dir = tempfile::tempdir().unwrap();
-    let (site, config, source) = (dir.path(), dir.path().join("home/server.toml"), dir.path().join("source"));
+    let site = dir.path();
+    let config = dir.path().join("home/server.toml");
+    let source = dir.path().join("source");
     let command = |line: &str| command(site, line);
     put(&site.join("pass"), "correct horse battery staple\n");
     plant(&source, 1, 1);
     let flags = "--no-service --address 127.0.0.1 --port 0 --storage-port 0 --passphrase-file pass";
     let made = command(&format!("setup --dir disk {flags} --source {}", source.display())).well();
     let local = made["address"].as_str().unwrap();
-    let (mut server, public) = (Node::start(&config, &["serving "]), forward(local.to_owned()));
+    let mut server = Node::start(&config, &["serving "]);
+    let public = forward(local.to_owned());
 
     command("cluster set-public home.example").fails(2, "usage", &["HOST:PORT"]);
     let wrong = command("cluster set-public 127.0.0.1:1 --passphrase-file pass").well();

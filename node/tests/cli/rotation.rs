@@ -62,7 +62,8 @@ fn former_member_does_not_get_the_rotated_domain_secret() {
 #[test]
 fn replaced_root_key_grants_no_access() {
     let (fleet, kit) = at_work();
-    let (early, at) = (fleet.token(&[]), fleet.orchestrator.said[0].clone());
+    let early = fleet.token(&[]);
+    let at = fleet.orchestrator.said[0].clone();
     fs::copy(fleet.path("home/root.json"), fleet.path("old.json")).unwrap();
     fs::copy(fleet.path("passphrase"), fleet.path("old")).unwrap();
     put(&fleet.path("next"), "another horse altogether\n");
@@ -91,8 +92,10 @@ fn replaced_root_key_grants_no_access() {
 pub fn burn_and_rebuild(cluster: &mut Cluster) {
     let names = ["one", "two", "three"];
     names.iter().for_each(|name| cluster.lose(name));
-    let (named, fleet) = (names.map(|name| cluster.again(name)), &cluster.fleet);
-    let (access, secret) = (fleet.file("access"), fleet.file("secret"));
+    let named = names.map(|name| cluster.again(name));
+    let fleet = &cluster.fleet;
+    let access = fleet.file("access");
+    let secret = fleet.file("secret");
     let mut args = vec!["cluster", "rebuild", "--yes", "--bucket", "bucket", "--prefix", "fleet"];
     args.extend(["--endpoint", &fleet.storage.said[0], "--access-key-file", &access, "--secret-key-file", &secret]);
     named.iter().for_each(|name| args.extend(["--orchestrator", name]));
@@ -118,7 +121,8 @@ fn rotation_survives_the_immediate_loss_of_all_orchestrators() {
     fleet.back_up("a").well();
     burn_and_rebuild(&mut cluster);
 
-    let (fleet, at) = (&cluster.fleet, &cluster.node("one").said[0]);
+    let fleet = &cluster.fleet;
+    let at = &cluster.node("one").said[0];
     fleet.back_up("a").well();
     fleet.typing("new", &["recover", "--orchestrator", at, "--to", &fleet.file("back"), "--yes"], &kit).well();
     by_kit(fleet, &["restore", "latest", &fleet.file("read")]).well();
@@ -141,7 +145,8 @@ fn a_rebuild_finishes_a_rotation_of_which_the_backup_has_the_beginning() {
     keep_ledger_backups(&cluster.fleet, &early);
     burn_and_rebuild(&mut cluster);
 
-    let (fleet, at) = (&cluster.fleet, &cluster.node("one").said[0]);
+    let fleet = &cluster.fleet;
+    let at = &cluster.node("one").said[0];
     fleet.typing("new", &["recover", "--orchestrator", at, "--to", &fleet.file("back"), "--yes"], &kit).well();
     fleet.assert_restored("source", "back");
 }

@@ -80,7 +80,8 @@ fn a_second_client_stores_nearly_nothing_of_what_the_first_has() {
     assert!(number(&first, "bytes_stored") > 64 << 20, "{first}");
     published(&fleet);
     let second = fleet.client("b", &["snapshot", "create", path]).well();
-    let (stored, all) = (number(&second, "bytes_stored"), number(&first, "bytes_stored"));
+    let stored = number(&second, "bytes_stored");
+    let all = number(&first, "bytes_stored");
     assert!(stored < all / 100, "{stored} bytes of {all}: {second}");
     restored(&fleet, "b", &source, "target");
     // A file of its own comes to it, and the first has it next.

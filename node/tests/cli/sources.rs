@@ -88,7 +88,8 @@ fn excluded_paths_are_not_backed_up() {
 fn links_as_sources_holes_and_labels() {
     let fleet = Fleet::ready();
     fleet.enroll("c", &fleet.token(&[])).well();
-    let (real, link) = (fleet.path("real"), fleet.path("link"));
+    let real = fleet.path("real");
+    let link = fleet.path("link");
     put(&real.join("file"), "content");
     symlink(&real, &link).unwrap();
     let shown = run(fleet.client_command("c", &["snapshot", "create", "--allow-empty"]).arg(&link));

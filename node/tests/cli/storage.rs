@@ -44,11 +44,13 @@ fn text(path: &Path) -> &str {
 fn storage_with_a_private_ca_works_for_all_nodes() {
     let fleet = Fleet::waiting();
     fleet.init(&fleet.orchestrator.said[1]).well();
-    let (right, wrong) = (authority("right"), authority("wrong"));
+    let right = authority("right");
+    let wrong = authority("wrong");
     let storage = tls_storage(&fleet, &right);
     let endpoint = storage.said[0].as_str();
     assert!(endpoint.starts_with("https://127.0.0.1:"), "{endpoint}");
-    let (ca, wrong_ca) = (fleet.path("ca.pem"), fleet.path("wrong-ca.pem"));
+    let ca = fleet.path("ca.pem");
+    let wrong_ca = fleet.path("wrong-ca.pem");
     put(&ca, &right.pem());
     put(&wrong_ca, &wrong.pem());
 
@@ -80,7 +82,8 @@ fn storage_with_a_private_ca_works_for_all_nodes() {
 #[test]
 fn storage_check_reports_enforcement_and_its_consequences() {
     let fleet = Fleet::waiting();
-    let (access, secret) = (fleet.path("access"), fleet.path("secret"));
+    let access = fleet.path("access");
+    let secret = fleet.path("secret");
     let keys = ["--access-key-file", text(&access), "--secret-key-file", text(&secret)];
     let check = |more: &[&str]| fleet.operator(&[&["storage", "check"], more, &keys].concat());
     fleet.init(&fleet.orchestrator.said[1]).well();

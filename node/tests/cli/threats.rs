@@ -7,7 +7,8 @@ const THREATS: &str = include_str!("../../../THREATS.md");
 #[test]
 fn the_tests_that_show_each_threat_exist() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    let (mut file, mut shown) = (String::new(), 0);
+    let mut file = String::new();
+    let mut shown = 0;
     // Every second piece is a code span.
     for word in THREATS.split('`').skip(1).step_by(2) {
         if word.starts_with(|letter: char| letter.is_lowercase()) && word.contains('/') {

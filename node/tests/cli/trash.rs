@@ -130,7 +130,8 @@ async fn trash_expires_by_running_time_and_not_by_the_wall_clock() {
     store.put_new("deleted", "12345".into()).await.unwrap();
     store.delete("deleted").await.unwrap();
     fleet.storage.kill();
-    let (config, clock) = (fleet.path("storage.toml"), fleet.path("storage/objects/trash/clock"));
+    let config = fleet.path("storage.toml");
+    let clock = fleet.path("storage/objects/trash/clock");
     // A storage expires its trash when it starts, and saves the clock when it stops.
     let stop = |node: Node| {
         node.signal(Signal::TERM);
@@ -169,7 +170,8 @@ async fn root_restores_as_the_owner_of_the_storage() {
     store.put_new("a/b", "12345".into()).await.unwrap();
     store.delete("a/b").await.unwrap();
     fleet.storage.kill();
-    let (objects, directory) = (fleet.path("storage/objects"), fleet.path("storage/objects/buckets/bucket/fleet/a"));
+    let objects = fleet.path("storage/objects");
+    let directory = fleet.path("storage/objects/buckets/bucket/fleet/a");
     fs::remove_dir(&directory).unwrap();
     assert!(Command::new("chown").args(["-R", "4321:4321"]).arg(&objects).status().unwrap().success());
     assert_eq!(node(&fleet, &["restore-trash", "--since", "1h", "--yes"]).well()["objects"], 1);
@@ -214,7 +216,8 @@ fn prune_does_not_wait_for_a_backup_that_waits_for_space() {
     let pruned = fleet.operator(&["storage", "prune", "--now"]).well();
     assert!(pruned["bytes_freed"].as_u64().unwrap() > 15 << 20, "{pruned}");
     node(&fleet, &["empty-trash", "--yes"]).well();
-    let (log, done) = (log.collect::<Vec<_>>(), backup.wait_with_output().unwrap());
+    let log = log.collect::<Vec<_>>();
+    let done = backup.wait_with_output().unwrap();
     assert!(done.status.success(), "{done:?} {log:?}");
     fleet.client("c", &["restore", "latest", &fleet.file("target")]).well();
     fleet.assert_restored("source", "target");

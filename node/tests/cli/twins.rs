@@ -18,7 +18,8 @@ fn stopped_and_copied() -> Cluster {
     fleet.enroll("c", &fleet.token(&[])).well();
     put(&fleet.path("source/file"), "content\n");
     ALL.iter().for_each(|name| cluster.stop(name));
-    let (data, config) = (cluster.fleet.path("twin"), cluster.fleet.path("twin.toml"));
+    let data = cluster.fleet.path("twin");
+    let config = cluster.fleet.path("twin.toml");
     assert!(Command::new("cp").arg("-a").arg(cluster.fleet.path("one")).arg(&data).status().unwrap().success());
     put(&config, &format!("data_dir = {data:?}\nroles = [\"orchestrator\"]\nlisten = \"127.0.0.1:0\"\n"));
     run(nuthatch().args(["node", "vouch", "--json", "--config"]).arg(&config)).well();

@@ -30,7 +30,8 @@ struct Rollout {
 }
 
 fn serve(directory: &Path, mut stream: &TcpStream) -> io::Result<()> {
-    let (mut reader, mut request) = (BufReader::new(stream), String::new());
+    let mut reader = BufReader::new(stream);
+    let mut request = String::new();
     while reader.read_line(&mut request)? > 2 {}
     let Ok(bytes) = fs::read(directory.join(&request.split(' ').nth(1).unwrap()[1..])) else {
         return stream.write_all(b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n");
@@ -70,7 +71,8 @@ impl Rollout {
     }
 
     fn start(&mut self, settings: &str) {
-        let (config, data) = (self.fleet.path("a.toml"), self.fleet.path("a"));
+        let config = self.fleet.path("a.toml");
+        let data = self.fleet.path("a");
         put(&config, &format!("data_dir = {data:?}\nroles = [\"client\"]\n[client]\n{settings}"));
         self.resident = None;
         self.resident = Some(Node::start_as(Command::new(self.fleet.path("bin/nuthatch")), &config, &["client "]));
@@ -86,7 +88,8 @@ impl Rollout {
 
     /// Serves this program as the next version.
     fn serve_next(&self) {
-        let (next, mut rename) = (&self.next, Command::new("sed"));
+        let next = &self.next;
+        let mut rename = Command::new("sed");
         rename.env("LC_ALL", "C").arg(format!("s|nuthatch/{}|nuthatch/{next}|g", OWN.replace('.', "[.]"))).arg(BUILT);
         assert!(rename.stdout(fs::File::create(self.served(next)).unwrap()).status().unwrap().success());
     }
@@ -135,7 +138,8 @@ impl Rollout {
 #[test]
 fn client_in_a_rollout_upgrades_and_downgrades_on_request() {
     let rollout = Rollout::new("company");
-    let (fleet, next) = (&rollout.fleet, &rollout.next);
+    let fleet = &rollout.fleet;
+    let next = &rollout.next;
     rollout.serve_next();
     std::os::unix::fs::symlink(BUILT, rollout.served(OWN)).unwrap();
     [OWN, next].iter().for_each(|version| rollout.sign(version, "key"));
@@ -215,7 +219,8 @@ fn upgrade_requires_owner_consent_and_a_valid_release_signature() {
     rollout.fails("not signed with the cluster's release key", "has not signed");
 
     // The served program always differs from the signed one.
-    let (signed, release) = (rollout.fleet.path("signed"), Release::name(&rollout.next));
+    let signed = rollout.fleet.path("signed");
+    let release = Release::name(&rollout.next);
     rollout.script("#1");
     let served = rollout.served(&rollout.next);
     put(&signed.join(served.file_name().unwrap()), &fs::read_to_string(&served).unwrap().replace("#1", "#2"));

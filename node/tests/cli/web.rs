@@ -46,7 +46,8 @@ pub fn send(socket: &str, request: &str, headers: &[(&str, &str)], body: &str) -
     let mut text = format!("{request} HTTP/1.1\r\nconnection: close\r\ncontent-length: {}\r\n", body.len());
     text.extend(headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")));
     text += &format!("content-type: application/x-www-form-urlencoded\r\n\r\n{body}");
-    let (mut stream, mut reply) = (TcpStream::connect(socket).unwrap(), String::new());
+    let mut stream = TcpStream::connect(socket).unwrap();
+    let mut reply = String::new();
     stream.write_all(text.as_bytes()).unwrap();
     stream.read_to_string(&mut reply).unwrap();
     let (head, body) = reply.split_once("\r\n\r\n").unwrap();
@@ -122,7 +123,8 @@ fn only_the_browser_that_opened_the_link_is_served() {
     let mut web = Web::start(&fleet, "home");
     web.child.0.stdin.as_mut().unwrap().write_all(b"\n").unwrap();
     let link = format!("GET {}", web.read_link());
-    let (host, cookie) = (("host", &*web.host), ("cookie", &*web.cookie));
+    let host = ("host", &*web.host);
+    let cookie = ("cookie", &*web.cookie);
     let opened = web.send(&link, &[host], "").is(303, &[]);
     assert!(opened.header("set-cookie").contains(&format!("; Path={}/; HttpOnly", web.base)));
 
@@ -131,7 +133,8 @@ fn only_the_browser_that_opened_the_link_is_served() {
     assert!(policy.starts_with("default-src 'none'") && !policy.contains("unsafe"), "{policy}");
     assert_eq!([page.header("x-content-type-options"), page.header("cache-control")], ["nosniff", "no-store"]);
 
-    let (show, create) = (format!("GET {}/fleet", web.base), format!("POST {}/tokens", web.base));
+    let show = format!("GET {}/fleet", web.base);
+    let create = format!("POST {}/tokens", web.base);
     let form = "domain=laptops";
     for (refused, status) in [
         (web.send(&link, &[host], ""), 401),

@@ -173,7 +173,9 @@ fn look(root: &Path) -> BTreeMap<PathBuf, Seen> {
         let len = rustix::fs::lgetxattr(&path, "user.note", &mut label).unwrap_or(0);
         label.truncate(len);
         let changed = FileTime { secs: found.ctime(), nanos: found.ctime_nsec() as u32 };
-        let (mode, owner, links) = (found.mode(), (found.uid(), found.gid()), found.nlink());
+        let mode = found.mode();
+        let owner = (found.uid(), found.gid());
+        let links = found.nlink();
         seen.insert(below, Seen { mode, owner, links, changed, content, label });
     }
     seen
@@ -201,7 +203,8 @@ async fn restore_at_each_moment(overwrite: Overwrite, prepare: impl Fn(&Path, &P
     let mut struck = 0;
     for strikes_at in 0.. {
         let (_ground, ground) = ground();
-        let (target, victim) = (ground.join("target"), ground.join("victim"));
+        let target = ground.join("target");
+        let victim = ground.join("victim");
         fs::create_dir(&target).unwrap();
         prepare(&target, &victim);
         chown(&target, Some(ACCOMPLICE), Some(ACCOMPLICE)).unwrap();
@@ -268,7 +271,8 @@ async fn a_backup_reads_nothing_through_a_link_that_appears() {
     let mut struck = 0;
     for strikes_at in 0.. {
         let (_ground, ground) = ground();
-        let (source, victim) = (ground.join("source"), ground.join("victim"));
+        let source = ground.join("source");
+        let victim = ground.join("victim");
         plant(&source.join("sub"), "mine", ACCOMPLICE, 0o640, false);
         let planted = look(&source.join("sub"));
         chown(&source, Some(ACCOMPLICE), Some(ACCOMPLICE)).unwrap();

@@ -108,7 +108,8 @@ async fn keeps_its_objects_and_forgets_unfinished_ones() {
 #[ignore = "needs rclone"]
 async fn rclone_lists_its_objects() {
     let directory = TempDir::new().unwrap();
-    let (running, keys) = (start(directory.path()).await, credential());
+    let running = start(directory.path()).await;
+    let keys = credential();
     storages().store(&running.storage, &keys).unwrap().put_new("pack/one", body(1000, 1)).await.unwrap();
     let mut rclone = std::process::Command::new("rclone");
     rclone.args(["lsf", "--recursive", "--fast-list", "--files-only", "--config=/dev/null", "--s3-provider=Minio"]);
@@ -268,7 +269,8 @@ async fn idle_connections_do_not_block_other_clients() {
 async fn ask(stream: &mut TcpStream, path: &str, status: &str) -> io::Result<()> {
     let host = stream.peer_addr()?;
     stream.write_all(format!("GET {path} HTTP/1.1\r\nhost: {host}\r\n\r\n").as_bytes()).await?;
-    let (mut answer, mut some) = (Vec::new(), vec![0; 4096]);
+    let mut answer = Vec::new();
+    let mut some = vec![0; 4096];
     while !String::from_utf8_lossy(&answer).contains(&format!("HTTP/1.1 {status}")) {
         match stream.read(&mut some).await? {
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),
@@ -287,7 +289,8 @@ async fn formerly_authorized_connections_do_not_block_other_clients() {
     store.put_new("o", body(9, 1)).await.unwrap();
     let ticket = store.mint_get("o", now()).unwrap();
     let (_, path) = ticket.url.split_once(&running.address.to_string()).unwrap();
-    let (mut held, mut let_in) = (Vec::new(), 0);
+    let mut held = Vec::new();
+    let mut let_in = 0;
     for _ in 0..300 {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.2:0".parse().unwrap()).unwrap();

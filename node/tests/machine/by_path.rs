@@ -62,15 +62,18 @@ impl ByPath {
         directory.symlink(name, target).map(drop)
     }
     pub fn hard_link(&self, existing: &Path, path: &Path) -> io::Result<()> {
-        let ((from, existing), (directory, name)) = (self.0.open_parent(existing)?, self.0.open_parent(path)?);
+        let (from, existing) = self.0.open_parent(existing)?;
+        let (directory, name) = self.0.open_parent(path)?;
         directory.hard_link(name, &*from.open_handle(existing)?)
     }
     pub fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let ((directory, from), (_, to)) = (self.0.open_parent(from)?, self.0.open_parent(to)?);
+        let (directory, from) = self.0.open_parent(from)?;
+        let (_, to) = self.0.open_parent(to)?;
         directory.rename(from, to)
     }
     pub fn rename_new(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let ((directory, from), (_, to)) = (self.0.open_parent(from)?, self.0.open_parent(to)?);
+        let (directory, from) = self.0.open_parent(from)?;
+        let (_, to) = self.0.open_parent(to)?;
         directory.rename_new(from, to)
     }
     pub fn set_attributes(&self, path: &Path, attributes: &Attributes) -> io::Result<()> {

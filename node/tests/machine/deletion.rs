@@ -159,7 +159,8 @@ fn minter() -> StorageCredential {
 #[ignore = "needs Ceph RGW"]
 async fn verdict_follows_versioning_and_permissions() {
     let other = Other::open().await;
-    let (owner, limited) = (other.store(), storages().store(&other.storage, &minter()).unwrap());
+    let owner = other.store();
+    let limited = storages().store(&other.storage, &minter()).unwrap();
     let is_immediate = |verdict, words: &str| matches!(verdict, Ok(Deletion::Immediate(why)) if why.contains(words));
 
     other.set("policy", documented_policy(&other)).await;
@@ -184,7 +185,8 @@ async fn verdict_follows_versioning_and_permissions() {
 #[ignore = "needs Ceph RGW"]
 async fn undelete_restores_recent_deletes_across_pages() {
     let other = Other::open().await;
-    let (s3, store) = (storages(), other.store());
+    let s3 = storages();
+    let store = other.store();
     let undelete = |since, dry_run| s3.undelete(&other.storage, &other.credential, since, dry_run);
     assert!(matches!(undelete(UnixMillis(0), true).await, Err(UndeleteError::NotVersioned)));
 

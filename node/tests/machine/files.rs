@@ -40,7 +40,8 @@ fn write(files: &ByPath, path: &Path, bytes: &[u8], attributes: &Attributes) {
 
 fn read(files: &ByPath, path: &Path) -> Vec<u8> {
     let mut file = files.open(path).unwrap();
-    let (mut all, mut buffer) = (Vec::new(), vec![0; 100_000]);
+    let mut all = Vec::new();
+    let mut buffer = vec![0; 100_000];
     loop {
         match file.read(&mut buffer).unwrap() {
             0 => return all,
@@ -64,7 +65,10 @@ fn assert_has(files: &ByPath, path: &Path, expected: &Attributes) {
 #[test]
 fn everything_comes_back_with_its_attributes() {
     let (_directory, root, files) = tree();
-    let (file, directory, link, fifo) = (root.join("file"), root.join("dir"), root.join("link"), root.join("fifo"));
+    let file = root.join("file");
+    let directory = root.join("dir");
+    let link = root.join("link");
+    let fifo = root.join("fifo");
     // Setuid and setgid are what a change of owner clears, so they must come after it.
     let of_file = attributes(Kind::File, 0o6755, &files);
     write(&files, &file, b"content", &of_file);
@@ -103,7 +107,8 @@ fn everything_comes_back_with_another_owner() {
 #[test]
 fn attributes_reach_no_other_kind_and_nothing_behind_a_link() {
     let (_directory, root, files) = tree();
-    let (file, link) = (root.join("file"), root.join("link"));
+    let file = root.join("file");
+    let link = root.join("link");
     let before = attributes(Kind::File, 0o600, &files);
     write(&files, &file, b"", &before);
     files.symlink(OsStr::new("file"), &link).unwrap();
@@ -119,7 +124,9 @@ fn attributes_reach_no_other_kind_and_nothing_behind_a_link() {
 #[test]
 fn only_regular_files_are_opened() {
     let (_directory, root, files) = tree();
-    let (file, link, fifo) = (root.join("file"), root.join("link"), root.join("fifo"));
+    let file = root.join("file");
+    let link = root.join("link");
+    let fifo = root.join("fifo");
     write(&files, &file, b"x", &attributes(Kind::File, 0o600, &files));
     files.symlink(OsStr::new("file"), &link).unwrap();
     rustix::fs::mknodat(CWD, &fifo, FileType::Fifo, Mode::RUSR, 0).unwrap();
@@ -164,12 +171,14 @@ fn reading_leaves_no_access_time_behind() {
 #[test]
 fn hard_links_are_one_file_even_of_symbolic_links() {
     let (_directory, root, files) = tree();
-    let (file, link) = (root.join("file"), root.join("link"));
+    let file = root.join("file");
+    let link = root.join("link");
     write(&files, &file, b"x", &attributes(Kind::File, 0o600, &files));
     files.symlink(OsStr::new("nowhere"), &link).unwrap();
     for (path, further) in [(&file, root.join("file2")), (&link, root.join("link2"))] {
         files.hard_link(path, &further).unwrap();
-        let (one, two) = (files.metadata(path).unwrap(), files.metadata(&further).unwrap());
+        let one = files.metadata(path).unwrap();
+        let two = files.metadata(&further).unwrap();
         assert_eq!((one.inode, one.device, one.kind, one.links), (two.inode, two.device, two.kind, 2));
         assert_eq!(files.hard_link(path, &further).unwrap_err().kind(), ErrorKind::AlreadyExists);
     }
@@ -178,7 +187,8 @@ fn hard_links_are_one_file_even_of_symbolic_links() {
 #[test]
 fn nothing_that_exists_is_overwritten() {
     let (_directory, root, files) = tree();
-    let (file, dangling) = (root.join("file"), root.join("dangling"));
+    let file = root.join("file");
+    let dangling = root.join("dangling");
     write(&files, &file, b"mine", &attributes(Kind::File, 0o600, &files));
     files.symlink(root.join("victim").as_os_str(), &dangling).unwrap();
     for path in [&file, &dangling, &root] {

@@ -11,7 +11,8 @@ const ANY: &str = "127.0.0.1:0";
 #[tokio::test]
 async fn datagrams_travel_between_two_sockets() {
     let bind = || UdpNet.bind(ANY.parse().unwrap()).unwrap();
-    let (from, to): (Arc<dyn AsyncUdpSocket>, _) = (bind(), bind());
+    let from: Arc<dyn AsyncUdpSocket> = bind();
+    let to = bind();
     let transmit = udp::Transmit {
         destination: to.local_addr().unwrap(),
         ecn: None,

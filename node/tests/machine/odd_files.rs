@@ -52,7 +52,9 @@ fn acl() -> Vec<u8> {
 #[test]
 fn extended_attributes_and_acls_replace_those_that_are_there() {
     let (_directory, root, files) = tree();
-    let (file, directory, link) = (root.join("file"), root.join("directory"), root.join("link"));
+    let file = root.join("file");
+    let directory = root.join("directory");
+    let link = root.join("link");
     drop(files.create_file(&file).unwrap());
     lsetxattr(&file, "user.old", b"goes", XattrFlags::empty()).unwrap();
     files.create_dir(&directory).unwrap();
@@ -103,7 +105,8 @@ fn more_extended_attributes_than_anyone_needs_are_an_error() {
 fn holes_are_found_and_made() {
     let (_directory, root, files) = tree();
     let path = root.join("sparse");
-    let (len, piece) = (1 << 30, vec![1; 1 << 20]);
+    let len = 1 << 30;
+    let piece = vec![1; 1 << 20];
     let mut file = files.create_file(&path).unwrap();
     file.write_at(4 << 20, &piece).unwrap();
     file.write_at(512 << 20, &piece).unwrap();
@@ -174,7 +177,9 @@ fn paths_may_be_longer_than_the_kernel_takes() {
 }
 
 fn everything_works_in(files: &ByPath, deep: &Path) {
-    let (file, other, link) = (deep.join("file"), deep.join("other"), deep.join("link"));
+    let file = deep.join("file");
+    let other = deep.join("other");
+    let link = deep.join("link");
     let mut open = files.create_file(&file).unwrap();
     open.write_at(0, b"deep").unwrap();
     open.finish(4, &attributes(Kind::File, 0o640, &[])).unwrap();

@@ -62,9 +62,11 @@ async fn connection_survives_unavailable_records_and_closes_when_membership_ends
     let env = real.env();
     let identity = Identity::load_or_create(&*env.disk, &*env.rng).unwrap();
     let bind = |identity: &Identity| Endpoint::bind(env, identity, "127.0.0.1:0".parse().unwrap(), true).unwrap();
-    let (here, there) = (bind(&identity), bind(&Identity::of_operator([7; 32])));
+    let here = bind(&identity);
+    let there = bind(&Identity::of_operator([7; 32]));
 
-    let (desk, connections) = (Arc::new(Desk::with_peer(None)), Connections::default());
+    let desk = Arc::new(Desk::with_peer(None));
+    let connections = Connections::default();
     let becomes = |rank: Option<Rank>| {
         *desk.rank.lock().unwrap() = rank;
         connections.review(&*desk);

@@ -53,7 +53,9 @@ impl Siege {
         for source in sources {
             let back = Arc::new(UdpSocket::bind((source, 0)).await.unwrap());
             backs.push(back.clone());
-            let (front, home, heard) = (front.clone(), stranger.address().unwrap(), heard.clone());
+            let front = front.clone();
+            let home = stranger.address().unwrap();
+            let heard = heard.clone();
             tasks.spawn(async move {
                 let mut packet = [0; 2048];
                 while let Ok(len) = back.recv(&mut packet).await {
@@ -68,7 +70,8 @@ impl Siege {
         }
         let door = front.local_addr().unwrap();
         tasks.spawn(async move {
-            let (mut packet, mut known) = ([0; 2048], Vec::new());
+            let mut packet = [0; 2048];
+            let mut known = Vec::new();
             while let Ok(len) = front.recv(&mut packet).await {
                 let Some((from, _)) = ids(&packet[..len]) else { continue };
                 let place = known.iter().position(|other| other == from).unwrap_or_else(|| {
@@ -111,7 +114,8 @@ async fn dials_through(sources: Vec<Ipv4Addr>, is_peer: bool) -> usize {
     let env = real.env();
     let identity = Identity::load_or_create(&*env.disk, &*env.rng).unwrap();
     let bind = |identity: &Identity| Endpoint::bind(env, identity, "127.0.0.1:0".parse().unwrap(), true).unwrap();
-    let (here, there) = (bind(&identity), bind(&Identity::of_operator([7; 32])));
+    let here = bind(&identity);
+    let there = bind(&Identity::of_operator([7; 32]));
     let desk = Arc::new(Desk::with_peer(is_peer.then(|| there.address().unwrap())));
     let serving =
         tokio::spawn(server::serve(here.clone(), desk, Connections::default(), Handshakes::new(HANDSHAKE_SLOTS)));

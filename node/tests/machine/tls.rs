@@ -82,7 +82,8 @@ async fn failure(storage: &Storage) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_built_in_storage_conforms_over_tls() {
-    let (directory, authority) = (TempDir::new().unwrap(), authority());
+    let directory = TempDir::new().unwrap();
+    let authority = authority();
     let running = serve(directory.path(), &authority, params("127.0.0.1")).await;
     suite::run(trusting(&running, &authority), credential()).await;
     running.stop().await;
@@ -90,7 +91,9 @@ async fn the_built_in_storage_conforms_over_tls() {
 
 #[tokio::test]
 async fn only_the_configured_ca_is_trusted() {
-    let (directory, right, wrong) = (TempDir::new().unwrap(), authority(), named_authority("another"));
+    let directory = TempDir::new().unwrap();
+    let right = authority();
+    let wrong = named_authority("another");
     let running = serve(directory.path(), &right, params("127.0.0.1")).await;
     // One of another name, and one that was made anew under the old name.
     for wrong in [&wrong, &authority()] {
@@ -111,7 +114,8 @@ async fn only_the_configured_ca_is_trusted() {
 async fn a_certificate_is_for_a_name_and_a_time() {
     let authority = authority();
     let expired = |params: &mut CertificateParams| {
-        (params.not_before, params.not_after) = (date_time_ymd(2001, 1, 1), date_time_ymd(2002, 1, 1));
+        params.not_before = date_time_ymd(2001, 1, 1);
+        params.not_after = date_time_ymd(2002, 1, 1);
     };
     let early = |params: &mut CertificateParams| params.not_before = date_time_ymd(3000, 1, 1);
     let unchanged = |_: &mut CertificateParams| {};
@@ -168,7 +172,8 @@ async fn peer_without_tls_gives_a_clear_error() {
 
 #[tokio::test]
 async fn files_that_cannot_be_used_are_named() {
-    let (directory, authority) = (TempDir::new().unwrap(), authority());
+    let directory = TempDir::new().unwrap();
+    let authority = authority();
     let key = KeyPair::generate().unwrap();
     let certificate = params("127.0.0.1").signed_by(&key, &authority).unwrap();
     let good = write(directory.path(), &certificate, &key);

@@ -102,7 +102,8 @@ impl From<CliError> for PageError {
             (error.code == "denied")
                 .then(|| "The role of this page's key does not allow it. Ask an administrator for help.".into())
         });
-        let (message, hint) = (sentence(&error.to_string()), hint.unwrap_or_default());
+        let message = sentence(&error.to_string());
+        let hint = hint.unwrap_or_default();
         Self { status, title, message: name_command(&message), hint: name_command(&hint) }
     }
 }

@@ -71,7 +71,8 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     if let Some(command) = args.command {
         return service::commands::run(command, output).await.map(|()| Exit::Success);
     }
-    let (home, data_dir) = (args.home.path()?, args.data.path()?);
+    let home = args.home.path()?;
+    let data_dir = args.data.path()?;
     let options = Options {
         home: wanted(home.clone(), "cluster.json", args.home.home.is_some()),
         data_dir: wanted(data_dir.clone(), "client", args.data.data_dir.is_some()),
@@ -79,7 +80,8 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         sample: SampleHistory::default(),
     };
     if options.home.is_none() && options.data_dir.is_none() {
-        let (home, data_dir) = (home.display(), data_dir.display());
+        let home = home.display();
+        let data_dir = data_dir.display();
         let sudo = match node_host::os::is_elevated() {
             true => "",
             false if cfg!(windows) => "If this machine is enrolled, open the terminal with Run as administrator. ",

@@ -102,7 +102,8 @@ impl Gate {
 
     /// Uses up a link, and returns the cookie value of a new session.
     fn redeem(&self, link: &str) -> Option<String> {
-        let (mut secrets, wanted) = (self.secrets(), digest(link));
+        let mut secrets = self.secrets();
+        let wanted = digest(link);
         let index = secrets.links.iter().position(|(link, expiry)| *link == wanted && Instant::now() < *expiry)?;
         secrets.links.remove(index);
         let cookie = secret();

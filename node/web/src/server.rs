@@ -57,7 +57,9 @@ impl Server {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, options.port)).await.map_err(refuse)?;
         let port = listener.local_addr().map_err(refuse)?.port();
 
-        let (mut pages, mut fleet, mut restore) = (Router::new(), None, None);
+        let mut pages = Router::new();
+        let mut fleet = None;
+        let mut restore = None;
         if let Some(home) = &options.home {
             let mut state = Fleet::open(home, false).await?;
             state.sample.clone_from(&options.sample);

@@ -94,8 +94,10 @@ mod tests {
 
     #[test]
     fn a_proof_is_for_one_side_session_node_and_keyset() {
-        let (code, other) = (AdoptionCode::new([1; LEN]), AdoptionCode::new([2; LEN]));
-        let (keyset, node) = (Hash([3; 32]), PublicKey([4; 32]));
+        let code = AdoptionCode::new([1; LEN]);
+        let other = AdoptionCode::new([2; LEN]);
+        let keyset = Hash([3; 32]);
+        let node = PublicKey([4; 32]);
         let proofs = [
             code.prove(Side::Node, &[5; 32], &node),
             code.prove(Side::Operator(keyset), &[5; 32], &node),

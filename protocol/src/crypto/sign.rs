@@ -104,7 +104,8 @@ pub struct Signature([u8; 32], [u8; 32]);
 impl Signature {
     /// From the 64 bytes of RFC 8032.
     pub fn from_bytes(bytes: [u8; 64]) -> Self {
-        let (mut r, mut s) = ([0; 32], [0; 32]);
+        let mut r = [0; 32];
+        let mut s = [0; 32];
         r.copy_from_slice(&bytes[..32]);
         s.copy_from_slice(&bytes[32..]);
         Self(r, s)

@@ -75,7 +75,8 @@ mod tests {
     #[test]
     fn record_keeps_its_bytes() {
         let record = DeletionRecord::naming(UnixMillis(9), &[], &[NAME]).remove(0);
-        let (bytes, body) = (record.encode(), [&[9, 0, 1, 1, 2][..], &[7; 32], &[0]].concat());
+        let bytes = record.encode();
+        let body = [&[9, 0, 1, 1, 2][..], &[7; 32], &[0]].concat();
         assert!(bytes.starts_with(b"nuthdele") && bytes[format::HEADER_LEN..] == body);
         assert_eq!(DeletionRecord::decode(&bytes), Ok(record));
         DeletionRecord::decode(&bytes[..bytes.len() - 1]).unwrap_err();

@@ -82,7 +82,8 @@ impl PackWriter {
     /// Adds one encrypted chunk.
     pub fn push(&mut self, id: ChunkId, sealed: &[u8]) {
         // Packs stay below `OBJECT_BYTES_MAX`, so both fit.
-        let (offset, len) = (self.bytes.len() as u32, sealed.len() as u32);
+        let offset = self.bytes.len() as u32;
+        let len = sealed.len() as u32;
         self.rows.push(Row { id, offset, len });
         self.bytes.extend_from_slice(sealed);
     }
@@ -106,7 +107,8 @@ impl PackWriter {
             table.extend_from_slice(&row.len.to_le_bytes());
         }
         table.extend(codec::encode(&Extensions::default()));
-        let (start, key) = (self.bytes.len(), index.newest());
+        let start = self.bytes.len();
+        let key = index.newest();
         let sealed = siv::seal(&keys::pack_table_key(key), b"", &table);
         self.bytes.extend_from_slice(&sealed);
         self.bytes.extend_from_slice(&(sealed.len() as u32).to_le_bytes());
@@ -156,7 +158,8 @@ pub fn open_end(index: &IndexKeys, end: &[u8], pack_len: u64) -> Result<End, Dec
     let malformed = |reason: &str| DecodeError::Malformed { what, reason: reason.into() };
     let trailer = end.last_chunk::<TRAILER_LEN>().filter(|trailer| trailer.ends_with(MAGIC_END));
     let mut fields = Fields::new(what, trailer.ok_or_else(|| malformed("it does not end with its trailer"))?);
-    let (table_len, number) = (fields.u32()?, fields.u32()?);
+    let table_len = fields.u32()?;
+    let number = fields.u32()?;
     match fields.array()? {
         [VERSION, 0, 0, 0, 0, 0, 0, 0] => {}
         [VERSION, ..] => return Err(malformed("its reserved bytes are not zero")),
@@ -189,7 +192,8 @@ fn rows(table: &[u8], chunks_end: u64) -> Result<Vec<Row>, DecodeError> {
     let mut offset = HEADER_LEN as u32;
     let mut rows = Vec::with_capacity(count);
     for _ in 0..count {
-        let (id, len) = (ChunkId(ids.array()?), ids.u32()?);
+        let id = ChunkId(ids.array()?);
+        let len = ids.u32()?;
         rows.push(Row { id, offset, len });
         offset = offset.checked_add(len).ok_or_else(uneven)?;
     }

@@ -5,7 +5,8 @@ use super::*;
 /// Applies every method that parses to two paths, and describes the results.
 macro_rules! results {
     ($path:ty, $a:expr, $b:expr) => {{
-        let (a, b) = (<$path>::new($a), <$path>::new($b));
+        let a = <$path>::new($a);
+        let b = <$path>::new($b);
         let mut popped = a.to_owned();
         [
             format!("{:?}", (a.components().collect::<Vec<_>>(), a.iter().rev().collect::<Vec<_>>())),

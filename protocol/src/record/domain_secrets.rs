@@ -110,7 +110,8 @@ mod tests {
     #[test]
     fn member_secrets_need_the_members_key_and_the_first_generation() {
         let [member, kit, other] = [1, 2, 3].map(|seed| DecryptionKey::from_seed(&[seed; 32]));
-        let (all, to) = (secrets(10, 3), [member.public(), kit.public()]);
+        let all = secrets(10, 3);
+        let to = [member.public(), kit.public()];
         let sealed = MemberSecrets::seal(ClientId([4; 16]), &all, &to, &mut |bytes| bytes.fill(5)).unwrap();
         for key in [&member, &kit] {
             assert!(sealed.open(key, &secrets(10, 1)).unwrap() == all.generations);

@@ -177,7 +177,8 @@ impl Storage {
 
     /// Makes a copy the primary, and the primary a copy. Each keeps its name, slot and settings.
     pub fn promote(&mut self, slot: Slot, now: UnixMillis) -> Result<(), Failure> {
-        let (mut locations, position) = (self.locations(), self.position_of_copy(slot)?);
+        let mut locations = self.locations();
+        let position = self.position_of_copy(slot)?;
         locations.swap(0, position);
         locations[0].since = now;
         locations[position].since = now;

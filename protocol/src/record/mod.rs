@@ -145,7 +145,8 @@ pub struct Record {
 impl Record {
     /// Signs a record.
     pub fn sign(signer: &Signer, cluster: ClusterId, version: Version, payload: Payload) -> Self {
-        let (subject, body) = (payload.subject(), payload.encode());
+        let subject = payload.subject();
+        let body = payload.encode();
         let head = RecordHead { cluster, subject, version, body: Hash::of(&body), more: Extensions::default() };
         Self::seal(signer, head, Blob(body), payload)
     }
@@ -163,7 +164,8 @@ impl Record {
 
     /// Checks form, size, signature and cluster. It does not check that the keyset authorizes the author.
     pub fn open(signed: SignedRecord, cluster: &ClusterId) -> Result<Self, DecodeError> {
-        let (head, body) = (signed.head.body.len(), signed.body.0.len());
+        let head = signed.head.body.len();
+        let body = signed.body.0.len();
         if head > limits::RECORD_HEAD_BYTES_MAX || body > limits::RECORD_BYTES_MAX {
             return Err(DecodeError::Malformed { what: WHAT, reason: format!("{head} and {body} bytes long") });
         }
@@ -226,7 +228,8 @@ mod tests {
 
     #[test]
     fn versions_follow_each_other() {
-        let (first, last) = (Version::first(3), Version { keyset: 3, counter: u64::MAX });
+        let first = Version::first(3);
+        let last = Version { keyset: 3, counter: u64::MAX };
         assert_eq!(Version::default().next(3), Some(first));
         assert_eq!(first.next(3), Some(Version { keyset: 3, counter: 1 }));
         assert_eq!([last.next(3), first.next(2)], [None, None]);

@@ -84,7 +84,8 @@ impl SharedSecret {
         secret: &Committed,
         to: impl IntoIterator<Item = EncryptionKey>,
     ) -> Result<Self, DecodeError> {
-        let (info, plaintext) = (codec::encode(&Subject::Secret(id)), secret.to_bytes());
+        let info = codec::encode(&Subject::Secret(id));
+        let plaintext = secret.to_bytes();
         let boxes = to.into_iter().map(|key| {
             let mut hasher = blake3::Hasher::new_derive_key("nuthatch v2 box");
             hasher.update(&plaintext).update(&key.0);

@@ -175,7 +175,9 @@ proptest! {
         let generation = |(number, secret)| Generation { number, cipher: Cipher::Aes256Gcm, secret };
         let generations = secrets.into_iter().map(generation).collect();
         let welcome = Welcome { generations, index: IndexKeys::new(index), more: Default::default() };
-        let (token, here, elsewhere) = (samples::token(), samples::DOMAIN, protocol::ids::DomainId(elsewhere));
+        let token = samples::token();
+        let here = samples::DOMAIN;
+        let elsewhere = protocol::ids::DomainId(elsewhere);
         let sealed = token.encrypt_welcome(&release, &here, &welcome);
         prop_assert!(token.open_welcome(&release, &here, &sealed).unwrap() == welcome);
         prop_assert_eq!(token.open_welcome(&other, &here, &sealed).is_ok(), other == release);

@@ -84,7 +84,8 @@ fn invariant_enrollments_stay(history: &[Event], found: &mut Vec<String>) {
     }) else {
         return;
     };
-    let (mut asked, mut distinct) = (BTreeSet::new(), BTreeMap::new());
+    let mut asked = BTreeSet::new();
+    let mut distinct = BTreeMap::new();
     for event in history {
         let What::Join { machine, outcome, client, .. } = &event.what else { continue };
         if *outcome != Outcome::Refused {
@@ -151,7 +152,8 @@ fn invariant_snapshots_stay_in_order(history: &[Event], found: &mut Vec<String>)
 /// I8, I11: a restore yields the data that was backed up. A snapshot that was never acknowledged must match one of the
 /// client's backups with an unclear outcome.
 fn invariant_restores_are_what_was_backed_up(history: &[Event], found: &mut Vec<String>) {
-    let (mut contents, mut unclear) = (BTreeMap::new(), BTreeSet::new());
+    let mut contents = BTreeMap::new();
+    let mut unclear = BTreeSet::new();
     for event in history {
         match &event.what {
             What::Backup { snapshot: Some(snapshot), digest, .. } => _ = contents.insert(snapshot, digest),
@@ -227,7 +229,8 @@ fn invariant_acts_are_audited(history: &[Event], found: &mut Vec<String>) {
         if event.from_ms > looked.to_ms && !entries.starts_with(last) {
             found.push(format!("the audit trail of {} ms is another at {} ms", looked.to_ms, event.to_ms));
         }
-        (looked, last) = (event, entries);
+        looked = event;
+        last = entries;
     }
     for event in history.iter().filter(|event| event.to_ms < looked.from_ms) {
         let What::Act { subject, version, outcome: Outcome::Done } = &event.what else { continue };

@@ -45,7 +45,8 @@ where
 {
     let mut tried: BTreeSet<(Vec<bool>, S)> = BTreeSet::new();
     let mut waiting = vec![(vec![false; ops.len()], first)];
-    let (mut best, mut stuck_at) = (0, 0);
+    let mut best = 0;
+    let mut stuck_at = 0;
     while let Some((taken, state)) = waiting.pop() {
         let open = || (0..ops.len()).filter(|number| !taken[*number]);
         let must = open().filter(|number| !ops[*number].may_vanish);

@@ -121,12 +121,14 @@ impl Recorder {
     }
 
     fn content(&self, directory: &dyn Directory, name: Name<'_>, metadata: &Metadata) -> std::io::Result<blake3::Hash> {
-        let (ctime, len) = (metadata.ctime, metadata.len);
+        let ctime = metadata.ctime;
+        let len = metadata.len;
         let mut seen = lock(&self.seen);
         if let Some(seen) = seen.get(&metadata.inode).filter(|seen| (seen.ctime, seen.len) == (ctime, len)) {
             return Ok(seen.hash);
         }
-        let (mut hasher, mut buffer) = (blake3::Hasher::new(), vec![0; READ_BYTES]);
+        let mut hasher = blake3::Hasher::new();
+        let mut buffer = vec![0; READ_BYTES];
         let mut file = directory.file(name)?;
         loop {
             match file.read(&mut buffer)? {
@@ -145,7 +147,8 @@ impl Asked {
     pub fn finish(self, what: What) {
         let to_ms = self.recorder.now_ms();
         if let Some(event) = lock(&self.recorder.history).get_mut(self.place) {
-            (event.to_ms, event.what) = (to_ms, what);
+            event.to_ms = to_ms;
+            event.what = what;
         }
     }
 }

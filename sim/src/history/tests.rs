@@ -23,7 +23,9 @@ fn backup(snapshot: &str, digest: &str) -> What {
 }
 
 fn restore(snapshot: &str, digest: &str) -> What {
-    let (client, snapshot, digest) = ("client of a".into(), snapshot.into(), digest.into());
+    let client = "client of a".into();
+    let snapshot = snapshot.into();
+    let digest = digest.into();
     What::Restore { client, snapshot, outcome: Outcome::Done, digest }
 }
 
@@ -118,7 +120,8 @@ fn revoked_client_may_be_served_for_at_most_two_seconds() {
 }
 
 fn grant(lease: &str, after: Option<&str>, number: u64) -> What {
-    let (lease, after) = (Some(lease.into()), after.map(str::to_owned));
+    let lease = Some(lease.into());
+    let after = after.map(str::to_owned);
     What::Grant { client: "a".into(), outcome: Outcome::Done, lease, after, number }
 }
 

@@ -272,7 +272,8 @@ unsafe extern "C" fn clock_gettime(id: libc::clockid_t, out: *mut libc::timespec
             libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE | libc::CLOCK_TAI => REALTIME_NS.get(),
             _ => MONOTONIC_NS.get(),
         };
-        let (tv_sec, tv_nsec) = ((ns / 1_000_000_000).cast_signed(), (ns % 1_000_000_000).cast_signed());
+        let tv_sec = (ns / 1_000_000_000).cast_signed();
+        let tv_nsec = (ns % 1_000_000_000).cast_signed();
         // SAFETY: see above.
         unsafe { out.write(libc::timespec { tv_sec, tv_nsec }) };
         return 0;

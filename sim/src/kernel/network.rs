@@ -162,7 +162,8 @@ impl Network {
 
     /// The inbox at `to`, if this packet from `from` can arrive there now.
     pub fn arrive(&self, from: SocketAddr, to: SocketAddr, packet: &[u8]) -> Option<Arc<Inbox>> {
-        let (sender, target) = (self.host(from.ip())?, self.host(to.ip())?);
+        let sender = self.host(from.ip())?;
+        let target = self.host(to.ip())?;
         let is_heard = !self.deaf.contains(&target) || packet.first().is_some_and(|first| first & RETRY == RETRY);
         let arrives = is_heard && !self.is_cut(sender, target);
         if arrives { self.inboxes.get(&to).cloned() } else { None }

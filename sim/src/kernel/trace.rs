@@ -54,7 +54,8 @@ impl Trace {
 
 /// The number of the first line in which two traces differ, with both lines.
 pub fn first_difference<'a>(one: &'a [u8], other: &'a [u8]) -> Option<(usize, &'a [u8], &'a [u8])> {
-    let (mut lines, mut others) = (one.split(|byte| *byte == b'\n'), other.split(|byte| *byte == b'\n'));
+    let mut lines = one.split(|byte| *byte == b'\n');
+    let mut others = other.split(|byte| *byte == b'\n');
     for number in 1.. {
         match (lines.next(), others.next()) {
             (None, None) => return None,
@@ -71,7 +72,8 @@ mod tests {
 
     #[test]
     fn the_hash_is_that_of_all_bytes_kept_or_not() {
-        let (mut kept, mut hashed) = (Trace::new(true), Trace::new(false));
+        let mut kept = Trace::new(true);
+        let mut hashed = Trace::new(false);
         for trace in [&mut kept, &mut hashed] {
             trace.line(1_500_000_000, format_args!("one"));
             trace.line(1_500_000_999, format_args!("two"));

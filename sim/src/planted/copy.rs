@@ -112,7 +112,8 @@ fn generate(root: &Path) -> anyhow::Result<Files> {
     let program = format!("\n[[bin]]\nname = \"{PROGRAM}\"\npath = \"src/main.rs\"\n");
     files.get_mut(Path::new("sim/Cargo.toml")).context("`sim` has no manifest")?.extend(program.bytes());
     // Nodes send their version to each other. It stays the same, so that a seed plays the same run in both builds.
-    let (variable, literal) = (r#"env!("CARGO_PKG_VERSION")"#, format!("{VERSION:?}"));
+    let variable = r#"env!("CARGO_PKG_VERSION")"#;
+    let literal = format!("{VERSION:?}");
     for (_, content) in files.iter_mut().filter(|(path, _)| !path.starts_with("sim")) {
         if let Ok(text) = str::from_utf8(content) {
             *content = text.replace(variable, &literal).into();

@@ -50,7 +50,8 @@ pub fn apply(root: &Path, edits: &[Edit]) -> anyhow::Result<BTreeMap<String, Str
     for edit in edits {
         by_file.entry(&edit.file).or_default().push(edit);
     }
-    let (mut edited, mut problems) = (BTreeMap::new(), Vec::new());
+    let mut edited = BTreeMap::new();
+    let mut problems = Vec::new();
     for (file, edits) in by_file {
         match read(&root.join(file)).and_then(|source| apply_to(&source, &edits)) {
             Ok(text) => _ = edited.insert(file.to_owned(), text),
@@ -68,7 +69,8 @@ fn read(path: &Path) -> anyhow::Result<String> {
 /// Matches every edit against the original text, so that their order does not matter.
 fn apply_to(source: &str, edits: &[&Edit]) -> anyhow::Result<String> {
     let code = tokens(source);
-    let (mut matches, mut problems) = (Vec::new(), Vec::new());
+    let mut matches = Vec::new();
+    let mut problems = Vec::new();
     for edit in edits {
         match occurrences(&code, &tokens(&edit.find)).as_slice() {
             [range] => matches.push((range.clone(), edit)),
@@ -77,7 +79,8 @@ fn apply_to(source: &str, edits: &[&Edit]) -> anyhow::Result<String> {
     }
     ensure!(problems.is_empty(), "{}", problems.join("; "));
     matches.sort_by_key(|(range, _)| range.start);
-    let (mut text, mut done) = (String::new(), 0);
+    let mut text = String::new();
+    let mut done = 0;
     for (range, edit) in matches {
         if range.start < done {
             bail!("`{}` overlaps another edit", edit.find.trim());
@@ -106,7 +109,8 @@ fn occurrences(code: &[Token<'_>], snippet: &[Token<'_>]) -> Vec<Range<usize>> {
 
 /// Splits Rust code into tokens, without whitespace, line comments and trailing commas.
 fn tokens(code: &str) -> Vec<Token<'_>> {
-    let (mut tokens, mut rest) = (Vec::<Token<'_>>::new(), code.trim_start());
+    let mut tokens = Vec::<Token<'_>>::new();
+    let mut rest = code.trim_start();
     while !rest.is_empty() {
         let (text, after) = rest.split_at(token_len(rest));
         if matches!(text, ")" | "]" | "}") {

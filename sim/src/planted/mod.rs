@@ -87,7 +87,8 @@ impl Search {
     pub fn run(&self) -> anyhow::Result<bool> {
         check_present()?;
         println!("{:22} {:9} {:>5} {:22} caught by", "fault", "breaks", "runs", "scenario, seed");
-        let (mut all, mut found) = (0, 0);
+        let mut all = 0;
+        let mut found = 0;
         for fault in list::all().filter(|fault| self.fault.is_none_or(|only| only.name == fault.name)) {
             all += 1;
             found += u64::from(self.look_for(fault)?);
@@ -97,8 +98,10 @@ impl Search {
     }
 
     fn look_for(&self, fault: &'static Fault) -> anyhow::Result<bool> {
-        let (name, breaks) = (fault.name, fault.breaks);
-        let (mut first, mut is_clean) = (0, true);
+        let name = fault.name;
+        let breaks = fault.breaks;
+        let mut first = 0;
+        let mut is_clean = true;
         loop {
             match self.search(fault, first)? {
                 End::Found(Found { scenario, seed, number, is_timeout: true, .. }) => {
@@ -117,7 +120,8 @@ impl Search {
                             number + 1,
                             told(&failure)
                         );
-                        (first, is_clean) = (number + 1, false);
+                        first = number + 1;
+                        is_clean = false;
                         continue;
                     }
                     println!("{name:22} {breaks:9} {:>5} {place:22} {}", number + 1, told(&failure));
@@ -136,7 +140,8 @@ impl Search {
     fn search(&self, fault: &'static Fault, first: u64) -> anyhow::Result<End> {
         let scenarios = fault.scenarios;
         let end = self.seeds_max.checked_mul(scenarios.len() as u64).context("too many seeds")?;
-        let (next, struck) = (AtomicU64::new(first), AtomicU64::new(0));
+        let next = AtomicU64::new(first);
+        let struck = AtomicU64::new(0);
         let found: Mutex<Option<Found>> = Mutex::default();
         let play = || loop {
             let number = next.fetch_add(1, Ordering::Relaxed);
@@ -145,7 +150,8 @@ impl Search {
                 return;
             }
             let turn = number % scenarios.len() as u64;
-            let (scenario, seed) = (scenarios[turn as usize], self.from + number / scenarios.len() as u64);
+            let scenario = scenarios[turn as usize];
+            let seed = self.from + number / scenarios.len() as u64;
             let played = run_apart(scenario, &Run { plant: Some(fault), ..Run::of(seed) });
             let is_timeout = played.as_ref().is_err_and(|error| error.is::<TimedOut>());
             let failure = match played {

@@ -205,7 +205,8 @@ impl Swarm<'_> {
         plan: &mut Plan,
         stream: &mut Stream,
     ) {
-        let (over, lasts_ms) = (at + lasts, lasts.as_millis() as u64);
+        let over = at + lasts;
+        let lasts_ms = lasts.as_millis() as u64;
         let others: Vec<Node> = (0..self.machines).map(Node).filter(|other| *other != node).collect();
         match trouble {
             T::Killed => plan.at(at, Fault::Kill(node)).at(over, Fault::Boot(node)),
@@ -288,7 +289,8 @@ mod tests {
     use crate::kernel::fault::Planned;
 
     fn drawn(seed: u64, allowed: &[Trouble]) -> Vec<Planned> {
-        let (strikes, mut plan) = (nodes(0..3), Plan::default());
+        let strikes = nodes(0..3);
+        let mut plan = Plan::default();
         let swarm = Swarm {
             strikes: &strikes,
             machines: 5,

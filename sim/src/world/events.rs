@@ -158,12 +158,14 @@ impl World {
                 return;
             }
         };
-        let (kernel, boot) = (Arc::clone(&self.kernel), Arc::clone(&slot.boot));
+        let kernel = Arc::clone(&self.kernel);
+        let boot = Arc::clone(&slot.boot);
         let env = assemble(&life, &slot.belongings, &self.store);
         let address = kernel.machine(node, |machine| machine.address);
         let address = address.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
         let recorder = Recorder::new(&kernel, &self.history);
-        let (tracer, copies) = (Tracer(life.clone()), self.copies.clone());
+        let tracer = Tracer(life.clone());
+        let copies = self.copies.clone();
         let info = BootInfo { node, life: life.number(), address, tracer, recorder, copies };
         let process = runtime.spawn(async move { boot(env, info).await });
         runtime.spawn(async move {

@@ -33,7 +33,8 @@ impl SimRaw {
 #[async_trait]
 impl Raw for SimRaw {
     async fn put(&self, ticket: &PutTicket, body: Bytes) -> Option<u16> {
-        let (target, headers) = (format!("{}{}", self.host, ticket.path), ticket.headers.clone());
+        let target = format!("{}{}", self.host, ticket.path);
+        let headers = ticket.headers.clone();
         self.status(Request { method: Method::Put, target, query: None, headers, body, range: None })
     }
 
@@ -67,7 +68,9 @@ fn the_simulated_storage_conforms() {
     let store = world.store().clone();
     store.allow(&credential, true);
     world.add_node(Machine::new("tester", Ipv4Addr::new(10, 0, 0, 1).into()), move |env, info| {
-        let (store, storage, credential) = (store.clone(), storage.clone(), credential.clone());
+        let store = store.clone();
+        let storage = storage.clone();
+        let credential = credential.clone();
         async move {
             anyhow::ensure!(info.life == 1, "the checks have failed before");
             let raw = Box::new(SimRaw { store, clock: env.clock.clone(), host: "storage:9000".into() });

@@ -52,7 +52,9 @@ fn address_counts_as_an_orchestrator_only_after_a_successful_call() {
         async move {
             env.clock.sleep(TIMEOUT).await;
             let (key, at) = callee.lock().unwrap().expect("it has started");
-            let (name, sealing, address) = ("callee".into(), EncryptionKey([0; 32]), at.to_string());
+            let name = "callee".into();
+            let sealing = EncryptionKey([0; 32]);
+            let address = at.to_string();
             let other = Orchestrator { name, key, sealing, voter: 1, address, more: Default::default() };
             let root = Signer::from_seed(&[1; 32]);
             let mut records = RecordSet::new(ClusterId::of_root(&root.public()), root.public());

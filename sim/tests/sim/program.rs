@@ -10,7 +10,8 @@ fn text(bytes: &[u8]) -> String {
 #[test]
 fn a_simulated_backup_and_restore_is_the_same_twice() {
     let replay = || sim(&["replay", "2", "--scenario", "cluster", "--trace", "-"]);
-    let (output, again) = (replay(), replay());
+    let output = replay();
+    let again = replay();
     assert!(output.status.success(), "{}", text(&output.stderr));
     // Not `assert_eq`, which would print both traces.
     assert!(output.stdout == again.stdout, "the traces differ");
@@ -46,7 +47,8 @@ fn traces_of_different_seeds_differ_and_hold_what_happened() {
         assert!(output.status.success(), "{}", text(&output.stderr));
         text(&output.stdout)
     };
-    let (one, other) = (trace("1"), trace("2"));
+    let one = trace("1");
+    let other = trace("2");
     let packets = |trace: &str| -> Vec<String> {
         trace.lines().filter(|line| line.contains(" packet ")).map(str::to_owned).collect()
     };

@@ -22,7 +22,8 @@ fn trips(test: &str, says: &str, work: fn()) {
         world.run_for(Duration::from_secs(1));
         return;
     }
-    let (program, test) = (std::env::current_exe().unwrap(), format!("tripwires::{test}"));
+    let program = std::env::current_exe().unwrap();
+    let test = format!("tripwires::{test}");
     let output = Command::new(program).args([&*test, "--exact", "--nocapture"]).env(INSIDE, "1").output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.signal(), Some(SIGABRT), "{said}");

@@ -106,12 +106,16 @@ impl Actor for Agent {
         (env, settings): (Env, AgentSettings),
     ) -> Result<State, ActorProcessingErr> {
         let client = Client::open(&env, Pace::Idle)?;
-        let (link, tasks) = (client.link().clone(), Tasks::new());
-        let ((told, news), stop, stopped) = (watch::channel(None), CancellationToken::new(), CancellationToken::new());
+        let link = client.link().clone();
+        let tasks = Tasks::new();
+        let (told, news) = watch::channel(None);
+        let stop = CancellationToken::new();
+        let stopped = CancellationToken::new();
         let scheduler = Scheduler::new(env.clone(), link.clone(), news, stop.clone(), settings.restore_dir.clone());
         let working = stopped.clone().drop_guard();
-        let (is_scheduled, end, has_ended) =
-            (matches!(settings.duties, AgentDuties::Schedule(_)), stop.clone(), stopped.clone());
+        let is_scheduled = matches!(settings.duties, AgentDuties::Schedule(_));
+        let end = stop.clone();
+        let has_ended = stopped.clone();
         match settings.duties {
             AgentDuties::None => {}
             AgentDuties::Schedule(upgrader) => {
@@ -232,7 +236,8 @@ fn measure(log: &RunLog, page: &mut Page) {
         log.outlook.next_run,
     );
     for (kind, last) in [("backup", &log.backup), ("check", &log.check)] {
-        let (run, labels) = (last.as_ref().map(|last| last.run), [("kind", kind)]);
+        let run = last.as_ref().map(|last| last.run);
+        let labels = [("kind", kind)];
         page.time("run_timestamp_seconds", "Start time of the last run.", &labels, run.map(|run| run.at));
         page.gauge(
             "run_failed",

@@ -98,16 +98,19 @@ impl Client {
         check_restore_path(&path).map_err(|why| Refusal(Cause::PATH_NOT_FOUND, why))?;
         let (snapshot, is_directory) = self.locate(source.snapshot.as_str().into(), &path).await?;
 
-        let (env, subdirectory) = (self.env.clone(), base.join(restore_directory_name(order)));
+        let env = self.env.clone();
+        let subdirectory = base.join(restore_directory_name(order));
         let unwritable =
             |error: io::Error| Refusal(Cause::NOT_RESTORED, format!("cannot restore to {}: {error}", base.display()));
-        let (files, new) = (env.files.clone(), subdirectory.clone());
+        let files = env.files.clone();
+        let new = subdirectory.clone();
         let held = run_blocking(&*env.blocking, move || create_private(&*files, &new)).await.map_err(unwritable)?;
 
         // A restore puts a directory's content directly into the target, and anything else under its own name.
         let copy = subdirectory.join(path.file_name().unwrap_or_default());
         let target = if is_directory { copy.clone() } else { subdirectory };
-        let (options, means) = (Default::default(), JobLimits::default());
+        let options = Default::default();
+        let means = JobLimits::default();
         let request = RestoreRequest { snapshot, path: Some(path), target, options, limits: means };
         let outcome = self.restore(request, Arc::default(), cancel.clone()).await?;
         finished.run.files = outcome.files + outcome.others;

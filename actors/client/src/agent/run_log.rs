@@ -119,7 +119,8 @@ impl RunLog {
             }
         };
         let before = Self::load(env);
-        let (mut log, disk) = (before.clone(), env.disk.clone());
+        let mut log = before.clone();
+        let disk = env.disk.clone();
         let changed = change(&mut log);
         if log != before {
             // The closure owns the lock, so it is held until the write ends even if this future is dropped.

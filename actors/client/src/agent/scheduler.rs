@@ -133,7 +133,8 @@ impl Scheduler {
     }
 
     async fn run_what_is_due(&self, upgrader: Option<&Upgrader>) {
-        let (mut news, mut may_settle) = (self.policy.clone(), true);
+        let mut news = self.policy.clone();
+        let mut may_settle = true;
         let mut is_starting = true;
         let mut scheduled_from = Duration::ZERO;
         while !self.stop.is_cancelled() {
@@ -198,9 +199,13 @@ impl Scheduler {
     /// Runs the next order, or from the monotonic time `scheduled_from` on the next due job. Returns the delay before
     /// the next call.
     async fn run_next(&self, followed: &Followed, scheduled_from: Duration) -> Duration {
-        let (log, now, values) = (RunLog::load(&self.env), self.env.clock.now(), followed.layers.resolve().values());
-        let (client, zone) = (&followed.member.client, self.env.host.time_zone());
-        let (backups, verifications) = (values.backups(client, zone.clone()), values.verifications(client, zone));
+        let log = RunLog::load(&self.env);
+        let now = self.env.clock.now();
+        let values = followed.layers.resolve().values();
+        let client = &followed.member.client;
+        let zone = self.env.host.time_zone();
+        let backups = values.backups(client, zone.clone());
+        let verifications = values.verifications(client, zone);
         let ordered = open_orders(followed, &log, now).find_map(|(order, _)| Some((order, work_of(order)?)));
         // An order that cannot be recorded, as on a full disk, must not block scheduled runs.
         if let Some((order, work)) = ordered.filter(|_| self.is_connected())
@@ -279,12 +284,14 @@ impl Scheduler {
     /// Runs a job, and cancels it on a pause or, if it is scheduled, when the policy no longer allows it. Returns the
     /// result and the delay before the next job, or `None` if it could not start.
     async fn perform(&self, work: Work<'_>, is_scheduled: bool) -> Option<(Finished, Duration)> {
-        let (cancel, paused) = (self.stop.child_token(), RunLog::load(&self.env).paused);
+        let cancel = self.stop.child_token();
+        let paused = RunLog::load(&self.env).paused;
         let mut performed = pin!(self.perform_until(work, cancel.clone()));
         let hindered = async {
             loop {
                 self.env.clock.sleep(POLL_INTERVAL).await;
-                let (log, followed) = (RunLog::load(&self.env), self.policy.borrow().clone());
+                let log = RunLog::load(&self.env);
+                let followed = self.policy.borrow().clone();
                 let is_due = log.outlook.next_run.is_some_and(|due| due <= self.env.clock.now());
                 if is_due && matches!(work, Work::Check(_)) && log.outlook.waits.is_none() {
                     self.update_run_log(|log| log.outlook.waits = Some(Cause::CHECKING)).await;
@@ -373,8 +380,9 @@ impl Scheduler {
 
     /// The reason, if any, why scheduled runs are not allowed now.
     async fn blocked_by(&self, followed: &Followed) -> Option<Cause> {
-        let (values, host, now): (Values, _, _) =
-            (followed.layers.resolve().values(), &self.env.host, self.env.clock.now());
+        let values: Values = followed.layers.resolve().values();
+        let host = &self.env.host;
+        let now = self.env.clock.now();
         if RunLog::load(&self.env).is_paused(now) {
             Some(Cause::PAUSED)
         } else if !values.backups(&followed.member.client, host.time_zone()).is_open(now) {
@@ -400,10 +408,13 @@ impl Scheduler {
 
     /// Executes instant orders and reports status changes, concurrently with long-running jobs.
     async fn report_status(&self) {
-        let (mut news, mut told, mut has_changed) = (self.policy.clone(), None, false);
+        let mut news = self.policy.clone();
+        let mut told = None;
+        let mut has_changed = false;
         let mut look = self.env.clock.monotonic() + self.env.rng.jitter(POLL_INTERVAL);
         loop {
-            let (followed, now) = (news.borrow_and_update().clone(), self.env.clock.monotonic());
+            let followed = news.borrow_and_update().clone();
+            let now = self.env.clock.monotonic();
             // A policy change reaches all agents at once, so each reports it at its own jittered poll.
             let is_time = has_changed || look <= now;
             if look <= now {
@@ -434,7 +445,8 @@ impl Scheduler {
     }
 
     async fn execute_instant_orders(&self, followed: &Followed) {
-        let (log, now) = (RunLog::load(&self.env), self.env.clock.now());
+        let log = RunLog::load(&self.env);
+        let now = self.env.clock.now();
         for (order, author) in open_orders(followed, &log, now).filter(|(order, _)| work_of(order).is_none()) {
             let details = (order.task == Task::Diagnose).then(|| self.diagnose(&log, author)).flatten();
             self.update_run_log(|log| {
@@ -444,7 +456,8 @@ impl Scheduler {
                 };
                 if log.begin(order) {
                     if let Some(pause) = pause.filter(|_| log.pause_ordered <= order.given) {
-                        (log.paused, log.pause_ordered) = (pause, order.given.min(now));
+                        log.paused = pause;
+                        log.pause_ordered = order.given.min(now);
                     }
                     log.answer(OrderAnswer { order: order.id, run: Finished::at(now).run, details });
                 }
@@ -455,7 +468,8 @@ impl Scheduler {
 
     /// Describes the latest runs and errors, encrypted to the author of the order.
     fn diagnose(&self, log: &RunLog, author: &PublicKey) -> Option<encryption::EncryptedBox> {
-        let (host, now) = (&self.env.host, self.env.clock.now());
+        let host = &self.env.host;
+        let now = self.env.clock.now();
         let zone = host.time_zone().iana_name().unwrap_or("unnamed").to_owned();
         let mut text = format!("{AGENT} on {}. Its clock shows {now}; time zone {zone}.\n", host.name());
         text.extend(

@@ -66,7 +66,8 @@ impl Client {
             _ => ReadData::All,
         };
         let report = self.verify(&[snapshot], read, JobLimits::default(), Arc::default(), cancel.clone()).await?;
-        (finished.run.files, finished.run.problems) = (report.entries, report.damages_count);
+        finished.run.files = report.entries;
+        finished.run.problems = report.damages_count;
         for damage in &report.damages {
             finished.fail(Cause::DAMAGED, &format!("{}: {} {}", damage.object, damage.reason, damage.files.join(" ")));
         }
@@ -94,10 +95,13 @@ impl Client {
                 .await
                 .map_err(|error| RepoError::internal("cannot create a temporary directory").because(error))?;
             let copy = target.join(path.file_name().unwrap_or_default());
-            let (snapshot, options, means) = (snapshot.clone(), Default::default(), JobLimits::default());
+            let snapshot = snapshot.clone();
+            let options = Default::default();
+            let means = JobLimits::default();
             let request = RestoreRequest { snapshot, path: Some(path.clone()), target, options, limits: means };
             let restored = self.restore(request, Arc::default(), cancel.clone()).await;
-            let (files, original) = (env.files.clone(), path.clone());
+            let files = env.files.clone();
+            let original = path.clone();
             let is_same = run_blocking(&*env.blocking, move || is_same(&*files, &copy, &original, &entry)).await;
             // Empty the temporary directory. If this fails, the next call does it.
             let _ = scratch().await;
@@ -119,7 +123,9 @@ impl Client {
         snapshot: &SnapshotRecord,
         cancel: &CancellationToken,
     ) -> Result<Vec<(PathBuf, Entry)>, RepoError> {
-        let (mut sample, mut seen, rng) = (Vec::new(), 0_u64, self.env.rng.clone());
+        let mut sample = Vec::new();
+        let mut seen = 0_u64;
+        let rng = self.env.rng.clone();
         let mut visit = |path: &Path, entry: &Entry| {
             if matches!(entry.what, What::File { len: 1..=SAMPLE_BYTES_MAX, .. }) && entry.flags & LOCKS == 0 {
                 seen += 1;
@@ -151,7 +157,8 @@ fn is_same(files: &dyn Files, copy: &Path, original: &Path, entry: &Entry) -> bo
 }
 
 fn digest(mut file: Box<dyn SourceFile>) -> io::Result<(u64, Hash)> {
-    let (mut hasher, mut buffer) = (blake3::Hasher::new(), vec![0; 64 << 10]);
+    let mut hasher = blake3::Hasher::new();
+    let mut buffer = vec![0; 64 << 10];
     while let read @ 1.. = file.read(&mut buffer)? {
         hasher.update(&buffer[..read]);
     }

@@ -75,7 +75,8 @@ impl Upgrader {
         followed: &Followed,
         values: &'a Values,
     ) -> Option<Attempt<'a>> {
-        let (own, wanted) = (version_of(AGENT)?, values.upgrade_of(&followed.member.client));
+        let own = version_of(AGENT)?;
+        let wanted = values.upgrade_of(&followed.member.client);
         let is_companys = || Profile::enrolled(&*env.disk).is_ok_and(|it| it.0.consent.ownership == Ownership::Company);
         let is_allowed = wanted.is_some_and(|wanted| *wanted != own) && self.allowed.unwrap_or_else(is_companys);
         let key = followed.release_key;
@@ -97,7 +98,8 @@ impl Attempt<'_> {
 
     /// Runs the attempt. Returns whether the program was replaced.
     pub async fn make(self) -> bool {
-        let (env, version) = (self.env, self.wanted.to_string());
+        let env = self.env;
+        let version = self.wanted.to_string();
         if note(env, |upgrades| upgrades.note_begun(self.values.retry, env.clock.now())).await.is_none() {
             return false;
         }
@@ -154,7 +156,8 @@ fn change<T>(disk: &dyn Disk, how: impl FnOnce(&mut Upgrades) -> T) -> Option<T>
 
 /// Like `change`, but writes on a blocking thread.
 async fn note<T>(env: &Env, how: impl FnOnce(&mut Upgrades) -> T) -> Option<T> {
-    let (before, disk) = (remembered(&*env.disk), env.disk.clone());
+    let before = remembered(&*env.disk);
+    let disk = env.disk.clone();
     let mut upgrades = before.clone();
     let changed = how(&mut upgrades);
     (upgrades == before || run_blocking(&*env.blocking, move || write(&*disk, &upgrades)).await).then_some(changed)

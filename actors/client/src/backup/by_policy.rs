@@ -65,7 +65,8 @@ impl Client {
     ) -> Result<PolicyRun, RepoError> {
         let _turn = self.take_turn(&request, &progress, &cancel).await?;
         let configuration = self.configure_with_retries(&request.retry_policy, &progress, &cancel).await?;
-        let (env, values) = (self.env.clone(), configuration.followed.with(&request.overrides).resolve().values());
+        let env = self.env.clone();
+        let values = configuration.followed.with(&request.overrides).resolve().values();
         let is_plain = request.overrides.is_empty() && request.rules == repo::Rules::default();
         let mut finished = Finished::at(env.clock.now());
         env.host.set_nice(values.nice);
@@ -119,7 +120,8 @@ impl Client {
         let mut is_noted = false;
         if is_plain && finished.run.failed != Some(Cause::INTERRUPTED) {
             let timetable = values.backups(&self.enrollment.client, env.host.time_zone());
-            let (span, retry) = ((finished.run.at, env.clock.now()), finished.run.failed.map(|_| values.retry));
+            let span = (finished.run.at, env.clock.now());
+            let retry = finished.run.failed.map(|_| values.retry);
             let note = |log: &mut RunLog| {
                 finished.run.missed = timetable.note(&mut log.backups, span, retry);
                 log.backup = Some(finished.clone());
@@ -174,7 +176,8 @@ impl Client {
             let is_protected = is_recent && run.failed.is_none() && run.files > 0;
             if !is_protected {
                 // A failure of the last backup by policy stays in the report.
-                (run.at, run.files) = (now, 0);
+                run.at = now;
+                run.files = 0;
             }
             is_protected
         };
@@ -211,7 +214,8 @@ impl Client {
         progress: Arc<Progress>,
         cancel: CancellationToken,
     ) -> Result<Outcome, Failed> {
-        let (env, layers) = (self.env.clone(), configuration.followed.with(&request.overrides));
+        let env = self.env.clone();
+        let layers = configuration.followed.with(&request.overrides);
         let values = layers.resolve().values();
         pause(&env, &values, &cancel).await?;
         if !values.before.is_empty() && !values.after.is_empty() {
@@ -261,7 +265,9 @@ async fn find_sources(
     progress: &Arc<Progress>,
     cancel: &CancellationToken,
 ) -> Result<Sources, RepoError> {
-    let (files, layers, watched) = (env.files.clone(), layers.clone(), progress.clone());
+    let files = env.files.clone();
+    let layers = layers.clone();
+    let watched = progress.clone();
     let protected = ProtectedDirs::new(env.disk.path(), &configuration.storage);
     let look = run_blocking(&*env.blocking, move || Sources::find(&*files, &layers, &protected, &watched));
     tokio::select! {

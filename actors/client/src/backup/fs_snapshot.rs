@@ -52,8 +52,10 @@ impl FsSnapshots {
         if mode == FsSnapshot::Off || request.stream.is_some() {
             return Ok(env.files.clone());
         }
-        let (live, watched) = (env.files.clone(), progress.clone());
-        let (sources, rules) = (request.sources.clone(), request.rules.clone());
+        let live = env.files.clone();
+        let watched = progress.clone();
+        let sources = request.sources.clone();
+        let rules = request.rules.clone();
         let planning = run_blocking(&*env.blocking, move || SnapshotPlan::new(&*live, &sources, &rules, &watched));
         let plan = tokio::select! {
             biased;
@@ -62,7 +64,8 @@ impl FsSnapshots {
             never = stall::warn(&*env.clock, progress) => match never {},
         };
         // This step cannot be cancelled, because a snapshot might then appear after the removal.
-        let (machine, watched) = (env.clone(), progress.clone());
+        let machine = env.clone();
+        let watched = progress.clone();
         let is_required = mode == FsSnapshot::Required;
         let may_take = is_required || self.losses < LOSSES_MAX;
         let take = move || {
@@ -151,7 +154,8 @@ fn may_exist(env: &Env) -> bool {
 /// Removes this client's snapshots. Those that resist cause a warning, and stay in the journal for the next run.
 pub(super) async fn remove(env: &Env, progress: &Progress) {
     if may_exist(env) {
-        let (host, disk) = (env.host.clone(), env.disk.clone());
+        let host = env.host.clone();
+        let disk = env.disk.clone();
         let warnings = run_blocking(&*env.blocking, move || host.remove_snapshots(&*disk)).await;
         warnings.into_iter().for_each(|warning| progress.warn(warning));
     }

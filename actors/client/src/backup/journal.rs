@@ -69,7 +69,8 @@ impl Journal {
         };
         let journal = Self(Arc::new(inner));
         // The task does not hold the journal while it sleeps, or neither would ever end.
-        let (inner, wake) = (Arc::downgrade(&journal.0), journal.0.wake.clone());
+        let inner = Arc::downgrade(&journal.0);
+        let wake = journal.0.wake.clone();
         journal.0.tasks.spawn(async move {
             loop {
                 wake.notified().await;
@@ -85,11 +86,14 @@ impl Journal {
     /// Returns the packs of the uncommitted leases that `lease` may adopt, and deletes the repository's other rows.
     pub async fn left(&self, lease: &Lease) -> Vec<StoredPack> {
         self.0.write_down().await;
-        let (left, repository) = (lease.view.left.clone(), self.0.repository);
+        let left = lease.view.left.clone();
+        let repository = self.0.repository;
         let sort = move |transaction: &redb::WriteTransaction| {
             let mut table = transaction.open_table(PACKS)?;
-            let (mut packs, mut stale) = (Vec::new(), Vec::new());
-            let (from, to) = (key(&repository, &FIRST), key(&repository, &LAST));
+            let mut packs = Vec::new();
+            let mut stale = Vec::new();
+            let from = key(&repository, &FIRST);
+            let to = key(&repository, &LAST);
             // Newest first, so that those are kept if there are too many.
             for row in table.range::<&[u8; KEY_LEN]>(&from..=&to)?.rev() {
                 let (key, value) = row?;
@@ -122,7 +126,8 @@ impl Journal {
             let mut table = transaction.open_table(PACKS)?;
             for lease in leases {
                 let name = |hash| ObjectName { lease, hash: Sha256([hash; 32]) };
-                let (from, to) = (key(&repository, &name(0)), key(&repository, &name(u8::MAX)));
+                let from = key(&repository, &name(0));
+                let to = key(&repository, &name(u8::MAX));
                 table.retain_in::<&[u8; KEY_LEN], _>(&from..=&to, |_, _| false)?;
             }
             Ok(())
@@ -197,7 +202,9 @@ fn key(repository: &RepositoryId, name: &ObjectName) -> [u8; KEY_LEN] {
 }
 
 fn pack(key: &[u8; KEY_LEN], (len, tail_len, tail_hash, trees): Kept<'_>) -> StoredPack {
-    let (mut incarnation, mut index, mut hash) = ([0; 4], [0; 8], [0; 32]);
+    let mut incarnation = [0; 4];
+    let mut index = [0; 8];
+    let mut hash = [0; 32];
     incarnation.copy_from_slice(&key[16..20]);
     index.copy_from_slice(&key[20..28]);
     hash.copy_from_slice(&key[28..]);

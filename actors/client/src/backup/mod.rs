@@ -80,7 +80,8 @@ impl Run<'_> {
         let mut checkpoint = None;
         let mut last = None;
         let mut standstill = Standstill::default();
-        let (mut poisoned, mut pruned) = (0, 0);
+        let mut poisoned = 0;
+        let mut pruned = 0;
         // A stream cannot be read a second time.
         let can_begin_anew = self.request.stream.is_none();
         let mut may_seem_old = self.configuration.storage.needs_new_clients();
@@ -93,7 +94,9 @@ impl Run<'_> {
                     tracing::warn!(
                         "the backup restarts because of a prune, and reuses the uploads that are still stored"
                     );
-                    (checkpoint, last, pruned) = (None, None, pruned + 1);
+                    checkpoint = None;
+                    last = None;
+                    pruned = pruned + 1;
                     self.progress.walk_again();
                     parts.begin_anew();
                     continue;
@@ -158,7 +161,8 @@ impl Run<'_> {
 
     /// Returns whether the backup is waiting. Fails once the wait, across leases, exceeds the timeout.
     fn bears(&self, standstill: &mut Standstill) -> Result<bool, RepoError> {
-        let (now, moved) = (self.client.env.clock.monotonic(), self.progress.bytes_moved.get());
+        let now = self.client.env.clock.monotonic();
+        let moved = self.progress.bytes_moved.get();
         standstill.check(self.progress.waiting(), now, moved, self.request.retry_policy.timeout)
     }
 

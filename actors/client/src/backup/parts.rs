@@ -28,7 +28,8 @@ pub struct Parts {
 
 impl Parts {
     pub fn new(part_after: Duration, part_bytes: u64) -> Self {
-        let (sum, walked) = (Stats::default(), Stats::default());
+        let sum = Stats::default();
+        let walked = Stats::default();
         Self { sum, walked, read_before: 0, idle: 0, part_after: part_after.min(PART_AFTER_MAX), part_bytes }
     }
 
@@ -155,7 +156,8 @@ mod tests {
             segments: Vec::new(),
             bytes_stored: 0,
         };
-        let (snapshot, not_stored) = (SnapshotId([0; 32]), Default::default());
+        let snapshot = SnapshotId([0; 32]);
+        let not_stored = Default::default();
         Outcome { facts, snapshot, stats, not_stored, problems: Problems::default(), readings: Vec::new() }
     }
 
@@ -186,7 +188,8 @@ mod tests {
             |stats| &mut stats.vanished,
         ];
         for kind in kinds {
-            let (mut parts, mut walked) = (Parts::new(MINUTE, u64::MAX), Stats::default());
+            let mut parts = Parts::new(MINUTE, u64::MAX);
+            let mut walked = Stats::default();
             for _ in 0..2 * IDLE_MAX {
                 *kind(&mut walked) += 1;
                 parts.add(&part(false, walked));
@@ -213,7 +216,8 @@ mod tests {
 
     #[test]
     fn stall_timeout_spans_leases() {
-        let (mut standstill, timeout) = (Standstill::default(), 12 * 60 * MINUTE);
+        let mut standstill = Standstill::default();
+        let timeout = 12 * 60 * MINUTE;
         let mut ends = |hours: u32, moved| {
             let done = standstill.check(Some("the storage is full".into()), hours * 60 * MINUTE, moved, timeout);
             done.map_err(|error| (error.kind, error.message))

@@ -162,7 +162,8 @@ impl Client {
         progress: Arc<Progress>,
         cancel: CancellationToken,
     ) -> Result<Outcome, RepoError> {
-        let (env, stamina) = (self.env.clone(), request.retry_policy.clone());
+        let env = self.env.clone();
+        let stamina = request.retry_policy.clone();
         let started = env.clock.now();
         let is_import = request.import_origin().is_some();
         if is_import {
@@ -182,7 +183,8 @@ impl Client {
             let (request, throttle) = self.under_policy(&configuration, request.clone()).await?;
             let mode = configuration.followed.with(&request.overrides).resolve().values().fs_snapshot;
             let files = Box::pin(snapshots.files(&env, mode, &request, &progress, &cancel)).await?;
-            let (progress, cancel) = (progress.clone(), cancel.clone());
+            let progress = progress.clone();
+            let cancel = cancel.clone();
             let can_begin_anew = request.stream.is_none() && moves < MOVES_MAX;
             let distrust = Arc::<DamagedObjects>::default();
             damage::load_unconfirmed(&env, configuration.storage.repository, &distrust);

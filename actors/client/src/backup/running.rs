@@ -54,7 +54,8 @@ impl Guard for Publisher {}
 impl Client {
     /// Publishes the progress until the returned guard, which takes over the backup lock, is dropped.
     pub(super) fn publish_progress(&self, lock: Box<dyn Guard>, progress: Arc<Progress>) -> Box<dyn Guard> {
-        let (tasks, (sender, samples)) = (Tasks::new(), watch::channel(RunningBackup::default()));
+        let tasks = Tasks::new();
+        let (sender, samples) = watch::channel(RunningBackup::default());
         // The tasks are separate, so that the file stays current while no orchestrator answers.
         tasks.spawn(sample(self.env.clone(), progress, sender));
         tasks.spawn(report(self.link.clone(), self.enrollment.client, samples));
@@ -67,7 +68,8 @@ async fn sample(env: Env, progress: Arc<Progress>, samples: watch::Sender<Runnin
     let mut guard = None;
     env.clock.sleep(FIRST_AFTER).await;
     loop {
-        let (error, since) = (progress.waiting(), last.waits.map_or_else(|| env.clock.now(), |(_, since)| since));
+        let error = progress.waiting();
+        let since = last.waits.map_or_else(|| env.clock.now(), |(_, since)| since);
         last = RunningBackup {
             started: last.started,
             files: progress.files.get(),
@@ -77,7 +79,8 @@ async fn sample(env: Env, progress: Arc<Progress>, samples: watch::Sender<Runnin
             waits: error.is_some().then(|| (progress.wait_cause(), since)),
         };
         samples.send_replace(last);
-        let (disk, local) = (env.disk.clone(), LocalBackup { progress: last, error });
+        let disk = env.disk.clone();
+        let local = LocalBackup { progress: last, error };
         let written = run_blocking(&*env.blocking, move || small_file::write(&*disk, FILE, &local)).await;
         // A reader holds the lock briefly to test it, so this may take another round.
         if written.is_ok() && guard.is_none() {

@@ -13,9 +13,11 @@ const GIVE_UP_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Logs a warning for each file system call that blocks, and for each long wait that no progress display shows.
 pub async fn warn(clock: &dyn Clock, progress: &Progress) -> Infallible {
-    let (mut warned, mut is_wait_logged) = (None, false);
+    let mut warned = None;
+    let mut is_wait_logged = false;
     loop {
-        let (before, was_waiting) = (progress.last_access(), progress.waiting().is_some());
+        let before = progress.last_access();
+        let was_waiting = progress.waiting().is_some();
         clock.sleep(WARN_AFTER).await;
         let long_wait = progress.waiting().filter(|_| was_waiting && !progress.is_watched);
         if let Some(reason) = long_wait.as_ref().filter(|_| !is_wait_logged) {

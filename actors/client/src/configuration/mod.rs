@@ -115,9 +115,11 @@ impl Configuration {
         orders: Vec<Record>,
         now: UnixMillis,
     ) -> Result<(Storage, Followed), Failure> {
-        let (records, selection) = (&self.records, Selection::of(&self.records, enrollment)?);
+        let records = &self.records;
+        let selection = Selection::of(&self.records, enrollment)?;
         let orders = orders.iter().filter_map(|order| orders::verify(order, records, &selection.member, now)).collect();
-        let (storage, layers) = (selection.storage(records)?.clone(), selection.layers());
+        let storage = selection.storage(records)?.clone();
+        let layers = selection.layers();
         let (keyset, release_key) = records.keyset().map_or((0, None), |(number, it)| (number, it.release_key()));
         Ok((
             storage,

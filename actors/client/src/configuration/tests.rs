@@ -85,9 +85,10 @@ fn domain_records() -> Vec<SignedRecord> {
 
 #[test]
 fn client_rejects_policies_signed_by_an_orchestrator() {
-    let (trust, cluster) =
-        (actors_net::Trust::new(root().public(), 1, Vec::new()), ClusterId::of_root(&root().public()));
-    let (key, node) = (admin().public(), Signer::from_seed(&[3; 32]));
+    let trust = actors_net::Trust::new(root().public(), 1, Vec::new());
+    let cluster = ClusterId::of_root(&root().public());
+    let key = admin().public();
+    let node = Signer::from_seed(&[3; 32]);
     let keys = ClientKeys { tls: key, commit: key, sealing: admin().sealing().public() };
     let enrollment = Enrollment {
         client: ClientId([1; 16]),

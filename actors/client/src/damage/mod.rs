@@ -143,7 +143,8 @@ impl Unconfirmed {
         for key in asked {
             self.objects.entry(*key).and_modify(|finding| {
                 if !finding.is_asked_now(now) {
-                    (finding.asked, finding.last) = (finding.asked.saturating_add(1), now);
+                    finding.asked = finding.asked.saturating_add(1);
+                    finding.last = now;
                 }
             });
         }
@@ -351,8 +352,10 @@ mod tests {
 
     #[test]
     fn only_packs_are_avoided_without_confirmation() {
-        let (pack, segment) = (key(1).place, ObjectPrefix::Index(DomainId([0; 16])));
-        let (found, last) = (UnixMillis(5), UnixMillis(0));
+        let pack = key(1).place;
+        let segment = ObjectPrefix::Index(DomainId([0; 16]));
+        let found = UnixMillis(5);
+        let last = UnixMillis(0);
         let is_of_use = |place, now, asked| Finding { found, asked, last }.is_of_use(place, UnixMillis(now));
         assert!(is_of_use(pack, 4 + AVOIDED_MS, REPORTS_MAX) && !is_of_use(pack, 5 + AVOIDED_MS, REPORTS_MAX));
         assert!(is_of_use(pack, 0, REPORTS_MAX), "a clock was set back");

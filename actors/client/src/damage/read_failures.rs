@@ -162,7 +162,9 @@ mod tests {
         // Both are lost, which leaves no object to compare with.
         assert!(readable.is_gone(&key(1), |_| ready(false), ready(true)).await);
         assert!(readable.is_gone(&key(1), |_| ready(false), ready(false)).await);
-        let (what, answer, reason) = (String::new(), String::new(), String::new());
+        let what = String::new();
+        let answer = String::new();
+        let reason = String::new();
         let minutes = |minutes: u64| Duration::from_secs(60 * minutes);
         let gone = StoreError::NotFound { what: what.clone() };
         assert_eq!(readable.unreadable_for(&key(1), gone, minutes(0)).kind, Kind::NotFound);

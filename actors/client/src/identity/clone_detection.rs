@@ -106,7 +106,8 @@ impl Client {
         let answered = |memory: &mut Memory| {
             // Another local command may have sent the same mark and already advanced.
             if memory.next == Some(next) {
-                (memory.last, memory.next) = (Some(next), None);
+                memory.last = Some(next);
+                memory.next = None;
             }
         };
         // If this write fails, the same mark is sent again.

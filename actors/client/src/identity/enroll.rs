@@ -87,13 +87,18 @@ fn resume(profile: Profile, token: &Token) -> Result<Option<Profile>, Failure> {
 }
 
 async fn join(link: &Link, token: &Token, name: &str, profile: &mut Profile, env: &Env) -> Result<Joined, Failure> {
-    let (signer, keys, authority) = (token.signer(), profile.keys(), profile.authority());
+    let signer = token.signer();
+    let keys = profile.keys();
+    let authority = profile.authority();
     let mut enrollment = link
         .exchange(|peer| {
-            let (signer, authority, name) = (&signer, authority.clone(), name.to_owned());
+            let signer = &signer;
+            let authority = authority.clone();
+            let name = name.to_owned();
             async move {
                 let exporter = peer.exporter(wire::REDEMPTION_EXPORTER)?;
-                let (cluster, token) = (token.cluster(), token.id());
+                let cluster = token.cluster();
+                let token = token.id();
                 let redemption =
                     Redemption { cluster, token, keys, authority, name, exporter, more: Default::default() };
                 let redemption = Signed::new(signer, sign::REDEMPTION, codec::encode(&redemption));

@@ -88,7 +88,8 @@ impl Client {
     }
 
     pub(crate) async fn deposit_under(&self, configuration: &Configuration) -> Result<(), Failure> {
-        let (custody, author) = (self.custody(configuration)?, self.profile.present().author());
+        let custody = self.custody(configuration)?;
+        let author = self.profile.present().author();
         let client = self.enrollment.client;
         let ring = self.keys(configuration, &client).and_then(|keys| keys.for_kit().cloned());
         let mut ring = ring.map_err(|error| Failure::internal(error.full_message()))?;

@@ -83,7 +83,8 @@ impl Recovery {
     }
 
     async fn ask(endpoint: &Endpoint, address: &str, words: &KitWords, known: Option<&Trust>) -> Result<Self, Failure> {
-        let (kit, peer) = (words.kit(), endpoint.dial(address, None, Pace::Busy, DIAL_TIMEOUT).await?);
+        let kit = words.kit();
+        let peer = endpoint.dial(address, None, Pace::Busy, DIAL_TIMEOUT).await?;
         let proof = KitProof { client: words.beginning(), exporter: peer.exporter(wire::KIT_EXPORTER)? };
         let found = peer.call(wire::FindClient { proof: kit.sign(sign::KIT_PROOF, &proof) }, REDEEM_TIMEOUT).await;
         peer.close();
@@ -99,7 +100,8 @@ impl Recovery {
         let mut trust = known.cloned().unwrap_or_else(|| Trust::new(authority.root, 0, Vec::new()));
         let configuration = Configuration::read(found.records.clone(), &trust, &ring.domain.id)?;
         if let Some((number, keyset)) = configuration.records.keyset() {
-            (trust.keyset_floor, trust.later_root) = (number, keyset.later_root());
+            trust.keyset_floor = number;
+            trust.later_root = keyset.later_root();
         }
         trust.addresses = vec![address.to_owned()];
         trust.addresses.extend(addresses::of_roster(&configuration.records.roster(), None));
@@ -126,13 +128,15 @@ impl Recovery {
     /// backup lock.
     pub async fn replace_keys(&self, env: &Env, new_kit: bool, me: &str) -> Result<Enrollment, Failure> {
         let _locks = (take_backup_lock(env, me)?, Profile::lock_soon(env).await?);
-        let (mut ring, known) = (self.ring.clone(), Self::local_profile(env, &self.words)?);
+        let mut ring = self.ring.clone();
+        let known = Self::local_profile(env, &self.words)?;
         if let Some(profile) = &known {
             // Local secrets take precedence over the deposited ring, because backups were encrypted with them.
             let told = ring.clone();
             ring.own = profile.present().author().own;
             if let Some(welcome) = &profile.welcome {
-                (ring.generations, ring.index) = (welcome.generations.clone(), welcome.index.clone());
+                ring.generations = welcome.generations.clone();
+                ring.index = welcome.index.clone();
             }
             ring.add(&told);
         }

@@ -35,7 +35,9 @@ impl Client {
             }
             next => next.cloned().unwrap_or_else(|| MachineKeys::new(&*self.env.rng, profile.trust().root)),
         };
-        let (signer, keys, authority) = (next.identity().signer(), next.public(), next.author().authority);
+        let signer = next.identity().signer();
+        let keys = next.public();
+        let authority = next.author().authority;
         profile.prepare(Some(next), &*disk)?;
         let warrant = self.profile.commit_signer().sign(sign::WARRANT, &keys.tls.0);
         let separation = Separation {

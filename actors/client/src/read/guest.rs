@@ -33,7 +33,8 @@ pub struct Guest {
 impl Guest {
     /// Fetches the current state of the token's share.
     pub async fn open(env: &Env, token: &ShareToken) -> Result<Self, RepoError> {
-        let (trust, identity) = (Trust::of(&token.0), Identity::of_client(*token.tls_seed(), env.rng.array()));
+        let trust = Trust::of(&token.0);
+        let identity = Identity::of_client(*token.tls_seed(), env.rng.array());
         let endpoint = Endpoint::bind(env, &identity, any_port(&trust.addresses), false)?;
         let link = Link::new(env, endpoint, trust, Pace::Busy, REMEDY);
         let opened = Self::fetch(env, link.clone(), token).await;
@@ -50,7 +51,8 @@ impl Guest {
         })?;
         let share = told.shares.first().ok_or_else(|| Failure::corrupt("the orchestrator returned no share"))?;
         let excerpt = token.open(&share.sealed).map_err(Failure::from)?;
-        let (domain, trusting) = (excerpt.commit.domain, &link);
+        let domain = excerpt.commit.domain;
+        let trusting = &link;
         let fetched = link.exchange(|peer| async move {
             let signed = peer.call(wire::Configure {}, configuration::TIMEOUT).await?;
             let read = Configuration::read(signed, &trusting.trust(), &domain);

@@ -185,7 +185,8 @@ pub trait Reader: Send + Sync {
         cancel: CancellationToken,
     ) -> Result<VerifyReport, RepoError> {
         let (Some(any), Some(last)) = (snapshots.first(), snapshots.last()) else { return Ok(VerifyReport::default()) };
-        let (mut segments, mut repeats) = (self.segments_to_verify(any).await?, VERIFY_REPEATS_MAX);
+        let mut segments = self.segments_to_verify(any).await?;
+        let mut repeats = VERIFY_REPEATS_MAX;
         loop {
             let context = self.context_to_verify(last).await?;
             let distrust = context.damaged.clone();
@@ -210,13 +211,15 @@ pub trait Reader: Send + Sync {
             {
                 if repeats > 0 {
                     tracing::info!("the index was replaced during the verification, which therefore starts again");
-                    (segments, repeats) = (current, repeats - 1);
+                    segments = current;
+                    repeats = repeats - 1;
                     continue;
                 }
                 // Every file is intact, unless the report has more damages than it lists. The orchestrators still
                 // receive the objects below, and can tell a pruned one from a lost one.
                 if report.damages.len() as u64 == report.damages_count {
-                    (report.damages, report.damages_count) = (Vec::new(), 0);
+                    report.damages = Vec::new();
+                    report.damages_count = 0;
                 }
             }
             self.report(any.repository, &distrust.found(), &cancel).await;

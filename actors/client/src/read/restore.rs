@@ -40,9 +40,11 @@ impl PreparedRestore {
     /// Returns the outcome, and the objects that were found missing or damaged.
     pub async fn run(self, progress: Arc<Progress>) -> (Result<RestoreOutcome, RepoError>, Vec<ObjectKey>) {
         let Self { mut context, job } = self;
-        let (objects, clock) = (context.objects.clone(), context.clock.clone());
+        let objects = context.objects.clone();
+        let clock = context.clock.clone();
         context.objects = Arc::new(RetryingObjects { objects, clock, progress: progress.clone() });
-        let (distrust, cancel) = (context.damaged.clone(), job.cancel.clone());
+        let distrust = context.damaged.clone();
+        let cancel = job.cancel.clone();
         let done = tokio::select! {
             done = repo::restore(context, job, progress) => done,
             () = cancel.cancelled() => Err(RepoError::cancelled()),

@@ -67,9 +67,11 @@ impl OwnShare {
 impl Client {
     /// Creates a share. The token alone is enough to read it.
     pub async fn share(&mut self, new: NewShare) -> Result<ShareToken, RepoError> {
-        let ((offers, _), salt) = (self.shares_now().await?, self.env.rng.array());
+        let (offers, _) = self.shares_now().await?;
+        let salt = self.env.rng.array();
         if new.follows {
-            let (guest, path) = (self.share_token(&salt)?.guest(), Blob(new.path.as_os_str().as_bytes().to_vec()));
+            let guest = self.share_token(&salt)?.guest();
+            let path = Blob(new.path.as_os_str().as_bytes().to_vec());
             let following = Following { guest, salt, lineage: new.snapshot.commit.lineage, path, expires: new.expires };
             self.change_following(|all| all.push(following)).await?;
         }
@@ -131,7 +133,8 @@ impl Client {
 
     /// Those that have not expired.
     fn following(&self) -> Result<Vec<Following>, Failure> {
-        let (all, now) = (small_file::read::<Vec<Following>>(&*self.env.disk, FOLLOWING)?, self.env.clock.now());
+        let all = small_file::read::<Vec<Following>>(&*self.env.disk, FOLLOWING)?;
+        let now = self.env.clock.now();
         Ok(all.into_iter().flatten().filter(|following| following.expires > now).collect())
     }
 
@@ -145,8 +148,8 @@ impl Client {
 
     /// Returns the number of committed offers, and the unexpired shares.
     async fn shares_now(&self) -> Result<(u64, Vec<OwnShare>), Failure> {
-        let (wire::Shares { offers, shares, .. }, now) =
-            (self.link.call(wire::ListShares {}).await?, self.env.clock.now());
+        let wire::Shares { offers, shares, .. } = self.link.call(wire::ListShares {}).await?;
+        let now = self.env.clock.now();
         let own = shares.into_iter().filter(|share| share.expires > now).map(|share| {
             let token = self.share_token(&share.salt)?;
             Ok(OwnShare { excerpt: token.open(&share.sealed)?, token, share })
@@ -156,7 +159,8 @@ impl Client {
 
     async fn put_share(&mut self, offers: u64, salt: [u8; 16], new: NewShare) -> Result<ShareToken, RepoError> {
         let NewShare { snapshot, path, follows, expires } = new;
-        let (context, segments) = (self.reading(&snapshot).await?, self.segments(&snapshot).await?);
+        let context = self.reading(&snapshot).await?;
+        let segments = self.segments(&snapshot).await?;
         let data_dir = self.env.disk.location().into();
         let job = ExcerptJob { snapshot: snapshot.commit.object, segments, path, follows, data_dir };
         let excerpt = Box::pin(repo::excerpt(&context, job)).await?;
@@ -166,7 +170,8 @@ impl Client {
     }
 
     async fn offer(&self, offers: u64, token: &ShareToken, share: Option<(Share, SnapshotId)>) -> Result<(), Failure> {
-        let (client, number) = (self.enrollment.client, offers.saturating_add(1));
+        let client = self.enrollment.client;
+        let number = offers.saturating_add(1);
         let (share, snapshot) = share.unzip();
         let mut offer = Offer { client, number, guest: token.guest(), share, more: Default::default() };
         snapshot.iter().for_each(|snapshot| offer.more.set(Offer::SNAPSHOT, snapshot));

@@ -120,7 +120,8 @@ impl Catalog {
         let records = reader.snapshots().await?;
         let listing: Listing = list(&mut **reader, &records, &self.uncommitted, &self.filter).await?.into();
         let ids = |listing: &Listing| listing.iter().map(|it| it.record.id).collect::<BTreeSet<_>>();
-        let (listed, mut state) = (ids(&listing), self.state());
+        let listed = ids(&listing);
+        let mut state = self.state();
         if !listed.is_subset(&ids(&state.listing)) {
             state.groups.iter_mut().for_each(|group| group.is_behind = true);
         }
@@ -181,7 +182,8 @@ impl Catalog {
         let mut state = self.state();
         match (opened, position) {
             (Ok(group), None) => {
-                let (view, position) = (group.view.clone(), state.groups.len());
+                let view = group.view.clone();
+                let position = state.groups.len();
                 state.groups.push(group);
                 state.group_of.insert(snapshot.id, position);
                 Ok(view)

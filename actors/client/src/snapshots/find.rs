@@ -78,7 +78,8 @@ async fn run(
 }
 
 async fn search_all(catalog: &Catalog, mut search: Search, on_match: &mut OnMatch<'_>) -> Result<Findings, RepoError> {
-    let (listing, mut unreadable) = (catalog.snapshots(), Vec::new());
+    let listing = catalog.snapshots();
+    let mut unreadable = Vec::new();
     for position in (0..listing.len()).rev() {
         let ListedSnapshot { record, contents, .. } = &listing[position];
         let failures = match contents {

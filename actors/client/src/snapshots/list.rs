@@ -41,7 +41,8 @@ pub async fn list(
     let records = in_time_order(snapshots).into_iter().chain(uncommitted);
     let records: Vec<_> = records.filter(|record| filter.accepts_time(record)).cloned().collect();
     let contents = reader.show_all(&records).await?;
-    let (attests, is_shared) = (reader.attests().await, reader.is_shared());
+    let attests = reader.attests().await;
+    let is_shared = reader.is_shared();
     let listed = records.into_iter().zip(contents).map(|(record, contents)| ListedSnapshot {
         is_committed: !uncommitted.iter().any(|other| other.id == record.id),
         is_own: !is_shared || reader.made(&record),

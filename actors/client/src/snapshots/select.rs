@@ -161,7 +161,8 @@ async fn count_back<'a>(
             found => found?.1,
         };
     }
-    let (path, at) = (path.to_owned(), selected.taken_at());
+    let path = path.to_owned();
+    let at = selected.taken_at();
     if steps == 0 && selected.id != first.id {
         notify(Notice::PathPartlyInNewer { path, newer: first.id, selected: selected.id, at });
     } else if steps == 0 && selected.id != newest.id {

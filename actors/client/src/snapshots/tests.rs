@@ -102,7 +102,8 @@ async fn resolve_with(
     text: &str,
     filter: SnapshotFilter,
 ) -> (Result<SnapshotId, SelectError>, Vec<Notice>) {
-    let (snapshots, address) = (reader.snapshots().await.unwrap(), SnapshotAddress::parse(text));
+    let snapshots = reader.snapshots().await.unwrap();
+    let address = SnapshotAddress::parse(text);
     let mut notices = Vec::new();
     let selected =
         select(&mut reader, &snapshots, &[snapshot(3)], &address, &filter, &mut |notice| notices.push(notice)).await;
@@ -191,7 +192,8 @@ async fn tag_filter_does_not_skip_a_snapshot_whose_manifest_is_unreadable() {
 async fn imports_are_ordered_by_their_original_time_and_others_by_their_commits() {
     let clock_set_back = SnapshotRecord { at: UnixMillis(4), ..snapshot(6) };
     let all = [snapshot(1), snapshot(5), clock_set_back, snapshot(7).with_imported(Some(UnixMillis(2)))];
-    let (mut reader, filter) = (FakeReader::default(), SnapshotFilter::default());
+    let mut reader = FakeReader::default();
+    let filter = SnapshotFilter::default();
     let listed = list(&mut reader, &all, &[], &filter).await.unwrap();
     assert_eq!(listed.iter().map(|it| it.record.id).collect::<Vec<_>>(), [id(1), id(7), id(5), id(6)]);
     let latest = select(&mut reader, &all, &[], &SnapshotAddress::parse("latest"), &filter, &mut drop::<Notice>).await;

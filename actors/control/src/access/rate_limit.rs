@@ -49,7 +49,8 @@ mod tests {
 
     #[test]
     fn request_loop_limits_only_its_own_client() {
-        let (mut budgets, now) = (Budgets::default(), Duration::from_secs(5));
+        let mut budgets = Budgets::default();
+        let now = Duration::from_secs(5);
         let taken = (0..1000).take_while(|_| budgets.take(&ONE, now).is_ok()).count();
         assert_eq!(taken, BURST_MAX as usize);
         assert_eq!(budgets.take(&ONE, now), Err(REFILL_INTERVAL));

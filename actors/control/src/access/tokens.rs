@@ -20,7 +20,8 @@ mod tests {
     #[test]
     fn a_token_is_over_when_it_is_revoked_or_used_up() {
         let mut records = RecordSet::new(cluster(), key(ROOT));
-        let (one, none) = (terms(1, 1, 1000), terms(2, 0, 1000));
+        let one = terms(1, 1, 1000);
+        let none = terms(2, 0, 1000);
         let known = [terms_record(ADMINS[0], 1, one), terms_record(ADMINS[0], 2, none)];
         let known = known.map(|signed| protocol::record::Record::open(signed, &cluster()).unwrap());
         records.insert_all([keyset(1)].into_iter().chain(known));

@@ -77,7 +77,8 @@ pub(super) fn connectivity(view: &ClusterView<'_>, findings: &mut Findings) {
 pub(super) fn cluster_version(view: &ClusterView<'_>, answers: &Answers, findings: &mut Findings) {
     let Some(active) = answers.cluster_version() else { return };
     let next = active.saturating_add(1);
-    let (mut obstacles, mut is_upgrading) = (Vec::new(), false);
+    let mut obstacles = Vec::new();
+    let mut is_upgrading = false;
     for ((node, _), speech) in view.nodes.iter().zip(&answers.speeches) {
         match speech {
             Ok(speech) if !speech.levels.speaks(active) => {

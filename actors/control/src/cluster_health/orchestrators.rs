@@ -17,7 +17,8 @@ const FREE_BYTES_MIN: u64 = 512 << 20;
 pub(super) fn offline(view: &ClusterView<'_>, answers: &Answers, wording: &Wording, findings: &mut Findings) {
     for ((node, status), seen) in view.nodes.iter().zip(&answers.inspections) {
         let Err(failure) = status else { continue };
-        let (name, error) = (&node.name, &failure.message);
+        let name = &node.name;
+        let error = &failure.message;
         let flag = format!("--replace {}", (wording.shell_word)(name));
         let replace = format!("`nuthatch orchestrator add NAME=HOST:PORT#CODE {flag}`");
         let finding = match seen {
@@ -76,7 +77,8 @@ pub(super) fn disks(view: &ClusterView<'_>, answers: &Answers, wording: &Wording
         let Some(disk) = seen.as_ref().ok().and_then(|seen| seen.disk.as_ref()).filter(is_nearly_full) else {
             continue;
         };
-        let (free, total) = ((wording.bytes)(disk.free), (wording.bytes)(disk.total));
+        let free = (wording.bytes)(disk.free);
+        let total = (wording.bytes)(disk.total);
         findings
             .warn(
                 IssueKind::OrchestratorDisk,

@@ -23,7 +23,8 @@ pub fn may_lose_one(view: &ClusterView<'_>, findings: &Findings) -> bool {
 }
 
 pub(super) fn check(view: &ClusterView<'_>, findings: &mut Findings) {
-    let (online, needed) = (view.voters.intersection(&view.answering()).count(), size(view.voters.len()));
+    let online = view.voters.intersection(&view.answering()).count();
+    let needed = size(view.voters.len());
     if online < needed {
         findings.problem(
             IssueKind::NoQuorum,

@@ -29,7 +29,8 @@ pub struct Reading {
 
 /// The space of a storage: that of its disk or of its stated capacity, whichever runs out first.
 pub(super) fn of(reading: Reading, stated: Option<u64>, history: &[UsageSample]) -> Option<StorageSpace> {
-    let (stored, growth_per_day) = (history.last().map_or(0, |it| it.stored), growth_per_day(history));
+    let stored = history.last().map_or(0, |it| it.stored);
+    let growth_per_day = growth_per_day(history);
     let space = |capacity, free, is_stated| {
         let free = if reading.is_full { 0 } else { free };
         StorageSpace { capacity, free, is_stated, growth_per_day }
@@ -43,7 +44,8 @@ pub(super) fn of(reading: Reading, stated: Option<u64>, history: &[UsageSample])
 fn growth_per_day(history: &[UsageSample]) -> Option<u64> {
     let in_use = &history[history.iter().position(|sample| sample.stored > 0)?..];
     let recent = &in_use[in_use.len().saturating_sub(GROWTH_DAYS + 1)..];
-    let (grown, days) = (recent.last()?.stored.saturating_sub(recent.first()?.stored), recent.len() as u64 - 1);
+    let grown = recent.last()?.stored.saturating_sub(recent.first()?.stored);
+    let days = recent.len() as u64 - 1;
     (days >= GROWTH_DAYS_MIN).then(|| grown / days)
 }
 
@@ -71,8 +73,10 @@ pub fn forecast(space: &StorageSpace) -> Option<String> {
 
 /// The issue of a storage that is short of space but still accepts backups.
 pub(super) fn issue(storage: &StorageHealth) -> Option<HealthIssue> {
-    let (severity, space) = (severity(storage)?, storage.space.filter(|_| !storage.is_full)?);
-    let (name, capacity) = (&storage.name, size(space.capacity));
+    let severity = severity(storage)?;
+    let space = storage.space.filter(|_| !storage.is_full)?;
+    let name = &storage.name;
+    let capacity = size(space.capacity);
     let (kind, text) = if severity == Severity::Critical {
         (IssueKind::StorageFull, format!("The storage {name} has reached its stated capacity of {capacity}."))
     } else {

@@ -64,7 +64,8 @@ fn stopped_prunes((records, ledger): (&RecordSet, &Ledger), storage: &StorageCop
 }
 
 fn copy_issues(storage: &StorageCopies, now: UnixMillis) -> Vec<(String, HealthIssue)> {
-    let (name, mut found) = (&storage.name, Vec::new());
+    let name = &storage.name;
+    let mut found = Vec::new();
     let mut add = |about: String, kind, severity, text: String, advice: &str| {
         found.push((about, HealthIssue { kind, severity, text, advice: advice.into() }));
     };
@@ -86,7 +87,8 @@ fn copy_issues(storage: &StorageCopies, now: UnixMillis) -> Vec<(String, HealthI
         // A disk is expected to be offline.
         if let Some(error) = copy.state.error.as_ref().filter(|_| !copy.settings.is_removable) {
             let is_lasting = error.since.plus_secs(COPY_FAILURE_GRACE_SECS) <= now;
-            let (since, message) = (error.since.utc(), error.message.trim_end_matches('.'));
+            let since = error.since.utc();
+            let message = error.message.trim_end_matches('.');
             let text =
                 format!("The copy {} of the storage {name} has been failing since {since}: {message}.", copy.name);
             let advice = "Once the cause is fixed, `nuthatch storage copy run NAME` tries again.";
@@ -103,7 +105,8 @@ fn copy_issues(storage: &StorageCopies, now: UnixMillis) -> Vec<(String, HealthI
     for location in std::iter::once(&storage.primary).chain(&storage.copies) {
         let Some(repairs) = copies::recent_repairs(location, now) else { continue };
         let objects = if repairs.recent == 1 { "object was" } else { "objects were" };
-        let (count, at) = (repairs.recent, repairs.at.utc());
+        let count = repairs.recent;
+        let at = repairs.at.utc();
         let text =
             format!("{count} missing or damaged {objects} repaired in {}, most recently at {at}.", location.name);
         let advice =
@@ -142,7 +145,8 @@ mod tests {
             let primary = LocationStatus { slot: 0, name, url, settings, since, state: LocationState::default() };
             let mut copy = LocationStatus { slot: 1, ..primary.clone() };
             copy.state.error = Some(CopyError { since, message: "b2 is full".into() });
-            let (repository, name) = (RepositoryId([1; 16]), "main".into());
+            let repository = RepositoryId([1; 16]);
+            let name = "main".into();
             let storage = StorageCopies { repository, name, primary, copies: vec![copy] };
             let found = copy_issues(&storage, since.plus_secs(secs)).into_iter();
             found.map(|(_, issue)| (issue.kind, issue.severity)).collect::<Vec<_>>()

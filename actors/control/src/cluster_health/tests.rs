@@ -238,8 +238,8 @@ fn inspect(silent: &[usize], change: impl Fn(&mut Inspection)) -> Findings {
 #[test]
 fn self_reported_issues_become_findings() {
     let unfit = inspect(&[2], |seen| {
-        (seen.readiness, seen.why) =
-            (Readiness::Unfit, "its files are copies: add it again with --replace NAME".into());
+        seen.readiness = Readiness::Unfit;
+        seen.why = "its files are copies: add it again with --replace NAME".into();
     });
     warns(&unfit, &["o3 runs and does not take part", "copies", "--replace o3"]);
     assert!(!unfit.is_transient());
@@ -302,7 +302,8 @@ fn status_anomalies_cause_warnings() {
     warns(&change(|_, status| status.clock.0 += YEAR), &["This machine's clock is 31536000 s behind"]);
     let ahead = TimeAhead { clients: 2, snapshots: 31, leases: 0 };
     let once = change(|place, status| {
-        (status.decided.0, status.time_ahead) = (NOW + 10 * YEAR, Some(ahead).filter(|_| place > 0));
+        status.decided.0 = NOW + 10 * YEAR;
+        status.time_ahead = Some(ahead).filter(|_| place > 0);
         status.applied += place as u64;
     });
     warns(&once, &["315360000 s ahead", "31 snapshots, 2 clients.", "set-time"]);
@@ -334,7 +335,8 @@ fn quorum_is_a_majority() {
 fn one_may_be_stopped_only_if_an_up_to_date_quorum_remains() {
     let may_lose_one =
         |roster: &Roster| quorum::may_lose_one(&roster.view(), &look(roster, &answers(roster), UnixMillis(NOW)));
-    let (mut lagging, mut offline) = (well(), well());
+    let mut lagging = well();
+    let mut offline = well();
     lagging.nodes[2].1.as_mut().unwrap().applied -= 900;
     silence(&mut offline, &[2]);
     assert_eq!([&well(), &lagging, &offline].map(may_lose_one), [true, false, false]);

@@ -37,7 +37,8 @@ impl Watchlist {
         let mut before = std::mem::take(&mut self.entries);
         for finding in findings.problems().chain(findings.warnings()).chain(findings.notes()) {
             let condition = condition(finding, cluster);
-            let (key, severity) = (condition.key(), finding.severity);
+            let key = condition.key();
+            let severity = finding.severity;
             let entry = match before.remove(&key) {
                 Some(known) if known.condition.concern.severity == severity && now < known.refreshed + REFRESH => known,
                 Some(known) => Entry { condition, due: known.due, refreshed: now },

@@ -35,7 +35,8 @@ fn bucket(name: &str) -> Storage {
 }
 
 fn add(storage: &mut Storage, copy: Storage) -> Result<(), Failure> {
-    let (slot, settings) = (storage.next_slot(), LocationSettings::default());
+    let slot = storage.next_slot();
+    let settings = LocationSettings::default();
     storage.set_location(Location { slot, storage: copy, settings, since: UnixMillis(0) })
 }
 
@@ -122,7 +123,8 @@ fn locations_are_distinct_and_bounded_and_slots_are_not_reused() {
 
 #[test]
 fn record_may_not_drop_copies_or_promote_during_deletion() {
-    let (mut ledger, known) = (ledger(), with_copy());
+    let mut ledger = ledger();
+    let known = with_copy();
     assert_eq!(check_change(&ledger, &known, &bucket("main")).unwrap_err().code, Code::Invalid);
     let mut promoted = known.clone();
     promoted.promote(1, at(1)).unwrap();
@@ -178,7 +180,8 @@ fn newest_copied_snapshot_is_complete_undamaged_and_older_than_the_round() {
         commit.object
     });
     let newest = |ledger: &Ledger| {
-        let (primary, copies) = (copy_status(&empty()), vec![copy_status(ledger)]);
+        let primary = copy_status(&empty());
+        let copies = vec![copy_status(ledger)];
         let storages = [StorageCopies { repository: repository(1), name: "main".into(), primary, copies }];
         newest_copied(&storages, ledger, &client(0)).map(|snapshot| snapshot.commit.object)
     };
@@ -224,8 +227,10 @@ fn only_objects_whose_newest_deletion_record_is_old_are_due() {
         let packs = salts.iter().map(|salt| pack(*salt).name).collect();
         DeletionRecord { at: at(day * DAY), packs, ..DeletionRecord::default() }
     };
-    let (old, young) = (record(6, &[1, 2, 9]), record(7, &[2, 3]));
-    let (segment, foreign) = (stored(Directory::Index(DOMAIN), 1), stored(Directory::Pack(DomainId([9; 16])), 1));
+    let old = record(6, &[1, 2, 9]);
+    let young = record(7, &[2, 3]);
+    let segment = stored(Directory::Index(DOMAIN), 1);
+    let foreign = stored(Directory::Pack(DomainId([9; 16])), 1);
     for records in [[&old, &young], [&young, &old]] {
         let mut only_copy = listing(&[pack(1), pack(2), pack(3), pack(4), segment, foreign]);
         let mut deletions = Deletions::new(DOMAIN, &mut only_copy, 14 * DAY, at(20 * DAY));

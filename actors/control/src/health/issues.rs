@@ -47,7 +47,8 @@ pub fn unseen(overdue: Duration) -> HealthIssue {
 
 /// A leader sent a ledger with `count` contradictions. `by` is its name, if it is still in the roster.
 pub fn forged(by: Option<&str>, at: UnixMillis, first: &str, count: u64) -> HealthIssue {
-    let (by, at) = (by.unwrap_or("a former orchestrator"), at.utc());
+    let by = by.unwrap_or("a former orchestrator");
+    let at = at.utc();
     let more = if count > 1 { format!(", and {} more", count - 1) } else { String::new() };
     let text =
         format!("At {at}, {by} sent this orchestrator a ledger that contradicts committed entries: {first}{more}.");

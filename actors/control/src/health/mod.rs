@@ -104,7 +104,8 @@ impl Judge {
         }
         let selection = Selection::of(records, enrollment);
         let terms = self.terms(selection.as_ref().ok());
-        let (reported, protection) = (ledger.reported(client), ledger.protection(client));
+        let reported = ledger.reported(client);
+        let protection = ledger.protection(client);
         let is_at_work = ledger.leases(client).next().is_some();
         let case = Case {
             name: records.client_name(enrollment),
@@ -381,7 +382,8 @@ impl Case<'_> {
     }
 
     fn outdated(&self) -> Option<HealthIssue> {
-        let (agent, values) = (self.report.map(|report| report.agent.as_str()), &self.terms.values);
+        let agent = self.report.map(|report| report.agent.as_str());
+        let values = &self.terms.values;
         let has = agent.map_or_else(
             || "The client has never reported its version".into(),
             |agent| format!("The client runs {agent}"),

@@ -42,7 +42,8 @@ impl Case<'_> {
         let mut concerns = Vec::new();
         let mut add =
             |kind, severity, text: String, advice| concerns.push(self.health_issue(kind, severity, &text, advice));
-        let (torn, ignores_errors) = (report.torn_files(), self.terms.values.file_errors == FileErrors::Ignore);
+        let torn = report.torn_files();
+        let ignores_errors = self.terms.values.file_errors == FileErrors::Ignore;
         if let Some(text) = torn_text(torn.by_policy.saturating_add(torn.named)) {
             let severity = if ignores_errors { Severity::Info } else { Severity::Warning };
             let advice = match report.system() {

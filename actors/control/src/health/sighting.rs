@@ -59,7 +59,8 @@ impl Sighting {
 
     /// Records a read. `None` means that the storage did not answer.
     pub fn note(&mut self, read: Option<Read>, now: Duration) {
-        (self.last, self.tried) = (read.unwrap_or(self.last), (now, read.is_some()));
+        self.last = read.unwrap_or(self.last);
+        self.tried = (now, read.is_some());
         if matches!(self.last, Read::Genuine(lease) if Some(lease) > self.latest.0) {
             self.latest = (self.last.lease(), now);
         }
@@ -88,7 +89,8 @@ mod tests {
 
     fn late_hours_if(answers: impl Fn(u64) -> bool, read: impl Fn(u64) -> Read) -> Vec<u64> {
         let hours = |hours: u64| Duration::from_secs(hours * 3600);
-        let (mut sighting, overdue) = (Sighting::new(hours(0)), Some(hours(36)));
+        let mut sighting = Sighting::new(hours(0));
+        let overdue = Some(hours(36));
         let mut look = |hour: u64| {
             if sighting.due(read(hour).lease(), overdue, hours(18)) <= hours(hour) {
                 sighting.note(answers(hour).then(|| read(hour)), hours(hour));

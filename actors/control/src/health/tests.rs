@@ -19,7 +19,8 @@ struct World {
 impl World {
     /// One client that has just joined, under these settings.
     fn new(settings: &[&str]) -> Self {
-        let (mut layer, mut ledger) = (Layer::default(), enrolled(1));
+        let mut layer = Layer::default();
+        let mut ledger = enrolled(1);
         let changes: Vec<Change> = settings.iter().map(|text| Change::parse(text).unwrap()).collect();
         Change::apply_all(&changes, &mut layer, None, None);
         testing::raise(&mut ledger);

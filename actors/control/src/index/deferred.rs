@@ -79,7 +79,8 @@ mod tests {
     #[test]
     fn failed_work_is_retried_with_low_priority() {
         let lost = |number| Piece::Lost(ClientId([number; 16]), LeaseId { incarnation: 1, index: 1 });
-        let (at, mut aside) = (Duration::from_secs, Deferred::default());
+        let at = Duration::from_secs;
+        let mut aside = Deferred::default();
         aside.failed(lost(1), at(3), at(70));
         aside.never(lost(2));
         let turns = |aside: &Deferred, now| [1, 2, 3].map(|number| aside.turn(lost(number), at(now)));

@@ -222,7 +222,8 @@ impl Ledger {
 
     /// Summarizes the snapshots that a client could restore.
     pub fn protection(&self, client: &ClientId) -> Protection {
-        let (mut protection, mut newest_lacking) = (Protection::default(), None);
+        let mut protection = Protection::default();
+        let mut newest_lacking = None;
         let Some(holder) = self.clients.get(client) else { return protection };
         for (repository, chain) in &holder.chains {
             let attest = holder.keeping.attests.get(repository);
@@ -282,7 +283,8 @@ impl Ledger {
     /// The next attestation work for a client, if any is due.
     pub fn to_attest(&self, client: &ClientId, repository: &RepositoryId) -> Option<Unattested> {
         let holder = self.clients.get(client)?;
-        let (chain, domain) = (holder.chains.get(repository)?, holder.enrollment.domain);
+        let chain = holder.chains.get(repository)?;
+        let domain = holder.enrollment.domain;
         let reuse = self.reuse.get(&(*repository, domain))?;
         let epoch = reuse.suspects.newest_shared();
         if !self.is_due(client, holder, repository, epoch) {

@@ -114,7 +114,8 @@ impl Machines {
     pub fn correct(&mut self, correct: impl Fn(UnixMillis) -> UnixMillis) {
         self.shared = self.shared.map(&correct);
         for Known { machine, .. } in &mut self.known {
-            (machine.since, machine.seen) = (correct(machine.since), correct(machine.seen));
+            machine.since = correct(machine.since);
+            machine.seen = correct(machine.seen);
         }
     }
 }

@@ -84,7 +84,8 @@ impl Ledger {
         if count == 0 {
             return Err(Failure::invalid("no keyset is in force yet, so the supported cluster versions are unknown"));
         }
-        (self.later.level, self.later.changed) = (level, self.applied);
+        self.later.level = level;
+        self.later.changed = self.applied;
         self.record_act(Act::ClusterVersion(level));
         Ok(level)
     }

@@ -38,7 +38,8 @@ impl Ledger {
 
 impl Client {
     fn contradiction(&self, was: &Self, level: u8) -> Option<&'static str> {
-        let (now, then) = (&self.enrollment, &was.enrollment);
+        let now = &self.enrollment;
+        let then = &was.enrollment;
         let terms = |it: &Enrollment| {
             (it.client, it.name.clone(), it.token, it.domain, it.tags.clone(), it.former.map(|former| former.client))
         };
@@ -83,7 +84,9 @@ impl Client {
             let is_next =
                 |it: &KeyCertificate| (it.client, it.number, it.commit) == (client, number + 1, tenure.keys.commit);
             let Some(authority) = authority.filter(|it| is_next(it) && it.follows(&kit)) else { return false };
-            (number, keys, kit) = (authority.number, tenure.keys, authority.kit);
+            number = authority.number;
+            keys = tenure.keys;
+            kit = authority.kit;
             signed.push(keys.commit);
         }
         let now = &self.enrollment;

@@ -69,7 +69,8 @@ impl Ledger {
 
     /// The changes for a replica with the fingerprints `there`. Yields `None` for each part that it already has.
     pub fn changes_for(&self, mut there: BTreeSet<PartHash>) -> impl Iterator<Item = Option<Change>> {
-        let (mut parts, mut hasher) = (self.parts(), Some(blake3::Hasher::new()));
+        let mut parts = self.parts();
+        let mut hasher = Some(blake3::Hasher::new());
         std::iter::from_fn(move || {
             if let Some((key, part)) = parts.next() {
                 let fingerprint = PartHash::of(&key, &part);

@@ -100,7 +100,8 @@ impl Ledger {
     /// Stores a client's report, and tracks its failed backups.
     pub(super) fn record_runs(&mut self, client: &ClientId, report: &ClientReport) -> Result<(), Failure> {
         check_report(report)?;
-        let (at, newest) = (self.cluster_time(), self.snapshot_newest(client).map(|newest| newest.id));
+        let at = self.cluster_time();
+        let newest = self.snapshot_newest(client).map(|newest| newest.id);
         let today = (self.cluster_version() >= cluster_version::HISTORY).then(|| self.time.clock().day());
         let holder = self.holder(client)?;
         let is_news = holder.reported.as_ref().is_none_or(|known| known.report.backup != report.backup);
@@ -126,7 +127,9 @@ impl Ledger {
     /// Stores an order signed by an admin, or by a person whose role allows it.
     pub(super) fn order(&mut self, signed: &SignedRecord, person: Option<&SignedRecord>) -> Result<(), Failure> {
         let open = |signed: &SignedRecord| Record::open(signed.clone(), &self.cluster).map_err(refused);
-        let (record, person, now) = (open(signed)?, person.map(open).transpose()?, self.time.clock());
+        let record = open(signed)?;
+        let person = person.map(open).transpose()?;
+        let now = self.time.clock();
         let order = match record.payload() {
             Payload::Order(order) if self.is_valid_order(order, signed.len_max()) => order,
             _ => return Err(Failure::invalid("this record is not a valid order")),
@@ -149,7 +152,8 @@ impl Ledger {
                 "an order's expiry and a pause are limited to 30 days, and the sender's clock must be correct",
             ));
         }
-        let (is_admin, orders) = (self.is_admin(record.author()), &mut self.fleet.orders);
+        let is_admin = self.is_admin(record.author());
+        let orders = &mut self.fleet.orders;
         let shown = if orders.len() < limits::ORDERS_MAX { ORDER_SHOWN_SECS } else { 0 };
         orders.retain(|_, kept| kept.order.expires.plus_secs(shown) > now);
         // The owner of one machine must not be able to fill the order table or flood the log.
@@ -191,10 +195,12 @@ impl Ledger {
 
     /// Applies an alert change from the log entry at `index`. Updates to alerts that no longer exist are ignored.
     pub(super) fn alert(&mut self, index: u64, change: &AlertChange) {
-        let (now, alerts) = (self.time.clock(), &mut self.fleet.alerts);
+        let now = self.time.clock();
+        let alerts = &mut self.fleet.alerts;
         match change {
             AlertChange::Holds(condition) => {
-                let (key, has_room) = (condition.key(), alerts.len() < limits::ALERTS_MAX);
+                let key = condition.key();
+                let has_room = alerts.len() < limits::ALERTS_MAX;
                 let new =
                     Alert { condition: condition.clone(), entry: index, since: now, over: None, told: Vec::new() };
                 match alerts.get_mut(&key) {
@@ -211,7 +217,8 @@ impl Ledger {
             }
             AlertChange::Over(key) => {
                 if let Some(open) = alerts.get_mut(key).filter(|alert| alert.over.is_none()).map(Arc::make_mut) {
-                    (open.over, open.told) = (Some(now), Vec::new());
+                    open.over = Some(now);
+                    open.told = Vec::new();
                 }
             }
             AlertChange::Notified { key, entry, over, target } => {

@@ -90,8 +90,8 @@ impl Ledger {
         let deposition: Deposition = signed.open(WHAT, sign::DEPOSITION).map_err(refused)?;
         deposition.more.understood(WHAT, &[]).map_err(refused)?;
         let Deposition { client, ring, custody, .. } = &deposition;
-        let (enrollment, authority) =
-            (self.signer(client, signed)?, KeyCertificate::open(&ring.authority).map_err(refused)?);
+        let enrollment = self.signer(client, signed)?;
+        let authority = KeyCertificate::open(&ring.authority).map_err(refused)?;
         let named = (ClusterId::of_root(&authority.root), authority.client, authority.number, authority.commit);
         if named != (self.cluster, *client, enrollment.authority, signed.author) || authority.kit != enrollment.kit {
             return Err(Failure::denied("the key ring is not certified by this client's recovery kit"));
@@ -160,7 +160,8 @@ impl Ledger {
         let holder = self.holder(&client)?;
         holder.holds.recovered = recovered;
         let new_kit = authority.kit != holder.tenure().kit;
-        (holder.enrollment.keys, holder.enrollment.kit) = (keys, authority.kit);
+        holder.enrollment.keys = keys;
+        holder.enrollment.kit = authority.kit;
         holder.enrollment.authority = authority.number;
         holder.tenure().ring = Some(ring);
         // Assume no escrow until the new machine reports its own custody state.

@@ -247,7 +247,10 @@ impl Ledger {
         if self.chains(client).any(|chain| chain.snapshots.values().any(|snapshot| snapshot.id == id)) {
             return Err(Failure::invalid(format!("commit {} was made under another lease", id.short())));
         }
-        let (repository, domain, epoch, at) = (lease.repository, lease.domain, lease.epoch, self.time.cluster_time());
+        let repository = lease.repository;
+        let domain = lease.domain;
+        let epoch = lease.epoch;
+        let at = self.time.cluster_time();
         let own = self.reuse.get(&(repository, domain)).map_or(0, |reuse| reuse.own_of(client).count());
         if own + commit.segments.len() > limits::VIEW_SEGMENTS_MAX {
             return Err(Failure::new(

@@ -109,7 +109,8 @@ impl Ledger {
     ) -> Result<LeaseId, Failure> {
         let claim = self.lease_id(position)?.of_claim();
         let state = self.location_mut(repository, slot)?;
-        (state.claim, state.progress) = (Some(claim), None);
+        state.claim = Some(claim);
+        state.progress = None;
         Ok(claim)
     }
 

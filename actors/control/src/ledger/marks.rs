@@ -223,7 +223,8 @@ impl Ledger {
         position: LeaseId,
     ) -> Result<u64, Failure> {
         self.check_policy(policy)?;
-        let (at, mut due) = (self.cluster_time(), self.purgeable(client, repository, self.time.clock()));
+        let at = self.cluster_time();
+        let mut due = self.purgeable(client, repository, self.time.clock());
         let Some(chain) = self.holder(client)?.chains.get_mut(repository) else { return Ok(0) };
         let mut count = 0;
         for sequence in snapshots.iter().filter(|sequence| due.remove(sequence)) {

@@ -56,7 +56,8 @@ impl Ledger {
         if self.prune_orders.get(&repository).is_some_and(|orders| orders.last == signed.hash()) {
             return Ok(());
         }
-        let ((statements, mut schedule), position) = (self.prune_schedule(&repository), self.lease_id(place)?);
+        let (statements, mut schedule) = self.prune_schedule(&repository);
+        let position = self.lease_id(place)?;
         if number != statements + 1 {
             return Err(Failure::superseded("somebody else gave an instruction about this storage meanwhile"));
         }
@@ -82,11 +83,13 @@ impl Ledger {
                 PruneAction::Enable(_) => {}
                 PruneAction::Disable => state.wanted = None,
                 PruneAction::Run(options) => {
-                    (state.wanted, state.progress) = (Some((number, options)), None);
+                    state.wanted = Some((number, options));
+                    state.progress = None;
                 }
                 PruneAction::Measure(options) => state.measure = Some((number, options)),
                 PruneAction::Reindex => {
-                    (state.is_pruned, state.reindex) = (true, Some(position));
+                    state.is_pruned = true;
+                    state.reindex = Some(position);
                     reuse.pruning.condemned.clear();
                 }
             }
@@ -104,8 +107,8 @@ impl Ledger {
 
     /// The settings by which a domain may be pruned now. None if no admin has asked for that.
     pub fn prune_options(&self, repository: &RepositoryId, domain: &DomainId) -> Option<PruneOptions> {
-        let (wanted, schedule) =
-            (self.reuse(repository, domain)?.pruning.state.wanted, self.prune_schedule(repository).1);
+        let wanted = self.reuse(repository, domain)?.pruning.state.wanted;
+        let schedule = self.prune_schedule(repository).1;
         let irreversible = schedule.is_some_and(|schedule| schedule.irreversible);
         wanted.map(|(_, it)| PruneOptions { irreversible: it.irreversible || irreversible, ..it }).or(schedule)
     }
@@ -168,7 +171,8 @@ impl Ledger {
     /// The state of pruning in one domain, as people are shown it. The caller adds the domain's name.
     pub fn prune_status(&self, repository: &RepositoryId, domain: &DomainId, now: UnixMillis) -> Option<DomainPruning> {
         let reuse = self.reuse(repository, domain)?;
-        let (state, is_ordered) = (&reuse.pruning.state, self.prune_options(repository, domain).is_some());
+        let state = &reuse.pruning.state;
+        let is_ordered = self.prune_options(repository, domain).is_some();
         let is_pruning = state.wanted.is_some() || state.batch.is_some() || is_ordered && state.run.is_some();
         Some(DomainPruning {
             domain: *domain,

@@ -186,7 +186,8 @@ impl Pruning {
         (self.spared, self.replaced, self.in_use) = Default::default();
         let state = &mut self.state;
         let request = state.run.take().map(|(_, request)| request);
-        (state.batch, state.progress) = (None, None);
+        state.batch = None;
+        state.progress = None;
         if !more {
             state.wanted.take_if(|(number, _)| Some(*number) == request);
             let before = state.last.as_ref().map(|(totals, _)| *totals).unwrap_or_default();
@@ -305,7 +306,8 @@ impl Ledger {
             _ if is_ordered => state.wanted.map_or(0, |(number, _)| number),
             _ => return Err(Failure::fenced("no admin has asked for this storage to be pruned")),
         };
-        (state.is_pruned, state.run) = (true, Some((claim, request)));
+        state.is_pruned = true;
+        state.run = Some((claim, request));
         // Segments that were written under the old claim can no longer be published, so they are garbage.
         reuse.claim = None;
         Ok(claim)
@@ -319,7 +321,8 @@ impl Ledger {
         run: &LeaseId,
         step: &PruneStep,
     ) -> Result<(), Failure> {
-        let (position, at) = (self.lease_id(place)?, self.cluster_time());
+        let position = self.lease_id(place)?;
+        let at = self.cluster_time();
         let is_ordered = self.prune_options(repository, domain).is_some();
         let open: BTreeSet<LeaseId> = self.domain_leases(repository, domain).map(|lease| lease.id).collect();
         let reuse = self.pruned_mut(repository, domain)?;
@@ -378,7 +381,8 @@ impl Ledger {
                 }
             }
             PruneStep::Progress(progress) => {
-                let (activity, error) = (bounded(&progress.activity), progress.error.as_deref().map(bounded));
+                let activity = bounded(&progress.activity);
+                let error = progress.error.as_deref().map(bounded);
                 pruning.state.progress = Some(PruneProgress { activity, error, ..*progress });
             }
         }

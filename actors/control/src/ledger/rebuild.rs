@@ -141,7 +141,8 @@ impl Ledger {
                 let client = self.clients.get_mut(&snapshot.client).map(Arc::make_mut).ok_or_else(unknown)?;
                 let chain = client.chains.entry(snapshot.repository).or_default();
                 // Gaps are allowed, because snapshots may have been lost.
-                let (number, newest) = (snapshot.commit.sequence, chain.newest().map(|newest| newest.commit.sequence));
+                let number = snapshot.commit.sequence;
+                let newest = chain.newest().map(|newest| newest.commit.sequence);
                 if number <= newest.unwrap_or(0) {
                     return Err(Failure::invalid(format!(
                         "snapshot {} is number {number} of its client, but a later one has already been imported",
@@ -178,7 +179,8 @@ impl Ledger {
                 // The lost ledger may have fenced any of its leases.
                 let start = LeaseId { incarnation: self.incarnation, index: 0 };
                 let state = &mut self.reuse.entry((*repository, *domain)).or_default().pruning.state;
-                (state.is_pruned, state.fence) = (true, Some(start));
+                state.is_pruned = true;
+                state.fence = Some(start);
                 state.reindex = state.reindex.or(reindex.then_some(start));
             }
             Item::Leap { from, to } => self.time.take_leap(*from, *to),
@@ -190,7 +192,8 @@ impl Ledger {
     /// Exports the ledger for a rebuild. Omits tokens and shares, which become void, and exports open leases as closed.
     pub fn items(&self) -> impl Iterator<Item = Item> {
         let clients = self.clients.iter().flat_map(|(id, client)| {
-            let (enrollment, welcomed) = (client.enrollment.clone(), client.welcomed);
+            let enrollment = client.enrollment.clone();
+            let welcomed = client.welcomed;
             let first = Item::Client { enrollment, welcomed, keepers: client.keeping.keepers().to_vec() };
             let rest = client.chains.iter().flat_map(|(repository, chain)| {
                 let left = chain.left.iter().copied().chain(chain.lease.as_ref().map(|lease| lease.id));

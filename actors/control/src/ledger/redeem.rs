@@ -108,7 +108,8 @@ impl Ledger {
         }
         let kit = self.read_key_certificate(&redemption.authority, &client, &redemption.keys)?;
         let terms = self.read_terms(terms, &redemption.token)?;
-        let (decided, name) = (self.cluster_time(), redemption.token.short());
+        let decided = self.cluster_time();
+        let name = redemption.token.short();
         if terms.expires <= decided {
             return Err(self.expired(&name, terms.expires));
         }
@@ -159,7 +160,8 @@ impl Ledger {
     /// The error for an expired token. It states both times, since either may be wrong.
     fn expired(&self, name: &str, expires: UnixMillis) -> Failure {
         let is_clock_fault = expires > self.time.clock() && self.time.is_ahead();
-        let (expires, decided) = (expires.utc(), self.cluster_time().utc());
+        let expires = expires.utc();
+        let decided = self.cluster_time().utc();
         if is_clock_fault {
             return Failure::denied(format!(
                 "token {name} is valid until {expires}, but the cluster's time is {decided} because a clock was once \

@@ -99,7 +99,8 @@ impl Ledger {
             pending.extend(chain.left.iter().filter(|_| may_resume));
             pending.extend(reuse.own_of(&client).flat_map(|segment| chain.sources(segment.lease)));
             let root = |snapshot: &SnapshotRecord| {
-                let (sequence, object) = (snapshot.commit.sequence, snapshot.commit.object);
+                let sequence = snapshot.commit.sequence;
+                let object = snapshot.commit.object;
                 let forgotten = chain.forgotten(sequence);
                 let was_purged = forgotten.is_some_and(|it| it.by == ForgottenBy::Rebuild);
                 let root = Root { id: snapshot.id, sequence, object, is_forgotten: forgotten.is_some(), was_purged };
@@ -142,7 +143,9 @@ impl Ledger {
     pub fn stray_commits(&self, repository: &RepositoryId, domain: &DomainId, listed: &[ObjectKey]) -> StrayCommits {
         let ignored = self.reuse(repository, domain).map(|reuse| &reuse.pruning.ignored);
         // A ledger that went back in time grants the same lease ids again, so a lease counts only with its client.
-        let (mut snapshots, mut open, mut left) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+        let mut snapshots = BTreeSet::new();
+        let mut open = BTreeSet::new();
+        let mut left = BTreeSet::new();
         for (holder, chain) in self.members(repository, domain) {
             let client = holder.enrollment.client;
             open.extend(chain.lease.as_ref().map(|lease| (client, lease.id)));

@@ -234,7 +234,8 @@ impl Ledger {
         if !self.time.is_ahead() {
             return Ok(self.cluster_time());
         }
-        let (from, time) = (self.cluster_time(), self.time.clone());
+        let from = self.cluster_time();
+        let time = self.time.clone();
         self.clients.values_mut().for_each(|client| correct(client, &time));
         self.tokens.values_mut().filter_map(|token: &mut TokenUse| token.refused.as_mut()).for_each(|refusals| {
             refusals.last_at = time.corrected(refusals.last_at);
@@ -272,8 +273,10 @@ fn correct(client: &mut Arc<Client>, time: &Time) {
             snapshot.at = time.corrected(snapshot.at);
         }
         if let Some(lease) = &mut chain.lease {
-            let (granted, lasts) = (time.corrected(lease.granted), lease.expires.since(lease.granted));
-            (lease.granted, lease.expires) = (granted, UnixMillis(granted.0.saturating_add(lasts)));
+            let granted = time.corrected(lease.granted);
+            let lasts = lease.expires.since(lease.granted);
+            lease.granted = granted;
+            lease.expires = UnixMillis(granted.0.saturating_add(lasts));
         }
     }
 }
@@ -284,7 +287,8 @@ mod tests {
 
     #[test]
     fn the_first_reading_and_the_last_stay_however_many_come() {
-        let (mut time, count) = (Time::default(), 3 * limits::READINGS_MAX as u64);
+        let mut time = Time::default();
+        let count = 3 * limits::READINGS_MAX as u64;
         for number in 0..count {
             time.read(Reading { decided: UnixMillis(number), clock: UnixMillis(number) });
         }

@@ -113,10 +113,13 @@ fn edit_list(before: Option<Value>, edits: &[&Edit]) -> Value {
     };
     let first_set = edits.iter().position(|edit| matches!(edit, Edit::Set(_)));
     if first_set.is_some() {
-        (replace, remove, add) = (true, Vec::new(), Vec::new());
+        replace = true;
+        remove = Vec::new();
+        add = Vec::new();
     }
     // The last edit of an item decides whether it is in the list, and where.
-    let (mut edited, mut last_edits) = (BTreeSet::new(), Vec::new());
+    let mut edited = BTreeSet::new();
+    let mut last_edits = Vec::new();
     for edit in edits[first_set.unwrap_or(0)..].iter().rev() {
         let (item, is_in) = match edit {
             Edit::Set(item) => (item, !item.is_empty()),

@@ -58,7 +58,9 @@ pub struct Member {
 
 impl Member {
     fn new(enrollment: &Enrollment, own: Option<&Layer>) -> Self {
-        let (client, domain, mut tags) = (enrollment.client, enrollment.domain, enrollment.tags.clone());
+        let client = enrollment.client;
+        let domain = enrollment.domain;
+        let mut tags = enrollment.tags.clone();
         if let Some(setting) = own.and_then(|layer| layer.settings.get("tags")) {
             let mut resolved = Resolved::new(&tags, System::Linux);
             resolved.merge("tags", setting, &Origin::Policy(Selector::Client(client), None));
@@ -125,7 +127,8 @@ impl<'a> Selection<'a> {
 
     /// Resolves only one field, which is cheaper. The others stay empty, as does this one if no layer sets it.
     pub fn only(&self, name: &str) -> Values {
-        let (mut values, mut resolved) = (Values::default(), None);
+        let mut values = Values::default();
+        let mut resolved = None;
         for (selector, _, layer) in &self.policies {
             let Some(setting) = layer.settings.get(name) else { continue };
             let origin = Origin::Policy(selector.clone(), None);

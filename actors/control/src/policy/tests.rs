@@ -36,7 +36,8 @@ fn every_default_is_a_value_of_its_field() {
 
 #[test]
 fn the_most_specific_value_wins_and_says_where_it_is_from() {
-    let (mut policies, enrollment) = (Policies::new(), enrollment(&["b", "a"]));
+    let mut policies = Policies::new();
+    let enrollment = enrollment(&["b", "a"]);
     let order =
         [Selector::Cluster, Selector::Domain(enrollment.domain), tag("a"), tag("b"), Selector::Client(client(0))];
     set(&mut policies, tag("other"), None, false, &["nice=19"]);
@@ -52,7 +53,8 @@ fn the_most_specific_value_wins_and_says_where_it_is_from() {
 
 #[test]
 fn lists_add_up_and_can_be_undone_unless_they_are_fixed() {
-    let (mut policies, enrollment) = (Policies::new(), enrollment(&["a"]));
+    let mut policies = Policies::new();
+    let enrollment = enrollment(&["a"]);
     let resolved = |policies: &Policies| Layers::of(policies, &enrollment).resolve();
     set(&mut policies, Selector::Cluster, None, false, &["sources=/a", "sources=/b", "schedule=manual"]);
     set(&mut policies, Selector::Cluster, None, true, &["exclude+=*.key", "before=lock", "nice=5"]);
@@ -67,7 +69,8 @@ fn lists_add_up_and_can_be_undone_unless_they_are_fixed() {
 
 #[test]
 fn a_path_inherits_the_settings_of_its_ancestors() {
-    let (mut policies, enrollment) = (Policies::new(), enrollment(&[]));
+    let mut policies = Policies::new();
+    let enrollment = enrollment(&[]);
     set(&mut policies, Selector::Client(client(0)), None, false, &["largest_file=1B"]);
     set(&mut policies, Selector::Client(client(0)), Some("/srv"), false, &["largest_file=2B"]);
     set(&mut policies, Selector::Cluster, Some("/srv/db"), false, &["largest_file=none"]);
@@ -77,7 +80,8 @@ fn a_path_inherits_the_settings_of_its_ancestors() {
 
 #[test]
 fn a_clients_own_layer_says_which_tags_it_has() {
-    let (mut policies, enrollment) = (Policies::new(), enrollment(&["old", "kept"]));
+    let mut policies = Policies::new();
+    let enrollment = enrollment(&["old", "kept"]);
     set(&mut policies, tag("old"), None, false, &["before+=old"]);
     set(&mut policies, tag("new"), None, false, &["before+=new"]);
     set(&mut policies, Selector::Client(client(0)), None, false, &["tags+=new", "tags-=old"]);
@@ -106,7 +110,8 @@ fn invalid_settings_are_refused_and_those_of_newer_releases_are_kept() {
 
 #[test]
 fn nothing_is_resolved_while_a_policy_is_withheld() {
-    let (mut policies, enrollment) = (Policies::new(), enrollment(&["a"]));
+    let mut policies = Policies::new();
+    let enrollment = enrollment(&["a"]);
     for selector in [Selector::Cluster, tag("a"), tag("other")] {
         set(&mut policies, selector, None, false, &["nice=1"]);
     }
@@ -123,7 +128,8 @@ fn nothing_is_resolved_while_a_policy_is_withheld() {
 proptest! {
     #[test]
     fn fixed_settings_cannot_be_overridden(edits in prop::collection::vec((0..3_usize, "[-+]?", 0..4), 0..12)) {
-        let (mut policies, enrollment) = (Policies::new(), enrollment(&["a", "b"]));
+        let mut policies = Policies::new();
+        let enrollment = enrollment(&["a", "b"]);
         set(&mut policies, Selector::Cluster, None, true, &["after+=a0"]);
         for (layer, sign, item) in edits {
             let selector = [tag("a"), tag("b"), Selector::Client(client(0))][layer].clone();
@@ -220,7 +226,8 @@ fn windows_values_are_shown_as_they_were_typed() {
 #[test]
 fn the_first_drive_in_a_list_draws_warnings() {
     let layer = |changes: &[&str]| layers_on(System::Linux, changes, &[]).layers.remove(0).1;
-    let (before, after) = (layer(&["sources=/home"]), layer(&["sources=/home", r"sources+=D:\x"]));
+    let before = layer(&["sources=/home"]);
+    let after = layer(&["sources=/home", r"sources+=D:\x"]);
     assert!(warnings(&after, Some(&before))[0].contains(r"C:\Users"));
     assert_eq!(requirements(&after, Some(&before))[0].version.to_string(), "0.3.0");
     assert!(warnings(&layer(&["sources+=/a", r"sources+=D:\x"]), Some(&layer(&["sources+=/a"]))).is_empty());

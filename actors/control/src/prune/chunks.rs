@@ -142,7 +142,8 @@ impl Chunks {
         let bucket = bucket(prefix, self.buckets.len().saturating_sub(1));
         let Some(&[first, end]) = self.buckets.get(bucket..bucket + 2) else { return 0..0 };
         // A member can choose the ids in its tables, so a bucket may be long.
-        let (first, end) = (first as usize, end as usize);
+        let first = first as usize;
+        let end = end as usize;
         let start = first + self.rows[first..end].partition_point(|row| row.prefix < prefix);
         start..start + self.rows[start..].iter().take_while(|row| row.prefix == prefix).count()
     }
@@ -152,7 +153,9 @@ impl Chunks {
     pub fn mark(&mut self, prefix: u64, need: Need, client_bytes: &mut Vec<u64>) -> Option<u64> {
         let range = self.range(prefix);
         let copies = &mut self.rows[range];
-        let (was, len, client) = (copies.first()?.state, len_of(copies), need.client + 1);
+        let was = copies.first()?.state;
+        let len = len_of(copies);
+        let client = need.client + 1;
         let mut state = was | if need.is_node { NODE } else { 0 };
         if need.is_kept && (was & KEPT == 0 || was & CLIENT != client) {
             state = state & !CLIENT | client | KEPT | if was & KEPT == 0 { 0 } else { SHARED };

@@ -19,7 +19,8 @@ pub enum Step {
 /// The last step to take, given the bytes that each would free. None if no step helps.
 pub fn last_step(estimates: &[(Step, u64)], stored: u64, need: Option<u64>) -> Option<Step> {
     let worthwhile = (stored / WORTHWHILE_DIVISOR).min(WORTHWHILE_BYTES).min(need.unwrap_or(u64::MAX)).max(1);
-    let (mut last, mut freed) = (None, 0_u64);
+    let mut last = None;
+    let mut freed = 0_u64;
     for &(step, bytes) in estimates {
         freed = freed.saturating_add(bytes);
         if need.is_some_and(|need| freed >= need) {

@@ -135,7 +135,8 @@ impl Tallies {
     pub fn plan(self, packs: &[Pack], repacking: Repacking) -> Plan {
         let Self { tallies, mut plan } = self;
         let usage = &mut plan.usage;
-        let (mut partial, mut useful) = (Vec::new(), 0);
+        let mut partial = Vec::new();
+        let mut useful = 0;
         for (number, (pack, tally)) in (0_u32..).zip(packs.iter().zip(&tallies)).filter(|(_, (it, _))| !it.is_absent) {
             usage.stored += u64::from(pack.len);
             useful += tally.useful();

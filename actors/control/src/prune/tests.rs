@@ -46,7 +46,8 @@ impl Domain {
 
 /// Packs with these chunks, all published for the whole domain.
 fn stored<P: AsRef<[u8]>>(contents: &[P]) -> Domain {
-    let (mut rows, mut packs) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut packs = Vec::new();
     for (number, ids) in (0..).zip(contents.iter().map(P::as_ref)) {
         let table = (0..).zip(ids).map(|(at, it)| pack::Row { id: id(*it), offset: at * LEN, len: LEN });
         rows.extend(table.map(|row| Row::new(number, &row)));
@@ -147,11 +148,14 @@ proptest! {
         let mut chunks = stored(&packs.iter().map(|pack| &pack.0).collect::<Vec<_>>());
         for (pack, (_, indexed, key, state)) in chunks.packs.iter_mut().zip(&packs) {
             pack.indexed = [Indexed::No, Indexed::Privately, Indexed::ForAll][usize::from(*indexed)];
-            (pack.key, pack.is_pending, pack.is_suspect) = (*key, *state == 0, *state == 1);
+            pack.key = *key;
+            pack.is_pending = *state == 0;
+            pack.is_suspect = *state == 1;
         }
         let needed: BTreeSet<u8> = needed.into_iter().filter(|it| chunks.mark(&id(*it), KEPT).is_some()).collect();
         let plan = chunks.plan(max_unused);
-        let (dead, sources) = (&plan.dead, chunks.sources(&plan));
+        let dead = &plan.dead;
+        let sources = chunks.sources(&plan);
         let mut left = BTreeSet::new();
         for (number, (ids, ..)) in (0..).zip(&packs).filter(|(number, _)| !dead.contains(number)) {
             match sources.iter().find(|(source, _)| *source == number) {

@@ -176,7 +176,8 @@ impl RecordSet {
 
     /// Checks all records against the newest keyset, and drops those that it does not admit.
     fn review(&mut self) {
-        let (kept, boxes) = (std::mem::take(&mut self.kept), std::mem::take(&mut self.boxes));
+        let kept = std::mem::take(&mut self.kept);
+        let boxes = std::mem::take(&mut self.boxes);
         self.by_hash = Trie::default();
         // Subjects sort so that the keyset comes first.
         for (place, record) in kept.into_iter().chain(boxes) {
@@ -201,7 +202,9 @@ impl RecordSet {
 
     /// Whether the newest keyset admits a record.
     fn admits(&self, record: &Record) -> bool {
-        let (subject, author, version) = (record.subject(), record.author(), record.version());
+        let subject = record.subject();
+        let author = record.author();
+        let version = record.version();
         if subject == Subject::Keyset {
             // Refuse a keyset that this program cannot decode, which would leave it without a usable one.
             return version.counter == 0 && record.keyset_under(&self.root).is_some();

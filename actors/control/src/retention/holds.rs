@@ -91,14 +91,16 @@ impl Holds {
         if ledger.cluster_version() < cluster_version::HOLDS {
             return holds;
         }
-        let (lacking, mut all) = (ledger.lacking_snapshots(client), BTreeMap::<_, Vec<Measured<'_>>>::new());
+        let lacking = ledger.lacking_snapshots(client);
+        let mut all = BTreeMap::<_, Vec<Measured<'_>>>::new();
         // For each series, whether its previous snapshot is measured. Otherwise a loss may hide in the gap.
         let mut is_measured = BTreeMap::new();
         for (record, mark, extent) in ledger.extents(client) {
             let key = (record.repository, record.commit.lineage);
             let series = all.entry(key).or_default();
             let follows_measured = is_measured.insert(key, extent.is_some()) == Some(true);
-            let (is_judged, is_lacking) = (is_judged(mark), lacking.contains(&record.id));
+            let is_judged = is_judged(mark);
+            let is_lacking = lacking.contains(&record.id);
             let by = mark.as_ref().and_then(Mark::forgotten).map(|forgotten| forgotten.by);
             let is_good = !is_lacking && matches!(by, None | Some(ForgottenBy::Policy(_)));
             match extent {
@@ -127,7 +129,8 @@ impl Holds {
     /// Beyond the limit the oldest holds stay, because each of them is larger than all later snapshots.
     fn add_shrunk(&mut self, series: &[Measured<'_>], released: Option<LeaseId>) {
         let is_held = |(index, snapshot): &(usize, &Measured<'_>)| {
-            let (size, later) = (snapshot.extent.size, &series[index + 1..]);
+            let size = snapshot.extent.size;
+            let later = &series[index + 1..];
             let mut comparable = later.iter().take(SUDDEN_BACKUPS).take_while(|it| !it.is_correction);
             let cause = comparable.position(|it| has_halved(size, it.extent.size));
             let Some(cause) = cause.filter(|cause| Some(later[*cause].record.commit.lease) > released) else {
@@ -145,8 +148,10 @@ impl Holds {
     fn add_replaced_disks(&mut self, series: &[Measured<'_>], released: Option<LeaseId>) {
         let is_held = |index: &usize| {
             let [before, after, later @ ..] = &series[*index..] else { return false };
-            let (had, has) = (&before.extent.coverage, &after.extent.coverage);
-            let (bytes, left) = (before.extent.size.bytes, after.extent.size.bytes);
+            let had = &before.extent.coverage;
+            let has = &after.extent.coverage;
+            let bytes = before.extent.size.bytes;
+            let left = after.extent.size.bytes;
             before.is_judged
                 && bytes.saturating_sub(left) >= TINY.bytes
                 && Some(after.record.commit.lease) > released

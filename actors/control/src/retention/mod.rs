@@ -192,7 +192,8 @@ impl History {
 
     /// The commands that bring the ledger's marks in line with the policy.
     pub fn expiries(&self, signed: &SignedDates) -> Vec<Expiry> {
-        let (reasons, mut all) = (self.reasons(signed), Vec::<Expiry>::new());
+        let reasons = self.reasons(signed);
+        let mut all = Vec::<Expiry>::new();
         for (snapshot, mark) in self.judged() {
             let is_kept = reasons.get(&snapshot.id).is_some_and(|reasons| !reasons.is_empty());
             let is_marked = mark.is_some_and(|mark| mark.forgotten().is_some());
@@ -203,7 +204,9 @@ impl History {
                 it.repository == snapshot.repository && it.expire.len() + it.restore.len() < limits::MARKS_AT_ONCE
             };
             if !all.last().is_some_and(has_room) {
-                let (client, repository, policy) = (self.client, snapshot.repository, self.policy);
+                let client = self.client;
+                let repository = snapshot.repository;
+                let policy = self.policy;
                 all.push(Expiry { client, repository, policy, expire: Vec::new(), restore: Vec::new() });
             }
             if let Some(Expiry { expire, restore, .. }) = all.last_mut() {
@@ -254,7 +257,8 @@ impl History {
             }
             let Some(at) = date(snapshot) else { continue };
             let (ids, dated) = lineages.entry((snapshot.repository, snapshot.commit.lineage, is_import)).or_default();
-            let (sequence, is_complete) = (snapshot.commit.sequence, snapshot.commit.complete);
+            let sequence = snapshot.commit.sequence;
+            let is_complete = snapshot.commit.complete;
             ids.push(snapshot.id);
             dated.push(Dated { sequence, at, is_complete, is_missing_data: lacking.contains(&snapshot.id) });
         }

@@ -188,14 +188,16 @@ impl Keep {
         // Malware can make any number of snapshots in a day, but it cannot make days.
         let periods = PERIODS.into_iter().zip(self.periods).chain([(("keep_last", Reason::LastDay, DAY), self.last)]);
         for ((_, reason, period), count) in periods.filter(|(_, count)| *count > 0) {
-            let (mut left, mut previous) = (count, None);
+            let mut left = count;
+            let mut previous = None;
             for (position, (index, snapshot)) in good.iter().enumerate() {
                 if left == 0 {
                     break;
                 }
                 let key = Some(period(self.local(snapshot.at)));
                 if key != previous {
-                    (left, previous) = (left - 1, key);
+                    left = left - 1;
+                    previous = key;
                     if reason != Reason::LastDay || position >= self.last as usize {
                         keep(*index, reason);
                     }
@@ -205,7 +207,8 @@ impl Keep {
             }
         }
         if let Some(within) = self.within.map(|within| u64::try_from(within.as_millis()).unwrap_or(u64::MAX)) {
-            let (mut age, mut later) = (0_u64, None::<UnixMillis>);
+            let mut age = 0_u64;
+            let mut later = None::<UnixMillis>;
             for (index, snapshot) in &good {
                 // A long sleep or a clock jump must not age the whole history at once.
                 age = age.saturating_add(later.map_or(0, |later| later.since(snapshot.at).min(within / 2)));

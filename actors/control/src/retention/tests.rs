@@ -80,7 +80,8 @@ fn a_long_pause_does_not_age_the_whole_history_at_once() {
 #[test]
 fn a_partial_snapshot_stays_until_a_complete_one_follows() {
     let mut snapshots = history((1..=4).map(|day| day * DAY));
-    (snapshots[1].is_complete, snapshots[3].is_complete) = (false, false);
+    snapshots[1].is_complete = false;
+    snapshots[3].is_complete = false;
     assert_eq!(kept(&rules(5, [0; 5]), &snapshots), [1, 3, 4]);
 }
 

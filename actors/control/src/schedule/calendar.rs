@@ -72,7 +72,8 @@ impl Weekdays {
         let mut days = [false; 7];
         for part in text.split(',') {
             let (first, last) = part.split_once("..").or_else(|| part.split_once('-')).unwrap_or((part, part));
-            let (first, last) = (day(first)?, day(last)?);
+            let first = day(first)?;
+            let last = day(last)?;
             (0..=(last + 7 - first) % 7).for_each(|after| days[(first + after) % 7] = true);
         }
         Ok(Self(days))
@@ -109,7 +110,8 @@ impl Calendar {
         let days = match day.split_once('/').filter(|(first, _)| from_end && !first.contains(['.', ',', '*'])) {
             // With `~`, the repetition runs towards the end of the month.
             Some((first, step)) => {
-                let (first, step) = (DAY.number(first)?, DAY.step(step)?);
+                let first = DAY.number(first)?;
+                let step = DAY.step(step)?;
                 (1..=first).rev().step_by(step).collect()
             }
             None => DAY.set(day, "..")?,
@@ -163,7 +165,8 @@ impl Calendar {
 
     fn has(&self, date: Date) -> bool {
         let day = if self.from_end { date.days_in_month() + 1 - date.day() } else { date.day() };
-        let (is_day, is_weekday) = (self.days.contains(&day.into()), self.weekdays.has(date));
+        let is_day = self.days.contains(&day.into());
+        let is_weekday = self.weekdays.has(date);
         self.months.contains(&date.month().into())
             && self.years.as_ref().is_none_or(|years| years.contains(&date.year()))
             && if self.either { is_day || is_weekday } else { is_day && is_weekday }

@@ -20,7 +20,8 @@ pub fn schedule(text: &str) -> Result<String, String> {
 
 fn rule(text: &str) -> Result<String, String> {
     let (first, rest) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
-    let (first, rest) = (first.to_lowercase(), rest.trim());
+    let first = first.to_lowercase();
+    let rest = rest.trim();
     match first.as_str() {
         "cron" if rest.starts_with('@') => cron_shorthand(&rest.to_lowercase()),
         "cron" => Ok(format!("cron {rest}")),

@@ -15,8 +15,8 @@ fn at(text: &str) -> UnixMillis {
 }
 
 fn timetable(schedule: &str, windows: &[&str], jitter_secs: u64, client: u8) -> Timetable {
-    let (schedule, windows) =
-        (Schedule::parse(schedule).unwrap(), windows.iter().map(|text| Window::parse(text).unwrap()));
+    let schedule = Schedule::parse(schedule).unwrap();
+    let windows = windows.iter().map(|text| Window::parse(text).unwrap());
     let client = ClientId(blake3::hash(&[client]).as_bytes()[..16].try_into().unwrap());
     Timetable::new(schedule, berlin(), windows.collect(), Duration::from_secs(jitter_secs), &client)
 }
@@ -125,7 +125,9 @@ fn gaps_know_of_weekends_and_windows() {
 
 #[test]
 fn failed_run_is_retried_with_backoff() {
-    let (weekly, mut runs, mut now) = (timetable("weekly", &[], 0, 0), Runs::default(), at("2027-01-04 01:00"));
+    let weekly = timetable("weekly", &[], 0, 0);
+    let mut runs = Runs::default();
+    let mut now = at("2027-01-04 01:00");
     let pauses = [(); 7].map(|()| {
         weekly.note(&mut runs, (now, now), Some(Duration::from_secs(900)));
         let due = weekly.due(&runs, now).unwrap();
@@ -154,7 +156,8 @@ impl Laptop {
 
 #[test]
 fn laptop_runs_each_due_slot_once_and_reports_missed_ones() {
-    let (first, last) = (at("2027-01-01 08:00"), at("2027-12-31 20:00"));
+    let first = at("2027-01-01 08:00");
+    let last = at("2027-12-31 20:00");
     let away = at("2027-07-01")..at("2027-08-01");
     for schedule in ["02:30", "12:30", "every 4h", "mon..fri 9..17:00", "cron 0 */6 * * *"] {
         let mut laptop =
@@ -177,7 +180,8 @@ fn laptop_runs_each_due_slot_once_and_reports_missed_ones() {
 
 #[test]
 fn a_wrong_clock_costs_a_run_too_many_at_most() {
-    let (first, wrong_from) = (at("2027-02-01 08:00").0, at("2027-02-10 13:00").0);
+    let first = at("2027-02-01 08:00").0;
+    let wrong_from = at("2027-02-10 13:00").0;
     for (off, lasts, more) in
         [(3650 * DAY as i64, MINUTE, 2), (-(first as i64), 3 * DAY, 2), (-(HOUR as i64), 30 * DAY, 0)]
     {
@@ -193,7 +197,9 @@ fn a_wrong_clock_costs_a_run_too_many_at_most() {
 
 #[test]
 fn slots_of_another_schedule_were_not_missed() {
-    let (mut runs, (then, now)) = (Runs::default(), (at("2027-01-01"), at("2027-01-01 20:00")));
+    let mut runs = Runs::default();
+    let then = at("2027-01-01");
+    let now = at("2027-01-01 20:00");
     timetable("daily", &[], 0, 0).note(&mut runs, (then, then), None);
     assert_eq!(timetable("hourly", &[], 0, 0).note(&mut runs, (now, now), None), 0);
 }

@@ -29,7 +29,8 @@ impl Window {
         };
         let minutes = |time: &str| {
             let (hour, minute) = time.split_once(':')?;
-            let (hour, minute): (u8, u8) = (hour.parse().ok()?, minute.parse().ok()?);
+            let hour: u8 = hour.parse().ok()?;
+            let minute: u8 = minute.parse().ok()?;
             Some(u16::from(hour) * 60 + u16::from(minute)).filter(|all| minute < 60 && *all <= DAY_MINUTES)
         };
         let ends = hours.split_once('-').and_then(|(opens, closes)| minutes(opens).zip(minutes(closes)));

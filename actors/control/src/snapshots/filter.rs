@@ -51,7 +51,8 @@ impl SnapshotFilter {
 ///
 /// Only imported snapshots move. The others keep their order even if a clock was set back between them.
 pub fn in_time_order<'a>(snapshots: impl IntoIterator<Item = &'a SnapshotRecord>) -> Vec<&'a SnapshotRecord> {
-    let (mut newest, mut timed) = (UnixMillis(0), Vec::new());
+    let mut newest = UnixMillis(0);
+    let mut timed = Vec::new();
     for snapshot in snapshots {
         if snapshot.imported().is_none() {
             newest = newest.max(snapshot.at);

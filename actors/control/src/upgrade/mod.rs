@@ -148,7 +148,8 @@ impl Upgrades {
             self.pending = None;
             return false;
         };
-        let (version, terms) = (wanted.to_string(), wish.terms);
+        let version = wanted.to_string();
+        let terms = wish.terms;
         let delay = if wanted < wish.own { Duration::ZERO } else { wish.delay.min(PAUSE_MAX) };
         let known = self.pending.take().filter(|known| (&known.version, known.terms) == (&version, terms));
         let due = now.plus_secs(delay.as_secs());
@@ -196,7 +197,9 @@ impl Upgrades {
         }
         // It stays on probation, because the rollback may fail.
         let failed = Some((Cause::TAKEN_BACK, format!("it was installed, but crashed {STARTS_MAX} times in a row")));
-        let (version, terms, due) = (probation.step.to.clone(), probation.terms, now.plus_secs(PAUSE_MAX.as_secs()));
+        let version = probation.step.to.clone();
+        let terms = probation.terms;
+        let due = now.plus_secs(PAUSE_MAX.as_secs());
         self.pending = Some(Pending { version, terms, due, attempts: u32::MAX, failed });
         Start::TakeBack
     }

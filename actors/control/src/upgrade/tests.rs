@@ -8,7 +8,8 @@ fn at(hours: u64) -> UnixMillis {
 }
 
 fn plan(upgrades: &mut Upgrades, (own, wanted): (&str, &str), terms: u8, hours: u64) -> bool {
-    let (own, wanted) = (own.parse().unwrap(), wanted.parse().ok());
+    let own = own.parse().unwrap();
+    let wanted = wanted.parse().ok();
     upgrades.plan(
         Wish { own: &own, wanted: wanted.as_ref(), terms: Hash([terms; 32]), delay: RETRY, backed_up: None },
         at(hours),
@@ -22,7 +23,8 @@ fn rollout_selects_its_percentage_and_grows_monotonically() {
         let rollout = Rollout::parse(text).unwrap().unwrap();
         clients.iter().filter(|client| rollout.includes(client)).collect::<Vec<_>>()
     };
-    let (tenth, half) = (share("1.2.0 10%"), share("1.3.0 50%"));
+    let tenth = share("1.2.0 10%");
+    let half = share("1.3.0 50%");
     assert!((900..1100).contains(&tenth.len()) && tenth.iter().all(|client| half.contains(client)));
     assert_eq!([share("1.2.0 0%").len(), share("1.2.0").len()], [0, clients.len()]);
     assert_eq!(Rollout::parse("none"), Ok(None));
@@ -31,7 +33,8 @@ fn rollout_selects_its_percentage_and_grows_monotonically() {
 
 #[test]
 fn attempts_back_off_until_the_terms_change() {
-    let (mut upgrades, mut attempts) = (Upgrades::default(), Vec::new());
+    let mut upgrades = Upgrades::default();
+    let mut attempts = Vec::new();
     for hours in 0..90 {
         if plan(&mut upgrades, ("1.0.0", "1.1.0"), 0, hours) {
             upgrades.note_begun(RETRY, at(hours));
@@ -88,7 +91,8 @@ fn crashing_upgrade_is_rolled_back_and_not_retried_for_a_day() {
         assert_eq!([(); 3].map(|()| start(&mut upgrades, "1.1.0")), [Start::OnProbation; 3]);
         upgrades.note_stopped();
     }
-    let (mut proven, own) = (upgrades.clone(), Version::new(1, 1, 0));
+    let mut proven = upgrades.clone();
+    let own = Version::new(1, 1, 0);
     proven.plan(Wish { own: &own, wanted: None, terms: Hash([0; 32]), delay: RETRY, backed_up: Some(at(2)) }, at(3));
     assert_eq!(start(&mut proven, "1.1.0"), Start::Proven);
     assert_eq!(upgrades.clone().start(&own, at(31 * 24)), Start::Proven);

@@ -30,7 +30,8 @@ async fn whole(bench: &Bench) {
 }
 
 async fn parts(bench: &Bench) {
-    let (path, whole) = ("parts", body(70_000, 3));
+    let path = "parts";
+    let whole = body(70_000, 3);
     bench.put(path, &whole).await.unwrap();
     for (range, expected) in [
         (0..1, 0..1),

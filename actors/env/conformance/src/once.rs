@@ -12,7 +12,8 @@ pub async fn run(bench: &Bench) {
 }
 
 async fn again(bench: &Bench) {
-    let (first, second) = (body(5000, 2), body(5000, 3));
+    let first = body(5000, 2);
+    let second = body(5000, 3);
     bench.put("once", &first).await.unwrap();
     let again =
         [bench.put("once", &first).await, bench.put("once", &second).await, bench.store.put_new("once", second).await];

@@ -137,7 +137,8 @@ async fn a_read_ticket_reads_one_object(bench: &Bench) {
 async fn tickets_end(bench: &Bench) {
     // Tickets that ended a minute ago.
     let ended = |expires: UnixMillis, now: UnixMillis| UnixMillis(now.0 - (expires.0 - now.0) - MINUTE_MS);
-    let (good, now) = (body(100, 9), bench.now());
+    let good = body(100, 9);
+    let now = bench.now();
     let mint = |now| bench.store.mint_put("late", 100, &hash(&good), now).unwrap();
     let late = mint(ended(mint(now).expires, now));
     let put = bench.ticketed.put(&late, good.clone()).await;
@@ -157,7 +158,8 @@ async fn tickets_end(bench: &Bench) {
 
 async fn a_wrong_credential_gets_nothing(bench: &Bench) {
     let secret = "not-the-secret-key-of-anyone";
-    let (subject, right) = (&bench.subject, &bench.subject.credential);
+    let subject = &bench.subject;
+    let right = &bench.subject.credential;
     for wrong in [StorageCredential::new(right.access_key.clone(), secret), StorageCredential::new("NOBODY", secret)] {
         let store = subject.storages.store(&subject.storage, &wrong).unwrap();
         let good = body(10, 1);

@@ -44,7 +44,8 @@ impl StorageBackend for Memory {
         Ok(())
     }
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        let (mut bytes, end) = (self.bytes(), offset as usize + data.len());
+        let mut bytes = self.bytes();
+        let end = offset as usize + data.len();
         let len = bytes.len().max(end);
         bytes.resize(len, 0);
         bytes[offset as usize..end].copy_from_slice(data);

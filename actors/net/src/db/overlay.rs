@@ -52,9 +52,11 @@ impl Overlay {
 
 /// Splits a byte range into (block number, offset in the block, length).
 fn blocks(offset: u64, len: usize) -> impl Iterator<Item = (u64, usize, usize)> {
-    let (mut at, end) = (offset, offset.saturating_add(len as u64));
+    let mut at = offset;
+    let end = offset.saturating_add(len as u64);
     std::iter::from_fn(move || {
-        let (number, from) = (at / BLOCK_BYTES, at % BLOCK_BYTES);
+        let number = at / BLOCK_BYTES;
+        let from = at % BLOCK_BYTES;
         let count = end.saturating_sub(at).min(BLOCK_BYTES - from);
         at += count;
         (count > 0).then_some((number, from as usize, count as usize))
@@ -90,7 +92,8 @@ impl StorageBackend for Overlay {
         let mut written = self.written();
         if len < written.len {
             // Truncated bytes must read as zeros if the file grows again.
-            let (last, keep) = (len / BLOCK_BYTES, (len % BLOCK_BYTES) as usize);
+            let last = len / BLOCK_BYTES;
+            let keep = (len % BLOCK_BYTES) as usize;
             written.blocks.split_off(&(last + u64::from(keep > 0)));
             if let Some(block) = written.blocks.get_mut(&last) {
                 block[keep..].fill(0);

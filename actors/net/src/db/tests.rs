@@ -307,7 +307,8 @@ proptest! {
         changes in proptest::collection::vec((0..14_000_usize, 0..6000_usize, 0..4_u8), 0..12),
     ) {
         let memory = Memory::of(&file);
-        let (overlay, model) = (Overlay::new(Arc::new(memory.clone())).unwrap(), Memory::of(&file));
+        let overlay = Overlay::new(Arc::new(memory.clone())).unwrap();
+        let model = Memory::of(&file);
         for (offset, len, kind) in changes {
             let data = vec![kind + 1; len];
             for backend in [&overlay as &dyn StorageBackend, &model] {
@@ -317,7 +318,8 @@ proptest! {
                 }
             }
             prop_assert_eq!(overlay.len().unwrap(), model.len().unwrap());
-            let (mut one, mut other) = (vec![0; len], vec![9; len]);
+            let mut one = vec![0; len];
+            let mut other = vec![9; len];
             for start in [0, offset / 2, offset] {
                 let read = overlay.read(start as u64, &mut one).is_ok();
                 prop_assert_eq!(read, model.read(start as u64, &mut other).is_ok());

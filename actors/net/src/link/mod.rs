@@ -180,7 +180,8 @@ impl Link {
         check: impl Fn(&C::Reply) -> Result<(), Failure>,
     ) -> Result<C::Reply, Failure> {
         self.exchange(|peer| {
-            let (call, check) = (call.clone(), &check);
+            let call = call.clone();
+            let check = &check;
             async move {
                 let reply = peer.call(call, CALL_TIMEOUT).await?;
                 check(&reply).map(|()| reply)
@@ -211,7 +212,8 @@ impl Link {
     {
         let last = Mutex::new(Failure::retry(silence));
         let began = self.0.env.clock.monotonic();
-        let (hopeless, tries_for) = (began + FIRST_RETRY_BUDGET, *lock(&self.0.tries_for));
+        let hopeless = began + FIRST_RETRY_BUDGET;
+        let tries_for = *lock(&self.0.tries_for);
         let attempts = async {
             loop {
                 match self.once(&attempt).await {

@@ -63,7 +63,8 @@ impl Reachability {
             }
             Err(failure) => format!("{address}: {failure}"),
         });
-        let (summary, each) = (self.summary(), each.collect::<Vec<String>>().join("; "));
+        let summary = self.summary();
+        let each = each.collect::<Vec<String>>().join("; ");
         let message = match self.reached() {
             0 if self.is_offline => {
                 let all: Vec<&str> = self.probes.iter().map(|(address, _)| address.as_str()).collect();
@@ -104,7 +105,8 @@ mod tests {
 
     #[test]
     fn an_offline_machine_gets_no_advice_about_the_servers() {
-        let (mut single, last) = (reach(0), Failure::retry("no answer"));
+        let mut single = reach(0);
+        let last = Failure::retry("no answer");
         single.probes.truncate(1);
         assert_eq!(single.waits_for(&last), "the orchestrator cannot be reached");
         single.is_offline = true;

@@ -90,7 +90,8 @@ impl Link {
         orchestrator.address = peer.address().to_owned();
         connected.peer = peer.clone();
         LastRoute::of(peer.route()).save(&self.0.env);
-        let (mut accounts, stats) = (lock(&self.0.report), old.connection().stats());
+        let mut accounts = lock(&self.0.report);
+        let stats = old.connection().stats();
         accounts.report.bytes_sent += stats.udp_tx.bytes;
         accounts.report.bytes_received += stats.udp_rx.bytes;
         accounts.report.connected = Some(orchestrator);

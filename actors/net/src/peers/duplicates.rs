@@ -119,7 +119,8 @@ impl Peers {
             if slot.copy.as_ref().is_some_and(|copy| copy.process.id == process.id && !copy.task.is_finished()) {
                 return;
             }
-            let (endpoint, (report, is_running)) = (self.0.endpoint.clone(), watch::channel(false));
+            let endpoint = self.0.endpoint.clone();
+            let (report, is_running) = watch::channel(false);
             let task = self.0.tasks.spawn(async move {
                 let mut failed = 0;
                 while failed < FAILED_DIALS_MAX {

@@ -137,7 +137,8 @@ impl Peers {
     /// node are a majority, it does not wait for silent peers.
     pub async fn broadcast<C: Call + Sync>(&self, call: C) -> Vec<C::Reply> {
         let mut awaited: Vec<NodeId> = self.others().iter().map(Orchestrator::id).collect();
-        let (needed, mut replies) = (awaited.len().div_ceil(2), Vec::new());
+        let needed = awaited.len().div_ceil(2);
+        let mut replies = Vec::new();
         let mut calls = FuturesUnordered::new();
         for &node in &awaited {
             let call = call.clone();

@@ -65,7 +65,9 @@ pub async fn read(
     }
     let sealing = root.sealing();
     let mut records = RecordSet::new(cluster, root.public());
-    let (mut kept, mut secrets, mut parts) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
+    let mut kept = Vec::new();
+    let mut secrets = BTreeMap::new();
+    let mut parts = BTreeMap::new();
     if let Some(volume) = head.volumes.iter().find(|volume| spoilt.contains(volume)) {
         return Err(Failure::corrupt(format!("it needs {VOLUMES}/{volume}, which cannot be read")));
     }

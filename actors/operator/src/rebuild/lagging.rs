@@ -69,8 +69,10 @@ fn mark_snapshots(
     items: &mut Vec<Item>,
 ) -> Vec<SnapshotRecord> {
     let position = |snapshot: &SnapshotRecord| (snapshot.client, snapshot.commit.sequence);
-    let (mut absent, mut whole) = (Vec::new(), BTreeSet::new());
-    let (mut forgotten, mut purged) = (BTreeSet::new(), BTreeSet::new());
+    let mut absent = Vec::new();
+    let mut whole = BTreeSet::new();
+    let mut forgotten = BTreeSet::new();
+    let mut purged = BTreeSet::new();
     for item in items.iter() {
         match item {
             Item::Snapshot(snapshot) if snapshot.repository == repository => {
@@ -131,7 +133,8 @@ mod tests {
             segments: Vec::new(),
             bytes_stored: 0,
         };
-        let (id, (at, adopted, more)) = (SnapshotId([number; 32]), Default::default());
+        let id = SnapshotId([number; 32]);
+        let (at, adopted, more) = Default::default();
         SnapshotRecord { id, client: CLIENT, repository: REPOSITORY, at, epoch: 0, commit, adopted, more }
     }
 
@@ -139,11 +142,13 @@ mod tests {
     fn an_old_disk_keeps_the_snapshots_that_expired_after_its_last_round() {
         let mark = |sequence, mark| Item::Mark { client: CLIENT, repository: REPOSITORY, sequence, mark };
         let forgotten = |by, purged| Mark::Forgotten(Forgotten { at: UnixMillis(0), by, purged });
-        let (expired, by_admin) = (forgotten(ForgottenBy::Policy(1), Some(LEASE)), forgotten(ForgottenBy::Admin, None));
+        let expired = forgotten(ForgottenBy::Policy(1), Some(LEASE));
+        let by_admin = forgotten(ForgottenBy::Admin, None);
         let mut items: Vec<Item> = (1..=5).map(snapshot).map(Item::Snapshot).collect();
         items.extend([mark(1, expired), mark(2, by_admin), mark(3, expired), mark(4, expired), mark(5, Mark::Pinned)]);
         let through = |last: u8| (1..=last).map(|number| snapshot(number).commit.object).collect::<BTreeSet<_>>();
-        let (recorded, before) = (BTreeSet::from([snapshot(1).id]), items.clone());
+        let recorded = BTreeSet::from([snapshot(1).id]);
+        let before = items.clone();
 
         assert!(mark_snapshots(REPOSITORY, &through(5), &recorded, &mut items).is_empty());
         assert_eq!(items, before, "a complete copy changes nothing");

@@ -167,8 +167,8 @@ impl Remains {
             match search.await {
                 Ok(search) => {
                     if let Some(newer) = search.found.filter(|found| found.age() > remains.age()) {
-                        let (incarnation, is_unmarked) =
-                            (remains.incarnation.max(newer.incarnation), remains.is_unmarked);
+                        let incarnation = remains.incarnation.max(newer.incarnation);
+                        let is_unmarked = remains.is_unmarked;
                         remains = Self { incarnation, is_unmarked, ..newer };
                         skipped = search.skipped;
                     }
@@ -258,10 +258,12 @@ impl Remains {
                 }
                 Found::Hidden => {}
                 Found::Moved => {
-                    let (repository, name) = (known.repository, known.name.clone());
+                    let repository = known.repository;
+                    let name = known.name.clone();
                     let mut moved = Storage { repository, name, more: known.more.clone(), ..named.clone() };
                     moved.set(StorageFlag::PlainHttp, named.has(StorageFlag::PlainHttp));
-                    (self.moved, self.new_ca) = (Some(moved), None);
+                    self.moved = Some(moved);
+                    self.new_ca = None;
                 }
             }
         }

@@ -89,7 +89,8 @@ impl Remains {
         (admin, admin_name): (PublicKey, &str),
         known: &Trust,
     ) -> Result<u64, Failure> {
-        let (mut orchestrators, mut adopted): (Vec<Orchestrator>, Option<Record>) = (Vec::new(), None);
+        let mut orchestrators: Vec<Orchestrator> = Vec::new();
+        let mut adopted: Option<Record> = None;
         for candidate in candidates {
             let met = meet(endpoint, candidate, &known.root).await?;
             orchestrators.push(met.0);
@@ -149,7 +150,8 @@ impl Remains {
         let changed = self.changed_storage();
         let now = |known: &Storage| changed.filter(|changed| changed.repository == known.repository).cloned();
         for known in self.storages() {
-            let (mut storage, mut payloads) = (now(&known).unwrap_or(known), Vec::new());
+            let mut storage = now(&known).unwrap_or(known);
+            let mut payloads = Vec::new();
             for copy in storage.copies() {
                 if let Some(secret) = self.secrets.get(&copy.secret()) {
                     payloads.push(Payload::Secret(operator.seal(copy.secret(), secret).await?));
@@ -296,7 +298,8 @@ mod tests {
 
     #[test]
     fn import_batch_fits_in_one_command() {
-        let (repository, domain) = (RepositoryId([1; 16]), DomainId([2; 16]));
+        let repository = RepositoryId([1; 16]);
+        let domain = DomainId([2; 16]);
         let name = ObjectName { lease: LeaseId { incarnation: 1, index: 1 }, hash: Sha256([3; 32]) };
         let doubt = Suspect { key: ObjectPrefix::Pack(domain).object(name), is_missing: true };
         let item = Item::Suspect { repository, domain, doubt, epoch: 1, own: Some(ClientId([4; 16])) };

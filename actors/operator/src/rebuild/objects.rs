@@ -27,7 +27,8 @@ const OTHERS_READ: usize = 4;
 /// with `Invalid` if it refuses.
 pub async fn read(store: &dyn ObjectStore, path: &str, clock: &dyn Clock) -> Result<Bytes, Failure> {
     let name = named(path).ok_or_else(|| Failure::corrupt("its name does not contain a content hash"))?;
-    let (began, mut damaged) = (clock.monotonic(), 0);
+    let began = clock.monotonic();
+    let mut damaged = 0;
     while damaged < READS_MAX {
         match store.get(path, limits::OBJECT_BYTES_MAX).await {
             Ok(bytes) if Sha256::of(&bytes) == name.hash => return Ok(bytes),

@@ -18,7 +18,8 @@ impl Remains {
         (named, credential): (&Storage, &StorageCredential),
         now: UnixMillis,
     ) -> Result<Option<Storage>, Failure> {
-        let (locations, encoded) = (known.locations(), codec::encode(credential));
+        let locations = known.locations();
+        let encoded = codec::encode(credential);
         let is_at_address = |it: &&Location| location::is_same(&it.storage, named);
         let has_credential = |it: &&Location| {
             let secret = self.secrets.get(&it.secret());

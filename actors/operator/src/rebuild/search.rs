@@ -37,11 +37,14 @@ impl Search {
         without: &Without,
         known: &Trust,
     ) -> Result<Self, Failure> {
-        let (cluster, keyset_floor) = (known.cluster(), known.keyset_floor);
+        let cluster = known.cluster();
+        let keyset_floor = known.keyset_floor;
         let heads = store.list(HEADS).await.map_err(unusable)?;
         let is_left_out = |path: &str| named(path).is_some_and(|name| without.backups.contains(&name));
-        let (mut skipped, mut found) = (Vec::new(), None);
-        let (mut behind, mut spoilt) = (BTreeSet::new(), BTreeSet::new());
+        let mut skipped = Vec::new();
+        let mut found = None;
+        let mut behind = BTreeSet::new();
+        let mut spoilt = BTreeSet::new();
         // Prefer the newest keyset, since a removed orchestrator may have left backups with later names. Fall back to
         // any keyset, since the newest may not have been backed up.
         for floor in [keyset_floor, 0] {

@@ -74,7 +74,8 @@ fn records() -> RecordSet {
 
 #[test]
 fn watcher_wakes_only_for_changes_to_its_domain() {
-    let (configurations, mut set) = (Configurations::default(), records());
+    let configurations = Configurations::default();
+    let mut set = records();
     let mut waits = configurations.follow(OURS, &set);
     let first = waits.borrow_and_update().clone().unwrap();
     assert_eq!(*first.records, configuration(&OURS, &set).unwrap());
@@ -94,7 +95,8 @@ fn watcher_wakes_only_for_changes_to_its_domain() {
 
 #[test]
 fn new_watcher_sees_a_change_before_update_runs() {
-    let (configurations, mut set) = (Configurations::default(), records());
+    let configurations = Configurations::default();
+    let mut set = records();
     let mut early = configurations.follow(OURS, &set);
     early.mark_unchanged();
     add(&mut set, 2, domain(OURS));
@@ -106,7 +108,8 @@ fn new_watcher_sees_a_change_before_update_runs() {
 
 #[test]
 fn unknown_domain_can_be_watched_and_unwatched_domain_is_dropped() {
-    let (configurations, mut set) = (Configurations::default(), records());
+    let configurations = Configurations::default();
+    let mut set = records();
     let waits = configurations.follow(OTHER, &set);
     assert!(waits.borrow().is_none());
     add(&mut set, 1, domain(OTHER));

@@ -47,13 +47,15 @@ impl Clocks {
 
     /// The time that a majority agrees on, from the peers' own readings.
     pub fn majority(&self) -> Option<UnixMillis> {
-        let (others, at) = (self.others(), self.env.clock.monotonic());
+        let others = self.others();
+        let at = self.env.clock.monotonic();
         self.known(|known| known.majority(&others, self.own(), at))
     }
 
     /// This node's best estimate of cluster time.
     pub fn time(&self) -> Option<UnixMillis> {
-        let (others, at) = (self.others(), self.env.clock.monotonic());
+        let others = self.others();
+        let at = self.env.clock.monotonic();
         self.known(|known| known.time(&others, self.own(), at))
     }
 

@@ -42,7 +42,8 @@ impl Core {
     async fn elect_after_lease(&self) {
         let state = self.raft.with_raft_state(|state| (*state.vote_ref(), state.vote_last_modified())).await;
         let Ok((vote, Some(heartbeat))) = state else { return };
-        let (term, has_expired) = (vote.leader_id.term, vote.committed && Instant::elapsed(&heartbeat) >= AFTER_LEASE);
+        let term = vote.leader_id.term;
+        let has_expired = vote.committed && Instant::elapsed(&heartbeat) >= AFTER_LEASE;
         if has_expired && self.contested_term.fetch_max(term, Ordering::Relaxed) < term {
             tracing::info!(term, "the leader does not respond; starting an election");
             // This fails only if Raft has stopped, which the waiting request reports.

@@ -29,7 +29,8 @@ pub struct LogMarker {
 impl LogMarker {
     /// Reads the marker. Fails if the log was lost.
     pub async fn check(env: &Env, log: &Log) -> Result<Self, Failure> {
-        let (disk, noted) = (&*env.disk, is_noted(env)?);
+        let disk = &*env.disk;
+        let noted = is_noted(env)?;
         let is_gone = log.is_lost() || noted && !log.has_begun().await;
         if is_gone {
             return Err(Failure::corrupt(format!(

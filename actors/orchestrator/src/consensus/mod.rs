@@ -153,7 +153,9 @@ impl Log {
         };
         let config = Arc::new(config.validate().map_err(|error| refuse(&error))?);
         let clocks = Clocks::new(env, &peers);
-        let (memory, mark, is_lost) = (store.memory().clone(), store.mark().clone(), store.is_lost());
+        let memory = store.memory().clone();
+        let mark = store.mark().clone();
+        let is_lost = store.is_lost();
         let arrivals = Arrivals::new(store.images().clone(), store.mark().clone(), env.blocking.clone());
         let network = Network { peers: peers.clone(), memory, mark, clocks: clocks.clone(), arrivals };
         let raft = Raft::new(voter, config, network.clone(), store, machine).await.map_err(|error| refuse(&error))?;

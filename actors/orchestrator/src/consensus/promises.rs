@@ -49,7 +49,8 @@ impl Memory {
     /// Starts from this node's saved promise `kept` and the peers' saved `promises`.
     pub fn new(voter: u64, kept: Promise, promises: Promises) -> Self {
         let others = Mutex::new(Others { promises, unsaved: false });
-        let (verdict, doubt) = (watch::Sender::new(None), watch::Sender::new(false));
+        let verdict = watch::Sender::new(None);
+        let doubt = watch::Sender::new(false);
         Self(Arc::new(Inner { voter, kept, others, met: Mutex::default(), verdict, rollback_suspected: doubt }))
     }
 

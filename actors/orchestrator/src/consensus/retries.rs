@@ -48,7 +48,8 @@ mod tests {
     type Answer = Result<(), Failure>;
 
     async fn tried(timeout: Duration, answer: fn(u32) -> Option<Answer>) -> (u32, Answer) {
-        let (attempts, clock) = (Cell::new(0), FakeClock::default());
+        let attempts = Cell::new(0);
+        let clock = FakeClock::default();
         let answered = until_answered(&clock, timeout, || {
             attempts.set(attempts.get() + 1);
             std::future::ready(answer(attempts.get()))

@@ -185,7 +185,8 @@ impl Store {
 
     /// Saves a Raft snapshot as the current one, unless that is newer.
     pub async fn keep_raft_snapshot(&self, kept: Kept) -> Result<(), StorageError> {
-        let (last, level) = (kept.last(), kept.snapshot.0.cluster_version());
+        let last = kept.last();
+        let level = kept.snapshot.0.cluster_version();
         let counts = self.snapshots.keep(kept).await.map_err(|error| {
             let failure = self.snapshots.failure(&error);
             tracing::error!("{failure}");

@@ -14,9 +14,12 @@ pub async fn select<A>(objects: &Listing, bytes_max: u64, work: impl Fn(Object, 
 where
     A: Future<Output = Result<bool, Failure>>,
 {
-    let (mut waiting, mut running) = (objects.iter(), FuturesUnordered::new());
-    let (mut next, mut bytes_free) = (waiting.next(), bytes_max);
-    let (mut selected, mut failures) = (Listing::default(), Vec::new());
+    let mut waiting = objects.iter();
+    let mut running = FuturesUnordered::new();
+    let mut next = waiting.next();
+    let mut bytes_free = bytes_max;
+    let mut selected = Listing::default();
+    let mut failures = Vec::new();
     loop {
         while let Some((object, len)) = next
             && len.min(bytes_max) <= bytes_free
@@ -73,7 +76,8 @@ mod tests {
     #[tokio::test]
     async fn work_in_flight_is_bounded_by_count_and_bytes() {
         for (len, expected) in [(1, limits::COPY_OBJECTS_IN_FLIGHT), (300, 3), (5000, 1)] {
-            let (running, most) = (&Cell::new(0_usize), &Cell::new(0_usize));
+            let running = &Cell::new(0_usize);
+            let most = &Cell::new(0_usize);
             let work = |object: Object, _| async move {
                 running.set(running.get() + 1);
                 most.set(most.get().max(running.get()));

@@ -86,7 +86,8 @@ impl<'a> CopiedDomain<'a> {
     pub async fn mark(&self) -> Result<Marked, Failure> {
         let members = self.members(&self.hidden().await?);
         let mark = self.load().await?;
-        let (mut walk, mut visited) = (Walk::new(&mark), Vec::new());
+        let mut walk = Walk::new(&mark);
+        let mut visited = Vec::new();
         for member in &members {
             visited.push(self.walk_member(&mut walk, member).await?);
         }
@@ -101,7 +102,8 @@ impl<'a> CopiedDomain<'a> {
 
     /// Loads the tables without the cache, because nothing else reads a copy regularly and would notice their damage.
     async fn load(&self) -> Result<Mark, Failure> {
-        let (directory, mut packs) = (Directory::Pack(self.domain), PackListing::new(&self.task.context.env));
+        let directory = Directory::Pack(self.domain);
+        let mut packs = PackListing::new(&self.task.context.env);
         self.listing.names_in(directory).into_iter().for_each(|(name, len)| packs.push(name, len));
         let mark = packs.into_mark().await?;
         if mark.load(self, &self.index, None, &Activity::default()).await? > 0 {
@@ -113,7 +115,8 @@ impl<'a> CopiedDomain<'a> {
 
     /// The snapshots that the copy's prune records hide.
     async fn hidden(&self) -> Result<BTreeSet<SnapshotId>, Failure> {
-        let (directory, mut hidden) = (Directory::Pruned(self.domain), BTreeSet::new());
+        let directory = Directory::Pruned(self.domain);
+        let mut hidden = BTreeSet::new();
         for (name, _) in self.listing.names_in(directory) {
             if let Content::Intact(bytes) = self.task.own.read(Object { directory, name }).await? {
                 hidden.extend(pruned::decode(&bytes).unwrap_or_default());
@@ -125,8 +128,10 @@ impl<'a> CopiedDomain<'a> {
     /// The commits in the copy that are unpurged in the ledger, or that the copy's own prune records do not hide. After a
     /// failed round, snapshots that the ledger has purged may be the only ones in the copy.
     fn members(&self, hidden: &BTreeSet<SnapshotId>) -> Vec<MemberRoots> {
-        let (context, repository) = (&self.task.context, self.task.repository());
-        let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+        let context = &self.task.context;
+        let repository = self.task.repository();
+        let records = context.records.set().read();
+        let ledger = context.log.ledger().read();
         let mut members = ledger.mark_input(&repository, &self.domain, &[]).map(|it| it.members).unwrap_or_default();
         for member in &mut members {
             let directory = Directory::Snapshot(member.client);

@@ -72,7 +72,9 @@ impl Task {
             other => return Err(unexpected(&other)),
         };
         let progress = Progress::new(context.env.clock.clone());
-        let (context, storage, confirmed_damage) = (context.clone(), storage.clone(), Shared::new(BTreeSet::new()));
+        let context = context.clone();
+        let storage = storage.clone();
+        let confirmed_damage = Shared::new(BTreeSet::new());
         let task = Self { context, own, primary, storage, claim, progress, confirmed_damage };
         task.check_claim().await?;
         Ok(task)
@@ -100,7 +102,9 @@ impl Task {
 
     /// Commits one step to the log.
     pub async fn step(&self, step: CopyStep) -> Result<(), Failure> {
-        let (repository, slot, claim) = (self.repository(), self.own.location.slot, self.claim);
+        let repository = self.repository();
+        let slot = self.own.location.slot;
+        let claim = self.claim;
         self.context.log.propose(Command::Copy { repository, slot, claim, step }).await.map(drop)
     }
 

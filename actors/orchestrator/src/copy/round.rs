@@ -47,12 +47,14 @@ impl Task {
     /// Runs a round to its end.
     pub(super) async fn round(&self, memory: &mut Memory) -> Result<(), Failure> {
         let clock = &self.context.env.clock;
-        let (mut sent, mut returned) = (Sent::default(), Sent::default());
+        let mut sent = Sent::default();
+        let mut returned = Sent::default();
         for attempt in 0..ATTEMPTS_MAX {
             if attempt > 0 {
                 clock.sleep(ATTEMPT_PAUSE * attempt).await;
             }
-            let (start, began) = (self.start().await?, clock.monotonic());
+            let start = self.start().await?;
+            let began = clock.monotonic();
             let listings =
                 async { tokio::try_join!(self.own.check_owner(), self.primary.list_all(), self.list_copy()) };
             let (heads, primary, copy) = Box::pin(listings).await?;
@@ -65,7 +67,8 @@ impl Task {
             }
             let mut omitted: Vec<ObjectKey> = self.suspects().into_keys().collect();
             omitted.retain(|key| !copy.contains(&Object::from(*key)));
-            let (stored, sent_before) = (copy.bytes(), sent.bytes);
+            let stored = copy.bytes();
+            let sent_before = sent.bytes;
             let Difference { only_primary, only_copy, unequal } = Difference::between(primary, copy);
             // A primary that is full must not keep new snapshots from the copy.
             let sent_back = Box::pin(self.send_back(&start, only_copy, &mut returned)).await;
@@ -76,7 +79,8 @@ impl Task {
             self.await_backup().await?;
             let Sent { objects, bytes, damaged, suspects } = sent;
             omitted.extend(suspects);
-            let (returned, stored) = (returned.objects, stored.saturating_add(bytes - sent_before));
+            let returned = returned.objects;
+            let stored = stored.saturating_add(bytes - sent_before);
             let round =
                 CopyRound { began: start.at, ended: self.context.now(), objects, bytes, returned, damaged, stored };
             self.step(CopyStep::Round(round)).await?;
@@ -93,7 +97,8 @@ impl Task {
         self.step(self.progress.report()).await?;
         self.check_claim().await?;
         let segments = self.segments_awaiting_round();
-        let (ledger, repository) = (self.context.log.ledger().read(), self.repository());
+        let ledger = self.context.log.ledger().read();
+        let repository = self.repository();
         Ok(Start {
             at: ledger.cluster_time(),
             generation: ledger.prune_generation(&repository),
@@ -120,13 +125,15 @@ impl Task {
         self.progress.begin(CopyPhase::Copying, objects.count(), objects.bytes());
         let copied = self.copied_leases()?;
         let was_lost = |object: Object| copied.contains(&object.name.lease);
-        let (direction, Stages { data, commits }) = ((&self.primary, &self.own), Stages::of(objects, &start.required));
+        let direction = (&self.primary, &self.own);
+        let Stages { data, commits } = Stages::of(objects, &start.required);
         self.transfer(direction, data, &start.generation, was_lost, sent).await?;
         self.check_current().await?;
         if self.prune_generation() != start.generation {
             return Ok(false);
         }
-        let ([unpurged, purged @ ..], damaged_data) = (commits, sent.damaged);
+        let [unpurged, purged @ ..] = commits;
+        let damaged_data = sent.damaged;
         self.transfer(direction, [unpurged], &start.generation, was_lost, sent).await?;
         // A prune record must not hide a snapshot whose successor could not be copied.
         if sent.damaged == damaged_data {
@@ -160,7 +167,8 @@ impl Task {
     /// The leases whose objects an earlier round has copied, so that the copy must have lost any that it lacks.
     fn copied_leases(&self) -> Result<BTreeSet<LeaseId>, Failure> {
         let Some(round) = self.last_round()?.filter(|round| round.damaged == 0) else { return Ok(BTreeSet::new()) };
-        let (ledger, repository) = (self.context.log.ledger().read(), self.repository());
+        let ledger = self.context.log.ledger().read();
+        let repository = self.repository();
         let snapshots = ledger.enrollments().flat_map(|enrollment| ledger.history_in(&enrollment.client, &repository));
         Ok(snapshots.filter(|snapshot| snapshot.at < round.began).map(|snapshot| snapshot.commit.lease).collect())
     }

@@ -233,7 +233,8 @@ impl LocationStore {
 
     /// Stores verified bytes. Returns false if the location keeps an object of that name instead.
     pub async fn write(&self, object: Object, bytes: &Bytes) -> Result<bool, Failure> {
-        let (path, hash) = (object.to_string(), object.name.hash);
+        let path = object.to_string();
+        let hash = object.name.hash;
         let put = || async {
             self.objects.check_marker(MARKER_AGE_MAX).await?;
             let written = match &self.throttled {

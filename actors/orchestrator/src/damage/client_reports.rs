@@ -30,7 +30,8 @@ mod tests {
 
     #[test]
     fn suspect_quota_is_per_client() {
-        let (mut charged, [one, other]) = (Charged::default(), [ClientId([1; 16]), ClientId([2; 16])]);
+        let mut charged = Charged::default();
+        let [one, other] = [ClientId([1; 16]), ClientId([2; 16])];
         let name = |index| ObjectName { lease: LeaseId { incarnation: 1, index }, hash: Sha256([0; 32]) };
         let all: Vec<ObjectName> = (0..=limits::SUSPECTS_OWN_MAX as u64).map(name).collect();
         assert!(charged.charge(&one, &all[2..]));

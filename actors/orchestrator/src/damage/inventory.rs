@@ -307,10 +307,13 @@ pub async fn known(
     let is_pack = |doubt: &&Suspect| matches!(doubt.key.place, ObjectPrefix::Pack(_));
     let packs: Vec<ObjectName> = doubts.iter().filter(is_pack).map(|doubt| doubt.key.name).collect();
     let published: BTreeSet<ObjectName> = store.published(|_| true).into_iter().map(|(name, _)| name).collect();
-    let (mut named, mut all_read) = (BTreeMap::new(), true);
+    let mut named = BTreeMap::new();
+    let mut all_read = true;
     if !packs.is_empty() {
         let looks = stream::iter(segments.clone()).map(|segment| {
-            let (store, packs, is_own) = (&store, &packs, !published.contains(&segment));
+            let store = &store;
+            let packs = &packs;
+            let is_own = !published.contains(&segment);
             async move { (is_own, lookup::named(store, segment, packs).await) }
         });
         let mut looks = looks.buffer_unordered(READS_IN_FLIGHT);
@@ -389,9 +392,12 @@ async fn compare(
     let mut seen = BTreeSet::new();
     let mut unread = None;
     loop {
-        let (doubted, epoch) = (store.suspect_keys(), store.epoch());
+        let doubted = store.suspect_keys();
+        let epoch = store.epoch();
         let unchecked = word.map(|word| store.own_segments(&word.client)).unwrap_or_default();
-        let (mut unlisted, mut rotten, mut by_word_alone) = (BTreeMap::new(), Vec::new(), 0);
+        let mut unlisted = BTreeMap::new();
+        let mut rotten = Vec::new();
+        let mut by_word_alone = 0;
         let mut miss = |wanted: Wanted, by_word: bool| {
             let is_listed = listed.get(&wanted.key.name).is_some_and(|len| wanted.may_be(*len));
             if is_listed || doubted.contains(&wanted.key) {

@@ -109,7 +109,9 @@ impl<'a> MissingChunkFinder<'a> {
     /// Counts the missing chunks below `roots`. The trees below `base` are known to be complete, so only the
     /// differences are read.
     pub async fn missing(&self, roots: &[ChunkId], base: &[ChunkId]) -> Result<Missing, Failure> {
-        let (mut missing, mut seen, mut chunks) = (Missing::default(), BTreeSet::new(), BTreeSet::new());
+        let mut missing = Missing::default();
+        let mut seen = BTreeSet::new();
+        let mut chunks = BTreeSet::new();
         let mut fresh: BTreeSet<ChunkId> = roots.iter().copied().collect();
         let mut known: BTreeSet<ChunkId> = base.iter().copied().collect();
         loop {
@@ -119,7 +121,8 @@ impl<'a> MissingChunkFinder<'a> {
             if fresh.is_empty() {
                 break;
             }
-            let (mut below_known, mut needed_known) = (BTreeSet::new(), BTreeSet::new());
+            let mut below_known = BTreeSet::new();
+            let mut needed_known = BTreeSet::new();
             // Ignore unreadable nodes of the base, which only serves to save work.
             let mut unread = Missing::default();
             for some in known.into_iter().collect::<Vec<_>>().chunks(probe::limit(Limit::AttestBatchIds, NODES_AT_ONCE))
@@ -148,7 +151,8 @@ impl<'a> MissingChunkFinder<'a> {
                     self.count(std::mem::take(&mut chunks), &mut missing).await?;
                 }
             }
-            (fresh, known) = (below, below_known);
+            fresh = below;
+            known = below_known;
         }
         self.count(chunks, &mut missing).await?;
         missing.never_stored &= self.all_read.load(Relaxed);
@@ -236,7 +240,8 @@ impl<'a> MissingChunkFinder<'a> {
     /// Reads nodes that lie close together.
     async fn read(&self, homes: Vec<Location>) -> Result<Vec<(Location, Read)>, Failure> {
         let Some((first, last)) = homes.first().zip(homes.last()) else { return Ok(Vec::new()) };
-        let (start, end) = (first.offset, last.offset.saturating_add(last.len));
+        let start = first.offset;
+        let end = last.offset.saturating_add(last.len);
         let bytes = self.store.part(self.store.pack(first.pack.name), u64::from(start)..u64::from(end)).await?;
         let open = |home: &Location| {
             let at = (home.offset - start) as usize;

@@ -181,7 +181,8 @@ mod tests {
     fn answers_are_used_only_for_their_object_and_until_they_expire() {
         let name = |index| ObjectName { lease: LeaseId { incarnation: 1, index }, hash: Sha256([0; 32]) };
         let key = |index| ObjectPrefix::Index(DomainId([1; 16])).object(name(index));
-        let (began, expired) = (Duration::from_secs(5), Duration::from_secs(6));
+        let began = Duration::from_secs(5);
+        let expired = Duration::from_secs(6);
         let prefetched = Prefetched {
             period: Some(began..expired),
             lengths: BTreeMap::from([(key(1), 10)]),

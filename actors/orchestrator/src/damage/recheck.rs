@@ -48,7 +48,8 @@ pub async fn reread(store: &DomainStore) -> Result<(), Failure> {
         store.suspects().into_iter().filter(|doubt| !doubt.is_missing).map(|doubt| doubt.key).collect();
     let Some(first) = usize::from_le_bytes(store.env.rng.array()).checked_rem(damaged.len()) else { return Ok(()) };
     damaged.rotate_left(first);
-    let (mut sound, clock) = (Vec::new(), &store.env.clock);
+    let mut sound = Vec::new();
+    let clock = &store.env.clock;
     let give_up = clock.monotonic() + REREAD_TIMEOUT;
     // Publishing waits for this, so leave the rest to the next hourly run.
     for key in damaged.into_iter().take_while(|_| clock.monotonic() < give_up) {

@@ -62,7 +62,8 @@ impl Scrubber {
         match read(env, store, key, others).await {
             Ok(bytes) => {
                 self.was_read(key);
-                let (key, index) = (*key, index.clone());
+                let key = *key;
+                let index = index.clone();
                 run_blocking(&*env.blocking, move || judge_bytes(&key, &bytes, &index)).await
             }
             Err(Failed::NotFound) => bad(true, "it is not in the storage".into()),

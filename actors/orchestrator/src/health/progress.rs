@@ -39,7 +39,8 @@ pub fn record(context: &Context, caller: &Standing, mut call: ReportProgress) ->
         let ledger = context.log.ledger().read();
         call.backups.retain(|(client, _)| ledger.enrollment(client).is_some());
     }
-    let (expires, is_unsent) = (context.env.clock.monotonic() + LIFETIME, own.is_some());
+    let expires = context.env.clock.monotonic() + LIFETIME;
+    let is_unsent = own.is_some();
     let entries = call.backups.into_iter().map(|(client, backup)| (client, Entry { backup, expires, is_unsent }));
     context.health.backups.write(|backups| backups.extend(entries));
     Ok(())
@@ -58,7 +59,8 @@ pub fn waits_for_space(context: &Context, client: &ClientId) -> bool {
 
 /// Drops old reports, and sends new ones to the other orchestrators.
 pub async fn pass_on(context: &Context) {
-    let (now, mut unsent) = (context.env.clock.monotonic(), Vec::new());
+    let now = context.env.clock.monotonic();
+    let mut unsent = Vec::new();
     context.health.backups.write(|backups| {
         backups.retain(|_, entry| now < entry.expires);
         for (client, entry) in backups.iter_mut().filter(|(_, entry)| entry.is_unsent) {

@@ -122,7 +122,8 @@ fn backup_status(context: &Context, ledger: &Ledger) -> Option<wire::BackupStatu
 
 /// This node's view of the cluster.
 pub fn status(context: &Context) -> wire::NodeStatus {
-    let (log, now) = (context.log.status(), context.log.time());
+    let log = context.log.status();
+    let now = context.log.time();
     let mut alive = context.gossip.alive();
     alive.retain(|node| *node == context.me || !context.peers.is_silent(*node));
     let open = context.connections.open();
@@ -141,8 +142,10 @@ pub fn status(context: &Context) -> wire::NodeStatus {
     own.extend(context.scrubber.archived(context.env.clock.monotonic()).map(|key| issues::archived(&key.to_string())));
     own.extend(context.secrets.stores().iter().filter_map(|store| store.expiry_issue()).map(|(_, issue)| issue));
     own.extend(context.unreached.read().iter().take(UNREACHED_MAX).map(|target| issues::unreached(target)));
-    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
-    let (number, roster) = (records.keyset().map_or(0, |(number, _)| number), records.roster());
+    let records = context.records.set().read();
+    let ledger = context.log.ledger().read();
+    let number = records.keyset().map_or(0, |(number, _)| number);
+    let roster = records.roster();
     let peer = |other: &protocol::record::Orchestrator| wire::PeerStatus {
         node: other.id(),
         name: other.name.clone(),

@@ -46,7 +46,8 @@ fn probes(context: &Context) -> Vec<(RepositoryId, String, Probe)> {
 
 /// Asks the storages that are due, or with `is_forced` all of them.
 pub async fn refresh(context: &Context, is_forced: bool) {
-    let (now, mut due) = (context.env.clock.monotonic(), Vec::new());
+    let now = context.env.clock.monotonic();
+    let mut due = Vec::new();
     for (repository, _, known) in probes(context) {
         if is_forced || known.due <= now {
             due.push(repository);
@@ -67,7 +68,8 @@ async fn update(context: &Context, repository: RepositoryId) {
             }
             Err(why) => {
                 let since = known.outage.as_ref().map_or(now, |(since, _)| *since);
-                (known.outage, known.due) = (Some((since, why)), now);
+                known.outage = Some((since, why));
+                known.due = now;
             }
         }
     });
@@ -93,7 +95,8 @@ pub(super) fn unreachable(context: &Context) -> Vec<Unreachable> {
 
 /// Whether each storage accepts backups, as far as that is known.
 pub(super) fn states(context: &Context) -> BTreeMap<RepositoryId, StorageState> {
-    let (all, now) = (probes(context), context.env.clock.monotonic());
+    let all = probes(context);
+    let now = context.env.clock.monotonic();
     let findings = context.health.findings.read();
     let state = |(repository, name, known): (RepositoryId, String, Probe)| {
         let is_down = known.outage.is_some_and(|(since, _)| since + OUTAGE <= now);

@@ -60,7 +60,8 @@ pub async fn seek(
     };
     let segments = segments.into_iter().filter(|(_, segment)| may_have(segment));
     let mut found = stream::iter(segments).map(|(name, _)| seek_in(store, name, ids, heads)).buffered(READS_IN_FLIGHT);
-    let (mut locations, mut all_read) = (Vec::new(), true);
+    let mut locations = Vec::new();
+    let mut all_read = true;
     while let Some(more) = found.next().await.transpose()? {
         all_read &= more.is_some();
         locations.extend(more.into_iter().flatten());
@@ -102,7 +103,8 @@ async fn seek_in(
 /// The packs that a segment names; None if it cannot be read.
 pub async fn packs(store: &DomainStore, name: ObjectName) -> Result<Option<Vec<PackRow>>, Failure> {
     let Some(segment) = open(store, name).await? else { return Ok(None) };
-    let (blocks, mut packs) = (segment.head.blocks::<PackRow>(), Vec::new());
+    let blocks = segment.head.blocks::<PackRow>();
+    let mut packs = Vec::new();
     for start in (0..blocks).step_by(BLOCKS_AT_ONCE) {
         match rows::<PackRow>(store, name, &segment, start..blocks.min(start + BLOCKS_AT_ONCE)).await? {
             Some(more) => packs.extend(more),
@@ -209,7 +211,8 @@ async fn rows<R: Row>(
 }
 
 fn part_of(whole: &Bytes, range: &Range<u64>) -> Option<Bytes> {
-    let (start, end) = (usize::try_from(range.start).ok()?, usize::try_from(range.end).ok()?);
+    let start = usize::try_from(range.start).ok()?;
+    let end = usize::try_from(range.end).ok()?;
     whole.get(start..end).map(|part| whole.slice_ref(part))
 }
 

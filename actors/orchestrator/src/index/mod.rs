@@ -119,7 +119,8 @@ impl Work {
     }
 
     async fn turn(&self, repository: RepositoryId, domain: DomainId) -> Result<(), Failure> {
-        let (place, now) = ((repository, domain), self.context.env.clock.monotonic());
+        let place = (repository, domain);
+        let now = self.context.env.clock.monotonic();
         let is_due = |at: &BTreeMap<_, Duration>| at.get(&place).is_none_or(|at| *at <= now);
         if self.memory(|memory| is_due(&memory.review_at)) {
             self.memory(|memory| memory.review_at.insert(place, now + REVIEW_INTERVAL));

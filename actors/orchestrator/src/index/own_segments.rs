@@ -48,10 +48,13 @@ pub async fn publish(
     round: &mut Round<'_>,
 ) -> Result<(), Failure> {
     let mut publication = publisher.publication(scope);
-    let (mut rows, mut lost, mut lossy) = (Vec::new(), BTreeMap::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut lost = BTreeMap::new();
+    let mut lossy = Vec::new();
     for (client, name) in own {
         round.begin();
-        let (piece, mut fresh) = (Piece::Own(client, name), BTreeMap::new());
+        let piece = Piece::Own(client, name);
+        let mut fresh = BTreeMap::new();
         let read = read(publisher, &client, name, &mut fresh).await;
         if let Ok(Own::Bad(doubt)) = read {
             fresh.insert(name, doubt);
@@ -152,7 +155,8 @@ async fn read(
     if scope.repository != store.repository || scope.domain != store.domain {
         return Ok(denied(&key, client, "it was written for another repository or domain"));
     }
-    let (sources, before) = (store.pack_sources(client, &name), rows.len());
+    let sources = store.pack_sources(client, &name);
+    let before = rows.len();
     rows.retain(|row| sources.contains(row.pack.name.lease));
     if rows.len() < before {
         let count = before - rows.len();
@@ -207,7 +211,8 @@ async fn compare(
             }
         })
         .buffered(READS_IN_FLIGHT);
-    let (mut agreed, mut false_packs) = (Vec::new(), 0);
+    let mut agreed = Vec::new();
+    let mut false_packs = 0;
     let mut attempts = Attempts::new(&store.env);
     while let Some(read) = tables.next().await {
         let Some((pack, mut rows, table)) = attempts.take(read)? else { continue };

@@ -67,7 +67,9 @@ async fn in_common(publisher: &Publisher, client: ClientId, mut ids: Vec<ChunkId
 /// Publishes these packs' chunks, and returns whether to continue. An unreadable pack stays private until another
 /// member names its chunks.
 async fn publish(publisher: &Publisher, packs: &[PackRow], attempts: &mut Attempts<'_>) -> Result<bool, Failure> {
-    let (mut rows, mut bad, mut goes_on) = (Vec::new(), Vec::new(), true);
+    let mut rows = Vec::new();
+    let mut bad = Vec::new();
+    let mut goes_on = true;
     for pack in packs {
         let read = match attempts.take(locations(publisher, pack.name).await) {
             Ok(None) => continue,

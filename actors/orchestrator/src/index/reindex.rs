@@ -25,7 +25,8 @@ const PACKS_IN_FLIGHT: usize = 4;
 
 /// Indexes every pack again, and then lets go of the published segments that are missing or damaged.
 pub async fn reindex(context: &Context, publisher: &Publisher) -> Result<(), Failure> {
-    let (repository, domain) = (publisher.repository, publisher.domain);
+    let repository = publisher.repository;
+    let domain = publisher.domain;
     let state = publisher.reuse(|reuse| {
         (reuse.pruning().reindex(), reuse.suspect_published().take(limits::MARKS_AT_ONCE).collect::<Vec<_>>())
     });
@@ -72,13 +73,15 @@ async fn copy_returned(publisher: &Publisher, name: ObjectName) -> Result<Option
 
 /// Publishes the chunks of these packs for the whole domain. Packs that cannot be read are left out.
 pub async fn index_packs(publisher: &Publisher, mut packs: Vec<(ObjectName, u64)>) -> Result<(), Failure> {
-    let (trust, withdrawn) =
-        (publisher.trust(), publisher.reuse(|reuse| reuse.pruning().withdrawn()).unwrap_or_default());
+    let trust = publisher.trust();
+    let withdrawn = publisher.reuse(|reuse| reuse.pruning().withdrawn()).unwrap_or_default();
     packs.retain(|(name, len)| !withdrawn.contains(name) && *len <= limits::OBJECT_BYTES_MAX as u64);
     let reads = stream::iter(packs).map(|(name, len)| async move {
         with_retries(&publisher.env, || locations(publisher, trust, name, len as u32)).await
     });
-    let (mut reads, mut rows, mut damaged) = (reads.buffered(PACKS_IN_FLIGHT), Vec::new(), Vec::new());
+    let mut reads = reads.buffered(PACKS_IN_FLIGHT);
+    let mut rows = Vec::new();
+    let mut damaged = Vec::new();
     while let Some(read) = reads.next().await {
         match read {
             Ok(Ok(more)) => rows.extend(more),

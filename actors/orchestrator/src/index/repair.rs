@@ -50,7 +50,8 @@ pub async fn mend(
             packs.push((key, len));
         }
     }
-    let (mut rows, mut mends) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut mends = Vec::new();
     for (client, lease) in lost {
         match index(publisher, scope, packs.remove(&lease).unwrap_or_default()).await {
             Ok((more, damaged)) => {
@@ -101,7 +102,9 @@ async fn index(
     packs: Vec<(ObjectKey, u32)>,
 ) -> Result<(Vec<Location>, Vec<Suspect>), Failure> {
     let mut tables = stream::iter(packs).map(|(key, len)| locations(publisher, key, len)).buffered(TABLES_IN_FLIGHT);
-    let (mut rows, mut damaged, mut attempts) = (Vec::new(), Vec::new(), Attempts::new(&publisher.env));
+    let mut rows = Vec::new();
+    let mut damaged = Vec::new();
+    let mut attempts = Attempts::new(&publisher.env);
     let mut published = 0;
     while let Some(read) = tables.next().await {
         match attempts.take(read)? {

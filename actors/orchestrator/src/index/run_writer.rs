@@ -77,23 +77,28 @@ impl<'a> RunWriter<'a> {
     }
 
     fn close_chunk(&mut self) {
-        let (doubted, store) = (&self.suspects, &self.publisher.store);
+        let doubted = &self.suspects;
+        let store = &self.publisher.store;
         self.homes.sort_unstable_by_key(|location| (doubted.contains(&store.pack(location.pack.name)), *location));
         self.homes.dedup_by_key(|location| location.pack.name);
         self.homes.truncate(limits::CHUNK_HOMES_MAX);
         self.rows.append(&mut self.homes);
-        (self.homes_suspect, self.homes_sound) = (0, 0);
+        self.homes_suspect = 0;
+        self.homes_sound = 0;
     }
 
     async fn write(&mut self) -> Result<(), Failure> {
         let rows = std::mem::take(&mut self.rows);
         let (Some(first), Some(last)) = (rows.first(), rows.last()) else { return Ok(()) };
-        let (first, last, count) = (first.id.leading(), last.id.leading(), rows.len() as u64);
+        let first = first.id.leading();
+        let last = last.id.leading();
+        let count = rows.len() as u64;
         let DomainStore { env, repository, domain, index, .. } = &self.publisher.store;
         // A merge's output may equal its input. It needs a different name, because the input is retired.
         let edition = u64::from_le_bytes(env.rng.array());
         let scope = Scope { repository: *repository, domain: *domain, edition };
-        let (index, signer) = (index.clone(), self.publisher.signer.clone());
+        let index = index.clone();
+        let signer = self.publisher.signer.clone();
         let encode = move || {
             let (packs, rows) = tables(rows);
             let bytes = index::segment(scope, &rows, &packs, &index, &signer);

@@ -249,7 +249,8 @@ impl DomainStore {
     /// Reads a range. Returns None if the object is missing or unreadable; an unreadable one becomes suspect.
     pub async fn part(&self, key: ObjectKey, range: Range<u64>) -> Result<Option<Bytes>, Failure> {
         // That one part can be read says nothing of the others.
-        let (path, began) = (key.to_string(), self.env.clock.monotonic());
+        let path = key.to_string();
+        let began = self.env.clock.monotonic();
         match self.objects.get_range(&path, range.clone()).await {
             Ok(bytes) => return Ok(Some(bytes)),
             Err(StoreError::NotFound { .. }) => return Ok(None),

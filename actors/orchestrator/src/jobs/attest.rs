@@ -79,7 +79,8 @@ impl Work {
         if !context.log.leads() {
             return None;
         }
-        let (ledger, records) = (context.log.ledger().read(), context.records.set().read());
+        let ledger = context.log.ledger().read();
+        let records = context.records.set().read();
         let is_due = |whose: &Whose| !self.rests.contains_key(whose) && !records.client_revoked(&whose.0);
         // Resume at the cursor, because there may be 100,000 clients.
         let from_last = ledger.unattested(self.last.map(|(client, _)| client));
@@ -123,7 +124,8 @@ impl Work {
                 break;
             }
         }
-        let (mut whole_again, mut lack) = (0, 0);
+        let mut whole_again = 0;
+        let mut lack = 0;
         for snapshot in &again {
             let (missing, _) = self.missing(&store, &looker, snapshot, &whole).await?;
             found.lacking.retain(|lacking| lacking.snapshot != snapshot.id);

@@ -49,7 +49,8 @@ impl Check {
             Ok(None) => *self = Self { next: now + interval, ..Self::default() },
             Ok(Some(finding)) if self.is_suspected => {
                 tracing::error!(finding, "the audit of retention and pruning found a problem");
-                (self.finding, self.next) = (Some(finding), now + EXPIRIES_INTERVAL);
+                self.finding = Some(finding);
+                self.next = now + EXPIRIES_INTERVAL;
             }
             Ok(Some(_)) => self.is_suspected = true,
             Err(failure) => {
@@ -63,7 +64,9 @@ impl Check {
 
 /// Runs for as long as the orchestrator does.
 pub async fn run(context: Context) {
-    let (clock, mut expiries, mut data) = (context.env.clock.clone(), Check::default(), BTreeMap::<_, Check>::new());
+    let clock = context.env.clock.clone();
+    let mut expiries = Check::default();
+    let mut data = BTreeMap::<_, Check>::new();
     loop {
         clock.sleep(pause()).await;
         if context.log.ledger().read().cluster_version() < cluster_version::RETENTION {
@@ -89,7 +92,8 @@ pub async fn run(context: Context) {
 /// Looks for a snapshot that expired although its signed policy keeps it.
 async fn check_expiries(context: &Context) -> Result<Option<String>, Failure> {
     let clients: Vec<(ClientId, String)> = {
-        let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+        let records = context.records.set().read();
+        let ledger = context.log.ledger().read();
         let current = ForgottenBy::Policy(ledger.policy_entry());
         let has_any = |client| ledger.forgotten(client).any(|it| retention::is_expired(it) || it.by == current);
         ledger
@@ -101,7 +105,8 @@ async fn check_expiries(context: &Context) -> Result<Option<String>, Failure> {
     let mut failed = None;
     for (client, name) in clients {
         let found = async {
-            let (history, now) = (history(context, &client, &[])?, context.env.clock.now());
+            let history = history(context, &client, &[])?;
+            let now = context.env.clock.now();
             let audited: Vec<_> = history.audited(now).map(|(snapshot, _)| snapshot.clone()).collect();
             Ok::<_, Failure>(history.unjustified(&signed_dates(context, audited).await?, now))
         };

@@ -9,7 +9,8 @@ use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
 
 /// Starts `work`, which is called `name` in errors.
 pub async fn start(name: &'static str, supervisor: &ActorCell, work: BoxFuture<'static, ()>) -> Result<(), Failure> {
-    let (tasks, job) = (Tasks::new(), Job(name));
+    let tasks = Tasks::new();
+    let job = Job(name);
     let started = Actor::spawn_linked(None, job, tasks.clone(), supervisor.clone()).await;
     let (actor, _) = started.map_err(|error| Failure::internal(format!("cannot start {name}: {error}")))?;
     let ended = Ended(actor);

@@ -48,7 +48,8 @@ impl Backoff {
 
 /// Runs for as long as the orchestrator does.
 pub async fn run(context: Context) {
-    let (tasks, mut running) = (Tasks::new(), BTreeMap::<LocationKey, (Storage, AbortHandle)>::new());
+    let tasks = Tasks::new();
+    let mut running = BTreeMap::<LocationKey, (Storage, AbortHandle)>::new();
     loop {
         wait(&context).await;
         let wanted = locations(&context);
@@ -78,8 +79,10 @@ async fn wait(context: &Context) {
 
 /// The locations that need a task, each with the record of its storage.
 fn locations(context: &Context) -> BTreeMap<LocationKey, Storage> {
-    let (mut wanted, leads) = (BTreeMap::new(), context.log.leads());
-    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let mut wanted = BTreeMap::new();
+    let leads = context.log.leads();
+    let records = context.records.set().read();
+    let ledger = context.log.ledger().read();
     let is_rebuilding = ledger.is_importing() || context.is_rebuilt_later(&ledger);
     if !leads || is_rebuilding || ledger.cluster_version() < cluster_version::COPIES {
         return wanted;
@@ -108,10 +111,13 @@ async fn maintain(context: Context, storage: Storage, slot: Slot) {
 }
 
 async fn run_when_due(task: &Task) -> Result<Infallible, Failure> {
-    let (clock, mut memory, mut backoff) = (&task.context.env.clock, Memory::default(), Backoff::default());
+    let clock = &task.context.env.clock;
+    let mut memory = Memory::default();
+    let mut backoff = Backoff::default();
     loop {
         let state = task.state()?;
-        let (due, is_requested) = (due(task, &state, &memory), state.requested > state.answered);
+        let due = due(task, &state, &memory);
+        let is_requested = state.requested > state.answered;
         let has_work = due != Due::default() || state.error.is_some() || state.progress.is_some();
         let may_run = is_requested || has_work && backoff.until <= clock.monotonic();
         if !may_run {
@@ -151,7 +157,8 @@ async fn run_when_due(task: &Task) -> Result<Infallible, Failure> {
 
 fn due(task: &Task, state: &LocationState, memory: &Memory) -> Due {
     let last_commit = task.context.log.ledger().read().last_commit(&task.repository());
-    let (last, suspects) = (memory.round.as_ref(), task.suspects());
+    let last = memory.round.as_ref();
+    let suspects = task.suspects();
     let facts = Facts {
         now: task.context.now(),
         is_primary: task.own.is_primary,
@@ -169,7 +176,9 @@ fn due(task: &Task, state: &LocationState, memory: &Memory) -> Due {
 /// and after each round, which shows that a copy is online.
 async fn repair_suspects(task: &Task) -> Infallible {
     let clock = &*task.context.env.clock;
-    let (mut tried, mut backoff, mut last_round) = (BTreeMap::<ObjectKey, u64>::new(), Backoff::default(), None);
+    let mut tried = BTreeMap::<ObjectKey, u64>::new();
+    let mut backoff = Backoff::default();
+    let mut last_round = None;
     let mut promotion = is_just_promoted(&task.own.location, task.context.now()).then(Backoff::default);
     loop {
         if let Some(retry) = promotion.as_mut().filter(|retry| retry.until <= clock.monotonic()) {
@@ -181,7 +190,8 @@ async fn repair_suspects(task: &Task) -> Infallible {
                 }
             }
         }
-        let (suspects, round) = (task.suspects(), task.newest_round_end());
+        let suspects = task.suspects();
+        let round = task.newest_round_end();
         let mut keys: Vec<ObjectKey> =
             suspects.keys().filter(|key| tried.get(*key) != suspects.get(key)).copied().collect();
         if !keys.is_empty() {

@@ -54,7 +54,8 @@ async fn check(context: &Context) {
     let Some(record) = record else { return };
     let Payload::Keyset(keyset) = record.payload() else { return };
     let diagnostics = status::last_diagnostics(context).await;
-    let (own, inspection) = (status::status(context), status::inspect(context));
+    let own = status::status(context);
+    let inspection = status::inspect(context);
     let active = Some(context.log.ledger().read().cluster_version());
     let versions = wire::SupportedVersions { levels: context.cluster_versions, active, statement: None };
     let (statuses, inspections, speeches, examinations) = tokio::join!(
@@ -97,7 +98,8 @@ where
 {
     let mut calls = Vec::new();
     for node in roster {
-        let (node, call) = (node.id(), call.clone());
+        let node = node.id();
+        let call = call.clone();
         calls.push(async move {
             if node == context.me { Ok(own.clone()) } else { context.peers.call(node, call, PEER_TIMEOUT).await }
         });

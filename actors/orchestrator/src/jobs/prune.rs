@@ -51,8 +51,10 @@ struct Memory {
 
 /// Runs for as long as the orchestrator does.
 pub async fn run(context: Context) {
-    let (clock, mut memories) = (context.env.clock.clone(), BTreeMap::<DomainKey, Memory>::new());
-    let (mut has_quota, mut quota_checked) = (false, Duration::ZERO);
+    let clock = context.env.clock.clone();
+    let mut memories = BTreeMap::<DomainKey, Memory>::new();
+    let mut has_quota = false;
+    let mut quota_checked = Duration::ZERO;
     let mut has_advanced = false;
     loop {
         // The next phase of a run starts at once.
@@ -119,7 +121,8 @@ async fn restart_stuck_backups(context: &Context, key: DomainKey, memory: &mut M
     let is_stuck = |client| crate::health::progress::waits_for_space(context, &client);
     closes.retain(|close| is_full || matches!(close, Command::CloseLease { client, .. } if is_stuck(*client)));
     if !closes.is_empty() {
-        let (domain, backups) = (key.1.short(), closes.len());
+        let domain = key.1.short();
+        let backups = closes.len();
         tracing::warn!(domain, backups, "the storage is full, so the prune restarts the backups that it waits for");
         for close in closes {
             context.log.propose(close).await?;
@@ -181,7 +184,8 @@ async fn handle_failure(context: &Context, key: DomainKey, task: PruneTask, memo
     tracing::warn!(%failure, domain = key.1.short(), ?task, "pruning failed");
     let now = context.env.clock.monotonic();
     let (count, since) = if memory.failures.0 == 0 { (1, now) } else { (memory.failures.0 + 1, memory.failures.1) };
-    (memory.failures, memory.rest_until) = ((count, since), now + REST_MAX.min(INTERVAL * (1 << (count - 1).min(10))));
+    memory.failures = (count, since);
+    memory.rest_until = now + REST_MAX.min(INTERVAL * (1 << (count - 1).min(10)));
     let is_transient = matches!(failure.code, Code::Retry | Code::Unavailable | Code::Fenced);
     if count < if is_transient { ATTEMPTS_TRANSIENT } else { ATTEMPTS_PERMANENT } {
         return;

@@ -56,9 +56,12 @@ type Evaluated = BTreeMap<ClientId, (Inputs, Duration)>;
 
 /// Runs for as long as the orchestrator does.
 pub async fn run(context: Context) {
-    let (clock, mut evaluated, mut last) = (context.env.clock.clone(), Evaluated::new(), None);
+    let clock = context.env.clock.clone();
+    let mut evaluated = Evaluated::new();
+    let mut last = None;
     loop {
-        let (began, mut rest) = (clock.monotonic(), INTERVAL);
+        let began = clock.monotonic();
+        let mut rest = INTERVAL;
         let state = {
             let ledger = context.log.ledger().read();
             let is_ready = ledger.cluster_version() >= cluster_version::RETENTION && !ledger.is_importing();
@@ -90,11 +93,14 @@ async fn due(context: &Context, evaluated: &Evaluated) -> Vec<(ClientId, Inputs)
         let policies = records.winner(&Subject::Policies).map(|record| *record.hash());
         (retention::any_policy_sets(&records, retention::is_field), policies)
     };
-    let (now, mut due, mut after) = (context.env.clock.monotonic(), Vec::new(), None);
+    let now = context.env.clock.monotonic();
+    let mut due = Vec::new();
+    let mut after = None;
     loop {
         let before = after;
         {
-            let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+            let records = context.records.set().read();
+            let ledger = context.log.ledger().read();
             for client in ledger.enrollments_after(before).take(AT_ONCE).map(|enrollment| enrollment.client) {
                 after = Some(client);
                 let inputs = Inputs::of((&records, &ledger), &client, policies);

@@ -98,7 +98,8 @@ impl State {
         self.handed.write(|handed| handed.retain(|node| alive.contains(node)));
         for node in self.context.peers.others().iter().map(|other| other.id()).filter(|node| alive.contains(node)) {
             if self.handed.write(|handed| handed.insert(node)) {
-                let (context, handed) = (self.context.clone(), self.handed.clone());
+                let context = self.context.clone();
+                let handed = self.handed.clone();
                 self.tasks.spawn(async move {
                     if enrollment_secrets::hand_over(&context, node).await.is_err() {
                         handed.write(|handed| handed.remove(&node));
@@ -111,7 +112,8 @@ impl State {
     /// One round of the leader's work. The next round retries failures.
     async fn lead(&self) {
         let commands: Vec<Command> = {
-            let (now, ledger) = (self.context.log.time(), self.context.log.ledger().read());
+            let now = self.context.log.time();
+            let ledger = self.context.log.ledger().read();
             let overdue = now.into_iter().flat_map(|now| ledger.overdue_leases(now)).take(CLOSES_MAX);
             overdue.map(|lease| Command::CloseLease { client: lease.client, lease: lease.id }).collect()
         };

@@ -89,8 +89,10 @@ pub struct VerifiedStore {
 impl VerifiedStore {
     /// Guards the store that was opened for `storage`.
     pub fn new(store: Arc<dyn ObjectStore>, storage: &Storage, clock: Arc<dyn Clock>) -> Self {
-        let (repository, name) = (storage.repository, storage.name.clone());
-        let (last, read_at) = (Mutex::new(Marker::Ours), Mutex::default());
+        let repository = storage.repository;
+        let name = storage.name.clone();
+        let last = Mutex::new(Marker::Ours);
+        let read_at = Mutex::default();
         Self {
             store,
             clock,
@@ -301,7 +303,8 @@ impl ObjectStore for VerifiedStore {
     }
 
     async fn space(&self) -> Result<env::store::StoreSpace, StoreError> {
-        let (space, last) = (self.store.space().await, *self.last());
+        let space = self.store.space().await;
+        let last = *self.last();
         // The space of a disk with another repository, or with none, says nothing about this storage.
         if last != Marker::Ours || matches!(space, Err(StoreError::NotFound { .. })) {
             self.marked().await?;

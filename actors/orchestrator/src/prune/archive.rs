@@ -62,7 +62,8 @@ impl Archive<'_> {
 
     /// The rows of all published segments, by pack. Several segments may have the same row.
     async fn indexed_tables(&self) -> Result<BTreeMap<ObjectName, (PackRow, Vec<Row>)>, Failure> {
-        let (store, mut tables) = (self.0, BTreeMap::new());
+        let store = self.0;
+        let mut tables = BTreeMap::new();
         let segments = store.published(|_| true);
         if segments.iter().map(|(_, segment)| segment.rows).sum::<u64>() > limits::MARK_CHUNKS_MAX as u64 {
             return Err(Failure::invalid(format!(

@@ -64,7 +64,8 @@ impl PackSource for DomainStore {
 /// The members whose interrupted backups a run with these options gives up.
 pub fn abandonable(context: &Context, store: &DomainStore, options: PruneOptions) -> Vec<ClientId> {
     let now = context.now();
-    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let records = context.records.set().read();
+    let ledger = context.log.ledger().read();
     ledger.abandonable((&store.repository, &store.domain), now, |client| options.now || records.client_revoked(client))
 }
 
@@ -108,7 +109,9 @@ pub async fn take(
         walked.map_err(|it| Failure::new(it.code, format!("client {:?}: {}", member.name, it.message)))?;
         activity.advance(1);
     }
-    let (results, mut broken, mut lacking) = (walk.finish().await?, Vec::new(), Vec::new());
+    let results = walk.finish().await?;
+    let mut broken = Vec::new();
+    let mut lacking = Vec::new();
     for (member, found) in input.members.iter().zip(results) {
         for (root, found) in member.roots.iter().zip(found) {
             // After a rebuild, a snapshot that was purged can count as merely forgotten.
@@ -145,7 +148,8 @@ pub async fn take(
 
 /// One attempt to list the packs, without holding their names in memory.
 async fn list_packs(store: &DomainStore) -> Result<PackListing, Failure> {
-    let (directory, mut listing) = (format!("domain/{}/pack", store.domain), PackListing::new(&store.env));
+    let directory = format!("domain/{}/pack", store.domain);
+    let mut listing = PackListing::new(&store.env);
     let mut visit = |path: &str, len: u64| {
         if let Ok(key) = path.parse::<ObjectKey>() {
             listing.push(key.name, len);
@@ -163,7 +167,8 @@ pub async fn is_bucket(store: &DomainStore) -> bool {
 fn roots(context: &Context, store: &DomainStore, preview: Option<PruneOptions>) -> Result<(MarkInput, Usage), Failure> {
     let abandoned = preview.map(|options| abandonable(context, store, options)).unwrap_or_default();
     let now = context.now();
-    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let records = context.records.set().read();
+    let ledger = context.log.ledger().read();
     let input = ledger.mark_input(&store.repository, &store.domain, &abandoned);
     let mut input = input.ok_or_else(|| Failure::not_found("this domain has stored nothing in this storage"))?;
     for member in &mut input.members {
@@ -180,9 +185,11 @@ fn roots(context: &Context, store: &DomainStore, preview: Option<PruneOptions>) 
 
 /// Notes for each pack how the index names it, and whether a backup may still use it.
 async fn classify(store: &DomainStore, input: &MarkInput, mark: &Mark) -> Result<(), Failure> {
-    let (doubted, withdrawn) =
-        (store.suspect_keys(), store.reuse(|reuse| reuse.pruning().withdrawn()).unwrap_or_default());
-    let (horizon, pending, domain) = (input.horizon, input.pending.clone(), store.domain);
+    let doubted = store.suspect_keys();
+    let withdrawn = store.reuse(|reuse| reuse.pruning().withdrawn()).unwrap_or_default();
+    let horizon = input.horizon;
+    let pending = input.pending.clone();
+    let domain = store.domain;
     mark.update_all(move |name, pack| {
         pack.is_pending = name.lease >= horizon || pending.contains(&name.lease);
         pack.is_suspect = doubted.contains(&ObjectPrefix::Pack(domain).object(name));
@@ -243,9 +250,11 @@ impl Census {
     /// Plans a batch. The plan's usage is complete.
     pub async fn plan(&self, store: &DomainStore, options: PruneOptions) -> Result<Plan, Failure> {
         let repacking = Repacking::new(options, is_bucket(store).await);
-        let (mut plan, (segments, stale)) = (self.mark.plan(repacking).await?, self.segments);
+        let mut plan = self.mark.plan(repacking).await?;
+        let (segments, stale) = self.segments;
         let Usage { stored, live, forgotten, freeable, to_copy, unused, pending, .. } = plan.usage;
-        let (stored, freeable) = (stored + self.usage.unreadable + segments, freeable + stale);
+        let stored = stored + self.usage.unreadable + segments;
+        let freeable = freeable + stale;
         plan.usage = Usage { stored, live, forgotten, freeable, to_copy, unused, pending, ..self.usage.clone() };
         Ok(plan)
     }

@@ -37,7 +37,8 @@ type Wanted = BTreeMap<ChunkId, (u32, Vec<ObjectName>)>;
 impl Run<'_> {
     /// Deletes the packs of the fenced batch that are still unneeded, and the segments that nothing uses.
     pub async fn delete(&self, options: PruneOptions) -> Result<(), Failure> {
-        let (context, store) = (self.context, &self.store);
+        let context = self.context;
+        let store = &self.store;
         check_deletion(context, &store.repository, options).await?;
         let strays = strays::find(context, store).await?;
         strays::check_known(context, &strays, options)?;
@@ -117,7 +118,8 @@ impl Run<'_> {
         let rows = mark::reread_table(store, &store.index, pack).await?;
         if rows.is_none() {
             // Otherwise every later run would propose the same deletion.
-            let (disk, name) = (store.env.disk.clone(), mark::cache_name(&store.repository, &store.domain));
+            let disk = store.env.disk.clone();
+            let name = mark::cache_name(&store.repository, &store.domain);
             let removed = store.run(move || disk.remove(&name)).await;
             tracing::warn!(pack = %pack.name, ?removed, "a pack's table has become unreadable; dropping the table cache");
         }
@@ -139,10 +141,12 @@ impl Run<'_> {
 
     /// The chunks among these that cannot be read from a pack that stays.
     async fn without_copy(&self, wanted: &Wanted, mark: &Mark) -> Result<Vec<ChunkId>, Failure> {
-        let (store, ids) = (&self.store, wanted.keys().copied().collect::<Vec<_>>());
+        let store = &self.store;
+        let ids = wanted.keys().copied().collect::<Vec<_>>();
         let segments = store.published(|scope| scope.is_none());
         let (found, _) = seek(store, segments, &ids, &Heads::default()).await?;
-        let (withdrawn, doubted) = (self.reuse(|reuse| reuse.pruning().withdrawn()), store.suspect_keys());
+        let withdrawn = self.reuse(|reuse| reuse.pruning().withdrawn());
+        let doubted = store.suspect_keys();
         let mut names: BTreeSet<ObjectName> = found.iter().map(|location| location.pack.name).collect();
         names.retain(|name| !withdrawn.contains(name) && !doubted.contains(&store.pack(*name)));
         let mut packs = mark.select_named(names.into_iter().collect(), Selection::Nothing).await?;
@@ -181,7 +185,8 @@ impl Run<'_> {
             });
             let mut deletes = deletes.buffer_unordered(DELETES_IN_FLIGHT);
             while let Some(len) = deletes.next().await.transpose()? {
-                (ending.objects, ending.bytes) = (ending.objects + 1, ending.bytes + len);
+                ending.objects = ending.objects + 1;
+                ending.bytes = ending.bytes + len;
                 self.activity.advance(1);
             }
         }

@@ -76,7 +76,9 @@ impl<'a> Run<'a> {
 
     /// Commits one step to the log.
     pub async fn step(&self, step: PruneStep) -> Result<(), Failure> {
-        let (repository, domain, run) = (self.store.repository, self.store.domain, self.claim);
+        let repository = self.store.repository;
+        let domain = self.store.domain;
+        let run = self.claim;
         self.context.log.propose(Command::Prune { repository, domain, run, step }).await.map(drop)
     }
 

@@ -32,7 +32,8 @@ pub async fn read(store: &DomainStore) -> Result<BTreeSet<SnapshotId>, Failure> 
         let get = || async { store.objects.get(&path, pruned::BYTES_MAX).await.map_err(|error| unanswered(&error)) };
         with_retries(&store.env, get).await.ok().and_then(|bytes| pruned::decode(&bytes).ok())
     });
-    let (mut reads, mut recorded) = (reads.buffered(READS_IN_FLIGHT), BTreeSet::new());
+    let mut reads = reads.buffered(READS_IN_FLIGHT);
+    let mut recorded = BTreeSet::new();
     while let Some(ids) = reads.next().await {
         recorded.extend(ids.unwrap_or_default());
     }
@@ -60,7 +61,8 @@ impl Run<'_> {
         segments: &[(ObjectKey, u64)],
         packs: &[(ObjectKey, u64)],
     ) -> Result<(), Failure> {
-        let (context, DomainStore { repository, domain, .. }) = (self.context, &self.store);
+        let context = self.context;
+        let DomainStore { repository, domain, .. } = &self.store;
         if context.log.ledger().read().cluster_version() < cluster_version::COPIES {
             return Ok(());
         }

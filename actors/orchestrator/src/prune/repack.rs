@@ -129,7 +129,8 @@ impl Run<'_> {
     /// The table is authenticated and each chunk is checked against its id. The whole pack is read only if that
     /// fails, to tell a damaged pack from a false one.
     async fn read_needed(&self, source: MarkedPack, gap: u32) -> Result<Option<ReadChunks>, Failure> {
-        let (store, PackRow { name, len, .. }) = (&self.store, source.row);
+        let store = &self.store;
+        let PackRow { name, len, .. } = source.row;
         // No client writes a pack of this size, and together with the open pack it could exceed the limit for objects.
         if len as usize > limits::OBJECT_BYTES_MAX - limits::PACK_BYTES_TARGET {
             return Ok(None);
@@ -155,7 +156,8 @@ impl Run<'_> {
 
     /// Reads only the table and the needed chunks, in the order of their offsets. None if any of them is bad.
     async fn read_ranges(&self, source: &MarkedPack, gap: u32) -> Result<Option<ReadChunks>, Failure> {
-        let (store, pack) = (&self.store, source.row);
+        let store = &self.store;
+        let pack = source.row;
         let Some(mut rows) = mark::reread_table(store, &store.index, pack).await? else { return Ok(None) };
         rows.retain(|row| source.has(row.offset));
         let wanted: BTreeMap<ChunkId, Vec<Home>> =
@@ -183,7 +185,8 @@ impl Run<'_> {
         };
         let (hash, pack::Pack { bytes, rows, tail }) = store.run(finish).await;
         let pack = PackRow { name: ObjectName { lease: self.claim, hash }, len: bytes.len() as u32, tail };
-        let (path, bytes) = (store.pack(pack.name).to_string(), Bytes::from(bytes));
+        let path = store.pack(pack.name).to_string();
+        let bytes = Bytes::from(bytes);
         let put = || async {
             match store.objects.put_hashed(&path, bytes.clone(), &hash).await {
                 Ok(()) | Err(StoreError::Exists { .. }) => Ok(true),

@@ -62,7 +62,8 @@ impl Run<'_> {
 
     /// The packs that these published segments name.
     async fn named_by(&self, segments: &[ObjectName]) -> Result<BTreeSet<ObjectName>, Failure> {
-        let (store, mut named) = (&self.store, BTreeSet::new());
+        let store = &self.store;
+        let mut named = BTreeSet::new();
         for name in segments.iter().copied() {
             match with_retries(&store.env, || lookup::packs(store, name)).await? {
                 Some(packs) => named.extend(packs.into_iter().map(|pack| pack.name)),
@@ -84,14 +85,17 @@ impl Run<'_> {
             return Ok(());
         }
         self.activity.begin("returning needed packs to the index", replaced.len());
-        let (store, mut unindexed, mut is_any_lost) = (&self.store, spared.clone(), false);
+        let store = &self.store;
+        let mut unindexed = spared.clone();
+        let mut is_any_lost = false;
         for (name, segment) in replaced {
             self.activity.advance(1);
             let Read::Sound(bytes) = with_retries(&store.env, || store.read(store.segment(name))).await? else {
                 is_any_lost = true;
                 continue;
             };
-            let (whole, mut rows) = (Whole::open(bytes, &store.index)?, Vec::new());
+            let whole = Whole::open(bytes, &store.index)?;
+            let mut rows = Vec::new();
             for block in 0..whole.blocks() {
                 rows.extend(whole.locations(block)?.into_iter().filter(|row| spared.contains(&row.pack.name)));
             }

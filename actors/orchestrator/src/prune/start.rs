@@ -20,7 +20,8 @@ const NO_SPACE: &str = "the storage is too full to repack, and no pack can be de
 impl Run<'_> {
     /// Opens a batch of everything that can go, or ends the run if there is nothing.
     pub async fn start(&self, options: PruneOptions) -> Result<(), Failure> {
-        let (context, store) = (self.context, &self.store);
+        let context = self.context;
+        let store = &self.store;
         self.activity.begin("checking the storage", 0);
         check_deletion(context, &store.repository, options).await?;
         let strays = strays::find(context, store).await?;
@@ -31,7 +32,8 @@ impl Run<'_> {
         self.abandon(commits.collect(), census::abandonable(context, store, options)).await?;
 
         let census = census::take(context, store, None, self.activity).await?;
-        let (complete, has_stale_segments) = (census.check_complete(), census.segments.1 > 0);
+        let complete = census.check_complete();
+        let has_stale_segments = census.segments.1 > 0;
         let plan = census.plan(store, options).await?;
         // Also while a run is blocked, people see current figures.
         census.record(context, store, 0, &plan).await?;
@@ -56,7 +58,8 @@ impl Run<'_> {
 
     /// Purges the forgotten snapshots that are due. Expired ones are evaluated again first.
     async fn purge(&self) -> Result<(), Failure> {
-        let (context, repository) = (self.context, &self.store.repository);
+        let context = self.context;
+        let repository = &self.store.repository;
         let now = context.now();
         let clients: Vec<ClientId> = {
             let ledger = context.log.ledger().read();

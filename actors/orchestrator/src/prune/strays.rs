@@ -44,7 +44,9 @@ async fn may_be_lost_snapshot(context: &Context, store: &DomainStore, key: Objec
     let read = with_retries(&store.env, || store.read(key)).await?;
     let (Read::Sound(bytes), ObjectPrefix::Snapshot(client)) = (read, key.place) else { return Ok(true) };
     let Ok(body) = CommitObject::open(&bytes, &store.commit_keys(&client)) else { return Ok(false) };
-    let (now, made, commit) = (context.now(), body.at, body.facts(key.name));
+    let now = context.now();
+    let made = body.at;
+    let commit = body.facts(key.name);
     let ledger = context.log.ledger().read();
     Ok(commit.lease == key.name.lease
         && ledger.may_be_lost_snapshot((&client, &store.repository), (&commit, made), now))
@@ -55,7 +57,8 @@ pub fn check_known(context: &Context, strays: &StrayCommits, options: PruneOptio
     let Some(first) = strays.unknown.first().filter(|_| !options.ignore_unknown) else {
         return Ok(());
     };
-    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let records = context.records.set().read();
+    let ledger = context.log.ledger().read();
     let owner = if let ObjectPrefix::Snapshot(client) = first.place { ledger.enrollment(&client) } else { None };
     let id = SnapshotId(first.name.hash.0).short();
     let first = owner.map_or_else(|| first.to_string(), |it| format!("{id} of {:?}", records.client_name(it)));

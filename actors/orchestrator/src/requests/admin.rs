@@ -51,7 +51,8 @@ pub async fn submit(context: &Context, naming: &tokio::sync::Mutex<()>, call: wi
 
 /// Refuses a new domain or storage whose name is in use. A rebuild hands over what there was, duplicates included.
 fn check_names(context: &Context, records: &[Record]) -> Result<(), Failure> {
-    let (set, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let set = context.records.set().read();
+    let ledger = context.log.ledger().read();
     if ledger.is_importing() || context.is_rebuilt_later(&ledger) {
         return Ok(());
     }
@@ -87,9 +88,11 @@ pub async fn list_clients(
     call: &wire::ListClients,
 ) -> Result<wire::Page<wire::ClientStatus>, Failure> {
     context.log.sync().await?;
-    let (mut judge, now) = (health::judge(context), context.now());
+    let mut judge = health::judge(context);
+    let now = context.now();
     let connected: BTreeSet<PublicKey> = context.connections.open().into_iter().map(|(key, _)| key).collect();
-    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let records = context.records.set().read();
+    let ledger = context.log.ledger().read();
     let status = |enrollment: &Enrollment| {
         let mut status = client_status(&records, &ledger, enrollment, connected.contains(&enrollment.keys.tls));
         if let Some((health, _)) = judge.health(&records, &ledger, enrollment, now) {
@@ -104,7 +107,8 @@ pub async fn list_clients(
 
 pub async fn list_tokens(context: &Context, call: &wire::ListTokens) -> Result<wire::Page<wire::TokenStatus>, Failure> {
     context.log.sync().await?;
-    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let records = context.records.set().read();
+    let ledger = context.log.ledger().read();
     let refused: BTreeMap<_, _> = ledger.refused_redemptions().collect();
     let status = |terms: &TokenTerms| wire::TokenStatus {
         token: terms.token,

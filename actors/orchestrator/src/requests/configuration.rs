@@ -33,7 +33,8 @@ pub fn configure(context: &Context, caller: &Caller<'_>) -> Result<Vec<SignedRec
             }
         }
     }
-    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let records = context.records.set().read();
+    let ledger = context.log.ledger().read();
     // The index lets a member detect a missing policy.
     let subjects = configurations::storages(&domain, &records, &ledger).chain(is_member.then_some(Subject::Policies));
     told.extend(subjects.filter_map(|subject| records.winner(&subject)).map(|record| record.signed().clone()));
@@ -72,7 +73,8 @@ pub async fn watch(
 }
 
 fn of_member(context: &Context, client: &ClientId) -> Result<Vec<SignedRecord>, Failure> {
-    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let records = context.records.set().read();
+    let ledger = context.log.ledger().read();
     let enrollment = ledger.enrollment(client).ok_or_else(not_here_yet)?;
     configurations::of_member(enrollment, &records, &ledger, context.env.clock.now())
 }

@@ -62,7 +62,8 @@ pub async fn check_records(context: &Context, records: &[Record]) -> Result<(), 
 /// Whether a storage gains its first locations. It fails for a change that is not allowed. A rebuild hands over the
 /// records as they were.
 fn introduces_locations(context: &Context, records: &[Record]) -> Result<bool, Failure> {
-    let (set, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let set = context.records.set().read();
+    let ledger = context.log.ledger().read();
     if ledger.is_importing() || context.is_rebuilt_later(&ledger) {
         return Ok(false);
     }

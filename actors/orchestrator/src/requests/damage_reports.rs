@@ -75,8 +75,10 @@ pub async fn check_storage(
     let domain = context.log.ledger().read().enrollment(&client).map(|enrollment| enrollment.domain);
     let domain = domain.ok_or_else(not_here_yet)?;
     let place = (repository, domain);
-    let (shared, own) = (looks.checks.turn(place, None), looks.checks.turn(place, Some(client)));
-    let (checking, charged) = (context.clone(), looks.charged.clone());
+    let shared = looks.checks.turn(place, None);
+    let own = looks.checks.turn(place, Some(client));
+    let checking = context.clone();
+    let charged = looks.charged.clone();
     let (answer, answered) = oneshot::channel();
     let asked = context.env.clock.monotonic();
     looks.tasks.spawn(async move {
@@ -131,7 +133,9 @@ pub async fn report(
     let place = (call.repository, domain.ok_or_else(not_here_yet)?);
     // One at a time for each client, so that a noisy one leaves others their turn.
     let turn = looks.clients.begin(client)?;
-    let (turns, charged, checks) = (looks.turns.clone(), looks.charged.clone(), looks.checks.clone());
+    let turns = looks.turns.clone();
+    let charged = looks.charged.clone();
+    let checks = looks.checks.clone();
     let look =
         ReportScrub { context: context.clone(), client, place, turns, charged, waiting: looks.unsettled.clone() };
     let (answer, answered) = oneshot::channel();
@@ -215,7 +219,8 @@ impl ReportScrub {
         }
         let is_shared = |key: &ObjectKey| matches!(key.place, ObjectPrefix::Pack(_) | ObjectPrefix::Index(_));
         let is_missing = doubts.iter().any(|doubt| doubt.is_missing && is_shared(&doubt.key));
-        let (log, (repository, domain)) = (&self.context.log, self.place);
+        let log = &self.context.log;
+        let (repository, domain) = self.place;
         let epoch = log.ledger().read().reuse(&repository, &domain).map_or(0, |reuse| reuse.epoch());
         match log.propose(Command::MarkSuspect { repository, domain, objects: doubts }).await? {
             Applied::SuspectMarked(now) => Ok((bad, is_missing && now > epoch)),

@@ -112,7 +112,8 @@ pub async fn list_orders(
     call: &wire::ListOrders,
 ) -> Result<wire::Page<wire::OrderStatus>, Failure> {
     context.log.sync().await?;
-    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let records = context.records.set().read();
+    let ledger = context.log.ledger().read();
     let status = |kept: &KeptOrder| {
         let one = caller.owns().or(if let Selector::Client(client) = kept.order.to { Some(client) } else { None });
         let among: Vec<&Enrollment> =
@@ -165,10 +166,11 @@ pub async fn test_alert(context: &Context, call: &wire::TestAlert) -> Result<(),
     let text = "This is a test alert, sent on request to check that alerts are delivered.".into();
     let concern =
         HealthIssue { kind: "test".into(), severity: Severity::Info, text, advice: "No action is needed.".into() };
-    let (condition, since) =
-        (Condition { client: None, about: me, tags: Vec::new(), notify: Vec::new(), concern }, context.now());
+    let condition = Condition { client: None, about: me, tags: Vec::new(), notify: Vec::new(), concern };
+    let since = context.now();
     let alert = Alert { condition, entry: since.0, since, over: None, told: Vec::new() };
-    let (id, is_heartbeat) = (alert.id(), matches!(channel, Channel::Heartbeat { .. }));
+    let id = alert.id();
+    let is_heartbeat = matches!(channel, Channel::Heartbeat { .. });
     let notice = Notice { id, cluster, alerts: if is_heartbeat { Vec::new() } else { vec![alert] } };
     let sent = tokio::time::timeout(TEST_TIMEOUT, context.env.notifier.send(&channel, &notice)).await;
     sent.unwrap_or_else(|_| Err("the request timed out".into())).map_err(Failure::invalid)

@@ -103,7 +103,8 @@ pub async fn put_enrollment_secret(
         };
     }
     context.enrollment_secrets.put(call.clone()).await?;
-    let (roster, kept) = (context.peers.others().len() + 1, context.peers.broadcast(call).await.len() + 1);
+    let roster = context.peers.others().len() + 1;
+    let kept = context.peers.broadcast(call).await.len() + 1;
     if kept > roster / 2 {
         return Ok(());
     }

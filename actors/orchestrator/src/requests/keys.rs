@@ -55,7 +55,8 @@ pub async fn find_client(
         return Err(Failure::denied("the proof was signed for another connection"));
     }
     context.log.sync().await?;
-    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let records = context.records.set().read();
+    let ledger = context.log.ledger().read();
     let enrollment = ledger.client_of_kit(&call.proof.author, &proof)?;
     let Enrollment { client, name, domain, .. } = enrollment;
     if records.client_revoked(client) {

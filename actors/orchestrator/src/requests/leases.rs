@@ -35,7 +35,8 @@ pub async fn grant(
 
 /// A program that is older than its policy or its storage allows gets no lease.
 fn check_version(context: &Context, client: &ClientId, repository: &RepositoryId) -> Result<(), Failure> {
-    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let records = context.records.set().read();
+    let ledger = context.log.ledger().read();
     let selection = Selection::of(&records, ledger.enrollment(client).ok_or_else(not_here_yet)?)?;
     let agent = ledger.reported(client).map(|reported| reported.report.agent.as_str());
     records.storage(repository).map_or(Ok(()), |storage| policy::check_version_for(storage, agent))?;
@@ -44,10 +45,12 @@ fn check_version(context: &Context, client: &ClientId, repository: &RepositoryId
 
 /// A client that has reached a quota gets no lease.
 fn check_quota(context: &Context, client: &ClientId) -> Result<(), Failure> {
-    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let records = context.records.set().read();
+    let ledger = context.log.ledger().read();
     let enrollment = ledger.enrollment(client).ok_or_else(not_here_yet)?;
     let selection = Selection::of(&records, enrollment)?;
-    let (own, domain) = (selection.only("quota").quota, selection.only("domain_quota").domain_quota);
+    let own = selection.only("quota").quota;
+    let domain = selection.only("domain_quota").domain_quota;
     match quota::exceeded(&ledger, enrollment, own, domain) {
         Some(text) => {
             Err(Failure::denied(format!("the backup is refused. {text} {}", quota::ADVICE.trim_end_matches('.'))))

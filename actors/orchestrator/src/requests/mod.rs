@@ -234,7 +234,8 @@ async fn permit(context: &Context, incoming: &Incoming) -> Result<Standing, Fail
     }?;
     if let Standing::Guest(_) = permitted {
         context.log.check_clock()?;
-        let (now, ledger) = (context.env.clock.now(), context.log.ledger().read());
+        let now = context.env.clock.now();
+        let ledger = context.log.ledger().read();
         if ledger.share(&incoming.caller).is_none_or(|(_, share)| share.expires <= now) {
             return Err(Failure::denied("the share has expired"));
         }
@@ -270,7 +271,8 @@ pub fn check_repository(context: &Context, client: &ClientId, repository: &Repos
 
 /// A client writes where its policy says, and nowhere else.
 pub fn check_storage_of(context: &Context, client: &ClientId, repository: &RepositoryId) -> Result<(), Failure> {
-    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let records = context.records.set().read();
+    let ledger = context.log.ledger().read();
     let selection = Selection::of(&records, ledger.enrollment(client).ok_or_else(not_here_yet)?)?;
     let storage = selection.storage(&records)?;
     match selection.number {

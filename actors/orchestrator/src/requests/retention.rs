@@ -25,12 +25,15 @@ const MEASURE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A client's snapshots with their marks, and the retention policy's reasons if those are asked for.
 pub async fn review(context: &Context, call: wire::ReviewSnapshots) -> Result<wire::SnapshotReview, Failure> {
     context.log.sync().await?;
-    let (mut rules, mut hold, mut reasons) = (Vec::new(), None, BTreeMap::new());
+    let mut rules = Vec::new();
+    let mut hold = None;
+    let mut reasons = BTreeMap::new();
     if let Some(overrides) = &call.retention {
         context.serve_committed().await?;
         let history = measured_history(context, &call.client, overrides, MEASURE_TIMEOUT).await?;
         reasons = history.reasons(&judged_dates(context, &history).await?);
-        (rules, hold) = (history.keep.texts(), history.pause);
+        rules = history.keep.texts();
+        hold = history.pause;
     }
     let now = context.now();
     let ledger = context.log.ledger().read();
@@ -91,9 +94,11 @@ pub async fn order_prune(context: &Context, call: wire::OrderPrune) -> Result<()
 pub async fn status(context: &Context) -> Result<wire::PruningStatus, Failure> {
     context.log.sync().await?;
     let now = context.now();
-    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let records = context.records.set().read();
+    let ledger = context.log.ledger().read();
     let storages = records.storages().map(|storage| {
-        let (repository, (statements, schedule)) = (storage.repository, ledger.prune_schedule(&storage.repository));
+        let repository = storage.repository;
+        let (statements, schedule) = ledger.prune_schedule(&storage.repository);
         let domains =
             ledger.reuses().filter(|((stored_in, _), _)| *stored_in == repository).filter_map(|((_, domain), _)| {
                 let name = records.domain(domain).map_or_else(|| domain.short(), |domain| domain.name.clone());
@@ -117,7 +122,8 @@ pub async fn status(context: &Context) -> Result<wire::PruningStatus, Failure> {
 /// The measured usage of each client in one repository.
 pub async fn list_usage(context: &Context, call: &wire::ListUsage) -> Result<wire::Page<wire::NamedUsage>, Failure> {
     context.log.sync().await?;
-    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let records = context.records.set().read();
+    let ledger = context.log.ledger().read();
     let rows = ledger.enrollments_after(call.after).filter_map(|enrollment| {
         let usage = ledger.client_usage(&enrollment.client, &call.repository)?;
         let quota = Selection::of(&records, enrollment).ok().and_then(|selection| selection.only("quota").quota);

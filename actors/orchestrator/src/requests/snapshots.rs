@@ -23,7 +23,8 @@ pub async fn list_snapshots(
         (None, None) => return Err(Failure::invalid("name the client whose snapshots to list")),
     };
     context.log.sync().await?;
-    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let records = context.records.set().read();
+    let ledger = context.log.ledger().read();
     let holds = HoldMarks::of(&records, &ledger, &client);
     let snapshots = if own.is_some() { ledger.readable_snapshots(&client) } else { ledger.history(&client) };
     let start = match call.after {
@@ -77,7 +78,8 @@ pub async fn list_attests(
     call: wire::ListAttests,
 ) -> Result<wire::Page<ClientAttest>, Failure> {
     context.log.sync().await?;
-    let (ledger, own) = (context.log.ledger().read(), caller.standing.client());
+    let ledger = context.log.ledger().read();
+    let own = caller.standing.client();
     let attests = ledger.attests(own, call.after);
     Ok(wire::Page::of(attests.filter(|one| !call.lacking || !one.attest.lacking.is_empty())))
 }

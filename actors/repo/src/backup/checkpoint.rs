@@ -148,7 +148,8 @@ impl Reliance<'_> {
         if suspects.is_empty() {
             return Ok(false);
         }
-        let (here, keeper) = (self.unstored_trees(), context.keys.secrets.own.nodes.keeper());
+        let here = self.unstored_trees();
+        let keeper = context.keys.secrets.own.nodes.keeper();
         let is_hit = |needs: &Needs| needs.chunks.iter().chain(&needs.nodes).any(|id| suspects.has(id));
         if is_hit(&self.needs) {
             return Ok(true);

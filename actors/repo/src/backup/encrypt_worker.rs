@@ -111,7 +111,8 @@ impl EncryptWorkerArguments {
         sealed.clear();
         let chunks = Vec::with_capacity(batch.chunks.len());
         let mut work = Work { encryptor: sealer, batch, sealed, chunks, unconfirmed: Vec::new(), learned: Vec::new() };
-        let (keys, known) = (self.context.keys.clone(), self.known.clone());
+        let keys = self.context.keys.clone();
+        let known = self.known.clone();
         work = self.context.run(move || work.seal_unknown(&keys, &known).map(|()| work)).await?;
         let refuted = self.resolve(&mut work).await?;
         if !refuted.is_empty() {
@@ -198,7 +199,8 @@ impl Work {
         under: Under,
         key: MessageKey,
     ) -> Result<EncryptedChunk, RepoError> {
-        let (plain, start) = (&self.batch.data[self.batch.chunks[number].clone()], self.sealed.len());
+        let plain = &self.batch.data[self.batch.chunks[number].clone()];
+        let start = self.sealed.len();
         let reference = self.encryptor.seal((keys.chunk_key(under)?, under), key, plain, &mut self.sealed);
         Ok(EncryptedChunk { reference, fresh: Some(start..self.sealed.len()) })
     }

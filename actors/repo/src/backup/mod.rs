@@ -198,7 +198,8 @@ async fn run(
         // The commit is full already.
         job.wind_up.cancel();
     }
-    let (known, known_trees) = (Arc::new(KnownChunks::default()), Arc::new(KnownChunks::default()));
+    let known = Arc::new(KnownChunks::default());
+    let known_trees = Arc::new(KnownChunks::default());
     let assembling = AssemblyArguments {
         keys: context.keys.clone(),
         cache: context.cache.clone(),
@@ -206,13 +207,15 @@ async fn run(
         left_trees: recovered.trees.clone(),
     };
     let trees = TreeReader::new(context.clone(), index.clone());
-    let (suspects, parent_commit) = (parent.suspects, parent.newest);
+    let suspects = parent.suspects;
+    let parent_commit = parent.newest;
     let cloud_counts = parent.cloud_counts;
     let warnings = progress.clone();
     let goes_on = checkpoint.is_some();
     let distrust = context.damaged.clone();
     let distrusted: BTreeSet<ObjectName> = distrust.keys().into_iter().map(|key| key.name).collect();
-    let (lease, job) = (job.lease.clone(), Arc::new(job));
+    let lease = job.lease.clone();
+    let job = Arc::new(job);
     if let Some(checkpoint) = checkpoint {
         checkpoint.reliance().check(&context, &index, &trees, &lease).await?;
         let parents = checkpoint::along(&trees, parent.roots, &checkpoint.assembly.path()).await?;
@@ -235,7 +238,9 @@ async fn run(
 
     let part = Part { bytes: job.part_bytes, wind_up: job.wind_up.clone() };
     let (report, result) = oneshot::channel();
-    let (writer_context, writer_index, next) = (context.clone(), index.clone(), scanner.next_batch());
+    let writer_context = context.clone();
+    let writer_index = index.clone();
+    let next = scanner.next_batch();
     let reader_memory = memory.clone();
     let arguments = RootArguments {
         writer: Box::new(move |root| WriterArguments {
@@ -299,7 +304,9 @@ async fn begin(
     let keys = context.keys.clone();
     disks.linked = job.rules.aliases.iter().map(|(target, _)| target.clone()).collect();
     let memory = Memory::new(job.memory_bytes);
-    let (files, rules, watched) = (context.files.clone(), job.rules.clone(), progress.clone());
+    let files = context.files.clone();
+    let rules = job.rules.clone();
+    let watched = progress.clone();
     let walked = if job.stream.is_some() { Vec::new() } else { job.sources.clone() };
     let (matcher, protected) = context.run(move || sources::prepare(&*files, &walked, &rules, &watched)).await?;
     let scanning = ScannerArguments {
@@ -319,7 +326,8 @@ async fn begin(
         known,
         wind_up: job.wind_up.clone(),
     };
-    let (stream, sources) = (job.stream.clone(), job.sources.clone());
+    let stream = job.stream.clone();
+    let sources = job.sources.clone();
     // Even its start lists a directory, so it is made on a thread.
     let scanner = context
         .run(move || {
@@ -342,7 +350,9 @@ async fn check(context: &Context, job: &BackupJob, goes_on: bool, progress: &Arc
     if job.stream.is_some() || goes_on {
         return Ok(());
     }
-    let (files, job, progress) = (context.files.clone(), job.clone(), progress.clone());
+    let files = context.files.clone();
+    let job = job.clone();
+    let progress = progress.clone();
     context.run(move || sources::check(&*files, &job.sources, &job.rules, &progress)).await
 }
 

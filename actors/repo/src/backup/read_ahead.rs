@@ -105,7 +105,8 @@ impl ReadAhead {
     /// Requests the first planned nodes from the cache, unless that has been done.
     async fn ask_cache(&mut self) {
         let cache = &*self.context.cache;
-        let (mut requests, mut bytes) = (Vec::new(), 0);
+        let mut requests = Vec::new();
+        let mut bytes = 0;
         for (branch, cached) in self.planned.iter_mut().take(GROUP_NODES) {
             if bytes >= GROUP_BYTES || !matches!(cached, Cached::Unasked) {
                 break;

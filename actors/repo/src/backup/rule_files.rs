@@ -72,7 +72,8 @@ impl IgnoreFile {
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, "the file is too large for an ignore file"));
         }
         let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
-        let (mut list, mut errors) = (Vec::new(), Vec::new());
+        let mut list = Vec::new();
+        let mut errors = Vec::new();
         for (number, line) in (1..).zip(bytes.split(|byte| *byte == b'\n')) {
             if number > limits::EXCLUDES_MAX {
                 errors.push(format!("only its first {} lines are used", limits::EXCLUDES_MAX));

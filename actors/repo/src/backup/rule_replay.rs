@@ -80,7 +80,8 @@ impl Replay {
 
     /// The reason why a pattern excludes a path below the outermost source `source`.
     pub fn exclusion(&self, source: &Path, ignore_files: &IgnoreFiles, path: &Path, is_dir: bool) -> Option<String> {
-        let (sources, is_dir) = ([self.0.source(source, &[])], || is_dir);
+        let sources = [self.0.source(source, &[])];
+        let is_dir = || is_dir;
         let ignored = ignore_files.files.iter().filter_map(|file| file.decide(path, &is_dir));
         let mut decided = [None]
             .into_iter()

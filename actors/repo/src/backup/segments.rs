@@ -22,7 +22,8 @@ pub fn rows_max() -> usize {
 
 /// Encodes the segment for these packs. The result does not depend on their order.
 pub async fn encode(context: &Context, mut packs: Vec<PackContents>) -> Result<Bytes, RepoError> {
-    let (keys, signer) = (context.keys.clone(), context.keys.signer()?.clone());
+    let keys = context.keys.clone();
+    let signer = context.keys.signer()?.clone();
     let make = move || {
         packs.sort_unstable_by_key(|(pack, _)| pack.name);
         packs.dedup_by_key(|(pack, _)| pack.name);

@@ -35,7 +35,9 @@ pub async fn count(
     rules: &Rules,
     progress: &Progress,
 ) {
-    let (seen, paths, rules) = (files.clone(), sources.to_vec(), rules.clone());
+    let seen = files.clone();
+    let paths = sources.to_vec();
+    let rules = rules.clone();
     let prepared = run_blocking(blocking, move || prepare(&*seen, &paths, &rules, &Progress::default())).await;
     let Ok((matcher, protected)) = prepared else { return };
     let all: BTreeSet<&Path> = sources.iter().map(PathBuf::as_path).collect();
@@ -89,7 +91,8 @@ impl Count {
         };
         level.next += 1;
         let Some(name) = level.names.get(level.next - 1) else { return self.open.pop().map(drop) };
-        let (path, here) = (level.path.join(name), level.directory.clone());
+        let path = level.path.join(name);
+        let here = level.directory.clone();
         let name = Name::last_of(&path).ok()?;
         let found = self.stat_if_included(&*here, &path)?;
         match found.kind {
@@ -103,7 +106,8 @@ impl Count {
     }
 
     fn enter(&mut self, directory: Arc<dyn Directory>, path: PathBuf) -> Option<()> {
-        let (metadata, rules) = (directory.metadata().ok()?, || self.matcher.rules_at(&path));
+        let metadata = directory.metadata().ok()?;
+        let rules = || self.matcher.rules_at(&path);
         let is_elsewhere = self.open.first().is_some_and(|source| source.device != metadata.device);
         if is_elsewhere && directory.is_virtual().ok()? {
             return None;

@@ -235,7 +235,8 @@ impl WriterState {
 
     fn end(&mut self, result: Result<Outcome, RepoError>) -> Result<(), RepoError> {
         let Some(assembly) = self.assembly.take() else { return Ok(()) };
-        let (mut unstored, packs) = (std::mem::take(&mut self.unstored), std::mem::take(&mut self.packs));
+        let mut unstored = std::mem::take(&mut self.unstored);
+        let packs = std::mem::take(&mut self.packs);
         // The next lease adopts the packs that are stored, and makes segments of them itself.
         unstored.retain(|ready| !matches!(ready.kind, ReadyKind::Segment));
         let ended = RootMessage::Ended(Box::new(Ended { result, assembly, unstored, packs }));
@@ -266,7 +267,8 @@ impl WriterState {
                 .await;
             let mut assembled = assembled?;
             self.upload_all(std::mem::take(&mut assembled.ready))?;
-            (self.assembly, self.assembled) = (Some(assembly), Some(assembled));
+            self.assembly = Some(assembly);
+            self.assembled = Some(assembled);
         } else {
             self.assembly = Some(assembly);
         }
@@ -337,12 +339,14 @@ impl WriterState {
         }
         self.index.check_sample().await?;
         self.index.check_trust()?;
-        let (keys, job) = (&self.context.keys, &self.job);
+        let keys = &self.context.keys;
+        let job = &self.job;
         let expected = |it: &StoredPack| ExpectedObject { key: keys.pack(it.pack.name), len: Some(it.pack.len.into()) };
         let stored: Vec<_> = self.packs.iter().map(expected).chain(self.segments.iter().copied()).collect();
         recheck::recheck(&self.context, &stored).await?;
         let import = job.stream.as_ref().and_then(Stream::as_import);
-        let (files, imported) = (self.context.files.clone(), import.cloned());
+        let files = self.context.files.clone();
+        let imported = import.cloned();
         let look_up = move || {
             let names = imported.map_or_else(|| names(&*files, &owners), |import| import.names(&owners));
             (names, files.confirm_readings())

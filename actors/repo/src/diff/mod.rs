@@ -161,7 +161,8 @@ impl Differ<'_> {
         self.count(difference, &pair).await?;
         let go_on = match difference {
             Some(difference) => {
-                let (before, after) = (pair.before.as_ref(), pair.after.as_ref());
+                let before = pair.before.as_ref();
+                let after = pair.after.as_ref();
                 (self.visit)(&Change { path: &path, difference, before, after })
             }
             None => true,

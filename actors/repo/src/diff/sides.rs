@@ -71,10 +71,12 @@ impl Sides {
 
     /// The next name that is not known to be the same on both sides.
     pub async fn next(&mut self, trees: &TreeReader) -> Result<Option<Pair>, RepoError> {
-        let (before, after) = (&mut self.before, &mut self.after);
+        let before = &mut self.before;
+        let after = &mut self.after;
         while before.is_between() && after.is_between() && before.ahead().is_some() && before.ahead() == after.ahead() {
             // The same node: nothing in it differs.
-            (before.ahead, after.ahead) = (None, None);
+            before.ahead = None;
+            after.ahead = None;
         }
         before.fill(trees).await?;
         after.fill(trees).await?;

@@ -41,7 +41,8 @@ pub struct ExcerptJob {
 
 /// Builds a snapshot that contains only the job's path and its ancestors.
 pub async fn excerpt(context: &Context, mut job: ExcerptJob) -> Result<Excerpt, RepoError> {
-    let (keys, view) = (&context.keys, View::new(context.clone(), job.segments));
+    let keys = &context.keys;
+    let view = View::new(context.clone(), job.segments);
     let snapshot = view.snapshot(job.snapshot).await?;
     job.path = Box::pin(crate::spelling::stored_spelling(&view, &snapshot, &job.path)).await?;
     let mut way = vec![snapshot.manifest.root.clone()];
@@ -52,7 +53,8 @@ pub async fn excerpt(context: &Context, mut job: ExcerptJob) -> Result<Excerpt, 
         })?);
     }
     data_dirs::check(&view, &snapshot, &job.path, &job.data_dir).await?;
-    let (mut sealer, mut nodes) = (ChunkEncryptor::new(keys.domain.codec)?, Vec::new());
+    let mut sealer = ChunkEncryptor::new(keys.domain.codec)?;
+    let mut nodes = Vec::new();
     let mut root = way.pop().ok_or_else(|| RepoError::internal("the shared path has no root"))?;
     for directory in way.into_iter().rev() {
         let mut builder = NodeBuilder::default();

@@ -105,7 +105,8 @@ struct Frame {
 impl Search {
     /// A search for up to `limit` paths that match `pattern`, at or below the absolute path `under`.
     pub fn by_pattern(pattern: NamePattern, under: &Path, limit: usize) -> Result<Self, RepoError> {
-        let (under, fixed) = (paths::components(under)?, pattern.fixed_names());
+        let under = paths::components(under)?;
+        let fixed = pattern.fixed_names();
         let route = if fixed.starts_with(&under) { fixed } else { under };
         Ok(Self::new(Some(pattern), route, limit))
     }
@@ -142,7 +143,8 @@ impl Search {
         position: usize,
         on_match: &mut OnMatch<'_>,
     ) -> Result<Vec<(PathBuf, RepoError)>, RepoError> {
-        let (mut walk, mut damaged) = (Walk::default(), Vec::new());
+        let mut walk = Walk::default();
+        let mut damaged = Vec::new();
         let top = self.query.needed(b"/", 0, &snapshot.manifest.directory());
         walk.pending.extend(top.into_iter().rev().map(|node| (ROOT, node)));
         while !walk.pending.is_empty() {
@@ -207,7 +209,8 @@ impl Search {
 
     /// Takes the next nodes that have to be read, and finishes those whose result is known.
     fn next_batch(&mut self, walk: &mut Walk) -> Vec<(u64, Pending)> {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         while batch.len() < BATCH_NODES_MAX
             && bytes < BATCH_BYTES_MAX
             && let Some((parent, node)) = walk.pending.pop()
@@ -226,7 +229,8 @@ impl Search {
     /// Records the matches in one node, and queues the nodes below it.
     fn enter(&mut self, walk: &mut Walk, parent: u64, node: &Pending, scanned: Scanned, on_match: &mut OnMatch<'_>) {
         self.nodes_read += 1;
-        let (number, mut hit) = (self.nodes_read, Hit::default());
+        let number = self.nodes_read;
+        let mut hit = Hit::default();
         for entry in scanned.matches {
             let path = [&node.directory[..], &entry.name.0[..]].concat();
             hit.versions.extend(self.record(&path, entry, on_match));

@@ -59,7 +59,9 @@ impl Query {
     ) -> Result<Vec<Option<Scanned>>, RepoError> {
         let mut jobs = Vec::new();
         for some in nodes.chunks(NODES_PER_JOB) {
-            let (query, keys, some) = (self.clone(), context.keys.clone(), some.to_vec());
+            let query = self.clone();
+            let keys = context.keys.clone();
+            let some = some.to_vec();
             jobs.push(context.run(move || query.open_and_scan(&keys, &some)));
         }
         let mut scanned = Vec::new();
@@ -87,7 +89,8 @@ impl Query {
                 return Scanned { below: self.needed(&node.directory, node.depth, &branches), ..scanned };
             }
         };
-        let (mut path, has_arrived) = (node.directory.clone(), node.depth + 1 >= self.route.len());
+        let mut path = node.directory.clone();
+        let has_arrived = node.depth + 1 >= self.route.len();
         for entry in entries {
             path.truncate(node.directory.len());
             path.extend_from_slice(&entry.name.0);

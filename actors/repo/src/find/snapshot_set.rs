@@ -43,7 +43,8 @@ mod tests {
 
     #[test]
     fn sets_of_different_lengths_are_united() {
-        let (mut short, mut long) = (SnapshotSet::default(), SnapshotSet::default());
+        let mut short = SnapshotSet::default();
+        let mut long = SnapshotSet::default();
         short.insert(63);
         long.insert(200);
         long.insert(64);

@@ -93,7 +93,8 @@ mod tests {
 
     /// A head without rows, under a name of its own.
     fn opened(number: u64) -> Arc<Opened> {
-        let (key, signer) = (IndexKeys::new([1; 32]), Signer::from_seed(&[2; 32]));
+        let key = IndexKeys::new([1; 32]);
+        let signer = Signer::from_seed(&[2; 32]);
         let scope = Scope { repository: RepositoryId([3; 16]), domain: DomainId([4; 16]), edition: 0 };
         let bytes = index::segment(scope, &[], &[], &key, &signer);
         let segment = IndexObject::open(&bytes, &key).expect("as it was written");

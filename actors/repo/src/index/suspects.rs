@@ -62,7 +62,8 @@ impl Index {
     }
 
     async fn nowhere_else(&self, lost: BTreeSet<ChunkId>) -> Result<Vec<ChunkId>, RepoError> {
-        let (all, mut lost) = (lost.into_iter().collect::<Vec<ChunkId>>(), Vec::new());
+        let all = lost.into_iter().collect::<Vec<ChunkId>>();
+        let mut lost = Vec::new();
         for some in all.chunks(LOOKUP_BATCH) {
             let homes = self.find_all(some).await?;
             lost.extend(some.iter().zip(homes).filter(|(_, home)| home.is_none()).map(|(id, _)| *id));

@@ -56,7 +56,8 @@ impl Patterns {
     /// Compiles patterns that respect letter case, followed by patterns that ignore it.
     pub fn parse_mixed(exact: &[String], caseless: &[String]) -> Result<Self, RepoError> {
         let texts = [exact, caseless].concat();
-        let (count_max, bytes_max) = (limits::EXCLUDES_MAX, limits::EXCLUDES_BYTES_MAX);
+        let count_max = limits::EXCLUDES_MAX;
+        let bytes_max = limits::EXCLUDES_BYTES_MAX;
         if texts.len() > count_max || texts.iter().map(String::len).sum::<usize>() > bytes_max {
             return Err(RepoError::invalid(format!("there are more than {count_max} patterns or {bytes_max} bytes")));
         }

@@ -68,7 +68,8 @@ impl Pattern {
             // It matches everything inside a directory, but not the directory.
             glob.push_str("/*");
         }
-        let (glob, is_rooted) = (compile_cased(&glob, ignores_case)?, body.starts_with('/'));
+        let glob = compile_cased(&glob, ignores_case)?;
+        let is_rooted = body.starts_with('/');
         Ok(Some(Self { text: text.into(), is_negated, is_rooted, is_directory_only, ignores_case, glob }))
     }
 
@@ -155,7 +156,8 @@ fn trim_end(text: &str, dialect: Dialect) -> &str {
 }
 
 fn check_nesting(body: &str) -> Result<(), String> {
-    let (mut depth, mut bytes) = (0_usize, body.bytes());
+    let mut depth = 0_usize;
+    let mut bytes = body.bytes();
     while let Some(byte) = bytes.next() {
         match byte {
             b'\\' => _ = bytes.next(),
@@ -175,7 +177,8 @@ enum Token {
 }
 
 fn translate(body: &str, dialect: Dialect, ignores_case: bool) -> Result<String, String> {
-    let (mut tokens, mut rest) = (Vec::new(), body.chars());
+    let mut tokens = Vec::new();
+    let mut rest = body.chars();
     // For each open brace: its position, followed by the positions of its commas.
     let mut groups: Vec<Vec<usize>> = Vec::new();
     let mut has_malformed_class = false;
@@ -262,7 +265,8 @@ impl Class {
             rest.next();
         }
         let unescape = |letter, rest: &mut Chars<'_>| if letter == '\\' { rest.next() } else { Some(letter) };
-        let (mut is_first, mut range_start) = (true, None);
+        let mut is_first = true;
+        let mut range_start = None;
         loop {
             let letter = rest.next().ok_or(UNCLOSED)?;
             if letter == ']' && !is_first {

@@ -46,7 +46,8 @@ impl Wildcard {
     /// As [`Self::parse`], for a system that may ignore letter case.
     pub fn parse_on(text: &str, system: System) -> Option<Self> {
         let ignores_case = system.ignores_case();
-        let (mut base, mut components) = (PathBuf::from("/"), Vec::new());
+        let mut base = PathBuf::from("/");
+        let mut components = Vec::new();
         for name in text.split('/').filter(|name| !name.is_empty()) {
             let pattern = name
                 .contains(['*', '?', '['])
@@ -85,7 +86,8 @@ impl Wildcard {
     pub fn expand(&self, files: &dyn Files) -> Expansion {
         let is_absent =
             |error: &io::Error| matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory);
-        let (mut paths, mut errors) = (vec![self.base.clone()], Vec::new());
+        let mut paths = vec![self.base.clone()];
+        let mut errors = Vec::new();
         for component in &self.components {
             for parent in std::mem::take(&mut paths) {
                 match component {

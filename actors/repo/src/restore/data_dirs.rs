@@ -40,7 +40,8 @@ impl DataDirGuard {
         }
         // The target may not exist yet, and its real parents differ from those in its path if that has symbolic links.
         let existing = target.ancestors().find(|path| directory_at(files, path).is_some());
-        let (mut path, mut previous) = (existing.unwrap_or(target).to_path_buf(), None);
+        let mut path = existing.unwrap_or(target).to_path_buf();
+        let mut previous = None;
         let mut parents: Vec<_> = target.ancestors().filter_map(|path| directory_at(files, path)).collect();
         for _ in 0..DEPTH_MAX {
             path.push("..");

@@ -351,7 +351,8 @@ impl PartWriter {
         if found.len != placed.part.len {
             return Ok(false);
         }
-        let (held, wanted) = (placed.destination.hold_found(found)?, &placed.part.attributes);
+        let held = placed.destination.hold_found(found)?;
+        let wanted = &placed.part.attributes;
         let adjusted = match destination::has_attributes(&*held, &self.rights, found, wanted)? {
             true => Ok(()),
             // A foreign file, or one with unexpected hard links, is replaced rather than modified.

@@ -33,10 +33,12 @@ impl Flusher {
     pub fn wave_written(&mut self, context: &Context, disks: &Disks) {
         self.waves += 1;
         if let Some(error) = self.running.as_mut().and_then(|running| running.now_or_never()) {
-            (self.running, self.error) = (None, self.error.take().or(error));
+            self.running = None;
+            self.error = self.error.take().or(error);
         }
         if self.running.is_none() && self.waves >= WAVES_PER_FLUSH {
-            (self.running, self.waves) = (Some(flush(context, disks)), 0);
+            self.running = Some(flush(context, disks));
+            self.waves = 0;
         }
     }
 

@@ -69,11 +69,13 @@ impl Owners {
     pub fn adapt(&self, entry: &mut Entry) {
         let attributes = &mut entry.attributes;
         if matches!(entry.what, What::File { .. }) {
-            let (user, group) = (&self.users.others, &self.groups.others);
+            let user = &self.users.others;
+            let group = &self.groups.others;
             attributes.mode &= !if user.contains(&attributes.uid) { SETUID } else { 0 };
             attributes.mode &= !if group.contains(&attributes.gid) { SETGID } else { 0 };
         }
-        (attributes.uid, attributes.gid) = (self.users.now(attributes.uid), self.groups.now(attributes.gid));
+        attributes.uid = self.users.now(attributes.uid);
+        attributes.gid = self.groups.now(attributes.gid);
         for list in entry.xattrs.iter_mut().filter(|xattr| is_access_list(xattr)) {
             for (is_user, id) in named(&mut list.value.0) {
                 let known = if is_user { &self.users } else { &self.groups };
@@ -114,7 +116,8 @@ mod tests {
 
     #[test]
     fn nobody_becomes_root_by_a_name() {
-        let (moved, others) = (BTreeMap::from([(1000, 1001)]), BTreeSet::from([1001, 1002]));
+        let moved = BTreeMap::from([(1000, 1001)]);
+        let others = BTreeSet::from([1001, 1002]);
         assert_eq!(known(), Known { moved, others });
     }
 

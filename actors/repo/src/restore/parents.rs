@@ -24,7 +24,8 @@ pub async fn restore(
     prepared: &mut Prepared,
     is_single_file: bool,
 ) -> Result<RestoreOutcome, RepoError> {
-    let (start, rights) = (job.path.as_deref().unwrap_or(Path::new("/")), prepared.rights);
+    let start = job.path.as_deref().unwrap_or(Path::new("/"));
+    let rights = prepared.rights;
     let created: Vec<_> = std::mem::take(&mut prepared.created).into_iter().rev().zip(job.target.ancestors()).collect();
     let mut outcome = RestoreOutcome::default();
     for (directory, path) in created.into_iter().rev() {
@@ -56,7 +57,9 @@ pub async fn restore(
 /// Lets the owners of the restored files pass through a directory. Some file systems have no modes.
 fn open_to_all(made: &dyn Directory) {
     if let (Ok(found), Ok(xattrs)) = (made.metadata(), made.xattrs()) {
-        let (kind, mode, mtime) = (found.kind, 0o755 | found.mode & SETGID, found.mtime);
+        let kind = found.kind;
+        let mode = 0o755 | found.mode & SETGID;
+        let mtime = found.mtime;
         let _ = made.set_attributes(&Attributes { kind, mode, owner: None, mtime, xattrs, flags: 0 });
     }
 }

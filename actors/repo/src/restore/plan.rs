@@ -73,8 +73,11 @@ pub async fn run(
             Box::pin(journals::warn_of_omitted_wal(&view, &snapshot, file, &progress)).await;
         }
     }
-    let (files, path, options) = (context.files.clone(), job.target.clone(), job.options.clone());
-    let (overwrite, is_dry) = (options.overwrite, options.dry_run.is_some());
+    let files = context.files.clone();
+    let path = job.target.clone();
+    let options = job.options.clone();
+    let overwrite = options.overwrite;
+    let is_dry = options.dry_run.is_some();
     let platform = Platform::new(&snapshot.manifest, job.path.as_deref(), files.system());
     let mut prepared = context.run(move || prepare::prepare(&files, &path, &options, platform)).await?;
 
@@ -225,8 +228,11 @@ impl Planner {
         progress: &Arc<Progress>,
         write_failures: Arc<WriteFailures>,
     ) -> Result<Self, RepoError> {
-        let (target, options, rights) = (&job.target, &job.options, prepared.rights);
-        let (mut kept, mut is_given) = (None, false);
+        let target = &job.target;
+        let options = &job.options;
+        let rights = prepared.rights;
+        let mut kept = None;
+        let mut is_given = false;
         if found.as_ref().is_none_or(|entry| !matches!(entry.what, What::Directory { .. })) {
             prepared.check_owner(None, options, target)?;
             prepared.set_own_mode(options);
@@ -237,7 +243,8 @@ impl Planner {
                 What::Directory { content } => {
                     owners.adapt(&mut entry);
                     let walk = Walk::new(target.clone(), content.clone());
-                    let (flags, mut left) = (entry.flags_on(rights.platform.target), Left::default());
+                    let flags = entry.flags_on(rights.platform.target);
+                    let mut left = Left::default();
                     let wanted = rights.attributes(Kind::Directory, &entry.attributes, flags, entry.xattrs, &mut left);
                     prepared.check_owner(Some(&wanted), options, target)?;
                     kept = prepared.keep(&wanted, job.path.as_deref(), options, target)?;
@@ -309,7 +316,8 @@ impl Planner {
                 (dry, wave)
             });
             let (dry, told) = told.await;
-            (self.dry, wave) = (Some(dry), told);
+            self.dry = Some(dry);
+            wave = told;
         }
         let pieces = wave.parts.iter().flat_map(|placed| &placed.part.pieces);
         let needed = pieces.filter(|at| !at.same).filter_map(|at| match at.piece {

@@ -161,7 +161,8 @@ pub fn prepare(
     options: &RestoreOptions,
     platform: Platform,
 ) -> Result<Prepared, RepoError> {
-    let (overwrite, is_dry) = (options.overwrite, options.dry_run.is_some());
+    let overwrite = options.overwrite;
+    let is_dry = options.dry_run.is_some();
     let fail = |error| refused(target, error);
     let protected = DataDirGuard::new(&**files, &options.data_dirs);
     protected.check_target(&**files, target)?;
@@ -178,8 +179,11 @@ pub fn prepare(
         }
         way => way.map_err(fail)?,
     };
-    let (mut found, mut is_empty, mut is_fresh) = (None, true, true);
-    let (mut unlocked, mut created) = (None, Vec::new());
+    let mut found = None;
+    let mut is_empty = true;
+    let mut is_fresh = true;
+    let mut unlocked = None;
+    let mut created = Vec::new();
     if missing.is_empty() {
         found = Some(directory.metadata().map_err(fail)?);
         // Root needs no permission.
@@ -187,7 +191,8 @@ pub fn prepare(
             unlocked = Unlocked::new(&directory);
         }
         let names = directory.names().map_err(fail)?;
-        (is_empty, is_fresh) = (names.is_empty(), names.iter().all(|name| name == "lost+found"));
+        is_empty = names.is_empty();
+        is_fresh = names.iter().all(|name| name == "lost+found");
         if !is_empty && overwrite == Overwrite::Refuse {
             return Err(RepoError::invalid(format!(
                 "{} exists and is not empty: restore to another directory, or use --overwrite to choose how to treat \
@@ -196,7 +201,9 @@ pub fn prepare(
             )));
         }
     } else if is_dry {
-        let (rights, directory, is_anybodys) = (assumed, None, false);
+        let rights = assumed;
+        let directory = None;
+        let is_anybodys = false;
         return Ok(Prepared {
             rights,
             directory,
@@ -212,7 +219,8 @@ pub fn prepare(
         });
     } else {
         for name in &missing {
-            let (name, is_target) = (Name::new(name).map_err(fail)?, created.len() + 1 == missing.len());
+            let name = Name::new(name).map_err(fail)?;
+            let is_target = created.len() + 1 == missing.len();
             let made = if is_target { directory.create_private_dir(name) } else { directory.create_dir(name) };
             directory = made.map_err(fail)?;
             created.push(directory.clone());
@@ -268,9 +276,11 @@ fn open(files: &dyn Files, target: &Path) -> io::Result<Way> {
         (None, Some(_)) => files.open_parent(target).and_then(|(above, name)| above.directory(name)),
     };
     // A process that cannot change owners needs no guard against swaps.
-    let (swap_risk, within) = (SwapRisk::Nobody, EntrySwapRisk::NOBODY);
+    let swap_risk = SwapRisk::Nobody;
+    let within = EntrySwapRisk::NOBODY;
     let mut missing = Vec::new();
-    let (mut opened, mut above) = (opened, target);
+    let mut opened = opened;
+    let mut above = target;
     while opened.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
         missing.insert(0, Name::last_of(above)?.as_os().to_owned());
         above = above.parent().ok_or(io::ErrorKind::NotFound)?;

@@ -77,7 +77,8 @@ impl Rights {
         if self.platform.target == System::Windows {
             // A finer time would never compare as unchanged.
             let mtime = files::FileTime { nanos: mtime.nanos - mtime.nanos % WINDOWS_TICK_NANOS, ..mtime };
-            let (mode, xattrs) = (kind.private_mode(), Vec::new());
+            let mode = kind.private_mode();
+            let xattrs = Vec::new();
             return files::Attributes { kind, mode, owner: None, mtime, xattrs, flags };
         }
         if self.all {
@@ -129,8 +130,8 @@ mod tests {
 
     #[test]
     fn merge_adds_skipped_attribute_counts() {
-        let (mut left, more) =
-            (Left { owners: 3, set_ids: 4, xattrs: 5, locks: 6 }, Left { owners: 1, set_ids: 1, xattrs: 1, locks: 1 });
+        let mut left = Left { owners: 3, set_ids: 4, xattrs: 5, locks: 6 };
+        let more = Left { owners: 1, set_ids: 1, xattrs: 1, locks: 1 };
         left.merge(more);
         assert_eq!(left, Left { owners: 4, set_ids: 5, xattrs: 6, locks: 7 });
     }

@@ -37,6 +37,7 @@ impl Drop for Unlocked {
 }
 
 fn set_mode(directory: &dyn Directory, mode: u32) -> io::Result<()> {
-    let (found, xattrs) = (directory.metadata()?, directory.xattrs()?);
+    let found = directory.metadata()?;
+    let xattrs = directory.xattrs()?;
     directory.set_attributes(&Attributes { kind: found.kind, mode, owner: None, mtime: found.mtime, xattrs, flags: 0 })
 }

@@ -88,7 +88,8 @@ impl Chooser {
 
     /// Replaces the subtrees that are selected or excepted.
     pub fn select_paths(&mut self, selection: &Selection) {
-        (self.paths, self.except) = (normalized(&selection.paths), selection.except.clone());
+        self.paths = normalized(&selection.paths);
+        self.except = selection.except.clone();
     }
 
     /// Returns the verdict for an entry, and whether the patterns include it, which its children inherit by default.
@@ -306,7 +307,8 @@ mod tests {
     #[test]
     fn rooted_pattern_matches_relative_snapshot_and_target_paths() {
         for pattern in ["/sub/thesis", "/d/sub/thesis", "/mnt/out/sub/thesis"] {
-            let (including, excluding) = (chooser(&[], &[pattern], &[]), chooser(&[], &[], &[pattern]));
+            let including = chooser(&[], &[pattern], &[]);
+            let excluding = chooser(&[], &[], &[pattern]);
             let paths = ["sub/thesis", "sub/other"];
             assert_eq!(paths.map(|path| file(&excluding, path)), [Verdict::Out, Verdict::In], "{pattern}");
             assert_eq!(paths.map(|path| file(&including, path)), [Verdict::In, Verdict::Out], "{pattern}");

@@ -123,7 +123,8 @@ impl Survey {
     /// Runs the walked steps against the target, and returns the work that remains for the write stage.
     pub fn take(&mut self, walked: Walked) -> Wave {
         let Walked { steps, outcome, last } = walked;
-        (self.outcome, self.rest_skipped) = (outcome, false);
+        self.outcome = outcome;
+        self.rest_skipped = false;
         let mut wave = Wave::default();
         for step in steps {
             match step {
@@ -369,7 +370,8 @@ impl Survey {
         let action = if found.is_some() { RestoreAction::Replaced } else { RestoreAction::Made };
         let Some(destination) = destination.filter(|_| !self.report_if_dry_run(action, path)) else { return Ok(()) };
         let made = destination::replace(&destination, found, |destination| {
-            let (directory, name) = (&destination.directory, destination.name()?);
+            let directory = &destination.directory;
+            let name = destination.name()?;
             let made = match what {
                 What::Symlink { target } => match link {
                     Some(kind) => directory.link(name, &paths::os(target), kind)?,

@@ -206,7 +206,8 @@ fn begun_at(path: &Path) -> Xattr {
 
 /// Marks a new directory as unfinished at `path`.
 pub fn begin_at(made: &dyn Directory, path: &Path) {
-    let (mtime, xattrs) = (FileTime { secs: 0, nanos: 0 }, vec![begun_at(path)]);
+    let mtime = FileTime { secs: 0, nanos: 0 };
+    let xattrs = vec![begun_at(path)];
     // Without the marker, the next restore refuses to change the directory's owner.
     let _ = made.set_attributes(&Attributes {
         kind: Kind::Directory,
@@ -245,7 +246,8 @@ pub struct Way {
 pub fn resolve(files: &dyn Files, path: &Path) -> io::Result<Way> {
     let mut above: Vec<(Arc<dyn Directory>, SwapRisk, EntrySwapRisk)> = Vec::new();
     let mut names = split(path);
-    let (mut links, mut at) = (0, PathBuf::new());
+    let mut links = 0;
+    let mut at = PathBuf::new();
     loop {
         let Some((directory, swap_risk, within)) = above.last().cloned() else {
             let root = files.directory("/".as_ref())?;

@@ -14,7 +14,8 @@ pub fn selected(problems: &[Problem], start: Option<&Path>, chooser: &Chooser) -
 
 /// Whether the restore selects a file, given its path below the start.
 pub fn is_selected(file: &Path, chooser: &Chooser) -> bool {
-    let (mut path, mut is_included) = (PathBuf::new(), false);
+    let mut path = PathBuf::new();
+    let mut is_included = false;
     for name in file {
         path.push(name);
         match chooser.evaluate(&path, path != file, is_included) {

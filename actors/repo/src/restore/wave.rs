@@ -102,7 +102,8 @@ impl WaveReader {
         (chooser, owners): (Chooser, Owners),
         start: Start,
     ) -> Self {
-        let (levels, links) = (Vec::new(), Links::default());
+        let levels = Vec::new();
+        let links = Links::default();
         Self { context, target, directory, overwrite, rights, chooser, owners, start, levels, unfinished: None, links }
     }
 
@@ -231,7 +232,8 @@ impl WaveReader {
         if !self.order(filling) {
             return;
         }
-        let (platform, outcome) = (self.rights.platform, &mut filling.walked.outcome);
+        let platform = self.rights.platform;
+        let outcome = &mut filling.walked.outcome;
         let path = match platform.destination(&self.target, &path) {
             Ok(path) => path,
             Err(error) => {
@@ -246,7 +248,8 @@ impl WaveReader {
                 &format!("the extended attribute {:?}", String::from_utf8_lossy(&xattr.name.0)),
             );
         }
-        let (flags, link) = (entry.flags_on(platform.target), entry.windows().link);
+        let flags = entry.flags_on(platform.target);
+        let link = entry.windows().link;
         self.owners.adapt(&mut entry);
         let Some(kind) = kind_of(&entry.what).filter(|_| entry.understood().is_ok()) else {
             let reason = "it has something that this program does not know: update nuthatch, and restore it again";
@@ -268,7 +271,8 @@ impl WaveReader {
         }
         match entry.what {
             What::File { len, content } => {
-                let (links, cursor) = (entry.attributes.links, Cursor::new(content));
+                let links = entry.attributes.links;
+                let cursor = Cursor::new(content);
                 let first = true;
                 self.unfinished = Some(Unfinished { path, first_name, attributes, links, len, cursor, at: 0, first });
             }
@@ -294,14 +298,16 @@ impl WaveReader {
         mut file: Unfinished,
         len_max: usize,
     ) -> Result<(), RepoError> {
-        let (mut pieces, mut damaged) = (Vec::new(), None);
+        let mut pieces = Vec::new();
+        let mut damaged = None;
         let last = loop {
             if filling.len >= len_max || filling.pieces >= PIECES_MAX {
                 break false;
             }
             match trees.next_piece(&mut file.cursor).await {
                 Ok(Some(piece)) => {
-                    let (offset, len) = (file.at, piece.len());
+                    let offset = file.at;
+                    let len = piece.len();
                     let at = PieceAt { offset, piece, same: false };
                     filling.pieces += 1;
                     filling.len += if at.is_hole() { 0 } else { len as usize };

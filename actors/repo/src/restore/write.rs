@@ -38,7 +38,8 @@ pub struct Target {
 impl Target {
     pub fn new(prepared: &Prepared, overwrite: Overwrite, write_failures: Arc<WriteFailures>) -> Self {
         let at = prepared.directory.iter().filter_map(|at| Some((at.metadata().ok()?.device, at.clone())));
-        let (disks, outcome) = (at.collect(), RestoreOutcome::default());
+        let disks = at.collect();
+        let outcome = RestoreOutcome::default();
         let (locks, linked_in) = Default::default();
         Self { rights: prepared.rights, overwrite, open: None, write_failures, disks, locks, linked_in, outcome }
     }
@@ -167,7 +168,9 @@ pub async fn write(
     target.outcome.bytes_fetched += fetched.bytes_fetched;
     progress.bytes_moved.add(fetched.bytes_fetched);
 
-    let (rights, write_failures, fetched) = (target.rights, target.write_failures.clone(), Arc::new(fetched));
+    let rights = target.rights;
+    let write_failures = target.write_failures.clone();
+    let fetched = Arc::new(fetched);
     let new_writer = |open, is_again| PartWriter {
         rights,
         fetched: fetched.clone(),

@@ -115,7 +115,8 @@ impl WriteFailures {
     /// Removes the files that start in this wave and cannot fit. Returns true if one of them would have continued in
     /// the next wave.
     pub fn leave_out(&self, wave: &mut Wave) -> bool {
-        let (outcome, mut rest_left) = (&mut wave.outcome, false);
+        let outcome = &mut wave.outcome;
+        let mut rest_left = false;
         wave.parts.retain(|PlannedPart { destination, target_state, part }| {
             let needed = if part.first { needed(part) } else { 0 };
             let refused = if needed > 0 { self.refuses(destination, needed) } else { None };

@@ -42,7 +42,8 @@ impl Extents {
 
     /// Returns the piece that holds `offset`, which is never a list, and the offset at which it starts.
     pub async fn at(&mut self, trees: &TreeReader, offset: u64) -> Result<Option<(u64, Piece)>, RepoError> {
-        let (mut level, mut start) = (self.top.clone(), 0);
+        let mut level = self.top.clone();
+        let mut start = 0;
         loop {
             let index = level.ends.partition_point(|end| *end <= offset - start);
             let Some(piece) = level.pieces.get(index).cloned() else { return Ok(None) };

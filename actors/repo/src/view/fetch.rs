@@ -123,7 +123,8 @@ impl Fetcher {
         let mut reply = Fetched::default();
         let Some(((first, _), (last, _))) = range.first().zip(range.last()) else { return Ok(reply) };
         let pack = first.pack.name;
-        let (start, end) = (first.offset, last.offset.saturating_add(last.len));
+        let start = first.offset;
+        let end = last.offset.saturating_add(last.len);
         let key = self.context.keys.pack(pack);
         // The semaphore is never closed.
         let turn = self.requests.clone().acquire_owned().await;
@@ -135,7 +136,8 @@ impl Fetcher {
             Err(error) => return Err(error),
         };
         reply.bytes_fetched = sealed.len() as u64;
-        let (keys, buffers) = (self.context.keys.clone(), self.buffers.clone());
+        let keys = self.context.keys.clone();
+        let buffers = self.buffers.clone();
         let opened = self.context.run(move || open_all(&keys, buffers, range, start, &sealed)).await?;
         for (home, reference, opened) in opened {
             let chunk = match opened {

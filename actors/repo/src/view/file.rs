@@ -93,7 +93,8 @@ impl FileReader {
 
     /// Returns the bytes of the file that are not in holes. It reads the file's chunk lists, but no data.
     pub async fn allocated_bytes(&mut self) -> Result<u64, RepoError> {
-        let (mut allocated, mut offset) = (0, 0);
+        let mut allocated = 0;
+        let mut offset = 0;
         while let Some(start) = self.next_data(offset).await? {
             offset = self.next_hole(start).await?;
             allocated += offset - start;
@@ -118,7 +119,9 @@ impl FileReader {
         let len = usize::try_from(piece.len() - skip).map_or(len, |left| left.min(len));
         let len = if matches!(piece, Piece::Hole(_)) { len.min(ZEROS_BYTES) } else { len };
         if offset.abs_diff(self.position) > REORDER_BYTES_MAX {
-            (self.sequential_bytes, self.requested, self.share) = (0, 0, None);
+            self.sequential_bytes = 0;
+            self.requested = 0;
+            self.share = None;
         }
         self.sequential_bytes += len as u64;
         self.read_ahead(offset).await;
@@ -153,7 +156,8 @@ impl FileReader {
         }
         self.requested = self.requested.max(offset);
         while self.requested < offset.saturating_add(window).min(self.size()) {
-            let (mut batch, mut bytes) = (Vec::new(), 0);
+            let mut batch = Vec::new();
+            let mut bytes = 0;
             while bytes < window.min(BATCH_BYTES) {
                 // A chunk list that cannot be read is reported by the read that needs it.
                 let Ok(Some((start, piece))) = self.extents.at(&self.view.trees, self.requested).await else {

@@ -90,7 +90,8 @@ impl View {
 
     /// Lists up to `limit` entries of a directory whose names follow `after`. Earlier nodes are not read.
     pub async fn list(&self, directory: Directory, after: Option<Blob>, limit: usize) -> Result<Page, RepoError> {
-        let (mut stream, mut page) = (DirectoryStream::after(directory, after), Page::default());
+        let mut stream = DirectoryStream::after(directory, after);
+        let mut page = Page::default();
         while !page.has_more {
             match stream.next(&self.trees).await {
                 Ok(None) => break,

@@ -58,7 +58,8 @@ impl PrefetchingWalk {
         self.window = self.window.min(self.share.window_max()).max(WINDOW_BYTES_MIN);
         let mut has_ended = false;
         while !has_ended && self.queued_bytes < self.window {
-            let (mut batch, end) = (Vec::new(), self.queued_bytes + self.window.min(BATCH_BYTES));
+            let mut batch = Vec::new();
+            let end = self.queued_bytes + self.window.min(BATCH_BYTES);
             while self.queued_bytes < end {
                 let Some(event) = self.walk.next(&self.view.trees).await? else {
                     has_ended = true;

@@ -41,7 +41,8 @@ pub struct Snapshot {
 impl Snapshot {
     /// The snapshot that a guest sees for a share.
     pub fn of_excerpt(excerpt: &Excerpt) -> Result<Self, RepoError> {
-        let (object, commit) = (excerpt.object, excerpt.commit.clone());
+        let object = excerpt.object;
+        let commit = excerpt.commit.clone();
         let manifest = Manifest::decode(&excerpt.manifest.0, &commit.nodes);
         let manifest = manifest.map_err(|error| RepoError::decoding("the share", error))?;
         Ok(Self { id: SnapshotId(object.hash.0), object, commit, manifest })

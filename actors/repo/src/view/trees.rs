@@ -164,7 +164,8 @@ impl TreeReader {
     }
 
     async fn sealed(&self, home: &Home) -> Result<Bytes, RepoError> {
-        let (key, name) = (self.context.keys.pack(home.pack.name), home.pack.name);
+        let key = self.context.keys.pack(home.pack.name);
+        let name = home.pack.name;
         let range = home.offset as usize..home.offset as usize + home.len as usize;
         if home.pack.len > PACK_WHOLE_MAX || self.packs().in_parts.contains(&name) {
             return self.context.objects.get(&key, Some(range.start as u64..range.end as u64)).await;
@@ -238,7 +239,8 @@ impl TreeReader {
 
     /// The entry at a path below a directory, if it exists. Fails if a node on that path is unreadable.
     pub async fn find(&self, directory: Directory, path: &[Blob]) -> Result<Option<Entry>, RepoError> {
-        let (mut directory, mut found) = (directory, None);
+        let mut directory = directory;
+        let mut found = None;
         for name in path {
             let mut entry = self.entry(directory.clone(), name).await?;
             // A path that starts with a Windows drive may be typed in any case.

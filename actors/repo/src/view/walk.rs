@@ -46,7 +46,9 @@ impl Walk {
 
     /// Starts in the root directory of a snapshot, at the entry that follows the absolute `path` and all below it.
     pub async fn after(trees: &TreeReader, root: Directory, path: &Path) -> Result<Self, RepoError> {
-        let (mut stack, mut directory, mut parent) = (Vec::new(), root, PathBuf::from("/"));
+        let mut stack = Vec::new();
+        let mut directory = root;
+        let mut parent = PathBuf::from("/");
         for name in paths::components(path)? {
             let stream = Some(DirectoryStream::after(directory.clone(), Some(name.clone())));
             stack.push(DirectoryFrame { path: parent.clone(), stream });

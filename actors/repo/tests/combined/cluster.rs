@@ -57,7 +57,8 @@ impl Cluster {
 
     /// Grants a lease that is otherwise like `template`. It counts as left until it commits.
     pub fn grant(&mut self, template: Lease) -> Lease {
-        let (newest, newest_complete) = (self.kept.last(), self.kept.iter().rfind(|kept| kept.complete));
+        let newest = self.kept.last();
+        let newest_complete = self.kept.iter().rfind(|kept| kept.complete);
         let parent_complete = newest_complete.filter(|_| newest.is_some_and(|newest| !newest.complete));
         let lease = Lease {
             parent: newest.map(|kept| kept.parent),

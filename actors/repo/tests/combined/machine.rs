@@ -86,7 +86,8 @@ pub struct Machine {
 
 impl Machine {
     pub fn new() -> Self {
-        let (cluster, journal) = (Cluster::default(), Arc::default());
+        let cluster = Cluster::default();
+        let journal = Arc::default();
         let mut machine = Self { cluster, world: small::world(), journal, checkpoint: None, has_lost_pack: false };
         for (file, len) in [(0, 110_000), (1, 40_000), (2, 9_000)] {
             machine.edit(file, &Edit::Write { seed: file.into(), len });
@@ -96,7 +97,8 @@ impl Machine {
 
     pub fn edit(&mut self, file: u8, edit: &Edit) {
         self.checkpoint = None;
-        let (files, path) = (&self.world.files, format!("{SOURCE}/d{}/f{file}", file / 2));
+        let files = &self.world.files;
+        let path = format!("{SOURCE}/d{}/f{file}", file / 2);
         let exists = files.metadata(path.as_ref()).is_ok();
         match *edit {
             Edit::Write { seed, len } => files.write(path, noise(seed, len)),
@@ -122,8 +124,10 @@ impl Machine {
             // A new process remembers nothing of the objects that the last one found damaged.
             self.world.context.damaged = Arc::default();
         }
-        let (world, lease) = (&self.world, self.cluster.grant(self.world.lease()));
-        let (left, journal) = (self.journal.0.lock().unwrap().clone(), self.journal.clone());
+        let world = &self.world;
+        let lease = self.cluster.grant(self.world.lease());
+        let left = self.journal.0.lock().unwrap().clone();
+        let journal = self.journal.clone();
         let job = BackupJob { lease: lease.clone(), left, journal, part_bytes, ..world.job(&[SOURCE]) };
         let failure = match ending {
             Ending::Crash { puts } => Some((puts, Kind::Retry)),
@@ -199,7 +203,8 @@ impl Machine {
 
     /// Restores on another machine, which has nothing in its cache.
     async fn restore(&self, kept: &Kept) -> Result<Tree, String> {
-        let (files, cache) = (Arc::new(MemoryFiles::new()), Arc::new(MemoryCache::default()));
+        let files = Arc::new(MemoryFiles::new());
+        let cache = Arc::new(MemoryCache::default());
         let context = Context { files: files.clone(), cache, damaged: Arc::default(), ..self.world.context.clone() };
         let job = RestoreJob {
             snapshot: kept.parent.object,

@@ -66,7 +66,8 @@ fn step() -> impl Strategy<Value = Step> {
 
 /// Plays a history, which ends with a complete backup. Returns the number of packs that were pruned.
 async fn play(steps: &[Step]) -> usize {
-    let (mut machine, mut pruned) = (Machine::new(), 0);
+    let mut machine = Machine::new();
+    let mut pruned = 0;
     for step in steps.iter().chain([&Step::Finish(u64::MAX)]) {
         match step {
             Step::Edit(file, edit) => machine.edit(*file, edit),

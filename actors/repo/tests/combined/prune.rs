@@ -90,7 +90,8 @@ fn rewrite(world: &World, cluster: &mut Cluster, name: ObjectName, dead: &BTreeS
     let path = |name| ObjectPrefix::Index(world.context.keys.domain().id).object(name).to_string();
     let bytes = world.objects.whole(&path(name));
     let segment = IndexObject::open(&bytes, &index_keys()).unwrap();
-    let (packs, rows): (Vec<PackRow>, Vec<ChunkRow>) = (table(&segment, &bytes), table(&segment, &bytes));
+    let packs: Vec<PackRow> = table(&segment, &bytes);
+    let rows: Vec<ChunkRow> = table(&segment, &bytes);
     let left: Vec<PackRow> = packs.iter().filter(|pack| !dead.contains(&pack.name)).copied().collect();
     if left.len() == packs.len() {
         return Some(name);

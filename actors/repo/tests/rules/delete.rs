@@ -44,7 +44,8 @@ fn relative(path: &Path) -> String {
 /// Restores and deletes. Returns the paths that have gone from anywhere, which must be those of the preview.
 async fn mirror(world: &World, job: RestoreJob) -> BTreeSet<String> {
     let before = world.files.seen("/");
-    let (plan, mut previewed) = (plan(world, &job).await.unwrap(), BTreeSet::new());
+    let plan = plan(world, &job).await.unwrap();
+    let mut previewed = BTreeSet::new();
     let expected = plan.preview(|path, _| _ = previewed.insert(relative(path)));
     assert!(world.files.seen("/") == before, "planning has changed something");
     assert_eq!(execute(world, job, plan).await, Some(expected));
@@ -70,7 +71,8 @@ async fn new_paths_are_deleted_and_links_are_not_followed() {
     ["/src/was-dir/kept", "/src/was-dir"].iter().for_each(|path| world.files.unlink(path));
     world.files.link("/outside", "/src/was-dir");
     // The restore reports the link in a directory's place as an error, so nothing is deleted.
-    let (before, blocked) = (world.files.seen("/"), job(&world, "/src", "/src"));
+    let before = world.files.seen("/");
+    let blocked = job(&world, "/src", "/src");
     let planned = plan(&world, &blocked).await.unwrap();
     assert_eq!(execute(&world, blocked, planned).await, None);
     let after = world.files.seen("/");
@@ -137,7 +139,8 @@ async fn unreadable_paths_and_other_file_systems_are_spared() {
         world.files.write(format!("/copy/{path}"), "x");
     }
     world.files.change("/copy/mounted", |found| found.device = 9);
-    let (mut listed, job) = (Vec::new(), job(&world, "/src", "/copy"));
+    let mut listed = Vec::new();
+    let job = job(&world, "/src", "/copy");
     let plan = repo::plan_deletion(world.context.clone(), job, ["bound".into()].into()).await.unwrap();
     plan.preview(|path, _| listed.push(path.to_owned()));
     assert_eq!((listed, plan.spared), (vec![PathBuf::from("/copy/new")], 5), "{:?}", plan.spared_named);
@@ -182,7 +185,8 @@ async fn disks_that_were_not_mounted_during_the_backup_are_not_emptied() {
         ("/src/mounted", "/src/mounted", set(&["mounted/new"])),
         ("/src/source", "/elsewhere", set(&["/elsewhere/data"])),
     ] {
-        let (planned, mut listed) = (plan(&world, &job(&world, path, target)).await.unwrap(), BTreeSet::new());
+        let planned = plan(&world, &job(&world, path, target)).await.unwrap();
+        let mut listed = BTreeSet::new();
         planned.preview(|path, _| _ = listed.insert(relative(path)));
         assert_eq!(listed, expected, "{path}");
     }
@@ -201,7 +205,8 @@ async fn nothing_outside_the_sources_or_the_selection_is_deleted() {
         job.options.selection = selection;
         job
     };
-    let (include, exclude) = (vec!["*.txt".into(), "kept".into()], vec!["sub/".into()]);
+    let include = vec!["*.txt".into(), "kept".into()];
+    let exclude = vec!["sub/".into()];
     let some = mirror(&world, selecting(Selection { include, exclude, ..Selection::default() })).await;
     assert_eq!(some, set(&["a/new.txt", "a/only/new.txt"]));
     let inner = selecting(Selection { paths: vec!["a/skipped".into()], ..Selection::default() });
@@ -303,7 +308,8 @@ async fn dry_run(world: &World, rules: &Rules) -> BTreeSet<String> {
             seen.lock().unwrap().insert(relative(&finding.path));
         }
     });
-    let (context, cancel) = (world.context.clone(), CancellationToken::new());
+    let context = world.context.clone();
+    let cancel = CancellationToken::new();
     repo::dry_run(context, vec!["/src".into()], rules.clone(), None, listener, Arc::default(), cancel).await.unwrap();
     found.lock().unwrap().clone()
 }

@@ -15,12 +15,14 @@ use crate::support::{
 };
 
 async fn backup(world: &mut World, sources: &[&str], rules: Rules) -> Outcome {
-    let (job, counted) = (repo::BackupJob { rules, ..world.job(sources) }, repo::Progress::default());
+    let job = repo::BackupJob { rules, ..world.job(sources) };
+    let counted = repo::Progress::default();
     repo::count(world.context.files.clone(), &*world.context.blocking, &job.sources, &job.rules, &counted).await;
     let outcome = world.try_backup(job).await.unwrap();
     if sources.len() == 1 {
         // The count leaves out the tag of a cache, too.
-        let (counted, stored) = (counted.bytes_expected().unwrap_or(0), outcome.stats.bytes_source);
+        let counted = counted.bytes_expected().unwrap_or(0);
+        let stored = outcome.stats.bytes_source;
         assert!((counted..counted + 100).contains(&stored), "{counted} bytes were counted, and {stored} backed up");
     }
     world.history.push(outcome.clone());
@@ -292,7 +294,8 @@ async fn a_mount_point_that_disappears_is_reported_unless_it_is_transient() {
         ("/var/lib/container", &["/var"], 0),
     ];
     for (mount, sources, expected) in cases {
-        let (mut world, file) = (World::new(), format!("{mount}/file"));
+        let mut world = World::new();
+        let file = format!("{mount}/file");
         ["/var/keep", &file].iter().for_each(|path| world.files.write(path, "x"));
         [mount, &file].iter().for_each(|path| world.files.change(path, |metadata| metadata.device = 8));
         assert_eq!(backup(&mut world, sources, Rules::default()).await.problems.count, 0);

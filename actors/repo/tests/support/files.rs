@@ -143,7 +143,8 @@ impl MemoryFiles {
         let mut tree = self.tree.lock().unwrap();
         tree.next += 1;
         tree.now += 1;
-        let (inode, now) = (tree.next, FileTime { secs: tree.now, nanos: 123_456_789 });
+        let inode = tree.next;
+        let now = FileTime { secs: tree.now, nanos: 123_456_789 };
         let metadata = Metadata {
             kind,
             len: data.len() as u64,
@@ -209,7 +210,8 @@ impl MemoryFiles {
     pub fn label(&self, path: impl AsRef<Path>, name: &str, value: impl Into<Vec<u8>>) {
         let mut tree = self.tree.lock().unwrap();
         tree.now += 1;
-        let (inode, now) = (tree.names[path.as_ref()], FileTime { secs: tree.now, nanos: 6 });
+        let inode = tree.names[path.as_ref()];
+        let now = FileTime { secs: tree.now, nanos: 6 };
         let inode = tree.inodes.get_mut(&inode).unwrap();
         inode.metadata.ctime = now;
         inode.xattrs.retain(|xattr| xattr.name.0 != name.as_bytes());
@@ -351,7 +353,9 @@ impl MemoryFiles {
             .filter(|(path, _)| !path.as_os_str().is_empty())
             .map(|(path, inode)| {
                 let Metadata { kind, mode, uid, gid, mtime, links, rdev, .. } = inode.metadata;
-                let (data, target, xattrs) = (inode.data.clone(), inode.target.clone(), inode.xattrs.clone());
+                let data = inode.data.clone();
+                let target = inode.target.clone();
+                let xattrs = inode.xattrs.clone();
                 (path, Seen { kind, mode, owner: (uid, gid), mtime, links, rdev, data, target, xattrs })
             })
             .collect()
@@ -379,7 +383,8 @@ impl MemoryFiles {
 
 impl Inode {
     fn put(&mut self, data: Data) {
-        (self.metadata.len, self.metadata.allocated) = (data.len, data.allocated());
+        self.metadata.len = data.len;
+        self.metadata.allocated = data.allocated();
         self.data = Arc::new(data);
     }
 }
@@ -642,7 +647,8 @@ impl MemoryFiles {
             metadata.mode = attributes.mode;
         }
         if let Some((uid, gid)) = attributes.owner {
-            (metadata.uid, metadata.gid) = (uid, gid);
+            metadata.uid = uid;
+            metadata.gid = gid;
         }
         metadata.mtime = attributes.mtime;
         *xattrs = attributes.xattrs.clone();

@@ -23,7 +23,8 @@ pub struct Native {
 /// Whether `name` finds the entry that is listed as `listed`.
 pub fn finds(name: &OsStr, listed: &OsStr) -> bool {
     let folded = |name: &OsStr| name.to_string_lossy().to_lowercase().replace("e\u{301}", "é");
-    let (name, listed) = (folded(name), folded(listed));
+    let name = folded(name);
+    let listed = folded(listed);
     name == listed || listed.len() > 8 && name.strip_suffix("~1").is_some_and(|short| listed.get(..6) == Some(short))
 }
 

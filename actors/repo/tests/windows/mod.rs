@@ -49,7 +49,8 @@ async fn unchanged_files_with_windows_metadata_are_not_opened_and_still_counted(
     let mut world = windows_with(&["hidden", "forked"]);
     world.files.native(at("hidden"), |native| native.flags = HIDDEN);
     world.files.native(at("forked"), |native| native.has_streams = true);
-    let (first, opens) = (world.backup(&[HOME]).await, world.files.opens());
+    let first = world.backup(&[HOME]).await;
+    let opens = world.files.opens();
     let second = world.backup(&[HOME]).await;
     assert_eq!((second.stats.files_unchanged, world.files.opens()), (2, opens));
     let manifest = repo::show(&world.context, second.facts.object).await.unwrap().manifest;

@@ -61,7 +61,8 @@ fn collide(one: &Path, other: &Path) -> bool {
 
 /// Creates files with distinct contents, hard links, and symbolic links that lead out of the target.
 fn plant(world: &World, root: &str, entries: &[(PathBuf, u8)]) {
-    let (mut planted, mut last_file) = (Vec::<PathBuf>::new(), None::<PathBuf>);
+    let mut planted = Vec::<PathBuf>::new();
+    let mut last_file = None::<PathBuf>;
     for (relative, kind) in entries {
         let path = Path::new(root).join(relative);
         let is_nested = planted.iter().any(|other| other.starts_with(&path) || path.starts_with(other));
@@ -95,7 +96,9 @@ async fn check(stored: &[(PathBuf, u8)], present: &[(PathBuf, u8)], overwrite: O
     assert_eq!(world.backup(&["/src"]).await.problems.named, []);
     world.files.set_system(System::Windows);
     let outside = || Vec::from_iter(world.files.seen("/").into_iter().filter(|(path, _)| !path.starts_with("C:/out")));
-    let (untouched, source, invalid) = (outside(), world.files.seen("/src"), invalid_names());
+    let untouched = outside();
+    let source = world.files.seen("/src");
+    let invalid = invalid_names();
     // The second restore meets the entries of the first.
     for _ in 0..2 {
         let before = world.files.seen(TARGET);

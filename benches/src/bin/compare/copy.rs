@@ -47,7 +47,8 @@ struct ManyObjects {
 
 /// Backs up both corpora, and lets rclone and the leader copy the repository.
 pub fn beside_rclone(round: &Round<'_>) -> Result<Vec<Target>, BenchError> {
-    let (remote, log) = (remote(round)?, round.work.join("measured.log"));
+    let remote = remote(round)?;
+    let log = round.work.join("measured.log");
     let cluster = Nuthatch::open(&round.work.join("cluster"), round.nuthatch, round.orchestrators, None)?;
     for part in [Part::Tree, Part::Big] {
         let source = round.work.join(format!("source-{part}"));
@@ -55,7 +56,9 @@ pub fn beside_rclone(round: &Round<'_>) -> Result<Vec<Target>, BenchError> {
             .map_err(|error| BenchError::about("make the corpus", &source, &error))?;
         measure::run(cluster.backup(&source, "first"), &log)?;
     }
-    let (primary, ours, theirs) = (cluster.built_in()?, remote.below("nuthatch"), remote.below("rclone"));
+    let primary = cluster.built_in()?;
+    let ours = remote.below("nuthatch");
+    let theirs = remote.below("rclone");
     let copy = || rclone_copy(primary, &theirs);
     let rclone = time_rounds((primary, &theirs), None, copy, &log)?;
     let nuthatch = time_rounds((primary, &ours), Some(cluster.add_copy(COPY, &ours)?), || run_copy(&cluster), &log)?;
@@ -86,8 +89,10 @@ pub fn many_objects(round: &Round<'_>, objects: u64) -> Result<Vec<Target>, Benc
 }
 
 fn measure_objects(round: &Round<'_>, objects: u64) -> Result<ManyObjects, BenchError> {
-    let (work, copy) = (round.work.join(objects.to_string()), remote(round)?.below(&objects.to_string()));
-    let (cluster, log) = (Nuthatch::open(&work, round.nuthatch, 1, None)?, work.join("measured.log"));
+    let work = round.work.join(objects.to_string());
+    let copy = remote(round)?.below(&objects.to_string());
+    let cluster = Nuthatch::open(&work, round.nuthatch, 1, None)?;
+    let log = work.join("measured.log");
     measure::run(cluster.backup(&work.join("passphrase"), "first"), &log)?;
     for command in [cluster.add_copy(COPY, &copy)?, run_copy(&cluster)] {
         measure::run(command, &log)?;
@@ -95,7 +100,8 @@ fn measure_objects(round: &Round<'_>, objects: u64) -> Result<ManyObjects, Bench
     let primary = cluster.built_in()?;
     let repository = cluster.stored().join("buckets").join(&primary.bucket).join(&primary.prefix);
     add_objects(&repository, objects).map_err(|error| BenchError::about("add objects to", &repository, &error))?;
-    let (run, peak) = (|| run_copy(&cluster), || measure::standing(&cluster.servers()[..1]).peak_bytes);
+    let run = || run_copy(&cluster);
+    let peak = || measure::standing(&cluster.servers()[..1]).peak_bytes;
     let before = peak();
     let times = time_rounds((primary, &copy), None, run, &log)?;
     let more_mib = peak().saturating_sub(before) as f64 / f64::from(1 << 20);
@@ -134,7 +140,8 @@ fn time_rounds(
     measure::settle(true);
     let expected = primary.below("domain").bytes()?;
     let seconds = |command| measure::run(command, log).map(|usage| usage.seconds);
-    let (setup, first) = (setup.map_or(Ok(0.0), seconds)?, seconds(round())?);
+    let setup = setup.map_or(Ok(0.0), seconds)?;
+    let first = seconds(round())?;
     let copied = copy.below("domain").bytes()?;
     if copied < expected {
         return Err(BenchError(format!("the copy in {} has only {copied} of {expected} bytes", copy.prefix)));

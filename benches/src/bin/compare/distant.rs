@@ -39,7 +39,8 @@ struct Measured {
 /// Backs up and restores both sources, each in a cluster and a repository of its own.
 pub fn run(round: &Round<'_>) -> Result<Vec<Target>, BenchError> {
     let remote = round.remote.as_ref().ok_or_else(|| BenchError("--distant needs --s3".into()))?;
-    let (small, single) = (round.work.join("source-small"), round.work.join("source-single"));
+    let small = round.work.join("source-small");
+    let single = round.work.join("source-single");
     let files = corpus::make(Part::Tree, &small, round.seed, round.scale / TREE_DIVISOR)
         .and_then(|()| concatenate(&small, &single))
         .map_err(|error| BenchError::about("make the corpus in", round.work, &error))?;
@@ -59,7 +60,8 @@ pub fn run(round: &Round<'_>) -> Result<Vec<Target>, BenchError> {
 /// Joins all files below `from` into one file in the new directory `to`, and returns their number.
 fn concatenate(from: &Path, to: &Path) -> io::Result<usize> {
     fs::create_dir(to)?;
-    let (files, mut joined) = (tree::files(from)?, File::create_new(to.join("joined"))?);
+    let files = tree::files(from)?;
+    let mut joined = File::create_new(to.join("joined"))?;
     for file in &files {
         io::copy(&mut File::open(from.join(file))?, &mut joined)?;
     }

@@ -30,7 +30,8 @@ pub fn run(round: &Round<'_>, seconds: u64) -> Result<Vec<Target>, BenchError> {
         }
         Ok(cluster)
     };
-    let (_alone, mut three) = (start(1)?, start(3)?);
+    let _alone = start(1)?;
+    let mut three = start(3)?;
     // Asking later would wake the cluster just before its leader is killed.
     let leader = three.leader()?;
     thread::sleep(SETTLE);
@@ -39,9 +40,11 @@ pub fn run(round: &Round<'_>, seconds: u64) -> Result<Vec<Target>, BenchError> {
     let cpu_seconds = || -> Result<Vec<f64>, BenchError> {
         watched.iter().map(|(_, process)| read_all(&[*process]).map(|reading| reading.cpu.as_secs_f64())).collect()
     };
-    let (began, before) = (Instant::now(), cpu_seconds()?);
+    let began = Instant::now();
+    let before = cpu_seconds()?;
     thread::sleep(Duration::from_secs(seconds));
-    let (after, minutes) = (cpu_seconds()?, began.elapsed().as_secs_f64() / 60.0);
+    let after = cpu_seconds()?;
+    let minutes = began.elapsed().as_secs_f64() / 60.0;
     let used = after.iter().zip(&before).map(|(after, before)| (after - before) / minutes);
     let idle = watched.iter().zip(used).map(|((name, _), used)| Target::new(name.as_str(), used, 0.1));
     let fail_over =

@@ -245,7 +245,8 @@ fn rounds<T>(
     run: impl Fn(&Round<'_>) -> Result<Vec<T>, BenchError>,
 ) -> Result<Vec<T>, BenchError> {
     let parent = arguments.work_dir.clone().unwrap_or_else(std::env::temp_dir);
-    let (mut all, mut kept) = (Vec::new(), Vec::new());
+    let mut all = Vec::new();
+    let mut kept = Vec::new();
     let parts = if arguments.is_solo() { &[Part::Tree][..] } else { &arguments.parts[..] };
     for (turn, seed) in arguments.seeds.0.iter().enumerate() {
         for part in parts {

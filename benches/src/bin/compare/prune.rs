@@ -69,18 +69,21 @@ fn prune(round: &Round<'_>, who: &'static str, contender: &dyn Contender) -> Res
     // The pause lets the orchestrators publish the last backup.
     measure::settle(true);
     let bytes_before = contender.stored_bytes()?;
-    let (mut seconds, mut cpu_seconds) = (0.0, -measure::standing(&contender.servers()).cpu_seconds);
+    let mut seconds = 0.0;
+    let mut cpu_seconds = -measure::standing(&contender.servers()).cpu_seconds;
     for command in contender.forget_and_prune() {
         let usage = measure::run(command, &round.work.join(format!("{who}.log")))?;
         seconds += usage.seconds;
         cpu_seconds += usage.cpu_seconds;
     }
     cpu_seconds += measure::standing(&contender.servers()).cpu_seconds;
-    let (load, bytes_after) = (measure::load(), contender.stored_bytes()?);
+    let load = measure::load();
+    let bytes_after = contender.stored_bytes()?;
     if bytes_after >= bytes_before {
         return Err(BenchError(format!("{who} freed nothing: it stored {bytes_before} bytes, and now {bytes_after}")));
     }
-    let (seed, part) = (round.seed, round.part.to_string());
+    let seed = round.seed;
+    let part = round.part.to_string();
     Ok(Pruned { seed, part, who, seconds, cpu_seconds, bytes_before, bytes_after, load })
 }
 

@@ -109,7 +109,8 @@ fn rows(rounds: &Rounds<'_>, tools: &[Tool]) -> Vec<Row> {
     let row = |measure: &Measure| {
         let of =
             |tool: &Tool| median(seeds.iter().filter_map(|seed| (measure.of)(rounds, *seed, tool.name())).collect());
-        let (mut ratios, mut won) = (Vec::new(), BTreeMap::<&str, usize>::new());
+        let mut ratios = Vec::new();
+        let mut won = BTreeMap::<&str, usize>::new();
         for seed in &seeds {
             let peers = tools.iter().filter(|tool| **tool != Tool::Nuthatch);
             let peers = peers.filter_map(|peer| Some((peer.name(), (measure.of)(rounds, *seed, peer.name())?)));
@@ -129,7 +130,8 @@ fn rows(rounds: &Rounds<'_>, tools: &[Tool]) -> Vec<Row> {
 
 /// Nuthatch's figures beside their targets. A figure is left out if the contender that it is divided by did not run.
 fn targets(rounds: &Rounds<'_>, part: &str, tools: &[Tool]) -> Vec<Target> {
-    let (own, rows) = (Tool::Nuthatch.name(), rows(rounds, tools));
+    let own = Tool::Nuthatch.name();
+    let rows = rows(rounds, tools);
     let to_best = |name: &str| Some(rows.iter().find(|row| row.name == name)?.best.as_ref()?.ratio);
     let over_seeds = |of: &dyn Fn(u64) -> Option<f64>| median(rounds.seeds().into_iter().filter_map(of).collect());
     let time_ratio = |phase: Phase, who: &str, base: Phase| {

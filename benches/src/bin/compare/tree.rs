@@ -55,7 +55,8 @@ pub fn empty(root: &Path) -> io::Result<()> {
 
 /// Describes the first difference between two trees, comparing names and then contents.
 pub fn difference(one: &Path, other: &Path) -> io::Result<Option<String>> {
-    let (names, others) = (files(one)?, files(other)?);
+    let names = files(one)?;
+    let others = files(other)?;
     if names != others {
         let missing = names.iter().find(|name| others.binary_search(name).is_err());
         let more = others.iter().find(|name| names.binary_search(name).is_err());
@@ -65,7 +66,8 @@ pub fn difference(one: &Path, other: &Path) -> io::Result<Option<String>> {
     for name in names {
         let mut pair = (File::open(one.join(&name))?, File::open(other.join(&name))?);
         loop {
-            let (read, also) = (fill(&mut pair.0, &mut buffers.0)?, fill(&mut pair.1, &mut buffers.1)?);
+            let read = fill(&mut pair.0, &mut buffers.0)?;
+            let also = fill(&mut pair.1, &mut buffers.1)?;
             if buffers.0[..read] != buffers.1[..also] {
                 return Ok(Some(format!("{} has other bytes", name.display())));
             }

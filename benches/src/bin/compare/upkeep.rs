@@ -65,13 +65,18 @@ pub fn run(round: &Round<'_>, older: &Path) -> Result<Vec<Target>, BenchError> {
 
 /// Returns the bytes that weekly prunes with the default options download for each byte that they free.
 fn repack(round: &Round<'_>, site: &Site) -> Result<f64, BenchError> {
-    let (path, mut draws) = (site.source.join("image"), Draws::new(round.seed, "upkeep"));
+    let path = site.source.join("image");
+    let mut draws = Draws::new(round.seed, "upkeep");
     let at_image = |error| BenchError::about("write", &path, &error);
-    let (image, len) = (File::create_new(&path).map_err(at_image)?, (IMAGE_BYTES * round.scale) as usize);
+    let image = File::create_new(&path).map_err(at_image)?;
+    let len = (IMAGE_BYTES * round.scale) as usize;
     image.write_all_at(&draws.noise(len), 0).map_err(at_image)?;
     site.admin("policy set cluster keep_last=1")?;
     site.back_up()?;
-    let (mut requests, mut downloaded, mut reported, mut freed) = (0, 0, 0, 0);
+    let mut requests = 0;
+    let mut downloaded = 0;
+    let mut reported = 0;
+    let mut freed = 0;
     for _ in 0..WEEKS {
         for _ in 0..len.div_ceil(BYTES_PER_WRITE) {
             let offset = draws.below(len / BLOCK_BYTES) * BLOCK_BYTES;
@@ -147,7 +152,8 @@ impl Site {
             CountingProxy::start(server).map_err(|error| BenchError(format!("cannot start a proxy: {error}")))?;
         let mut proxied = direct.clone();
         proxied.endpoint = format!("http://{}", proxy.address);
-        let (work, source) = (round.work.join(name), round.work.join(format!("{name}-source")));
+        let work = round.work.join(name);
+        let source = round.work.join(format!("{name}-source"));
         fs::create_dir(&source).map_err(|error| BenchError::about("make", &source, &error))?;
         let program = fs::canonicalize(program).map_err(|error| BenchError::about("find", program, &error))?;
         let cluster = Nuthatch::open(&work, &program, 1, Some(proxied))?;

@@ -168,7 +168,9 @@ fn time(site: &Site, mut command: Command, expected: u64, count: fn(&str) -> Opt
     let mut child = command.spawn().map_err(failed)?;
     // The command holds the pipe open.
     drop(command);
-    let (mut first, mut found, mut last) = (None, 0, String::new());
+    let mut first = None;
+    let mut found = 0;
+    let mut last = String::new();
     for line in BufReader::new(reader).lines().map_while(Result::ok) {
         if line.ends_with(MATCH_SUFFIX) {
             first.get_or_insert_with(|| started.elapsed());
@@ -177,7 +179,8 @@ fn time(site: &Site, mut command: Command, expected: u64, count: fn(&str) -> Opt
         last = line;
     }
     let status = child.wait().map_err(failed)?;
-    let (elapsed, traffic) = (started.elapsed(), site.take_traffic());
+    let elapsed = started.elapsed();
+    let traffic = site.take_traffic();
     if !status.success() || found != expected {
         return Err(BenchError(format!("{name} found {found} of {expected} matches ({status}): {last}")));
     }

@@ -54,8 +54,10 @@ pub fn run(arguments: &Arguments) -> ExitCode {
 }
 
 fn measure(arguments: &Arguments, program: &Path, work: &Path) -> Result<Measured, BenchError> {
-    let (site, half) = (Site::start(program, work)?, arguments.files / 2);
-    let (source, huge) = (site.path("source"), site.path("source/huge"));
+    let site = Site::start(program, work)?;
+    let half = arguments.files / 2;
+    let source = site.path("source");
+    let huge = site.path("source/huge");
     let tree = Tree::generate(&source, half, FILE_BYTES)?;
     let name = |file: u64| format!("file-{file:08}.dat");
     let written = fs::create_dir(&huge)
@@ -73,7 +75,8 @@ fn measure(arguments: &Arguments, program: &Path, work: &Path) -> Result<Measure
         format!("snapshot={snapshot}&path={}", escaped.collect::<Vec<_>>().concat())
     };
     let pages = arguments.pages.min(half / FILES_PER_DIRECTORY);
-    let (mut small, mut large) = (Vec::new(), Vec::new());
+    let mut small = Vec::new();
+    let mut large = Vec::new();
     for file in (0..pages).map(|page| page * half / pages) {
         small.push(web.time(&query(&tree.directory(file)), &format!("file-{file}.dat"))?);
         large.push(web.time(&format!("{}&from={}", query(&huge), name(file)), &name(file + 1))?);
@@ -113,7 +116,8 @@ impl Web {
 
     fn get(&self, path: &str) -> io::Result<String> {
         let Self { host, cookie, .. } = self;
-        let (mut stream, mut response) = (TcpStream::connect(host)?, String::new());
+        let mut stream = TcpStream::connect(host)?;
+        let mut response = String::new();
         let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nCookie: {cookie}\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes())?;
         stream.read_to_string(&mut response)?;

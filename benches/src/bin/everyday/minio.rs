@@ -19,7 +19,8 @@ pub fn start(directory: &Path, bucket: &str) -> Result<(Process, String), BenchE
     let failed = |error| BenchError(format!("cannot start minio, which must be on the PATH: {error}"));
     fs::create_dir_all(directory.join("data").join(bucket)).map_err(failed)?;
     let address = TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr()).map_err(failed)?.to_string();
-    let (mut command, credential) = (Command::new("minio"), cluster::credential());
+    let mut command = Command::new("minio");
+    let credential = cluster::credential();
     command.args(["server", "--quiet", "--certs-dir", "certs", "--address", &address, "data"]).current_dir(directory);
     command.env("MINIO_ROOT_USER", &credential.access_key).env("MINIO_ROOT_PASSWORD", &credential.secret_key);
     command.env("MINIO_UPDATE", "off").env("MINIO_BROWSER", "off").stdin(Stdio::null()).stdout(Stdio::null());

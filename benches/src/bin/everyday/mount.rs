@@ -88,7 +88,8 @@ pub fn run(arguments: &Arguments) -> ExitCode {
 
 async fn measure(arguments: &Arguments, program: &Path, work: &Path) -> Result<Measured, BenchError> {
     let site = Site::start(program, work)?;
-    let (source, point) = (site.path("source"), site.path("mount"));
+    let source = site.path("source");
+    let point = site.path("mount");
     let restic = |words: &[&str]| {
         let mut command = Command::new(&arguments.restic);
         command.args(words).env("RESTIC_PASSWORD", "benchmark").stdin(Stdio::null());
@@ -110,7 +111,8 @@ async fn measure(arguments: &Arguments, program: &Path, work: &Path) -> Result<M
         let original = source.join(name);
         let (archive_bytes, _) = tar(&original)?;
         let mounted = point.join("snapshots/latest").join(original.strip_prefix("/").unwrap_or(&original));
-        let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+        let mut ours = Vec::new();
+        let mut theirs = Vec::new();
         for _ in 0..arguments.runs {
             ours.push(time_tar(site.client(&["mount"]), &point, &mounted, archive_bytes).await?);
             theirs.push(time_tar(restic(&["mount"]), &point, &mounted, archive_bytes).await?);

@@ -42,9 +42,11 @@ impl Site {
     fn start_with(program: &Path, work: &Path, is_counted: bool) -> Result<Self, BenchError> {
         std::fs::create_dir_all(work).map_err(|error| BenchError::about("create", work, &error))?;
         let absolute = |path: &Path| std::path::absolute(path).map_err(|error| BenchError::about("find", path, &error));
-        let (program, work) = (absolute(program)?, absolute(work)?);
+        let program = absolute(program)?;
+        let work = absolute(work)?;
         let nodes = Nodes::start(&program, &work)?;
-        let (candidates, mut storage) = (nodes.candidates(), nodes.storage(RepositoryId([0; 16])));
+        let candidates = nodes.candidates();
+        let mut storage = nodes.storage(RepositoryId([0; 16]));
         let mut counted = None;
         if is_counted {
             let (server, address) = minio::start(&work.join("minio"), &storage.bucket)?;
@@ -101,7 +103,8 @@ impl Site {
 
     /// A command of restic, whose repository is in the same storage.
     pub fn restic(&self, program: &Path, words: &[&str]) -> Command {
-        let (Storage { endpoint, bucket, region, .. }, credential) = (&self.storage, cluster::credential());
+        let Storage { endpoint, bucket, region, .. } = &self.storage;
+        let credential = cluster::credential();
         let mut command = Command::new(program);
         command.args(words).current_dir(&self.work).stdin(Stdio::null());
         command.env("RESTIC_REPOSITORY", format!("s3:{endpoint}/{bucket}/restic")).env("AWS_DEFAULT_REGION", region);

@@ -113,7 +113,8 @@ impl Backups {
         };
         let part = |(key, part)| Kept::Part { key: Blob(codec::encode(&key)), part: Some(Blob(part)) };
         let parts = ledger.parts().map(part);
-        let (mut volume, mut volume_bytes) = (Vec::new(), 0);
+        let mut volume = Vec::new();
+        let mut volume_bytes = 0;
         let others = self.read(before).await?.into_iter().filter(|one| !matches!(one, Kept::Part { .. }));
         let mut kept = others.chain(parts).peekable();
         while let Some(one) = kept.next() {
@@ -221,7 +222,8 @@ impl Fleet {
             more: Default::default(),
         };
         let mut items = vec![Item::Client { enrollment, welcomed: true, keepers: vec![KeeperKey(rng.array())] }];
-        let (lineage, mut previous) = (LineageId(rng.array()), None);
+        let lineage = LineageId(rng.array());
+        let mut previous = None;
         let count = self.snapshots * (number + 1) / self.clients - self.snapshots * number / self.clients;
         for sequence in 1..=count {
             let lease = LeaseId { incarnation: 1, index: (sequence * self.clients + number) << 16 };

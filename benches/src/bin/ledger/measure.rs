@@ -111,7 +111,8 @@ pub async fn measure(arguments: &Arguments, nuthatch: &Path, work: &Path) -> Res
     let replace = stage.replace(lost).await?;
     tokio::time::sleep(SETTLE).await;
     eprintln!("watching the idle orchestrators for {} s", arguments.idle);
-    let (began, before) = (Instant::now(), read_all(&stage.nodes.orchestrators())?);
+    let began = Instant::now();
+    let before = read_all(&stage.nodes.orchestrators())?;
     tokio::time::sleep(Duration::from_secs(arguments.idle)).await;
     let after = read_all(&stage.nodes.orchestrators())?;
     let idle = after.cpu.saturating_sub(before.cpu).as_secs_f64() / began.elapsed().as_secs_f64();
@@ -208,14 +209,16 @@ async fn back_up(
     let source = work.join("source");
     fs::create_dir_all(&source).map_err(|error| BenchError::about("make", &source, &error))?;
     let create = words(&["snapshot", "create", &source.display().to_string()]);
-    let (began, before) = (applied(operator, timeout).await?, read_all(&nodes.orchestrators())?);
+    let began = applied(operator, timeout).await?;
+    let before = read_all(&nodes.orchestrators())?;
     for (number, machine) in (0..count).zip(machines.iter().cycle()) {
         benches::node::write(&source, "file", &number.to_string())?;
         operator.run_client(machine, &create, timeout).await?;
     }
     // Wait for the last backups to be published and attested.
     tokio::time::sleep(SETTLE).await;
-    let (ended, after) = (applied(operator, timeout).await?, read_all(&nodes.orchestrators())?);
+    let ended = applied(operator, timeout).await?;
+    let after = read_all(&nodes.orchestrators())?;
     let bytes = after.written.saturating_sub(before.written) / NAMES.len() as u64;
     Ok(Written { bytes, entries: ended.saturating_sub(began) })
 }
@@ -230,7 +233,8 @@ async fn applied(operator: &Operator, timeout: Duration) -> Result<u64, BenchErr
 /// Measures the log entries per backup in a fresh cluster, because a rebuilt one is busy checking its snapshots.
 async fn entries_for_a_backup(nuthatch: &Path, work: &Path) -> Result<f64, BenchError> {
     fs::create_dir_all(work).map_err(|error| BenchError::about("make", work, &error))?;
-    let (nodes, operator) = (Nodes::start(nuthatch, work)?, Operator::new(nuthatch, work)?);
+    let nodes = Nodes::start(nuthatch, work)?;
+    let operator = Operator::new(nuthatch, work)?;
     found(&nodes, &operator, work).await?;
     let written = back_up((&nodes, &operator), work, SMALL_BACKUPS, SMALL).await?;
     Ok(written.entries as f64 / SMALL_BACKUPS as f64)
@@ -348,10 +352,12 @@ impl Stage {
     fn files(&self, name: &str) -> Result<(u64, u64), BenchError> {
         let path = self.nodes.directory(name);
         let failed = |error| BenchError::about("look into", &path, &error);
-        let (mut image, mut log) = (0, 0);
+        let mut image = 0;
+        let mut log = 0;
         for entry in fs::read_dir(&path).map_err(failed)? {
             let entry = entry.map_err(failed)?;
-            let (name, len) = (entry.file_name(), entry.metadata().map_err(failed)?.len());
+            let name = entry.file_name();
+            let len = entry.metadata().map_err(failed)?.len();
             match name.to_str() {
                 Some("log") => log = len,
                 Some("ledger") => image = len,

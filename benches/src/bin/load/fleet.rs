@@ -108,12 +108,16 @@ impl Fleet {
         at_once: u32,
         timeout: Duration,
     ) -> Result<u32, BenchError> {
-        let (began, next, done) = (Instant::now(), AtomicU32::new(0), AtomicU32::new(0));
+        let began = Instant::now();
+        let next = AtomicU32::new(0);
+        let done = AtomicU32::new(0);
         let joining = Arc::new(Joining { began, timeout, clients, next, done });
         // Returning on the first failure drops this set, which aborts the other workers.
         let mut workers = JoinSet::new();
         for _ in 0..at_once {
-            let (joining, crew, token) = (joining.clone(), self.crew.clone(), token.clone());
+            let joining = joining.clone();
+            let crew = self.crew.clone();
+            let token = token.clone();
             workers.spawn(async move { joining.work(&crew, &token).await });
         }
         let mut told = Instant::now();
@@ -126,7 +130,8 @@ impl Fleet {
                 },
                 () = tokio::time::sleep(PROGRESS.saturating_sub(told.elapsed())) => {
                     told = Instant::now();
-                    let (done, seconds) = (joining.done(), began.elapsed().as_secs_f64());
+                    let done = joining.done();
+                    let seconds = began.elapsed().as_secs_f64();
                     eprintln!("{done} of {clients} enrolled, {:.0} a second", f64::from(done) / seconds);
                 }
             }
@@ -191,7 +196,8 @@ impl Fleet {
         began: Instant,
         decided: Duration,
     ) -> Result<Change, BenchError> {
-        let (drives, mut done) = (&self.crew.drives, 0);
+        let drives = &self.crew.drives;
+        let mut done = 0;
         let written = |drive: &Drive| drive.replaced().filter(|at| *at >= began);
         // Read no profile until all are written, so that polling takes no CPU time from the clients.
         let mut took: Vec<Duration> = Vec::new();

@@ -154,7 +154,8 @@ async fn measure(arguments: &Arguments, nuthatch: &Path, work: &Path) -> Result<
 /// Measures the CPU time of the idle orchestrators.
 async fn idle(cluster: &Cluster, seconds: u32) -> Result<Idle, BenchError> {
     eprintln!("watching the idle orchestrators for {seconds} s");
-    let (began, before) = (Instant::now(), read_all(&cluster.orchestrators())?);
+    let began = Instant::now();
+    let before = read_all(&cluster.orchestrators())?;
     tokio::time::sleep(Duration::from_secs(seconds.into())).await;
     let after = read_all(&cluster.orchestrators())?;
     Ok(Idle { cpu: after.cpu.saturating_sub(before.cpu), during: began.elapsed() })

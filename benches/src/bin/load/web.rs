@@ -31,7 +31,8 @@ fn measure(server: &mut Child) -> io::Result<Duration> {
     let (host, path) = link.ok_or_else(|| io::Error::other("the server printed no link"))?;
     let opened = get(host, &format!("/{path}"), "", "303")?;
     let header = |name: &str| opened.lines().find_map(|line| line.strip_prefix(name)?.split(';').next());
-    let (cookie, base) = (header("set-cookie: ").unwrap_or_default(), header("location: ").unwrap_or_default());
+    let cookie = header("set-cookie: ").unwrap_or_default();
+    let base = header("location: ").unwrap_or_default();
     let mut times = Vec::new();
     for _ in 0..REQUESTS {
         let began = Instant::now();
@@ -43,7 +44,8 @@ fn measure(server: &mut Child) -> io::Result<Duration> {
 }
 
 fn get(host: &str, path: &str, cookie: &str, status: &str) -> io::Result<String> {
-    let (mut stream, mut reply) = (TcpStream::connect(host)?, String::new());
+    let mut stream = TcpStream::connect(host)?;
+    let mut reply = String::new();
     let request = format!("GET {path} HTTP/1.1\r\nhost: {host}\r\ncookie: {cookie}\r\nconnection: close\r\n\r\n");
     stream.write_all(request.as_bytes())?;
     stream.read_to_string(&mut reply)?;

@@ -69,9 +69,11 @@ struct Cost {
 
 /// Measures every size, and prints its cost as a multiple of the first one's.
 pub fn measure(arguments: &Arguments) -> Result<(), BenchError> {
-    let (mut first, mut targets) = (None, Vec::new());
+    let mut first = None;
+    let mut targets = Vec::new();
     for &chunks in &arguments.chunks {
-        let (work, layout) = (work_directory()?, Layout::of(chunks));
+        let work = work_directory()?;
+        let layout = Layout::of(chunks);
         layout.write(work.path()).map_err(|error| BenchError::about("write segments to", work.path(), &error))?;
         rustix::fs::sync();
         let cost = look_up_in_child(chunks, work.path())?;
@@ -102,17 +104,20 @@ fn look_up_in_child(chunks: u64, work: &Path) -> Result<Cost, BenchError> {
 
 /// Makes the lookups as a backup with an empty cache does, and checks every answer.
 pub async fn look_up(arguments: &LookupArguments) -> Result<(), BenchError> {
-    let (layout, client) = (Layout::of(arguments.chunks), Client::open(&arguments.directory).await?);
+    let layout = Layout::of(arguments.chunks);
+    let client = Client::open(&arguments.directory).await?;
     let shared = layout.segments().map(|(run, rows)| layout.describe(run, &rows)).collect();
     let index = Index::new(client.context.clone(), Segments { shared, ..Segments::default() });
-    let (job, began) = (layout.job(), Instant::now());
+    let job = layout.job();
+    let began = Instant::now();
     for batch in job.chunks(BATCH) {
         let found = index.reuse(batch).await?;
         if found != [true, false].repeat(batch.len() / 2) || !index.damaged_so_far().is_empty() {
             return Err(BenchError("the index gave a wrong answer, or read a block that was not written".into()));
         }
     }
-    let (seconds, peak_bytes) = (began.elapsed().as_secs_f64(), process::read_all(&[std::process::id()])?.peak);
+    let seconds = began.elapsed().as_secs_f64();
+    let peak_bytes = process::read_all(&[std::process::id()])?.peak;
     println!("{}", serde_json::json!(Cost { seconds, peak_bytes, requests: client.storage.reads() }));
     client.close().await;
     Ok(())
@@ -131,7 +136,8 @@ impl Layout {
 
     /// The id in a row. The ids of a run ascend, and are spread evenly over all possible ones.
     fn id(self, run: u64, row: u64) -> ChunkId {
-        let (step, seed) = (u64::MAX / self.rows_per_run, 4 * ((run << 40) + row));
+        let step = u64::MAX / self.rows_per_run;
+        let seed = 4 * ((run << 40) + row);
         let words = [row * step + mix(seed) % step, mix(seed + 1), mix(seed + 2), mix(seed + 3)];
         let mut id = [0; 32];
         id.copy_from_slice(words.map(u64::to_be_bytes).as_flattened());
@@ -156,7 +162,8 @@ impl Layout {
     }
 
     fn describe(self, run: u64, rows: &Range<u64>) -> SharedSegment {
-        let (first, last) = (self.id(run, rows.start).leading(), self.id(run, rows.end - 1).leading());
+        let first = self.id(run, rows.start).leading();
+        let last = self.id(run, rows.end - 1).leading();
         SharedSegment { name: object_name(run, rows.start), first, last, private: false }
     }
 
@@ -172,7 +179,8 @@ impl Layout {
             len: (CHUNKS_PER_PACK as u32 + 4) * CHUNK_LEN,
             tail: Tail { len: 4 * CHUNK_LEN, hash: Hash([0; 32]) },
         };
-        let (chunks, packs): (Vec<_>, Vec<_>) = (rows.map(chunk).collect(), (0..packs).map(pack).collect());
+        let chunks: Vec<_> = rows.map(chunk).collect();
+        let packs: Vec<_> = (0..packs).map(pack).collect();
         let domain = benches::domain();
         let scope = Scope { repository: domain.repository, domain: domain.id, edition: 0 };
         index::segment(scope, &chunks, &packs, &benches::index_keys(), &Signer::from_seed(&[1; 32]))

@@ -135,7 +135,8 @@ async fn add(args: AddArgs, output: Output) -> Result<(), CliError> {
         session.operator.add_admin(Admin::new(&args.name, args.key), &root).await.map_err(again)
     })
     .await?;
-    let (name, keyset) = (&changed.admin.name, changed.keyset);
+    let name = &changed.admin.name;
+    let keyset = changed.keyset;
     output.result(Added { name, key: changed.admin.key.to_string(), keyset }, || {
         format!("{} is now an admin (keyset {keyset}).", text::safe(name))
     });

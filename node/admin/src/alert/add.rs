@@ -116,7 +116,8 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     OperatorSession::with(&args.home, async |it| Ok(it.operator.submit(vec![Payload::Target(target.clone())]).await?))
         .await?;
     output.result(TargetReport::new(&target), || {
-        let (name, argument) = (text::safe(&target.name), text::word(&target.name));
+        let name = text::safe(&target.name);
+        let argument = text::word(&target.name);
         format!("Saved the alert target {name}: {to}.\nTo test it, run: nuthatch alert test {argument}")
     });
     Ok(())

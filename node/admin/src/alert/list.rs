@@ -60,7 +60,8 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         }
         let mut rows = vec![["SINCE", "ABOUT", "KIND", "SEVERITY", "NOTIFIED", "MESSAGE"].map(String::from).to_vec()];
         for alert in &alerts {
-            let (about, issue) = (&alert.condition.about, &alert.condition.concern);
+            let about = &alert.condition.about;
+            let issue = &alert.condition.concern;
             let notified = if alert.told.is_empty() { "none".into() } else { alert.told.join(",") };
             let cells =
                 [&human::time(alert.since), about, issue.kind.name(), message::label(alert), &notified, &issue.text];

@@ -65,7 +65,8 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
 
 async fn revoke(session: &OperatorSession, args: &Args, output: Output) -> Result<(), CliError> {
     let client = clients::find(session, &args.client).await?;
-    let (id, called) = (client.enrollment.client, called(&client));
+    let id = client.enrollment.client;
+    let called = called(&client);
     if client.is_ended() || client.revoked && args.keys_only {
         return Err(CliError::invalid(format!("{called} is already revoked")));
     }

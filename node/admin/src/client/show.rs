@@ -79,7 +79,8 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
 }
 
 fn details(client: &ClientStatus, domain: Option<&str>, now: UnixMillis) -> String {
-    let (enrollment, health) = (&client.enrollment, client.health().unwrap_or_default());
+    let enrollment = &client.enrollment;
+    let health = client.health().unwrap_or_default();
     let [verdict, newest, next] = summary::health_cells(client, now);
     let late_after = health.overdue_secs.map(|seconds| human::roughly(seconds.saturating_mul(1000)));
     let report = health.report.as_ref();

@@ -65,7 +65,9 @@ struct ConcernJson {
 
 impl Summary {
     pub(super) fn of(client: &ClientStatus) -> Self {
-        let (enrollment, custody, health) = (&client.enrollment, client.custody().unwrap_or_default(), client.health());
+        let enrollment = &client.enrollment;
+        let custody = client.custody().unwrap_or_default();
+        let health = client.health();
         let health = health.as_ref();
         let report = health.and_then(|health| health.report.as_ref());
         let machine = |it: &Machine| MachineJson { host: it.host.clone(), since_ms: it.since.0, seen_ms: it.seen.0 };

@@ -128,7 +128,8 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
 }
 
 async fn rebuild(real: &RealEnv, args: &Args, output: Output) -> Result<(), CliError> {
-    let (env, home) = (real.env(), Home::of(real.env()));
+    let env = real.env();
+    let home = Home::of(real.env());
     let _guard = home.lock()?;
     let (storage, credential) = read_place(&args.place.endpoint, &args.place.options, "the storage").await?;
     if args.root_key.is_none() {
@@ -161,7 +162,8 @@ async fn rebuild(real: &RealEnv, args: &Args, output: Output) -> Result<(), CliE
         .map_err(|failure| CliError::from(failure).hint("Run the same command again to resume."))?;
     copy.iter().try_for_each(|copy| home.put_root_key(copy))?;
     home.save_cluster(&remains.keyset.1.name, &rebuilt.trust)?;
-    let (keyset, voters) = (rebuilt.roster.record.version().keyset, rebuilt.roster.voters().len());
+    let keyset = rebuilt.roster.record.version().keyset;
+    let voters = rebuilt.roster.voters().len();
     output.result(Report { acted: true, plan, keyset, voters }, || {
         format!(
             "Rebuilt the cluster {:?} as of {}, with {}, {} and {}.",
@@ -201,7 +203,8 @@ fn would(remains: &Remains, args: &Args) -> Vec<String> {
         "invalidate all unused tokens".into(),
     ];
     if let Some(moved) = &remains.moved {
-        let (name, location) = (text::safe(&moved.name), location(moved));
+        let name = text::safe(&moved.name);
+        let location = location(moved);
         would.push(format!("change the address of the storage {name} to {}", text::safe(&location)));
     }
     if let Some(storage) = &remains.new_ca {
@@ -209,7 +212,8 @@ fn would(remains: &Remains, args: &Args) -> Vec<String> {
         would.push(format!("make all machines trust {ca} for the storage {}", text::safe(&storage.name)));
     }
     if let Some(storage) = &remains.promoted {
-        let (copy, name) = (storage.primary().storage.name, &storage.name);
+        let copy = storage.primary().storage.name;
+        let name = &storage.name;
         would.push(format!("make the copy {copy:?} the primary of the storage {name:?}, and drop the old primary"));
     }
     if !remains.absent.is_empty() {

@@ -80,7 +80,8 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
 }
 
 async fn set(session: &OperatorSession, args: &Args) -> Result<Report, CliError> {
-    let (_guard, operator) = (session.home.lock()?, &session.operator);
+    let _guard = session.home.lock()?;
+    let operator = &session.operator;
     let roster = operator.roster().await?;
     let node = choose_orchestrator(&roster, args.orchestrator.as_deref())?;
     let all = storages(session).await?;

@@ -53,8 +53,11 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
 
 async fn set_time(session: &OperatorSession, args: &Args, output: Output) -> Result<(), CliError> {
     let roster = session.operator.roster().await?;
-    let (view, wording, now) = (view(&roster), wording(), session.env().clock.now());
-    let (clock, show) = (time::reference_clock(&view, now), wording.time);
+    let view = view(&roster);
+    let wording = wording();
+    let now = session.env().clock.now();
+    let clock = time::reference_clock(&view, now);
+    let show = wording.time;
     if clock.0.abs_diff(now.0) > limits::CLOCKS_APART_MS_MAX {
         let message = format!("this machine's clock shows {}, but the orchestrators' shows {}", show(now), show(clock));
         return Err(CliError::invalid(message).hint("Set all clocks with NTP, then run this command again."));

@@ -49,7 +49,8 @@ struct Report<'a> {
 
 pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
     let (domain, keyset, mut clients, root) = OperatorSession::with(&args.home, async |session| {
-        let (domain, (_, keyset)) = (session.domain(&args.name).await?, session.operator.keyset().await?);
+        let domain = session.domain(&args.name).await?;
+        let (_, keyset) = session.operator.keyset().await?;
         Ok((domain, keyset, session.operator.clients().await?, session.operator.trust().newest_root()))
     })
     .await?;
@@ -78,7 +79,8 @@ fn names(clients: &[ClientStatus], is_wanted: impl Fn(&ClientStatus) -> bool) ->
 
 /// A paragraph for each party that has some access.
 fn access(report: &Report<'_>, domain: &Domain) -> Vec<String> {
-    let (name, members) = (text::safe(report.name), human::counted(report.members.len() as u64, "member"));
+    let name = text::safe(report.name);
+    let members = human::counted(report.members.len() as u64, "member");
     let trust = match domain.trust {
         Trust::Trusting => "They trust each other's claims about what is stored.",
         Trust::Untrusting => {
@@ -116,7 +118,8 @@ fn access(report: &Report<'_>, domain: &Domain) -> Vec<String> {
 
 /// A paragraph for each thing that needs attention.
 fn advice(report: &Report<'_>) -> Vec<String> {
-    let (word, mut advice) = (text::word(report.name), Vec::new());
+    let word = text::word(report.name);
+    let mut advice = Vec::new();
     if !report.exposed.is_empty() {
         advice.push(format!(
             "These revoked clients know the newest secrets: {}. Run `nuthatch domain rotate {word}` to protect new \

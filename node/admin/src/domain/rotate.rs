@@ -55,9 +55,12 @@ pub(super) async fn rotate(args: RotateArgs, output: Output) -> Result<(), CliEr
 
 async fn rotate_in(session: &OperatorSession, args: &RotateArgs, output: Output) -> Result<(), CliError> {
     let _guard = session.home.lock()?;
-    let (domain, now) = (session.domain(&args.name).await?, session.env().clock.now());
-    let (name, members) = (text::safe(&domain.name), session.members(&domain).await?);
-    let (older, members) = (members.iter().filter(|member| member.custody().is_none()).count(), members.len());
+    let domain = session.domain(&args.name).await?;
+    let now = session.env().clock.now();
+    let name = text::safe(&domain.name);
+    let members = session.members(&domain).await?;
+    let older = members.iter().filter(|member| member.custody().is_none()).count();
+    let members = members.len();
     let mut open = session.operator.tokens().await?;
     open.retain(|token| token.domain == domain.id && tokens::left(token, now) > 0);
     let counted = |members: usize| human::counted(members as u64, "member");
@@ -120,7 +123,8 @@ pub(super) async fn deliver(args: DeliverArgs, output: Output) -> Result<(), Cli
         session.operator.deliver(&domain.id).await.map_err(again)
     })
     .await?;
-    let (generation, members) = (delivered.generation, delivered.members);
+    let generation = delivered.generation;
+    let members = delivered.members;
     output.result(Delivery { name: &args.name, generation, members }, || match members {
         0 => format!("All members have the secrets of generation {generation}."),
         count => format!(

@@ -51,7 +51,8 @@ struct Report {
 }
 
 pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
-    let (count, needed) = (args.parts, args.needed.unwrap_or(args.parts / 2 + 1));
+    let count = args.parts;
+    let needed = args.needed.unwrap_or(args.parts / 2 + 1);
     if needed > count {
         return Err(CliError::usage(format!("--needed {needed} is more than --parts {count}")));
     }

@@ -77,7 +77,8 @@ pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
             |one| one.client.to_string(),
         )?,
     };
-    let (secret, name) = (join(&args.parts)?, text::safe(&client.name));
+    let secret = join(&args.parts)?;
+    let name = text::safe(&client.name);
     let opened: Vec<_> = client.rings.iter().filter_map(|ring| OpenRing::of(ring.clone(), &secret)).collect();
     if opened.is_empty() {
         let keys = client.rings.iter().flat_map(|ring| &ring.escrow).map(|sealed| EscrowKey(sealed.to).to_string());
@@ -123,7 +124,8 @@ struct Requested {
 
 /// Reads a request: in each line a ring, and its client's name.
 fn requested(path: &Path) -> Result<Vec<Requested>, CliError> {
-    let (text, mut all) = (input::read_long(path)?, Vec::<Requested>::new());
+    let text = input::read_long(path)?;
+    let mut all = Vec::<Requested>::new();
     for line in text.lines().filter(|line| line.starts_with(REQUEST.prefix)) {
         let (word, name) = line.split_once(' ').unwrap_or((line, ""));
         let ring: WrappedRing = REQUEST.read(word).map_err(|error| CliError::invalid(error.to_string()))?;

@@ -48,7 +48,8 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
             Some(wanted) => vec![clients::find(&session, wanted).await?],
             None => session.operator.clients().await?,
         };
-        let (mut text, mut names) = (String::new(), Vec::new());
+        let mut text = String::new();
+        let mut names = Vec::new();
         for enrollment in clients.into_iter().map(|client| client.enrollment) {
             let tenures = session.operator.tenures(enrollment.client).await?;
             let rings: Vec<_> = tenures.into_iter().filter_map(|tenure| tenure.ring).collect();

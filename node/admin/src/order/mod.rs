@@ -266,7 +266,8 @@ async fn await_results(
     output: Output,
 ) -> Result<Exit, CliError> {
     let clock = &session.env().clock;
-    let (give_up, mut pause) = (clock.monotonic().saturating_add(wait), POLL_FIRST);
+    let give_up = clock.monotonic().saturating_add(wait);
+    let mut pause = POLL_FIRST;
     let mut display = progress::Display::new(clock.monotonic());
     loop {
         let found = session.operator.orders(Some(order.id)).await?.pop();
@@ -296,7 +297,8 @@ async fn show(session: &OperatorSession, args: &ShowArgs, output: Output) -> Res
 }
 
 async fn list(session: &OperatorSession, output: Output) -> Result<Exit, CliError> {
-    let (all, names) = (session.operator.orders(None).await?, Names::new(session));
+    let all = session.operator.orders(None).await?;
+    let names = Names::new(session);
     let mut rows = vec![["ORDER", "ISSUED", "TASK", "CLIENTS", "DONE", "FAILED", "WAITING"].map(String::from).to_vec()];
     for (order, status) in &all {
         let mut row = vec![

@@ -17,7 +17,8 @@ pub async fn activities(session: &OperatorSession, status: &OrderStatus) -> BTre
     if status.waiting == 0 {
         return BTreeMap::new();
     }
-    let (clients, now) = (session.operator.clients().await.unwrap_or_default(), session.env().clock.now());
+    let clients = session.operator.clients().await.unwrap_or_default();
+    let now = session.env().clock.now();
     clients.iter().filter_map(|client| Some((client.enrollment.client, activity::of_client(client, now)?))).collect()
 }
 
@@ -38,7 +39,8 @@ impl Display {
         if now < self.due {
             return;
         }
-        (self.due, self.pause) = (now + self.pause, PAUSE_MAX.min(self.pause * 5 / 4));
+        self.due = now + self.pause;
+        self.pause = PAUSE_MAX.min(self.pause * 5 / 4);
         let current = activities(session, status).await;
         let unanswered = status.clients.iter().filter(|(.., answer)| answer.is_none());
         let changed = unanswered.filter_map(|(client, name, _)| {

@@ -284,7 +284,8 @@ pub async fn differences(names: &Names<'_>, before: &Policies, after: &Policies)
         });
         // Only the order has changed, which matters for patterns.
         if removed.is_empty() && added.is_empty() {
-            (removed, added) = (old, new);
+            removed = old;
+            added = new;
         }
         found.push(Difference { who: names.show(selector).await, removed, added });
     }

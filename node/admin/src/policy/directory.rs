@@ -93,7 +93,8 @@ fn files_in(dir: &Path, skipped: &mut Vec<String>) -> Result<Vec<(PathBuf, Strin
             fs::read_dir(dir).and_then(|all| all.map(|entry| Ok(entry?.path())).collect());
         paths.map_err(|error| CliError::file("read", dir, &error))
     };
-    let (mut found, mut all) = (Vec::new(), list(dir)?);
+    let mut found = Vec::new();
+    let mut all = list(dir)?;
     let is_hidden = |path: &Path| path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
     for below in all.clone().iter().filter(|path| path.is_dir() && !is_hidden(path)) {
         all.extend(list(below)?);
@@ -132,10 +133,12 @@ pub async fn apply(args: ApplyArgs, output: Output) -> Result<(), CliError> {
 
 async fn apply_files(session: &OperatorSession, args: &ApplyArgs, output: Output) -> Result<(), CliError> {
     let mut skipped = Vec::new();
-    let (files, amendment) = (files_in(&args.dir, &mut skipped)?, Amendment::begin(session, &args.amend).await?);
+    let files = files_in(&args.dir, &mut skipped)?;
+    let amendment = Amendment::begin(session, &args.amend).await?;
     warnings::report(&skipped, output);
     // If the current policies cannot be read, they are lost, and applying the files repairs that.
-    let (mut policies, before) = (Policies::new(), session.operator.policies().await.unwrap_or_default().1);
+    let mut policies = Policies::new();
+    let before = session.operator.policies().await.unwrap_or_default().1;
     for (path, who) in files {
         let wrong = |why: String| CliError::invalid(format!("{}: {why}", path.display()));
         let selector = amendment.names.parse(&who).await.map_err(|error| wrong(error.message))?;
@@ -164,7 +167,8 @@ pub async fn export(args: ExportArgs, output: Output) -> Result<(), CliError> {
 }
 
 async fn export_files(session: &OperatorSession, args: &ExportArgs, output: Output) -> Result<(), CliError> {
-    let ((number, policies), names) = (session.operator.policies().await?, Names::new(session));
+    let (number, policies) = session.operator.policies().await?;
+    let names = Names::new(session);
     let mut wanted = Vec::new();
     for (selector, layer) in &policies {
         wanted.push((args.dir.join(file_of(&names.show(selector).await)), layer));
@@ -177,7 +181,8 @@ async fn export_files(session: &OperatorSession, args: &ExportArgs, output: Outp
             .hint("Their names differ only in letter case. Export them on Linux."));
     }
     let there = if args.dir.exists() { files_in(&args.dir, &mut Vec::new())? } else { Vec::new() };
-    let (mut stale, mut same) = (Vec::new(), Vec::new());
+    let mut stale = Vec::new();
+    let mut same = Vec::new();
     for (path, _) in there {
         let layer = input::read_list(&path).ok().and_then(|text| policy_text::read(&text).ok());
         // A file with the same settings is left alone, so that it keeps its comments.

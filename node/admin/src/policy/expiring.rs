@@ -36,7 +36,8 @@ impl Expiring {
         mut visit: impl FnMut(&Enrollment, &SnapshotReview),
     ) -> Self {
         let clock = &session.env().clock;
-        let (mut totals, deadline) = (Self::default(), clock.monotonic() + TIMEOUT);
+        let mut totals = Self::default();
+        let deadline = clock.monotonic() + TIMEOUT;
         for client in clients {
             let changed = changed_rules(before, after, client);
             if changed.is_empty() {

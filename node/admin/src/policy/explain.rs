@@ -79,7 +79,8 @@ impl ClientPolicies {
     }
 
     async fn find(session: &OperatorSession, wanted: &str) -> Result<Self, CliError> {
-        let (names, (number, policies)) = (Names::new(session), session.operator.policies().await?);
+        let names = Names::new(session);
+        let (number, policies) = session.operator.policies().await?;
         let client = clients::among(names.clients().await?, wanted)?;
         Ok(Self::new(&names, client.enrollment.name.clone(), number, Layers::as_read_by(&policies, client)).await)
     }

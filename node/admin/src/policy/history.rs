@@ -47,7 +47,8 @@ pub struct RevisionReport {
 
 /// Lists the revisions, oldest first.
 pub async fn revisions(session: &OperatorSession) -> Result<Vec<RevisionReport>, CliError> {
-    let (amendments, (_, keyset)) = (session.operator.amendments().await?, session.operator.keyset().await?);
+    let amendments = session.operator.amendments().await?;
+    let (_, keyset) = session.operator.keyset().await?;
     let author = |key: PublicKey| match keyset.admins.iter().find(|admin| admin.key == key) {
         Some(admin) => admin.name.clone(),
         None => format!("{} (no admin)", key.short()),

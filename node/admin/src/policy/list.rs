@@ -36,7 +36,8 @@ struct PolicyReport {
 
 pub async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
     let report = OperatorSession::with(&args.home, async |session| {
-        let ((number, stored), names) = (session.operator.policies().await?, Names::new(session));
+        let (number, stored) = session.operator.policies().await?;
+        let names = Names::new(session);
         let mut policies = Vec::new();
         for (selector, layer) in &stored {
             policies.push(PolicyReport { who: names.show(selector).await, settings: policy_text::lines(layer) });

@@ -44,7 +44,8 @@ struct Report {
 }
 
 pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
-    let (client, path) = (ClientPolicies::load(&args.home, &args.client).await?, absolute(&args.path)?);
+    let client = ClientPolicies::load(&args.home, &args.client).await?;
+    let path = absolute(&args.path)?;
     let is_dir = args.path.ends_with('/') || (client.layers.system == System::Windows && args.path.ends_with('\\'));
     let (included, rule, origin) = evaluate(&client.layers, &path, is_dir, args.size)?;
     let report = Report { included, rule, from: origin.map(|origin| client.origin(&origin)) };

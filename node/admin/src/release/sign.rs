@@ -63,8 +63,8 @@ pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
             .hint("Create one with `nuthatch release key`.")
     })?;
     let key = encrypted.open(KeyKind::Release, &input::passphrase(args.passphrase_file.as_deref(), KEY_NAME)?)?;
-    let (path, names) =
-        (args.dir.join(Release::name(&version)), Vec::from_iter(files.iter().map(|it| it.name.clone())));
+    let path = args.dir.join(Release::name(&version));
+    let names = Vec::from_iter(files.iter().map(|it| it.name.clone()));
     let sums: String = files.iter().map(|file| format!("{}  {}\n", file.hash, file.name)).collect();
     let bytes = Release { version: version.clone(), files, more: Default::default() }.sign(&key);
     // The signature is replaced atomically, because clients may be downloading the previous one.
@@ -88,11 +88,13 @@ pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
 
 /// Lists and hashes the files of a version in a directory.
 fn files(dir: &Path, version: &str) -> Result<Vec<ReleaseFile>, CliError> {
-    let (mut files, unreadable) = (Vec::new(), |error| CliError::file("read", dir, &error));
+    let mut files = Vec::new();
+    let unreadable = |error| CliError::file("read", dir, &error);
     for entry in fs::read_dir(dir).map_err(unreadable)? {
         let name = entry.map_err(unreadable)?.file_name().into_string().ok();
         let Some(name) = name.filter(|name| Form::of(name, version).is_some()) else { continue };
-        let (path, mut hasher) = (dir.join(&name), blake3::Hasher::new());
+        let path = dir.join(&name);
+        let mut hasher = blake3::Hasher::new();
         let read = fs::File::options().read(true).open(&path).and_then(|file| hasher.update_reader(file).map(drop));
         read.map_err(|error| CliError::file("read", &path, &error))?;
         files.push(ReleaseFile { name, len: hasher.count(), hash: Hash(*hasher.finalize().as_bytes()) });

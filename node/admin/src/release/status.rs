@@ -48,7 +48,8 @@ struct ClientUpgrade {
 
 impl ClientUpgrade {
     fn new(client: &ClientStatus, policies: &Policies) -> Self {
-        let (enrollment, report) = (&client.enrollment, client.health().and_then(|health| Some(health.report?.1)));
+        let enrollment = &client.enrollment;
+        let report = client.health().and_then(|health| Some(health.report?.1));
         let values = Layers::of(policies, enrollment).resolve().values();
         let wanted = values.upgrade_of(&enrollment.client);
         let (state, cause) = progress(report.as_ref(), wanted);

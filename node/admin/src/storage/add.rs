@@ -113,8 +113,10 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
             return Err(name_taken(same));
         }
         let credential = keys.prepare(&mut storage, &args.place.options, output).await?;
-        let (adopt, refill) = (args.adopt || args.refill, args.refill);
-        let (start_over, allow_archive) = (args.start_over, args.allow_archive);
+        let adopt = args.adopt || args.refill;
+        let refill = args.refill;
+        let start_over = args.start_over;
+        let allow_archive = args.allow_archive;
         let added = NewStorage { storage, credential, adopt, start_over, refill, allow_archive }.add(session).await?;
         let is_archive = added.is_known && added.storage.has(StorageFlag::Archive);
         let was_pruned = is_archive

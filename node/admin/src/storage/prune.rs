@@ -134,7 +134,8 @@ pub(super) async fn follow(
     output: Output,
     is_busy: impl Fn(&DomainPruning) -> bool,
 ) -> Result<StoragePruning, CliError> {
-    let (clock, mut said) = (&session.env().clock, BTreeMap::<DomainId, (String, Duration)>::new());
+    let clock = &session.env().clock;
+    let mut said = BTreeMap::<DomainId, (String, Duration)>::new();
     let mut pause = POLL_FIRST;
     loop {
         let storage = named(session, Some(&repository.to_string())).await?;
@@ -235,7 +236,8 @@ async fn schedule(
     options: PruneOptions,
     output: Output,
 ) -> Result<(), CliError> {
-    let (operator, name) = (&session.operator, &storage.name);
+    let operator = &session.operator;
+    let name = &storage.name;
     operator
         .order_prune(storage.repository, if args.enable { PruneAction::Enable(options) } else { PruneAction::Disable })
         .await?;
@@ -302,7 +304,8 @@ fn report(
 }
 
 fn domain_text(domain: &DomainPruning, done: PruneTotals) -> String {
-    let (name, purged) = (&domain.name, human::counted(done.snapshots, "snapshot"));
+    let name = &domain.name;
+    let purged = human::counted(done.snapshots, "snapshot");
     let mut text = match (domain.wait.and_then(|wait| wait.until), &domain.usage) {
         (Some(until), usage) => {
             let bytes = usage.as_ref().map_or(0, |usage| usage.freeable);

@@ -41,7 +41,8 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         let known = storages(session).await?;
         let storage = among(&known, &args.name)?;
         session.operator.check_storage_unused(storage).await?;
-        let (name, location) = (&storage.name, format!("{}/{}/{}", storage.endpoint, storage.bucket, storage.prefix));
+        let name = &storage.name;
+        let location = format!("{}/{}/{}", storage.endpoint, storage.bucket, storage.prefix);
         let report = Report { acted: true, name: name.clone(), repository: storage.repository.to_string() };
         let mut would = vec![
             format!("stop using the storage {name:?}, so that its forgotten snapshots can no longer be undeleted"),

@@ -157,7 +157,8 @@ impl Export {
         format: Option<Format>,
     ) -> Result<Self, RepoError> {
         let never_saved = omissions::backup_errors(&snapshot.manifest.problems, snapshot.manifest.stats.problems, path);
-        let (cache, summary) = (ChunkCache::default(), Summary { never_saved, ..Summary::default() });
+        let cache = ChunkCache::default();
+        let summary = Summary { never_saved, ..Summary::default() };
         let mut export =
             Self { view: view.clone(), cache: cache.clone(), file: None, archive: None, outcome: None, summary };
         let encoder: Box<dyn Encoder> = match format {

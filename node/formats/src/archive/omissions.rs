@@ -14,7 +14,8 @@ pub(super) const LIST_NAME: &str = "nuthatch-missing-files.txt";
 
 /// The errors of a backup at or below `path`. Its manifest names some of its `total` errors; the rest may be anywhere.
 pub(super) fn backup_errors(named: &[Problem], total: u64, path: &Path) -> Problems {
-    let (unnamed, path) = (total.saturating_sub(named.len() as u64), path.to_string_lossy());
+    let unnamed = total.saturating_sub(named.len() as u64);
+    let path = path.to_string_lossy();
     let path = Path::new(&*path);
     let is_below = |it: &Path| it.starts_with(path) || is_windows(path) && starts_with_ignoring_case(it, path);
     let named: Vec<Problem> = named.iter().filter(|it| is_below(Path::new(&it.path))).cloned().collect();

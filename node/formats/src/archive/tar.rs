@@ -43,7 +43,8 @@ struct Records(Vec<u8>);
 impl Records {
     /// Adds `LENGTH KEY=VALUE\n`, where the length counts its own digits.
     fn add(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
-        let (key, value) = (key.as_ref(), value.as_ref());
+        let key = key.as_ref();
+        let value = value.as_ref();
         let digits = |number: usize| number.ilog10() as usize + 1;
         let rest = key.len() + value.len() + 3;
         let len = rest + digits(rest + digits(rest));
@@ -108,7 +109,8 @@ impl TarEncoder {
             let named = owners.iter().filter_map(|it| Some((it.id, String::from_utf8(it.name.0.clone()).ok()?)));
             named.collect::<BTreeMap<_, _>>()
         };
-        let (users, groups) = (names(users), names(groups));
+        let users = names(users);
+        let groups = names(groups);
         Self { output: Vec::new(), users, groups, links: HardLinks::default(), remaining: 0, padding: 0 }
     }
 
@@ -146,10 +148,13 @@ impl Encoder for TarEncoder {
         if kind == EntryType::Directory {
             name.push(b'/');
         } else if let LinkRelation::Further(first) = self.links.relate(path, attributes, &entry.what) {
-            (kind, size, target) = (EntryType::Link, 0, first.path().as_os_str().as_bytes().to_vec());
+            kind = EntryType::Link;
+            size = 0;
+            target = first.path().as_os_str().as_bytes().to_vec();
         }
 
-        let (mut header, mut records) = (Header::new_ustar(), Records::default());
+        let mut header = Header::new_ustar();
+        let mut records = Records::default();
         header.set_entry_type(kind);
         records.name("path", &name, &mut header.as_old_mut().name);
         records.name("linkpath", &target, &mut header.as_old_mut().linkname);
@@ -184,7 +189,8 @@ impl Encoder for TarEncoder {
             self.zeros(padding(records.0.len() as u64));
         }
         self.output.extend_from_slice(header.as_bytes());
-        (self.remaining, self.padding) = (size, padding(size));
+        self.remaining = size;
+        self.padding = padding(size);
         Ok(if size > 0 { Added::NeedsContent } else { Added::Whole })
     }
 
@@ -234,7 +240,8 @@ fn padding(len: u64) -> usize {
 /// Formats a time as decimal seconds. Before 1970 the fraction counts backwards too.
 pub(super) fn decimal_time(time: FileTime) -> String {
     let nanos = i128::from(time.secs) * 1_000_000_000 + i128::from(time.nanos);
-    let (sign, nanos) = (if nanos < 0 { "-" } else { "" }, nanos.unsigned_abs());
+    let sign = if nanos < 0 { "-" } else { "" };
+    let nanos = nanos.unsigned_abs();
     format!("{sign}{}.{:09}", nanos / 1_000_000_000, nanos % 1_000_000_000)
 }
 

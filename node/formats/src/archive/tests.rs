@@ -58,7 +58,8 @@ fn a_tar_archive_that_fails_between_entries_is_invalid() {
 
 #[test]
 fn only_a_finished_zip_archive_opens() {
-    let (mut finished, mut aborted) = (ZipEncoder::new(), ZipEncoder::new());
+    let mut finished = ZipEncoder::new();
+    let mut aborted = ZipEncoder::new();
     add_hello(&mut finished, b"caf\xe9");
     add_hello(&mut aborted, b"caf\xe9");
     finished.finish().unwrap();
@@ -66,7 +67,8 @@ fn only_a_finished_zip_archive_opens() {
     assert!(::zip::ZipArchive::new(Cursor::new(aborted.take())).is_err());
 
     let mut archive = ::zip::ZipArchive::new(Cursor::new(finished.take())).unwrap();
-    let (mut member, mut text) = (archive.by_index(0).unwrap(), String::new());
+    let mut member = archive.by_index(0).unwrap();
+    let mut text = String::new();
     member.read_to_string(&mut text).unwrap();
     assert_eq!((member.name_raw(), member.unix_mode(), &*text), (&b"caf\xe9"[..], Some(0o100755), "hello"));
 }
@@ -112,7 +114,8 @@ fn acls_become_text() {
 
 #[test]
 fn a_default_acl_comes_with_an_access_acl_that_repeats_the_mode() {
-    let (mut encoder, mut directory) = (TarEncoder::new(&[], &[]), Entry::default());
+    let mut encoder = TarEncoder::new(&[], &[]);
+    let mut directory = Entry::default();
     let value = Blob(vec![2, 0, 0, 0, 1, 0, 6, 0, 255, 255, 255, 255]);
     directory.xattrs.push(Xattr { name: Blob(b"system.posix_acl_default".to_vec()), value });
     directory.attributes.mode = 0o751;

@@ -101,7 +101,9 @@ impl Snapshots {
                 ),
             ));
         }
-        let (mut readable, mut lost, mut ids) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let mut readable = Vec::new();
+        let mut lost = Vec::new();
+        let mut ids = BTreeSet::new();
         for (path, _) in &listed {
             let id = path.rsplit('-').next().unwrap_or_default();
             ids.insert(id);

@@ -72,7 +72,8 @@ impl Entries {
 
 impl EntrySource for Entries {
     fn next_entry(&mut self) -> io::Result<Option<ImportEntry>> {
-        let (runtime, chunks) = (self.runtime.clone(), self.chunks.clone());
+        let runtime = self.runtime.clone();
+        let chunks = self.chunks.clone();
         let mut chunks = chunks.lock().unwrap_or_else(PoisonError::into_inner);
         runtime.block_on(self.next(&mut chunks)).map_err(io::Error::other)
     }

@@ -74,7 +74,9 @@ impl Chunks {
         let mut tables = stream::iter(listed)
             .map(|(path, len)| read_table(storage.clone(), keys.clone(), path, len))
             .buffered(TABLES_IN_FLIGHT);
-        let (mut packs, mut rows, mut unreadable) = (Vec::new(), Vec::new(), Vec::new());
+        let mut packs = Vec::new();
+        let mut rows = Vec::new();
+        let mut unreadable = Vec::new();
         while let Some(table) = tables.next().await {
             match table {
                 Ok((pack, table)) => {
@@ -118,7 +120,8 @@ impl Chunks {
 
     /// The encrypted bytes of a chunk. Neighbouring files were stored next to each other, so this reads ahead.
     async fn fetch(&mut self, row: Row) -> Result<Bytes, RepoError> {
-        let (start, end) = (u64::from(row.offset), u64::from(row.offset) + u64::from(row.len));
+        let start = u64::from(row.offset);
+        let end = u64::from(row.offset) + u64::from(row.len);
         let starts_in = |kept: &Fetched| kept.pack == row.pack && (kept.range.start..=kept.range.end).contains(&start);
         let kept = self.fetched.iter().rposition(starts_in).and_then(|position| self.fetched.remove(position));
         let fetched = match kept {
@@ -169,9 +172,11 @@ fn decode_trailer(mut bytes: &[u8], pack_len: u64) -> Result<([u8; 32], Range<u6
 }
 
 fn decode_table(mut bytes: &[u8], chunks_end: u64) -> Result<Vec<Row>, DecodeError> {
-    let (mut rows, mut offset) = (Vec::new(), HEADER_LEN as u32);
+    let mut rows = Vec::new();
+    let mut offset = HEADER_LEN as u32;
     while !bytes.is_empty() {
-        let (prefix, _) = (take(WHAT, &mut bytes)?, take::<24>(WHAT, &mut bytes)?);
+        let prefix = take(WHAT, &mut bytes)?;
+        let _ = take::<24>(WHAT, &mut bytes)?;
         let len = u32::from_le_bytes(take(WHAT, &mut bytes)?);
         rows.push(Row { prefix, pack: 0, offset, len });
         offset = offset.saturating_add(len);

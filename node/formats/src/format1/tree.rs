@@ -69,7 +69,8 @@ pub enum Kind {
 
 /// Decodes a node of a directory. Every name must be a single path component, so that no entry can leave its directory.
 pub fn decode_node(bytes: &[u8]) -> Result<Vec<Entry>, DecodeError> {
-    let (mut rest, mut entries) = (body(NODE, b"nuthtree", bytes)?, Vec::new());
+    let mut rest = body(NODE, b"nuthtree", bytes)?;
+    let mut entries = Vec::new();
     while !rest.is_empty() {
         let (entry, after) =
             codec::decode_first::<Entry>(rest).ok_or_else(|| malformed(NODE, "an entry cannot be decoded"))?;

@@ -111,7 +111,9 @@ impl FileReader {
         len: u64,
         content: &Content,
     ) -> Result<(Self, Vec<Range<u64>>), RepoError> {
-        let (mut cursor, mut holes, mut offset) = (Cursor::new(content), Vec::<Range<u64>>::new(), 0_u64);
+        let mut cursor = Cursor::new(content);
+        let mut holes = Vec::<Range<u64>>::new();
+        let mut offset = 0_u64;
         while let Some(reference) = cursor.next(chunks).await.map_err(|error| about(path, &error))? {
             let end = offset.saturating_add(reference.len.into());
             match holes.last_mut() {

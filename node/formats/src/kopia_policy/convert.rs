@@ -44,7 +44,8 @@ pub fn convert(export: &Export) -> Vec<Converted> {
 }
 
 fn convert_cluster(export: &Export) -> Converted {
-    let (target, mut findings) = (Target::default(), Findings::default());
+    let target = Target::default();
+    let mut findings = Findings::default();
     match export.0.get(&target) {
         Some(policy) => findings.add_unconverted(&target, policy),
         None => findings.add(&target, "policy", "The export has no global policy, so Kopia's defaults were assumed."),
@@ -66,8 +67,10 @@ fn convert_cluster(export: &Export) -> Converted {
 }
 
 fn convert_host(export: &Export, host: &str, cluster: &Settings) -> Converted {
-    let (machine, mut findings) = (Target::host(host), Findings::default());
-    let (mut accounts, mut paths) = (vec![&machine], Vec::new());
+    let machine = Target::host(host);
+    let mut findings = Findings::default();
+    let mut accounts = vec![&machine];
+    let mut paths = Vec::new();
     let following = export.0.range(machine.clone()..);
     for (target, policy) in following.take_while(|(target, _)| target.host == host) {
         findings.add_unconverted(target, policy);
@@ -108,7 +111,8 @@ fn convert_host(export: &Export, host: &str, cluster: &Settings) -> Converted {
     }
     settings.retain(|name, setting| cluster.get(name) != Some(setting));
     let global = added_exclusions(cluster);
-    let (mut remove, mut add) = (Vec::<String>::new(), Vec::<String>::new());
+    let mut remove = Vec::<String>::new();
+    let mut add = Vec::<String>::new();
     if files.ignore != export.effective(&Target::default()).files.ignore {
         // In Kopia the host's rules replace the global ones.
         add = patterns::convert(&files.ignore, Base::Unknown, &machine, &mut findings);
@@ -163,10 +167,12 @@ fn path_sections(
 ) -> BTreeMap<String, Settings> {
     let mut sections = BTreeMap::new();
     for target in sources.iter().chain(subdirectories) {
-        let (mut files, is_source) = (export.effective(target).files, sources.contains(target));
+        let mut files = export.effective(target).files;
+        let is_source = sources.contains(target);
         if let Some(policy) = export.0.get(*target).filter(|_| !is_source) {
             // Inside a source, Kopia adds a directory's rules to those above it, and does not inherit this switch.
-            (files.ignore, files.one_file_system) = (policy.files.ignore.clone(), policy.files.one_file_system);
+            files.ignore = policy.files.ignore.clone();
+            files.one_file_system = policy.files.one_file_system;
         }
         let base = if is_source { Base::Source(&target.path) } else { Base::Subdirectory(&target.path) };
         let exclude = patterns::convert(&files.ignore, base, target, findings);

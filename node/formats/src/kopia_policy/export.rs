@@ -153,7 +153,8 @@ impl Export {
 
     /// Resolves a target as Kopia does: the most specific value wins, also for lists, and only times of day accumulate.
     pub fn effective(&self, target: &Target) -> Effective {
-        let (mut chain, defaults) = (Vec::new(), defaults());
+        let mut chain = Vec::new();
+        let defaults = defaults();
         for policy in target.ancestors().iter().filter_map(|target| self.0.get(target)).chain([&defaults]) {
             chain.push(policy);
             if policy.no_parent {

@@ -71,7 +71,9 @@ fn convert_rule(rule: &str, base: Base<'_>) -> Result<String, String> {
 }
 
 fn escape_braces(glob: &str) -> String {
-    let (mut escaped, mut follows_backslash, mut is_in_class) = (String::new(), false, false);
+    let mut escaped = String::new();
+    let mut follows_backslash = false;
+    let mut is_in_class = false;
     for character in glob.chars() {
         match character {
             _ if follows_backslash => {}

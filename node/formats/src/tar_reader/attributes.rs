@@ -32,7 +32,8 @@ pub fn metadata(
     problems: &mut Vec<String>,
 ) -> io::Result<ImportMetadata> {
     let old = header.as_old();
-    let (uid, gid) = (number(records, "uid", &old.uid)?, number(records, "gid", &old.gid)?);
+    let uid = number(records, "uid", &old.uid)?;
+    let gid = number(records, "gid", &old.gid)?;
     remember(&mut owners.users, uid, records.get("uname").or(header.username_bytes()).unwrap_or_default());
     remember(&mut owners.groups, gid, records.get("gname").or(header.groupname_bytes()).unwrap_or_default());
     let mtime = match records.time("mtime")? {
@@ -86,7 +87,8 @@ fn remember(names: &mut BTreeMap<u32, Blob>, id: u32, name: &[u8]) {
 
 /// GNU tar and Go write `SCHILY.xattr` records. libarchive writes its own, and may repeat them in that form.
 fn xattrs(records: &Records) -> io::Result<Vec<Xattr>> {
-    let (mut plain, mut encoded) = (Vec::new(), Vec::new());
+    let mut plain = Vec::new();
+    let mut encoded = Vec::new();
     let xattr = |name, value| Xattr { name: Blob(name), value: Blob(value) };
     for (key, value) in records.iter() {
         if let Some(name) = key.strip_prefix(b"SCHILY.xattr.") {

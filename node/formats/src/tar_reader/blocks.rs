@@ -45,7 +45,8 @@ impl Blocks {
         }
         let padding = self.position.next_multiple_of(BLOCK_BYTES as u64) - self.position;
         self.exact(&mut block[..padding as usize])?;
-        let (start, mut header) = (self.position, Header::new_old());
+        let start = self.position;
+        let mut header = Header::new_old();
         let len = self.fill(header.as_mut_bytes())?;
         let bytes = &header.as_bytes()[..len];
         if len == BLOCK_BYTES && has_valid_checksum(&header) {

@@ -61,7 +61,8 @@ impl Archive {
 
     /// Reads headers up to that of the next entry, and returns it with the records that extend it.
     fn next_header(&mut self) -> io::Result<Option<(Header, Records)>> {
-        let (mut records, mut is_extended) = (self.global.clone(), false);
+        let mut records = self.global.clone();
+        let mut is_extended = false;
         loop {
             let Some(header) = self.blocks.header()? else {
                 return match (is_extended, self.listed) {

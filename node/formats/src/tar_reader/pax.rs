@@ -91,7 +91,8 @@ fn time(text: &[u8]) -> Option<FileTime> {
     if !fraction.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
-    let (secs, nanos): (i64, u32) = (whole.parse().ok()?, format!("{fraction:0<9.9}").parse().ok()?);
+    let secs: i64 = whole.parse().ok()?;
+    let nanos: u32 = format!("{fraction:0<9.9}").parse().ok()?;
     match whole.starts_with('-') && nanos > 0 {
         true => Some(FileTime { secs: secs.checked_sub(1)?, nanos: 1_000_000_000 - nanos }),
         false => Some(FileTime { secs, nanos }),

@@ -75,7 +75,9 @@ fn map_in_records(records: &Records) -> io::Result<Vec<u64>> {
 /// Format 1.0 starts the content with the number of runs and then the map, one number on each line, padded to whole
 /// blocks. Returns the map and the bytes that it took.
 fn map_in_content(blocks: &mut Blocks) -> io::Result<(Vec<u64>, u64)> {
-    let (mut numbers, mut line, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut numbers = Vec::new();
+    let mut line = Vec::new();
+    let mut bytes = 0;
     loop {
         let mut block = [0; BLOCK_BYTES];
         if blocks.content(&mut block)? < BLOCK_BYTES {
@@ -102,7 +104,9 @@ fn map_in_content(blocks: &mut Blocks) -> io::Result<(Vec<u64>, u64)> {
 /// Turns a map into holes. The runs must be in order, lie within the file, and add up to the stored bytes.
 fn with_holes(len: u64, map: &[u64], stored: u64) -> io::Result<ImportKind> {
     let (runs, odd) = map.as_chunks::<2>();
-    let (mut holes, mut end, mut data) = (Vec::new(), 0, 0);
+    let mut holes = Vec::new();
+    let mut end = 0;
+    let mut data = 0;
     for &[offset, length] in runs {
         let run_end = offset.checked_add(length).filter(|run_end| offset >= end && *run_end <= len);
         holes.push(end..offset);

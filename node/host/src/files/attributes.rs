@@ -65,7 +65,8 @@ impl Of<'_> {
     }
 
     fn set_owner(&self, (uid, gid): (u32, u32)) -> rustix::io::Result<()> {
-        let (uid, gid) = ((uid != NO_ID).then(|| Uid::from_raw(uid)), (gid != NO_ID).then(|| Gid::from_raw(gid)));
+        let uid = (uid != NO_ID).then(|| Uid::from_raw(uid));
+        let gid = (gid != NO_ID).then(|| Gid::from_raw(gid));
         // A user namespace or a file server may know only one of the two.
         self.chown(uid, gid).or_else(|_| self.chown(None, gid).and(self.chown(uid, None)))
     }

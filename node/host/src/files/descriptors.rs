@@ -113,7 +113,8 @@ mod tests {
     };
 
     fn start(most: usize) -> (tempfile::TempDir, Arc<Descriptors>, HostDirectory) {
-        let (ground, all) = (tempfile::tempdir().unwrap(), Arc::new(Descriptors::new(most)));
+        let ground = tempfile::tempdir().unwrap();
+        let all = Arc::new(Descriptors::new(most));
         let start = HostDirectory::start(open_path::start(ground.path()).unwrap(), all.clone());
         (ground, all, start)
     }
@@ -140,7 +141,8 @@ mod tests {
     #[test]
     fn a_directory_that_was_closed_is_the_same_or_an_error() {
         let (ground, _, start) = start(2);
-        let (sub, away) = (ground.path().join("sub"), ground.path().join("away"));
+        let sub = ground.path().join("sub");
+        let away = ground.path().join("away");
         let held = start.create_dir(Name::new("sub").unwrap()).unwrap();
         let file = Name::new("file").unwrap();
         for number in 0..9 {

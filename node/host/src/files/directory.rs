@@ -104,7 +104,8 @@ impl Opened {
 
     fn descriptor(self: &Arc<Self>) -> io::Result<Arc<Descriptor>> {
         self.used.store(true, Ordering::Relaxed);
-        let (mut closed, mut directory) = (Vec::new(), self);
+        let mut closed = Vec::new();
+        let mut directory = self;
         let mut reached = loop {
             if let Slot::Open(descriptor) = &*lock(&directory.descriptor) {
                 break descriptor.clone();

@@ -15,7 +15,8 @@ const LISTS_BYTES_MAX: u64 = 512 << 20;
 /// The inodes of all files with a shared writable mapping, skipping processes that exit or are inaccessible. Returns
 /// `None` if the lists reach `LISTS_BYTES_MAX`.
 pub fn mapped() -> Option<BTreeSet<u64>> {
-    let (mut inodes, mut left) = (BTreeSet::new(), LISTS_BYTES_MAX);
+    let mut inodes = BTreeSet::new();
+    let mut left = LISTS_BYTES_MAX;
     // Where there is no /proc, nothing is known of maps.
     for process in read_dir("/proc").into_iter().flatten().flatten() {
         if process.file_name().as_bytes().iter().all(u8::is_ascii_digit)

@@ -102,7 +102,8 @@ mod tests {
         for (kind, file_type) in [(Kind::File, FileType::RegularFile), (Kind::Fifo, FileType::Fifo)] {
             let ground = tempfile::tempdir().unwrap();
             let (directory, _) = open_path::start(ground.path()).unwrap();
-            let (at, name) = (directory.as_fd(), |text: &'static str| Name::new(text).unwrap());
+            let at = directory.as_fd();
+            let name = |text: &'static str| Name::new(text).unwrap();
             let mode_of = |text: &str| stat::at(at, text.as_ref()).unwrap().mode;
             system::create_node(at, "entry".as_ref(), file_type, 0).unwrap();
             let handle = NamedHandle::new(at, name("entry")).unwrap();

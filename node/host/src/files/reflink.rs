@@ -24,7 +24,8 @@ const DATABASE_SUFFIXES: [&str; 6] = ["-wal", "-journal", ".ibd", ".MYD", ".MYI"
 /// Whether a file is recognisably one of several that form a database. A clone would not match the others, and would
 /// only keep the backup from reporting that.
 fn is_database_part(directory: BorrowedFd<'_>, name: Name<'_>, file: &OwnedFd) -> bool {
-    let (name, mut header) = (name.as_os().to_string_lossy(), [0_u8; 16]);
+    let name = name.as_os().to_string_lossy();
+    let mut header = [0_u8; 16];
     DATABASE_SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
         || ["PG_VERSION", "../PG_VERSION", "ibdata1"].iter().any(|marker| stat::at(directory, marker.as_ref()).is_ok())
         || rustix::io::pread(file, &mut header[..], 0).is_ok() && header == *SQLITE_HEADER

@@ -82,7 +82,8 @@ fn grown(mut read: impl FnMut(&mut [u8]) -> rustix::io::Result<usize>) -> rustix
 pub fn write(of: &Of<'_>, kind: Kind, wanted: &[Xattr]) -> io::Result<Option<UnsupportedAttribute>> {
     let current = read(of)?;
     let mut current: BTreeMap<Blob, Blob> = current.into_iter().map(|xattr| (xattr.name, xattr.value)).collect();
-    let (mut failed, mut unsupported) = (None, None);
+    let mut failed = None;
+    let mut unsupported = None;
     for xattr @ Xattr { name, value } in wanted {
         if current.remove(name).is_some_and(|there| there == *value) {
             continue;

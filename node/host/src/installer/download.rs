@@ -27,7 +27,8 @@ pub struct Download<'a> {
 impl<'a> Download<'a> {
     /// Requests a file of at most `len_max` bytes.
     pub async fn begin(address: &'a str, len_max: u64) -> Result<Self, String> {
-        let (origin, total) = (http_client::origin(address)?, STALL + Duration::from_secs(len_max / BYTES_PER_SEC_MIN));
+        let origin = http_client::origin(address)?;
+        let total = STALL + Duration::from_secs(len_max / BYTES_PER_SEC_MIN);
         let client = http_client::client(&origin, RedirectPolicy::limited(REDIRECTS_MAX))?;
         let request = client.get(address).timeout(total).total_timeout(total);
         let response = timeout(STALL, request.send_response_stream()).await.map_err(|_| silent(address))?;

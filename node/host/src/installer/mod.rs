@@ -88,7 +88,8 @@ impl Drop for Directory {
 impl ThisProgram {
     /// Creates the installer and cleans up after an interrupted upgrade. The data directory must be locked.
     pub fn new(config: &Path, data: &Path) -> io::Result<Self> {
-        let (path, config) = (std::env::current_exe()?, std::path::absolute(config)?);
+        let path = std::env::current_exe()?;
+        let config = std::path::absolute(config)?;
         let this = Self { path, replaced: CancellationToken::new(), config, data: data.into() };
         [Form::Program, Form::Package].into_iter().for_each(|form| drop(Directory(this.staging(form))));
         if cfg!(windows) {
@@ -104,7 +105,8 @@ impl ThisProgram {
 
     /// Rolls back to the previous program.
     pub async fn take_back(&self) -> Result<(), String> {
-        let (previous, beside) = (self.previous(), self.staging(Form::Program));
+        let previous = self.previous();
+        let beside = self.staging(Form::Program);
         match package::find(&self.path).await? {
             Some(_) => package::replace_file(&previous, &beside, &self.path).await,
             None => copy(&previous, &beside, &self.path),
@@ -141,12 +143,14 @@ impl Installer for ThisProgram {
             Some(package) => (Form::Package, package.architecture),
             None => (program, std::env::consts::ARCH.into()),
         };
-        let (name, directory) = (form.name(version, &architecture), Arc::new(Directory::create(self.staging(form))?));
+        let name = form.name(version, &architecture);
+        let directory = Arc::new(Directory::create(self.staging(form))?);
         Ok(Box::new(Staged { program: self.clone(), form, name, directory }))
     }
 
     async fn get(&self, address: &str, len_max: usize) -> Result<Vec<u8>, String> {
-        let (mut download, mut bytes) = (Download::begin(address, len_max as u64).await?, Vec::new());
+        let mut download = Download::begin(address, len_max as u64).await?;
+        let mut bytes = Vec::new();
         while let Some(piece) = download.next().await? {
             bytes.extend_from_slice(piece);
         }
@@ -167,7 +171,8 @@ impl Candidate for Staged {
     }
 
     async fn fetch(&mut self, address: &str, len: u64) -> Result<Hash, String> {
-        let (path, mut hasher) = (self.file(), blake3::Hasher::new());
+        let path = self.file();
+        let mut hasher = blake3::Hasher::new();
         let mut download = Download::begin(address, len).await?;
         let mut file = File::create_new(&path).map_err(cannot("write", &path))?;
         while let Some(piece) = download.next().await? {
@@ -182,7 +187,8 @@ impl Candidate for Staged {
     }
 
     async fn trial_run(&mut self, timeout: Duration) -> Result<String, String> {
-        let (file, directory) = (self.file(), &self.directory.0);
+        let file = self.file();
+        let directory = &self.directory.0;
         let program = match self.form {
             Form::Package => package::unpack(&file, directory).await?,
             #[cfg(unix)]
@@ -199,7 +205,8 @@ impl Candidate for Staged {
     }
 
     async fn install(&mut self) -> Result<(), String> {
-        let (file, ThisProgram { path, replaced, .. }) = (self.file(), self.program.clone());
+        let file = self.file();
+        let ThisProgram { path, replaced, .. } = self.program.clone();
         let previous = self.program.previous();
         previous.parent().map(private_dir).transpose().map_err(cannot("create the directory for", &previous))?;
         // Copy the running executable, because the file at its path may have been replaced.

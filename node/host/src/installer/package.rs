@@ -40,7 +40,8 @@ pub async fn find(program: &Path) -> Result<Option<Package>, String> {
 
 /// Extracts a package without installing it, and returns the path of its program.
 pub async fn unpack(package: &Path, directory: &Path) -> Result<PathBuf, String> {
-    let (root, mut unpack) = (directory.join("root"), Command::new("dpkg-deb"));
+    let root = directory.join("root");
+    let mut unpack = Command::new("dpkg-deb");
     unpack.arg("--extract").arg(package).arg(&root).stdin(Stdio::null()).kill_on_drop(true);
     said("dpkg-deb", unpack.output().await).map(|_| root.join(PROGRAM))
 }

@@ -29,7 +29,8 @@ const SAID_BYTES: u64 = 4096;
 
 /// Runs a trial with its output in `directory`, and returns the program name that it reported.
 pub async fn run(program: &Path, config: &Path, directory: &Path, timeout: Duration) -> Result<String, String> {
-    let (printed, logged) = (directory.join("stdout"), directory.join("stderr"));
+    let printed = directory.join("stdout");
+    let logged = directory.join("stderr");
     let output = |path| File::create_new(path).map_err(cannot("create", path));
     let mut command = Command::new(program);
     command.args(["node", "run", "--config"]).arg(config).arg("--trial");
@@ -55,7 +56,8 @@ pub async fn run(program: &Path, config: &Path, directory: &Path, timeout: Durat
 }
 
 fn end_of(path: &Path) -> io::Result<String> {
-    let (mut file, mut bytes) = (File::options().read(true).open(path)?, Vec::new());
+    let mut file = File::options().read(true).open(path)?;
+    let mut bytes = Vec::new();
     file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(SAID_BYTES)))?;
     file.take(SAID_BYTES).read_to_end(&mut bytes)?;
     Ok(String::from_utf8_lossy(&bytes).into())

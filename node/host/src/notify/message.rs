@@ -53,7 +53,10 @@ pub fn label(alert: &Alert) -> &'static str {
 /// Returns the body, with one paragraph for each alert. Times are in UTC, because the reader's time zone is unknown.
 pub fn text(notice: &Notice) -> String {
     let paragraph = |alert: &Alert| {
-        let (headline, issue, id, since) = (headline(alert), &alert.condition.concern, alert.id(), alert.since);
+        let headline = headline(alert);
+        let issue = &alert.condition.concern;
+        let id = alert.id();
+        let since = alert.since;
         match alert.over {
             None => format!("{headline}\n{}\n{}\nStarted at {since} (alert {id}).", issue.text, issue.advice),
             Some(over) => format!(
@@ -99,7 +102,8 @@ pub struct AlertJson {
 impl AlertJson {
     /// Converts an alert from the ledger.
     pub fn new(alert: &Alert) -> Self {
-        let (condition, issue) = (&alert.condition, &alert.condition.concern);
+        let condition = &alert.condition;
+        let issue = &alert.condition.concern;
         Self {
             id: alert.id(),
             state: if alert.over.is_some() { "over" } else { "open" },

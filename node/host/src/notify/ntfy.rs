@@ -14,7 +14,9 @@ pub fn request(url: &str, own: &[(String, String)], notice: &Notice) -> (Vec<(St
     let query = url.split(['?', '&']).skip(1).filter_map(|pair| pair.split('=').next());
     let names: Vec<String> = own.iter().map(|(name, _)| name.as_str()).chain(query).map(str::to_lowercase).collect();
     let is_set = |aliases: &[&str]| names.iter().any(|name| aliases.contains(&name.trim_start_matches("x-")));
-    let (mut headers, title, text) = (own.to_vec(), message::title(notice), message::text(notice));
+    let mut headers = own.to_vec();
+    let title = message::title(notice);
+    let text = message::text(notice);
     if !is_set(&["priority", "prio", "p"]) {
         let priority = match message::severity(notice) {
             Some(Severity::Critical) => "high",
@@ -54,7 +56,8 @@ mod tests {
 
     #[test]
     fn the_settings_of_a_target_take_precedence() {
-        let (own, notice) = (vec![("Title".to_owned(), "Backups".to_owned())], message::sample());
+        let own = vec![("Title".to_owned(), "Backups".to_owned())];
+        let notice = message::sample();
         let sent = request(&format!("{URL}?priority=5"), &own, &notice);
         assert_eq!(sent, (own, message::render(TEMPLATE, &notice).unwrap()));
     }

@@ -7,8 +7,8 @@ use crate::http_client;
 /// Sends a body, or without one fetches the address.
 pub async fn send(url: &str, id: &str, headers: &[(String, String)], body: Option<String>) -> Result<(), String> {
     let origin = http_client::origin(url)?;
-    let (client, failed) =
-        (http_client::client(&origin, RedirectPolicy::none())?, |error| http_client::failed(&origin, &error));
+    let client = http_client::client(&origin, RedirectPolicy::none())?;
+    let failed = |error| http_client::failed(&origin, &error);
     let address = url.replace("{id}", id);
     let mut request = match body {
         None => client.get(address),

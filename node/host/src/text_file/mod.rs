@@ -97,7 +97,8 @@ pub fn words(kind: Text, text: &str) -> Vec<Zeroizing<String>> {
     let pieces = lower.split(|c: char| !c.is_alphanumeric() && c != '-').filter(|piece| !piece.is_empty());
     let pieces: Vec<&str> = pieces.collect();
     let word_at = |start: usize| {
-        let (mut word, mut garbled) = (Zeroizing::new(String::new()), None);
+        let mut word = Zeroizing::new(String::new());
+        let mut garbled = None;
         for piece in pieces[start..].iter().take(WRAPPED_LINES_MAX) {
             if !word.is_empty() && piece.starts_with(kind.prefix) {
                 break;

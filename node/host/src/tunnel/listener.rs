@@ -182,7 +182,8 @@ impl Server {
 /// cannot reach an orchestrator on its visitor's network.
 #[allow(clippy::result_large_err, reason = "the library defines this signature")]
 fn check_request(request: &Request, mut response: Response) -> Result<Response, ErrorResponse> {
-    let (headers, subprotocol) = (request.headers(), HeaderValue::from_static(SUBPROTOCOL));
+    let headers = request.headers();
+    let subprotocol = HeaderValue::from_static(SUBPROTOCOL);
     if headers.contains_key(ORIGIN) || headers.get(SEC_WEBSOCKET_PROTOCOL) != Some(&subprotocol) {
         let mut refusal = ErrorResponse::new(None);
         *refusal.status_mut() = StatusCode::FORBIDDEN;

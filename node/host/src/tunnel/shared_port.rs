@@ -36,7 +36,8 @@ impl SharedPort {
     /// Relays a connection until it ends. It calls `admitted` once the storage has answered, and so counts it.
     pub async fn pass_on(&self, mut client: TcpStream, from: IpAddr, admitted: impl FnOnce()) -> io::Result<()> {
         let mut storage = self.connect(from).await?;
-        let (mut first, mut hello) = ([0], vec![0; 2 << 10]);
+        let mut first = [0];
+        let mut hello = vec![0; 2 << 10];
         loop {
             let len = tokio::select! {
                 answered = storage.peek(&mut first) => if answered? > 0 { break } else { 0 },

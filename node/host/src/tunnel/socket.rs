@@ -93,7 +93,9 @@ impl Tunnel {
     /// Moves packets both ways, until the WebSocket ends, falls silent or sends anything else.
     pub async fn run<S: AsyncRead + AsyncWrite + Unpin>(mut self, websocket: WebSocketStream<S>) {
         let (mut sink, mut stream) = websocket.split();
-        let (peer, incoming, outgoing) = (self.peer, &self.queues.incoming, &mut self.outgoing);
+        let peer = self.peer;
+        let incoming = &self.queues.incoming;
+        let outgoing = &mut self.outgoing;
         let receive = async {
             while let Ok(Some(Ok(message))) = timeout(IDLE_TIMEOUT, stream.next()).await {
                 match message {

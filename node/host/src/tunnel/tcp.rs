@@ -106,7 +106,8 @@ pub(super) fn prepare(stream: &TcpStream) -> io::Result<()> {
 pub async fn relay(mut client: TcpStream, mut server: TcpStream) -> io::Result<()> {
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
-    let ((from_client, mut to_client), (from_server, mut to_server)) = (client.split(), server.split());
+    let (from_client, mut to_client) = client.split();
+    let (from_server, mut to_server) = server.split();
     let mut from_client = tokio::io::BufReader::with_capacity(RELAY_BUFFER_BYTES, from_client);
     let mut from_server = tokio::io::BufReader::with_capacity(RELAY_BUFFER_BYTES, from_server);
     tokio::select! {

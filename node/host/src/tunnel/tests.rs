@@ -36,7 +36,8 @@ fn send(socket: &dyn AsyncUdpSocket, destination: SocketAddr, contents: &[u8]) {
 }
 
 async fn receive(socket: &dyn AsyncUdpSocket) -> (SocketAddr, Vec<u8>) {
-    let (mut buffer, mut meta) = ([0; PACKET_BYTES_MAX], [RecvMeta::default()]);
+    let mut buffer = [0; PACKET_BYTES_MAX];
+    let mut meta = [RecvMeta::default()];
     let packet = std::future::poll_fn(|cx| socket.poll_recv(cx, &mut [IoSliceMut::new(&mut buffer)], &mut meta));
     timeout(TIMEOUT, packet).await.unwrap().unwrap();
     (meta[0].addr, buffer[..meta[0].len].to_vec())
@@ -63,7 +64,8 @@ async fn assert_closed(stream: &mut TcpStream) {
 #[tokio::test]
 async fn idle_tunnels_evict_each_other_but_not_an_authenticated_one() {
     let (listener, address) = listen().await;
-    let (client, server) = (WebSocketDialer.dial(&url(address)).await.unwrap(), listener.socket());
+    let client = WebSocketDialer.dial(&url(address)).await.unwrap();
+    let server = listener.socket();
     send(&*client, PEER, b"hello");
     let (peer, _) = receive(&*server).await;
     let _exemption = listener.exempt(peer);

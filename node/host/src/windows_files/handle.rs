@@ -83,8 +83,11 @@ fn open_for_metadata(at: Option<&File>, name: &[u16], mode: Mode<'_>) -> io::Res
 
 impl Handle for HostHandle {
     fn metadata(&self) -> io::Result<Metadata> {
-        let (basic, size, acl) = (self.basic()?, file_info::size(&self.file)?, os::acl_of(&self.file));
-        let (kind, inode) = (kind(&basic), file_info::id(&self.file)?);
+        let basic = self.basic()?;
+        let size = file_info::size(&self.file)?;
+        let acl = os::acl_of(&self.file);
+        let kind = kind(&basic);
+        let inode = file_info::id(&self.file)?;
         let (uid, shared) = acl.sole_writer().map_or_else(|| (acl.owner.uid(), 0o022), |uid| (uid, 0));
         let mode = match (kind, basic.created) {
             (Kind::Directory, UNFINISHED) => UNFINISHED_DIRECTORY_MODE,

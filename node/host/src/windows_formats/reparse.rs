@@ -81,7 +81,8 @@ fn print_name(native: &[u16]) -> Vec<u16> {
 }
 
 fn relative(target: &Path) -> io::Result<Vec<u16>> {
-    let (mut path, mut names) = (Vec::new(), Vec::new());
+    let mut path = Vec::new();
+    let mut names = Vec::new();
     for part in target.components() {
         match part {
             Component::RootDir => path.push(SEPARATOR),

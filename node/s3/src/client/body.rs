@@ -29,7 +29,8 @@ pub fn slices(
 ) -> impl stream::Stream<Item = Result<Bytes, Infallible>> {
     stream::unfold(body, move |mut rest| {
         let slice = rest.split_to(rest.len().min(SLICE_BYTES));
-        let (taken, throttle) = (taken.clone(), throttle.clone());
+        let taken = taken.clone();
+        let throttle = throttle.clone();
         Box::pin(async move {
             if let Some(throttle) = throttle {
                 throttle.admit(slice.len()).await;
@@ -112,7 +113,9 @@ pub async fn part_of(
 fn content_range(header: &str) -> Option<(u64, u64, u64)> {
     let (range, total) = header.strip_prefix("bytes ")?.split_once('/')?;
     let (first, last) = range.split_once('-')?;
-    let (first, last, total) = (first.parse().ok()?, last.parse().ok()?, total.parse().ok()?);
+    let first = first.parse().ok()?;
+    let last = last.parse().ok()?;
+    let total = total.parse().ok()?;
     (first <= last && last < total).then_some((first, last, total))
 }
 

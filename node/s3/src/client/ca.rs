@@ -30,7 +30,8 @@ mod tests {
             let made = rcgen::CertificateParams::new(vec!["x".into()]).unwrap().self_signed(&key).unwrap();
             (made.der().to_vec(), made.pem(), key.serialize_pem())
         };
-        let ((der, pem, key), (other_der, other_pem, _)) = (make(), make());
+        let (der, pem, key) = make();
+        let (other_der, other_pem, _) = make();
         assert_eq!(certificates(&der).unwrap(), std::slice::from_ref(&der));
         assert_eq!(certificates(format!("Words.\n{pem}{key}{other_pem}").as_bytes()).unwrap(), [der, other_der]);
         for nothing in ["", "words", &key, "-----BEGIN CERTIFICATE-----\n?\n-----END CERTIFICATE-----\n"] {

@@ -237,7 +237,8 @@ mod tests {
 
     #[test]
     fn retry_after_is_read_as_seconds_or_as_a_date() {
-        let (date, at_ms) = ("Thu, 01 Jan 2026 00:00:00 GMT", 1_767_225_600_000);
+        let date = "Thu, 01 Jan 2026 00:00:00 GMT";
+        let at_ms = 1_767_225_600_000;
         assert_eq!(retry_after("7", 0), Some(Duration::from_secs(7)));
         assert_eq!(retry_after(date, at_ms - 3000), Some(Duration::from_secs(3)));
         assert_eq!([retry_after(date, at_ms + 1), retry_after("soon", 0), retry_after("-1", 0)], [None; 3]);

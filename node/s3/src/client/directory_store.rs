@@ -56,7 +56,8 @@ pub fn directory_storage(path: &Path, name: &str) -> Result<Storage, String> {
 
 /// Searches breadth first, and stops at the first depth that has a repository.
 fn find_repositories(top: &Path) -> Vec<PathBuf> {
-    let (mut level, mut budget) = (vec![top.to_path_buf()], SEARCH_DIRECTORIES_MAX);
+    let mut level = vec![top.to_path_buf()];
+    let mut budget = SEARCH_DIRECTORIES_MAX;
     for _ in 0..=SEARCH_DEPTH_MAX {
         let found: Vec<PathBuf> = level.iter().filter(|path| suffix_in(path).is_some()).cloned().collect();
         if !found.is_empty() {
@@ -122,7 +123,8 @@ fn failure(path: &str, error: &io::Error) -> StoreError {
 }
 
 fn read(path: &Path, range: Range<u64>) -> io::Result<Bytes> {
-    let (mut file, mut bytes) = (os::open_for_reading(path)?, Vec::new());
+    let mut file = os::open_for_reading(path)?;
+    let mut bytes = Vec::new();
     file.seek(io::SeekFrom::Start(range.start))?;
     file.take(range.end.saturating_sub(range.start)).read_to_end(&mut bytes)?;
     Ok(bytes.into())
@@ -182,7 +184,9 @@ impl ObjectStore for DirectoryStore {
     }
 
     async fn list(&self, path: &str) -> Result<Vec<(String, u64)>, StoreError> {
-        let (root, below, suffix) = (self.root.clone(), path.trim_end_matches('/').to_owned(), self.suffix);
+        let root = self.root.clone();
+        let below = path.trim_end_matches('/').to_owned();
+        let suffix = self.suffix;
         let listed = run_blocking(&*self.blocking, move || {
             let mut files = Vec::new();
             walk(&root, &below, &mut files)?;

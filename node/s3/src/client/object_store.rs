@@ -111,7 +111,8 @@ impl S3ObjectStore {
     where
         A: Future<Output = Result<T, StoreError>>,
     {
-        let (give_up, mut attempt) = (self.clock.monotonic() + RETRY_TIMEOUT, 0);
+        let give_up = self.clock.monotonic() + RETRY_TIMEOUT;
+        let mut attempt = 0;
         loop {
             {
                 let result = request().await;
@@ -185,7 +186,10 @@ impl S3ObjectStore {
     async fn visit(&self, prefix: String, with_archived: bool, visit: &mut ListVisitor<'_>) -> Result<(), StoreError> {
         let place = &self.line.place;
         let what = format!("the listing of {prefix:?}");
-        let (mut token, mut tokens, mut first_keys, mut empty_pages) = (None, BTreeSet::new(), BTreeSet::new(), 0);
+        let mut token = None;
+        let mut tokens = BTreeSet::new();
+        let mut first_keys = BTreeSet::new();
+        let mut empty_pages = 0;
         loop {
             let page = self.page(&what, &prefix, token.as_deref()).await?;
             // Where much was deleted, pages may be empty, and others follow.

@@ -38,8 +38,10 @@ pub fn failure(what: &str, status: u16, code: Option<&str>, message: Option<&str
 /// Classifies the answer to an upload, which is the only request that can show a storage to be full.
 pub fn upload_failure(what: &str, status: u16, body: &[u8]) -> StoreError {
     let body = String::from_utf8_lossy(body);
-    let (code, message) = (element(&body, "Code"), element(&body, "Message"));
-    let (code, message) = (code.as_deref(), message.as_deref());
+    let code = element(&body, "Code");
+    let message = element(&body, "Message");
+    let code = code.as_deref();
+    let message = message.as_deref();
     if !is_full(status, code, message) {
         return failure(what, status, code, message);
     }
@@ -74,7 +76,8 @@ pub fn is_transient(status: u16) -> bool {
 /// Classifies a response by the error document in its body.
 pub fn failure_in(what: &str, status: u16, body: &[u8]) -> StoreError {
     let body = String::from_utf8_lossy(body);
-    let (code, message) = (element(&body, "Code"), element(&body, "Message"));
+    let code = element(&body, "Code");
+    let message = element(&body, "Message");
     failure(what, status, code.as_deref(), message.as_deref())
 }
 

@@ -76,7 +76,8 @@ impl TicketSigner {
         let request_path = self.place.request_path(&self.place.key(path)?);
         let url = format!("{}{request_path}", self.place.origin);
         let len_text = len.to_string();
-        let (form, checksum) = (self.place.form, data_encoding::BASE64.encode(&hash.0));
+        let form = self.place.form;
+        let checksum = data_encoding::BASE64.encode(&hash.0);
         // Clients do not send `host` themselves, but those of 0.1.0 refuse a ticket that lacks it.
         let mut given = vec![("host", self.place.host.as_str()), ("content-length", len_text.as_str())];
         given.extend(form.conditional.then_some(("if-none-match", "*")));

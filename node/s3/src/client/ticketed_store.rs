@@ -104,7 +104,8 @@ impl S3TicketedStore {
                 reason: format!("the ticket for {what} is damaged: {error}"),
             })?;
         }
-        let (sent, len) = (Arc::new(AtomicUsize::new(0)), body.len());
+        let sent = Arc::new(AtomicUsize::new(0));
+        let len = body.len();
         let send = request.body_stream(slices(body, sent.clone(), throttle)).send_response();
         let response = match select(Box::pin(send), Box::pin(self.0.stalled(&sent, len))).await {
             Either::Left((response, _)) => response.map_err(|error| self.0.broken(what, &error))?,

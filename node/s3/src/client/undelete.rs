@@ -101,7 +101,8 @@ async fn remove(store: &S3ObjectStore, marker: Version) -> Result<(), StoreError
 async fn list(store: &S3ObjectStore, prefix: &str, plan: &mut Plan) -> Result<(), StoreError> {
     let what = format!("the listing of the versions below {prefix:?}");
     let max_keys = PAGE_KEYS.to_string();
-    let (mut after, mut pages_without_progress) = (None::<(String, String)>, 0);
+    let mut after = None::<(String, String)>;
+    let mut pages_without_progress = 0;
     loop {
         let mut query = vec![("versions", ""), ("max-keys", &max_keys), ("prefix", prefix)];
         if let Some((key, version)) = &after {
@@ -227,7 +228,8 @@ mod tests {
                 let mut page = VersionPage::default();
                 for &(key, time, size) in chunk {
                     let is_latest = std::mem::replace(&mut previous, key) != key;
-                    let (key, version_id) = (key.to_owned(), time.to_string());
+                    let key = key.to_owned();
+                    let version_id = time.to_string();
                     let entry = Version { key, version_id, is_latest, last_modified: UnixMillis(time), size };
                     if size == 0 { &mut page.markers } else { &mut page.versions }.push(entry);
                 }

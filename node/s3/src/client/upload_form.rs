@@ -83,7 +83,8 @@ pub async fn detect(
     for form in UploadForm::candidates(can_lock) {
         let mut candidate = storage.clone();
         form.write_to(&mut candidate);
-        let (store, path) = (storages.s3_store(&candidate, credential)?.retrying(), deletion::fresh_path());
+        let store = storages.s3_store(&candidate, credential)?.retrying();
+        let path = deletion::fresh_path();
         match store.put_new(&path, Bytes::from_static(BODY)).await {
             Ok(()) => {
                 // The probe reports a credential that may not delete.

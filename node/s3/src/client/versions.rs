@@ -60,7 +60,9 @@ pub fn parse(body: &[u8]) -> Result<VersionPage, String> {
     let text = std::str::from_utf8(body).map_err(|error| error.to_string())?;
     let document: Document = quick_xml::de::from_str(text).map_err(|error| error.to_string())?;
     let mut page = VersionPage::default();
-    let (mut is_truncated, mut next_key, mut next_version) = (None, String::new(), String::new());
+    let mut is_truncated = None;
+    let mut next_key = String::new();
+    let mut next_version = String::new();
     for element in document.elements {
         match element {
             Element::IsTruncated(value) => is_truncated = Some(value),

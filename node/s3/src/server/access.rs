@@ -50,7 +50,8 @@ impl Access {
     /// Reads the credential, or makes it.
     pub fn credential(&self, rng: &dyn Rng) -> io::Result<StorageCredential> {
         let text = self.read_or_make(CREDENTIALS, || {
-            let (access, secret) = (HEXLOWER.encode(&rng.array::<10>()), HEXLOWER.encode(&rng.array::<20>()));
+            let access = HEXLOWER.encode(&rng.array::<10>());
+            let secret = HEXLOWER.encode(&rng.array::<20>());
             Ok(format!("[default]\naws_access_key_id = {access}\naws_secret_access_key = {secret}\n"))
         })?;
         let value = |name: &str| {
@@ -78,7 +79,8 @@ impl Access {
         let ca_key = KeyPair::from_pem(&ca_key).map_err(|error| self.damaged(CA_KEY, &error.to_string()))?;
         let mut ca = CertificateParams::default();
         ca.distinguished_name = common_name("Nuthatch storage CA");
-        (ca.is_ca, ca.key_usages) = (IsCa::Ca(BasicConstraints::Constrained(0)), vec![KeyUsagePurpose::KeyCertSign]);
+        ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        ca.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         self.read_or_make(CA, || Ok(ca.self_signed(&ca_key)?.pem()))?;
         let issue = || {
             let mut server = CertificateParams::new([names, &["localhost".into(), "127.0.0.1".into()]].concat())?;
@@ -112,7 +114,8 @@ impl Access {
     }
 
     fn damaged(&self, name: &str, why: &str) -> io::Error {
-        let (file, directory) = (self.0.join(name), self.0.display());
+        let file = self.0.join(name);
+        let directory = self.0.display();
         let advice = "start the storage again, and run `nuthatch storage add --adopt` with the new files";
         let text = format!("{} is damaged ({why}). Remove {directory}, {advice}", file.display());
         io::Error::new(io::ErrorKind::InvalidData, text)
@@ -140,7 +143,9 @@ mod tests {
             access.certificate(&[name.into()]).unwrap().acceptor().unwrap();
             [CA, SERVER].map(|file| access.read(file).unwrap().unwrap())
         };
-        let (first, same, other) = (issue("nas.lan"), issue("nas.lan"), issue("192.0.2.7"));
+        let first = issue("nas.lan");
+        let same = issue("nas.lan");
+        let other = issue("192.0.2.7");
         assert_eq!(first, same);
         assert!(first[0] == other[0] && first[1] != other[1]);
     }

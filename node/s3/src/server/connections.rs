@@ -42,7 +42,8 @@ struct State {
 
 impl Connections {
     pub fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
-        let (strangers, others) = (Mutex::new(Slots::new(UNAUTHENTICATED_MAX)), watch::Sender::new(0));
+        let strangers = Mutex::new(Slots::new(UNAUTHENTICATED_MAX));
+        let others = watch::Sender::new(0);
         Arc::new(Self { clock, unauthenticated: strangers, others })
     }
 

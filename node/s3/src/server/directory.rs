@@ -131,7 +131,8 @@ impl Directory {
     pub fn open(path: &Path) -> io::Result<Self> {
         private_dir(path)?;
         let lock = lock_file(&path.join("lock"))?;
-        let (buckets, drafts) = (path.join(BUCKETS), path.join("drafts"));
+        let buckets = path.join(BUCKETS);
+        let drafts = path.join("drafts");
         private_dir(&buckets)?;
         private_dir(&drafts)?;
         let mut next = 0;

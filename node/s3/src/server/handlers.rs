@@ -88,7 +88,8 @@ impl Handlers {
         bucket: &str,
         work: impl FnOnce(&Directory, &str) -> io::Result<T> + Send + 'static,
     ) -> S3Result<T> {
-        let (directory, bucket) = (self.directory.clone(), bucket.to_string());
+        let directory = self.directory.clone();
+        let bucket = bucket.to_string();
         run_blocking(threads, move || match work(&directory, &bucket) {
             Err(error) if error.kind() == io::ErrorKind::NotFound && !directory.has_bucket(&bucket) => {
                 Err(s3_error!(NoSuchBucket, "there is no bucket {bucket}"))
@@ -122,7 +123,8 @@ impl S3 for Handlers {
         let key = key_of(&input.key)?;
         let body = input.body.ok_or_else(|| s3_error!(IncompleteBody))?;
         // The answer comes before the body, so that it need not be sent.
-        let (early, len) = (key.clone(), input.content_length.and_then(|len| u64::try_from(len).ok()).unwrap_or(0));
+        let early = key.clone();
+        let len = input.content_length.and_then(|len| u64::try_from(len).ok()).unwrap_or(0);
         let admit = move |directory: &Directory, bucket: &str| match directory.has(bucket, &early)? {
             true => Err(io::ErrorKind::AlreadyExists.into()),
             false => directory.reserve.admit(&early, len),
@@ -261,7 +263,8 @@ impl Handlers {
 /// The next pieces of a body, about `BUFFER_BYTES` in all; none at its end, which
 /// is reached only if length and hash are what was signed.
 async fn gather(body: &mut StreamingBlob) -> S3Result<Vec<Bytes>> {
-    let (mut pieces, mut len) = (Vec::new(), 0);
+    let mut pieces = Vec::new();
+    let mut len = 0;
     while len < BUFFER_BYTES {
         match timeout(STALL, body.next()).await {
             Ok(Some(Ok(piece))) => {

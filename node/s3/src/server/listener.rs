@@ -59,7 +59,8 @@ impl Listener {
     /// Serves until it is to stop, then lets the connections finish for `grace`.
     pub async fn serve(self, grace: Duration) {
         let Self { listener, tls, service, clock, mut stopping } = self;
-        let (all, mut connections) = (Connections::new(clock.clone()), JoinSet::new());
+        let all = Connections::new(clock.clone());
+        let mut connections = JoinSet::new();
         loop {
             let accepted = tokio::select! {
                 _ = stopping.wait_for(|stop| *stop) => break,
@@ -72,7 +73,9 @@ impl Listener {
             match accepted {
                 Ok((stream, from)) => {
                     let Some(connection) = all.open(from.ip()) else { continue };
-                    let (tls, service, stopping) = (tls.clone(), service.clone(), stopping.clone());
+                    let tls = tls.clone();
+                    let service = service.clone();
+                    let stopping = stopping.clone();
                     connections.spawn(async move {
                         // It counts until its socket is closed.
                         let connection = Arc::new(connection);

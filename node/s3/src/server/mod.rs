@@ -109,7 +109,8 @@ impl Actor for StorageActor {
         let files = settings.tls.clone();
         let tls = run_blocking(&*blocking, move || files.map(|files| files.acceptor()).transpose()).await?;
         let directory = open_with_retries(&settings, &*blocking, &*clock).await?;
-        let (path, trash_clock) = (settings.directory.clone(), clock.clone());
+        let path = settings.directory.clone();
+        let trash_clock = clock.clone();
         let trash = Arc::new(run_blocking(&*blocking, move || Trash::open(&path, trash_clock)).await?);
         let listener = TcpListener::bind(settings.listen).await.map_err(|error| {
             io::Error::new(error.kind(), format!("it cannot listen on {}: {error}", settings.listen))
@@ -171,7 +172,8 @@ async fn open_with_retries(
 ) -> io::Result<Directory> {
     let mut tries = 0;
     loop {
-        let (path, bucket) = (settings.directory.clone(), settings.bucket.clone());
+        let path = settings.directory.clone();
+        let bucket = settings.bucket.clone();
         let opened = run_blocking(blocking, move || {
             let directory = Directory::open(&path)?;
             directory.create_bucket(&bucket)?;

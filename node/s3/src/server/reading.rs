@@ -63,7 +63,8 @@ impl Read {
 /// The bytes `range` of a file, read as they are taken.
 pub fn send(blocking: Arc<dyn Blocking>, read: Read, file: File, range: std::ops::Range<u64>) -> StreamingBlob {
     let frames = stream::try_unfold((Arc::new(file), range), move |(file, range)| {
-        let (blocking, read) = (blocking.clone(), read.clone());
+        let blocking = blocking.clone();
+        let read = read.clone();
         async move {
             if range.is_empty() {
                 return Ok::<_, io::Error>(None);
@@ -96,9 +97,11 @@ mod tests {
     fn no_object_takes_all_threads() {
         let reads = Reads::default();
         let one = reads.begin("one".into()).unwrap();
-        let (pool, hanging) = (ThreadPool::of(READS_MAX).unwrap(), Arc::new(Barrier::new(READS_MAX + 1)));
+        let pool = ThreadPool::of(READS_MAX).unwrap();
+        let hanging = Arc::new(Barrier::new(READS_MAX + 1));
         for _ in 0..READS_MAX {
-            let (read, hanging) = (one.clone(), hanging.clone());
+            let read = one.clone();
+            let hanging = hanging.clone();
             pool.start(Box::new(move || _ = read.during(|| hanging.wait())));
         }
         while reads.begin("one".into()).is_ok() {

@@ -119,7 +119,8 @@ mod tests {
 
     #[test]
     fn only_backup_data_is_refused_whatever_the_prefix() {
-        let (domain, lease) = (DomainId([1; 16]), LeaseId { incarnation: 1, index: 7 << 16 });
+        let domain = DomainId([1; 16]);
+        let lease = LeaseId { incarnation: 1, index: 7 << 16 };
         let own = ObjectName { lease, hash: Sha256([2; 32]) };
         let claimed = ObjectName { lease: lease.of_claim(), ..own };
         for (path, expected) in [

@@ -84,11 +84,12 @@ mod tests {
     #[test]
     fn renaming_in_place_of_linking_never_overwrites() {
         let root = tempfile::TempDir::new().unwrap();
-        let (object, draft) = (root.path().join("object"), |name: &'static str| {
+        let object = root.path().join("object");
+        let draft = |name: &'static str| {
             let mut draft = TempFile::create(root.path().join(name)).unwrap();
             draft.write(&[name.into()]).unwrap();
             draft
-        });
+        };
         draft("first").rename(&object).unwrap();
         assert_eq!(draft("second").rename(&object).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
         assert_eq!(std::fs::metadata(&object).unwrap().len(), 5);

@@ -101,7 +101,8 @@ impl EncryptedKeyFile {
         let public = self.public()?;
         let encrypted = HEXLOWER.decode(self.sealed.as_bytes()).map_err(|_| damaged())?;
         for spelling in passphrase.spellings() {
-            let (key, mut buffer) = (self.kdf.derive(spelling)?, Zeroizing::new(encrypted.clone()));
+            let key = self.kdf.derive(spelling)?;
+            let mut buffer = Zeroizing::new(encrypted.clone());
             if encryption::open_in_place(name, &key, &encryption::nonce(0), &public.0, &mut buffer).is_ok() {
                 return Ok(Signer::from_seed(buffer.as_slice().try_into().map_err(|_| damaged())?));
             }
@@ -127,7 +128,8 @@ mod tests {
         file.open(KeyKind::Root, &composed).unwrap();
 
         // Release 0.1.0 derived the key from the bytes as they were typed.
-        let (key, mut buffer) = (file.kdf.derive("cafe\u{301}").unwrap(), vec![7; 32]);
+        let key = file.kdf.derive("cafe\u{301}").unwrap();
+        let mut buffer = vec![7; 32];
         encryption::seal_in_place(&key, &encryption::nonce(0), &file.public().unwrap().0, &mut buffer);
         file.sealed = HEXLOWER.encode(&buffer);
         file.open(KeyKind::Root, &decomposed).unwrap();

@@ -24,7 +24,8 @@ pub struct NewKeysReport {
 /// Uploads the new key ring, which puts it in escrow if the machine consents, and points out an unsaved recovery kit.
 pub async fn finish(client: &mut Client, output: Output) -> NewKeysReport {
     let custody = custody::deposit(client, output).await.unwrap_or_default();
-    let (enrollment, keys) = (client.enrollment(), client.profile().present());
+    let enrollment = client.enrollment();
+    let keys = client.profile().present();
     if keys.has_new_kit() && !keys.is_kit_kept() {
         output.note(NEW_KIT);
     }

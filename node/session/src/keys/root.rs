@@ -44,13 +44,15 @@ pub fn furnish(
         CliError::invalid(format!("{} is not a root key file", text::safe_path(file)))
             .hint("Give a copy of the file root.json from the operator's directory.")
     })?;
-    let (root, home, mut trust) =
-        (sealed.open(KeyKind::Root, passphrase)?, Home::of(env), sealed.trust(addresses.to_vec())?);
+    let root = sealed.open(KeyKind::Root, passphrase)?;
+    let home = Home::of(env);
+    let mut trust = sealed.trust(addresses.to_vec())?;
     let mut cluster = "cluster".to_owned();
     match home.admin() {
         Ok((_, known)) if known.trust()?.root == trust.root => {
             let before = known.trust()?;
-            (cluster, trust.keyset_floor) = (known.name, before.keyset_floor);
+            cluster = known.name;
+            trust.keyset_floor = before.keyset_floor;
             trust.later_root = before.later_root;
             trust.addresses.extend(before.addresses.into_iter().filter(|address| !addresses.contains(address)));
         }

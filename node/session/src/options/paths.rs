@@ -29,7 +29,8 @@ pub fn local(typed: &Path) -> Result<StoredPathBuf, CliError> {
 
 /// Like [`local`], in the form that the operating system takes.
 pub fn on_host(typed: &Path) -> Result<PathBuf, CliError> {
-    let (stored, text) = (from_typed(typed.as_os_str()), typed.to_string_lossy());
+    let stored = from_typed(typed.as_os_str());
+    let text = typed.to_string_lossy();
     let refuse = |reason: &str| CliError::usage(format!("{} {reason}", safe_path(typed)));
     let names_drive = !typed.is_absolute() && is_windows(&stored);
     if !cfg!(windows) {

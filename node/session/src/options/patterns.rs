@@ -105,7 +105,8 @@ impl Shell {
     /// except that `./rest` is relative to the roots if it would otherwise be outside all of them.
     fn resolve_relative<'a>(&self, body: &'a str, roots: &[&Path]) -> Result<(PathBuf, &'a str), &'static str> {
         let mut base = self.directory.clone().ok_or("the working directory is unknown; write the full path")?;
-        let (mut rest, mut has_left) = (body, false);
+        let mut rest = body;
+        let mut has_left = false;
         while let Some((dots @ ("." | ".."), after)) = rest.split_once('/') {
             if dots == ".." {
                 base.pop();

@@ -39,7 +39,8 @@ impl From<RunningBackup> for RunningJson {
 
 /// The progress of a running backup, or the reason why it waits.
 pub fn of_backup(backup: &RunningBackup, now: UnixMillis) -> String {
-    let (files, bytes) = (human::counted(backup.files, "file"), human::bytes(backup.bytes));
+    let files = human::counted(backup.files, "file");
+    let bytes = human::bytes(backup.bytes);
     let percent = backup.percent().map(|percent| format!("{percent}%, ")).unwrap_or_default();
     let done = format!("{percent}{files}, {bytes}, {} uploaded", human::bytes(backup.uploaded));
     match backup.waits {

@@ -77,7 +77,8 @@ fn read_settings(mut table: Table) -> Result<Settings, String> {
             }
             Toml::Table(mut parts) => {
                 let only = parts.remove("only");
-                let (replace, add) = (only.is_some(), texts(&name, only.or_else(|| parts.remove("add")))?);
+                let replace = only.is_some();
+                let add = texts(&name, only.or_else(|| parts.remove("add")))?;
                 let remove = texts(&name, if replace { None } else { parts.remove("remove") })?;
                 if !parts.is_empty() {
                     return Err(format!("{name} accepts either `only`, or `add` and `remove`"));

@@ -35,7 +35,8 @@ pub fn summary(storage: &StorageHealth) -> String {
     let Some(space) = storage.space else {
         return format!("{} stored; its capacity is unknown", human::bytes(storage.stored));
     };
-    let (capacity, free) = (human::bytes(space.capacity), human::bytes(space.free));
+    let capacity = human::bytes(space.capacity);
+    let free = human::bytes(space.free);
     if space.free == 0 {
         return format!("full, with a capacity of {capacity}");
     }

@@ -62,7 +62,8 @@ struct PlannedDeletion<'a> {
 impl Deletion {
     /// Examines the target of a restore that has not started yet.
     pub async fn plan(reader: &mut dyn Reader, request: &RestoreRequest, output: Output) -> Result<Self, CliError> {
-        let (context, cancel) = (reader.reading(&request.snapshot).await?, CancellationToken::new());
+        let context = reader.reading(&request.snapshot).await?;
+        let cancel = CancellationToken::new();
         let job = RestoreJob {
             snapshot: request.snapshot.commit.object,
             segments: reader.segments(&request.snapshot).await?,
@@ -105,7 +106,8 @@ impl Deletion {
     /// Deletes the planned paths, unless the restore had errors. Stale journals that it deletes are taken out of the
     /// restore's problems.
     pub async fn execute(self, restored: &mut RestoreOutcome, output: Output) -> Result<DeletionReport, CliError> {
-        let (spared, cancel) = (self.plan.spared, CancellationToken::new());
+        let spared = self.plan.spared;
+        let cancel = CancellationToken::new();
         let journals = self.plan.stale_journals(restored);
         let deleting = Box::pin(self.plan.execute(&self.context, restored, cancel.clone()));
         let shown = Shown { verb: "deleting", moved: "fetched", bytes_total: None };
@@ -134,14 +136,17 @@ fn clear_stale_journals(restored: &mut RestoreOutcome) {
 
 impl DeletionReport {
     fn new(acted: bool, outcome: DeletionOutcome, spared: u64) -> Self {
-        let (deleted, bytes, problems) = (outcome.deleted, outcome.bytes, outcome.problems.count);
+        let deleted = outcome.deleted;
+        let bytes = outcome.bytes;
+        let problems = outcome.problems.count;
         let problem_list = FileError::list(&outcome.problems.named);
         Self { acted, deleted, bytes, spared, problems, problem_list, is_preview: false, outcome }
     }
 
     /// The totals as one line of text.
     pub fn text(&self) -> String {
-        let (items, bytes) = (human::counted(self.deleted, "item"), human::bytes(self.bytes));
+        let items = human::counted(self.deleted, "item");
+        let bytes = human::bytes(self.bytes);
         let spared = human::counted(self.spared, "item");
         match (self.is_preview, self.acted) {
             (true, _) => format!("Would delete {items} ({bytes}) and spare {spared}"),

@@ -54,8 +54,9 @@ pub fn data_dirs(args: &DataArgs) -> Vec<PathBuf> {
 
 /// Fails if the target lies in the data directory, which need not hold keys yet.
 pub async fn refuse_data_dir(env: &Env, args: &DataArgs, target: &Path) -> Result<(), CliError> {
-    let (files, target, paths) =
-        (env.files.clone(), target.to_path_buf(), [data_dirs(args), vec![from_host(&args.path()?)]].concat());
+    let files = env.files.clone();
+    let target = target.to_path_buf();
+    let paths = [data_dirs(args), vec![from_host(&args.path()?)]].concat();
     Ok(run_blocking(&*env.blocking, move || DataDirGuard::new(&*files, &paths).check_target(&*files, &target)).await?)
 }
 
@@ -66,7 +67,8 @@ pub fn is_all_drives(typed: &std::path::Path) -> bool {
 
 /// Whether the target exists and has anything in it.
 pub async fn is_occupied(env: &Env, target: &Path) -> bool {
-    let (files, looked) = (env.files.clone(), target.to_path_buf());
+    let files = env.files.clone();
+    let looked = target.to_path_buf();
     run_blocking(&*env.blocking, move || files.directory(&looked)?.names()).await.is_ok_and(|names| !names.is_empty())
 }
 
@@ -79,8 +81,11 @@ pub async fn refuse_collisions(
     mut request: RestoreRequest,
     output: Output,
 ) -> Result<(), CliError> {
-    let (collisions, cancel) = (Arc::new(Mutex::new(Vec::new())), CancellationToken::new());
-    let (found, enough, target) = (collisions.clone(), cancel.clone(), request.target.clone());
+    let collisions = Arc::new(Mutex::new(Vec::new()));
+    let cancel = CancellationToken::new();
+    let found = collisions.clone();
+    let enough = cancel.clone();
+    let target = request.target.clone();
     request.options.overwrite = Overwrite::Never;
     request.options.dry_run = Some(Listing::new(move |deed, path| {
         // The target itself is listed if an interrupted restore has created it.
@@ -93,7 +98,8 @@ pub async fn refuse_collisions(
             false => enough.cancel(),
         }
     }));
-    let (target, progress) = (safe_path(&request.target), Arc::new(Progress::default()));
+    let target = safe_path(&request.target);
+    let progress = Arc::new(Progress::default());
     let shown = Shown { verb: "checking the target", moved: "fetched", bytes_total: None };
     let job = reader.restore(request, progress.clone(), cancel.clone());
     let done = watch(output, env.clock.clone(), shown, &progress, job).await;

@@ -40,14 +40,16 @@ impl FilterArgs {
     #[allow(clippy::disallowed_methods, reason = "`yesterday` is relative to the clock that the user sees")]
     pub fn resolve(&self) -> Result<SnapshotFilter, CliError> {
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-        let (now, zone) = (UnixMillis(millis(now)), TimeZone::try_system().unwrap_or(TimeZone::UTC));
+        let now = UnixMillis(millis(now));
+        let zone = TimeZone::try_system().unwrap_or(TimeZone::UTC);
         let bounds = |period: Period| {
             period.bounds(now, &zone).ok_or_else(|| CliError::usage("the time of --at or --since is out of range"))
         };
         let since = self.taken_since.map(bounds).transpose()?.map(|(first, _)| first);
         let until = self.taken_until.map(bounds).transpose()?.map(|(_, last)| last);
         if let Some((since, until)) = since.zip(until).filter(|(since, until)| since > until) {
-            let (since, until) = (human::time(since), human::time(until));
+            let since = human::time(since);
+            let until = human::time(until);
             return Err(CliError::usage(format!("--since ({since}) is later than --at ({until})")));
         }
         let sources = self.with_sources.iter().map(|path| paths::in_snapshot(path)).collect::<Result<_, _>>()?;
@@ -163,7 +165,8 @@ mod tests {
     #[test]
     fn a_time_stands_for_its_whole_last_unit() {
         // This is 2026-01-01 00:00:00Z, and 02:00 in the zone.
-        let (now, zone) = (UnixMillis(1_767_225_600_000), TimeZone::fixed(jiff::tz::offset(2)));
+        let now = UnixMillis(1_767_225_600_000);
+        let zone = TimeZone::fixed(jiff::tz::offset(2));
         for (text, first, last) in [
             ("2025-12-30", "2025-12-29 22:00:00Z", "2025-12-30 21:59:59Z"),
             ("2025-12-30 14:30", "2025-12-30 12:30:00Z", "2025-12-30 12:30:59Z"),

@@ -67,7 +67,9 @@ impl LogLevel {
     /// the `default` level beside it, and a warning. It is not refused, because a node must keep starting after an
     /// upgrade.
     pub fn read(text: &str, default: &str) -> Self {
-        let (mut directives, mut has_level, mut unknown) = (Vec::<String>::new(), false, None);
+        let mut directives = Vec::<String>::new();
+        let mut has_level = false;
+        let mut unknown = None;
         for directive in text.split(',').map(str::trim).filter(|directive| !directive.is_empty()) {
             let (target, name) = directive.rsplit_once('=').unwrap_or(("", directive));
             directives.push(match (target.trim(), level(name.trim())) {

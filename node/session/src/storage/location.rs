@@ -70,7 +70,8 @@ pub async fn read_place(
     options: &BucketArgs,
     name: &str,
 ) -> Result<(Storage, StorageCredential), CliError> {
-    let (mut storage, credential) = (read_storage(address, options, name)?, read_credential(&options.credential)?);
+    let mut storage = read_storage(address, options, name)?;
+    let credential = read_credential(&options.credential)?;
     discover_region(&mut storage, options, &credential).await?;
     Ok((storage, credential))
 }

@@ -29,7 +29,8 @@ pub fn with_keys<T: JsonSchema>(help: &str) -> String {
     }
     let settings = SchemaSettings::default().for_serialize().with(|settings| settings.inline_subschemas = true);
     let schema = settings.into_generator().into_root_schema_for::<T>();
-    let (mut text, mut column) = (format!("{help}\n\nJSON:"), "JSON:".len());
+    let mut text = format!("{help}\n\nJSON:");
+    let mut column = "JSON:".len();
     for word in keys(schema.as_value(), 0).split(' ') {
         if column + 1 + word.len() > COLUMNS {
             text.push_str("\n ");

@@ -25,9 +25,11 @@ impl StopSignals {
     /// Takes the signals over: from now on they end nothing by themselves.
     pub fn listen() -> io::Result<Self> {
         #[cfg(unix)]
-        let (interrupt, terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+        let interrupt = signal(SignalKind::interrupt())?;
+        let terminate = signal(SignalKind::terminate())?;
         #[cfg(windows)]
-        let (interrupt, terminate) = (ctrl_c()?, ctrl_break()?);
+        let interrupt = ctrl_c()?;
+        let terminate = ctrl_break()?;
         Ok(Self { interrupt, terminate })
     }
 

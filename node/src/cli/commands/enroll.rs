@@ -112,7 +112,8 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
             return Err(failure.into());
         }
     };
-    let (env, mut session) = (real.env().clone(), ClientSession::of(real)?);
+    let env = real.env().clone();
+    let mut session = ClientSession::of(real)?;
     let done = async {
         let outcome = match is_repeat {
             true => confirm(&mut session.client, &token, &args, output).await?,
@@ -149,7 +150,8 @@ async fn accept_escrow(client: &mut Client, output: Output) -> Result<Outcome, C
 
 /// Checks an existing enrollment. It fails if the cluster refuses the client, but not if the cluster is unreachable.
 async fn confirm(client: &mut Client, token: &Token, args: &Args, output: Output) -> Result<Outcome, CliError> {
-    let (consent, own_token) = (client.profile().consent, *client.profile().token());
+    let consent = client.profile().consent;
+    let own_token = *client.profile().token();
     client.link().try_for(kit::ORCHESTRATOR_TIMEOUT);
     let escrow = match client.escrow_asked().await {
         Ok(asked) => {
@@ -188,10 +190,13 @@ async fn finish(
     outcome: &Outcome,
     output: Output,
 ) -> Result<bool, CliError> {
-    let (is_new, escrow, ownership) = (outcome.is_new, outcome.escrow, client.profile().consent.ownership);
+    let is_new = outcome.is_new;
+    let escrow = outcome.escrow;
+    let ownership = client.profile().consent.ownership;
     let is_service_data = path == os::system_data_dir();
     let may_start = is_new && !args.no_start && is_service_data;
-    let (enrollment, started) = (client.enrollment(), may_start && start_service(env, path).await?);
+    let enrollment = client.enrollment();
+    let started = may_start && start_service(env, path).await?;
     let config = path.join(CONFIG);
     let is_running = started || !args.run && is_scheduled(env);
     if !is_running {

@@ -72,7 +72,8 @@ pub async fn run(args: Args, _: Output) -> Result<Exit, CliError> {
 /// Returns the whole command line, with the commands of its top-level help in groups.
 pub fn grouped() -> clap::Command {
     let root = Cli::command();
-    let (header, literal) = (*root.get_styles().get_header(), *root.get_styles().get_literal());
+    let header = *root.get_styles().get_header();
+    let literal = *root.get_styles().get_literal();
     let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
     for (heading, names) in GROUPS {
         template += &format!("\n{header}{heading}:{header:#}\n");

@@ -69,7 +69,8 @@ async fn serve(
     output: Output,
 ) -> Result<Exit, CliError> {
     let no_signals = |error: io::Error| CliError::new("internal", format!("cannot handle signals: {error}"));
-    let (mut signals, mut hangup) = (StopSignals::listen().map_err(no_signals)?, listen_for_hangup());
+    let mut signals = StopSignals::listen().map_err(no_signals)?;
+    let mut hangup = listen_for_hangup();
     let mut mount = Mount::new(session.catalog.clone(), session.env().clock.clone(), directory, allow_other)?;
     announce(directory, session.catalog.snapshots().len(), output);
     tokio::select! {

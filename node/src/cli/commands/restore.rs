@@ -186,7 +186,8 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
 
 async fn restore(session: &mut ReaderSession, args: &Args, target: &Path, output: Output) -> Result<Exit, CliError> {
     let snapshot = session.resolve(args.source.clone(), output).await?;
-    let (id, complete) = (snapshot.id, snapshot.commit.complete);
+    let id = snapshot.id;
+    let complete = snapshot.commit.complete;
     if !complete {
         output.note(&format!(
             "Note: snapshot {} is partial. It is a checkpoint of a longer backup, and has only the files that were \
@@ -201,7 +202,8 @@ async fn restore(session: &mut ReaderSession, args: &Args, target: &Path, output
     // The warning must come before anything is overwritten or deleted.
     let larger = shrinkage::find(&mut *session.reader, &all, &snapshot, args.source.path.as_deref(), output).await;
     larger.iter().for_each(|found| output.note(&shrinkage_warning(&snapshot, found)));
-    let (path, options) = (args.source.path.clone(), options(args, output));
+    let path = args.source.path.clone();
+    let options = options(args, output);
     let request = RestoreRequest {
         snapshot: snapshot.clone(),
         path,
@@ -272,7 +274,8 @@ async fn run_job(
     mut request: RestoreRequest,
     output: Output,
 ) -> Result<(RestoreOutcome, f64, Arc<Progress>), CliError> {
-    let (id, env) = (request.snapshot.id, session.env().clone());
+    let id = request.snapshot.id;
+    let env = session.env().clone();
     // The total size is known in advance only for a whole snapshot.
     let is_whole = args.source.path.is_none() && request.options.selection == Selection::default();
     let bytes_total = match session.reader.show(&request.snapshot).await {
@@ -285,7 +288,9 @@ async fn run_job(
         target::refuse_collisions(&env, &mut *session.reader, request.clone(), output).await?;
         request.options.overwrite = Overwrite::Never;
     }
-    let (progress, cancel, started) = (Arc::new(Progress::default()), CancellationToken::new(), env.clock.monotonic());
+    let progress = Arc::new(Progress::default());
+    let cancel = CancellationToken::new();
+    let started = env.clock.monotonic();
     let shown = Shown { verb: if args.dry_run { "comparing" } else { "restoring" }, moved: "fetched", bytes_total };
     let job = Box::pin(session.reader.restore(request, progress.clone(), cancel.clone()));
     let done = follow(output, env.clock.clone(), shown, &progress, &cancel, job).await?;

@@ -167,9 +167,11 @@ async fn pause(env: &Env, until: Option<UnixMillis>, output: Output) -> Result<(
 }
 
 fn status(env: &Env, output: Output) {
-    let (log, now, has_agent) = (RunLog::load(env), env.clock.now(), is_scheduled(env));
-    let (outlook, paused) =
-        (if has_agent { log.outlook } else { Default::default() }, log.paused.filter(|_| log.is_paused(now)));
+    let log = RunLog::load(env);
+    let now = env.clock.now();
+    let has_agent = is_scheduled(env);
+    let outlook = if has_agent { log.outlook } else { Default::default() };
+    let paused = log.paused.filter(|_| log.is_paused(now));
     let running = LocalBackup::load(env);
     let last = actors_net::link::LastRoute::load(env);
     let upgrades = upgrade::remembered(&*env.disk);

@@ -55,7 +55,8 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
 
 async fn separate(client: &mut Client, args: &Args, output: Output) -> Result<(), CliError> {
     let old = client.enrollment().clone();
-    let (old_name, snapshots) = (text::safe(&old.name).into_owned(), client.snapshots().await?);
+    let old_name = text::safe(&old.name).into_owned();
+    let snapshots = client.snapshots().await?;
     let name = args.name.clone().unwrap_or_else(|| another_name(&old.name));
     let made = snapshots.iter().filter(|snapshot| client.made(snapshot)).count() as u64;
     let would = [

@@ -147,7 +147,8 @@ async fn create(args: CreateArgs, output: Output) -> Result<(), CliError> {
     };
     let made = Box::pin(made).await;
     let (snapshot, token) = session.close(made).await?;
-    let (id, text) = (token.guest(), token.to_text());
+    let id = token.guest();
+    let text = token.to_text();
     if let Some(file) = &args.output {
         write_new(file, &format!("{text}\n"))?;
     } else if !output.is_json() {
@@ -209,7 +210,8 @@ async fn end(args: EndArgs, output: Output) -> Result<(), CliError> {
 }
 
 async fn end_share(client: &Client, wanted: &str) -> Result<OwnShare, CliError> {
-    let (shares, id) = (client.shares().await?, |own: &OwnShare| own.token.guest().to_string());
+    let shares = client.shares().await?;
+    let id = |own: &OwnShare| own.token.guest().to_string();
     let wanted = from_typed(wanted.as_ref());
     let is_alike =
         |path: &StoredPathBuf| starts_with_ignoring_case(path, &wanted) && starts_with_ignoring_case(&wanted, path);

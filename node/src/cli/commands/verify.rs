@@ -154,8 +154,9 @@ async fn verify(session: &mut ReaderSession, args: &Args, output: Output) -> Res
     if is_filtered && snapshots.is_empty() {
         return Err(NoMatch::FilteredOut.into());
     }
-    let (clock, progress, cancel) =
-        (session.env().clock.clone(), Arc::new(Progress::default()), CancellationToken::new());
+    let clock = session.env().clock.clone();
+    let progress = Arc::new(Progress::default());
+    let cancel = CancellationToken::new();
     let started = clock.monotonic();
     let shown = Shown { verb: "verifying", moved: "fetched", bytes_total: None };
     let job =

@@ -157,7 +157,8 @@ pub(super) fn has_code(error: &io::Error, code: u32) -> bool {
 
 /// Sets a class of information whose structure is given as words, which ensures its alignment.
 fn set(file: &File, class: nt::FILE_INFORMATION_CLASS, words: &[u64]) -> io::Result<()> {
-    let (mut status, len) = (IO_STATUS_BLOCK::default(), size_of_val(words) as u32);
+    let mut status = IO_STATUS_BLOCK::default();
+    let len = size_of_val(words) as u32;
     // SAFETY: the kernel reads at most `len` bytes, and no class used here contains a pointer.
     check(unsafe { nt::NtSetInformationFile(file.as_raw_handle(), &mut status, words.as_ptr().cast(), len, class) })
 }

@@ -67,7 +67,8 @@ pub struct Size {
 
 /// Returns a class of information as words, which ensures its alignment. Two 32-bit fields share a word.
 fn query<const WORDS: usize>(file: &File, class: nt::FILE_INFORMATION_CLASS) -> io::Result<[u64; WORDS]> {
-    let (mut words, mut status) = ([0_u64; WORDS], IO_STATUS_BLOCK::default());
+    let mut words = [0_u64; WORDS];
+    let mut status = IO_STATUS_BLOCK::default();
     let len = size_of_val(&words) as u32;
     // SAFETY: the kernel writes at most `len` bytes.
     check(unsafe {
@@ -78,7 +79,8 @@ fn query<const WORDS: usize>(file: &File, class: nt::FILE_INFORMATION_CLASS) -> 
 
 /// As `query`, for the file's volume. A trailing name may be cut off.
 fn query_volume(file: &File, class: nt::FS_INFORMATION_CLASS) -> io::Result<[u64; 16]> {
-    let (mut words, mut status) = ([0_u64; 16], IO_STATUS_BLOCK::default());
+    let mut words = [0_u64; 16];
+    let mut status = IO_STATUS_BLOCK::default();
     let len = size_of_val(&words) as u32;
     // SAFETY: the kernel writes at most `len` bytes.
     let result = unsafe {
@@ -172,7 +174,8 @@ pub fn reparse_data(file: &File) -> io::Result<Vec<u8>> {
 
 /// Returns the first range of a sparse file that overlaps `within` and is not a hole.
 pub fn first_allocated(file: &File, within: Range<u64>) -> io::Result<Option<Range<u64>>> {
-    let (asked, mut found) = ([within.start, within.end.saturating_sub(within.start)], [0_u64; 2]);
+    let asked = [within.start, within.end.saturating_sub(within.start)];
+    let mut found = [0_u64; 2];
     match control(file, FSCTL_QUERY_ALLOCATED_RANGES, &asked, &mut found) {
         Ok(0) => Ok(None),
         Err(error) if !has_code(&error, ERROR_MORE_DATA) => Err(error),
@@ -201,7 +204,8 @@ pub struct Listed {
 /// Returns the next names of a directory's listing, which includes `.` and `..`, or `None` at its end.
 pub fn next_names(directory: &File) -> io::Result<Option<Vec<Listed>>> {
     // Some file servers refuse buffers of 64 KiB and more.
-    let (mut words, mut status) = (vec![0_u64; 4096], IO_STATUS_BLOCK::default());
+    let mut words = vec![0_u64; 4096];
+    let mut status = IO_STATUS_BLOCK::default();
     let len = size_of_val(&words[..]) as u32;
     // SAFETY: the kernel writes at most `len` bytes.
     let result = unsafe {

@@ -62,7 +62,8 @@ impl Job {
     fn set_limits(&self, flags: u32) -> io::Result<()> {
         let mut limits = JOBOBJECT_EXTENDED_LIMIT_INFORMATION::default();
         limits.BasicLimitInformation.LimitFlags = flags;
-        let (class, len) = (JobObjectExtendedLimitInformation, size_of_val(&limits) as u32);
+        let class = JobObjectExtendedLimitInformation;
+        let len = size_of_val(&limits) as u32;
         // SAFETY: The handle is open, and `limits` is the structure of this class, with `len` bytes.
         match unsafe { SetInformationJobObject(self.0.as_raw_handle(), class, (&raw const limits).cast(), len) } {
             0 => Err(io::Error::last_os_error()),

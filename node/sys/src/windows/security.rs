@@ -29,7 +29,8 @@ pub struct Descriptor(pub(super) api::PSECURITY_DESCRIPTOR);
 impl Descriptor {
     /// Parses the Security Descriptor Definition Language.
     pub fn from_sddl(text: &str) -> io::Result<Self> {
-        let (text, mut descriptor) = (terminated(text), null_mut());
+        let text = terminated(text);
+        let mut descriptor = null_mut();
         // SAFETY: the text ends with NUL, and the size is optional.
         succeeded(unsafe {
             authorization::ConvertStringSecurityDescriptorToSecurityDescriptorW(
@@ -44,11 +45,14 @@ impl Descriptor {
 
     /// Replaces the DACL of a directory, which stops inheriting. Entries below it inherit the new rights.
     pub fn protect(&self, directory: &File) -> io::Result<()> {
-        let (mut is_present, mut list, mut is_default) = (0, null_mut(), 0);
+        let mut is_present = 0;
+        let mut list = null_mut();
+        let mut is_default = 0;
         // SAFETY: the descriptor is valid until `self` is dropped.
         succeeded(unsafe { api::GetSecurityDescriptorDacl(self.0, &mut is_present, &mut list, &mut is_default) })?;
         let parts = api::DACL_SECURITY_INFORMATION | api::PROTECTED_DACL_SECURITY_INFORMATION;
-        let (handle, kind) = (directory.as_raw_handle(), authorization::SE_FILE_OBJECT);
+        let handle = directory.as_raw_handle();
+        let kind = authorization::SE_FILE_OBJECT;
         // SAFETY: `list` points into the descriptor, and the parts that are not set may be null.
         match unsafe { authorization::SetSecurityInfo(handle, kind, parts, null_mut(), null_mut(), list, null()) } {
             ERROR_SUCCESS => Ok(()),
@@ -67,7 +71,8 @@ impl Drop for Descriptor {
 /// Returns the owner and DACL of a file that was opened with `READ_CONTROL`, as a self-relative descriptor.
 pub fn descriptor_of(file: &File) -> io::Result<Vec<u8>> {
     let query = |len: usize| {
-        let (mut words, mut needed) = (vec![0_u32; len / 4], 0);
+        let mut words = vec![0_u32; len / 4];
+        let mut needed = 0;
         let parts = api::OWNER_SECURITY_INFORMATION | api::DACL_SECURITY_INFORMATION;
         // SAFETY: the kernel writes at most `len` bytes, and both lengths below are multiples of 4.
         let status = unsafe {
@@ -86,8 +91,11 @@ pub fn descriptor_of(file: &File) -> io::Result<Vec<u8>> {
 /// Returns the binary SID of the user that this process runs as.
 pub fn user_sid() -> io::Result<Vec<u8>> {
     // A `TOKEN_USER` and the longest SID take 84 bytes.
-    let (token, mut words, mut needed) = (token(api::TOKEN_QUERY)?, [0_u64; 16], 0);
-    let (len, buffer) = (size_of_val(&words) as u32, words.as_mut_ptr());
+    let token = token(api::TOKEN_QUERY)?;
+    let mut words = [0_u64; 16];
+    let mut needed = 0;
+    let len = size_of_val(&words) as u32;
+    let buffer = words.as_mut_ptr();
     // SAFETY: the call fills the aligned buffer with a `TOKEN_USER`, which points to a valid SID in the same buffer.
     unsafe {
         succeeded(api::GetTokenInformation(token.as_raw_handle(), api::TokenUser, buffer.cast(), len, &mut needed))?;
@@ -108,7 +116,8 @@ pub fn is_administrator() -> bool {
 /// Enables a privilege such as `SeBackupPrivilege`, and returns false if this process does not hold it.
 pub fn enable_privilege(name: &str) -> bool {
     let Ok(token) = token(api::TOKEN_ADJUST_PRIVILEGES) else { return false };
-    let (name, mut id) = (terminated(name), LUID::default());
+    let name = terminated(name);
+    let mut id = LUID::default();
     // SAFETY: the name ends with NUL.
     if unsafe { api::LookupPrivilegeValueW(null(), name.as_ptr(), &mut id) } == 0 {
         return false;

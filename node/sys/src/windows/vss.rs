@@ -35,7 +35,8 @@ const INFINITE: u32 = u32::MAX;
 pub fn initialize() -> io::Result<()> {
     // SAFETY: The reserved argument is null, as required.
     check("CoInitializeEx", unsafe { CoInitializeEx(null_mut(), COINIT_MULTITHREADED) })?;
-    let (authentication, impersonation) = (RPC_C_AUTHN_LEVEL_PKT_PRIVACY, RPC_C_IMP_LEVEL_IDENTIFY);
+    let authentication = RPC_C_AUTHN_LEVEL_PKT_PRIVACY;
+    let impersonation = RPC_C_IMP_LEVEL_IDENTIFY;
     // SAFETY: All pointers are optional or reserved. The count -1 means that no list of services is passed.
     check("CoInitializeSecurity", unsafe {
         CoInitializeSecurity(
@@ -71,7 +72,8 @@ impl CopySet {
         check("CreateVssBackupComponents", unsafe { CreateVssBackupComponents(&mut created) })?;
         let components = NonNull::new(created).ok_or_else(|| io::Error::other("VSS returned no requester"))?;
         let mut set = Self { components, is_started: false };
-        let (components, mut id) = (set.components(), NO_ID);
+        let components = set.components();
+        let mut id = NO_ID;
         // SAFETY: The document is optional, the output pointers are valid, and `wait` is given a method of VSS.
         unsafe {
             check("InitializeForBackup", components.InitializeForBackup(null_mut()))?;
@@ -92,7 +94,9 @@ impl CopySet {
     /// Adds a drive. The error is `Unsupported` if no provider can copy it.
     pub fn add(&self, drive: char) -> io::Result<CopyId> {
         let mut root: Vec<u16> = format!("{drive}:\\\0").encode_utf16().collect();
-        let (components, mut is_supported, mut id) = (self.components(), 0, NO_ID);
+        let components = self.components();
+        let mut is_supported = 0;
+        let mut id = NO_ID;
         // SAFETY: The name ends with NUL and outlives the calls, and the output pointers are valid.
         unsafe {
             check("IsVolumeSupported", components.IsVolumeSupported(NO_ID, root.as_mut_ptr(), &mut is_supported))?;
@@ -119,7 +123,8 @@ impl CopySet {
         let mut properties: VSS_SNAPSHOT_PROP = unsafe { std::mem::zeroed() };
         // SAFETY: The output pointer is valid.
         check("GetSnapshotProperties", unsafe { self.components().GetSnapshotProperties(id.0, &mut properties) })?;
-        let (start, mut path) = (properties.m_pwszSnapshotDeviceObject, Vec::new());
+        let start = properties.m_pwszSnapshotDeviceObject;
+        let mut path = Vec::new();
         // SAFETY: The string is null or ends with NUL. It is freed once, after it has been copied.
         unsafe {
             while !start.is_null() && *start.add(path.len()) != 0 {
@@ -157,7 +162,8 @@ impl Drop for CopySet {
 ///
 /// If `start` succeeds, it must have stored null or an owned reference in its argument.
 unsafe fn wait(call: &str, start: impl FnOnce(*mut *mut IVssAsync) -> HRESULT) -> io::Result<()> {
-    let (mut operation, mut status) = (null_mut(), 0);
+    let mut operation = null_mut();
+    let mut status = 0;
     check(call, start(&raw mut operation))?;
     // SAFETY: The caller guarantees the reference, which is released after its last use.
     unsafe {

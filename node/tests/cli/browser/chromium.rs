@@ -161,7 +161,8 @@ impl Browser {
     /// the click misses an element that another one covers.
     #[track_caller]
     pub fn click(&mut self, selector: &str, text: &str) {
-        let (selector, text) = (json!(selector), json!(text));
+        let selector = json!(selector);
+        let text = json!(text);
         let center = self.wait_for(&format!(
             "[...document.querySelectorAll({selector})]
                 .filter(element => element.checkVisibility() && element.textContent.includes({text}))

@@ -60,7 +60,8 @@ impl Demo {
 fn an_operator_runs_the_fleet_and_restores_a_file_in_a_browser() {
     let program = chromium::find().expect("Chromium is on the PATH, or NUTHATCH_TEST_CHROMIUM names it");
     let scratch = tempfile::tempdir().unwrap();
-    let (mut demo, downloads) = (Demo::start(scratch.path().join("demo")), scratch.path().join("downloads"));
+    let mut demo = Demo::start(scratch.path().join("demo"));
+    let downloads = scratch.path().join("downloads");
     let browser = &mut Browser::start(&program, scratch.path());
     browser.open(&demo.link);
     find_the_late_machine(browser);

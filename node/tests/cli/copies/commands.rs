@@ -10,7 +10,8 @@ use crate::fleet::{put, run};
 #[test]
 fn unsuitable_locations_are_refused() {
     let sites = Sites::new();
-    let (fleet, far) = (&sites.fleet, sites.far_location());
+    let fleet = &sites.fleet;
+    let far = sites.far_location();
     let keys = format!("--access-key-file {} --secret-key-file {}", fleet.file("access"), fleet.file("secret"));
     let add = |address: String| sites.copy(&format!("add far --endpoint {address} {keys}"));
     let primary = &fleet.storage.said[0];
@@ -67,7 +68,8 @@ fn a_move_keeps_every_snapshot() {
 #[test]
 fn a_disk_is_updated_while_it_is_mounted_and_restores_with_the_kit() {
     let sites = Sites::new();
-    let (fleet, usb) = (&sites.fleet, sites.fleet.file("usb"));
+    let fleet = &sites.fleet;
+    let usb = sites.fleet.file("usb");
     sites.back_up(1);
     fs::create_dir(&usb).unwrap();
     let add = |name: &str| sites.copy(&format!("add {name} --dir {usb} --any-dir --no-service --port 0"));

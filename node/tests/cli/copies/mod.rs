@@ -66,7 +66,8 @@ impl Sites {
     /// Restores `latest` without a cache, and compares it with the files of `seed`.
     #[track_caller]
     fn assert_restores(&self, seed: u64, options: &str) -> Done {
-        let (fleet, target) = (&self.fleet, self.fleet.file("target"));
+        let fleet = &self.fleet;
+        let target = self.fleet.file("target");
         ["target", "a/cache"].iter().for_each(|stale| _ = fs::remove_dir_all(fleet.path(stale)));
         let args: Vec<&str> = ["restore", "latest", &target].into_iter().chain(options.split_whitespace()).collect();
         let done = fleet.client("a", &args);

@@ -53,12 +53,14 @@ fn a_cluster_is_rebuilt_from_a_copy_that_lags_behind_its_ledger_backup() {
     sites.assert_restores(1, "--from-copy far");
     sites.fleet.client("a", &["snapshot", "list", "--from-copy", "near"]).fails(1, "not_found", &["far"]);
     sites.fleet.orchestrator.kill();
-    let (config, address) = (sites.fleet.path("new.toml"), sites.fleet.orchestrator.said[0].clone());
+    let config = sites.fleet.path("new.toml");
+    let address = sites.fleet.orchestrator.said[0].clone();
     let data_dir = sites.fleet.path("new");
     put(&config, &format!("data_dir = {data_dir:?}\nroles = [\"orchestrator\"]\nlisten = \"127.0.0.1:0\"\n"));
     stay(&config, &address);
     sites.fleet.orchestrator = Node::start(&config, &["listening on ", "code "]);
-    let (fleet, code) = (&sites.fleet, &sites.fleet.orchestrator.said[1]);
+    let fleet = &sites.fleet;
+    let code = &sites.fleet.orchestrator.said[1];
     let rebuild =
         format!("cluster rebuild --yes --orchestrator b={address}#{code} --endpoint {}", sites.far_location());
     let rebuilt = fleet.rooted(&rebuild.split(' ').collect::<Vec<_>>()).well();

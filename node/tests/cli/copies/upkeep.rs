@@ -45,7 +45,9 @@ fn pruned_packs_leave_the_copy_only_after_the_delay() {
         assert!(copied.iter().all(|pack| pack.exists()), "{line}");
     }
     let stored = |line| sites.copy(line).well()["round"]["bytes_stored"].as_u64().unwrap();
-    let (before, swept, listed) = (stored("run far"), stored("run far --prune"), stored("run far"));
+    let before = stored("run far");
+    let swept = stored("run far --prune");
+    let listed = stored("run far");
     assert!(swept < before && swept == listed, "{before} {swept} {listed}");
     assert!(copied.iter().any(|pack| !pack.exists()));
     assert_eq!(objects(&sites, "storage", "pack"), remaining);

@@ -39,7 +39,8 @@ impl Machine {
 
     /// A script in the fleet's directory, in which `$NUTHATCH` is the program and `bin` has hooks and stand-ins.
     fn shell(&self, script: &str) -> Command {
-        let (mut shell, bin) = (Command::new("sh"), self.fleet.file("bin"));
+        let mut shell = Command::new("sh");
+        let bin = self.fleet.file("bin");
         shell.args(["-ec", script]).current_dir(self.fleet.dir.path()).stdin(Stdio::null());
         shell.env("PATH", format!("{bin}:{}:/usr/sbin:/sbin", std::env::var("PATH").unwrap()));
         shell.env("NUTHATCH", nuthatch().get_program()).env("NUTHATCH_ACTIONS_DIR", bin);

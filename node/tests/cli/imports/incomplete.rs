@@ -63,7 +63,8 @@ fn files_and_snapshots_that_kopia_lacks_are_reported() {
 
 #[test]
 fn a_labelled_archive_is_placed_under_its_sources_or_refused() {
-    let (fleet, words) = (enrolled(), ["--format=gnu", "--label=full", "-cf", "a.tar", "www", "mail"]);
+    let fleet = enrolled();
+    let words = ["--format=gnu", "--label=full", "-cf", "a.tar", "www", "mail"];
     put(&fleet.path("www/index"), "index");
     put(&fleet.path("mail/ann"), "mail");
     succeed(Command::new("tar").current_dir(fleet.path("")).args(words));

@@ -78,7 +78,8 @@ struct Seen {
 type Tree = BTreeMap<PathBuf, Seen>;
 
 fn tree(root: &Path) -> Tree {
-    let (mut tree, mut waiting) = (Tree::new(), vec![root.to_owned()]);
+    let mut tree = Tree::new();
+    let mut waiting = vec![root.to_owned()];
     while let Some(path) = waiting.pop() {
         let stat = fs::symlink_metadata(&path).unwrap();
         let content = match FileType::from_raw_mode(stat.mode()) {
@@ -126,8 +127,10 @@ fn assert_backup_stores_almost_nothing(fleet: &Fleet) {
 
 #[test]
 fn archives_of_gnu_tar_restore_identically_and_deduplicate() {
-    let (fleet, runs) = (enrolled(), 30);
-    let (source, archive) = (fleet.file("source"), fleet.file("archive.tar"));
+    let fleet = enrolled();
+    let runs = 30;
+    let source = fleet.file("source");
+    let archive = fleet.file("archive.tar");
     make_source(source.as_ref());
     // More runs of data than a GNU header and its first extension have room for.
     let sparse = File::create(fleet.path("source/sparse")).unwrap();
@@ -246,12 +249,14 @@ fn import_history(
     assert!(rest["imported"] == count - 1 && rest["skipped"] == 1, "{rest}");
     assert_eq!(tree(&fleet.path("old")), repository, "the old repository has changed");
 
-    let (listed, source) = (snapshots(fleet), fleet.file("source"));
+    let listed = snapshots(fleet);
+    let source = fleet.file("source");
     assert_eq!(listed.len() as u64, count);
     for (day, (row, listed)) in (0..).zip(rest["snapshots"].as_array().unwrap().iter().zip(&listed)) {
         let facts = ["id", "taken_ms", "paths"].map(|key| &listed[key]);
         assert_eq!(json!(facts), json!([row["snapshot"], FIRST_MS + day * DAY_MS, [source]]));
-        let (name, target) = (row["name"].as_str().unwrap(), fleet.path(&format!("own{day}")));
+        let name = row["name"].as_str().unwrap();
+        let target = fleet.path(&format!("own{day}"));
         fs::create_dir(&target).unwrap();
         let mut expected = tree(&restore(name, &target));
         lose(&mut expected);
@@ -318,7 +323,8 @@ fn a_history_of_borg_restores_as_borg_restores_it() {
     };
     borg(&fleet.path(""), &["init", "--encryption=repokey"]);
     let back_up = |day: u64, time: &str| {
-        let (time, name) = (time.replace(' ', "T"), format!("::day{day}"));
+        let time = time.replace(' ', "T");
+        let name = format!("::day{day}");
         borg(&fleet.path(""), &["create", "--comment", "note", "--timestamp", &time, &name, &fleet.file("source")]);
     };
     let restore = |name: &str, target: &Path| {

@@ -70,7 +70,8 @@ impl Tour {
 
     /// Starts an orchestrator that waits for adoption; the placeholder `name` is its address and code.
     fn spare_orchestrator(&mut self, name: &'static str) -> Node {
-        let (config, data) = (self.fleet.path(&format!("{name}.toml")), self.fleet.path(name));
+        let config = self.fleet.path(&format!("{name}.toml"));
+        let data = self.fleet.path(name);
         put(&config, &format!("data_dir = {data:?}\nroles = [\"orchestrator\"]\nlisten = \"127.0.0.1:0\"\n"));
         let node = Node::start(&config, &["listening on ", "code "]);
         self.values.insert(name, node.said.join("#"));

@@ -18,7 +18,8 @@ fn links(page: &str) -> Vec<String> {
 
 /// The anchors that GitHub gives to a page's headings. A repeated heading gets a numeric suffix.
 fn anchors(page: &str) -> BTreeSet<String> {
-    let (mut anchors, mut heading) = (BTreeSet::new(), String::new());
+    let mut anchors = BTreeSet::new();
+    let mut heading = String::new();
     for event in Parser::new_ext(page, Options::ENABLE_TABLES) {
         match event {
             Event::Start(Tag::Heading { .. }) => heading.clear(),
@@ -26,7 +27,8 @@ fn anchors(page: &str) -> BTreeSet<String> {
             Event::End(TagEnd::Heading(_)) => {
                 let mut base = heading.to_lowercase().replace(' ', "-");
                 base.retain(|letter| letter.is_alphanumeric() || "-_".contains(letter));
-                let (mut anchor, mut repeats) = (base.clone(), 0);
+                let mut anchor = base.clone();
+                let mut repeats = 0;
                 while !anchors.insert(anchor) {
                     repeats += 1;
                     anchor = format!("{base}-{repeats}");

@@ -22,7 +22,8 @@ fn markdown_files() -> Vec<PathBuf> {
 
 /// Every file with this extension in the repository, without Git's directory and build output.
 fn files(extension: &str) -> Vec<PathBuf> {
-    let (mut files, mut directories) = (Vec::new(), vec![root().to_path_buf()]);
+    let mut files = Vec::new();
+    let mut directories = vec![root().to_path_buf()];
     while let Some(directory) = directories.pop() {
         for entry in std::fs::read_dir(directory).unwrap().map(Result::unwrap) {
             let path = entry.path();

@@ -101,7 +101,8 @@ fn reference() -> String {
 
 #[test]
 fn the_command_reference_is_current() {
-    let (path, expected) = (root().join("docs/commands.md"), reference());
+    let path = root().join("docs/commands.md");
+    let expected = reference();
     if std::env::var_os("NUTHATCH_UPDATE_DOCS").is_some_and(|value| value == "1") {
         put(&path, &expected);
     }

@@ -60,7 +60,8 @@ struct Request {
 impl Proxy {
     pub fn start(behind: &str, quirks: &[Quirk]) -> Self {
         let state = Arc::new(Mutex::new(State { quirks: quirks.iter().copied().collect(), ..State::default() }));
-        let (shared, behind) = (state.clone(), behind.replace("http://", ""));
+        let shared = state.clone();
+        let behind = behind.replace("http://", "");
         let address = testkit::proxy::serve(move |mut stream| {
             let Some(request) = Request::read(&stream) else { return };
             let answer = refusal(&shared, &request).or_else(|| forward(&shared, &behind, request));
@@ -95,7 +96,8 @@ impl Request {
         let head: Vec<String> =
             (&mut reader).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
         let mut words = head.first()?.split(' ');
-        let (method, target) = (words.next()?.to_owned(), words.next()?);
+        let method = words.next()?.to_owned();
+        let target = words.next()?;
         // A client that uses this as its HTTP proxy names the server too.
         let target = target.strip_prefix("http://").map_or(Some(target), |rest| Some(&rest[rest.find('/')?..]))?;
         let headers = head[1..].iter().filter_map(|line| line.split_once(": "));
@@ -119,7 +121,8 @@ impl Request {
     }
 
     fn answer(&self, status: u16, headers: &str, body: &str) -> Option<Vec<u8>> {
-        let (len, body) = (body.len(), if self.method == "HEAD" { "" } else { body });
+        let len = body.len();
+        let body = if self.method == "HEAD" { "" } else { body };
         Some(format!("HTTP/1.1 {status} X\r\nconnection: close\r\n{headers}content-length: {len}\r\n\r\n{body}").into())
     }
 
@@ -132,7 +135,9 @@ impl Request {
 fn refusal(state: &Mutex<State>, request: &Request) -> Option<Vec<u8>> {
     let mut state = state.lock().unwrap();
     state.requests += 1;
-    let (is_put, is_get, path) = (request.method == "PUT", request.method == "GET", request.path());
+    let is_put = request.method == "PUT";
+    let is_get = request.method == "GET";
+    let path = request.path();
     let has = |name| request.header(name).is_some();
     if is_get && state.archived.contains(&path) {
         return request.error(403, "InvalidObjectState", "The operation is not valid for the object's storage class");
@@ -172,7 +177,8 @@ fn refusal(state: &Mutex<State>, request: &Request) -> Option<Vec<u8>> {
 
 #[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "it is the outside world")]
 fn forward(state: &Mutex<State>, behind: &str, mut request: Request) -> Option<Vec<u8>> {
-    let (path, has) = (request.path(), |quirk| state.lock().unwrap().quirks.contains(&quirk));
+    let path = request.path();
+    let has = |quirk| state.lock().unwrap().quirks.contains(&quirk);
     if request.method == "PUT" && has(Quirk::NoConditional) {
         // The built-in storage insists on it, signed or not.
         request.headers.push(("if-none-match".into(), "*".into()));
@@ -182,7 +188,8 @@ fn forward(state: &Mutex<State>, behind: &str, mut request: Request) -> Option<V
     }
     let headers: String = request.headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
     let head = format!("{} {} HTTP/1.1\r\n{headers}connection: close\r\n\r\n", request.method, request.target);
-    let (mut stream, mut answer) = (TcpStream::connect(behind).ok()?, Vec::new());
+    let mut stream = TcpStream::connect(behind).ok()?;
+    let mut answer = Vec::new();
     stream.write_all(&[head.as_bytes(), &request.body].concat()).ok()?;
     stream.read_to_end(&mut answer).ok()?;
     let end = answer.windows(4).position(|four| four == b"\r\n\r\n")? + 2;

@@ -24,9 +24,11 @@ fn a_prune_deletes_the_same_packs_whatever_happened_to_the_cache() {
     };
     let mut server = Server::new();
     let kept = server.make_half_used_pack(1);
-    let (cache, before) = (filled_cache(&server), packs(&server));
+    let cache = filled_cache(&server);
+    let before = packs(&server);
     let intact = fs::read(&cache).unwrap();
-    let (truncated, mut flipped) = (intact[..intact.len() / 2].to_vec(), intact.clone());
+    let truncated = intact[..intact.len() / 2].to_vec();
+    let mut flipped = intact.clone();
     flipped[intact.len() / 2] ^= 1;
     server.stop();
     // The orchestrator would refuse to start with a copy of its identity file.

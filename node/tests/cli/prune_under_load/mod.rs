@@ -165,7 +165,8 @@ fn prune_under_load(kills_leader: bool, old_program: Option<OsString>) {
     let pruned = prune.finish().well();
     assert_eq!(number(&pruned, "snapshots_purged"), forgotten, "{pruned}");
 
-    let (stored, live) = (site.stored_bytes(), live_bytes(&machines));
+    let stored = site.stored_bytes();
+    let live = live_bytes(&machines);
     eprintln!("{before} bytes before the prune, {stored} after it, and {live} live");
     machines.iter().for_each(Machine::assert_intact);
     site.kill_orchestrators();

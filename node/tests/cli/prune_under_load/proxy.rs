@@ -67,7 +67,8 @@ pub struct Proxy {
 impl Proxy {
     pub fn start(storage: &str) -> Self {
         let gate = Arc::new(Gate::default());
-        let (storage, shared) = (storage.trim_start_matches("http://").to_owned(), gate.clone());
+        let storage = storage.trim_start_matches("http://").to_owned();
+        let shared = gate.clone();
         let address = testkit::proxy::relay(storage, move |mut client, mut server| {
             thread::scope(|scope| {
                 scope.spawn(move || {

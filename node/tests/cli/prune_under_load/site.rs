@@ -54,7 +54,8 @@ impl Site {
         let mut site = Self { orchestrators: Vec::new(), proxy: Proxy::start(&endpoint), bucket, fleet };
         let mut init = "cluster init --name test".to_owned();
         for name in ORCHESTRATORS {
-            let (config, data) = (site.config(name), site.fleet.path(name));
+            let config = site.config(name);
+            let data = site.fleet.path(name);
             put(&config, &format!("data_dir = {data:?}\nroles = [\"orchestrator\"]\nlisten = \"127.0.0.1:0\"\n"));
             let node = site.start_orchestrator(name);
             stay(&config, &node.said[0]);

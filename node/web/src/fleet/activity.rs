@@ -42,7 +42,8 @@ impl Strip {
             };
             Day { x: index * 7, y: 20 - height, height, class, title: format!("{}: {outcome}", date(day.start)) }
         };
-        let (good, failed) = (activity.good.count_ones(), activity.failed.count_ones());
+        let good = activity.good.count_ones();
+        let failed = activity.failed.count_ones();
         let summary = format!("Backed up on {good} of the last {} days, with failures on {failed}", Activity::DAYS);
         Self { summary, days: activity.days().enumerate().map(day).collect() }
     }

@@ -50,7 +50,8 @@ impl ClusterHealth {
             // An owner sees only one machine, whose own issues include those of its storage.
             Err(error) if error.status == StatusCode::FORBIDDEN => Self::default(),
             Err(error) => {
-                let (text, advice) = (error.message, error.hint);
+                let text = error.message;
+                let advice = error.hint;
                 let issue = HealthIssue { kind: IssueKind::NoQuorum, severity: Severity::Critical, text, advice };
                 Self { findings: [Finding::of("", issue)].into_iter().collect(), storages: Vec::new() }
             }

@@ -115,13 +115,15 @@ impl OrderRow {
             None if now < order.expires => Badge::new("info", "pending"),
             None => Badge::new("neutral", "expired"),
         };
-        let (task, given) = (label(&task_name(order.task).replace('-', " ")), Moment::new(order.given, now));
+        let task = label(&task_name(order.task).replace('-', " "));
+        let given = Moment::new(order.given, now);
         Self { task, given, badge, outcome: run.map(outcome).unwrap_or_default(), details, is_awaited }
     }
 }
 
 fn details(machine: &Machine<'_>, domain: &str, knows_connection: bool) -> Vec<(&'static str, String)> {
-    let (client, health) = (machine.client, &machine.health);
+    let client = machine.client;
+    let health = &machine.health;
     let state = Some(summary::state(client)).filter(|state| knows_connection || *state != "offline");
     let report = health.report.as_ref();
     let rows = [
@@ -162,7 +164,9 @@ pub(super) async fn show(
     let orders = read(operator.orders(None)).await?;
     let domains = read(domains(&fleet.session)).await?;
 
-    let (now, machine, name) = (fleet.now(), Machine::new(client), command_name(&all, client));
+    let now = fleet.now();
+    let machine = Machine::new(client);
+    let name = command_name(&all, client);
     let domain = domains.into_iter().find(|domain| domain.id == client.enrollment.domain);
     let domain = domain.map_or_else(|| client.enrollment.domain.short(), |domain| domain.name);
     snapshots.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.taken_at()));

@@ -141,7 +141,8 @@ async fn tag(fleet: &Fleet, client: &ClientStatus, form: &ActionForm) -> Result<
 
 async fn revoke(fleet: &Fleet, client: &ClientStatus, form: &ActionForm) -> Result<String, PageError> {
     fleet.require_admin("revoke machines", "client revoke").await?;
-    let (operator, name) = (&fleet.session.operator, shown(&client.enrollment.name));
+    let operator = &fleet.session.operator;
+    let name = shown(&client.enrollment.name);
     if form.confirm.trim() != name.trim() {
         return Err(PageError::invalid("nothing was revoked").hint(format!("Type the name {name} to confirm.")));
     }

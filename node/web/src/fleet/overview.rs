@@ -103,7 +103,8 @@ impl Selection {
     fn search(&self, machines: &mut Vec<Machine<'_>>) {
         let query = self.q.to_lowercase();
         machines.retain(|machine| {
-            let (enrollment, tags) = (&machine.client.enrollment, &machine.health.tags);
+            let enrollment = &machine.client.enrollment;
+            let tags = &machine.health.tags;
             let has = |word: &str| {
                 tags.iter().chain([&enrollment.name]).any(|text| text.to_lowercase().contains(word))
                     || (word.len() >= 4 && enrollment.client.to_string().starts_with(word))
@@ -147,7 +148,8 @@ impl Overview {
         let (current, _, test) = FILTERS.into_iter().find(|it| it.0 == selection.show).unwrap_or(FILTERS[0]);
         let mut filters = Vec::new();
         for (show, label, test) in FILTERS {
-            let (count, is_current) = (machines.iter().filter(|it| test(it)).count() as u64, show == current);
+            let count = machines.iter().filter(|it| test(it)).count() as u64;
+            let is_current = show == current;
             if count > 0 || is_current || show.is_empty() {
                 let href = selection.href(&page.base, show, &selection.sort);
                 filters.push(Filter { href, label, count: human::count(count), is_current });
@@ -157,7 +159,8 @@ impl Overview {
         selection.sort(&mut machines);
         let pager = Pager::new(machines.len(), &selection.page, &selection.href(&page.base, current, &selection.sort));
         let rows: Vec<Facts> = machines[pager.range.clone()].iter().map(|machine| machine.facts(now)).collect();
-        let (is_empty, command) = (clients.is_empty(), page.operator_command("token create"));
+        let is_empty = clients.is_empty();
+        let command = page.operator_command("token create");
         let is_busy = cluster.is_none() || rows.iter().any(|row| row.current.as_ref().is_some_and(|it| it.is_running));
         let storages = cluster.map_or(&[][..], |cluster| &cluster.storages[..]);
         let notes = findings.into_iter().flat_map(|findings| findings.notes());
@@ -233,7 +236,8 @@ mod tests {
     const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
 
     fn client(name: &str, newest: Option<UnixMillis>, issue: Option<(&str, Severity)>) -> ClientStatus {
-        let (key, sealing) = (PublicKey([1; 32]), EncryptionKey([2; 32]));
+        let key = PublicKey([1; 32]);
+        let sealing = EncryptionKey([2; 32]);
         let enrollment = Enrollment {
             client: ClientId([5; ClientId::LEN]),
             keys: ClientKeys { tls: key, commit: key, sealing },
@@ -292,7 +296,8 @@ mod tests {
             let page = overview(&Vec::from_iter(clients.iter().copied().cloned()), Some(&ClusterHealth::default()));
             (page.headline, page.tone)
         };
-        let (good, new) = (client("a", Some(NOW), None), client("b", None, None));
+        let good = client("a", Some(NOW), None);
+        let new = client("b", None, None);
         let late = client("c", Some(NOW), Some(("late", Severity::Critical)));
         let warned = client("d", Some(NOW), Some(("no_kit", Severity::Warning)));
         assert_eq!(sentence(&[&good, &good]), ("Both machines are protected".into(), "good"));

@@ -57,7 +57,8 @@ impl Retention {
             let summary = "The machines could not be listed, so the effect on their snapshots is unknown.".into();
             return Self { summary, ..Self::default() };
         };
-        let (mut retention, policies) = (Self::default(), (&outcome.before, &outcome.after));
+        let mut retention = Self::default();
+        let policies = (&outcome.before, &outcome.after);
         let totals = expiring::Expiring::evaluate(&fleet.session, policies, affected, |client, review| {
             retention.add(&client.name, review);
         })
@@ -115,7 +116,8 @@ impl Preview {
         }
         let inputs = form.clone().into_iter().filter(|(name, _)| name != "action" && name != "message").collect();
         let warnings = outcome.warnings.iter().map(|text| Issue::new(Severity::Warning, text, "")).collect();
-        let (title, diff) = (shown(who), Diff::new(outcome.changes));
+        let title = shown(who);
+        let diff = Diff::new(outcome.changes);
         Self { page, title, inputs, diff, warnings, reach, machines, retention, command, is_admin }
     }
 }

@@ -38,7 +38,9 @@ impl SampleHistory {
         let backups_until = |age: u32| -> u64 {
             self.0.values().map(|days| u64::from((days_with('x', days) >> age).count_ones())).sum()
         };
-        let (half, today, all) = (first.stored / 2, first.day.day(), backups_until(0) + 1);
+        let half = first.stored / 2;
+        let today = first.day.day();
+        let all = backups_until(0) + 1;
         let sample = |age: u32| UsageSample {
             day: UnixMillis::of_day(today.saturating_sub(age)),
             stored: half + half / all * backups_until(age),

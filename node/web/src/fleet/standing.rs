@@ -152,14 +152,16 @@ pub(super) fn headline(
 
 fn summarize(machines: &[Machine<'_>]) -> String {
     let count = |matches: &dyn Fn(&Machine<'_>) -> bool| machines.iter().filter(|it| matches(it)).count() as u64;
-    let (total, protected) = (count(&|it| it.standing != Standing::Revoked), count(&|it| it.is_protected));
+    let total = count(&|it| it.standing != Standing::Revoked);
+    let protected = count(&|it| it.is_protected);
     if total == 0 {
         return "No machine is enrolled yet".into();
     }
     if count(&|it| it.standing == Standing::Unknown) > 0 {
         return "Upgrade the orchestrators to see the health of the machines".into();
     }
-    let (late, critical) = (count(&|it| it.standing == Standing::Late), count(&|it| it.standing == Standing::Critical));
+    let late = count(&|it| it.standing == Standing::Late);
+    let critical = count(&|it| it.standing == Standing::Critical);
     let new = total.saturating_sub(protected + late + critical);
     let warned = count(&|it| it.is_protected && it.needs_attention());
     let mut sentence = match (protected, total) {

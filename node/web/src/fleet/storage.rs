@@ -120,7 +120,8 @@ impl DomainRow {
             domain.progress.as_ref().and_then(|it| it.error.as_ref()).map(|why| format!("It keeps failing: {why}.")),
             last.map(|last| {
                 let purged = human::counted(last.totals.snapshots, "snapshot");
-                let (at, freed) = (human::time(last.at), human::bytes(last.totals.bytes_freed()));
+                let at = human::time(last.at);
+                let freed = human::bytes(last.totals.bytes_freed());
                 format!("The last run ended at {at}. It purged {purged} and freed {freed}.")
             }),
             last.and_then(|last| last.problem.as_ref()).map(|why| format!("It stopped early: {why}.")),
@@ -139,7 +140,8 @@ fn figures(storage: &StoragePruning, current: Option<u64>) -> Vec<(&'static str,
         Some(bytes) => (label, human::bytes(bytes), caption),
         None => (label, "–".to_owned(), "Not measured yet".to_owned()),
     };
-    let (live, referenced) = (sum(|it| it.live), sum(|it| it.referenced).unwrap_or(0));
+    let live = sum(|it| it.live);
+    let referenced = sum(|it| it.referenced).unwrap_or(0);
     let saved = live.map(|live| referenced.saturating_sub(live));
     let share = human::percent(saved.unwrap_or(0), referenced.max(1));
     let [snapshots, due] = [sum(|it| it.snapshots), sum(|it| it.snapshots_due)]
@@ -180,7 +182,8 @@ pub(super) async fn show(
         || copies.is_some_and(|it| it.copies.iter().any(|copy| copy.state.progress.is_some()));
 
     clients.sort_by_key(|client| Reverse(total(client)));
-    let (repository, largest) = (storage.repository.to_string(), clients.first().map_or(0, total));
+    let repository = storage.repository.to_string();
+    let largest = clients.first().map_or(0, total);
     let href = with_query(&format!("{}/storage", page.base), &[("storage", &repository)]);
     let pager = Pager::new(clients.len(), &selection.page, &href);
     let others = status.storages.iter().filter(|other| other.repository != storage.repository);

@@ -89,7 +89,8 @@ struct TokenRow {
 
 impl TokenRow {
     fn new(token: &TokenStatus, domains: &[Domain], now: UnixMillis) -> Self {
-        let (state, domain) = (token::state(token, now), domains.iter().find(|domain| domain.id == token.domain));
+        let state = token::state(token, now);
+        let domain = domains.iter().find(|domain| domain.id == token.domain);
         Self {
             id: token.token.to_string(),
             short_id: token.token.short(),
@@ -108,7 +109,8 @@ impl TokensPage {
     async fn load(fleet: &Fleet, page: Page, form: TokenForm, number: &str) -> Result<Self, PageError> {
         let mut tokens = read(fleet.session.operator.tokens()).await?;
         let domains = read(domains(&fleet.session)).await?;
-        let (is_admin, now) = (fleet.is_admin().await?, fleet.now());
+        let is_admin = fleet.is_admin().await?;
+        let now = fleet.now();
         tokens.sort_by_key(|token| (token::state(token, now) != "good", Reverse(token.expires)));
         let pager = Pager::new(tokens.len(), number, &format!("{}/tokens", page.base));
         let choice = |domain: &Domain| Choice { name: domain.name.clone(), is_selected: domain.name == form.domain };
@@ -143,7 +145,8 @@ async fn issue(fleet: &Fleet, page: &Page, form: &TokenForm) -> Result<Notice, P
     let (token, expires_ms) = Box::pin(new.make(&fleet.session)).await?;
     let command = page.operator_command("token create").option("--name", &name).option("--domain", &form.domain);
     let command = command.option("--uses", uses.to_string()).option("--expires", form.expires.trim());
-    let (machines, until) = (human::counted(uses.into(), "machine"), human::time(UnixMillis(expires_ms)));
+    let machines = human::counted(uses.into(), "machine");
+    let until = human::time(UnixMillis(expires_ms));
     Ok(Notice {
         token: Some(token.to_text()),
         text: format!("The token can enroll {machines} until {until}. It is shown only once."),

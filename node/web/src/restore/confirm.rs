@@ -159,7 +159,8 @@ pub(super) async fn preview_if_changed(
 }
 
 async fn dry_run(state: &State, plan: &Plan) -> Result<Changes, PageError> {
-    let (changes, mut request) = (Arc::new(Mutex::new(Changes::default())), plan.request.clone());
+    let changes = Arc::new(Mutex::new(Changes::default()));
+    let mut request = plan.request.clone();
     let recorded = changes.clone();
     request.options.dry_run = Some(Listing::new(move |action, path| {
         recorded.lock().unwrap_or_else(PoisonError::into_inner).record(action, path);

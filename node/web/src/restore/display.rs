@@ -34,7 +34,8 @@ impl Row {
             What::CharDevice { .. } | What::BlockDevice { .. } => ("file", "Device".into()),
             What::Other => ("file", "Unknown".into()),
         };
-        let (is_folder, query) = (is_folder(entry), Address::new(snapshot, path).query());
+        let is_folder = is_folder(entry);
+        let query = Address::new(snapshot, path).query();
         let href = format!("{}?{query}", if is_folder { "" } else { "/file" });
         Self { name: name(path), href, icon, is_folder, size, modified: human::file_time(entry.attributes.mtime) }
     }

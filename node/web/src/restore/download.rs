@@ -38,7 +38,8 @@ pub(super) async fn file(
     let item = state.item(&address).await?;
     let reader = open(&state, &item)?;
     // Without a strong validator, Chromium takes a response that is shorter than its announced length for complete.
-    let (len, tag) = (reader.size(), format!("\"{}\"", item.snapshot.id));
+    let len = reader.size();
+    let tag = format!("\"{}\"", item.snapshot.id);
     let resumed = resume_offset(&request, &tag).filter(|offset| *offset < len);
     let offset = resumed.unwrap_or(0);
     let body = body(reader, offset, &item.path).await?;
@@ -123,7 +124,8 @@ fn disposition(name: &Path) -> String {
     let is_plain = |it: char| it.is_ascii_alphanumeric() || "._-".contains(it);
     let escape =
         |byte: u8| if is_plain(char::from(byte)) { char::from(byte).to_string() } else { format!("%{byte:02X}") };
-    let (ascii, escaped): (_, String) = (name.replace(|it| !is_plain(it), "_"), name.bytes().map(escape).collect());
+    let ascii = name.replace(|it| !is_plain(it), "_");
+    let escaped: String = name.bytes().map(escape).collect();
     format!("attachment; filename=\"{ascii}\"; filename*=UTF-8''{escaped}")
 }
 

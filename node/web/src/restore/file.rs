@@ -51,7 +51,8 @@ struct VersionRow {
 }
 
 pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Address>) -> Result<Response, PageError> {
-    let (path, never) = (address.path()?, CancellationToken::new());
+    let path = address.path()?;
+    let never = CancellationToken::new();
     state.snapshots().await?;
     let found = snapshots::versions(&state.catalog, &path, &never).await?;
     let address = match address.snapshot.is_empty() {
@@ -61,12 +62,14 @@ pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Addres
             None => return Err(PageError::not_found(format!("{} is not in any snapshot", safe_path(&path)))),
         },
     };
-    let (listed, item) = (state.snapshot(&address).await?, state.item(&address).await?);
+    let listed = state.snapshot(&address).await?;
+    let item = state.item(&address).await?;
     if display::is_folder(&item.entry) {
         return Ok(Redirect::to(&format!("{}/restore?{}", page.base, address.query())).into_response());
     }
     let preview = Preview::of(&state, &item).await;
-    let (id, is_regular_file) = (item.snapshot.id, matches!(item.entry.what, What::File { .. }));
+    let id = item.snapshot.id;
+    let is_regular_file = matches!(item.entry.what, What::File { .. });
     let mut commands = vec![("List versions", page.client_command("versions").arg(&path))];
     if is_regular_file {
         let dump = page.client_command("dump").arg(address::argument(&id, &path));

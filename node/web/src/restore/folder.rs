@@ -96,7 +96,8 @@ pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Addres
         state.snapshot(&address).await?
     };
     let path = if address.path.is_empty() { common_ancestor(&display::sources(&listed)) } else { address.path()? };
-    let (id, view) = (listed.record.id, state.catalog.view(&listed.record).await?);
+    let id = listed.record.id;
+    let view = state.catalog.view(&listed.record).await?;
     let entry = match &listed.contents {
         Ok(snapshot) => view.lookup(snapshot, &path).await,
         Err(error) => Err(error.clone()),

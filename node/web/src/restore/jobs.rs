@@ -148,7 +148,8 @@ impl Jobs {
 
 impl Job {
     fn status(&self) -> Status {
-        let (done, total) = (self.progress.bytes.get(), self.bytes_total.get().copied());
+        let done = self.progress.bytes.get();
+        let total = self.bytes_total.get().copied();
         let of_total = total.map(|total| format!(" of {}", human::bytes(total))).unwrap_or_default();
         let text = match self.progress.waiting() {
             _ if self.cancel.is_cancelled() => "Stopping…".into(),
@@ -259,7 +260,8 @@ impl Report {
     fn of_error(error: RepoError) -> Self {
         if error.kind == Kind::Cancelled {
             let kept = "The files that were restored until then are kept.";
-            let (title, paragraphs) = ("The restore was cancelled", vec![kept.into()]);
+            let title = "The restore was cancelled";
+            let paragraphs = vec![kept.into()];
             return Self { tone: "warning", title, paragraphs, problems: Vec::new() };
         }
         let PageError { message, hint, .. } = PageError::from(error);

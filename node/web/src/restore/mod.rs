@@ -79,7 +79,8 @@ struct Frame {
 
 /// The routes of the Restore pages.
 pub(super) fn router(state: Arc<State>) -> Router {
-    let (style, script) = (include_str!("../../assets/restore.css"), include_str!("../../assets/restore.js"));
+    let style = include_str!("../../assets/restore.css");
+    let script = include_str!("../../assets/restore.js");
     Router::new()
         .route("/restore", get(folder::show))
         .route("/restore/search", get(search::show))
@@ -104,7 +105,8 @@ impl State {
         // Only one process can use the cache on disk. The page stays open for hours, so it leaves that to backups.
         let (real, client) = ClientSession::of(reader_env(data_dir).await?)?.into_parts();
         client.link().try_for(ORCHESTRATOR_TIMEOUT);
-        let (env, machine) = (real.env().clone(), safe(&client.enrollment().name).into_owned());
+        let env = real.env().clone();
+        let machine = safe(&client.enrollment().name).into_owned();
         Ok(Self {
             machine,
             catalog: Catalog::new(Box::new(client), Vec::new(), Default::default(), env.clock.clone()),
@@ -155,7 +157,8 @@ impl State {
     async fn item(&self, address: &Address) -> Result<Item, PageError> {
         let path = address.path()?;
         let ListedSnapshot { record, contents, .. } = self.snapshot(address).await?;
-        let (contents, view) = (contents?, self.catalog.view(&record).await?);
+        let contents = contents?;
+        let view = self.catalog.view(&record).await?;
         let entry = view.lookup(&contents, &path).await?;
         Ok(Item { snapshot: record, path, entry, view })
     }

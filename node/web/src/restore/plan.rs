@@ -27,8 +27,8 @@ pub(super) struct Plan {
 impl Plan {
     /// Plans a restore over the original, or else into a new folder beside it.
     pub(super) async fn new(state: &State, page: &Page, item: &Item, in_place: bool) -> Result<Self, PageError> {
-        let (parent, name) =
-            (item.path.parent().unwrap_or(&item.path), address::copy_name(&item.path).map(Path::to_path_buf));
+        let parent = item.path.parent().unwrap_or(&item.path);
+        let name = address::copy_name(&item.path).map(Path::to_path_buf);
         let mut options = RestoreOptions { data_dirs: state.data_dirs.clone(), ..RestoreOptions::default() };
         let is_folder = display::is_folder(&item.entry);
         let (source, target, destination);
@@ -40,12 +40,14 @@ impl Plan {
             }
             // One file is cheap to compare, which finds damage that has left its size and time unchanged.
             options.overwrite = if is_folder { Overwrite::IfChanged } else { Overwrite::Always };
-            (source, destination) = (item.path.clone(), item.path.clone());
+            source = item.path.clone();
+            destination = item.path.clone();
             target = if is_folder { item.path.clone() } else { parent.to_path_buf() };
         } else {
             let time = human::time(item.snapshot.taken_at());
             let day = time.split(' ').next().unwrap_or_default();
-            let (original, home) = (item.path.clone(), os::home_dir().map(|home| from_host(&home)));
+            let original = item.path.clone();
+            let home = os::home_dir().map(|home| from_host(&home));
             let search = move || substitute_directory(&original, is_folder, home, may_create_in);
             let substitute = run_blocking(&*state.env.blocking, search).await;
             if substitute.is_none() && !is_of_this_system(parent) {
@@ -66,7 +68,8 @@ impl Plan {
                     paths: item.path.file_name().into_iter().map(PathBuf::from).collect(),
                     ..Selection::default()
                 };
-                (source, target) = (parent.to_path_buf(), folder);
+                source = parent.to_path_buf();
+                target = folder;
             }
         }
         let mut command =
@@ -115,7 +118,8 @@ fn is_of_this_system(path: &Path) -> bool {
 
 /// Finds a name that `parent` does not have. If it is taken before the restore starts, the restore refuses.
 async fn unused_path(state: &State, parent: &Path, name: String) -> Result<PathBuf, PageError> {
-    let (files, parent) = (state.env.files.clone(), parent.to_path_buf());
+    let files = state.env.files.clone();
+    let parent = parent.to_path_buf();
     let search = move || {
         let numbered = (2..=NAMES_TRIED_MAX).map(|number| format!("{name}-{number}"));
         let names = std::iter::once(name.clone()).chain(numbered);
@@ -148,7 +152,8 @@ mod tests {
 
     #[test]
     fn a_deleted_directory_is_judged_by_its_nearest_ancestor() {
-        let (directory, file) = (tempfile::tempdir().unwrap(), tempfile::NamedTempFile::new().unwrap());
+        let directory = tempfile::tempdir().unwrap();
+        let file = tempfile::NamedTempFile::new().unwrap();
         assert!(may_create_in(&directory.path().join("deleted/too")));
         assert!(!may_create_in(&file.path().join("below")));
         assert!(!may_create_in(Path::new("/C:/Users")));

@@ -234,7 +234,8 @@ mod tests {
 
     #[tokio::test]
     async fn rows_are_sent_before_the_search_ends() {
-        let ((sender, rows), (finish, finished)) = (mpsc::channel(1), tokio::sync::oneshot::channel());
+        let (sender, rows) = mpsc::channel(1);
+        let (finish, finished) = tokio::sync::oneshot::channel();
         let search = async move {
             sender.send("row".to_owned()).await.unwrap();
             finished.await.unwrap()

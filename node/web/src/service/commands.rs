@@ -180,7 +180,8 @@ async fn password(args: PasswordArgs, output: Output) -> Result<(), CliError> {
 }
 
 async fn sessions(args: SessionsArgs, output: Output) -> Result<(), CliError> {
-    let (file, clock) = (args.dir.logins()?, SystemClock::new());
+    let file = args.dir.logins()?;
+    let clock = SystemClock::new();
     let before = file.read()?.current(clock.now());
     let revoked = if let Some(wanted) = &args.revoke {
         let chosen =

@@ -109,8 +109,8 @@ impl Gate {
             return self.log_in(request).await;
         }
         let now = self.env.clock.now();
-        let (sessions, cookies) =
-            (self.logins.read()?.current(now), security::cookies(request.headers(), &self.cookie_name()));
+        let sessions = self.logins.read()?.current(now);
+        let cookies = security::cookies(request.headers(), &self.cookie_name());
         let Some(session) = sessions.iter().find(|session| cookies.iter().any(|it| session.has_cookie(it))) else {
             let wanted = request.uri().path_and_query().filter(|_| request.method() == Method::GET);
             return login_form(StatusCode::UNAUTHORIZED, wanted.map_or("/", |it| it.as_str()), "");
@@ -131,7 +131,8 @@ impl Gate {
     async fn record_use(&self, id: &str, address: IpAddr) {
         let record = |logins: &mut Logins| {
             if let Some(session) = logins.sessions.iter_mut().find(|session| session.id() == id) {
-                (session.used, session.address) = (self.env.clock.now(), address);
+                session.used = self.env.clock.now();
+                session.address = address;
             }
         };
         if let Err(error) = self.logins.update(&*self.env.clock, record).await {
@@ -140,7 +141,8 @@ impl Gate {
     }
 
     async fn log_in(&self, request: Request) -> Result<Response, PageError> {
-        let (address, clock) = (self.address(&request), &*self.env.clock);
+        let address = self.address(&request);
+        let clock = &*self.env.clock;
         let browser = browser_name(security::header_text(request.headers(), "user-agent").unwrap_or_default());
         let body = axum::body::to_bytes(request.into_body(), LOGIN_BYTES_MAX).await;
         let body = body.map_err(|_| PageError::invalid("the login form is too long or incomplete"))?;
@@ -160,7 +162,8 @@ impl Gate {
             return login_form(StatusCode::UNAUTHORIZED, next, "The password is wrong.");
         };
         self.throttle.lock().unwrap_or_else(PoisonError::into_inner).record_success(address);
-        let (name, url) = (self.cookie_name(), &self.settings.url);
+        let name = self.cookie_name();
+        let url = &self.settings.url;
         let secure = if url.is_https { "; Secure" } else { "" };
         let cookie = format!("{name}={cookie}; Path=/; Max-Age={COOKIE_SECS}; HttpOnly; SameSite=Lax{secure}");
         // With the origin in front, a path such as `//example.org` cannot lead to another site.

@@ -74,7 +74,9 @@ impl NewService {
 
     /// Writes the directory, grants the role, and starts the systemd unit if that serves this directory.
     pub async fn prepare(&self, admin: &OperatorSession) -> Result<Prepared, CliError> {
-        let (directory, settings, env) = (&self.directory, &self.settings, admin.env());
+        let directory = &self.directory;
+        let settings = &self.settings;
+        let env = admin.env();
         let tls = match &self.certificate {
             Some((chain, key)) => Some(certificate::given(chain, key)?),
             None if settings.uses_tls() => certificate::unless_present(directory, settings.url.name())?,

@@ -69,7 +69,8 @@ impl Listener {
 
     /// Serves until it is dropped, which closes all connections.
     pub(super) async fn serve(mut self, application: Router, clock: &dyn Clock) {
-        let (tasks, mut slots) = (Tasks::new(), Slots::<CancellationToken>::new(CONNECTIONS_MAX));
+        let tasks = Tasks::new();
+        let mut slots = Slots::<CancellationToken>::new(CONNECTIONS_MAX);
         let mut loaded = clock.monotonic();
         loop {
             let Ok((stream, peer)) = self.socket.accept().await else {

@@ -129,7 +129,8 @@ impl Settings {
     }
 
     pub(super) fn to_toml(&self) -> String {
-        let (Self { url, behind_proxy, allow_http, .. }, listen) = (self, self.socket());
+        let Self { url, behind_proxy, allow_http, .. } = self;
+        let listen = self.socket();
         format!(
             "# Written by `nuthatch web init`. docs/web-service.md describes the settings.\n\
              url = \"{url}\"\nlisten = \"{listen}\"\nbehind_proxy = {behind_proxy}\nallow_http = {allow_http}\n"

@@ -110,7 +110,8 @@ struct Block {
 pub fn segment(scope: Scope, chunks: &[ChunkRow], packs: &[PackRow], index: &IndexKeys, signer: &Signer) -> Vec<u8> {
     let mut filter = Filter::with_capacity(chunks.len());
     chunks.iter().for_each(|row| filter.insert(&row.id));
-    let (key, mut blocks) = (keys::index_object_key(index.newest()), Vec::new());
+    let key = keys::index_object_key(index.newest());
+    let mut blocks = Vec::new();
     let tables = vec![table(&key, 0, chunks, &mut blocks), table(&key, 1, packs, &mut blocks)];
     let head = Head { scope, tables, filter, more: Extensions::default() };
     let head = siv::seal(&key, b"", &codec::encode(&head));
@@ -173,7 +174,8 @@ impl Prefix {
         let mut fields = Fields::new(MAGIC.name, bytes);
         let signed = fields.array()?;
         let mut numbers = Fields::new(MAGIC.name, &signed[HEADER_LEN..]);
-        let (number, head_len) = (numbers.u32()?, numbers.u32()?);
+        let number = numbers.u32()?;
+        let head_len = numbers.u32()?;
         let author = PublicKey(fields.array()?);
         let signature = Signature::from_bytes(fields.array()?);
         let head_end = PREFIX_LEN as u64 + u64::from(head_len);
@@ -206,7 +208,8 @@ pub struct IndexObject {
 impl IndexObject {
     /// Verifies the signature and decrypts the head. `bytes` must hold at least the first [`head_end`] bytes.
     pub fn open(bytes: &[u8], index: &IndexKeys) -> Result<Self, DecodeError> {
-        let (what, prefix) = (MAGIC.name, Prefix::decode(bytes)?);
+        let what = MAGIC.name;
+        let prefix = Prefix::decode(bytes)?;
         let sealed_head = bytes.get(PREFIX_LEN..prefix.head_end as usize);
         let sealed_head = sealed_head.ok_or_else(|| malformed("it ends too early"))?;
         let signed = signed(&prefix.signed, sealed_head);
@@ -285,7 +288,8 @@ impl IndexObject {
 
     /// The block that holds a row, and the row's position in it.
     pub fn block_at<R: Row>(&self, row: u32) -> Option<(usize, usize)> {
-        let (block, at) = (row as usize / block_rows::<R>(), row as usize % block_rows::<R>());
+        let block = row as usize / block_rows::<R>();
+        let at = row as usize % block_rows::<R>();
         let rows = self.table(R::KIND)?.1.blocks.get(block)?.rows as usize;
         (at < rows).then_some((block, at))
     }

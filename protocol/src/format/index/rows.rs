@@ -99,7 +99,8 @@ impl Row for PackRow {
     fn read(bytes: &[u8]) -> Option<Self> {
         let mut fields = Fields::new("row", bytes);
         let name = read_name(&mut fields).ok()?;
-        let (len, tail_len) = (fields.u32().ok()?, fields.u32().ok()?);
+        let len = fields.u32().ok()?;
+        let tail_len = fields.u32().ok()?;
         let tail = Tail { len: tail_len, hash: Hash(fields.array().ok()?) };
         fields.rest().is_empty().then_some(Self { name, len, tail })
     }

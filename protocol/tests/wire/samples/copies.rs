@@ -27,7 +27,9 @@ fn sweep() -> CopySweep {
 }
 
 fn settings() -> LocationSettings {
-    let (bandwidth, read_every_secs, more) = (Some(1), Some(4), Default::default());
+    let bandwidth = Some(1);
+    let read_every_secs = Some(4);
+    let more = Default::default();
     LocationSettings { bandwidth, delay_secs: 2, max_age_secs: 3, read_every_secs, is_removable: true, more }
 }
 
@@ -48,7 +50,8 @@ fn location(slot: u8, name: &str) -> Location {
 }
 
 pub fn commands() -> Vec<(&'static str, Command)> {
-    let (repository, slot) = (REPOSITORY, 1);
+    let repository = REPOSITORY;
+    let slot = 1;
     let step = |step| Command::Copy { repository, slot, claim: CLAIM, step };
     vec![
         ("RequestCopy", Command::RequestCopy { repository, slot, request: REQUEST }),
@@ -62,7 +65,9 @@ pub fn outcomes() -> Vec<(&'static str, Outcome)> {
 }
 
 pub fn calls() -> Vec<(Request, Reply)> {
-    let (repository, slot, name) = (REPOSITORY, 1, ObjectName { lease: CLAIM, hash: Sha256([7; 32]) });
+    let repository = REPOSITORY;
+    let slot = 1;
+    let name = ObjectName { lease: CLAIM, hash: Sha256([7; 32]) };
     let state = LocationState {
         claim: Some(CLAIM),
         requested: 4,
@@ -79,10 +84,12 @@ pub fn calls() -> Vec<(Request, Reply)> {
         more: Default::default(),
     };
     let status = |slot, state| {
-        let (name, url) = ("n".into(), "u".into());
+        let name = "n".into();
+        let url = "u".into();
         wire::LocationStatus { slot, name, url, settings: settings(), since: UnixMillis(5), state }
     };
-    let (primary, copies) = (status(0, LocationState::default()), vec![status(slot, state)]);
+    let primary = status(0, LocationState::default());
+    let copies = vec![status(slot, state)];
     let ticket = wire::ReadTicket { url: "u".into(), expires: UnixMillis(1) };
     let gets = wire::MintGets { repository, objects: Vec::new() };
     vec![

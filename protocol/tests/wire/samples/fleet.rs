@@ -75,7 +75,9 @@ pub fn payloads() -> Vec<(&'static str, Payload)> {
     let policies = selectors.map(|selector| (selector, policy.hash())).into();
     let matcher =
         Matcher { kinds: words(&["late"]), severity: Severity::Warning, tags: words(&["a"]), only_named: true };
-    let (given, expires, more) = (UnixMillis(1), UnixMillis(2), Default::default);
+    let given = UnixMillis(1);
+    let expires = UnixMillis(2);
+    let more = Default::default;
     vec![
         ("Policies", Payload::Policies(PolicyIndex { number: 3, message: "why".into(), policies, more: more() })),
         ("Policy", Payload::Policy(policy)),

@@ -34,7 +34,10 @@ pub fn calls() -> Vec<(Request, Reply)> {
 
 /// Types that travel inside others.
 pub fn others() -> Vec<(&'static str, Vec<u8>)> {
-    let (id, to, given, expires) = (OrderId([0x71; 16]), Selector::Client(CLIENT), UnixMillis(1), UnixMillis(2));
+    let id = OrderId([0x71; 16]);
+    let to = Selector::Client(CLIENT);
+    let given = UnixMillis(1);
+    let expires = UnixMillis(2);
     let order = Order { id, to, task: Task::Restore, given, expires, more: Default::default() };
     let source = RestoreSource { snapshot: "latest".into(), path: Blob(b"/a".to_vec()) };
     vec![

@@ -15,6 +15,7 @@ pub fn payloads() -> Vec<(&'static str, Payload)> {
 
 pub fn commands() -> Vec<(&'static str, Command)> {
     let coverage = Coverage { mounted: vec![4], emptied: vec![5] };
-    let (repository, extent) = (RepositoryId([0x32; 16]), Extent { size: TreeSize { chunks: 2, bytes: 3 }, coverage });
+    let repository = RepositoryId([0x32; 16]);
+    let extent = Extent { size: TreeSize { chunks: 2, bytes: 3 }, coverage };
     vec![("RecordExtent", Command::RecordExtent { client: CLIENT, repository, sequence: 1, extent })]
 }

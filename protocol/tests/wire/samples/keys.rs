@@ -76,7 +76,8 @@ fn record() -> SignedRecord {
 }
 
 pub fn payloads() -> Vec<(&'static str, Payload)> {
-    let (secrets, to) = (super::welcome(), [sealing().public()]);
+    let secrets = super::welcome();
+    let to = [sealing().public()];
     vec![
         ("MemberSecrets", Payload::MemberSecrets(MemberSecrets::seal(CLIENT, &secrets, &to, &mut fill).unwrap())),
         ("AdminSecrets", Payload::AdminSecrets(AdminSecrets::seal(DOMAIN, &secrets, &to, &mut fill).unwrap())),

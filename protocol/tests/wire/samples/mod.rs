@@ -193,7 +193,8 @@ fn authority(keys: &ClientKeys) -> Signed {
 }
 
 pub fn redemption() -> Redemption {
-    let (name, authority) = ("laptop-7".into(), authority(&keys()));
+    let name = "laptop-7".into();
+    let authority = authority(&keys());
     let more = Default::default();
     Redemption { cluster: cluster(), token: token().id(), keys: keys(), authority, name, exporter: [0x44; 32], more }
 }
@@ -295,8 +296,11 @@ fn machine() -> Machine {
 fn separation() -> Signed {
     let client = ClientId([0x31; 16]);
     let keys = ClientKeys { tls: admin().public(), ..keys() };
-    let (mark, authority, name) = (Some(MarkId([0x59; 16])), authority(&keys), "laptop-2".into());
-    let (warrant, more) = (root().sign(sign::WARRANT, &keys.tls.0), Default::default());
+    let mark = Some(MarkId([0x59; 16]));
+    let authority = authority(&keys);
+    let name = "laptop-2".into();
+    let warrant = root().sign(sign::WARRANT, &keys.tls.0);
+    let more = Default::default();
     let separation = Separation { cluster: cluster(), client, mark, keys, authority, name, warrant, more };
     Signed::new(&admin(), sign::SEPARATION, codec::encode(&separation))
 }
@@ -315,7 +319,8 @@ pub fn charter() -> Signed {
 
 /// One of each piece of a ledger.
 pub fn items() -> Vec<Item> {
-    let (repository, domain) = (RepositoryId([0x22; 16]), DOMAIN);
+    let repository = RepositoryId([0x22; 16]);
+    let domain = DOMAIN;
     let client = ClientId::of_key(&keys().tls);
     let segment = NewSegment { name: object(), rows: 300, first: 1, last: u32::MAX };
     vec![

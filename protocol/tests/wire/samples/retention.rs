@@ -28,13 +28,16 @@ const CLIENT_USAGE: ClientUsage = ClientUsage { own: 1, shared: 2, through: 3 };
 const MARK: Mark = Mark::Forgotten(Forgotten { at: UnixMillis(1), by: ForgottenBy::Policy(2), purged: Some(LEASE) });
 
 fn marks() -> Signed {
-    let (action, snapshots, more) = (MarkAction::ForgetNow, vec![SNAPSHOT], Default::default());
+    let action = MarkAction::ForgetNow;
+    let snapshots = vec![SNAPSHOT];
+    let more = Default::default();
     MarkStatement { cluster: cluster(), incarnation: 1, client: CLIENT, number: 2, action, snapshots, more }
         .sign(&admin())
 }
 
 fn order() -> Signed {
-    let (action, more) = (PruneAction::Run(OPTIONS), Default::default());
+    let action = PruneAction::Run(OPTIONS);
+    let more = Default::default();
     PruneStatement { cluster: cluster(), incarnation: 1, repository: REPOSITORY, number: 2, action, more }
         .sign(&admin())
 }
@@ -64,7 +67,8 @@ fn usage() -> Usage {
 }
 
 pub fn commands() -> Vec<(&'static str, Command)> {
-    let (repository, domain) = (REPOSITORY, DOMAIN);
+    let repository = REPOSITORY;
+    let domain = DOMAIN;
     let expiry = Expiry { client: CLIENT, repository, policy: 1, expire: vec![2], restore: vec![3] };
     let measurement = Measurement::Domain { request: 1, result: Ok(Box::new(usage())) };
     vec![
@@ -92,7 +96,9 @@ pub fn calls() -> Vec<(Request, Reply)> {
         segments: Vec::new(),
         bytes_stored: 2,
     };
-    let (at, adopted, more) = (UnixMillis(1), Vec::new(), Default::default());
+    let at = UnixMillis(1);
+    let adopted = Vec::new();
+    let more = Default::default();
     let record =
         SnapshotRecord { id: SNAPSHOT, client: CLIENT, repository: REPOSITORY, at, epoch: 2, commit, adopted, more };
     let reviewed = wire::ReviewedSnapshot { record, mark: Some(MARK), keep: Some(vec!["daily".into()]) };

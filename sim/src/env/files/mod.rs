@@ -96,7 +96,8 @@ impl SimFiles {
 
     fn create(&self, directory: &Shared, name: Name<'_>, new: &New<'_>) -> io::Result<Held> {
         self.check()?;
-        let (user, now) = (self.user(), self.now());
+        let user = self.user();
+        let now = self.now();
         let inode = self.system.tree.create(new, &user, now);
         tree::enter(directory, name.as_os(), &inode, &user, now)?;
         Ok(Held { files: self.clone(), inode })
@@ -152,7 +153,8 @@ impl SimFiles {
     pub fn read(&self, path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
         let (directory, name) = self.spot(path.as_ref())?;
         let mut file = directory.file(name)?;
-        let (mut bytes, mut buffer) = (Vec::new(), vec![0; READ_BYTES]);
+        let mut bytes = Vec::new();
+        let mut buffer = vec![0; READ_BYTES];
         loop {
             match file.read(&mut buffer)? {
                 0 => return Ok(bytes),
@@ -170,7 +172,8 @@ impl SimFiles {
             let path = root.join(&relative);
             let (directory, name) = self.spot(&path)?;
             let mut metadata = directory.stat(name)?;
-            (metadata.inode, metadata.ctime) = (0, FileTime::default());
+            metadata.inode = 0;
+            metadata.ctime = FileTime::default();
             let content = match metadata.kind {
                 Kind::File => self.read(&path)?,
                 Kind::Symlink => directory.read_link(name)?.into_encoded_bytes(),

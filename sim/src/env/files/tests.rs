@@ -34,7 +34,8 @@ impl SimFiles {
         directory.symlink(name, target).map(drop)
     }
     fn hard_link(&self, existing: &Path, path: &Path) -> io::Result<()> {
-        let ((from, existing), (directory, name)) = (self.spot(existing)?, self.spot(path)?);
+        let (from, existing) = self.spot(existing)?;
+        let (directory, name) = self.spot(path)?;
         directory.hard_link(name, &from.find(existing)?)
     }
     fn set_attributes(&self, path: &Path, attributes: &Attributes) -> io::Result<()> {
@@ -58,7 +59,8 @@ fn hard_links_share_content_and_count_their_names() {
     files.hard_link(Path::new("/a/one"), Path::new("/a/two")).unwrap();
     files.write("/a/two", b"second").unwrap();
     assert_eq!(files.read("/a/one").unwrap(), b"second");
-    let (one, two) = (files.metadata(Path::new("/a/one")).unwrap(), files.metadata(Path::new("/a/two")).unwrap());
+    let one = files.metadata(Path::new("/a/one")).unwrap();
+    let two = files.metadata(Path::new("/a/two")).unwrap();
     assert_eq!((one.inode, one.links), (two.inode, 2));
     files.remove(Path::new("/a/one")).unwrap();
     assert_eq!(files.metadata(Path::new("/a/two")).unwrap().links, 1);
@@ -113,7 +115,8 @@ fn a_restored_file_has_its_attributes_and_exact_length() {
 
 #[test]
 fn blocks_of_zeros_are_holes() {
-    let (files, mut bytes) = (files(), vec![0; 20_000]);
+    let files = files();
+    let mut bytes = vec![0; 20_000];
     bytes[5_000] = 1;
     bytes[16_384..].fill(2);
     files.write("/f", &bytes).unwrap();
@@ -141,7 +144,8 @@ fn permissions_bind_a_user_and_not_root() {
     let node = kernel.add_machine("m", home, clock::Clocks::new(0));
     let life = kernel.boot(node).unwrap();
     let system = Arc::new(FileSystem::new(User { uid: 1000, gid: 1000 }));
-    let (root, user) = (SimFiles::outside(Arc::clone(&kernel), Arc::clone(&system)), SimFiles::new(life, system));
+    let root = SimFiles::outside(Arc::clone(&kernel), Arc::clone(&system));
+    let user = SimFiles::new(life, system);
     root.write("/secret", b"x").unwrap();
     assert_eq!(kind_of(user.open(Path::new("/secret"))), Some(io::ErrorKind::PermissionDenied));
     assert_eq!(kind_of(user.create_dir(Path::new("/mine"))), Some(io::ErrorKind::PermissionDenied));

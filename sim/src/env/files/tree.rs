@@ -103,9 +103,11 @@ impl Inode {
 
     fn allocated(&self) -> u64 {
         let count = || {
-            let (mut at, mut all) = (0, 0);
+            let mut at = 0;
+            let mut all = 0;
             while let Some(data) = self.data_after(at) {
-                (at, all) = (data.end, all + data.end - data.start);
+                at = data.end;
+                all = all + data.end - data.start;
             }
             all
         };
@@ -160,7 +162,8 @@ impl Inode {
         if end > FILE_BYTES_MAX {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let (offset, end) = (offset as usize, end as usize);
+        let offset = offset as usize;
+        let end = end as usize;
         if content.len() < end {
             content.resize(end, 0);
         }

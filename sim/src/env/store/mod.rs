@@ -90,7 +90,8 @@ impl Line {
         if self.life.is_over() {
             return;
         }
-        let (method, size) = (request.method, request.body.len());
+        let method = request.method;
+        let size = request.body.len();
         self.life.note(format_args!("storage < {method:?} {} {size} bytes", request.target));
         let leg = Duration::from_micros(self.store.draw_leg_us());
         let line = self.clone();
@@ -103,9 +104,11 @@ impl Line {
     }
 
     fn arrive(self, request: Request, give: oneshot::Sender<Reply>) {
-        let (kernel, node) = (Arc::clone(self.life.kernel()), self.life.node());
+        let kernel = Arc::clone(self.life.kernel());
+        let node = self.life.node();
         if let Some(hold) = self.store.gate().hold_for(node, &request) {
-            let (store, target) = (Arc::clone(&self.store), request.target.clone());
+            let store = Arc::clone(&self.store);
+            let target = request.target.clone();
             let arrive = move || {
                 self.arrive(request, give);
                 None
@@ -122,7 +125,8 @@ impl Line {
             return kernel.schedule_in(2 * ANSWER_TIMEOUT, Event::Act(Box::new(keep)));
         }
         let now = UnixMillis((clock::EPOCH_NS + kernel.now_ns()) / 1_000_000);
-        let (method, target) = (request.method, request.target.clone());
+        let method = request.method;
+        let target = request.target.clone();
         let reply = self.store.execute(node, request, now);
         let status = reply.as_ref().map_or(0, |reply| reply.status);
         self.life.note(format_args!("storage > {method:?} {target} {status}"));

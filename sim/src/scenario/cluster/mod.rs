@@ -56,7 +56,8 @@ fn options(seed: u64) -> Options {
 /// One orchestrator fails once. Some seeds add storage faults.
 fn plan(seed: u64) -> Vec<Planned> {
     let mut stream = Stream::new(seed, "cluster plan", 0);
-    let (mut plan, orchestrators) = (Plan::default(), nodes(0..ORCHESTRATORS));
+    let mut plan = Plan::default();
+    let orchestrators = nodes(0..ORCHESTRATORS);
     let kinds = [Trouble::Killed, Trouble::Unpowered, Trouble::UnpoweredAt, Trouble::CutOff, Trouble::Paused];
     let lost = Swarm {
         strikes: &orchestrators,
@@ -75,7 +76,8 @@ fn plan(seed: u64) -> Vec<Planned> {
         let kinds = [Lapse::LostRequest, Lapse::LostAnswer, Lapse::Exists];
         let lapse = stream.choose(&kinds).copied().unwrap_or(Lapse::LostRequest);
         let at = Plan::moment(&mut stream, FAULTS.start, FAULTS.end);
-        let (node, method) = (Some(CLIENT), Some(Method::Put));
+        let node = Some(CLIENT);
+        let method = Some(Method::Put);
         plan.at(at, Fault::StorageLapse { node, method, lapse, times: 1 });
     }
     // Targeted fault: orchestrators issue false tickets throughout the backups.

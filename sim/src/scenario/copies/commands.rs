@@ -45,7 +45,8 @@ async fn status(admin: &Admin, site: Site) -> anyhow::Result<LocationStatus> {
 impl Director<'_> {
     /// `storage copy add`. It does not wait for the first round.
     pub(super) fn add_copy(&mut self, site: Site) -> anyhow::Result<()> {
-        let (copy, credential) = (site.storage(self.domain.repository), site.credential());
+        let copy = site.storage(self.domain.repository);
+        let credential = site.credential();
         let settings = if site == USB { LocationSettings::removable() } else { LocationSettings::default() };
         self.admin("storage copy add", move |it| async move {
             it.me.decide(|| Box::pin(it.operator.add_copy(copy.clone(), &credential, settings.clone()))).await?;
@@ -116,7 +117,8 @@ impl Director<'_> {
 
     /// `storage add --refill`, which gives an empty primary its marker back.
     pub(super) fn refill(&mut self, site: Site) -> anyhow::Result<()> {
-        let (storage, credential) = (site.storage(self.domain.repository), site.credential());
+        let storage = site.storage(self.domain.repository);
+        let credential = site.credential();
         self.admin("storage add --refill", move |it| async move {
             let add = || Box::pin(it.operator.add_storage(storage.clone(), &credential, Expect::ItselfOrNothing));
             Ok(it.me.decide(add).await.map(drop)?)
@@ -127,10 +129,13 @@ impl Director<'_> {
     pub(super) fn rebuild_from(&mut self, site: Site) -> anyhow::Result<()> {
         self.set_primary(site);
         self.switch_on();
-        let (home, storage) = (self.home.clone(), site.storage(self.domain.repository));
+        let home = self.home.clone();
+        let storage = site.storage(self.domain.repository);
         let candidates: Vec<_> = self.orchestrators.clone().map(founding::candidate).collect();
         let job = self.start(ADMIN, "cluster rebuild", move |me| async move {
-            let (root, credential, without) = (home.root(), site.credential(), Without::default());
+            let root = home.root();
+            let credential = site.credential();
+            let without = Without::default();
             let rebuild = || async {
                 let remains = Remains::read(&me.env, &storage, &credential, &root, &without, &home.trust).await?;
                 remains.rebuild(&me.env, &candidates, &root, (home.admin_seed, "operator"), &home.trust).await
@@ -163,7 +168,8 @@ impl Director<'_> {
     pub(super) fn check_status(&mut self, site: Site) -> anyhow::Result<()> {
         let members = self.members.clone();
         let covered = self.admin("storage copy list", move |it| async move {
-            let (state, mut covered) = (status(&it, site).await?.state, Vec::new());
+            let state = status(&it, site).await?.state;
+            let mut covered = Vec::new();
             for member in members {
                 for snapshot in it.me.decide(|| it.operator.snapshots(member.id)).await? {
                     let commit = ObjectPrefix::Snapshot(member.id).object(snapshot.commit.object);
@@ -172,7 +178,8 @@ impl Director<'_> {
             }
             Ok(covered)
         })?;
-        let (intact, harmed) = (self.intact(site), self.stage.world.store().disk(|disk| disk.locations.harmed.clone()));
+        let intact = self.intact(site);
+        let harmed = self.stage.world.store().disk(|disk| disk.locations.harmed.clone());
         for path in covered {
             let is_excused = harmed.iter().any(|target| target.ends_with(&path));
             ensure!(is_excused || intact.contains_key(&path), "I21: the status of {} covers the absent {path}", site.0);

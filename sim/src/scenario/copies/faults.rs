@@ -64,7 +64,8 @@ impl Director<'_> {
 
     /// Damages one object.
     pub(super) fn harm(&self, site: Site, path: &str, harm: Harm) -> anyhow::Result<()> {
-        let (world, target) = (&*self.stage.world, site.address(path));
+        let world = &*self.stage.world;
+        let target = site.address(path);
         world.note(format_args!("{harm:?} strikes {target}"));
         let mut bytes = world.store().object(&target).context("the object to be damaged is there")?.to_vec();
         let middle = bytes.len() / 2;

@@ -87,8 +87,10 @@ fn play(world: &mut World) -> anyhow::Result<()> {
 /// The primary is always the first of `sites`.
 fn take_step(director: &mut Director<'_>, step: Step, sites: &mut [Site]) -> anyhow::Result<()> {
     let position = 1 + director.stream.below(sites.len() as u64 - 1) as usize;
-    let (copy, members) = (sites[position], director.members.clone());
-    let (member, node) = (director.draw(&members)?, director.draw(&nodes(director.orchestrators.clone()))?);
+    let copy = sites[position];
+    let members = director.members.clone();
+    let member = director.draw(&members)?;
+    let node = director.draw(&nodes(director.orchestrators.clone()))?;
     let contents = [director.stream.below(CONTENTS), director.stream.below(CONTENTS)];
     match step {
         Step::Backup => _ = director.back_up(member, &contents)?,
@@ -124,7 +126,8 @@ fn take_step(director: &mut Director<'_>, step: Step, sites: &mut [Site]) -> any
         }
         Step::Crash => {
             director.request_run(copy, ROUND)?;
-            let (moment, count) = (Moment::AfterStorageRequest, 1 + director.stream.below(40) as u32);
+            let moment = Moment::AfterStorageRequest;
+            let count = 1 + director.stream.below(40) as u32;
             director.stage.world.strike(Fault::PowerLossAt { node, moment, count, down_ms: 500 });
         }
     }

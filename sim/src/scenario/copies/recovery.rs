@@ -102,7 +102,8 @@ fn sweep_races_with_promotion(director: &mut Director<'_>, member: Member) -> an
 
 /// The primary fails after a backup, and perhaps a repack, that the copy has not seen. It returns later.
 fn outdated_copy_is_promoted(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
-    let (copied, contents) = (director.make_half_used_pack(member)?, director.fresh::<1>());
+    let copied = director.make_half_used_pack(member)?;
+    let contents = director.fresh::<1>();
     director.add_complete_copy(OFFSITE)?;
     if director.stream.chance(500_000) {
         director.prune()?;
@@ -139,7 +140,8 @@ fn pruned_pack_rots_in_promoted_copy(director: &mut Director<'_>, member: Member
     director.make_garbage(member)?;
     director.add_complete_copy(OFFSITE)?;
     director.prune()?;
-    let (kept, mut pruned) = (director.intact(MAIN), director.intact(OFFSITE));
+    let kept = director.intact(MAIN);
+    let mut pruned = director.intact(OFFSITE);
     pruned.retain(|path, _| path.contains("/pack/") && !kept.contains_key(path));
     ensure!(!pruned.is_empty(), "the prune has deleted no pack");
     // The ledger remembers only the packs of the last prune.
@@ -172,7 +174,8 @@ fn continue_on_new_primary(
 
 /// The ledger backup in the copy knows a snapshot, and perhaps a repack, whose objects have not all arrived.
 fn site_is_lost_during_round(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
-    let (copied, contents) = (director.make_half_used_pack(member)?, director.fresh::<1>());
+    let copied = director.make_half_used_pack(member)?;
+    let contents = director.fresh::<1>();
     director.add_complete_copy(OFFSITE)?;
     let part = director.draw(&["offsite.example*/pack/", "offsite.example*/index/", "offsite.example*/snapshot/"])?;
     let upload = Hold { node: None, method: Method::Put, part };
@@ -203,7 +206,8 @@ fn site_is_lost_during_round(director: &mut Director<'_>, member: Member) -> any
 
 /// The old leader has a snapshot to copy and a ledger to back up, but the copy now belongs to the new cluster.
 fn lost_site_comes_back(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
-    let (old_leader, [first, second]) = (Node(0), director.fresh());
+    let old_leader = Node(0);
+    let [first, second] = director.fresh();
     director.back_up(member, &[first])?;
     director.add_complete_copy(OFFSITE)?;
     director.set_outage(OFFSITE, Some(Outage::Offline));
@@ -211,7 +215,8 @@ fn lost_site_comes_back(director: &mut Director<'_>, member: Member) -> anyhow::
     lose_site(director, lost.id)?;
     director.set_outage(OFFSITE, None);
 
-    let (store, directory) = (director.stage.world.store().clone(), OFFSITE.address(HEADS));
+    let store = director.stage.world.store().clone();
+    let directory = OFFSITE.address(HEADS);
     let newest_head = || store.disk(|disk| disk.list(&directory)).pop();
     let old_head = newest_head();
     director.orchestrators = 1..2;

@@ -93,7 +93,8 @@ fn prune_repacks_during_first_round(director: &mut Director<'_>, member: Member)
     director.make_half_used_pack(member)?;
     // `storage copy add` lists the location too, so only the orchestrators are delayed.
     let holds = nodes(director.orchestrators.clone()).into_iter().map(|node| Hold { node: Some(node), ..listing });
-    let (holds, store): (Vec<Hold>, _) = (holds.collect(), director.stage.world.store().clone());
+    let holds: Vec<Hold> = holds.collect();
+    let store = director.stage.world.store().clone();
     holds.iter().for_each(|hold| director.hold(*hold));
     director.add_copy(OFFSITE)?;
     director.until("listing of the copy", |_| holds.iter().any(|hold| store.gate().first(*hold).is_some()))?;
@@ -109,7 +110,8 @@ fn repacked_pack_rots(director: &mut Director<'_>, member: Member) -> anyhow::Re
     director.add_complete_copy(OFFSITE)?;
     director.set_outage(OFFSITE, Some(Outage::Offline));
     director.prune()?;
-    let (copied, mut repacked) = (director.intact(OFFSITE), director.intact(MAIN));
+    let copied = director.intact(OFFSITE);
+    let mut repacked = director.intact(MAIN);
     repacked.retain(|path, bytes| !copied.contains_key(path) && bytes.len() as u64 >= FILE_BYTES);
     ensure!(!repacked.is_empty(), "the prune has repacked nothing");
     let harm = director.draw(&[Harm::Rot, Harm::Truncation, Harm::Loss])?;
@@ -220,7 +222,8 @@ fn copy_fills_up(director: &mut Director<'_>, member: Member) -> anyhow::Result<
 fn leader_dies_in_repair(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
     back_up_fresh(director, member)?;
     director.add_complete_copy(OFFSITE)?;
-    let (copied, site) = (director.intact(OFFSITE), director.draw(&[MAIN, OFFSITE])?);
+    let copied = director.intact(OFFSITE);
+    let site = director.draw(&[MAIN, OFFSITE])?;
     let path = director.draw(&copied.keys().collect::<Vec<_>>())?;
     let harm = director.draw(&[Harm::Rot, Harm::Rot, Harm::Truncation, Harm::Truncation, Harm::BadSector])?;
     let part = if path.starts_with("client/") { "/client/" } else { "/domain/" };

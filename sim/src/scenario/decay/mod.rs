@@ -87,7 +87,8 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     let objects: Vec<String> = stage.world.store().objects().into_keys().collect();
     let packs_and_segments: Vec<&String> = objects.iter().filter(|target| target.contains("/domain/")).collect();
     for _ in 0..stream.within(&GONE) {
-        let (now, gone) = (stage.world.wall_ms(), stream.choose(&packs_and_segments).context("packs")?);
+        let now = stage.world.wall_ms();
+        let gone = stream.choose(&packs_and_segments).context("packs")?;
         stage.world.store().disk(|disk| disk.tamper(now, gone, None));
     }
     stage.script().is_broken = true;

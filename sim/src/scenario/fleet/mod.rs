@@ -115,7 +115,8 @@ fn options(seed: u64) -> Options {
 fn plan(seed: u64) -> Vec<Planned> {
     let machines = ORDERED.0 + 1;
     let strikes = [nodes(0..ORCHESTRATORS), nodes(FIRST_CLIENT..machines)].concat();
-    let (during, lasts) = (FAULTS, millis(300, 12_000));
+    let during = FAULTS;
+    let lasts = millis(300, 12_000);
     let swarm =
         Swarm { strikes: &strikes, machines, times: 1..8, during, lasts, allowed: OF_MACHINES, lapses: LAPSES_PASSING };
     let mut plan = Plan::default();

@@ -33,14 +33,16 @@ pub async fn orchestrate(mut me: Player<Script>) -> anyhow::Result<()> {
 /// The first admin: makes the cluster, changes the policies, and gives the orders.
 pub async fn rule(me: Player<Script>) -> anyhow::Result<()> {
     let founded = founding::found(&me.env).await?;
-    let (operator, all) = (&founded.operator, Selector::Cluster);
+    let operator = &founded.operator;
+    let all = Selector::Cluster;
     let first = ["sources=/data", "schedule=manual", "retry=2s", "before+=before", "after+=after", "overdue=never"];
     me.decide(|| set_policy(operator, &all, &first)).await.context("policy set")?;
     let token = me.retry(|| founded.token(&me, "all", 2)).await?;
     *me.script().token = Some(token);
     let [scheduled, ordered] =
         [SCHEDULED, ORDERED].map(|node| me.told(move |script| script.clients.get(&node).copied()));
-    let (scheduled, ordered) = (Selector::Client(scheduled.await), Selector::Client(ordered.await));
+    let scheduled = Selector::Client(scheduled.await);
+    let ordered = Selector::Client(ordered.await);
     me.decide(|| set_policy(operator, &scheduled, &["schedule=every 10s"])).await?;
     *me.script().home = Some(founded.home());
     while let Some(round) = next_round(&me, 0).await {

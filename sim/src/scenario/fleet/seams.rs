@@ -25,7 +25,8 @@ struct Scripted {
 /// Installs the scripted `Host` and `Notifier` on a machine.
 pub fn fit(me: &mut Player<Script>) {
     let scripted = Arc::new(Scripted { node: me.info.node, clock: me.env.clock.clone(), script: me.shared() });
-    (me.env.host, me.env.notifier) = (scripted.clone(), scripted);
+    me.env.host = scripted.clone();
+    me.env.notifier = scripted;
 }
 
 #[async_trait]

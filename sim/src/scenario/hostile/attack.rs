@@ -115,7 +115,8 @@ pub async fn for_others(peer: &Peer, identity: &Identity) -> anyhow::Result<()> 
     for record in records {
         let Subject::Storage(repository) = Record::open(record, &cluster)?.subject() else { continue };
         let credential = codec::encode(&StorageCredential::new("minter", "another secret"));
-        let (id, secret) = (SecretId::StorageMinting(repository), Committed::new([0; 32], credential));
+        let id = SecretId::StorageMinting(repository);
+        let secret = Committed::new([0; 32], credential);
         let secret = SharedSecret::seal(id, &secret, keyset.orchestrators.iter().map(|node| node.sealing))?;
         let version = Version { keyset: newest.version().keyset, counter: u64::MAX };
         let record = Record::sign(&identity.signer(), cluster, version, Payload::Secret(secret));

@@ -80,7 +80,8 @@ fn options(seed: u64) -> Options {
 
 /// Only clock and storage faults. Crashes and partitions would distort the count of rejected connections.
 fn plan(seed: u64) -> Vec<Planned> {
-    let (mut plan, orchestrators) = (Plan::default(), nodes(0..ORCHESTRATORS));
+    let mut plan = Plan::default();
+    let orchestrators = nodes(0..ORCHESTRATORS);
     let swarm = Swarm {
         strikes: &orchestrators,
         machines: ORCHESTRATORS + 3,

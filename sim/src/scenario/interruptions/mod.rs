@@ -97,7 +97,8 @@ fn plan(seed: u64) -> Vec<Planned> {
         match stream.below(7) {
             // Lose power at a storage request, which ensures that a backup is in progress.
             0 | 1 => {
-                let (count, down_ms) = (1 + stream.below(12) as u32, 500 + stream.below(8_000));
+                let count = 1 + stream.below(12) as u32;
+                let down_ms = 500 + stream.below(8_000);
                 plan.at(at, Fault::PowerLossAt { node: CLIENT, moment: Moment::AfterStorageRequest, count, down_ms });
             }
             2 => _ = plan.at(at, Fault::Kill(CLIENT)).at(at + lasts, Fault::Boot(CLIENT)),
@@ -155,7 +156,8 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     stage.script().calm = true;
     stage.wait("restored snapshots", |script| script.done)?;
     let script = stage.script();
-    let (restored, complete) = (script.restored.len(), script.complete.len());
+    let restored = script.restored.len();
+    let complete = script.complete.len();
     stage.world.note(format_args!("{restored} snapshots, {complete} complete, {} superseded", script.superseded));
     check(&script)
 }

@@ -135,7 +135,8 @@ async fn restore_all(me: &Player<Script>) -> anyhow::Result<()> {
     let snapshots = client.snapshots().await.context("snapshot list")?;
     let mut restored = Vec::new();
     for (number, snapshot) in snapshots.iter().enumerate() {
-        let (complete, at) = (snapshot.commit.complete, format!("{TARGET}/{}-{number}", me.info.life));
+        let complete = snapshot.commit.complete;
+        let at = format!("{TARGET}/{}-{number}", me.info.life);
         if !complete {
             sometimes("interruptions: a part is restored");
         }

@@ -109,7 +109,8 @@ fn options(seed: u64) -> Options {
 /// Orchestrators fail, possibly several at a time, and clients lose power.
 fn plan(seed: u64) -> Vec<Planned> {
     let mut stream = Stream::new(seed, "joins plan", 0);
-    let (mut plan, orchestrators) = (Plan::default(), nodes(0..ORCHESTRATORS));
+    let mut plan = Plan::default();
+    let orchestrators = nodes(0..ORCHESTRATORS);
     let swarm = Swarm {
         strikes: &orchestrators,
         machines: FIRST_CLIENT + CLIENTS,

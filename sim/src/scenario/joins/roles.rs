@@ -80,7 +80,8 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
         }
     }
     me.script().token = Some(token);
-    let (operator, root) = (founded.operator, Signer::from_seed(&founded.root_seed));
+    let operator = founded.operator;
+    let root = Signer::from_seed(&founded.root_seed);
 
     me.until(|script| script.restarted && script.connected.len() >= USES as usize).await;
     let clients: Vec<ClientId> = operator.clients().await?.iter().map(|status| status.enrollment.client).collect();

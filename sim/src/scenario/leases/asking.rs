@@ -39,7 +39,8 @@ impl Client {
 
     /// Commits a snapshot.
     pub(super) async fn ask_commit(&self, call: wire::Commit) -> Result<SnapshotId, Failure> {
-        let (lease, snapshot) = (call.commit.lease.to_string(), SnapshotId(call.commit.object.hash.0).to_string());
+        let lease = call.commit.lease.to_string();
+        let snapshot = SnapshotId(call.commit.object.hash.0).to_string();
         let what =
             |outcome| What::Commit { client: self.name(), lease: lease.clone(), snapshot: snapshot.clone(), outcome };
         let asking = self.me.info.recorder.ask(what(Outcome::Unclear));

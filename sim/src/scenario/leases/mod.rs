@@ -92,7 +92,8 @@ fn options(seed: u64) -> Options {
 
 fn plan(seed: u64) -> Vec<Planned> {
     let mut stream = Stream::new(seed, "leases plan", 0);
-    let (mut plan, orchestrators) = (Plan::default(), nodes(0..ORCHESTRATORS));
+    let mut plan = Plan::default();
+    let orchestrators = nodes(0..ORCHESTRATORS);
     let swarm = Swarm {
         strikes: &orchestrators,
         machines: ORCHESTRATORS + 2 + CLIENTS.len() as u32,

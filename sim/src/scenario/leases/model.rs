@@ -54,22 +54,26 @@ impl Model {
 
     /// I3: a lease follows the newest acknowledged snapshot.
     fn invariant_lease_follows_the_snapshots(&self, lease: &Lease) -> anyhow::Result<()> {
-        let (previous, next) = (self.snapshots.last().copied(), self.snapshots.len() as u64 + 1);
+        let previous = self.snapshots.last().copied();
+        let next = self.snapshots.len() as u64 + 1;
         let follows = (lease.previous, lease.sequence) == (previous, next);
-        let (found, number) = (lease.previous, lease.sequence);
+        let found = lease.previous;
+        let number = lease.sequence;
         ensure!(follows, "I3: a lease for commit {number} after {found:?}, not {next} after {previous:?}");
         Ok(())
     }
 
     /// I12: a lease's view lists every object that was suspect before the request, at an epoch no later than its own.
     fn invariant_view_lists_suspects(&self, lease: &Lease) -> anyhow::Result<()> {
-        let (granted, seen) = (lease.view.epoch, self.epoch);
+        let granted = lease.view.epoch;
+        let seen = self.epoch;
         ensure!(seen <= granted, "I12: lease {} is granted at epoch {granted}, after a view of epoch {seen}", lease.id);
         for name in &self.doubted {
             let Some(found) = lease.view.doubted.iter().find(|doubted| doubted.name == *name) else {
                 bail!("I12: {name} is in doubt, and the view of lease {} does not say so", lease.id);
             };
-            let (epoch, since) = (lease.view.epoch, found.epoch);
+            let epoch = lease.view.epoch;
+            let since = found.epoch;
             ensure!(
                 since <= epoch,
                 "I12: lease {} is granted at epoch {epoch}, and {name} is in doubt at {since}",

@@ -35,7 +35,8 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
         return Ok(());
     }
     let founded = found(&me.env).await?;
-    let (operator, home) = (&founded.operator, &founded.domain);
+    let operator = &founded.operator;
+    let home = &founded.domain;
     let token = founded.token(&me, "home", 2).await?;
     let void: Token = founded.token(&me, "void", 1).await?.parse()?;
     let spare: Token = founded.token(&me, "spare", 9).await?.parse()?;
@@ -166,7 +167,8 @@ impl Client {
     async fn repeat_grant(&mut self, held: Held) -> anyhow::Result<()> {
         match self.ask_grant(&held.grant).await {
             Ok(again) => {
-                let (first, again) = (held.lease.id, again.id);
+                let first = held.lease.id;
+                let again = again.id;
                 ensure!(first == again, "I14: a repeated call for lease {first} was granted {again}");
                 Ok(())
             }
@@ -218,7 +220,8 @@ impl Client {
     /// I5, I10: requests for other clients' and domains' objects and secrets are refused.
     async fn reach_for_others(&mut self, lease: &Lease) -> anyhow::Result<()> {
         let (domain, client) = {
-            let (script, mine) = (self.me.script(), &self.hand.enrollment);
+            let script = self.me.script();
+            let mine = &self.hand.enrollment;
             let domain = script.index_keys.keys().copied().find(|domain| *domain != mine.domain);
             let client = script.clients.iter().map(|(client, _)| *client).find(|client| *client != mine.client);
             (domain.context("another domain")?, client.context("another client")?)
@@ -310,7 +313,8 @@ impl Client {
 
     /// Commits a snapshot, in half of the cases with a segment that has a false row or lists a missing pack.
     async fn commit(&mut self, lease: Lease) -> anyhow::Result<()> {
-        let (mut segments, mut missing) = (Vec::new(), None);
+        let mut segments = Vec::new();
+        let mut missing = None;
         let kind = self.hand.below(4);
         if kind < 2 {
             let Some((segment, pack)) = self.store_segment(&lease, kind == 0).await? else { return Ok(()) };

@@ -45,7 +45,8 @@ impl Client {
         let pack = pack.finish(&self.hand.welcome.index);
         let pack_key = self.hand.name(lease, ObjectPrefix::Pack(lease.domain), &pack.bytes);
         let row = PackRow { name: pack_key.name, len: pack.bytes.len() as u32, tail: pack.tail };
-        let (offset, len) = (pack.rows[0].offset, pack.rows[0].len);
+        let offset = pack.rows[0].offset;
+        let len = pack.rows[0].len;
         if has_pack && !self.store(lease, pack_key, pack.bytes).await? {
             return Ok(None);
         }

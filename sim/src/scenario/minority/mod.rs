@@ -139,7 +139,8 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     }
     {
         let mut script = stage.script();
-        (script.step, script.alone) = (Step::Apart, Some(alone));
+        script.step = Step::Apart;
+        script.alone = Some(alone);
     }
     let before = stage.script().told.values().map(Vec::len).sum::<usize>();
     let apart = stage.world.now();
@@ -212,7 +213,8 @@ impl Held {
 fn held(world: &World, node: Node) -> anyhow::Result<Held> {
     let drive = world.disk(node).context("a machine has a disk")?;
     let open = |name| open_durable(drive, name)?.with_context(|| format!("{node} has no {name}"));
-    let (mut records, mut entries) = (BTreeMap::new(), BTreeMap::new());
+    let mut records = BTreeMap::new();
+    let mut entries = BTreeMap::new();
     for row in open("records")?.begin_read()?.open_table(RECORDS)?.iter()? {
         let (hash, record) = row?;
         records.insert(*hash.value(), record.value().to_vec());

@@ -50,7 +50,8 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     act(&me, Subject::ClientRevocation(nobody), Version::first(1));
     // Make only one change: either reveals that the minority is stale, which would mask the check of the other.
     if rekeyed {
-        let (root, admin) = (Signer::from_seed(&founded.root_seed), Signer::from_seed(&[7; 32]).public());
+        let root = Signer::from_seed(&founded.root_seed);
+        let admin = Signer::from_seed(&[7; 32]).public();
         let admin = Admin::new("another", admin);
         me.retry(|| founded.operator.add_admin(admin.clone(), &root)).await.context("admin add")?;
     } else {
@@ -160,7 +161,8 @@ fn goes_by(me: &Player<Script>, client: &Client) {
     let keyset = (Subject::Keyset, Version::first(client.link().trust().keyset_floor));
     let policies = client.works_by().iter().map(|(subject, version)| (*subject, *version));
     for (subject, version) in policies.chain([keyset]) {
-        let (who, policy) = (person::name_of(me), format!("{subject:?}"));
+        let who = person::name_of(me);
+        let policy = format!("{subject:?}");
         me.info.recorder.note(What::GoesBy { who, policy, version });
     }
 }
@@ -195,7 +197,8 @@ async fn ask_alone(me: &Player<Script>, repository: RepositoryId, client: &Clien
     let rights = peer.call(wire::MintGets { repository, objects }, TIMEOUT).await.context("rights of a minority")?;
     ensure!(rights.len() == 1, "a minority gives {} rights", rights.len());
     me.script().served += 1;
-    let (lineage, attempt) = (LineageId([1; 16]), AttemptId(me.env.rng.array()));
+    let lineage = LineageId([1; 16]);
+    let attempt = AttemptId(me.env.rng.array());
     let answers = [
         peer.call(wire::Grant { repository, lineage, attempt, after: None }, TIMEOUT).await.map(drop),
         peer.call(wire::ListSnapshots { client: None, after: None }, TIMEOUT).await.map(drop),

@@ -151,7 +151,8 @@ impl Client {
     }
 
     async fn put(&mut self, server: usize) -> anyhow::Result<()> {
-        let (key, value) = (self.key(), self.bytes(900));
+        let key = self.key();
+        let value = self.bytes(900);
         match self.call(server, &Request::Put { key, value: value.clone() }).await? {
             Reply::Kept => {
                 lock(&self.ledger).kept.insert((server, key), value);
@@ -163,7 +164,8 @@ impl Client {
     }
 
     async fn put_lazily(&mut self, server: usize) -> anyhow::Result<()> {
-        let (key, value) = (self.key(), self.bytes(300));
+        let key = self.key();
+        let value = self.bytes(300);
         lock(&self.ledger).lazy.insert((server, key), value.clone());
         match self.call(server, &Request::PutLazily { key, value }).await? {
             Reply::Kept => Ok(()),
@@ -186,8 +188,10 @@ impl Client {
     }
 
     async fn store(&mut self, server: usize) -> anyhow::Result<()> {
-        let (key, body) = (self.key(), Bytes::from(self.bytes(OBJECT_BYTES)));
-        let (path, hash) = (format!("object/{key:x}"), Sha256::of(&body));
+        let key = self.key();
+        let body = Bytes::from(self.bytes(OBJECT_BYTES));
+        let path = format!("object/{key:x}");
+        let hash = Sha256::of(&body);
         let request = Request::MintPut { path: path.clone(), len: body.len() as u64, hash };
         let Reply::PutTicket(ticket) = self.call(server, &request).await? else { bail!("no ticket") };
         if self.stream.chance(200_000) {
@@ -215,7 +219,8 @@ impl Client {
     /// Uploads with a tampered ticket or body, which the storage must refuse.
     async fn forge(&mut self, path: &str, ticket: &PutTicket, body: &Bytes) -> anyhow::Result<()> {
         lock(&self.ledger).forged.insert(path.to_owned());
-        let (mut ticket, mut body) = (ticket.clone(), body.to_vec());
+        let mut ticket = ticket.clone();
+        let mut body = body.to_vec();
         match self.stream.below(4) {
             0 => body[0] ^= 1,
             1 => ticket.path.push_str("-elsewhere"),

@@ -77,7 +77,8 @@ fn options(seed: u64) -> Options {
 
 /// Machine, network, disk and storage faults on all nodes.
 fn plan(seed: u64) -> Vec<Planned> {
-    let (mut plan, everyone) = (Plan::default(), nodes(0..SERVERS + CLIENTS));
+    let mut plan = Plan::default();
+    let everyone = nodes(0..SERVERS + CLIENTS);
     let swarm = Swarm {
         strikes: &everyone,
         machines: SERVERS + CLIENTS,

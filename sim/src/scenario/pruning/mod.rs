@@ -69,10 +69,12 @@ fn options(seed: u64) -> Options {
 
 fn plan(seed: u64) -> Vec<Planned> {
     let mut stream = Stream::new(seed, "pruning plan", 0);
-    let (mut plan, orchestrators) = (Plan::default(), nodes(0..ORCHESTRATORS));
+    let mut plan = Plan::default();
+    let orchestrators = nodes(0..ORCHESTRATORS);
     for node in orchestrators.iter().copied() {
         let at = Plan::moment(&mut stream, FAULTS.start, FAULTS.end);
-        let (count, down_ms) = (1 + stream.below(60) as u32, 500 + stream.below(6_000));
+        let count = 1 + stream.below(60) as u32;
+        let down_ms = 500 + stream.below(6_000);
         plan.at(at, Fault::PowerLossAt { node, moment: Moment::AfterStorageRequest, count, down_ms });
     }
     let swarm = Swarm {

@@ -33,7 +33,8 @@ fn draw(me: &Player<Script>, bound: u8) -> u8 {
 /// The admin makes the cluster, and then forgets and prunes until the clients rest.
 pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     let founded = found(&me.env).await?;
-    let (operator, repository) = (&founded.operator, founded.domain.repository);
+    let operator = &founded.operator;
+    let repository = founded.domain.repository;
     let token = founded.token(&me, "all", CLIENTS.len() as u32).await?;
 
     me.script().token = Some(token);
@@ -60,7 +61,8 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
 /// Forgets most snapshots of a client. That may include the parent of its running backup.
 async fn forget_some(me: &Player<Script>, operator: &Operator, client: ClientId) -> anyhow::Result<()> {
     let choose = |snapshot: &wire::ReviewedSnapshot| {
-        let (mut script, id) = (me.script(), snapshot.record.id);
+        let mut script = me.script();
+        let id = snapshot.record.id;
         snapshot.mark.is_none() && draw(me, 3) > 0 && !script.restoring.contains(&id) && script.forgotten.insert(id)
     };
     Ok(admin::forget_now(me, operator, client, choose).await?)

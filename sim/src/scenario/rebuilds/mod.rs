@@ -125,12 +125,14 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     (0..ORCHESTRATORS).for_each(|node| stage.world.strike(Fault::Boot(Node(node))));
     if stream.chance(500_000) {
         // One new orchestrator loses power while it creates its databases.
-        let (node, count) = (Node(stream.below(ORCHESTRATORS.into()) as u32), 1 + stream.below(SYNCS_TO_BEGIN) as u32);
+        let node = Node(stream.below(ORCHESTRATORS.into()) as u32);
+        let count = 1 + stream.below(SYNCS_TO_BEGIN) as u32;
         stage.world.strike(Fault::PowerLossAt { node, moment: Moment::AfterSync, count, down_ms: 500 });
     }
     if stream.below(2) == 0 {
         let lapse = if stream.below(2) == 0 { Lapse::Truncated } else { Lapse::Corrupt };
-        let (node, method) = (Some(OPERATOR), Some(Method::Get));
+        let node = Some(OPERATOR);
+        let method = Some(Method::Get);
         stage.world.strike(Fault::StorageLapse { node, method, lapse, times: 1 });
     }
     stage.script().step = Step::Lost;

@@ -79,7 +79,8 @@ async fn prepare(me: &Player<Script>) -> anyhow::Result<()> {
     }
     founded.operator.close().await;
     let mut script = me.script();
-    (script.home, script.storage) = (Some(home), Some(storage));
+    script.home = Some(home);
+    script.storage = Some(storage);
     script.step = Step::Kept;
     Ok(())
 }

@@ -94,7 +94,8 @@ fn plan(seed: u64) -> Vec<Planned> {
         // No faults: only one orchestrator holds the revocation, so it must be up during the removal.
         return Vec::new();
     }
-    let (mut plan, orchestrators) = (Plan::default(), nodes(0..ORCHESTRATORS));
+    let mut plan = Plan::default();
+    let orchestrators = nodes(0..ORCHESTRATORS);
     let swarm = Swarm {
         strikes: &orchestrators,
         machines: ORCHESTRATORS + 3,
@@ -123,7 +124,8 @@ fn play(world: &mut World) -> anyhow::Result<()> {
 
     stage.wait("cluster with a client", |script| script.worked && script.client.is_some())?;
     let mut stream = stage.world.stream("removals");
-    let (alone, at_once) = (stream.below(u64::from(ORCHESTRATORS)) as u32, stream.chance(AT_ONCE_PPM) && !is_reached);
+    let alone = stream.below(u64::from(ORCHESTRATORS)) as u32;
+    let at_once = stream.chance(AT_ONCE_PPM) && !is_reached;
     let others = nodes(0..ORCHESTRATORS).into_iter().filter(|node| node.0 != alone);
     let others = others.chain((!is_reached).then_some(operator));
     for (one, other) in others.flat_map(|other| [(Node(alone), other), (admin, other)]) {
@@ -132,7 +134,8 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     }
     {
         let mut script = stage.script();
-        (script.alone, script.at_once) = (Some(alone), at_once);
+        script.alone = Some(alone);
+        script.at_once = at_once;
     }
     stage.wait("removal of an admin", |script| script.said && script.listened && script.removed)?;
     stage.pass_until(FAULTS.end)?;

@@ -36,7 +36,8 @@ const STOLEN: &str = "stolen";
 /// The operator: creates the cluster, adds a second admin, and removes it.
 pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     let founded = found(&me.env).await?;
-    let (operator, root) = (&founded.operator, Signer::from_seed(&founded.root_seed));
+    let operator = &founded.operator;
+    let root = Signer::from_seed(&founded.root_seed);
     let seed = me.env.rng.array();
     let admin = Admin::new("second", Signer::from_seed(&seed).public());
     me.decide(|| operator.add_admin(admin.clone(), &root)).await.context("admin add")?;
@@ -79,7 +80,8 @@ pub async fn leave(me: Player<Script>) -> anyhow::Result<()> {
     let identity = Identity::of_operator(seed);
     let endpoint = Endpoint::bind(&me.env, &identity, (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
     let admin = Leaver { signer: Signer::from_seed(&seed), endpoint, me };
-    let (me, is_reached) = (&admin.me, admin.me.script().is_reached);
+    let me = &admin.me;
+    let is_reached = admin.me.script().is_reached;
     let former = Payload::ClientRevocation(Revocation::new(FORMER, "left"));
     // If the operator will be partitioned too, submit to every orchestrator, so that both sides have the record.
     for number in (0..ORCHESTRATORS).filter(|_| !is_reached) {

@@ -24,7 +24,8 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     let subject = Subject::Domain(founded.domain.id);
     {
         let mut script = me.script();
-        (script.token, script.domain) = (Some(token.parse()?), Some(founded.domain.clone()));
+        script.token = Some(token.parse()?);
+        script.domain = Some(founded.domain.clone());
     }
     for change in 1_u8.. {
         me.until(|script| script.wanted >= u64::from(change)).await;
@@ -38,7 +39,8 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
         if version <= script.decided {
             sometimes("residents: a change is made where the last one has not arrived");
         }
-        (script.decided, script.made) = (version.max(script.decided), u64::from(change));
+        script.decided = version.max(script.decided);
+        script.made = u64::from(change);
     }
     Ok(())
 }
@@ -73,7 +75,8 @@ fn check_version(me: &Player<Script>, version: Version) -> anyhow::Result<()> {
     if before.is_some_and(|before| version.counter > before.counter + 1) {
         sometimes("residents: a client hears of the last of several changes");
     }
-    let (who, policy) = (me.info.node.to_string(), "domain".into());
+    let who = me.info.node.to_string();
+    let policy = "domain".into();
     me.info.recorder.note(What::GoesBy { who, policy, version });
     ensure!(before < Some(version), "I1: {} went by version {before:?}, and goes by {version:?}", me.info.node);
     Ok(())

@@ -73,7 +73,8 @@ fn plan(seed: u64) -> Vec<Planned> {
     let mut plan = Plan::default();
     for _ in 0..stream.below(3) {
         let at = Plan::moment(&mut stream, FAULTS.start, FAULTS.end);
-        let (count, down_ms) = (1 + stream.below(8) as u32, 500 + stream.below(3_000));
+        let count = 1 + stream.below(8) as u32;
+        let down_ms = 500 + stream.below(3_000);
         plan.at(at, Fault::PowerLossAt { node: CLIENT, moment: Moment::AfterStorageRequest, count, down_ms });
     }
     plan.finish()

@@ -114,7 +114,8 @@ fn plan(_: u64) -> Vec<Planned> {
 
 fn play(world: &mut World) -> anyhow::Result<()> {
     let mut stream = world.stream("returns");
-    let (lost, other) = (Node(stream.below(3) as u32), 1 + stream.below(2) as u32);
+    let lost = Node(stream.below(3) as u32);
+    let other = 1 + stream.below(2) as u32;
     let other = Node((lost.0 + other) % ORCHESTRATORS);
     let disk = [Disk::Empty, Disk::Copied, Disk::PutBack, Disk::Own][stream.below(4) as usize];
     world.note(format_args!("o{} is lost, and returns with this disk: {disk:?}", lost.0));

@@ -36,7 +36,8 @@ pub async fn operate(me: Player<Script>, lost: Node) -> anyhow::Result<()> {
         script.home = Some(home.clone());
         script.token = Some(token);
     }
-    let (root, operator) = (home.root(), home.operator(&me.env)?);
+    let root = home.root();
+    let operator = home.operator(&me.env)?;
     let step = me.told(|script| (script.step != Step::Working).then_some(script.step)).await;
     if step == Step::Returned {
         recognise(&me, &operator, lost).await?;
@@ -124,7 +125,8 @@ pub async fn work(me: Player<Script>, number: usize) -> anyhow::Result<()> {
     // The last clients enroll after the orchestrator has returned.
     let after = if number >= LAST_AT { Step::Needed } else { Step::Working };
     me.until(|script| script.joined() == number && script.step >= after).await;
-    let (token, name) = (token.parse()?, format!("c{number}"));
+    let token = token.parse()?;
+    let name = format!("c{number}");
     let asked = actors_client::enroll(&me.env, &token, &name);
     let enrolled = person::recorded_join(&me, &name, &token, asked).await.context("enroll")?;
     me.script().told.insert(enrolled.client, Vec::new());

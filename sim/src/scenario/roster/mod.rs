@@ -94,7 +94,8 @@ fn options(seed: u64) -> Options {
 /// Faults are short, because a membership change may legitimately wait for offline nodes.
 fn plan(seed: u64) -> Vec<Planned> {
     // Spare `LOST`, because `play` controls when it boots.
-    let (mut plan, strikes) = (Plan::default(), nodes(LOST.0 + 1..OPERATOR.0 + 1));
+    let mut plan = Plan::default();
+    let strikes = nodes(LOST.0 + 1..OPERATOR.0 + 1);
     let swarm = Swarm {
         strikes: &strikes,
         machines: OPERATOR.0 + 1 + CLIENTS,

@@ -42,7 +42,8 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
         sometimes("roster: the operator is interrupted in the middle of a change");
     }
     let home = me.script().home.clone().context("founded")?;
-    let (root, operator) = (home.root(), home.operator(&me.env)?);
+    let root = home.root();
+    let operator = home.operator(&me.env)?;
     loop {
         let step = me.script().step;
         let next = match step {
@@ -81,7 +82,8 @@ async fn add(
     replaces: Option<Node>,
     root: &Signer,
 ) -> Result<(), Failure> {
-    let (newcomer, replaces) = (candidate(newcomer.0), replaces.map(|node| candidate(node.0).name));
+    let newcomer = candidate(newcomer.0);
+    let replaces = replaces.map(|node| candidate(node.0).name);
     let members: &[&str] = if replaces.is_some() { &["o0", "o2", "o3"] } else { &["o0", "o1", "o2", "o3"] };
     let changed = me.decide(|| operator.add_orchestrator(&newcomer, replaces.as_deref(), root));
     recorded(me, members, changed).await?;

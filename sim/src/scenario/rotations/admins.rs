@@ -52,7 +52,8 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
         if day == 0 {
             begin(&me).await?;
         }
-        let ((home, domain), keys) = (known(&me).await, Keys::of(&me));
+        let (home, domain) = known(&me).await;
+        let keys = Keys::of(&me);
         let operator = home.operator(&me.env)?;
         match day {
             0 => me.once(Step::EscrowSet, ask_for_escrow(&me, &operator, &home, &domain)).await?,
@@ -76,7 +77,8 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
 /// The other admin, who rotates the domain when the operator does.
 pub async fn assist(me: Player<Script>) -> anyhow::Result<()> {
     let work = async |_| {
-        let ((home, domain), [seed, ..]) = (known(&me).await, *me.script().seeds);
+        let (home, domain) = known(&me).await;
+        let [seed, ..] = *me.script().seeds;
         let operator = Operator::new(&me.env, seed, home.trust)?;
         me.retry(|| operator.keyset()).await?;
         me.after(Step::LeaverRevoked).await;
@@ -89,20 +91,24 @@ pub async fn assist(me: Player<Script>) -> anyhow::Result<()> {
 
 async fn begin(me: &Player<Script>) -> anyhow::Result<()> {
     let founded = found(&me.env).await?;
-    let (root, second) = (founded.home().root(), Keys::of(me).second);
+    let root = founded.home().root();
+    let second = Keys::of(me).second;
     me.decide(|| founded.operator.add_admin(second.clone(), &root)).await.context("admin add")?;
     let token = founded.token(me, "all", 3).await?;
     // Discard the spare token, whose domain secrets will be outdated.
     me.info.copies.forget_token();
     founded.operator.close().await;
     let mut script = me.script();
-    (*script.home, *script.domain, *script.token) = (Some(founded.home()), Some(founded.domain), Some(token));
+    *script.home = Some(founded.home());
+    *script.domain = Some(founded.domain);
+    *script.token = Some(token);
     Ok(())
 }
 
 async fn ask_for_escrow(me: &Player<Script>, operator: &Operator, home: &Home, domain: &Domain) -> anyhow::Result<()> {
     me.until(|script| script.clients.len() == 3).await;
-    let (key, root) = (EscrowKey(Keys::of(me).escrow.public()), home.root());
+    let key = EscrowKey(Keys::of(me).escrow.public());
+    let root = home.root();
     Ok(me.decide(|| operator.set_escrow(&domain.id, Some(key), &root)).await?)
 }
 
@@ -121,14 +127,17 @@ async fn renew_all(me: &Player<Script>, operator: &Operator, home: &Home, domain
     me.once(Step::LeaverRevoked, revoke).await?;
     rotate(me, operator, domain).await?;
     let rotate_root = async {
-        let (root, next, [_, seed, _]) = (home.root(), Keys::of(me).next_root, *me.script().seeds);
+        let root = home.root();
+        let next = Keys::of(me).next_root;
+        let [_, seed, _] = *me.script().seeds;
         me.decide(|| operator.rotate_root(&root, &next)).await?;
         *me.script().home = Some(Home { root_seed: seed, trust: operator.trust(), ..home.clone() });
         me.info.copies.keep_root(seed);
         Ok(())
     };
     me.once(Step::RootRotated, rotate_root).await?;
-    let (storage, credential) = (founding::storage(domain.repository), next_credential());
+    let storage = founding::storage(domain.repository);
+    let credential = next_credential();
     let renew = async {
         me.retry(|| operator.add_storage(storage.clone(), &credential, Expect::Itself)).await?;
         Ok(())
@@ -170,9 +179,11 @@ async fn check(me: &Player<Script>, operator: &Operator, domain: &Domain) -> any
     };
     ensure!(in_escrow(laptop).await?.is_empty(), "I5: escrow opens a person's backups, and nobody has agreed to that");
     for (client, opener) in [(laptop, RingOpener::Kit(kit)), (away, RingOpener::Escrow(in_escrow(away).await?))] {
-        let (storage, credential) = (founding::storage(domain.repository), next_credential());
+        let storage = founding::storage(domain.repository);
+        let credential = next_credential();
         let mut reader = me.retry(|| StorageReader::of_rings(&me.env, &storage, &credential, &opener)).await?;
-        let (decided, shown) = (me.retry(|| operator.snapshots(client)).await?, reader.snapshots().await?);
+        let decided = me.retry(|| operator.snapshots(client)).await?;
+        let shown = reader.snapshots().await?;
         let shut = decided.iter().find(|snapshot| shown.iter().all(|other| other.id != snapshot.id));
         ensure!(shut.is_none(), "I8: neither a kit nor escrow opens {shut:?}");
         restore_all(me, client, &mut reader, |id| decided.iter().any(|snapshot| snapshot.id == *id)).await?;
@@ -202,7 +213,8 @@ pub async fn restore_all(
                 done => break done.with_context(|| format!("I8: {}", snapshot.id))?,
             }
         };
-        let (client, snapshot) = (client.to_string(), snapshot.id.to_string());
+        let client = client.to_string();
+        let snapshot = snapshot.id.to_string();
         me.info.recorder.note(What::Restore { client, snapshot, outcome: Outcome::Done, digest });
     }
     Ok(())

@@ -81,7 +81,8 @@ pub async fn be_stolen(me: Player<Script>) -> anyhow::Result<()> {
                     me.env.clock.sleep(AGAIN).await;
                 }
                 back_up_under_newest(&me, &mut client).await?;
-                let (token, own) = (share(&me)?, client.enrollment().client);
+                let token = share(&me)?;
+                let own = client.enrollment().client;
                 let mut guest = me.retry(|| Guest::open(&me.env, &token)).await.context("a guest")?;
                 restore_all(&me, own, &mut guest, |_| true).await?;
                 Box::new(guest).close().await?;
@@ -133,7 +134,8 @@ async fn spoil(me: &Player<Script>, client: &Client) -> anyhow::Result<()> {
     me.retry(|| client.link().call(wire::DepositKeyRing { deposition: deposition.clone() })).await?;
 
     let domain = me.script().domain.0.clone().context("there is a domain")?;
-    let (generations, index) = (secrets.generations.clone(), secrets.index.clone());
+    let generations = secrets.generations.clone();
+    let index = secrets.index.clone();
     let ring = Ring { domain, generations, index, own: author.own.clone(), more: Default::default() };
     let keys = MachineKeys::next(
         &*me.env.rng,

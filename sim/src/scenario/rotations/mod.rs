@@ -128,7 +128,8 @@ impl Player<Script> {
 
     /// Does this machine's work of the day, if it has any.
     async fn today(&self, work: impl AsyncFnOnce(usize) -> anyhow::Result<()>) -> anyhow::Result<()> {
-        let (node, day) = (self.info.node, self.script().day);
+        let node = self.info.node;
+        let day = self.script().day;
         if DAYS[day].contains(&node) { self.once(Step::Done(node, day), work(day)).await } else { Ok(()) }
     }
 }
@@ -147,7 +148,8 @@ fn machines(day: usize) -> Vec<Node> {
 
 fn plan(seed: u64) -> Vec<Planned> {
     use Trouble as T;
-    let (mut plan, mut stream) = (Plan::default(), Stream::new(seed, "rotations plan", 0));
+    let mut plan = Plan::default();
+    let mut stream = Stream::new(seed, "rotations plan", 0);
     for day in 0..DAYS.len() {
         // Spare the operator on the first day, because other scenarios cover cluster creation.
         let strikes: Vec<Node> = machines(day).into_iter().filter(|node| day > 0 || *node != OPERATOR).collect();

@@ -79,7 +79,8 @@ fn options(seed: u64) -> Options {
 /// Orchestrators fail temporarily. No links are cut, because healing them would also heal the partition.
 fn plan(seed: u64) -> Vec<Planned> {
     use Trouble as T;
-    let (mut plan, orchestrators) = (Plan::default(), nodes(0..ORCHESTRATORS));
+    let mut plan = Plan::default();
+    let orchestrators = nodes(0..ORCHESTRATORS);
     let swarm = Swarm {
         strikes: &orchestrators,
         machines: ORCHESTRATORS + 4,
@@ -152,7 +153,8 @@ fn check(world: &World, script: &Script) -> anyhow::Result<()> {
         ensure!(is_there, "{:?} was acknowledged and is gone", record.subject());
     }
     // The extra record is the majority's keyset.
-    let (taken, all) = (script.taken.len(), ADMINS.len() * roles::RECORDS_PER_SIDE + 1);
+    let taken = script.taken.len();
+    let all = ADMINS.len() * roles::RECORDS_PER_SIDE + 1;
     ensure!(taken == all, "{taken} of {all} records were acknowledged");
     ensure!(set.keyset().is_some_and(|(number, _)| number == 2), "neither side's keyset counts");
     Ok(())

@@ -70,7 +70,8 @@ pub async fn decide(me: Player<Script>, number: usize) -> anyhow::Result<()> {
         return Ok(());
     }
     let (seeds, sides) = me.told(|script| script.seeds.zip(script.sides.clone())).await;
-    let (root, admin) = (Signer::from_seed(&seeds.0), Signer::from_seed(&seeds.1));
+    let root = Signer::from_seed(&seeds.0);
+    let admin = Signer::from_seed(&seeds.1);
     let endpoint = Endpoint::bind(&me.env, &Identity::of_operator(seeds.1), (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
     let side = Side { me, endpoint, members: sides[number].clone(), cluster: ClusterId::of_root(&root.public()) };
 

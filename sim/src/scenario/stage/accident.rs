@@ -105,7 +105,9 @@ pub fn invariant_accidents_pass(world: &mut World) -> anyhow::Result<()> {
     }
     background::resume(world);
     let mut plan = Plan::default();
-    let (began, before, failed) = (world.now(), world.wall_ms(), world.exits().len());
+    let began = world.now();
+    let before = world.wall_ms();
+    let failed = world.exits().len();
     let swarm = Swarm {
         strikes: &clients,
         machines: world.nodes().len() as u32,
@@ -140,7 +142,8 @@ pub fn invariant_accidents_pass(world: &mut World) -> anyhow::Result<()> {
     if let Some(failure) = failure(world) {
         bail!("after an accident, {failure}");
     }
-    let (done, all) = (lock(&script).done.len(), clients.len());
+    let done = lock(&script).done.len();
+    let all = clients.len();
     ensure!(done == all, "I14: after an accident, only {done} of {all} clients can back up and restore");
     invariant_no_snapshot_strays(world)
 }
@@ -150,7 +153,8 @@ pub fn invariant_accidents_pass(world: &mut World) -> anyhow::Result<()> {
 /// A random old disk seldom hides anything, because most plays store their last pack long before they end.
 fn hide_newest_pack(world: &World, plan: &mut Plan) {
     let Some(stored_ms) = world.store().disk(|disk| disk.newest_pack_ms()) else { return };
-    let (now, by_ms) = (world.now(), world.wall_ms().saturating_sub(stored_ms) + 1);
+    let now = world.now();
+    let by_ms = world.wall_ms().saturating_sub(stored_ms) + 1;
     plan.at(now, Fault::StorageDiskExchanged { by_ms }).at(now + LASTS.end, Fault::StorageDiskBack);
 }
 
@@ -184,7 +188,8 @@ pub fn clients(world: &World) -> Vec<Node> {
         What::Revoke { client, .. } => Some(client),
         _ => None,
     });
-    let (revoked, copies) = (revoked.collect::<BTreeSet<String>>(), world.copies().all());
+    let revoked = revoked.collect::<BTreeSet<String>>();
+    let copies = world.copies().all();
     let machines = copies.into_iter().filter(|(client, _)| !revoked.contains(client)).map(|(_, copy)| copy.node);
     let machines = machines.filter(|node| Some(*node) != background::machine(world));
     machines.collect::<BTreeSet<Node>>().into_iter().collect()
@@ -195,10 +200,12 @@ fn lie(world: &mut World, stream: &mut Stream) -> anyhow::Result<Option<Vec<u8>>
     let Some(token) = world.copies().token().filter(|_| stream.chance(LIES_PPM)) else { return Ok(None) };
     let mut content = vec![0; LIE_BYTES];
     stream.fill(&mut content);
-    let (said, ended) = (content.clone(), world.exits().len());
+    let said = content.clone();
+    let ended = world.exits().len();
     let machine = Machine { restart_after: None, ..Machine::new("liar", [10, 0, 7, 1].into()) };
     let node = world.add_node(machine, move |env, info| {
-        let (token, said) = (token.clone(), said.clone());
+        let token = token.clone();
+        let said = said.clone();
         async move {
             let player = Player::new(env, info, Shared::<()>::default());
             Box::pin(liar::lie(&player, &token, &[said])).await.map(drop)

@@ -88,7 +88,8 @@ async fn work(me: Player<Script>) -> anyhow::Result<()> {
     release_old_snapshots(&me, id);
     let mut client = person::open(&me).await?;
     me.info.copies.accept_invitation();
-    let (operator, own) = (Operator::new(&me.env, invitation.admin_seed, invitation.trust)?, Selector::Client(id));
+    let operator = Operator::new(&me.env, invitation.admin_seed, invitation.trust)?;
+    let own = Selector::Client(id);
     // The scenario may have made the policies unreadable on purpose. Then nothing expires, and the runs only repack.
     if let Err(failure) = me.decide(|| admin::set_policy(&operator, &own, &["keep_last=1"])).await {
         me.note(format_args!("retention is not set: {failure}"));
@@ -126,8 +127,8 @@ async fn back_up_and_prune(me: &Player<Script>, client: &mut Client, operator: &
 
 /// Forgets the liar's snapshots whose data was never stored. Each would stop every run until then.
 async fn forget_lies(me: &Player<Script>, operator: &Operator) -> anyhow::Result<()> {
-    let (clients, attests) =
-        (me.retry(|| operator.clients()).await?, me.retry(|| operator.clients_missing_data()).await?);
+    let clients = me.retry(|| operator.clients()).await?;
+    let attests = me.retry(|| operator.clients_missing_data()).await?;
     let is_liar = |client| clients.iter().any(|it| it.enrollment.client == client && it.enrollment.name == "liar");
     for found in &attests {
         if is_liar(found.client) {
@@ -153,7 +154,8 @@ fn release_old_snapshots(me: &Player<Script>, id: ClientId) {
 
 /// Gives two files contents from the pool, and one file contents that nobody else has.
 fn change_files(me: &Player<Script>, round: u64) -> anyhow::Result<()> {
-    let (directory, script) = (me.env.files.directory(tree::SOURCE.as_ref())?, me.script());
+    let directory = me.env.files.directory(tree::SOURCE.as_ref())?;
+    let script = me.script();
     let shared = || script.pool[draw(me, script.pool.len() as u64) as usize].clone();
     let files = [(draw(me, 2), shared()), (2, shared()), (3, tree::page(&format!("garbage {round}")))];
     for (number, content) in files {

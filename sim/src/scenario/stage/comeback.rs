@@ -154,7 +154,8 @@ fn restore_from(
     let number = world.nodes().len();
     let machine =
         Machine { restart_after: None, ..Machine::new(format!("fresh{number}"), [10, 0, 9, number as u8].into()) };
-    let (given, storage) = (Arc::clone(&errand), storage.clone());
+    let given = Arc::clone(&errand);
+    let storage = storage.clone();
     let node = world.add_node(machine, move |env, info| work(env, info, storage.clone(), Arc::clone(&given)));
     world.strike(Fault::Boot(node));
     let began = world.exits().len();
@@ -171,7 +172,8 @@ async fn work(env: Env, info: BootInfo, storage: Storage, errand: Arc<Mutex<Erra
     for made in lock(&errand).made.clone() {
         by_client.entry(made.client.clone()).or_default().push(made);
     }
-    let (copies, mut failed) = (info.copies.all(), Vec::new());
+    let copies = info.copies.all();
+    let mut failed = Vec::new();
     for (client, made) in by_client {
         env.disk.replace("client", &copies.get(&client).context("nobody has its keys")?.keys)?;
         let mut reader = match StorageReader::open(&env, &storage, &credential()).await {
@@ -206,7 +208,8 @@ async fn work(env: Env, info: BootInfo, storage: Storage, errand: Arc<Mutex<Erra
         read_ledger(&env, &Trust::new(first.public(), 0, Vec::new()), last).await?;
     }
     let mut errand = lock(&errand);
-    (errand.failed, errand.is_done) = (failed, true);
+    errand.failed = failed;
+    errand.is_done = true;
     Ok(())
 }
 

@@ -61,7 +61,8 @@ pub fn invariant_copies_part(world: &mut World) -> anyhow::Result<()> {
         return Ok(());
     };
     tree::plant_if_none(&world.files(original).context("a client has files")?, &mut stream)?;
-    let (script, failed) = (Shared::<Script>::default(), world.exits().len());
+    let script = Shared::<Script>::default();
+    let failed = world.exits().len();
     let role = |name| {
         let script = script.clone();
         move |env, info| live(Player::new(env, info, script.clone()), name)

@@ -185,7 +185,8 @@ impl Founded {
         secrets: &Welcome,
         (name, uses, secs): (&str, u32, u64),
     ) -> anyhow::Result<String> {
-        let (domain, expires) = (domain.id, me.env.clock.now().plus_secs(secs));
+        let domain = domain.id;
+        let expires = me.env.clock.now().plus_secs(secs);
         let new = NewToken { name: name.into(), uses, expires, domain, tags: vec!["laptop".into()] };
         let token = self.operator.add_token(new, secrets).await.context("token create")?;
         let id = token.id().to_string();

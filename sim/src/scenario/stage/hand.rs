@@ -68,7 +68,8 @@ impl Hand {
         let peers = Mutex::default();
         let signed = ask(env, &endpoint, &peers, wire::Configure {}).await.context("configure")?;
         let cluster = ClusterId::of_root(&profile.trust().root);
-        let (mut storage, mut domain) = (None, None);
+        let mut storage = None;
+        let mut domain = None;
         for record in signed {
             match Record::open(record, &cluster)?.payload() {
                 Payload::Storage(found) => storage = Some(found.clone()),

@@ -43,7 +43,8 @@ pub const FOREIGN_PACK: ObjectName = ObjectName { lease: LeaseId { incarnation: 
 pub async fn lie<S>(me: &Player<S>, token: &str, contents: &[Vec<u8>]) -> anyhow::Result<Hand> {
     person::join(me, token, "liar").await?;
     let hand = Hand::open(&me.env).await?;
-    let (repository, attempt) = (hand.storage.repository, AttemptId(me.env.rng.array()));
+    let repository = hand.storage.repository;
+    let attempt = AttemptId(me.env.rng.array());
     let grant = wire::Grant { repository, lineage: LineageId([9; 16]), attempt, after: None };
     let lease: Lease = hand.ask(grant).await.context("grant")?;
 
@@ -107,12 +108,15 @@ pub async fn backs_up_only_with_its_keeper_key<S>(me: &Player<S>) -> anyhow::Res
 /// Chunks and encrypts a file as an honest member would. Returns each chunk's id and stored length.
 fn chunks(hand: &Hand, mut content: &[u8]) -> anyhow::Result<Vec<(ChunkId, usize)>> {
     let generation = hand.welcome.generations.last().context("the domain has a secret")?;
-    let (key, gear) = (keys::chunk_key(generation), keys::gear_table(&generation.secret));
-    let (cutter, mut sealer) = (Cutter::new(&hand.domain.chunker, &gear)?, ChunkEncryptor::new(hand.domain.codec)?);
+    let key = keys::chunk_key(generation);
+    let gear = keys::gear_table(&generation.secret);
+    let cutter = Cutter::new(&hand.domain.chunker, &gear)?;
+    let mut sealer = ChunkEncryptor::new(hand.domain.codec)?;
     let mut chunks = Vec::new();
     while let Some(len) = cutter.cut(content, true).filter(|_| !content.is_empty()) {
         let mut sealed = Vec::new();
-        let (under, plain) = (Under::Generation(generation.number), &content[..len]);
+        let under = Under::Generation(generation.number);
+        let plain = &content[..len];
         let reference = sealer.seal((&key, under), key.of(plain), plain, &mut sealed);
         chunks.push((reference.id, sealed.len()));
         content = &content[len..];
@@ -142,7 +146,8 @@ pub async fn pester<S>(me: &Player<S>, hand: &Hand, other: ClientId, is_over: im
 
 /// Repeats a request that writes to the Raft log until the rate limit refuses it.
 async fn ask_in_a_loop(hand: &Hand) {
-    let (number, lease) = (hand.below(ORCHESTRATORS), LeaseId { incarnation: 1, index: 1 });
+    let number = hand.below(ORCHESTRATORS);
+    let lease = LeaseId { incarnation: 1, index: 1 };
     for _ in 0..LOOP_MAX {
         match hand.ask_one(number, wire::Close { lease }).await {
             Err(failure) if failure.message.contains("sent too many requests") => {
@@ -155,7 +160,9 @@ async fn ask_in_a_loop(hand: &Hand) {
 
 /// Builds client calls with invented arguments or another client's, and calls that clients may not make at all.
 fn untruths(hand: &Hand, lease: Option<&Lease>, other: ClientId) -> Vec<wire::Request> {
-    let (rng, repository, domain) = (&hand.env.rng, hand.storage.repository, hand.domain.id);
+    let rng = &hand.env.rng;
+    let repository = hand.storage.repository;
+    let domain = hand.domain.id;
     let invented = LeaseId { incarnation: 1, index: u64::from(hand.below(10_000)) };
     let id = lease.map_or(invented, |lease| lease.id);
     let name = || ObjectName { lease: id, hash: Sha256(rng.array()) };

@@ -149,7 +149,8 @@ impl<'w, S: Default + fmt::Debug + Send + 'static> Stage<'w, S> {
     }
 
     fn run_until(&mut self, moment: Duration, reached: impl Fn() -> bool) -> anyhow::Result<bool> {
-        let (rules, mut failed) = (&mut self.rules, None);
+        let rules = &mut self.rules;
+        let mut failed = None;
         let finished = self.world.run_until(moment, |world| {
             failed = rules.broken(world);
             failed.is_some() || reached()
@@ -180,7 +181,8 @@ impl Rules {
         if let Some(violation) = world.violation() {
             return Some(violation.to_owned());
         }
-        let (exits, panics) = (&world.exits()[self.seen.0..], &world.panics()[self.seen.1..]);
+        let exits = &world.exits()[self.seen.0..];
+        let panics = &world.panics()[self.seen.1..];
         self.seen = (world.exits().len(), world.panics().len());
         let failed = exits.iter().filter_map(|exit| Some((exit.node, exit.error.as_ref()?)));
         let mut counted = failed.filter(|(node, error)| node.0 >= self.orchestrators || (self.fatal_errors)(error));

@@ -169,13 +169,15 @@ pub async fn restore<S>(
     snapshot: &SnapshotRecord,
     target: &str,
 ) -> anyhow::Result<()> {
-    let (who, id) = (client.enrollment().client.to_string(), snapshot.id.to_string());
+    let who = client.enrollment().client.to_string();
+    let id = snapshot.id.to_string();
     let what = |outcome, digest| What::Restore { client: who.clone(), snapshot: id.clone(), outcome, digest };
     // Record only complete snapshots. The scenario checks the contents of partial ones.
     let asking = snapshot.commit.complete.then(|| me.info.recorder.ask(what(Done::Unclear, String::new())));
     let root = PathBuf::from(format!("{target}{}", tree::SOURCE));
     let options = RestoreOptions { overwrite: repo::Overwrite::Always, ..RestoreOptions::default() };
-    let (snapshot, target) = (snapshot.clone(), PathBuf::from(target));
+    let snapshot = snapshot.clone();
+    let target = PathBuf::from(target);
     let request = RestoreRequest { snapshot, path: None, target, options, limits: JobLimits::default() };
     let restored = client.restore(request, Arc::new(Progress::default()), CancellationToken::new()).await?;
     ensure!(restored.problems.count == 0, "restore: {:?}", restored.problems);
@@ -238,6 +240,7 @@ pub async fn back_up_and_restore<S>(me: &Player<S>, client: &mut Client) -> anyh
 /// Verifies all snapshots, which reports damage to the orchestrators. Returns the damage.
 pub async fn find_damage(client: &mut Client) -> anyhow::Result<Vec<Damage>> {
     let snapshots = client.snapshots().await?;
-    let (means, progress) = (JobLimits::default(), Arc::new(Progress::default()));
+    let means = JobLimits::default();
+    let progress = Arc::new(Progress::default());
     Ok(client.verify(&snapshots, ReadData::All, means, progress, CancellationToken::new()).await?.damages)
 }

@@ -61,9 +61,11 @@ pub fn plant(files: &SimFiles, stream: &mut Stream) -> anyhow::Result<()> {
     files.create_dir_all(root.join("empty"))?;
     files.write(root.join(MARKED_NAME), MARKED_CONTENT.as_bytes())?;
     files.write(root.join("marked chunk"), &page(MARKED_CONTENT))?;
-    let (top, d0) = (files.directory(root)?, files.directory(&root.join("d0"))?);
+    let top = files.directory(root)?;
+    let d0 = files.directory(&root.join("d0"))?;
     top.symlink(Name::new("link")?, "d0/f1".as_ref())?;
-    let (d1, f2) = (top.directory(Name::new("d1")?)?, d0.open_handle(Name::new("f2")?)?);
+    let d1 = top.directory(Name::new("d1")?)?;
+    let f2 = d0.open_handle(Name::new("f2")?)?;
     d1.hard_link(Name::new("other name of f2")?, &*f2)?;
     top.hard_link(Name::new("third name of f2")?, &*f2)?;
     files.write(root.join(IMAGE), &image(stream, false))?;
@@ -156,8 +158,10 @@ pub fn add(files: &dyn Files, round: u64) -> std::io::Result<()> {
 
 /// Changes a few bytes somewhere in a file.
 pub fn touch_up(directory: &dyn Directory, name: &str, round: u64) -> std::io::Result<()> {
-    let (mut file, text) = (directory.file(Name::new(name)?)?, format!("changed in round {round}"));
-    let (mut content, mut read) = (vec![0; file.metadata()?.len as usize], 0);
+    let mut file = directory.file(Name::new(name)?)?;
+    let text = format!("changed in round {round}");
+    let mut content = vec![0; file.metadata()?.len as usize];
+    let mut read = 0;
     while let len @ 1.. = file.read(&mut content[read..])? {
         read += len;
     }
@@ -174,7 +178,8 @@ pub fn compare(before: &Tree, after: &Tree) -> anyhow::Result<()> {
     for (path, entry) in before {
         let restored = after.get(path).with_context(|| format!("{} was not restored", path.display()))?;
         let same = entry.content == restored.content && told(entry) == told(restored);
-        let (entry, restored) = (told(entry), told(restored));
+        let entry = told(entry);
+        let restored = told(restored);
         ensure!(same, "{} is not what was backed up: {entry:?} became {restored:?}", path.display());
     }
     let extra = after.keys().find(|path| !before.contains_key(*path));

@@ -56,7 +56,8 @@ pub fn invariant_twins_stop_nothing(world: &mut World) -> anyhow::Result<()> {
         return Ok(());
     };
     tree::plant_if_none(&world.files(client).context("a client has files")?, &mut stream)?;
-    let (script, failed) = (Shared::<Script>::default(), world.exits().len());
+    let script = Shared::<Script>::default();
+    let failed = world.exits().len();
     let shared = script.clone();
     world.recast(client, move |env, info| back_up(Player::new(env, info, shared.clone())));
     world.strike(Fault::Boot(client));
@@ -113,7 +114,8 @@ async fn back_up(me: Player<Script>) -> anyhow::Result<()> {
     person::back_up_until(&me, &mut client, &mut rounds, |_, _| true).await?;
     let hosts = healthy_hosts(&me, &client.link().trust().addresses).await?;
     me.script().hosts = Some(hosts);
-    let (mut made, mut is_last) = (Vec::new(), false);
+    let mut made = Vec::new();
+    let mut is_last = false;
     person::back_up_until(&me, &mut client, &mut rounds, |script, snapshot| {
         made.push(snapshot);
         std::mem::replace(&mut is_last, script.is_over)

@@ -79,7 +79,8 @@ pub fn invariant_verdicts_are_true(world: &mut World) -> anyhow::Result<()> {
         What::Backup { outcome: Outcome::Done, snapshot, .. } => snapshot,
         _ => None,
     });
-    let (acknowledged, mut clients): (BTreeSet<String>, _) = (acknowledged.collect(), accident::clients(world));
+    let acknowledged: BTreeSet<String> = acknowledged.collect();
+    let mut clients = accident::clients(world);
     clients.extend(background::machine(world).filter(|_| !world.copies().is_invitation_open()));
     if acknowledged.is_empty() {
         return Ok(());
@@ -126,7 +127,8 @@ fn lose_object(world: &World) -> Option<(String, Bytes)> {
 async fn check(me: Player<Script>) -> anyhow::Result<()> {
     let env = Env { cache: Arc::<MemoryCache>::default(), ..me.env.clone() };
     let mut client = Client::open(&env, Pace::Busy)?;
-    let (own, is_intact) = (client.enrollment().client, me.script().is_intact);
+    let own = client.enrollment().client;
+    let is_intact = me.script().is_intact;
     let mut results = Vec::new();
     let snapshots = me.retry(|| client.snapshots()).await?;
     let newest = snapshots.last().map(|snapshot| snapshot.id);

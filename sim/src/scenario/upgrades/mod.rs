@@ -91,7 +91,8 @@ fn options(seed: u64) -> Options {
 }
 
 fn plan(seed: u64) -> Vec<Planned> {
-    let (mut plan, strikes) = (Plan::default(), nodes(0..ORCHESTRATORS));
+    let mut plan = Plan::default();
+    let strikes = nodes(0..ORCHESTRATORS);
     let swarm = Swarm {
         strikes: &strikes,
         machines: OPERATOR.0 + 1 + CLIENTS,

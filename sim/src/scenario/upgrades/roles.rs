@@ -160,7 +160,8 @@ async fn rises(me: &Player<Script>, operator: &Operator) -> anyhow::Result<()> {
 
 /// Checks that a node with the old program is refused before a new keyset is signed.
 async fn turn_away(me: &Player<Script>, operator: &Operator, root: &Signer) -> anyhow::Result<()> {
-    let (newcomer, before) = (candidate(NEWCOMER.0), me.retry(|| operator.roster()).await?.record.version().keyset);
+    let newcomer = candidate(NEWCOMER.0);
+    let before = me.retry(|| operator.roster()).await?.record.version().keyset;
     loop {
         match operator.add_orchestrator(&newcomer, None, root).await {
             Err(failure) if failure.may_retry() => me.pause().await,

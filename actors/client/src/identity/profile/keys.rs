@@ -64,7 +64,8 @@ impl MachineKeys {
     pub(super) fn first(seeds: Seeds, secret: [u8; 32], kit: Kit, root: PublicKey) -> Self {
         let keys = seeds.public();
         let client = ClientId::of_key(&keys.tls);
-        let (authority, ring_key) = (kit.authorize(root, client, keys.commit), kit.first_ring_key());
+        let authority = kit.authorize(root, client, keys.commit);
+        let ring_key = kit.first_ring_key();
         let own = vec![OwnSecret { number: 1, secret }];
         Self { client, seeds, own, authority, ring_key, kit: Some(kit), succession: None }
     }
@@ -78,8 +79,10 @@ impl MachineKeys {
         mut ring: Ring,
         new_kit: bool,
     ) -> Result<Self, Failure> {
-        let (seeds, new_kit) = (Seeds::new(rng), new_kit.then(|| Kit::new(rng.array())));
-        let (keys, next_kit) = (seeds.public(), new_kit.as_ref().unwrap_or(kit));
+        let seeds = Seeds::new(rng);
+        let new_kit = new_kit.then(|| Kit::new(rng.array()));
+        let keys = seeds.public();
+        let next_kit = new_kit.as_ref().unwrap_or(kit);
         let signed = kit.authorize_next(last, keys.commit, next_kit);
         let authority = KeyCertificate::open(&signed)?;
         let ring_key = next_kit
@@ -130,7 +133,9 @@ impl MachineKeys {
 
     /// The keys that sign, encrypt and decrypt snapshots.
     pub fn author(&self) -> Author {
-        let (own, authority, ring_key) = (self.own.clone(), self.authority.clone(), self.ring_key.clone());
+        let own = self.own.clone();
+        let authority = self.authority.clone();
+        let ring_key = self.ring_key.clone();
         Author { signer: Signer::from_seed(&self.seeds.commit), own, authority, ring_key }
     }
 

@@ -57,12 +57,15 @@ mod tests {
 
     #[test]
     fn version_2_profile_migrates_with_its_keys() {
-        let (seeds, secret, kit, root) =
-            ([[1_u8; 32], [2; 32], [3; 32]], [4_u8; 32], Kit::new([5; 16]), PublicKey([7; 32]));
+        let seeds = [[1_u8; 32], [2; 32], [3; 32]];
+        let secret = [4_u8; 32];
+        let kit = Kit::new([5; 16]);
+        let root = PublicKey([7; 32]);
         // No floors, enrollment, welcome, next or former keys.
         let bytes = codec::encode(&(seeds, secret, &kit, [6_u8; 32], root, 3_u64, vec!["one:7300"], [0_u8; 5]));
         let profile = Profile::from(codec::decode::<Previous>("client", &bytes).unwrap());
-        let (author, client) = (profile.present().author(), ClientId::of_key(&Signer::from_seed(&seeds[0]).public()));
+        let author = profile.present().author();
+        let client = ClientId::of_key(&Signer::from_seed(&seeds[0]).public());
         assert_eq!((profile.client(), profile.trust()), (client, Trust::new(root, 3, vec!["one:7300".into()])));
         assert_eq!(KeyCertificate::open(&author.authority).unwrap().commit, Signer::from_seed(&seeds[1]).public());
         assert!(author.own[0].secret == secret && author.ring_key == kit.first_ring_key());

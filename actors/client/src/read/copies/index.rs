@@ -63,7 +63,8 @@ impl CopyIndex {
 
     /// Lists the segments. Published ones precede other clients' own, which nobody has validated.
     async fn list(&self) -> Result<Vec<SharedSegment>, Failure> {
-        let (repository, mut names) = (self.repository, Vec::new());
+        let repository = self.repository;
+        let mut names = Vec::new();
         for &slot in &self.slots {
             let page = |last: Option<&ObjectName>| wire::ListCopySegments { repository, slot, after: last.copied() };
             let listing = self.link.list(page);

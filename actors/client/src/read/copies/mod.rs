@@ -81,7 +81,8 @@ impl Client {
     /// Drops the snapshots that the named copy lacks. A round stores a commit after all the data that it needs.
     pub(super) async fn keep_copied(&self, snapshots: &mut Vec<SnapshotRecord>) -> Result<(), Failure> {
         let Some(copy) = &self.copies.only else { return Ok(()) };
-        let (name, count) = (&copy.storage.name, snapshots.len());
+        let name = &copy.storage.name;
+        let count = snapshots.len();
         let unreadable = |error: RepoError| {
             Failure::new(Code::Unavailable, format!("the copy {name:?} cannot be read: {}", error.full_message()))
         };

@@ -54,11 +54,13 @@ impl FallbackObjects {
         commit: ObjectKey,
         damaged: Arc<DamagedObjects>,
     ) -> Result<Self, RepoError> {
-        let (env, link) = (client.env.clone(), client.link.clone());
+        let env = client.env.clone();
+        let link = client.link.clone();
         let primary = TicketedObjects::new(&env, link.clone(), client.store(storage)?, storage.repository, None);
         let replica = |location| Replica { location, objects: OnceLock::new(), outage: Outage::default() };
         let copies = storage.copies().into_iter().map(replica).collect();
-        let (outage, fallback) = (client.copies.outage.clone(), client.copies.fallback.clone());
+        let outage = client.copies.outage.clone();
+        let fallback = client.copies.fallback.clone();
         Ok(Self { env, link, primary, outage, fallback, copies, commit, damaged, intact: Shared::new(BTreeMap::new()) })
     }
 
@@ -115,7 +117,8 @@ impl FallbackObjects {
     /// Reads from the first copy that has the object, and returns its position too. The error lists the copies that
     /// have answered that they lack it.
     async fn read_copies(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<(usize, Bytes), Vec<&Replica>> {
-        let (now, mut lacking) = (self.env.clock.monotonic(), Vec::<&Replica>::new());
+        let now = self.env.clock.monotonic();
+        let mut lacking = Vec::<&Replica>::new();
         let mut copies: Vec<(usize, &Replica)> = self.copies.iter().enumerate().collect();
         copies.sort_by_key(|(_, copy)| copy.outage.is_recent(now));
         for (position, copy) in copies {

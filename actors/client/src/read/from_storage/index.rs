@@ -92,7 +92,8 @@ mod tests {
     #[test]
     fn client_segments_rank_below_published_ones() {
         let name = |index| ObjectName { lease: LeaseId { incarnation: 1, index }, hash: Sha256([1; 32]) };
-        let (own, published) = (name(1 << 16), ObjectName { lease: name(2 << 16).lease.of_claim(), ..name(0) });
+        let own = name(1 << 16);
+        let published = ObjectName { lease: name(2 << 16).lease.of_claim(), ..name(0) };
         let rank = |name, len| rank(&BTreeSet::from([own]), &name, len);
         assert!(rank(own, 10) > rank(published, 1 << 20));
         assert!(rank(published, 10) > rank(name(9 << 16), 1 << 20));

@@ -124,10 +124,12 @@ impl StorageReader {
             )));
         }
         let (profile, enrollment, welcome) = Profile::enrolled(&*env.disk)?;
-        let (memory, mut failed) = (Memory::load(env), None);
+        let memory = Memory::load(env);
+        let mut failed = None;
         let mut this = Self::new(env, storage, credential)?;
         for own in profile.all() {
-            let (client, author) = (own.client(), own.author());
+            let client = own.client();
+            let author = own.author();
             let commits = match commits(&this.objects, storage, client).await {
                 Ok(commits) => commits,
                 // One of this machine's client ids may have no commits.
@@ -199,7 +201,8 @@ impl StorageReader {
 
     /// Reads commits with these keys, and keeps the keys for them.
     async fn read(&mut self, env: &Env, keys: Keys, commits: &[ObjectName]) -> Result<Vec<SnapshotRecord>, RepoError> {
-        let (client, context) = (keys.client(), Context::new(env, self.objects.clone(), Arc::new(keys)));
+        let client = keys.client();
+        let context = Context::new(env, self.objects.clone(), Arc::new(keys));
         let mut found = Vec::new();
         for (object, shown) in commits.iter().zip(repo::show_all(&context, commits).await) {
             self.contexts.insert(*object, context.clone());

@@ -98,7 +98,8 @@ impl RingOpener {
         client: ClientId,
         commits: &[ObjectName],
     ) -> Result<Vec<(Keys, Vec<ObjectName>)>, RepoError> {
-        let (mut gathered, mut failed) = (Gathered::default(), None);
+        let mut gathered = Gathered::default();
+        let mut failed = None;
         self.opened()
             .filter(|(authority, _)| authority.client == client)
             .for_each(|ring| gathered.add(None, Some(ring)));

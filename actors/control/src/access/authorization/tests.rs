@@ -27,7 +27,8 @@ fn records() -> RecordSet {
 
 #[test]
 fn standing_comes_from_records_and_ledger() {
-    let (records, ledger) = (records(), enrolled(1));
+    let records = records();
+    let ledger = enrolled(1);
     let of = |key: &PublicKey| standing(&records, &ledger, key);
     assert_eq!(of(&key(ORCHESTRATORS[1])), Standing::Orchestrator(NodeId::of_key(&key(ORCHESTRATORS[1]))));
     assert_eq!(of(&key(ADMINS[0])), Standing::Admin(key(ADMINS[0])));
@@ -42,7 +43,8 @@ fn standing_comes_from_records_and_ledger() {
 
 #[test]
 fn a_revocation_counts_at_once_and_without_the_log() {
-    let (mut records, ledger) = (records(), enrolled(1));
+    let mut records = records();
+    let ledger = enrolled(1);
     records.insert(revocation(ADMINS[0], 0));
     records.insert(revocation(ADMINS[0], 1));
     assert_eq!(standing(&records, &ledger, &keys(0).tls), Standing::Revoked);
@@ -53,7 +55,8 @@ fn a_revocation_counts_at_once_and_without_the_log() {
 fn the_newest_keyset_counts_whichever_way_it_came() {
     let fewer = record(ROOT, 2, Payload::Keyset(keyset_of(&ADMINS[..1], &ORCHESTRATORS[..2])));
     let gone = [key(ADMINS[1]), key(ORCHESTRATORS[2])];
-    let (mut by_gossip, mut by_log) = ((records(), enrolled(0)), (records(), enrolled(0)));
+    let mut by_gossip = (records(), enrolled(0));
+    let mut by_log = (records(), enrolled(0));
     by_gossip.0.insert(fewer.clone());
     testing::apply(&mut by_log.1, 1, Command::AdmitKeyset { keyset: fewer.signed().clone() }).unwrap();
     for key in gone {

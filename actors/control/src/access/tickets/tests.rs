@@ -75,7 +75,8 @@ fn lengths_and_counts_are_bounded() {
     let most = limits::OBJECT_BYTES_MAX as u64;
     assert_eq!((put(vec![pack], 1), put(vec![pack], most)), (Ok(()), Ok(())));
     assert_eq!((put(vec![pack], 0), put(vec![pack], most + 1)), (Err(Code::Invalid), Err(Code::Invalid)));
-    let (commit, most) = (key(ObjectPrefix::Snapshot(client(0)), lease), limits::COMMIT_BYTES_MAX as u64);
+    let commit = key(ObjectPrefix::Snapshot(client(0)), lease);
+    let most = limits::COMMIT_BYTES_MAX as u64;
     assert_eq!((put(vec![commit], most), put(vec![commit], most + 1)), (Ok(()), Err(Code::Invalid)));
     let get = |count| {
         let request = MintGets { repository: repository(1), objects: vec![pack; count] };

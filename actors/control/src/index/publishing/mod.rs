@@ -66,7 +66,8 @@ pub fn next(reuse: &Reuse, trust: Trust, aside: &Deferred, now: Duration) -> Opt
     }
     let lost = reuse.lost().iter().map(|(client, lease)| Piece::Lost(*client, *lease));
     let own = reuse.own().iter().map(|(client, name)| Piece::Own(*client, *name));
-    let (mut due, mut last) = (Vec::new(), Vec::new());
+    let mut due = Vec::new();
+    let mut last = Vec::new();
     for piece in lost.chain(own) {
         match aside.turn(piece, now) {
             Turn::Now => due.push(piece),
@@ -86,7 +87,9 @@ fn together(pieces: Vec<Piece>, trust: Trust) -> Option<Chore> {
         Trust::Trusting => None,
         Trust::Untrusting => Some(client),
     };
-    let (mut first, mut own, mut lost) = (None, Vec::new(), Vec::new());
+    let mut first = None;
+    let mut own = Vec::new();
+    let mut lost = Vec::new();
     for piece in pieces {
         let (Piece::Own(client, _) | Piece::Lost(client, _)) = piece else { continue };
         let scope = scope_of(client);

@@ -122,7 +122,8 @@ fn lost_segments_are_reindexed_first() {
         objects: segments.iter().copied().map(missing_segment).collect(),
     };
     assert_eq!(apply(&mut ledger, 1, doubt), Ok(Applied::SuspectMarked(1)));
-    let (scope, lost) = (Some(client(0)), vec![(client(0), segments[0].lease)]);
+    let scope = Some(client(0));
+    let lost = vec![(client(0), segments[0].lease)];
     assert_eq!(
         next(reuse(&ledger), Trust::Untrusting, &Deferred::default(), Duration::ZERO),
         Some(Chore::Mend { scope, lost })
@@ -136,8 +137,10 @@ fn unreadable_segment_does_not_block_other_work() {
     let doubt = missing_segment(own[0].1);
     let doubt = Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects: vec![doubt] };
     assert_eq!(apply(&mut ledger, 1, doubt), Ok(Applied::SuspectMarked(1)));
-    let (lease, name) = (own[0].1.lease, own[1].1);
-    let (lost, waits) = (Piece::Lost(own[0].0, lease), Piece::Own(own[1].0, name));
+    let lease = own[0].1.lease;
+    let name = own[1].1;
+    let lost = Piece::Lost(own[0].0, lease);
+    let waits = Piece::Own(own[1].0, name);
     let next = |aside: &Deferred, secs| next(reuse(&ledger), Trust::Trusting, aside, Duration::from_secs(secs));
     let mend = Some(Chore::Mend { scope: None, lost: vec![(own[0].0, lease)] });
     let publish = Some(Chore::Publish { scope: None, own: vec![(own[1].0, name)] });
@@ -155,7 +158,8 @@ fn unreadable_segment_does_not_block_other_work() {
 fn merge_fits_in_one_command() {
     let name = object(LeaseId { incarnation: 0, index: 1 }, 1);
     let merged = |lens: &[usize]| fitting(lens.iter().map(|len| vec![name; *len]).collect()).len();
-    let (half, most) = (MERGED_MAX / 2, 2 * limits::RUNS_PER_CLASS_MAX);
+    let half = MERGED_MAX / 2;
+    let most = 2 * limits::RUNS_PER_CLASS_MAX;
     assert_eq!([merged(&[half, half]), merged(&[half, half, 1]), merged(&[half, half - 1, 1, 1])], [2, 2, 3]);
     assert_eq!([merged(&[MERGED_MAX, MERGED_MAX, 1]), merged(&vec![1; most + 1])], [2, most]);
 }

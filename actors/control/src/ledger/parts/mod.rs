@@ -224,7 +224,8 @@ impl Ledger {
             PartKey::Client(id, OfClient::Shares) => self.put_shares(&id, read(bytes)?).ok_or_else(no_client)?,
             PartKey::Client(id, OfClient::Reported) => self.client_mut(&id)?.reported = Some(read(bytes)?),
             PartKey::Client(id, OfClient::Marks(repository, _)) => {
-                let (marks, chain): (Vec<(u64, Mark)>, _) = (read(bytes)?, self.chain_mut(&id, &repository)?);
+                let marks: Vec<(u64, Mark)> = read(bytes)?;
+                let chain = self.chain_mut(&id, &repository)?;
                 if marks.iter().any(|(sequence, _)| !chain.snapshots.contains_key(sequence)) {
                     return Err(misplaced("it marks a snapshot that does not exist"));
                 }

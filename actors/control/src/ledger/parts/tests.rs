@@ -17,7 +17,8 @@ fn changed_by(ledger: &mut Ledger, command: Command) -> Vec<PartKey> {
 #[test]
 fn a_backup_writes_little_however_many_there_were() {
     let mut ledger = enrolled(5);
-    let (repository, of) = (repository(1), |part| PartKey::Client(client(2), part));
+    let repository = repository(1);
+    let of = |part| PartKey::Client(client(2), part);
     for sequence in 1..=40 {
         let lease = grant(&mut ledger, 2, 1);
         let commit = Command::Commit { client: client(2), commit: commit_of(&lease, true) };
@@ -33,7 +34,8 @@ fn a_backup_writes_little_however_many_there_were() {
 fn removed_parts_are_reported_as_changed() {
     let mut ledger = enrolled(1);
     let name = object(grant(&mut ledger, 0, 1).id, 1);
-    let (repository, doubt) = (repository(1), missing(name));
+    let repository = repository(1);
+    let doubt = missing(name);
     let part = PartKey::Reuse(repository, DOMAIN, OfReuse::Suspect(of_object(&name)));
     let objects = vec![doubt];
     assert!(changed_by(&mut ledger, Command::MarkSuspect { repository, domain: DOMAIN, objects }).contains(&part));

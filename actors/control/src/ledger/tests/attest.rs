@@ -113,7 +113,8 @@ fn snapshot_is_lacking_while_its_commit_is_lost() {
 fn snapshot_with_chunks_never_stored_is_not_a_parent() {
     let mut ledger = ready();
     keep(&mut ledger).unwrap();
-    let (first, second) = (commit(&mut ledger), commit(&mut ledger));
+    let first = commit(&mut ledger);
+    let second = commit(&mut ledger);
     let parent = |ledger: &mut Ledger| grant(ledger, 0, 1).parent.map(|parent| parent.id);
     assert_eq!(parent(&mut ledger), Some(second));
     attest(&mut ledger, 2, 0, &[second], false).unwrap();

@@ -29,7 +29,8 @@ fn concurrent_policy_change_is_superseded() {
             decide(&mut ledger, Command::AmendPolicies { after: after.map(SignedRecord::hash), index: index.clone() });
         outcome.err().map(|failure| failure.code)
     };
-    let (first, second) = (index(ADMINS[0], 1), index(ADMINS[1], 2));
+    let first = index(ADMINS[0], 1);
+    let second = index(ADMINS[1], 2);
     assert_eq!(amend(None, &index(ORCHESTRATORS[0], 1)), Some(Code::Denied));
     assert_eq!([amend(None, &first), amend(None, &second)], [None, Some(Code::Superseded)]);
     assert_eq!([amend(Some(&first), &second), amend(None, &first)], [None, None], "an answer was lost");
@@ -62,7 +63,10 @@ fn owner_orders_are_limited_in_target_and_number() {
         more: Default::default(),
     };
     let mut order = |by, word_of: u8, id: u8, to: u8| {
-        let (id, to, given, expires) = (OrderId([id; 16]), Selector::Client(client(to)), UnixMillis(1), UnixMillis(50));
+        let id = OrderId([id; 16]);
+        let to = Selector::Client(client(to));
+        let given = UnixMillis(1);
+        let expires = UnixMillis(50);
         let order = record(
             by,
             0,
@@ -87,18 +91,22 @@ fn owner_orders_are_limited_in_target_and_number() {
 }
 
 fn restore_order(to: Selector) -> Command {
-    let (id, given, expires) = (OrderId([1; 16]), UnixMillis(1), UnixMillis(50));
+    let id = OrderId([1; 16]);
+    let given = UnixMillis(1);
+    let expires = UnixMillis(50);
     let source = RestoreSource { snapshot: "latest".into(), path: Blob(vec![b'a'; RESTORE_PATH_BYTES_MAX]) };
     let order = Order { id, to, task: Task::Restore, given, expires, more: Default::default() };
     let order = record(80, 0, Payload::Order(order.with_restore_source(&source))).signed().clone();
-    let (name, role) = ("helpdesk".into(), Some(Role::Operator));
+    let name = "helpdesk".into();
+    let role = Some(Role::Operator);
     let person = Person { key: key(80), name, role, expires: UnixMillis(99), more: Default::default() };
     Command::AddOrder { order, person: Some(record(ADMINS[0], 0, Payload::Person(person)).signed().clone()) }
 }
 
 #[test]
 fn restore_order_needs_version_6_and_one_client_and_is_audited() {
-    let (mut ledger, order) = (enrolled(1), restore_order(Selector::Client(client(0))));
+    let mut ledger = enrolled(1);
+    let order = restore_order(Selector::Client(client(0)));
     raise_to(&mut ledger, 5);
     assert_eq!(code(decide(&mut ledger, order.clone())), Code::Invalid);
     raise(&mut ledger);

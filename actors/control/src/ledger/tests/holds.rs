@@ -54,7 +54,8 @@ impl Machine {
         };
         let grant = Command::GrantLease { client, repository, lineage: lineage(number), attempt, after };
         let Applied::Granted(lease) = self.apply(grant) else { unreachable!() };
-        let (commit, original) = (commit_of(&lease, true), self.ledger.cluster_time());
+        let commit = commit_of(&lease, true);
+        let original = self.ledger.cluster_time();
         self.apply(if is_import {
             Command::CommitImport { client, commit, original }
         } else {
@@ -138,7 +139,8 @@ fn many_small_files_are_held_and_a_tiny_series_is_not() {
 #[test]
 fn a_release_covers_only_earlier_losses_and_the_policy_turns_holds_off() {
     for extents in [[100, 10, 1].map(megabytes), [disks(&[7], &[]), disks(&[], &[]), disks(&[], &[8])]] {
-        let (mut machine, [all, less, least]) = (Machine::new(), extents);
+        let mut machine = Machine::new();
+        let [all, less, least] = extents;
         assert_eq!(machine.back_up([all, less]), [1, 2]);
         machine.release();
         assert_eq!((machine.back_up([]), machine.is_reported()), (vec![2], false));
@@ -240,7 +242,8 @@ proptest! {
         made in prop::collection::vec(((1..3_u8, 1..3_u8, any::<bool>()), any::<bool>(), any::<bool>()), 1..40),
         accepted in any::<prop::sample::Index>(),
     ) {
-        let (mut machine, mut leases) = (Machine::new(), Vec::new());
+        let mut machine = Machine::new();
+        let mut leases = Vec::new();
         for (series, is_large, has_disk) in &made {
             let size = megabytes(u64::from(*is_large)).size;
             leases.push(machine.commit(*series, Some(Extent { size, ..disks(if *has_disk { &[7] } else { &[] }, &[]) })));
@@ -248,7 +251,8 @@ proptest! {
         }
         let accepted = *accepted.get(&leases);
         accept(&mut machine.records, accepted);
-        let (mut expected, mut seen) = (BTreeSet::new(), BTreeSet::new());
+        let mut expected = BTreeSet::new();
+        let mut seen = BTreeSet::new();
         for ((series, is_large, has_disk), lease) in made.into_iter().zip(leases).rev() {
             let is_import = series.2;
             let mut is_last = |has: bool, what: &'static str| has && seen.insert((series, what));

@@ -31,7 +31,9 @@ pub(super) fn ledger() -> Ledger {
 fn lease(ledger: &mut Ledger, lineage_number: u8) -> Lease {
     let mut attempt = [0; 16];
     attempt[..8].copy_from_slice(&ledger.applied().unwrap().to_le_bytes());
-    let (client, repository, lineage) = (client(0), repository(1), lineage(lineage_number));
+    let client = client(0);
+    let repository = repository(1);
+    let lineage = lineage(lineage_number);
     let grant = Command::GrantLease { client, repository, lineage, attempt: AttemptId(attempt), after: None };
     let now = ledger.cluster_time().0;
     let Ok(Applied::Granted(lease)) = apply(ledger, now, grant) else { panic!("no lease") };
@@ -40,7 +42,8 @@ fn lease(ledger: &mut Ledger, lineage_number: u8) -> Lease {
 
 /// Commits a snapshot on a day, as an import if it has an original day.
 fn commit(ledger: &mut Ledger, lineage: u8, day: u64, original: Option<u64>) -> SnapshotId {
-    let (client, commit) = (client(0), commit_of(&lease(ledger, lineage), true));
+    let client = client(0);
+    let commit = commit_of(&lease(ledger, lineage), true);
     let id = SnapshotId(commit.object.hash.0);
     let command = match original {
         Some(original) => Command::CommitImport { client, commit, original: UnixMillis(original * DAY) },
@@ -128,7 +131,8 @@ fn import_with_a_future_date_is_older_than_later_backups() {
 
 #[test]
 fn imports_expire_by_original_time_once_accepted() {
-    let (mut ledger, mut records) = (ledger(), records(&["keep_daily=2"]));
+    let mut ledger = ledger();
+    let mut records = records(&["keep_daily=2"]);
     for original in [30, 10, 20, 40] {
         commit(&mut ledger, 1, 100, Some(original));
     }
@@ -145,7 +149,8 @@ fn imports_expire_by_original_time_once_accepted() {
 
 #[test]
 fn imports_in_an_ordinary_lineage_displace_none_of_its_snapshots() {
-    let (mut ledger, mut records) = (ledger(), records(&["keep_daily=2"]));
+    let mut ledger = ledger();
+    let mut records = records(&["keep_daily=2"]);
     commit(&mut ledger, 0, 10, None);
     commit(&mut ledger, 0, 11, None);
     for original in 12..16 {

@@ -25,7 +25,8 @@ pub(super) fn ledger() -> Ledger {
 
 /// Applies a command, and checks that storing only the changed parts reproduces the ledger.
 pub(super) fn decide(ledger: &mut Ledger, command: Command) -> Outcome {
-    let (before, mut stored) = (ledger.clone(), Stored::new(ledger));
+    let before = ledger.clone();
+    let mut stored = Stored::new(ledger);
     let outcome = apply(ledger, 1, command);
     stored.follow(Some(&before), ledger);
     assert!(stored.read() == *ledger);
@@ -214,7 +215,8 @@ fn generation_number_is_unique_unless_its_admin_was_removed() {
 
 #[test]
 fn rotated_root_key_is_refused() {
-    let (mut ledger, mut followed) = (ledger(), keyset_of(&ADMINS, &ORCHESTRATORS));
+    let mut ledger = ledger();
+    let mut followed = keyset_of(&ADMINS, &ORCHESTRATORS);
     followed.follow_root(cluster(), &signer(ROOT), key(2)).unwrap();
     let followed = record(2, 2, Payload::Keyset(followed));
     decide(&mut ledger, Command::AdmitKeyset { keyset: followed.signed().clone() }).unwrap();

@@ -120,8 +120,12 @@ fn key_certificate_must_match_the_enrolling_keys() {
     let terms = terms_record(ADMINS[0], 1, terms(1, 1, 100));
     let kit = Kit([5; 32]);
     let mut with = |authority| {
-        let (cluster, keys, exporter) = (cluster(), keys(1), [9; 32]);
-        let (token, name, more) = (token(1), "x".into(), Default::default());
+        let cluster = cluster();
+        let keys = keys(1);
+        let exporter = [9; 32];
+        let token = token(1);
+        let name = "x".into();
+        let more = Default::default();
         let redemption = Redemption { cluster, token, keys, authority, name, exporter, more };
         let signed = Signed::new(&token_signer(1), sign::REDEMPTION, codec::encode(&redemption));
         apply(&mut ledger, 1, redeem(terms.clone(), signed)).map_err(|failure| failure.code)
@@ -409,7 +413,8 @@ fn snapshots_per_day_are_limited() {
 #[test]
 fn each_lineage_builds_on_its_own_newest_snapshot() {
     let mut ledger = enrolled(1);
-    let (home, etc) = (lineage(1), lineage(2));
+    let home = lineage(1);
+    let etc = lineage(2);
     let grant = |ledger: &mut Ledger, lineage| {
         let mut command = fresh_grant(ledger, 0, 1);
         if let Command::GrantLease { lineage: of, .. } = &mut command {

@@ -37,7 +37,8 @@ fn segment_may_name_only_its_own_and_adopted_leases() {
 #[test]
 fn segment_may_name_a_lease_that_a_rebuild_interrupted() {
     let mut old = enrolled(2);
-    let (interrupted, other_client) = (grant(&mut old, 0, 1).id, grant(&mut old, 1, 1).id);
+    let interrupted = grant(&mut old, 0, 1).id;
+    let other_client = grant(&mut old, 1, 1).id;
     let mut new = again(&old.items().collect::<Vec<_>>());
     let committed = commit(&mut new);
     assert_eq!(allows(&new, committed, [interrupted, other_client]), [true, false]);

@@ -185,7 +185,8 @@ fn pieces_that_make_no_sense_are_refused() {
     let many = vec![items[0].clone(); limits::IMPORT_ITEMS_MAX + 1];
     assert_eq!(code(import(&mut ledger, 1, &many)), Code::Invalid);
     let Item::Snapshot(mut second) = snapshot else { unreachable!() };
-    (second.client, second.commit.sequence) = (client(0), 0);
+    second.client = client(0);
+    second.commit.sequence = 0;
     assert_eq!(code(import(&mut ledger, 1, &[Item::Snapshot(second.clone())])), Code::Invalid, "the first is number 1");
     second.commit.sequence = 2;
     let second = Item::Snapshot(second);

@@ -23,7 +23,8 @@ const NOW: PruneOptions = PruneOptions { now: true, irreversible: false, ignore_
 
 /// Applies a command, and checks that a voter's disk can follow it.
 fn decide(ledger: &mut Ledger, at: u64, command: Command) -> Outcome {
-    let (before, mut stored) = (ledger.clone(), Stored::new(ledger));
+    let before = ledger.clone();
+    let mut stored = Stored::new(ledger);
     let outcome = apply(ledger, at, command);
     stored.follow(Some(&before), ledger);
     assert_eq!(stored.read(), *ledger);
@@ -46,25 +47,30 @@ fn with_snapshots() -> (Ledger, [SnapshotId; 3]) {
 }
 
 fn statement(ledger: &Ledger, author: u8, action: MarkAction, snapshots: &[SnapshotId]) -> Signed {
-    let (client, snapshots) = (client(0), snapshots.to_vec());
-    let (cluster, number) = (cluster(), ledger.statements(&client) + 1);
+    let client = client(0);
+    let snapshots = snapshots.to_vec();
+    let cluster = cluster();
+    let number = ledger.statements(&client) + 1;
     let more = Default::default();
     MarkStatement { cluster, incarnation: INCARNATION, client, number, action, snapshots, more }.sign(&signer(author))
 }
 
 fn person(role: Role) -> Option<SignedRecord> {
-    let (name, expires) = ("owner".into(), UnixMillis(u64::MAX));
+    let name = "owner".into();
+    let expires = UnixMillis(u64::MAX);
     let person = Person { key: key(OWNER), name, role: Some(role), expires, more: Default::default() };
     Some(record(ADMIN, 1, Payload::Person(person)).signed().clone())
 }
 
 pub(super) fn mark(ledger: &mut Ledger, author: u8, action: MarkAction, snapshots: &[SnapshotId]) -> Outcome {
-    let (statement, person) = (statement(ledger, author, action, snapshots), person(Role::Owner(client(0))));
+    let statement = statement(ledger, author, action, snapshots);
+    let person = person(Role::Owner(client(0)));
     decide(ledger, 1, Command::MarkSnapshots { statement, person })
 }
 
 fn expire(ledger: &mut Ledger, expire: &[u64], restore: &[u64]) -> Outcome {
-    let (expire, restore) = (expire.to_vec(), restore.to_vec());
+    let expire = expire.to_vec();
+    let restore = restore.to_vec();
     let expiry = Expiry { client: client(0), repository: repository(1), policy: 0, expire, restore };
     decide(ledger, 1, Command::ExpireSnapshots { expiry })
 }
@@ -81,7 +87,8 @@ fn states(ledger: &Ledger) -> String {
 }
 
 fn order(ledger: &mut Ledger, author: u8, action: PruneAction) -> Outcome {
-    let (repository, more) = (repository(1), Default::default());
+    let repository = repository(1);
+    let more = Default::default();
     let number = ledger.prune_schedule(&repository).0 + 1;
     let statement = PruneStatement { cluster: cluster(), incarnation: INCARNATION, repository, number, action, more };
     decide(ledger, 1, Command::OrderPrune { statement: statement.sign(&signer(author)) })
@@ -213,7 +220,8 @@ fn the_grace_period_lasts_seven_days_for_everyone_also_across_a_leap_of_the_cloc
             }
         }
         assert_eq!(ledger.mark_of(ledger.history(&client(0))[0]), Some(expected));
-        let (run, before) = (run(&mut ledger, NOW), ledger.clone());
+        let run = run(&mut ledger, NOW);
+        let before = ledger.clone();
         step(&mut ledger, 1 + leap, run, purge_all()).unwrap();
         assert_eq!(ledger.contradictions(&before), [""; 0]);
         run_until(&mut ledger, leap + GRACE);
@@ -290,13 +298,15 @@ fn only_leases_from_before_the_fence_block_a_run_that_waits_for_nothing_else() {
 
 #[test]
 fn a_scheduled_run_waits_a_day_before_deleting_and_a_week_before_the_next() {
-    let ((mut ledger, _), options) = (with_snapshots(), PruneOptions::default());
+    let (mut ledger, _) = with_snapshots();
+    let options = PruneOptions::default();
     order(&mut ledger, ADMIN, PruneAction::Enable(options)).unwrap();
     assert_eq!(task(&ledger, 1), Some(PruneTask::Start(options)));
     let Ok(Applied::Claimed(run)) = begin(&mut ledger) else { panic!() };
     step(&mut ledger, 1, run, retire(run)).unwrap();
     step(&mut ledger, 1, run, PruneStep::Fence).unwrap();
-    let (day, week) = (limits::PRUNE_WAIT_SECS * 1000 + 1, limits::PRUNE_INTERVAL_SECS * 1000);
+    let day = limits::PRUNE_WAIT_SECS * 1000 + 1;
+    let week = limits::PRUNE_INTERVAL_SECS * 1000;
     assert_eq!([task(&ledger, day - 1), task(&ledger, day)], [None, Some(PruneTask::Delete(options))]);
     step(&mut ledger, day, run, PruneStep::Condemn).unwrap();
     step(&mut ledger, day, run, finish()).unwrap();
@@ -387,7 +397,8 @@ fn a_backup_that_slept_through_a_fence_cannot_continue() {
 #[test]
 fn a_segment_that_returns_after_the_index_was_rebuilt_has_it_rebuilt_again() {
     let (mut ledger, _) = with_snapshots();
-    let (repository, domain) = (repository(1), DOMAIN);
+    let repository = repository(1);
+    let domain = DOMAIN;
     run(&mut ledger, NOW);
     let claimed = decide(&mut ledger, 1, Command::ClaimPublisher { node: NodeId([1; 16]), repository, domain });
     let Ok(Applied::Claimed(claim)) = claimed else { panic!("{claimed:?}") };

@@ -30,10 +30,13 @@ struct Marks(u8, u8);
 
 impl Marks {
     fn draw(&mut self) -> MarkId {
-        let (carry, low) = (self.1 == u8::MAX, self.1.wrapping_add(1));
-        (self.0, self.1) = (self.0 + u8::from(carry), low);
+        let carry = self.1 == u8::MAX;
+        let low = self.1.wrapping_add(1);
+        self.0 = self.0 + u8::from(carry);
+        self.1 = low;
         let mut mark = [0; 16];
-        (mark[0], mark[1]) = (self.0, self.1);
+        mark[0] = self.0;
+        mark[1] = self.1;
         MarkId(mark)
     }
 }
@@ -45,7 +48,8 @@ impl Disk {
     }
 
     fn answered(&mut self) {
-        (self.last, self.next) = (self.next, None);
+        self.last = self.next;
+        self.next = None;
     }
 
     fn work(&mut self, marks: &mut Marks, machines: &mut Machines, now: u64) -> Clones {
@@ -57,7 +61,9 @@ impl Disk {
 
 #[test]
 fn clones_are_both_warned_and_a_rolled_back_disk_once() {
-    let (mut marks, mut machines, mut now) = (Marks::default(), Machines::default(), 0);
+    let mut marks = Marks::default();
+    let mut machines = Machines::default();
+    let mut now = 0;
     let mut work = |disk: &mut Disk| {
         now += DAY;
         let company = disk.work(&mut marks, &mut machines, now);
@@ -106,8 +112,11 @@ proptest! {
         ],
         1..60,
     )) {
-        let (mut marks, mut machines, mut disk) = (Marks::default(), Machines::default(), Disk::default());
-        let (mut past, mut said) = (vec![disk.clone()], Vec::new());
+        let mut marks = Marks::default();
+        let mut machines = Machines::default();
+        let mut disk = Disk::default();
+        let mut past = vec![disk.clone()];
+        let mut said = Vec::new();
         for (now, event) in (0..).zip(events) {
             let company = match event {
                 Event::Work => {
@@ -138,7 +147,8 @@ proptest! {
 
 fn separation(number: u8, new: u8, mark: Option<MarkId>) -> Command {
     let keys = keys(new);
-    let (authority, name) = (authority(&keys), format!("new {new}"));
+    let authority = authority(&keys);
+    let name = format!("new {new}");
     let warrant = signer(150 + number).sign(sign::WARRANT, &keys.tls.0);
     let separation = Separation {
         cluster: cluster(),
@@ -177,7 +187,8 @@ fn code(outcome: Outcome) -> Code {
 
 #[test]
 fn separated_clone_keeps_read_access_to_earlier_snapshots() {
-    let (mut ledger, mut marks) = (enrolled(2), Marks::default());
+    let mut ledger = enrolled(2);
+    let mut marks = Marks::default();
     let mut disks = [Disk::default(), Disk::default()];
     appear(&mut ledger, &mut disks[0], &mut marks, 0);
     disks[1] = disks[0].clone();

@@ -312,7 +312,8 @@ fn segment_reindexed_without_packs_is_used_when_it_returns() {
     let Ok(Applied::Claimed(claim)) = apply(&mut ledger, 1, claim) else { panic!("no claim") };
     let published = NewSegment { name: object(claim, 8), rows: 1, first: 0, last: 1 };
     let publish = |ledger: &mut Ledger, segments, covers_own, mends| {
-        let (repository, domain) = (repository(1), DOMAIN);
+        let repository = repository(1);
+        let domain = DOMAIN;
         let publication =
             Publication { claim, repository, domain, scope: None, segments, covers_own, covers: vec![], mends };
         assert_eq!(apply(ledger, 1, Command::PublishSegments { publication }), Ok(Applied::Published));
@@ -390,7 +391,8 @@ fn suspect_does_not_affect_other_objects_of_the_same_name() {
     let own = object(lease.id, 7);
     let commit = CommitFacts { segments: vec![own], ..commit_of(&lease, true) };
     apply(&mut ledger, 1, Command::Commit { client: client(0), commit }).unwrap();
-    let (repository, domain) = (repository(1), DOMAIN);
+    let repository = repository(1);
+    let domain = DOMAIN;
     let before = ledger.reuse(&repository, &domain).unwrap().own().clone();
     let mut doubt = |place: ObjectPrefix| {
         let objects = vec![Suspect { key: place.object(own), is_missing: true }];
@@ -411,7 +413,8 @@ fn pack_missed_by_reindexing_is_indexed_when_it_returns() {
     let pack = ObjectPrefix::Pack(DOMAIN).object(object(lease.id, 8));
     let commit = CommitFacts { segments: vec![segment.name], ..commit_of(&lease, true) };
     apply(&mut ledger, 1, Command::Commit { client: client(0), commit }).unwrap();
-    let (repository, domain) = (repository(1), DOMAIN);
+    let repository = repository(1);
+    let domain = DOMAIN;
     let Ok(Applied::Claimed(claim)) =
         apply(&mut ledger, 1, Command::ClaimPublisher { node: NodeId([1; 16]), repository, domain })
     else {
@@ -420,7 +423,10 @@ fn pack_missed_by_reindexing_is_indexed_when_it_returns() {
     let objects = vec![Suspect { key: segment, is_missing: true }, Suspect { key: pack, is_missing: false }];
     apply(&mut ledger, 1, Command::MarkSuspect { repository, domain, objects }).unwrap();
     let mends = vec![(client(0), lease.id)];
-    let (scope, segments, covers_own, covers) = (None, vec![], vec![], vec![]);
+    let scope = None;
+    let segments = vec![];
+    let covers_own = vec![];
+    let covers = vec![];
     let publication = Publication { claim, repository, domain, scope, segments, covers_own, covers, mends };
     apply(&mut ledger, 1, Command::PublishSegments { publication }).unwrap();
     assert!(ledger.reuse(&repository, &domain).unwrap().lost().is_empty());

@@ -132,7 +132,9 @@ proptest! {
     fn every_date_is_set_right(
         before in pauses(), wrong in pauses(), after in pauses(), ahead in 36 * HOUR..2 * YEARS,
     ) {
-        let (mut time, mut now, mut dated) = (Time::default(), NOW, Vec::new());
+        let mut time = Time::default();
+        let mut now = NOW;
+        let mut dated = Vec::new();
         let mut slack = limits::READING_MS;
         for (pauses, ahead) in [(&before, 0), (&wrong, ahead), (&after, 0)] {
             for (place, pause) in pauses.iter().enumerate() {

@@ -43,7 +43,8 @@ fn backoff_grows_to_a_bound_and_jitter_shortens_it_by_half_at_most() {
             other => panic!("{other:?}"),
         }
     };
-    let (least, most) = (limits::FAILOVER_BACKOFF_MIN_MS, limits::FAILOVER_BACKOFF_MAX_MS);
+    let least = limits::FAILOVER_BACKOFF_MIN_MS;
+    let most = limits::FAILOVER_BACKOFF_MAX_MS;
     assert_eq!([wait(1, 0), wait(2, 0), wait(3, 0)], [least, 2 * least, 4 * least]);
     assert_eq!((wait(40, 0), wait(400, 0)), (most, most));
     assert_eq!(wait(400, most / 2), most / 2);

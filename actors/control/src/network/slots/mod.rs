@@ -101,7 +101,8 @@ impl<T> Slots<T> {
 
     /// The slot to evict for a newcomer: the oldest eligible one from the origin that holds the most.
     fn eviction_victim(&self, newcomer: Origin, now: Duration) -> Option<u64> {
-        let (mut networks, mut addresses) = (BTreeMap::new(), BTreeMap::new());
+        let mut networks = BTreeMap::new();
+        let mut addresses = BTreeMap::new();
         for from in self.taken.values().map(|taken| taken.from).chain([newcomer]) {
             *networks.entry(from.network).or_insert(0_usize) += 1;
             *addresses.entry(from).or_insert(0_usize) += 1;

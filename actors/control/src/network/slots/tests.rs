@@ -61,7 +61,9 @@ proptest! {
         crowd in prop::collection::vec((0..5_u8, 0..4_u8, 0..300_u64), 0..200),
         max in 8..20_usize,
     ) {
-        let (mut places, mut now, mut there) = (Slots::new(max), NOW, Vec::new());
+        let mut places = Slots::new(max);
+        let mut now = NOW;
+        let mut there = Vec::new();
         for (number, (network, host, after_ms)) in crowd.into_iter().enumerate() {
             now += Duration::from_millis(after_ms);
             if let Some(place) = places.take(number, v4(network, host), now) {

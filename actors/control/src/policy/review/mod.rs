@@ -21,7 +21,8 @@ const MESSAGE_CHARS_MAX: usize = 400;
 
 /// Refuses a layer that is too large to be signed. This runs before any work that grows with its size.
 pub fn check_size(layer: &Layer) -> Result<(), String> {
-    let (bytes, most) = (codec::encode(layer).len(), limits::RECORD_BYTES_MAX);
+    let bytes = codec::encode(layer).len();
+    let most = limits::RECORD_BYTES_MAX;
     match bytes <= most {
         true => Ok(()),
         false => Err(format!("a policy is too long ({bytes} bytes; the limit is {most}): divide it among tags")),
@@ -67,7 +68,8 @@ fn normalize_settings(settings: Settings) -> Result<Settings, String> {
 
 /// Shortens a message that quotes long input. Its beginning and its end name the place and the cause.
 pub fn abbreviate(message: String) -> String {
-    let (count, half) = (message.chars().count(), MESSAGE_CHARS_MAX / 2);
+    let count = message.chars().count();
+    let half = MESSAGE_CHARS_MAX / 2;
     if count <= MESSAGE_CHARS_MAX {
         return message;
     }
@@ -122,7 +124,8 @@ pub fn warnings(layer: &Layer, before: Option<&Layer>) -> Vec<String> {
 /// system ignored the list until now, so what looks like an addition takes sources away from them.
 fn displaced_sources(setting: &Setting, previous: &Setting) -> Option<String> {
     let kinds = |setting: &Setting| BTreeSet::from_iter(texts(setting).iter().map(|text| systems::is_windows(text)));
-    let (before, after) = (kinds(previous), kinds(setting));
+    let before = kinds(previous);
+    let after = kinds(setting);
     let (machines, example) = if before.contains(&true) { ("Linux", "/home") } else { ("Windows", r"C:\Users") };
     (matches!(setting.value, Value::List { replace: true, .. }) && before.len() == 1 && after.len() == 2).then(|| {
         format!(

@@ -90,7 +90,8 @@ fn equal_sets_reconcile_in_one_call() {
 /// With one empty set, on either side, the overhead is a few bytes for each hash.
 #[test]
 fn empty_set_reconciles_with_little_overhead() {
-    let (all, none) = (numbered(0..20_000), Trie::default());
+    let all = numbered(0..20_000);
+    let none = Trie::default();
     let fetched = reconcile(&none, &trie(&all), Direction::Up);
     assert_eq!((&fetched.lacking, fetched.surplus.len()), (&all, 0));
     assert!(fetched.bytes < all.len() * (Hash::LEN + 16), "{} bytes", fetched.bytes);
@@ -121,7 +122,8 @@ fn a_full_call_fits_a_frame() {
 /// Two nodes that reconcile concurrently start from opposite ends.
 #[test]
 fn the_direction_says_what_is_found_first() {
-    let (own, peer) = (Trie::<Hash>::default(), trie(&numbered(0..50_000)));
+    let own = Trie::<Hash>::default();
+    let peer = trie(&numbered(0..50_000));
     let first = |direction| {
         let mut session = Session::new(Prefix::ALL.children(), direction);
         loop {
@@ -132,7 +134,8 @@ fn the_direction_says_what_is_found_first() {
             }
         }
     };
-    let (lowest, highest) = (first(Direction::Up), first(Direction::Down));
+    let lowest = first(Direction::Up);
+    let highest = first(Direction::Down);
     assert!(lowest.iter().all(|hash| hash.0[0] < 0x80));
     assert!(highest.iter().all(|hash| hash.0[0] >= 0x80));
 }
@@ -165,7 +168,8 @@ fn answers_to_something_else_are_refused() {
     // More than are asked for at once, so that the session has something left to ask.
     let ranges: Vec<Prefix> = Prefix::ALL.children().flat_map(Prefix::children).flat_map(Prefix::children).collect();
     let hashes = |hashes: Vec<Hash>| Content::Hashes(hashes);
-    let (low, high) = (Hash([0; 32]), Hash([0xff; 32]));
+    let low = Hash([0; 32]);
+    let high = Hash([0xff; 32]);
     let part = |place: usize, content| Part { range: ranges[place], content };
     let mut close = low;
     let many = (0..=limits::RANGE_HASHES_MAX as u8).map(|number| {
@@ -279,7 +283,8 @@ proptest! {
     /// Both sets may change while a session is under way.
     #[test]
     fn a_session_survives_changes(a in some_hashes(), b in some_hashes(), late in some_hashes()) {
-        let (mut own, mut peer) = (trie(&a), trie(&b));
+        let mut own = trie(&a);
+        let mut peer = trie(&b);
         let mut session = Session::new([Prefix::ALL], Direction::Up);
         let mut late = late.into_iter();
         while let Some(probes) = session.ask(&own) {

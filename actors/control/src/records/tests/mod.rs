@@ -61,7 +61,8 @@ fn storage(author: u8, id: u8, name: &str) -> Record {
 }
 
 fn secret(author: u8, counter: u64) -> Record {
-    let (id, more) = (SecretId::StorageMinting(repository(1)), Extensions::default());
+    let id = SecretId::StorageMinting(repository(1));
+    let more = Extensions::default();
     record(author, counter, Payload::Secret(SharedSecret { id, boxes: vec![], more }))
 }
 
@@ -271,7 +272,8 @@ fn large_records_are_fetched_in_parts() {
     asked.insert(40, Hash([7; 32]));
     asked.push(Hash([8; 32]));
     let mut fetched = BTreeSet::new();
-    let (mut rest, mut frames) = (asked.as_slice(), 0);
+    let mut rest = asked.as_slice();
+    let mut frames = 0;
     while !rest.is_empty() {
         let given: Vec<_> = set.fetch(rest).map(|record| record.signed().clone()).collect();
         assert!(protocol::codec::encode(&given).len() <= limits::RECORDS_BYTES_MAX);
@@ -427,7 +429,8 @@ proptest! {
             let secrets = records.iter().filter(|record| is_secret(record)).cloned();
             merged(&keyset, records).iter().cloned().chain(secrets).collect::<Vec<_>>()
         };
-        let (left, right) = (kept(&[a.clone(), b.clone()].concat()), kept(&[b.clone(), c.clone()].concat()));
+        let left = kept(&[a.clone(), b.clone()].concat());
+        let right = kept(&[b.clone(), c.clone()].concat());
         same(&merge(&[&left, &c]), &merge(&[&a, &right]));
         same(&merge(&[&a, &a]), &merge(&[&a]));
     }
@@ -450,7 +453,8 @@ proptest! {
     #[test]
     fn revocations_are_terminal(keyset in some_keyset(), before in some_of(&POOL), after in some_of(&POOL)) {
         let all: Vec<Record> = before.iter().chain(&after).cloned().collect();
-        let (before, after) = (merged(&keyset, &before), merged(&keyset, &all));
+        let before = merged(&keyset, &before);
+        let after = merged(&keyset, &all);
         prop_assert!(after.client_revoked(&client(1)) || !before.client_revoked(&client(1)));
         prop_assert!(after.token_revoked(&token(1)) || !before.token_revoked(&token(1)));
     }
@@ -461,7 +465,8 @@ proptest! {
         let mixed = records.chunks(4).zip(keysets.iter().cycle());
         let mixed = mixed.flat_map(|(records, keyset)| [keyset].into_iter().chain(records));
         for record in mixed.cloned() {
-            let (judged, before) = (set.judge(&record), set.digest());
+            let judged = set.judge(&record);
+            let before = set.digest();
             prop_assert_eq!(set.insert(record), judged);
             prop_assert_eq!(set.digest() != before, judged == Inserted::New);
             prop_assert_eq!(set.digest(), set_of(set.iter()).digest(), "a kept digest was stale");
@@ -473,7 +478,8 @@ proptest! {
     fn a_disk_that_follows_sifting_holds_the_set(
         batches in proptest::collection::vec((proptest::collection::vec(0..KEYSETS.len(), 0..3), some_of(&POOL)), 0..6),
     ) {
-        let (mut set, mut disk) = (set(), BTreeMap::new());
+        let mut set = set();
+        let mut disk = BTreeMap::new();
         for (keysets, mut batch) in batches {
             batch.extend(keysets.into_iter().map(|pick| KEYSETS[pick].clone()));
             let mut whole = set.clone();
@@ -500,7 +506,8 @@ proptest! {
         let set = merged(&keyset, &records);
         let subjects: BTreeSet<Subject> = POOL.iter().map(Record::subject).chain([Subject::Keyset]).collect();
         let all: Vec<Subject> = subjects.into_iter().collect();
-        let (from, to) = (all[from % all.len()], all[to % all.len()]);
+        let from = all[from % all.len()];
+        let to = all[to % all.len()];
         let (from, to) = (from.min(to), from.max(to));
         let one_by_one = |range: (Bound<Subject>, Bound<Subject>)| {
             let within = all.iter().filter(move |subject| range.contains(*subject));

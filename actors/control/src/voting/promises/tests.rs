@@ -66,7 +66,8 @@ proptest! {
     #[test]
     fn only_copies_are_found_old(events in prop::collection::vec(event(), 1..60)) {
         let mut disk = promise(0, 0);
-        let (mut copy, mut since_copy) = (disk, false);
+        let mut copy = disk;
+        let mut since_copy = false;
         let mut promises = Promises::default();
         prop_assert!(copy == disk && !since_copy);
         for event in events {

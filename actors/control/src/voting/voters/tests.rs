@@ -42,7 +42,8 @@ fn take(now: &mut Voters, step: Step) {
 
 #[test]
 fn a_newcomer_learns_first_and_votes_when_it_has_caught_up() {
-    let (four, all) = (roster(&[1, 2, 3, 4]), nodes(&[1, 2, 3, 4]));
+    let four = roster(&[1, 2, 3, 4]);
+    let all = nodes(&[1, 2, 3, 4]);
     let mut now = voters(&[1, 2, 3]);
     assert_eq!(next_step(&now, &four, &all), Some(Step::Learn(4, node(4))));
     now.members = four.clone();

@@ -118,7 +118,8 @@ pub async fn find(
     }
     // Retry denied reads once after a long pause, in case a setting is being fixed.
     for is_last in [false, true] {
-        let (mut again, mut refused) = (Vec::new(), None);
+        let mut again = Vec::new();
+        let mut refused = None;
         for some in later.chunks(READS_AT_ONCE) {
             let all_read = join_all(some.iter().map(|(path, ..)| objects::read(store, path, clock))).await;
             for ((path, name, enrollment), read) in some.iter().zip(all_read) {

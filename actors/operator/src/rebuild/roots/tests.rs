@@ -164,7 +164,8 @@ impl Member {
 #[tokio::test]
 async fn later_commits_are_read_with_bounded_concurrency() {
     const EACH: u64 = 30;
-    let (mut shelf, members) = (Shelf::default(), [Member::new(1), Member::new(2)]);
+    let mut shelf = Shelf::default();
+    let members = [Member::new(1), Member::new(2)];
     for member in &members {
         (1..=EACH).fold(None, |previous, sequence| Some(shelf.commit(member, sequence, previous)));
     }
@@ -196,7 +197,8 @@ async fn later_commits_are_read_with_bounded_concurrency() {
 
 #[tokio::test]
 async fn commits_in_the_backup_are_not_read() {
-    let (mut shelf, member) = (Shelf::default(), Member::new(1));
+    let mut shelf = Shelf::default();
+    let member = Member::new(1);
     shelf.commit(&member, 1, None);
     let items = vec![member.item()];
     let found = find(&shelf, REPOSITORY, &items, &FakeClock::at(9), 1000).await.unwrap();
@@ -211,7 +213,8 @@ async fn commits_in_the_backup_are_not_read() {
 
 #[tokio::test]
 async fn commits_after_a_lost_one_are_recovered() {
-    let (mut shelf, member) = (Shelf::default(), Member::new(1));
+    let mut shelf = Shelf::default();
+    let member = Member::new(1);
     let mut items = vec![member.item()];
     let first = shelf.commit(&member, 1, None);
     find(&shelf, REPOSITORY, &items, &FakeClock::at(9), 1000).await.unwrap().add_to(&mut items);
@@ -249,8 +252,10 @@ fn newer_incarnation_wins_over_conflicting_commits() {
     };
     let tip = Tip { lease: Some(LeaseId { incarnation: 1, index: 4 }), sequence: 4, id: Some(id(4)), ..Tip::default() };
     // The first rebuild could not read 5 and 6, and the client went on from 4.
-    let (fifth, sixth) = (commit(1, 5, 5, 4, 5), commit(1, 6, 6, 5, 6));
-    let (new_fifth, new_sixth) = (commit(2, 1, 5, 4, 15), commit(2, 2, 6, 15, 16));
+    let fifth = commit(1, 5, 5, 4, 5);
+    let sixth = commit(1, 6, 6, 5, 6);
+    let new_fifth = commit(2, 1, 5, 4, 15);
+    let new_sixth = commit(2, 2, 6, 15, 16);
     let found = |commits: &[&CommitFacts]| {
         after(&tip, commits.iter().copied().cloned().collect())
             .iter()
@@ -267,10 +272,12 @@ fn newer_incarnation_wins_over_conflicting_commits() {
 
 #[tokio::test]
 async fn a_bad_sector_costs_what_is_on_it_and_a_storage_out_of_order_is_waited_for() {
-    let (mut shelf, member) = (Shelf::default(), Member::new(1));
+    let mut shelf = Shelf::default();
+    let member = Member::new(1);
     let first = shelf.commit(&member, 1, None);
     shelf.commit(&member, 2, Some(first));
-    let (items, clock) = (vec![member.item()], FakeClock::at(9));
+    let items = vec![member.item()];
+    let clock = FakeClock::at(9);
     let second = shelf.objects.keys().next_back().cloned();
     shelf.unreadable.clone_from(&second);
     let found = find(&shelf, REPOSITORY, &items, &clock, 1000).await.unwrap();
@@ -283,7 +290,8 @@ async fn a_bad_sector_costs_what_is_on_it_and_a_storage_out_of_order_is_waited_f
 
 #[tokio::test]
 async fn denied_commit_is_skipped_unless_all_are_denied() {
-    let (mut shelf, member) = (Shelf::default(), Member::new(1));
+    let mut shelf = Shelf::default();
+    let member = Member::new(1);
     let first = shelf.commit(&member, 1, None);
     let mut items = vec![member.item()];
     find(&shelf, REPOSITORY, &items, &FakeClock::at(9), 1000).await.unwrap().add_to(&mut items);
@@ -300,7 +308,8 @@ async fn denied_commit_is_skipped_unless_all_are_denied() {
 
 #[tokio::test]
 async fn commits_that_the_ledger_would_reject_are_skipped() {
-    let (mut shelf, member) = (Shelf::default(), Member::new(1));
+    let mut shelf = Shelf::default();
+    let member = Member::new(1);
     let foreign = ObjectName { lease: LeaseId { incarnation: 1, index: 7 }, hash: Sha256([0; 32]) };
     shelf.commit_with(&member, 1, None, DomainId([9; 16]), Vec::new());
     shelf.commit_with(&member, 1, None, DOMAIN, vec![foreign]);
@@ -310,7 +319,8 @@ async fn commits_that_the_ledger_would_reject_are_skipped() {
 
 #[tokio::test]
 async fn found_commit_keeps_uncommitted_leases_of_other_repositories() {
-    let (mut shelf, member) = (Shelf::default(), Member::new(1));
+    let mut shelf = Shelf::default();
+    let member = Member::new(1);
     shelf.commit(&member, 1, None);
     let lease = LeaseId { incarnation: 1, index: 0 };
     let left = |repository| Item::Left { client: member.id(), repository, lease };

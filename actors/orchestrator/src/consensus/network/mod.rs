@@ -153,8 +153,11 @@ impl Route {
     }
 
     fn transfer(&self, request: AppendEntriesRequest<TypeConfig>) -> Transfer {
-        let (vote, prev, last) = (request.vote, request.prev_log_id, last_of(&request));
-        let (route, mut task) = (self.clone(), JoinSet::new());
+        let vote = request.vote;
+        let prev = request.prev_log_id;
+        let last = last_of(&request);
+        let route = self.clone();
+        let mut task = JoinSet::new();
         task.spawn(async move { route.append(request, TRANSFER_TIMEOUT).await });
         Transfer { vote, prev, last, task }
     }
@@ -168,7 +171,9 @@ impl RaftNetwork<TypeConfig> for Voter {
             return self.route.append(request, timeout).await;
         }
         let under_way = self.transfer.take().filter(|transfer| transfer.begins(&request));
-        let (vote, prev_log_id, last) = (request.vote, request.prev_log_id, last_of(&request));
+        let vote = request.vote;
+        let prev_log_id = request.prev_log_id;
+        let last = last_of(&request);
         let heartbeat = under_way.is_some().then(|| {
             probe::sometimes("entries travel for longer than a heartbeat interval");
             AppendEntriesRequest { vote, prev_log_id, leader_commit: request.leader_commit, entries: Vec::new() }
@@ -355,7 +360,8 @@ mod tests {
         let id = |(term, index)| LogId::new(CommittedLeaderId::new(term, 1), index);
         let taken = |indexes: &[u64], decided| {
             let entry = |index: &u64| RaftEntry { log_id: id((2, *index)), payload: EntryPayload::Blank };
-            let (vote, entries) = (Vote::new_committed(2, 1), indexes.iter().map(entry).collect());
+            let vote = Vote::new_committed(2, 1);
+            let entries = indexes.iter().map(entry).collect();
             is_in_order(&AppendEntriesRequest {
                 vote,
                 prev_log_id: Some(id((1, 5))),

@@ -100,7 +100,8 @@ impl Route {
             Ok(SnapshotResponse::new(own))
         };
         let step = |ask| Message::Snapshot(Step { vote, meta: meta.clone(), ask });
-        let (mut there, mut listed) = (BTreeSet::new(), 0);
+        let mut there = BTreeSet::new();
+        let mut listed = 0;
         loop {
             let answer = if listed == 0 {
                 self.await_work(&step(Ask::List(0))).await?
@@ -117,7 +118,8 @@ impl Route {
                 Answer::Lost | Answer::Taken => return lost(),
             }
         }
-        let (mut bytes, mut number) = (Vec::new(), 0);
+        let mut bytes = Vec::new();
+        let mut number = 0;
         let mut changes = (1..).zip(image.0.changes_for(there)).peekable();
         while let Some((count, change)) = changes.next() {
             if let Some(change) = change {
@@ -286,9 +288,12 @@ impl Arrivals {
 
     fn begin(&self, vote: Vote, last: Option<LogId>) -> Arriving {
         let base = self.snapshots.kept().map_or_else(|| self.snapshots.empty(), |kept| kept.snapshot);
-        let (listed, blocking, mut lists) = (base.clone(), self.blocking.clone(), JoinSet::new());
+        let listed = base.clone();
+        let blocking = self.blocking.clone();
+        let mut lists = JoinSet::new();
         lists.spawn(async move { run_blocking(&*blocking, move || listed.0.fingerprints().collect()).await });
-        let (rest, changes) = (Vec::new(), Changes::default());
+        let rest = Vec::new();
+        let changes = Changes::default();
         Arriving { vote, last, base, work: Work::Lists(lists), pieces: 0, rest, changes }
     }
 
@@ -301,15 +306,19 @@ impl Arrivals {
                 None => Ok(Answer::Taken),
                 Some(Ok(taken)) => {
                     let own = taken?.vote;
-                    (begun.work, begun.base) = (Work::Done(own), self.snapshots.empty());
+                    begun.work = Work::Done(own);
+                    begun.base = self.snapshots.empty();
                     Ok(Answer::Over(own))
                 }
                 Some(Err(_)) => Err(TransferError::Raft(Fatal::Panicked)),
             },
             Work::Lists(_) | Work::Takes(_) if !begun.changes.are_complete() => Ok(Answer::Lost),
             Work::Lists(_) | Work::Takes(_) => {
-                let (changes, base) = (std::mem::take(&mut begun.changes), begun.base.clone());
-                let (empty, blocking, raft) = (self.snapshots.empty(), self.blocking.clone(), raft.clone());
+                let changes = std::mem::take(&mut begun.changes);
+                let base = begun.base.clone();
+                let empty = self.snapshots.empty();
+                let blocking = self.blocking.clone();
+                let raft = raft.clone();
                 let mark = self.mark.clone();
                 let mut ends = JoinSet::new();
                 ends.spawn(async move {

@@ -85,7 +85,8 @@ impl RaftSnapshotStore {
             .read(|transaction| meta(transaction, CLUSTER_VERSION))
             .map_err(|error| database.failure(&error))?;
         Mark::new(levels, level.unwrap_or(cluster_version::FIRST), &env.disk.location())?;
-        let (reading, ledger) = (database.clone(), empty.clone());
+        let reading = database.clone();
+        let ledger = empty.clone();
         let kept = run_blocking(&*env.blocking, move || reading.read(|transaction| read(transaction, ledger))).await;
         let kept = kept.map_err(|error| database.failure(&error))?;
         let written = Arc::new(Mutex::new(kept.as_ref().map(|kept| kept.snapshot.clone())));
@@ -100,7 +101,8 @@ impl RaftSnapshotStore {
         if self.kept.read().as_ref().is_some_and(|kept| kept.last() > new.last()) {
             return Ok(false);
         }
-        let (before, next) = (written.take(), new.clone());
+        let before = written.take();
+        let next = new.clone();
         self.database
             .write(Durability::Immediate, move |transaction| write(transaction, before.as_ref(), &next))
             .await?;

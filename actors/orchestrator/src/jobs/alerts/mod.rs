@@ -76,7 +76,8 @@ struct Case<'a> {
 
 impl Case<'_> {
     fn condition(&self, records: &RecordSet, concern: HealthIssue) -> Condition {
-        let (client, about) = (Some(self.enrollment.client), records.client_name(self.enrollment).to_owned());
+        let client = Some(self.enrollment.client);
+        let about = records.client_name(self.enrollment).to_owned();
         let notify = alerts::notified(records, &self.terms.values.notify);
         Condition { client, about, tags: self.tags.iter().take(TAGS_MAX).cloned().collect(), notify, concern }
     }
@@ -92,7 +93,8 @@ impl Watch {
     async fn round(&mut self, seen: &mut reminders::State) -> Result<Duration, Failure> {
         let context = self.context.clone();
         let is_wanted = {
-            let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+            let records = context.records.set().read();
+            let ledger = context.log.ledger().read();
             let has_any = records.targets().next().is_some() || ledger.alerts(None).next().is_some();
             has_any
                 && ledger.cluster_version() >= cluster_version::FLEET
@@ -148,7 +150,8 @@ impl Watch {
         loop {
             let before = after;
             {
-                let (records, ledger) = (self.context.records.set().read(), self.context.log.ledger().read());
+                let records = self.context.records.set().read();
+                let ledger = self.context.log.ledger().read();
                 for enrollment in ledger.enrollments_after(before).take(AT_ONCE) {
                     after = Some(enrollment.client);
                     if let Some((mut health, terms)) = self.judge.health(&records, &ledger, enrollment, now) {
@@ -241,7 +244,8 @@ impl Watch {
     async fn notify(&self, target: &Target, channel: &Channel) -> Result<(), String> {
         let mut owed: Vec<Alert> = {
             let now = self.context.now();
-            let (records, ledger) = (self.context.records.set().read(), self.context.log.ledger().read());
+            let records = self.context.records.set().read();
+            let ledger = self.context.log.ledger().read();
             let owed = ledger.alerts(None).map(|(_, alert)| alert).filter(|alert| alerts::is_owed(target, alert));
             owed.filter(|alert| !records.holds_back(alert, now)).take(NOTICE_MAX).cloned().collect()
         };

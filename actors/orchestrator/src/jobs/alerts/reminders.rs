@@ -49,12 +49,14 @@ pub struct State {
 impl Watch {
     /// Runs a check if one is due.
     pub(super) async fn remind(&mut self, state: &mut State) {
-        let (context, began) = (self.context.clone(), self.context.env.clock.monotonic());
+        let context = self.context.clone();
+        let began = self.context.env.clock.monotonic();
         if began < state.next_check {
             return;
         }
         let rank = context.peers.others().iter().filter(|node| node.id() < context.me).count();
-        let (time, mut rest) = (context.log.sync().await.ok().and(context.log.time()), INTERVAL);
+        let time = context.log.sync().await.ok().and(context.log.time());
+        let mut rest = INTERVAL;
         let text = "This orchestrator cannot reach a quorum, so it cannot check whether clients are backed up.";
         let cut_off = self.of_itself(issues::of_cluster(IssueKind::OrchestratorDown, Severity::Critical, text));
         let cut_off = cut_off.filter(|_| time.is_none()).map(|condition| (condition, CUT_OFF));
@@ -85,10 +87,15 @@ impl Watch {
         sightings: &mut BTreeMap<ClientId, Sighting>,
         time: UnixMillis,
     ) -> (Vec<(Condition, Duration)>, Duration) {
-        let (clock, mut holding, mut unread) = (self.context.env.clock.clone(), Vec::new(), Vec::new());
-        let (began, mut unfounded, mut unseen) = (clock.monotonic(), Vec::new(), Vec::new());
+        let clock = self.context.env.clock.clone();
+        let mut holding = Vec::new();
+        let mut unread = Vec::new();
+        let began = clock.monotonic();
+        let mut unfounded = Vec::new();
+        let mut unseen = Vec::new();
         self.each_client(time, |records, case, health| {
-            let (client, wait) = (case.enrollment.client, Reminders::wait(health.overdue_secs));
+            let client = case.enrollment.client;
+            let wait = Reminders::wait(health.overdue_secs);
             let overdue = health.overdue_secs.map(Duration::from_secs);
             let waiting = |concern| (case.condition(records, concern), wait);
             let sighting = sightings.entry(client).or_insert(Sighting::new(began));
@@ -169,7 +176,8 @@ impl Watch {
             let Some(snapshot) = ledger.snapshot_newest(client) else { return Some(Read::Nothing) };
             (snapshot.clone(), ledger.commit_keys(client))
         };
-        let (genuine, unfounded) = (Read::Genuine(snapshot.commit.lease), Read::Unfounded(snapshot.commit.lease));
+        let genuine = Read::Genuine(snapshot.commit.lease);
+        let unfounded = Read::Unfounded(snapshot.commit.lease);
         if self.context.records.set().read().storage(&snapshot.repository).is_none() {
             return Some(unfounded);
         }

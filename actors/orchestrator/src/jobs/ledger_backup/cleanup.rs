@@ -52,7 +52,8 @@ impl Heads {
             return;
         };
         let volumes: Vec<Vec<ObjectName>> = own.iter().map(|(_, volumes)| volumes.clone()).collect();
-        let (mut old, mut rest) = (Vec::new(), Vec::new());
+        let mut old = Vec::new();
+        let mut rest = Vec::new();
         for (one, stays) in own.into_iter().zip(kept(&volumes, most)) {
             if stays || old.len() >= REMOVED_MAX { rest.push(one) } else { old.push(one) }
         }

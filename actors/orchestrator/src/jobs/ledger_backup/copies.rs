@@ -64,7 +64,8 @@ impl CopyTargets {
     pub fn begin(&mut self, context: &Context, copy: CopyKey, content: &Arc<Content>) {
         let Some(mut target) = self.idle.remove(&copy) else { return };
         context.copy_backups.write(|backups| backups.remove(&copy));
-        let (context, content) = (context.clone(), content.clone());
+        let context = context.clone();
+        let content = content.clone();
         let task = self.tasks.spawn(async move {
             if let Err(Failed { why, bytes }) = Box::pin(write(&context, copy, &mut target, &content)).await {
                 target.rests_until = context.env.clock.monotonic() + RETRY_DELAY.max(time_for(bytes));

@@ -132,7 +132,9 @@ impl BackupTarget {
 impl Work {
     fn new(context: Context, report: watch::Sender<Option<BackupStatus>>) -> Self {
         let (targets, busy, newest, troubles, copies) = Default::default();
-        let (at_work, noting, to_note) = (JoinSet::new(), JoinSet::new(), None);
+        let at_work = JoinSet::new();
+        let noting = JoinSet::new();
+        let to_note = None;
         Self { context, report, targets, at_work, busy, newest, troubles, to_note, noting, copies }
     }
 
@@ -208,7 +210,8 @@ impl Work {
     fn begin(&mut self, storage: RepositoryId, content: &Arc<Content>) {
         self.context.backups_asked.store(false, Ordering::Relaxed);
         let Some(place) = self.targets.remove(&storage) else { return };
-        let (context, content) = (self.context.clone(), content.clone());
+        let context = self.context.clone();
+        let content = content.clone();
         let task = self.at_work.spawn(async move { place.write(&context, &storage, &content).await });
         self.busy.insert(task.id(), storage);
     }
@@ -228,7 +231,8 @@ impl Work {
                 self.newest.insert(storage, (backup, records));
                 self.trouble(Some(storage), None, now);
                 if let (Ok(store), Some(last)) = (self.context.secrets.store(&storage), &place.last) {
-                    let (env, newest) = (self.context.env.clone(), last.written.head);
+                    let env = self.context.env.clone();
+                    let newest = last.written.head;
                     let cluster = *self.context.log.ledger().read().cluster();
                     let task = self.at_work.spawn(async move {
                         place.heads.tidy(&env, &*store, &cluster, &newest).await;
@@ -310,7 +314,8 @@ impl Work {
     /// The ledger's current fingerprint. `None` if there is no storage, or the ledger is being imported or was
     /// superseded.
     fn fingerprint(&self) -> Option<Fingerprint> {
-        let (records, ledger) = (self.context.records.set().read(), self.context.log.ledger().read());
+        let records = self.context.records.set().read();
+        let ledger = self.context.log.ledger().read();
         records.storages().next()?;
         if ledger.is_importing() || self.context.is_rebuilt_later(&ledger) {
             return None;
@@ -326,7 +331,8 @@ impl Work {
 
     /// Collects the content of a backup. Returns `None` while a missing secret may still arrive.
     fn content(&mut self, of: Fingerprint, now: Duration) -> Option<Arc<Content>> {
-        let (records, ledger) = (self.context.records.set().read().clone(), self.context.log.ledger().read().clone());
+        let records = self.context.records.set().read().clone();
+        let ledger = self.context.log.ledger().read().clone();
         let (secrets, missing) = self.secrets(&records);
         self.trouble(None, missing.clone().map(Reason::from), now);
         // A secret that stays missing may be lost, so back up the rest without it.
@@ -355,7 +361,8 @@ impl Work {
 
     /// The shared secrets that this node can decrypt, and an error message for the rest.
     fn secrets(&self, records: &RecordSet) -> (BTreeMap<SecretId, Committed>, Option<String>) {
-        let (mut found, mut missing) = (BTreeMap::new(), Vec::new());
+        let mut found = BTreeMap::new();
+        let mut missing = Vec::new();
         for id in records.secrets() {
             match self.context.secrets.find(records, &id) {
                 Ok(secret) => _ = found.insert(id, secret),

@@ -169,7 +169,8 @@ impl Written {
         }
         // Each check also reads and hashes one volume, in rotation.
         let Some((name, len)) = self.volumes.get(self.seen.1 % self.volumes.len().max(1)) else { return false };
-        let (path, len) = (format!("{VOLUMES}/{name}"), usize::try_from(*len).unwrap_or(usize::MAX));
+        let path = format!("{VOLUMES}/{name}");
+        let len = usize::try_from(*len).unwrap_or(usize::MAX);
         for _ in 0..CHECK_ATTEMPTS_MAX {
             match tokio::time::timeout(timeout(len), store.get(&path, len)).await {
                 Ok(Ok(bytes)) => return Sha256::of(&bytes) == name.hash,
@@ -278,7 +279,8 @@ async fn put_changes(
     before: Option<&Written>,
     volumes: &mut Vec<(ObjectName, u64)>,
 ) -> Result<(), Reason> {
-    let (mut volume, mut bytes) = (Vec::new(), 0);
+    let mut volume = Vec::new();
+    let mut bytes = 0;
     let mut changes = changes(content, before).peekable();
     while let Some((one, len)) = changes.next() {
         volume.push(one);

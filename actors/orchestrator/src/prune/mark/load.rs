@@ -87,7 +87,8 @@ impl Mark {
             let packs = self.run(move |data| data.packs.absent(&data.scratch, block)).await?;
             let downloads = stream::iter(packs).map(|pack| download_table(source, index, pack));
             let mut downloads = downloads.buffered(TABLES_IN_FLIGHT);
-            let (mut tables, mut bytes) = (Vec::new(), 0);
+            let mut tables = Vec::new();
+            let mut bytes = 0;
             while let Some(table) = downloads.next().await.transpose()? {
                 bytes += table.as_ref().map_or(0, |(_, tail)| tail.len());
                 tables.extend(table);

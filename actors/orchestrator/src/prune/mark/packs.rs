@@ -15,8 +15,10 @@ use super::{
 type ShortName = [u32; 5];
 
 fn short_name(name: &ObjectName) -> ShortName {
-    let (lease, [a, b, c, d, e, f, g, h, ..]) = (name.lease, name.hash.0);
-    let (high, low) = (u32::from_be_bytes([a, b, c, d]), u32::from_be_bytes([e, f, g, h]));
+    let lease = name.lease;
+    let [a, b, c, d, e, f, g, h, ..] = name.hash.0;
+    let high = u32::from_be_bytes([a, b, c, d]);
+    let low = u32::from_be_bytes([e, f, g, h]);
     [lease.incarnation, (lease.index >> 32) as u32, lease.index as u32, high, low]
 }
 

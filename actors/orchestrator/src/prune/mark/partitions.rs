@@ -39,7 +39,9 @@ impl Record for Reference {
     }
 
     fn decode(mut bytes: &[u8]) -> Self {
-        let (prefix, node, need) = (bytes.get_u64_le(), bytes.get_u32_le(), bytes.get_u32_le());
+        let prefix = bytes.get_u64_le();
+        let node = bytes.get_u32_le();
+        let need = bytes.get_u32_le();
         Self { prefix, node, need: Need { client: need >> 2, is_kept: need & 2 != 0, is_node: need & 1 != 0 } }
     }
 }

@@ -83,9 +83,12 @@ impl<T: Record> Spool<T> {
     /// The records at these positions, as far as they exist. See `Scratch::read_unverified`.
     pub fn get_unverified(&self, scratch: &Scratch, positions: Range<usize>) -> Result<Vec<T>, Failure> {
         let per_block = scratch.block_bytes() / T::LEN;
-        let (mut position, end, mut records) = (positions.start, positions.end.min(self.len), Vec::new());
+        let mut position = positions.start;
+        let end = positions.end.min(self.len);
+        let mut records = Vec::new();
         while position < end {
-            let (block, first) = (&self.blocks[position / per_block], position % per_block);
+            let block = &self.blocks[position / per_block];
+            let first = position % per_block;
             let count = (per_block - first).min(end - position);
             let bytes = scratch.read_unverified(block, first * T::LEN..(first + count) * T::LEN)?;
             records.extend(bytes.chunks_exact(T::LEN).map(T::decode));
@@ -110,7 +113,8 @@ impl Record for Listed {
     }
 
     fn decode(mut bytes: &[u8]) -> Self {
-        let (lease, mut hash) = (LeaseId { incarnation: bytes.get_u32_le(), index: bytes.get_u64_le() }, [0; 32]);
+        let lease = LeaseId { incarnation: bytes.get_u32_le(), index: bytes.get_u64_le() };
+        let mut hash = [0; 32];
         bytes.copy_to_slice(&mut hash);
         (ObjectName { lease, hash: Sha256(hash) }, bytes.get_u64_le())
     }

@@ -59,7 +59,8 @@ struct Outcome {
 
 impl Domain {
     fn new() -> Self {
-        let (index, keys) = (IndexKeys::new([6; 32]), NodeKeys::new(&[7; 32]));
+        let index = IndexKeys::new([6; 32]);
+        let keys = NodeKeys::new(&[7; 32]);
         let mut writers: Vec<PackWriter> = (0..=PACKS).map(|_| PackWriter::new(0)).collect();
         (0..PACKS * 10).for_each(|number| writers[number as usize / 10].push(chunk_id(number), &number.to_le_bytes()));
         let mut node = |nodes: Vec<ChunkId>, chunks: Range<u32>| {
@@ -70,7 +71,8 @@ impl Domain {
             chunk::id_of(&sealed)
         };
         let tree = |root, is_kept| Some(Tree { nodes: vec![root], is_kept });
-        let (shared, incomplete) = (node(vec![], 0..300), node(vec![], 390..401));
+        let shared = node(vec![], 0..300);
+        let incomplete = node(vec![], 390..401);
         let trees = vec![
             vec![tree(node(vec![shared], 310..320), false), tree(node(vec![shared], 300..303), true)],
             vec![None, tree(node(vec![shared, incomplete], 0..200), true)],
@@ -106,7 +108,8 @@ impl Domain {
 
 #[tokio::test]
 async fn the_result_does_not_depend_on_memory_or_on_a_usable_disk() {
-    let (domain, disk) = (Domain::new(), Arc::new(MemoryDisk::default()));
+    let domain = Domain::new();
+    let disk = Arc::new(MemoryDisk::default());
     let (expected, _) = domain.mark(&disk, AMPLE, None).await;
     assert!(disk.names().is_empty());
     assert_eq!(expected.plan.dead, (32..39).collect::<Vec<u32>>());
@@ -126,7 +129,8 @@ fn a_damaged_temporary_file_stops_the_mark() {
     let file = Memory::default();
     let mut scratch = Scratch::new(&testkit::env(Arc::default()), 0);
     scratch.file = Some(Box::new(file.clone()));
-    let (mut spool, row) = (Spool::default(), Row { prefix: 1, pack: 2, offset: 3, len: 4, state: 1 });
+    let mut spool = Spool::default();
+    let row = Row { prefix: 1, pack: 2, offset: 3, len: 4, state: 1 };
     spool.replace(&mut scratch, &[row]).unwrap();
     assert_eq!(spool.block(&scratch, 0).unwrap(), [row]);
     file.write(20, &[0]).unwrap();
@@ -135,7 +139,8 @@ fn a_damaged_temporary_file_stops_the_mark() {
 
 #[tokio::test]
 async fn a_damaged_or_foreign_cache_costs_only_requests() {
-    let (domain, disk) = (Domain::new(), Arc::new(MemoryDisk::default()));
+    let domain = Domain::new();
+    let disk = Arc::new(MemoryDisk::default());
     let (expected, all) = domain.mark(&disk, AMPLE, Some(CACHE)).await;
     domain.mark(&disk, AMPLE, Some("foreign")).await;
     let intact = disk.read(CACHE).unwrap();
@@ -156,7 +161,8 @@ async fn a_damaged_or_foreign_cache_costs_only_requests() {
 
 #[tokio::test]
 async fn the_cache_drops_packs_that_the_listing_does_not_confirm() {
-    let (mut domain, disk) = (Domain::new(), Arc::new(MemoryDisk::default()));
+    let mut domain = Domain::new();
+    let disk = Arc::new(MemoryDisk::default());
     domain.mark(&disk, AMPLE, Some(CACHE)).await;
     let full_len = disk.read(CACHE).unwrap().len();
     domain.packs.retain(|name, _| name.lease.index != 20);

@@ -75,7 +75,8 @@ impl Graph {
             found.iter_mut().for_each(|found| found.add(worst));
         }
         self.edges.sort_unstable();
-        let (edges, mut is_entered) = (&self.edges, vec![false; found.len()]);
+        let edges = &self.edges;
+        let mut is_entered = vec![false; found.len()];
         let children = |node: u32| {
             let later = &edges[edges.partition_point(|(parent, _)| *parent < node)..];
             later.iter().take_while(move |(parent, _)| *parent == node).map(|(_, child)| *child)
@@ -165,7 +166,8 @@ impl<'a> Walk<'a> {
         if self.waiting_bytes > WAITING_BUDGETS_MAX * self.mark.memory_bytes {
             self.settle().await?;
         }
-        let (client, first) = ((self.results.len() + self.waiting.len()) as u32, self.found.len());
+        let client = (self.results.len() + self.waiting.len()) as u32;
+        let first = self.found.len();
         let mut nodes = Nodes::default();
         nodes.graph.roots = vec![None; trees.len()];
         // Kept snapshots come first, because a node is read only once.
@@ -196,14 +198,16 @@ impl<'a> Walk<'a> {
     ) -> Result<(), Failure> {
         self.found.resize(first + nodes.graph.nodes, Found::BROKEN);
         let some = nodes.unread.split_off(nodes.unread.len().saturating_sub(NODES_AT_ONCE));
-        let (mut wanted, mut bytes) = (self.mark.homes(some).await?, 0);
+        let mut wanted = self.mark.homes(some).await?;
+        let mut bytes = 0;
         wanted.retain(|id, homes| {
             let fits = bytes < NODE_BYTES_AT_ONCE;
             bytes += homes.iter().map(|home| u64::from(home.len)).max().unwrap_or(0);
             nodes.unread.extend((!fits).then_some(*id));
             fits
         });
-        let (found, mut references) = (&mut self.found, Vec::new());
+        let found = &mut self.found;
+        let mut references = Vec::new();
         read_chunks(source, wanted, &mut |id, sealed| {
             // A node that no keeper key opens stays broken.
             let needs = keepers.iter().find_map(|keeper| node::needs(keeper, sealed).ok());
@@ -231,9 +235,11 @@ impl<'a> Walk<'a> {
     /// Completes the results of the waiting clients.
     async fn settle(&mut self) -> Result<(), Failure> {
         self.join().await?;
-        let (waiting, mut found) = (std::mem::take(&mut self.waiting), std::mem::take(&mut self.found));
+        let waiting = std::mem::take(&mut self.waiting);
+        let mut found = std::mem::take(&mut self.found);
         let results = self.mark.run(move |_| {
-            let (mut results, mut first) = (Vec::new(), 0);
+            let mut results = Vec::new();
+            let mut first = 0;
             for graph in waiting {
                 let end = first + graph.nodes;
                 results.push(graph.sum_up(&mut found[first..end]));

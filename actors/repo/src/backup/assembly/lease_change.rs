@@ -11,7 +11,8 @@ impl Assembly {
         if self.complete && self.directories.len() != 1 {
             return Err(RepoError::internal("a directory was not closed"));
         }
-        let (open, before) = (self.directories.clone(), self.stats);
+        let open = self.directories.clone();
+        let before = self.stats;
         while self.directories.len() > 1 {
             self.item(Item::Leave)?;
         }
@@ -23,9 +24,13 @@ impl Assembly {
         let stats = Stats { problems: self.problems.count, ..self.stats };
         self.directories = open;
         self.stats = Stats { chunks_new: stats.chunks_new, bytes_new: stats.bytes_new, ..before };
-        let (problems, ready) = (self.problems.clone(), std::mem::take(&mut self.ready));
-        let (volumes, owners) = (std::mem::take(&mut self.volumes), self.owners.clone());
-        let (coverage, not_stored, complete) = (self.coverage.clone(), self.not_stored, self.complete);
+        let problems = self.problems.clone();
+        let ready = std::mem::take(&mut self.ready);
+        let volumes = std::mem::take(&mut self.volumes);
+        let owners = self.owners.clone();
+        let coverage = self.coverage.clone();
+        let not_stored = self.not_stored;
+        let complete = self.complete;
         Ok(Assembled { root, stats, not_stored, volumes, coverage, owners, held, problems, complete, ready })
     }
 

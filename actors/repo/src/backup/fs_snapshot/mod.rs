@@ -80,7 +80,8 @@ impl SnapshotPlan {
         progress: &Progress,
         take: impl FnOnce(Scope<'_>) -> Snapshots,
     ) -> SnapshotFiles {
-        let (taken_at, mapped) = (env.clock.now(), env.files.mapped());
+        let taken_at = env.clock.now();
+        let mapped = env.files.mapped();
         let real_paths: BTreeSet<PathBuf> = self.sources.keys().cloned().collect();
         let enters = |path: &Path| self.entered_as(path).is_some() && !self.is_tool_data(&*env.files, path);
         let Snapshots { mut volumes, guard } = take(Scope { sources: &real_paths, enters: &enters, is_required });
@@ -196,7 +197,8 @@ impl SnapshotFiles {
         self.redirects.check().map_err(|loss| loss + advice)?;
         let missed = Volume::Failed("it was not known to be in the backup when the snapshots were taken".into());
         let noted = self.redirects.noted();
-        let (mut readings, mut exempt) = (Vec::new(), Vec::new());
+        let mut readings = Vec::new();
+        let mut exempt = Vec::new();
         for (path, volume) in self.volumes.iter().chain(noted.missed.iter().map(|path| (path, &missed))) {
             let (method, reason) = match volume {
                 Volume::Unsupported(reason) | Volume::Declined(reason) | Volume::Failed(reason) => {

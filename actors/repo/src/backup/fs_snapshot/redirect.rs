@@ -291,7 +291,8 @@ impl Directory for RedirectedDirectory {
     }
 
     fn directory(&self, name: Name<'_>) -> io::Result<Arc<dyn Directory>> {
-        let (at, path) = (self.locate(name)?, self.path.join(name.as_os()));
+        let at = self.locate(name)?;
+        let path = self.path.join(name.as_os());
         let opened = at.parent.directory(at.name)?;
         if at.renumbering.is_some()
             && let Some(parent) = self.parent_of_missed(&at, &opened.metadata()?)?

@@ -26,7 +26,8 @@ struct Imported {
 }
 
 fn import(entries: &[&str], sources: &[&str]) -> Result<Imported, RepoError> {
-    let (mut tree, mut problems) = (Tree::new(UnixMillis(0)), Vec::new());
+    let mut tree = Tree::new(UnixMillis(0));
+    let mut problems = Vec::new();
     for text in entries {
         problems.extend(tree.add(entry(text))?.into_iter().map(|(path, _)| path));
     }
@@ -34,7 +35,8 @@ fn import(entries: &[&str], sources: &[&str]) -> Result<Imported, RepoError> {
     let local =
         |path: &Path| path.starts_with("/home/ann").then(|| ImportMetadata { mode: 0o40750, ..Default::default() });
     let (mut walk, _, sources) = Walk::start(tree, &sources.iter().map(PathBuf::from).collect::<Vec<_>>(), local)?;
-    let (mut lines, mut path) = (Vec::new(), PathBuf::from("/"));
+    let mut lines = Vec::new();
+    let mut path = PathBuf::from("/");
     loop {
         match walk.step()? {
             Visit::Enter(Entry { name, attributes, .. }) => {

@@ -87,7 +87,8 @@ impl Tree {
         if self.inodes.len() >= ENTRIES_MAX {
             return Err(refuse(&path, "is one entry more than an import can have"));
         }
-        let (mut names, mut problems) = (components(&path)?, Vec::new());
+        let mut names = components(&path)?;
+        let mut problems = Vec::new();
         metadata.mode &= 0o7777;
         if !normalize(&mut metadata.xattrs) {
             problems.push((path.clone(), "its extended attributes are too large or invalid, and were left out".into()));
@@ -99,7 +100,8 @@ impl Tree {
             existing.map(|inode| &mut self.inodes[inode])
         {
             if matches!(body, Body::Directory { .. }) {
-                (*old, *is_implied) = (metadata, false);
+                *old = metadata;
+                *is_implied = false;
                 return Ok(problems);
             }
             if *is_implied && name.is_some() {
@@ -119,7 +121,8 @@ impl Tree {
 
     /// Resolves the hard links to later entries, and returns the number of names of each inode.
     pub(super) fn count_names(&mut self) -> Result<Vec<u32>, RepoError> {
-        let (mut counts, mut waiting) = (vec![0_u32; self.inodes.len()], vec![self.root]);
+        let mut counts = vec![0_u32; self.inodes.len()];
+        let mut waiting = vec![self.root];
         while let Some(directory) = waiting.pop() {
             let mut resolved = Vec::new();
             for (name, &child) in self.children(directory).into_iter().flatten() {
@@ -250,7 +253,8 @@ impl Tree {
 
     /// The topmost entries that are not implied.
     fn derive_sources(&self) -> Vec<PathBuf> {
-        let (mut sources, mut waiting) = (Vec::new(), vec![(PathBuf::from("/"), self.root)]);
+        let mut sources = Vec::new();
+        let mut waiting = vec![(PathBuf::from("/"), self.root)];
         let mut common = PathBuf::from("/");
         while let Some((path, inode)) = waiting.pop() {
             if sources.is_empty() && waiting.is_empty() {

@@ -90,7 +90,10 @@ impl Walk {
         let unused = self.numbers.len() as u64 + 1;
         let inode = if links > 1 { *self.numbers.entry(index).or_insert(unused) } else { 0 };
         let Inode { metadata, body } = &mut self.inodes[index];
-        let (mode, uid, gid, mtime) = (metadata.mode, metadata.uid, metadata.gid, metadata.mtime);
+        let mode = metadata.mode;
+        let uid = metadata.uid;
+        let gid = metadata.gid;
+        let mtime = metadata.mtime;
         let attributes = Attributes { mode, uid, gid, mtime, ctime: mtime, birth: None, inode, volume: 0, links };
         let entry = |what| Entry {
             flags: metadata.flags,

@@ -35,7 +35,8 @@ impl Digest {
     /// Starts the second reading.
     pub fn verify(&self, file: &mut dyn SourceFile) -> Verification {
         file.seek(0);
-        let (expected, left) = (self.hasher.finalize(), self.hasher.count());
+        let expected = self.hasher.finalize();
+        let left = self.hasher.count();
         Verification { expected, left, hasher: blake3::Hasher::new(), buffer: vec![0; STEP_BYTES] }
     }
 }

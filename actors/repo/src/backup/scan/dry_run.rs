@@ -81,8 +81,10 @@ pub async fn dry_run(
     progress: Arc<Progress>,
     cancel: CancellationToken,
 ) -> Result<DryRunOutcome, RepoError> {
-    let (files, clock, keys, wind_up) =
-        (context.files.clone(), context.clock.clone(), context.keys.clone(), cancel.clone());
+    let files = context.files.clone();
+    let clock = context.clock.clone();
+    let keys = context.keys.clone();
+    let wind_up = cancel.clone();
     let lineage = parents.as_ref().map(|(lineage, ..)| *lineage);
     let (commits, view) = parents.map(|(_, commits, segments)| (commits, View::new(context.clone(), segments))).unzip();
     let start = move |parents: Vec<Snapshot>| {

@@ -57,7 +57,8 @@ impl Scanner {
         let mut names = directory.names()?;
         names.sort();
         let report = |name: &OsStr, error: &io::Error| {
-            let (marker, reason) = (path.join(name), describe(error));
+            let marker = path.join(name);
+            let reason = describe(error);
             self.progress.warn(format!("{} is ignored, so its directory is backed up: {reason}.", marker.display()));
         };
         let listing = (directory, metadata, &names);

@@ -188,8 +188,10 @@ impl Scanner {
 
     /// The next steps read this file from its start.
     pub(super) fn begin(&mut self, mut open: Open) {
-        let (items, items_len) = (self.filling.items.len(), self.filling.items_len);
-        let (batch, chunks) = (self.filling.number, self.filling.chunks.len());
+        let items = self.filling.items.len();
+        let items_len = self.filling.items_len;
+        let batch = self.filling.number;
+        let chunks = self.filling.chunks.len();
         open.start = Start { batch, filled: self.filled, chunks, items, items_len };
         open.uncut = self.filled;
         self.open = Some(open);
@@ -361,7 +363,8 @@ impl Scanner {
     }
 
     fn end_ordinary_file(&mut self, open: Open) {
-        let (before, after) = (&open.metadata, open.file.metadata().ok());
+        let before = &open.metadata;
+        let after = open.file.metadata().ok();
         let is_same = |after: &Metadata| {
             (after.len, after.mtime, after.ctime) == (open.read, before.mtime, before.ctime)
                 && !usn_differs(before, after)

@@ -82,7 +82,8 @@ impl Scanner {
             self.count_kept_file(&taking.entry);
         }
         let entry = taking.entry;
-        let (mut linked, mut more_len) = (false, xattrs_len(&entry.xattrs));
+        let mut linked = false;
+        let mut more_len = xattrs_len(&entry.xattrs);
         if let What::File { len, content } = &entry.what {
             self.progress.bytes.add(*len);
             more_len += content.len() * size_of::<Piece>();

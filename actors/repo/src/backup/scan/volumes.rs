@@ -106,7 +106,8 @@ mod tests {
         let all = (0..limits::VOLUMES_MAX as u64 + 1).map(|device| volumes.number(device, "/".as_ref()));
         assert_eq!(all.filter(Option::is_none).count(), 1);
         // A user who can mount file systems can give them very long paths.
-        let (mut volumes, deep) = (Volumes::default(), "/".repeat(4096));
+        let mut volumes = Volumes::default();
+        let deep = "/".repeat(4096);
         let all = (0..limits::VOLUMES_MAX as u64).map(|device| volumes.number(device, deep.as_ref()));
         assert_eq!(all.flatten().count(), limits::VOLUMES_BYTES_MAX / 4096);
     }

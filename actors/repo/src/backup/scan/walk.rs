@@ -52,7 +52,8 @@ impl Scanner {
                 Ok(((names, has_all), directory, metadata)) => {
                     is_whole = has_all;
                     let xattrs = self.xattrs(&path, directory.xattrs());
-                    let (attributes, flags) = (self.attributes(&metadata), directory.flags());
+                    let attributes = self.attributes(&metadata);
+                    let flags = directory.flags();
                     let root = Entry { attributes, xattrs, ..Entry::default() }.with_flags(self.system, flags);
                     self.item(Item::Root(root), 0);
                     listed_whole = has_all.then_some(metadata);
@@ -393,7 +394,8 @@ impl Scanner {
             self.record_mount(here, &path, &metadata);
         }
         // Report an emptied directory in every backup, because one report from an unattended machine is easily missed.
-        let (attributes, flags) = (self.attributes_at(&path, &metadata), directory.flags());
+        let attributes = self.attributes_at(&path, &metadata);
+        let flags = directory.flags();
         let unsettled = names.is_empty()
             && (before.iter().any(had_names) || is_source && self.was_emptied(&path))
             && (is_source

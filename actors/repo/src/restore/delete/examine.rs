@@ -196,7 +196,8 @@ impl Examiner {
             let subdirectory = self.apply(&mut frame, name, decision);
             self.stack.push(frame);
             if let Some(Subdirectory { directory, identity, inherited, entry, is_doomed }) = subdirectory {
-                let (name, path) = (relative.file_name().unwrap_or_default().into(), self.in_snapshot(&relative));
+                let name = relative.file_name().unwrap_or_default().into();
+                let path = self.in_snapshot(&relative);
                 self.push(directory, relative, inherited, is_doomed);
                 self.plan.steps.push(Step::Enter(name, identity));
                 match entry {
@@ -228,7 +229,8 @@ impl Examiner {
 
     fn push(&mut self, directory: Arc<dyn Directory>, relative: PathBuf, inherited: Inherited, is_doomed: bool) {
         let (stored, hold, names, next, deferred, removed) = Default::default();
-        let (spared_before, steps_before) = (self.plan.spared, self.plan.steps.len());
+        let spared_before = self.plan.spared;
+        let steps_before = self.plan.steps.len();
         self.stack.push(Frame {
             directory,
             relative,
@@ -267,7 +269,8 @@ impl Examiner {
         let marked = self.marked(&path, |name| is_listed && frame.names.has(name));
         if let Some(reason) = own.map(String::from).or(marked.clone().filter(|_| stored.is_none())) {
             self.plan.spare(self.in_target(&frame.relative), reason);
-            (frame.names, frame.is_doomed) = (Names::default(), false);
+            frame.names = Names::default();
+            frame.is_doomed = false;
         } else if is_listed {
             frame.inherited.hold = frame.inherited.hold.take().or(marked);
             self.add_ignore_files(&mut frame.inherited, &path, Some(&*frame.directory), stored.as_ref());
@@ -307,8 +310,10 @@ impl Examiner {
             Some(entry) => entry.take(),
             None => None,
         };
-        let (relative, valid_name) = (frame.relative.join(name), Name::new(name)?);
-        let (path, above) = (self.in_snapshot(&relative), &frame.inherited);
+        let relative = frame.relative.join(name);
+        let valid_name = Name::new(name)?;
+        let path = self.in_snapshot(&relative);
+        let above = &frame.inherited;
         // The cached attributes do not touch a mount that hangs.
         let cached = frame.directory.stat_cached(valid_name)?;
         let is_dir = cached.kind == Kind::Directory;

@@ -76,7 +76,8 @@ impl DeletionPlan {
                 }
                 Step::Remove(name, file) => (name, Some(file)),
                 Step::Leave { remove } => {
-                    let (was_open, name) = (stack.pop().flatten().is_some(), path.file_name().map(OsStr::to_owned));
+                    let was_open = stack.pop().flatten().is_some();
+                    let name = path.file_name().map(OsStr::to_owned);
                     path.pop();
                     let Some(name) = name.filter(|_| remove && was_open) else { continue };
                     (name, None)

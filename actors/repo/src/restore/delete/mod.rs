@@ -101,7 +101,8 @@ impl Fingerprint {
 impl DeletionPlan {
     /// Shows each path to be deleted, a directory after its contents, and returns what deleting them would come to.
     pub fn preview(&self, mut visit: impl FnMut(&Path, bool)) -> DeletionOutcome {
-        let (mut path, mut outcome) = (self.target.clone(), DeletionOutcome::default());
+        let mut path = self.target.clone();
+        let mut outcome = DeletionOutcome::default();
         for step in &self.steps {
             match step {
                 Step::Enter(name, _) => path.push(name),
@@ -181,7 +182,8 @@ async fn plan(
     let typed_target = job.target.clone();
     if system.ignores_case() {
         // The guards compare the target's path with paths of the snapshot.
-        let (files, typed) = (context.files.clone(), job.target.clone());
+        let files = context.files.clone();
+        let typed = job.target.clone();
         job.target = context.run(move || on_disk_spelling(&*files, &typed)).await;
     }
     let start: PathBuf = job.path.as_deref().unwrap_or(Path::new("/")).components().collect();
@@ -192,8 +194,11 @@ async fn plan(
     let sources = snapshot.manifest.paths.iter().map(|path| PathBuf::from(paths::os(path)));
     let sources: BTreeSet<PathBuf> = sources.filter(|it| it.starts_with(&start) || start.starts_with(it)).collect();
     let chooser = Chooser::new(&job.options.selection, Some(&start), &job.target, system.ignores_case())?;
-    let (files, target, data_dirs) = (context.files.clone(), job.target.clone(), job.options.data_dirs.clone());
-    let (top, stored_mounts) = (start.clone(), StoredMounts::of(&snapshot.manifest));
+    let files = context.files.clone();
+    let target = job.target.clone();
+    let data_dirs = job.options.data_dirs.clone();
+    let top = start.clone();
+    let stored_mounts = StoredMounts::of(&snapshot.manifest);
     let mut counterparts = Vec::new();
     for path in mounts::counterparts(&start, &entry, &job.target) {
         let stored = view.lookup(&snapshot, &path).await?;
@@ -217,11 +222,13 @@ async fn plan(
     let mut above: Vec<&Path> = start.ancestors().skip(1).filter(|path| examiner.is_in_source(path)).collect();
     while let Some(path) = above.pop() {
         let entry = reader.view.lookup(&snapshot, path).await?;
-        let (stored, path) = (reader.read(entry, examiner.ignore_file_names(path)).await?, path.to_owned());
+        let stored = reader.read(entry, examiner.ignore_file_names(path)).await?;
+        let path = path.to_owned();
         examiner = context.run(move || examiner.pass_through(&path, &stored)).await;
     }
     let stored = reader.read(entry, examiner.ignore_file_names(&start)).await?;
-    let (files, path) = (context.files.clone(), job.target.clone());
+    let files = context.files.clone();
+    let path = job.target.clone();
     let check = move || {
         target::refuse_parent(&*files, &path, &start, |name| stored.entries.contains_key(name)).map(|()| stored)
     };

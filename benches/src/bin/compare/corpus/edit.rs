@@ -54,7 +54,8 @@ fn edit_image(path: &Path, draws: &mut Draws) -> io::Result<()> {
     let mut places: Vec<usize> = (0..INSERTIONS).map(|_| draws.below(len)).collect();
     places.sort_unstable();
     let edited = path.with_extension("edited");
-    let (mut from, mut to) = (File::open(path)?, File::create_new(&edited)?);
+    let mut from = File::open(path)?;
+    let mut to = File::create_new(&edited)?;
     let mut buffer = vec![0; MIB];
     let mut at = 0;
     for place in places.into_iter().map(Some).chain([None]) {

@@ -139,7 +139,8 @@ fn make_tree(root: &Path, draws: &mut Draws, texts: &[Vec<u8>], files: usize) ->
 fn make_image(path: &Path, draws: &mut Draws, texts: &[Vec<u8>], mebibytes: usize) -> io::Result<()> {
     let mut image = File::options().read(true).write(true).create_new(true).open(path)?;
     let mut runs: Vec<(u64, usize)> = Vec::new();
-    let (mut at, end) = (0u64, (mebibytes * MIB) as u64);
+    let mut at = 0u64;
+    let end = (mebibytes * MIB) as u64;
     while at < end {
         let kind = draws.unit();
         let len = (draws.between(1, 24) * MIB).min((end - at) as usize);

@@ -36,8 +36,11 @@ pub async fn measure(arguments: &Arguments) -> Result<(), BenchError> {
     let files = Arc::new(Generated::root(arguments.files, arguments.chunked_percent));
     let context = Context { files, ..client.context.clone() };
 
-    let (began, started, progress) = (Instant::now(), context.clock.now(), Arc::new(Progress::default()));
-    let (mut parts, mut checkpoint) = (Vec::new(), None);
+    let began = Instant::now();
+    let started = context.clock.now();
+    let progress = Arc::new(Progress::default());
+    let mut parts = Vec::new();
+    let mut checkpoint = None;
     // A backup with very many chunks commits in parts, each under a new lease.
     let stats = loop {
         let part = repo::backup(context.clone(), job(&parts, started), &mut checkpoint, progress.clone()).await?;
@@ -46,13 +49,15 @@ pub async fn measure(arguments: &Arguments) -> Result<(), BenchError> {
         }
         parts.push(part);
     };
-    let (seconds, used) = (began.elapsed().as_secs_f64(), process::read_all(&[std::process::id()])?);
+    let seconds = began.elapsed().as_secs_f64();
+    let used = process::read_all(&[std::process::id()])?;
     client.close().await;
 
     if stats.files != arguments.files || stats.problems > 0 {
         return Err(BenchError(format!("the backup does not have all {} files: {stats:?}", arguments.files)));
     }
-    let (files, cpu_seconds) = (stats.files, used.cpu.as_secs_f64());
+    let files = stats.files;
+    let cpu_seconds = used.cpu.as_secs_f64();
     println!("{files} files in {} directories: {seconds:.1} s, {cpu_seconds:.1} s cpu", stats.directories);
     println!("{}", Target::new(format!("peak memory with {files} files, MiB"), (used.peak >> 20) as f64, 512.0));
     Ok(())
@@ -60,7 +65,9 @@ pub async fn measure(arguments: &Arguments) -> Result<(), BenchError> {
 
 /// The job that follows these committed parts.
 fn job(parts: &[Outcome], started: UnixMillis) -> BackupJob {
-    let (domain, limits, number) = (benches::domain(), JobLimits::default(), parts.len() as u64 + 1);
+    let domain = benches::domain();
+    let limits = JobLimits::default();
+    let number = parts.len() as u64 + 1;
     let own = parts.iter().flat_map(|part| part.facts.segments.iter().copied()).collect();
     let lease = Lease {
         id: LeaseId { incarnation: 1, index: number },

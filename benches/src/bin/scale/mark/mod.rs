@@ -67,10 +67,12 @@ impl Sample {
 
 /// Writes the domain, runs the mark, and prints the cost of each step.
 pub async fn measure(arguments: &Arguments) -> Result<(), BenchError> {
-    let (index, keys) = (IndexKeys::new([6; 32]), NodeKeys::new(&[7; 32]));
+    let index = IndexKeys::new([6; 32]);
+    let keys = NodeKeys::new(&[7; 32]);
     let written = storage::write(arguments, &index, &keys);
     let domain = written.map_err(|error| BenchError(format!("cannot write the packs to a temporary file: {error}")))?;
-    let (packs, clients) = (domain.storage.listing().count(), domain.roots.len());
+    let packs = domain.storage.listing().count();
+    let clients = domain.roots.len();
     println!("{} file chunks and {} tree nodes of {clients} clients in {packs} packs", arguments.chunks, domain.nodes);
     let work =
         tempfile::tempdir().map_err(|error| BenchError(format!("cannot make a temporary directory: {error}")))?;

@@ -122,10 +122,11 @@ pub fn write(arguments: &Arguments, index: &IndexKeys, keys: &NodeKeys) -> io::R
         live_bytes: 0,
     };
     let Arguments { chunks, chunks_per_pack, chunks_per_client, .. } = *arguments;
-    let (data_packs, packs_per_client) =
-        (chunks.div_ceil(chunks_per_pack), chunks_per_client.div_ceil(chunks_per_pack));
+    let data_packs = chunks.div_ceil(chunks_per_pack);
+    let packs_per_client = chunks_per_client.div_ceil(chunks_per_pack);
     let data_pack_len = data_pack(0, chunks_per_pack, index).len() as u64;
-    let (mut roots, mut dead_bytes) = (Vec::new(), 0);
+    let mut roots = Vec::new();
+    let mut dead_bytes = 0;
     for first in (0..data_packs).step_by(packs_per_client as usize) {
         let needed = (first..data_packs.min(first + packs_per_client)).flat_map(|number| {
             let (unneeded, bytes) = match number % 10 {
@@ -140,7 +141,9 @@ pub fn write(arguments: &Arguments, index: &IndexKeys, keys: &NodeKeys) -> io::R
     }
     writer.finish_tree_pack()?;
     let Writer { file, packs: tree_packs, nodes, live_bytes, .. } = writer;
-    let (index, file, requests) = (index.clone(), file.into_inner()?, AtomicU64::new(0));
+    let index = index.clone();
+    let file = file.into_inner()?;
+    let requests = AtomicU64::new(0);
     let storage = Storage { index, chunks_per_pack, data_packs, data_pack_len, tree_packs, file, requests };
     Ok(Domain { storage, roots, nodes, live_bytes, dead_bytes })
 }
@@ -159,7 +162,8 @@ struct Writer<'a> {
 impl Writer<'_> {
     /// Adds a tree that needs these chunks, and returns its root. None if there are no chunks.
     fn tree(&mut self, needed: impl Iterator<Item = ChunkId>) -> io::Result<Option<ChunkId>> {
-        let (mut needed, mut level) = (needed.peekable(), Vec::new());
+        let mut needed = needed.peekable();
+        let mut level = Vec::new();
         while needed.peek().is_some() {
             let chunks: Vec<ChunkId> = needed.by_ref().take(FAN_OUT).collect();
             self.live_bytes += (chunks.len() * CHUNK.len()) as u64;

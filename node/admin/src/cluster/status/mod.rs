@@ -120,7 +120,8 @@ pub fn maintenance_advice(roster: &Roster, findings: &Findings) -> &'static str 
 
 async fn gather(session: &OperatorSession) -> Result<Status, CliError> {
     let (mut roster, answers, mut findings) = check_cluster(session).await?;
-    let (mut clients, mut pruning) = (None, None);
+    let mut clients = None;
+    let mut pruning = None;
     // Without a quorum, these calls would wait for one.
     if findings.can_commit() {
         match session.operator.clients().await {

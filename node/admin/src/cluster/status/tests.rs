@@ -14,7 +14,8 @@ use crate::client::list_text;
 const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
 
 fn client(health: Health) -> ClientStatus {
-    let (key, sealing) = (PublicKey([1; 32]), EncryptionKey([2; 32]));
+    let key = PublicKey([1; 32]);
+    let sealing = EncryptionKey([2; 32]);
     let enrollment = Enrollment {
         client: ClientId([5; ClientId::LEN]),
         keys: ClientKeys { tls: key, commit: key, sealing },
@@ -47,7 +48,8 @@ fn every_kind_is_shown_and_decides_the_verdict() {
         assert_eq!(issues(&findings, &[], None), "Problem: Broken.\n  Fix it.", "{kind}");
         assert_eq!(findings.verdict(None).severity(), Some(Severity::Critical), "{kind}");
 
-        let (clients, none) = ([client(Health { concerns: vec![issue], ..Health::default() })], Findings::default());
+        let clients = [client(Health { concerns: vec![issue], ..Health::default() })];
+        let none = Findings::default();
         assert_eq!(issues(&none, &protection::issues(&clients), None), "a: Broken.\n  Fix it.", "{kind}");
         assert_eq!(none.verdict(Coverage::of(&clients)).severity(), Some(Severity::Critical), "{kind}");
         assert!(list_text(&clients, NOW).ends_with(&format!("Clients: 1 {kind}.")), "{kind}");

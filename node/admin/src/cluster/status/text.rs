@@ -45,7 +45,8 @@ pub(super) fn headline(name: &str, verdict: Verdict, coverage: Option<Coverage>)
             format!("Cluster {name:?} {health}; its machine is not protected.")
         }
         Some(Coverage { protected, total, manual, .. }) => {
-            let (protected, total) = (human::count(protected), human::counted(total, "machine"));
+            let protected = human::count(protected);
+            let total = human::counted(total, "machine");
             let mut text = format!("Cluster {name:?} {health}; it protects {protected} of {total}.");
             if manual > 0 {
                 text += &format!(
@@ -89,7 +90,8 @@ fn storages(status: &Status) -> String {
 }
 
 fn orchestrators(roster: &Roster, verbose: bool) -> String {
-    let (voters, width) = (roster.voters(), if verbose { 7 } else { 4 });
+    let voters = roster.voters();
+    let width = if verbose { 7 } else { 4 };
     let head = ["ORCHESTRATOR", "ADDRESS", "STATE", "CLIENTS", "TERM", "APPLIED", "RECORDS"];
     let mut rows = vec![head.map(String::from).to_vec()];
     for (node, status) in &roster.nodes {
@@ -108,8 +110,8 @@ fn details(status: &Status, verbose: bool) -> String {
     let maintenance = maintenance_advice(&status.roster, &status.findings);
     let mut lines = vec![maintenance.to_owned()];
     if let Some((at, backup)) = status.answers.ledger_backup().and_then(|backup| Some((backup.at?, backup))) {
-        let (clients, snapshots) =
-            (human::counted(backup.clients, "client"), human::counted(backup.snapshots, "snapshot"));
+        let clients = human::counted(backup.clients, "client");
+        let snapshots = human::counted(backup.snapshots, "snapshot");
         lines.push(format!("The ledger was last backed up at {}, with {clients} and {snapshots}.", human::time(at)));
     }
     if verbose {

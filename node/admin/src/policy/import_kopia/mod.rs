@@ -57,7 +57,8 @@ pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
         CliError::invalid(format!("{} is not an export of Kopia's policies: {why}", args.file.display()))
             .hint("Create the file with `kopia policy export --to-file FILE`.")
     })?;
-    let (mut files, mut findings) = (Vec::new(), Vec::new());
+    let mut files = Vec::new();
+    let mut findings = Vec::new();
     for converted in convert(&export) {
         let kind = if args.as_tags { "tag" } else { "client" };
         let who = converted.host.as_ref().map_or_else(|| "cluster".into(), |host| format!("{kind}:{host}"));

@@ -19,7 +19,8 @@ struct Outcome {
 
 impl Outcome {
     fn of(export: &Value) -> Self {
-        let (mut layers, mut findings) = (Layers::default(), Vec::new());
+        let mut layers = Layers::default();
+        let mut findings = Vec::new();
         for converted in convert(&Export::parse(&export.to_string()).unwrap()) {
             let layer = policy_text::read(&render(&converted).unwrap()).unwrap();
             match converted.host.as_deref() {

@@ -142,7 +142,8 @@ pub struct Added {
 
 pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     let Args { name, storage, endpoint, dir, adopt, settings, home, options, provision, .. } = args;
-    let (home_path, endpoint) = (home.path()?, endpoint.unwrap_or_default());
+    let home_path = home.path()?;
+    let endpoint = endpoint.unwrap_or_default();
     let target = match dir {
         #[cfg(not(target_os = "linux"))]
         Some(_) => return Err(CliError::linux_only("a copy on a disk")),
@@ -152,7 +153,8 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
             return Err(CliError::usage(format!("{endpoint} is a directory: give it with --dir")));
         }
         None => {
-            let (copy, keys) = (location::read_storage(&endpoint, &options, &name)?, Keys::read(&options, &provision)?);
+            let copy = location::read_storage(&endpoint, &options, &name)?;
+            let keys = Keys::read(&options, &provision)?;
             Target::Bucket(Box::new((copy, options, keys)))
         }
     };

@@ -134,7 +134,8 @@ impl StateJson {
 
 pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     OperatorSession::with(&args.home, async |session| {
-        let (storages, now) = (session.operator.copies().await?, session.env().clock.now());
+        let storages = session.operator.copies().await?;
+        let now = session.env().clock.now();
         let sheet = if args.sheet { Some(sheet::text(session).await?) } else { None };
         let mut report = Report { primaries: Vec::new(), copies: Vec::new(), sheet: sheet.clone() };
         let mut sections = Vec::new();
@@ -166,7 +167,8 @@ fn object(storage: &StorageCopies, location: &LocationStatus, now: UnixMillis) -
 }
 
 fn section(storage: &StorageCopies, location: &LocationStatus, now: UnixMillis) -> String {
-    let (state, is_primary) = (&location.state, location.slot == storage.primary.slot);
+    let state = &location.state;
+    let is_primary = location.slot == storage.primary.slot;
     let ago = |at: UnixMillis| format!("{} ago", human::roughly(now.0.saturating_sub(at.0)));
     let mut rows = vec![("Location", location.url.clone())];
     if !is_primary {

@@ -70,7 +70,8 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
 async fn promote(session: &OperatorSession, args: &Args, output: Output) -> Result<(), CliError> {
     let name = &args.name;
     let (storage, copy) = super::named(session, name).await?;
-    let (primary, url) = (storage.primary(), copy.storage.url());
+    let primary = storage.primary();
+    let url = copy.storage.url();
     if copy.slot == primary.slot {
         return Err(CliError::invalid(format!("{name:?} is the primary already")));
     }

@@ -42,9 +42,11 @@ struct Report {
 
 pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     OperatorSession::with(&args.home, async |session| {
-        let (name, _guard) = (&args.name, session.home.lock()?);
+        let name = &args.name;
+        let _guard = session.home.lock()?;
         let (storage, copy) = super::named(session, name).await?;
-        let (primary, url) = (storage.primary(), copy.storage.url());
+        let primary = storage.primary();
+        let url = copy.storage.url();
         if copy.slot == primary.slot {
             return Err(CliError::invalid(format!(
                 "{name:?} is the primary, in which the machines store their backups"

@@ -82,7 +82,8 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
             if let Some(problem) = &sweep.problem {
                 return Err(CliError::new("corrupt", format!("the copy {name:?} failed its check: {problem}")));
             }
-            let (checked, deleted) = (human::counted(sweep.snapshots, "snapshot"), amount(sweep.objects, sweep.bytes));
+            let checked = human::counted(sweep.snapshots, "snapshot");
+            let deleted = amount(sweep.objects, sweep.bytes);
             lines.push(format!("Checked {checked}, and deleted {deleted} of pruned data."));
         }
         if args.read {
@@ -106,14 +107,18 @@ pub(super) async fn follow(
     request: CopyRequest,
     output: Output,
 ) -> Result<LocationState, CliError> {
-    let (name, clock) = (&location.storage.name, session.env().clock.clone());
-    let (mut printed_phase, mut printed_at) = (None, clock.monotonic());
+    let name = &location.storage.name;
+    let clock = session.env().clock.clone();
+    let mut printed_phase = None;
+    let mut printed_at = clock.monotonic();
     let print = |progress: Option<&CopyProgress>| {
-        let (phase, now) = (progress.map(|progress| progress.phase), clock.monotonic());
+        let phase = progress.map(|progress| progress.phase);
+        let now = clock.monotonic();
         if phase.is_some() && phase != printed_phase || now.saturating_sub(printed_at) >= REPEAT {
             let text = progress.map_or_else(|| "waiting for the storages to answer the leader".into(), progress_text);
             output.status(&format!("{name}: {text}"));
-            (printed_phase, printed_at) = (phase, now);
+            printed_phase = phase;
+            printed_at = now;
         }
     };
     let state = session.operator.run_copy(location.storage.repository, location.slot, request, print).await;

@@ -130,7 +130,8 @@ pub fn text(settings: &LocationSettings, is_primary: bool) -> String {
         return read;
     }
     let bandwidth = settings.bandwidth.map_or("unlimited".into(), |rate| human::speed(rate, 1.0));
-    let (delay, max_age) = (duration(settings.delay_secs), duration(settings.max_age_secs));
+    let delay = duration(settings.delay_secs);
+    let max_age = duration(settings.max_age_secs);
     format!("bandwidth {bandwidth}, delay {delay}, max-age {max_age}, {read}")
 }
 

@@ -131,7 +131,8 @@ async fn free(session: &OperatorSession, args: &Args, output: Output) -> Result<
         estimates.into_iter().filter(|(step, _)| Some(*step) <= last && (*step != Step::EmptyTrash || trash.is_some()));
     let steps = taken.map(|(step, bytes)| describe(step, bytes, &purges)).collect();
 
-    let (last, mut bytes_freed) = (last.filter(|_| args.yes), 0);
+    let last = last.filter(|_| args.yes);
+    let mut bytes_freed = 0;
     if last == Some(Step::Purge) {
         for Purge { client, review, snapshots, .. } in &purges {
             session.operator.mark_snapshots((*client, review), MarkAction::ForgetNow, snapshots).await?;
@@ -147,7 +148,8 @@ async fn free(session: &OperatorSession, args: &Args, output: Output) -> Result<
     let state = usage::current_space(session, storage.repository).await?;
     let is_enough = bytes_freed >= args.need.unwrap_or(1) && !state.as_ref().is_some_and(|state| state.is_full);
     let trash_remains = trash.is_none() && !args.irreversible;
-    let (ok, space) = (is_enough && !trash_remains || !args.yes, state.as_ref().map(SpaceJson::of));
+    let ok = is_enough && !trash_remains || !args.yes;
+    let space = state.as_ref().map(SpaceJson::of);
     let report =
         Report { ok, storage: storage.name, acted: last.is_some(), steps, bytes_freed, trash_remains, space, largest };
     output.result(&report, || text(&report, state.as_ref()));

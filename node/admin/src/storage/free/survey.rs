@@ -51,7 +51,8 @@ struct LargeSnapshot {
 pub async fn survey(session: &OperatorSession, repository: RepositoryId) -> Result<(Vec<Purge>, Largest), CliError> {
     let mut clients = session.operator.usage(repository).await?;
     clients.sort_by_key(|client| Reverse(client.usage.own.saturating_add(client.usage.shared)));
-    let (mut purges, mut largest) = (Vec::new(), Largest::default());
+    let mut purges = Vec::new();
+    let mut largest = Largest::default();
     for user in clients {
         let mut review = session.operator.review_snapshots(user.client, None).await?;
         let mut all = std::mem::take(&mut review.snapshots.items);
@@ -65,7 +66,8 @@ pub async fn survey(session: &OperatorSession, repository: RepositoryId) -> Resu
         }));
         largest.snapshots.sort_by_key(|it| Reverse(it.bytes_stored));
         largest.snapshots.truncate(NAMED_MAX);
-        let (bytes_own, bytes_shared) = (user.usage.own, user.usage.shared);
+        let bytes_own = user.usage.own;
+        let bytes_shared = user.usage.shared;
         largest.clients.push(LargeClient { name: user.name.clone(), bytes_own, bytes_shared });
         let chosen = ForgetSelection { forgotten: true, now: true, ..ForgetSelection::default() }.apply(&all);
         if !chosen.is_empty() {
@@ -91,7 +93,8 @@ impl Largest {
         }
         let mut snapshots = vec![["SNAPSHOT", "TIME", "ADDED", "CLIENT"].map(String::from).to_vec()];
         for it in &self.snapshots {
-            let (id, time) = (format!("{:.8}", it.id), human::time(UnixMillis(it.taken_ms)));
+            let id = format!("{:.8}", it.id);
+            let time = human::time(UnixMillis(it.taken_ms));
             snapshots.push(vec![id, time, human::bytes(it.bytes_stored), it.client_name.clone()]);
         }
         format!(

@@ -142,7 +142,8 @@ fn select<'a>(mounts: &'a MountTable, scope: Scope<'_>, volumes: &mut Volumes) -
     let is_reachable = |mount: &Mount| {
         with_sources.contains(&mount.point) || mount.point.ancestors().any(|above| scope.sources.contains(above))
     };
-    let (mut candidates, mut inventory) = (Vec::<Candidate<'a>>::new(), lvm::Inventory::default());
+    let mut candidates = Vec::<Candidate<'a>>::new();
+    let mut inventory = lvm::Inventory::default();
     for mount in mounts.values() {
         let has_source = with_sources.contains(&mount.point);
         let is_virtual = mount.point.ancestors().any(|above| mounts.get(above).is_some_and(Mount::is_virtual));

@@ -68,7 +68,8 @@ impl Workspace {
 
     /// Mounts a device or dataset under `name`, and returns the mount point.
     pub fn mount(&self, name: &str, file_system: &str, options: &str, source: &str) -> io::Result<PathBuf> {
-        let (point, options) = (self.path.join(name), format!("{options},nosuid,nodev,noexec"));
+        let point = self.path.join(name);
+        let options = format!("{options},nosuid,nodev,noexec");
         private_dir(&point)?;
         self.run(
             command("mount").args(["-t", file_system, "-o", &options, "--source", source, "--target"]).arg(&point),

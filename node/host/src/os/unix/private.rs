@@ -39,7 +39,8 @@ fn give_to_owner(path: &Path, made: impl AsFd) -> io::Result<()> {
     if !rustix::process::geteuid().is_root() {
         return Ok(());
     }
-    let (above, found) = (rustix::fs::stat(parent(path))?, rustix::fs::fstat(&made)?);
+    let above = rustix::fs::stat(parent(path))?;
+    let found = rustix::fs::fstat(&made)?;
     // A file with content or other hard links is not new, and may have been planted to gain ownership of it.
     let is_new = found.st_uid == 0 && found.st_size == 0 && found.st_nlink == 1;
     if !is_new || above.st_uid == 0 || Mode::from_raw_mode(above.st_mode).intersects(Mode::WGRP | Mode::WOTH) {

@@ -136,7 +136,8 @@ pub fn shell(line: &OsStr) -> Command {
 pub fn retry_while_in_use<T>(operation: impl Fn() -> io::Result<T>) -> io::Result<T> {
     static TIMEOUT: Mutex<Duration> = Mutex::new(IN_USE_TIMEOUT);
     let shared = || TIMEOUT.lock().unwrap_or_else(PoisonError::into_inner);
-    let (timeout, mut waited) = (*shared(), Duration::ZERO);
+    let timeout = *shared();
+    let mut waited = Duration::ZERO;
     loop {
         match operation() {
             Err(error) if file::may_be_in_use(&error) && waited < timeout => {}

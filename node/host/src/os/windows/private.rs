@@ -62,7 +62,8 @@ fn open_no_follow(path: &Path, access: u32) -> io::Result<File> {
 /// Creates a private directory and its missing parents. One that exists keeps its rights, unless it is the machine's
 /// data directory.
 pub fn private_dir(path: &Path) -> io::Result<()> {
-    let (path, system) = (std::path::absolute(path)?, system_data_dir());
+    let path = std::path::absolute(path)?;
+    let system = system_data_dir();
     if path.ancestors().any(|above| above.components().as_path().as_os_str().eq_ignore_ascii_case(&system)) {
         claim_system_dir(&system)?;
     }

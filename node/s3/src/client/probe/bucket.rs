@@ -165,7 +165,8 @@ mod tests {
     #[test]
     fn clocks_are_compared_both_ways() {
         // 2026-01-01T00:00:00Z
-        let (date, noon) = (Some("Thu, 01 Jan 2026 00:00:00 GMT"), 1_767_225_600_000_u64);
+        let date = Some("Thu, 01 Jan 2026 00:00:00 GMT");
+        let noon = 1_767_225_600_000_u64;
         for (ours, verdict) in [
             (noon, Verdict::Good),
             (noon + 999, Verdict::Good),

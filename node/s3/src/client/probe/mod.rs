@@ -117,7 +117,8 @@ impl<'a> Probe<'a> {
 
     /// Writes a test object.
     async fn write(&self, word: &str) -> Result<(String, Bytes), StoreError> {
-        let (path, body) = (self.path(), self.body(word));
+        let path = self.path();
+        let body = self.body(word);
         self.store.put_new(&path, body.clone()).await?;
         Ok((path, body))
     }

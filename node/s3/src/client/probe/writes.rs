@@ -50,7 +50,8 @@ pub async fn kept(probe: &Probe<'_>) -> Result<[Finding; 2], StoreError> {
 /// Uploads an object as large as a pack. Reverse proxies often limit the size of requests.
 pub async fn large(probe: &Probe<'_>) -> Result<Finding, StoreError> {
     const CHECK: &str = "large_upload";
-    let (path, mut body) = (probe.path(), vec![0; LARGE_BYTES]);
+    let path = probe.path();
+    let mut body = vec![0; LARGE_BYTES];
     blake3::Hasher::new().update(path.as_bytes()).finalize_xof().fill(&mut body);
     let size = format!("An object of {} MiB", LARGE_BYTES >> 20);
     Ok(match probe.store.put_new(&path, body.into()).await {
@@ -108,7 +109,9 @@ pub async fn written_once(probe: &Probe<'_>) -> Result<Finding, StoreError> {
 
 /// That a ticket stores no other body than its own.
 pub async fn hash(probe: &Probe<'_>) -> Result<Finding, StoreError> {
-    let (path, signed, other) = (probe.path(), probe.body("signed"), probe.body("other"));
+    let path = probe.path();
+    let signed = probe.body("signed");
+    let other = probe.body("other");
     let ticket = probe.ticket(&path, &signed)?;
     let accepted = probe.store.is_accepted(&ticket, other.clone()).await?;
     Ok(match (accepted, probe.found(&path, other.len()).await?) {
@@ -131,7 +134,8 @@ pub async fn signed_headers(probe: &Probe<'_>) -> Result<Finding, StoreError> {
     for (name, value) in
         [("x-amz-acl", Some("public-read")), ("if-none-match", None), ("x-amz-content-sha256", Some(&*other_hash))]
     {
-        let (path, mut body) = (probe.path(), probe.body("changed"));
+        let path = probe.path();
+        let mut body = probe.body("changed");
         let mut ticket = probe.ticket(&path, &body)?;
         if ticket.headers.iter().all(|(given, _)| given != name) {
             continue;
@@ -166,7 +170,8 @@ pub async fn unsigned_headers(probe: &Probe<'_>) -> Result<Finding, StoreError> 
         (COPY_SOURCE, source.as_str()),
         ("x-amz-grant-read", "uri=\"http://acs.amazonaws.com/groups/global/AllUsers\""),
     ] {
-        let (path, body) = (probe.path(), probe.body("unsigned"));
+        let path = probe.path();
+        let body = probe.body("unsigned");
         let mut ticket = probe.ticket(&path, &body)?;
         ticket.headers.push((name.to_owned(), value.to_owned()));
         refused &= !probe.store.is_accepted(&ticket, body.clone()).await?;
@@ -195,7 +200,8 @@ pub async fn unsigned_headers(probe: &Probe<'_>) -> Result<Finding, StoreError> 
 
 /// That a ticket ends.
 pub async fn expired(probe: &Probe<'_>) -> Result<Finding, StoreError> {
-    let (path, body) = (probe.path(), probe.body("late"));
+    let path = probe.path();
+    let body = probe.body("late");
     let now = probe.clock.now();
     let late = UnixMillis(now.0.saturating_sub(4 * PUT_TICKET_SECS * 1000));
     let ticket: PutTicket = probe.store.signer.put(&path, body.len() as u64, &Sha256::of(&body), late)?;

@@ -107,7 +107,8 @@ impl Admin<'_> {
         const WHAT: &str = "the bucket";
         let query = [("list-type", "2"), ("max-keys", "1")];
         let response = self.store.ask(WHAT, Method::GET, "", &query, STORE_ERROR_BYTES_MAX as u64).await?;
-        let (status, headers) = (response.status().as_u16(), response.headers().clone());
+        let status = response.status().as_u16();
+        let headers = response.headers().clone();
         let body = error_of(&self.store.line, WHAT, response).await;
         let exists = match (status, element(&String::from_utf8_lossy(&body), "Code").as_deref()) {
             (200, _) => true,
@@ -168,7 +169,8 @@ impl Admin<'_> {
         headers: &[(&str, &str)],
         body: Bytes,
     ) -> Result<String, StoreError> {
-        let (store, url) = (&self.store, format!("{}{path}", self.store.line.place.origin));
+        let store = &self.store;
+        let url = format!("{}{path}", self.store.line.place.origin);
         let headers =
             store.signer.authorize(service, (method.as_str(), &url), headers, &body, self.storages.clock.now())?;
         let request = || {
@@ -180,7 +182,8 @@ impl Admin<'_> {
         };
         let attempt = || async {
             let response = store.line.send(what, &request, STORE_ERROR_BYTES_MAX as u64).await?;
-            let (status, answer) = (response.status(), error_of(&store.line, what, response).await);
+            let status = response.status();
+            let answer = error_of(&store.line, what, response).await;
             match status.is_success() {
                 true => Ok(String::from_utf8_lossy(&answer).into_owned()),
                 false => Err(failure_in(what, status.as_u16(), &minio::as_xml(&answer))),

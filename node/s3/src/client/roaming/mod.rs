@@ -145,7 +145,8 @@ impl Prober {
 
     /// Returns the first address that answers.
     async fn race(&self, head_start: Duration) -> Result<Route, String> {
-        let (mut local, public) = (Box::pin(self.probe(None)), Box::pin(self.probe_public()));
+        let mut local = Box::pin(self.probe(None));
+        let public = Box::pin(self.probe_public());
         let early = timeout(head_start, &mut local).await;
         let (first, second) = match early {
             Ok(Ok(route)) => return Ok(route),

@@ -36,7 +36,8 @@ pub struct Entry {
 /// The file of a deleted object in a batch.
 pub fn entry_path(batch: &Path, bucket: &str, key: &Key, deleted: UnixMillis) -> PathBuf {
     let name = format!("{bucket},{}", key.as_str().replace('/', ","));
-    let (mut path, mut rest) = (batch.to_path_buf(), name.as_str());
+    let mut path = batch.to_path_buf();
+    let mut rest = name.as_str();
     while let Some((piece, after)) = rest.split_at_checked(PIECE_BYTES) {
         path.push(piece);
         rest = after;

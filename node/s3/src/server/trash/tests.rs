@@ -22,7 +22,8 @@ struct Storage {
 
 impl Storage {
     fn new() -> Self {
-        let (root, clock) = (TempDir::new().unwrap(), Arc::new(FakeClock::default()));
+        let root = TempDir::new().unwrap();
+        let clock = Arc::new(FakeClock::default());
         let directory = Directory::open(root.path()).unwrap();
         directory.create_bucket("bucket").unwrap();
         Self { directory, trash: Trash::open(root.path(), clock.clone()).unwrap(), clock, root }

@@ -133,7 +133,8 @@ mod tests {
     #[test]
     fn a_kit_is_found_among_whatever_else_a_file_says() {
         let kit = KitWords::new(&Kit::new([3; 16]), &ClientId([4; 16])).unwrap();
-        let (words, table) = (kit.words(), rows(&kit.words()));
+        let words = kit.words();
+        let table = rows(&kit.words());
         let items: String = words.iter().map(|word| format!("<li>{word}</li>\n")).collect();
         for text in [
             words.join("\n"),

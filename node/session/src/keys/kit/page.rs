@@ -24,7 +24,8 @@ pre { font-size: 9.5pt; white-space: pre-wrap; overflow-wrap: anywhere }
 
 /// Renders a sheet as HTML.
 pub fn page(sheet: &Sheet) -> Result<String, CliError> {
-    let (name, client) = (escape(&sheet.client.name), sheet.client.client);
+    let name = escape(&sheet.client.name);
+    let client = sheet.client.client;
     let location = match sheet.storage {
         Ok(_) => String::new(),
         Err(_) => format!("<p>{ABOUT_LOCATION}</p>\n<div class=\"blank\"></div>\n"),

@@ -156,7 +156,8 @@ impl Comparer<'_> {
             Kind::File => self.file(pair, source, &restored),
             Kind::Directory => Ok(names),
             Kind::Symlink => {
-                let (was, is) = (self.read_link(&pair.source)?, self.read_link(&pair.restored)?);
+                let was = self.read_link(&pair.source)?;
+                let is = self.read_link(&pair.restored)?;
                 Ok((was != is).then(|| format!("pointed to {} and points to {}", was.display(), is.display())))
             }
             Kind::CharDevice | Kind::BlockDevice => {
@@ -189,7 +190,8 @@ impl Comparer<'_> {
             return Ok(Some(format!("had {} bytes and has {}", source.len, restored.len)));
         }
         if source.links > 1 || restored.links > 1 {
-            let (was, is) = ((source.device, source.inode), (restored.device, restored.inode));
+            let was = (source.device, source.inode);
+            let is = (restored.device, restored.inode);
             let one = *self.links[0].entry(was).or_insert(is) == is && *self.links[1].entry(is).or_insert(was) == was;
             if !one {
                 return Ok(Some("is not a hard link of the same files as before".into()));
@@ -199,7 +201,8 @@ impl Comparer<'_> {
         let mut at = 0;
         loop {
             let [one, other] = &mut self.buffers;
-            let (read, also) = (fill(&mut *readers[0], one)?, fill(&mut *readers[1], other)?);
+            let read = fill(&mut *readers[0], one)?;
+            let also = fill(&mut *readers[1], other)?;
             if one[..read] != other[..also] {
                 let same =
                     one.iter().zip(other.iter()).take_while(|(one, other)| one == other).count().min(read).min(also);
@@ -214,7 +217,8 @@ impl Comparer<'_> {
     }
 
     fn directory(&mut self, pair: &Pair) -> io::Result<Option<String>> {
-        let (mut names, mut restored) = (self.names(&pair.source)?, self.names(&pair.restored)?);
+        let mut names = self.names(&pair.source)?;
+        let mut restored = self.names(&pair.restored)?;
         names.sort();
         restored.sort();
         let more = restored.iter().find(|name| !names.has(name));

@@ -86,7 +86,8 @@ pub async fn play(args: &Args, output: Output, stage: &mut Stage) -> Result<Repo
     let went_on_with = client.link().report().connected.map(|orchestrator| orchestrator.name);
 
     step("changing a few files, and backing up again");
-    let (files, changed) = (player.env.files.clone(), extra.clone());
+    let files = player.env.files.clone();
+    let changed = extra.clone();
     run_blocking(&*player.env.blocking, move || sample::change(&*files, &changed))
         .await
         .map_err(|error| CliError::file("change", &extra, &error))?;
@@ -98,7 +99,8 @@ pub async fn play(args: &Args, output: Output, stage: &mut Stage) -> Result<Repo
     let (restored, restore_took) = player.restore(&mut client, &target).await?;
     let pairs =
         sources.iter().map(|source| Pair { source: source.clone(), restored: below(&target, source) }).collect();
-    let (files, problems) = (player.env.files.clone(), second.problems.clone());
+    let files = player.env.files.clone();
+    let problems = second.problems.clone();
     let comparison = run_blocking(&*player.env.blocking, move || compare(&*files, pairs, &problems, began)).await;
 
     step("verifying all stored data");
@@ -192,7 +194,8 @@ struct Player {
 
 impl Player {
     async fn make(&self, root: &Path, alone: bool) -> Result<(), CliError> {
-        let (files, place) = (self.env.files.clone(), root.to_path_buf());
+        let files = self.env.files.clone();
+        let place = root.to_path_buf();
         let size = if alone { sample::WHOLE } else { sample::SMALL };
         let made = run_blocking(&*self.env.blocking, move || sample::make(&*files, &place, size)).await;
         made.map_err(|error| CliError::file("create", root, &error))
@@ -204,7 +207,8 @@ impl Player {
         sources: &[PathBuf],
         stage: &mut Stage,
     ) -> Result<(Client, Backup, Option<Loss>), CliError> {
-        let (files, counted) = (self.env.files.clone(), sources.to_vec());
+        let files = self.env.files.clone();
+        let counted = sources.to_vec();
         let bytes =
             run_blocking(&*self.env.blocking, move || counted.iter().map(|source| bytes_below(&*files, source)).sum())
                 .await;
@@ -234,7 +238,8 @@ impl Player {
     }
 
     async fn backup(&self, client: &mut Client, sources: &[PathBuf], description: &str) -> Result<Backup, CliError> {
-        let (clock, progress) = (self.env.clock.clone(), Arc::new(Progress::default()));
+        let clock = self.env.clock.clone();
+        let progress = Arc::new(Progress::default());
         let started = clock.monotonic();
         let shown = Shown { verb: "backing up", moved: "stored", bytes_total: None };
         let job = client.backup(request(sources, description), progress.clone(), CancellationToken::new());
@@ -249,7 +254,8 @@ impl Player {
             .last()
             .cloned()
             .ok_or_else(|| CliError::new("internal", "the new snapshots are missing from the list"))?;
-        let (clock, progress) = (self.env.clock.clone(), Arc::new(Progress::default()));
+        let clock = self.env.clock.clone();
+        let progress = Arc::new(Progress::default());
         let request = RestoreRequest {
             snapshot,
             path: None,
@@ -266,7 +272,8 @@ impl Player {
 
     async fn verify(&self, client: &mut Client) -> Result<repo::VerifyReport, CliError> {
         let snapshots = client.snapshots().await?;
-        let (clock, progress) = (self.env.clock.clone(), Arc::new(Progress::default()));
+        let clock = self.env.clock.clone();
+        let progress = Arc::new(Progress::default());
         let shown = Shown { verb: "verifying", moved: "fetched", bytes_total: None };
         let job =
             client.verify(&snapshots, ReadData::All, JobLimits::default(), progress.clone(), CancellationToken::new());

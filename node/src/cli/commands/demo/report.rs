@@ -72,7 +72,8 @@ impl Report {
 
     /// The JSON output.
     pub fn json<'a>(&'a self, kept: Option<&'a Kept>) -> JsonReport<'a> {
-        let (first, second) = (&self.first.stats, &self.second.stats);
+        let first = &self.first.stats;
+        let second = &self.second.stats;
         JsonReport {
             ok: self.ok(),
             code: (!self.ok()).then_some("internal"),
@@ -105,7 +106,8 @@ impl Report {
 
     /// The text output.
     pub fn table(&self) -> String {
-        let (first, second) = (&self.first, &self.second);
+        let first = &self.first;
+        let second = &self.second;
         let both = |name: &str, cell: fn(&Backup) -> String| vec![name.into(), cell(first), cell(second)];
         let rows = [
             vec![String::new(), "first backup".into(), "after a change".into()],

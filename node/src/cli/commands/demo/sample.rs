@@ -174,7 +174,8 @@ impl Maker<'_> {
     }
 
     fn link(&self, existing: &Path, path: &Path) -> io::Result<()> {
-        let ((from, existing), (directory, name)) = (self.files.open_parent(existing)?, self.files.open_parent(path)?);
+        let (from, existing) = self.files.open_parent(existing)?;
+        let (directory, name) = self.files.open_parent(path)?;
         directory.hard_link(name, &*from.open_handle(existing)?)
     }
 

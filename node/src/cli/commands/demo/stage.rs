@@ -66,7 +66,9 @@ pub struct Kept {
 impl Kept {
     /// Explains how to use the cluster and how to stop it.
     pub fn text(&self) -> String {
-        let (home, data, work) = (self.home.display(), self.data_dir.display(), self.work_dir.display());
+        let home = self.home.display();
+        let data = self.data_dir.display();
+        let work = self.work_dir.display();
         let pids: Vec<String> = self.pids.iter().map(u32::to_string).collect();
         let exe = std::env::current_exe().map_or_else(|_| "nuthatch".into(), |exe| exe.display().to_string());
         [

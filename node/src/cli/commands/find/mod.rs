@@ -142,8 +142,8 @@ fn print_matches(found: &Findings, long: bool, output: Output) {
     if let Some(first) = found.listing.first().filter(|_| !output.is_json() && !found.paths.is_empty()) {
         // The abbreviation of the time zone may be one letter longer in summer.
         table.time_width = human::time(first.record.taken_at()).len() + 1;
-        let (main, details) =
-            (["SNAPSHOT", "LAST BACKUP", "SNAPSHOTS", "SIZE", "PATH"], ["MODE", "UID", "GID", "MODIFIED"]);
+        let main = ["SNAPSHOT", "LAST BACKUP", "SNAPSHOTS", "SIZE", "PATH"];
+        let details = ["MODE", "UID", "GID", "MODIFIED"];
         line(&table.row(main.map(String::from), details.map(String::from)));
     }
     for path in &found.paths {
@@ -170,7 +170,8 @@ struct Table {
 
 impl Table {
     fn version(&self, found: &Findings, path: &FoundPath, version: &Version) -> String {
-        let (source, attributes) = (found.source_of(version), &version.entry.attributes);
+        let source = found.source_of(version);
+        let attributes = &version.entry.attributes;
         let main = [
             source.map(|it| it.record.id.short()).unwrap_or_default(),
             source.map(|it| human::time(it.record.taken_at())).unwrap_or_default(),

@@ -88,8 +88,10 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let sources = args.sources.iter().map(|path| absolute(path)).collect::<Result<Vec<_>, _>>()?;
     let (archive, modified) = open(&args.file)?;
     let mut session = args.data.open().await?;
-    let (clock, cancel) = (session.env().clock.clone(), CancellationToken::new());
-    let (now, has_time) = (clock.now(), args.time.is_some());
+    let clock = session.env().clock.clone();
+    let cancel = CancellationToken::new();
+    let now = clock.now();
+    let has_time = args.time.is_some();
     let taken_at = match args.time.map(|time| time.resolve(now)) {
         // Earlier times are cut off at 0.
         Some(Ok(UnixMillis(0))) => {
@@ -107,7 +109,9 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         // Archives of unknown sources may have nothing in common, so retention must not keep one in place of another.
         series: if sources.is_empty() { format!("tar {}", now.0) } else { "tar".into() },
     };
-    let (host, tags, description) = (args.host.unwrap_or_else(host_name), args.tags, args.description);
+    let host = args.host.unwrap_or_else(host_name);
+    let tags = args.tags;
+    let description = args.description;
     let import = Import { origin, entries: Box::new(archive), host, sources, tags, description, bytes: None };
     let done =
         until_stopped(output, &cancel, Box::pin(store(&mut session.client, clock, import, &cancel, output))).await;

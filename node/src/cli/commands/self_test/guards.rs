@@ -79,7 +79,8 @@ pub(super) fn link_in_target(repository: &mut Repository) -> CheckResult {
 /// A privileged restore must refuse a target behind a link that another user could have planted.
 pub(super) fn link_above_target(repository: &mut Repository) -> CheckResult {
     require_elevation()?;
-    let (outside, link) = (repository.source.with_file_name("outside"), repository.target.join("link"));
+    let outside = repository.source.with_file_name("outside");
+    let link = repository.target.join("link");
     plant_link(&link, &outside).and_then(|()| system::share(&repository.target)).map_err(CheckError::setup)?;
     fs::write(repository.source.join("file"), "content")?;
     repository.back_up()?;
@@ -93,7 +94,8 @@ pub(super) fn link_above_target(repository: &mut Repository) -> CheckResult {
 
 /// `restore --delete` must keep a file under another spelling of its name, and must not delete through a link.
 pub(super) fn delete(repository: &mut Repository) -> CheckResult {
-    let (target, outside) = (repository.target.clone(), repository.source.with_file_name("outside"));
+    let target = repository.target.clone();
+    let outside = repository.source.with_file_name("outside");
     let spellings = [("name", "NAME"), ("caf\u{e9}", "cafe\u{301}")];
     spellings.iter().try_for_each(|(stored, _)| fs::write(repository.source.join(stored), "content"))?;
     repository.back_up()?;

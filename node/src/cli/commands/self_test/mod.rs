@@ -151,7 +151,9 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         CliError::file("run the self-test in", &parent, &error).hint("Name a writable directory with --dir DIR.")
     })?;
     let count = |result| checks.iter().filter(|check| check.result == result).count();
-    let (passed, failed, unsupported) = (count(PASSED), count(FAILED), count(UNSUPPORTED));
+    let passed = count(PASSED);
+    let failed = count(FAILED);
+    let unsupported = count(UNSUPPORTED);
     let report = Report {
         ok: failed == 0,
         code: (failed > 0).then_some("internal"),

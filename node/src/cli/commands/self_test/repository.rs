@@ -48,7 +48,8 @@ pub(super) struct Repository {
 
 impl Repository {
     pub fn new(env: &Env, directory: &Path) -> CheckResult<Self> {
-        let (source, target) = (directory.join("source"), directory.join("target"));
+        let source = directory.join("source");
+        let target = directory.join("target");
         node_host::private_dir(directory)?;
         fs::create_dir(&source)?;
         let context = Context::new(env, Arc::new(MemoryObjects::default()), Arc::new(random_keys(&*env.rng)?));
@@ -66,8 +67,11 @@ impl Repository {
 
     /// Backs up the source as `files` shows it. A problem with any file is a failure.
     pub fn back_up_from(&mut self, files: Arc<dyn Files>) -> CheckResult<Stats> {
-        let (sources, keys) = (vec![from_host(&self.source)], &self.context.keys);
-        let (number, last, now) = (self.backups.len() as u64 + 1, self.backups.last(), self.env.clock.now());
+        let sources = vec![from_host(&self.source)];
+        let keys = &self.context.keys;
+        let number = self.backups.len() as u64 + 1;
+        let last = self.backups.last();
+        let now = self.env.clock.now();
         let lease = Lease {
             id: LeaseId { incarnation: 1, index: number },
             repository: keys.domain().repository,
@@ -114,7 +118,9 @@ impl Repository {
 
     /// Restores as `restore --delete` does.
     pub fn restore_and_delete(&self) -> CheckResult {
-        let (runtime, context, job) = (Handle::current(), &self.context, self.restore_job()?);
+        let runtime = Handle::current();
+        let context = &self.context;
+        let job = self.restore_job()?;
         let plan = runtime.block_on(repo::plan_deletion(context.clone(), job.clone(), Default::default()))?;
         let restored = runtime.block_on(repo::restore(context.clone(), job, Arc::default()))?;
         refuse_problems("restore", &restored.problems)?;
@@ -159,7 +165,8 @@ fn random_keys(rng: &dyn Rng) -> Result<Keys, RepoError> {
         more: Default::default(),
         index: Default::default(),
     };
-    let (kit, signer) = (Kit(rng.array()), Signer::from_seed(&rng.array()));
+    let kit = Kit(rng.array());
+    let signer = Signer::from_seed(&rng.array());
     let authority = kit.authorize(signer.public(), ClientId::of_key(&signer.public()), signer.public());
     let own = vec![OwnSecret { number: 1, secret: rng.array() }];
     let author = Author { signer, own, authority, ring_key: kit.first_ring_key() };

@@ -48,7 +48,8 @@ pub(super) fn compare(original: &Path, restored: &Path) -> CheckResult {
         let name = original.file_name().unwrap_or_default();
         ensure(is_same, &format!("the restored {name:?} differs in its {property}"))
     };
-    let (before, after) = (fs::symlink_metadata(original)?, fs::symlink_metadata(restored)?);
+    let before = fs::symlink_metadata(original)?;
+    let after = fs::symlink_metadata(restored)?;
     same("type", before.file_type() == after.file_type())?;
     if before.is_symlink() {
         return same("link target", fs::read_link(original)? == fs::read_link(restored)?);
@@ -106,7 +107,8 @@ pub(super) fn attributes(repository: &mut Repository) -> CheckResult {
 }
 
 pub(super) fn hard_links(repository: &mut Repository) -> CheckResult {
-    let (first, second) = (repository.source.join("first"), repository.source.join("second"));
+    let first = repository.source.join("first");
+    let second = repository.source.join("second");
     fs::write(&first, "old").and_then(|()| fs::hard_link(&first, second)).map_err(CheckError::setup)?;
     round_trip(repository)?;
     fs::write(repository.target.join("first"), "new")?;

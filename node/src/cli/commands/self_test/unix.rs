@@ -26,7 +26,8 @@ pub(super) fn add_attributes(path: &Path) -> io::Result<()> {
 
 /// The attributes that a restore must reproduce.
 pub(super) fn attributes(path: &Path) -> io::Result<(u32, u32, Option<Vec<u8>>)> {
-    let (metadata, mut value) = (fs::metadata(path)?, [0_u8; 16]);
+    let metadata = fs::metadata(path)?;
+    let mut value = [0_u8; 16];
     let len = getxattr(path, XATTR, &mut value[..]).ok();
     Ok((metadata.mode(), metadata.uid(), len.map(|len| value[..len].to_vec())))
 }

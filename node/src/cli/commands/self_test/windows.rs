@@ -55,7 +55,8 @@ fn run(command: &mut Command) -> io::Result<()> {
     if output.status.success() {
         return Ok(());
     }
-    let (program, message) = (command.get_program().display(), String::from_utf8_lossy(&output.stderr));
+    let program = command.get_program().display();
+    let message = String::from_utf8_lossy(&output.stderr);
     Err(io::Error::other(format!("{program} failed ({}) {}", output.status, message.trim()).trim_end()))
 }
 
@@ -122,7 +123,8 @@ fn shadow_copies(repository: &mut Repository) -> CheckResult {
 
 /// The machine's files, with the source redirected into a new shadow copy.
 pub(super) fn shadow_copy_of_source(repository: &Repository) -> CheckResult<Arc<dyn Files>> {
-    let (sources, progress) = ([from_host(&repository.source)], Progress::default());
+    let sources = [from_host(&repository.source)];
+    let progress = Progress::default();
     let plan = SnapshotPlan::new(&*repository.env.files, &sources, &Rules::default(), &progress)?;
     let files = plan.take(&repository.env, true, &progress);
     files.confirm_readings().map_err(CheckError::Failed)?;

@@ -151,7 +151,9 @@ async fn begin(args: &Args, home: &Path, earlier: Option<State>, output: Output)
     };
     let repository = RepositoryId((&OsRandom as &dyn Rng).array()).to_string();
     let (directory, storage_port) = earlier.map_or((None, 0), |it| (it.directory, it.storage_port));
-    let (stage, bucket, choices) = (Stage::Begun, None, Choices::default());
+    let stage = Stage::Begun;
+    let bucket = None;
+    let choices = Choices::default();
     Ok(State { stage, address, port, directory, bucket, storage_port, data_dir, is_service, repository, choices })
 }
 

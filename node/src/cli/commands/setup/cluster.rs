@@ -92,7 +92,8 @@ pub async fn configure(
             output.note(&format!("Note: the cluster has a storage already, so {} is not added.", location(wanted)));
         }
         let storage = own_storage(state, storages(session).await?)?;
-        let (name, mut token) = (session.operator.keyset().await?.1.name, None);
+        let name = session.operator.keyset().await?.1.name;
+        let mut token = None;
         let is_first = state.stage < Stage::Done;
         if is_first {
             state.stage = Stage::StorageAdded;

@@ -59,7 +59,8 @@ pub const HEADING: &str = "# Written by `nuthatch setup`. docs/configuration.md 
 /// The `[storage]` section, or nothing without the built-in storage.
 pub fn storage_section(state: &State) -> String {
     let Some(directory) = &state.directory else { return String::new() };
-    let (listen, name) = (state.listen(state.storage_port), toml::Value::from(&*state.address));
+    let listen = state.listen(state.storage_port);
+    let name = toml::Value::from(&*state.address);
     format!("\n[storage]\nlisten = \"{listen}\"\ndir = {}\nnames = [{name}]\n", quoted(directory))
 }
 

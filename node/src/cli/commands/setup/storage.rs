@@ -105,7 +105,8 @@ fn claim(args: &Args, state: &mut State, path: &Path, output: Output) -> Result<
             path.display()
         ));
     }
-    (state.directory, state.bucket) = (Some(own), None);
+    state.directory = Some(own);
+    state.bucket = None;
     Ok(())
 }
 

@@ -49,7 +49,8 @@ pub fn check_no_storage() -> Result<(), CliError> {
 /// Writes what is missing, and has the services run now and at every boot.
 pub async fn start(state: &State) -> Result<(), CliError> {
     if !Path::new(ORCHESTRATOR_CONFIG).exists() {
-        let (data_dir, listen) = (quoted(&state.data_dir), state.listen(state.port));
+        let data_dir = quoted(&state.data_dir);
+        let listen = state.listen(state.port);
         let text = format!("{HEADING}data_dir = {data_dir}\nroles = [\"orchestrator\"]\nlisten = \"{listen}\"\n");
         write_config(state, Path::new(ORCHESTRATOR_CONFIG), &(text + &super::tcp::settings(state)))?;
     }

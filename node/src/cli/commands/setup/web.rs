@@ -37,7 +37,8 @@ pub struct WebArgs {
 /// Returns the service to set up, from the flags or by asking. It changes nothing.
 pub async fn ask(args: &WebArgs, state: &State, home: &Path, output: Output) -> Result<Option<NewService>, CliError> {
     let directory = if state.is_service { SYSTEM_DIRECTORY.into() } else { home.join("web") };
-    let (present, can_ask) = (Settings::load(&directory).ok(), input::can_ask(output));
+    let present = Settings::load(&directory).ok();
+    let can_ask = input::can_ask(output);
     let may_order = match args.web.as_deref() {
         Some("none") => return Ok(None),
         Some(role) => role == "operator",

@@ -137,7 +137,8 @@ fn choose(args: &Args, client: &Enrollment, review: &SnapshotReview) -> Result<V
     for wanted in &args.snapshots {
         let ReviewedSnapshot { record, mark, .. } = find(review, client, wanted)?;
         if *mark == Some(Mark::Pinned) {
-            let (id, client) = (record.id.short(), client.client.short());
+            let id = record.id.short();
+            let client = client.client.short();
             return Err(CliError::invalid(format!("snapshot {id} is pinned"))
                 .hint(format!("Remove the pin first: nuthatch snapshot unpin --client {client} {id}")));
         }
@@ -149,7 +150,9 @@ fn choose(args: &Args, client: &Enrollment, review: &SnapshotReview) -> Result<V
 
 /// The consequences that a person may not expect.
 fn warnings(args: &Args, Choice { client, review, chosen }: &Choice) -> Vec<String> {
-    let (name, all, mut warnings) = (&client.name, &review.snapshots.items, Vec::new());
+    let name = &client.name;
+    let all = &review.snapshots.items;
+    let mut warnings = Vec::new();
     warnings.extend(review.hold.iter().map(|hold| format!("Nothing of {name:?} expires at present: {hold}.")));
     let pinned = all.iter().filter(|it| it.mark == Some(Mark::Pinned)).count() as u64;
     if args.all && pinned > 0 {
@@ -184,8 +187,8 @@ fn warnings(args: &Args, Choice { client, review, chosen }: &Choice) -> Vec<Stri
 
 fn show(args: &Args, choices: &[Choice], output: Output) {
     let all = || choices.iter().flat_map(|choice| choice.chosen.iter().map(move |snapshot| (&choice.client, snapshot)));
-    let (count, warnings): (_, Vec<String>) =
-        (all().count(), choices.iter().flat_map(|it| warnings(args, it)).collect());
+    let count = all().count();
+    let warnings: Vec<String> = choices.iter().flat_map(|it| warnings(args, it)).collect();
     let item = |(client, snapshot): (&Enrollment, &SnapshotRecord)| Item {
         record: RecordInfo::new(snapshot),
         client: client.client.to_string(),

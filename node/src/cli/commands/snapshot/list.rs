@@ -116,7 +116,8 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
 
 async fn list(args: &ReadArgs, latest: Option<u32>, output: Output) -> Result<Exit, CliError> {
     let mut session = args.open(output).await?;
-    let (missing, uncommitted) = (session.missing(), session.uncommitted().to_vec());
+    let missing = session.missing();
+    let uncommitted = session.uncommitted().to_vec();
     let damaged =
         session.damaged().map(|(object, error)| DamagedCommit { object: object.into(), reason: error.message.clone() });
     let damaged = damaged.collect();
@@ -217,7 +218,8 @@ fn row(listed: &ListedSnapshot) -> Vec<String> {
     let (files, size, mut paths) = match &listed.contents {
         Err(_) => ("?".into(), "?".into(), "cannot be read".into()),
         Ok(Snapshot { manifest, .. }) => {
-            let (stats, mut paths) = (&manifest.stats, paths_text(manifest));
+            let stats = &manifest.stats;
+            let mut paths = paths_text(manifest);
             paths += &labels(&[
                 (!record.commit.complete, "partial"),
                 (record.imported().is_some(), "imported"),
@@ -234,7 +236,8 @@ fn row(listed: &ListedSnapshot) -> Vec<String> {
         (listed.data.missing_chunks() > 0, "data missing"),
     ]);
     let tags = listed.contents.as_ref().map(|it| abbreviate(it.manifest.tags.iter().cloned(), ",", TAGS_CHARS_MAX));
-    let (time, stored) = (human::time(record.taken_at()), human::bytes(record.commit.bytes_stored));
+    let time = human::time(record.taken_at());
+    let stored = human::bytes(record.commit.bytes_stored);
     vec![record.id.short(), time, files, size, stored, tags.unwrap_or_default(), paths]
 }
 

@@ -25,7 +25,8 @@ fn command(client: ClientId) -> String {
 
 /// A line that says how to release the holds in a review, if there are any.
 pub fn hint(review: &SnapshotReview, client: ClientId) -> Option<String> {
-    let (holds, command) = (held(review)?, command(client));
+    let holds = held(review)?;
+    let command = command(client);
     Some(format!("\nThis client has {holds}. If its backups are meant to lack that data, run: {command}"))
 }
 

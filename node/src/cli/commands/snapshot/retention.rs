@@ -99,7 +99,8 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let all = &review.snapshots.items;
     let count =
         |states: &[RetentionState]| all.iter().filter(|it| states.contains(&RetentionState::of(it))).count() as u64;
-    let (kept, expiring) = (count(&[RetentionState::Keep]), count(&[RetentionState::Expire, RetentionState::Expired]));
+    let kept = count(&[RetentionState::Keep]);
+    let expiring = count(&[RetentionState::Expire, RetentionState::Expired]);
     let report = Report {
         client: client.client.to_string(),
         name: client.name.clone(),
@@ -118,7 +119,8 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         let hold =
             review.hold.as_ref().map(|hold| format!("\nNothing expires at present: {hold}.")).unwrap_or_default();
         let closing = closing + &release_holds::hint(&review, client.client).unwrap_or_default();
-        let (kept, expiring) = (human::counted(kept, "snapshot"), human::count(expiring));
+        let kept = human::counted(kept, "snapshot");
+        let expiring = human::count(expiring);
         format!("{rules}{hold}\n{}\nRetention keeps {kept}, and lets {expiring} expire. {closing}", tables(&review))
     });
     Ok(Exit::Success)

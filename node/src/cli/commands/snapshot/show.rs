@@ -80,7 +80,8 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
 }
 
 fn text(record: &SnapshotRecord, Snapshot { id, manifest, commit, .. }: &Snapshot) -> String {
-    let (stats, seconds) = (&manifest.stats, manifest.finished.since(manifest.started) as f64 / 1000.0);
+    let stats = &manifest.stats;
+    let seconds = manifest.finished.since(manifest.started) as f64 / 1000.0;
     let mut rows = vec![
         ("Snapshot", id.to_string()),
         ("Time", format!("{}, took {}", human::time(manifest.started), human::seconds(seconds))),

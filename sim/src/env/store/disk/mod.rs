@@ -227,7 +227,8 @@ impl Disk {
     /// Drops an object whose upload was acknowledged.
     pub fn forget(&mut self, target: &str) {
         if let Some(object) = self.objects.remove(target) {
-            let (at_ms, target) = (object.at_ms, target.to_owned());
+            let at_ms = object.at_ms;
+            let target = target.to_owned();
             self.destroyed.push(Destroyed { at_ms, is_rot: false, target, object });
         }
     }

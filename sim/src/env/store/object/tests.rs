@@ -46,7 +46,8 @@ fn put(path: &str, body: &[u8], now: UnixMillis) -> Request {
 fn get(path: &str, range: Option<Range<u64>>) -> Request {
     let ticket = ticket::mint_get(&storage(), &credential("minter"), path, NOW);
     let (target, query) = ticket::parse_url(&ticket.url).unwrap();
-    let (headers, body) = (Vec::new(), Bytes::new());
+    let headers = Vec::new();
+    let body = Bytes::new();
     Request { method: Method::Get, target, query: Some(query), headers, body, range }
 }
 

@@ -79,7 +79,8 @@ impl Director<'_> {
         action: MarkAction,
         id: SnapshotId,
     ) -> anyhow::Result<()> {
-        let (seen, ids) = (seen.clone(), [id]);
+        let seen = seen.clone();
+        let ids = [id];
         self.admin("a statement about a snapshot", move |it| async move {
             Ok(it.me.decide(|| it.operator.mark_snapshots((member.id, &seen), action, &ids)).await?)
         })
@@ -167,7 +168,8 @@ impl Director<'_> {
 
     /// Takes these objects out of the storage. There must be at least one.
     pub fn take_away(&self, is_chosen: impl Fn(&ObjectKey, u64) -> bool) -> anyhow::Result<Taken> {
-        let (world, mut taken) = (&*self.stage.world, Taken::new());
+        let world = &*self.stage.world;
+        let mut taken = Taken::new();
         for target in self.objects(is_chosen) {
             world.note(format_args!("the storage loses {target}"));
             taken.extend(world.store().disk(|disk| disk.take_away(&target)).map(|bytes| (target, bytes)));

@@ -106,7 +106,9 @@ impl<'w> Director<'w> {
         nodes(0..count).into_iter().for_each(|node| stage.world.strike(Fault::Boot(node)));
         let job = start(&mut stage, ADMIN, "cluster init", move |me| found(me, count, trust));
         let (home, domain, token) = finish(&mut stage, job)?;
-        let (is_troubled, members, files) = (stream.chance(TROUBLED_PPM), Vec::new(), BTreeMap::new());
+        let is_troubled = stream.chance(TROUBLED_PPM);
+        let members = Vec::new();
+        let files = BTreeMap::new();
         Ok(Self {
             stage,
             stream,
@@ -187,8 +189,8 @@ impl<'w> Director<'w> {
             return;
         }
         let node = Node(self.orchestrators.start + self.stream.below(self.orchestrators.len() as u64) as u32);
-        let (at, for_ms) =
-            (world.now() + Duration::from_millis(self.stream.below(4_000)), self.stream.within(&(500..6_000)));
+        let at = world.now() + Duration::from_millis(self.stream.below(4_000));
+        let for_ms = self.stream.within(&(500..6_000));
         self.calm_at = at + Duration::from_millis(for_ms);
         if self.stream.chance(500_000) {
             world.schedule(at, Fault::Pause { node, for_ms });
@@ -239,10 +241,12 @@ where
     P: Future<Output = anyhow::Result<T>> + Send + 'static,
 {
     stage.world.note(format_args!("{node} runs: {what}"));
-    let (job, work) = (Job { what, result: Shared::default() }, Mutex::new(Some(work)));
+    let job = Job { what, result: Shared::default() };
+    let work = Mutex::new(Some(work));
     let result = job.result.clone();
     stage.recast(node, move |me| {
-        let (work, result) = (lock(&work).take().map(|work| Box::pin(work(me))), result.clone());
+        let work = lock(&work).take().map(|work| Box::pin(work(me)));
+        let result = result.clone();
         async move {
             if let Some(work) = work {
                 let value = work.await.context(what)?;

@@ -92,8 +92,10 @@ pub async fn orchestrate(mut me: Player<Script>) -> anyhow::Result<()> {
 
 fn play(world: &mut World) -> anyhow::Result<()> {
     let mut director = Director::found(world, &SCENARIO, None)?;
-    let (member, [old, new]) = (director.join()?, director.fresh());
-    let (oldest, newest) = (director.back_up(member, &[old])?, director.back_up(member, &[new])?);
+    let member = director.join()?;
+    let [old, new] = director.fresh();
+    let oldest = director.back_up(member, &[old])?;
+    let newest = director.back_up(member, &[new])?;
     forget_without_an_admin(&mut director, member, oldest.id)?;
     expire_without_a_policy(&mut director, member, &oldest)?;
     displace_by_an_invented_commit(&mut director, member, &newest)?;
@@ -132,9 +134,11 @@ async fn send(me: Player<Script>, forgery: Forgery) -> anyhow::Result<Outcome> {
         Forgery::Statement(it) => Command::MarkSnapshots { statement: it.sign(&identity.signer()), person: None },
         Forgery::Command(command) => *command,
     };
-    let (endpoint, mut other) = (Endpoint::bind(&me.env, &identity, (Ipv4Addr::UNSPECIFIED, 0).into(), false)?, 0);
+    let endpoint = Endpoint::bind(&me.env, &identity, (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
+    let mut other = 0;
     let mut decision = loop {
-        let (address, call) = (founding::candidate(other).address, wire::Propose { commands: vec![command.clone()] });
+        let address = founding::candidate(other).address;
+        let call = wire::Propose { commands: vec![command.clone()] };
         let sent = async { endpoint.dial(&address, None, Pace::Busy, TIMEOUT).await?.call(call, TIMEOUT).await };
         match sent.await {
             Ok(decision) => break decision,
@@ -174,7 +178,9 @@ fn forget_without_an_admin(director: &mut Director<'_>, member: Member, id: Snap
 
 /// The ledger cannot evaluate a policy, so it takes the command. The leader's next evaluation undoes it.
 fn expire_without_a_policy(director: &mut Director<'_>, member: Member, made: &Made) -> anyhow::Result<()> {
-    let (client, repository, expire) = (member.id, director.domain.repository, vec![made.facts.sequence]);
+    let client = member.id;
+    let repository = director.domain.repository;
+    let expire = vec![made.facts.sequence];
     let expiry = Expiry { client, repository, policy: 0, expire, restore: Vec::new() };
     forge(director, Forgery::Command(Box::new(Command::ExpireSnapshots { expiry })))?.context("a forged expiry")?;
     director.pass(15)?;
@@ -184,7 +190,9 @@ fn expire_without_a_policy(director: &mut Director<'_>, member: Member, made: &M
 
 /// A commit that exists only in the ledger must not make the real newest snapshot expire.
 fn displace_by_an_invented_commit(director: &mut Director<'_>, member: Member, real: &Made) -> anyhow::Result<()> {
-    let (client, repository, lineage) = (member.id, director.domain.repository, real.facts.lineage);
+    let client = member.id;
+    let repository = director.domain.repository;
+    let lineage = real.facts.lineage;
     let grant = Command::GrantLease { client, repository, lineage, attempt: AttemptId([6; 16]), after: None };
     let Applied::Granted(lease) = forge(director, Forgery::Command(Box::new(grant)))?? else {
         bail!("a forged request for a lease is not granted")
@@ -210,8 +218,8 @@ fn displace_by_an_invented_commit(director: &mut Director<'_>, member: Member, r
 
 /// The simulated storage deletes at once, and nothing could undo an attacker's deletes there.
 fn prune_without_a_delay(director: &mut Director<'_>) -> anyhow::Result<()> {
-    let (repository, run) =
-        (director.domain.repository, PruneAction::Run(PruneOptions { irreversible: false, ..THOROUGH }));
+    let repository = director.domain.repository;
+    let run = PruneAction::Run(PruneOptions { irreversible: false, ..THOROUGH });
     let answer = director.admin("storage prune", move |it| async move {
         Ok(it.me.decide(|| it.operator.order_prune(repository, run)).await)
     })?;

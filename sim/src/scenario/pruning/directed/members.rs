@@ -62,7 +62,8 @@ pub struct HeldBackup {
 impl Director<'_> {
     /// Lets the next machine join.
     pub fn join(&mut self) -> anyhow::Result<Member> {
-        let (node, token) = (Node(ADMIN.0 + 1 + self.files.len() as u32), self.token.clone());
+        let node = Node(ADMIN.0 + 1 + self.files.len() as u32);
+        let token = self.token.clone();
         self.files.insert(node, BTreeSet::new());
         let job = self.start(node, "enroll", move |me| async move {
             Ok(person::join(&me, &token, &person::name_of(&me)).await?.1.client)
@@ -163,7 +164,8 @@ impl Director<'_> {
     pub fn take_lease(&mut self, member: Member) -> anyhow::Result<Lease> {
         let repository = self.domain.repository;
         let job = self.start(member.node, "taking a lease", move |me| async move {
-            let (client, attempt) = (person::open(&me).await?, AttemptId(me.env.rng.array()));
+            let client = person::open(&me).await?;
+            let attempt = AttemptId(me.env.rng.array());
             let grant = wire::Grant { repository, lineage: LineageId([1; 16]), attempt, after: None };
             let lease: Lease = me.retry(|| client.link().call(grant.clone())).await?;
             me.retry(|| client.link().call(wire::Close { lease: lease.id })).await?;
@@ -210,7 +212,8 @@ async fn back_up(me: &Player<Script>, repository: RepositoryId, part_bytes: u64)
 /// Closes each lease that the director names. Returns only with an error.
 async fn close_leases(me: &Player<Script>) -> anyhow::Result<Infallible> {
     loop {
-        let (lease, client) = (me.told(|script| script.close).await, Client::open(&me.env, Pace::Busy)?);
+        let lease = me.told(|script| script.close).await;
+        let client = Client::open(&me.env, Pace::Busy)?;
         me.retry(|| client.link().call(wire::Close { lease })).await?;
         client.close().await?;
         me.script().close = None;

@@ -58,7 +58,8 @@ fn play(world: &mut World) -> anyhow::Result<()> {
 
 /// One run of the index has many segments, of which few name garbage. That is deleted, and then backed up again.
 fn fence_covers_a_run_of_several_segments(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
-    let (lasting, garbage) = (director.fresh::<16>(), director.fresh::<1>());
+    let lasting = director.fresh::<16>();
+    let garbage = director.fresh::<1>();
     let kept = director.back_up(member, &lasting)?;
     director.back_up(member, &garbage)?;
     director.forget_except(member, &[kept.id])?;
@@ -108,7 +109,8 @@ fn backup_outlasts_the_fence(director: &mut Director<'_>, member: Member) -> any
 /// One backup reuses a chunk that is then retired. The next begins after the fence and inherits the chunk from that
 /// parent, which is forgotten before the second mark.
 fn backup_inherits_a_retired_chunk(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
-    let ([garbage, kept], [new]) = (director.make_garbage(member)?, director.fresh());
+    let [garbage, kept] = director.make_garbage(member)?;
+    let [new] = director.fresh();
     // A file that is only seconds old would be read again instead of being inherited.
     director.write(member, &[garbage, kept])?;
     director.pass(3)?;
@@ -126,7 +128,8 @@ fn backup_inherits_a_retired_chunk(director: &mut Director<'_>, member: Member) 
 
 /// A backup reuses garbage and sleeps. Its lease ends, the garbage is deleted, and the backup wakes up.
 fn backup_loses_its_lease(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
-    let ([garbage, kept], [new]) = (director.make_garbage(member)?, director.fresh());
+    let [garbage, kept] = director.make_garbage(member)?;
+    let [new] = director.fresh();
     let step = if director.stream.chance(500_000) { AT_PACK } else { AT_COMMIT };
     let backup = director.hold_backup(member, &[garbage, kept, new], step)?;
     director.stage.script().close = Some(backup.lease);
@@ -150,7 +153,8 @@ fn backup_loses_its_lease(director: &mut Director<'_>, member: Member) -> anyhow
 
 /// A backup is killed after its uploads. The next one begins after the fence, and adopts them.
 fn killed_backup_is_resumed(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
-    let ([_, kept], [new]) = (director.make_garbage(member)?, director.fresh());
+    let [_, kept] = director.make_garbage(member)?;
+    let [new] = director.fresh();
     let killed = director.hold_backup(member, &[kept, new], AT_COMMIT)?;
     director.stage.world.strike(Fault::Kill(member.node));
     director.pass(1)?;

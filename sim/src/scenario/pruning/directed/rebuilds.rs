@@ -47,7 +47,8 @@ const LEDGER_BACKUPS: Hold = Hold { node: None, method: Method::Put, part: HEADS
 
 fn play(world: &mut World) -> anyhow::Result<()> {
     let mut director = Director::found(world, &SCENARIO, None)?;
-    let (member, [dead, moved, other]) = (director.join()?, director.fresh());
+    let member = director.join()?;
+    let [dead, moved, other] = director.fresh();
     director.back_up(member, &[dead])?;
     director.back_up(member, &[moved, other])?;
     let kept = director.back_up(member, &[moved])?.id;
@@ -58,7 +59,8 @@ fn play(world: &mut World) -> anyhow::Result<()> {
         director.hold(LEDGER_BACKUPS);
         if director.stream.chance(600_000) {
             // The rebuilt ledger will know neither this client nor its snapshot.
-            let (late, contents) = (director.join()?, director.fresh::<1>());
+            let late = director.join()?;
+            let contents = director.fresh::<1>();
             unknown = Some(director.back_up(late, &contents)?.id);
             director.revoke(late)?;
         }
@@ -117,7 +119,8 @@ fn rebuild(director: &mut Director<'_>) -> anyhow::Result<()> {
     director.stage.world.store().gate().discard(LEDGER_BACKUPS);
     nodes(0..ORCHESTRATORS).into_iter().for_each(|node| director.stage.world.strike(Fault::DiskWipe(node)));
     director.switch_on();
-    let (home, storage) = (director.home.clone(), founding::storage(director.domain.repository));
+    let home = director.home.clone();
+    let storage = founding::storage(director.domain.repository);
     let job = director.start(ADMIN, "cluster rebuild", move |me| async move {
         me.info.copies.forget_token();
         rebuilds::rebuild_until_done(&me, &home, &storage).await

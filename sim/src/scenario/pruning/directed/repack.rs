@@ -99,11 +99,13 @@ fn copy_is_damaged(director: &mut Director<'_>, member: Member) -> anyhow::Resul
 fn storage_is_exchanged_or_full(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
     let made = director.make_half_used_pack(member)?;
     director.order(PruneAction::Run(THOROUGH))?;
-    let (world, stream) = (&*director.stage.world, &mut director.stream);
+    let world = &*director.stage.world;
+    let stream = &mut director.stream;
     let at = world.now() + std::time::Duration::from_millis(stream.below(4_000));
     match stream.below(3) {
         0 => {
-            let (method, times) = (Some(Method::Put), 1 + stream.below(3) as u32);
+            let method = Some(Method::Put);
+            let times = 1 + stream.below(3) as u32;
             world.schedule(at, Fault::StorageLapse { node: None, method, lapse: Lapse::Full, times });
         }
         1 => world.schedule(at, Fault::StorageDiskExchanged { by_ms: u64::MAX }),
@@ -121,9 +123,11 @@ fn storage_is_exchanged_or_full(director: &mut Director<'_>, member: Member) -> 
 
 /// Two members store the same file at the same time. Among strangers, the older of the two packs stays private.
 fn two_members_store_one_chunk(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
-    let (other, contents) = (*director.members.last().context("two have joined")?, director.fresh::<1>());
+    let other = *director.members.last().context("two have joined")?;
+    let contents = director.fresh::<1>();
     let held = director.hold_backup(other, &contents, AT_COMMIT)?;
-    let (first, second) = (director.back_up(member, &contents)?, director.resume(held)?);
+    let first = director.back_up(member, &contents)?;
+    let second = director.resume(held)?;
     director.prune()?;
     director.restore(member, first.id)?;
     director.restore(other, second.id)

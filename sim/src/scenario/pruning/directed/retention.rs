@@ -94,7 +94,8 @@ impl History {
     /// Makes many snapshots in one day. For the first, the client's clock is days off. Returns the last.
     fn flood(&self, director: &mut Director<'_>) -> anyhow::Result<SnapshotId> {
         let days = director.stream.choose(&[10, 3, -1, -5, 0]).copied().unwrap_or_default();
-        let (node, by_ms) = (self.member.node, days * DAY_MS.cast_signed());
+        let node = self.member.node;
+        let by_ms = days * DAY_MS.cast_signed();
         director.stage.world.strike(Fault::ClockStep { node, by_ms });
         let mut newest = self.back_up(director)?;
         director.stage.world.strike(Fault::ClockStep { node, by_ms: -by_ms });
@@ -187,7 +188,8 @@ impl History {
 
     /// The model: the snapshots that are pinned, or that `keep_last` keeps by either kind of date.
     fn kept(&self, director: &Director<'_>, snapshots: &[ReviewedSnapshot]) -> anyhow::Result<BTreeSet<SnapshotId>> {
-        let (mut decided, mut signed) = (Vec::new(), Vec::new());
+        let mut decided = Vec::new();
+        let mut signed = Vec::new();
         for ReviewedSnapshot { record, .. } in snapshots {
             let target = director.objects(|key, _| key.name == record.commit.object).pop();
             let bytes = target.and_then(|it| director.stage.world.store().object(&it)).context("a commit is stored")?;

@@ -84,7 +84,8 @@ impl Needs {
     /// Takes in the storage's changes since the last call, and fails if a snapshot has lost data by a delete.
     pub fn check(&mut self, world: &World) -> anyhow::Result<()> {
         self.keys.refresh(world);
-        let (mut acknowledged, mut released) = (BTreeSet::new(), BTreeSet::new());
+        let mut acknowledged = BTreeSet::new();
+        let mut released = BTreeSet::new();
         for event in world.history() {
             match event.what {
                 What::Backup { outcome: Outcome::Done, snapshot: Some(id), .. } => _ = acknowledged.insert(id),
@@ -140,7 +141,8 @@ impl Needs {
         let Ok((rows, _)) = pack::open_end(index, bytes, bytes.len() as u64).and_then(End::table) else { return };
         let mut chunks = Vec::new();
         for row in rows {
-            let (id, range) = ((domain, row.id), row.offset as usize..row.offset as usize + row.len as usize);
+            let id = (domain, row.id);
+            let range = row.offset as usize..row.offset as usize + row.len as usize;
             if bytes.get(range.clone()).is_some_and(|sealed| chunk::id_of(sealed) == row.id) {
                 self.contents.entry(id).or_insert_with(|| bytes.slice(range.clone()));
                 self.copies.entry(id).or_default().insert(target.clone(), range);
@@ -168,7 +170,9 @@ impl Needs {
         let (commit, _) = CommitBody::with_authority(bytes, &client)?;
         self.followed.extend(commit.previous);
         let keepers = self.keys.keepers.get(&client).context("no machine has its keys")?;
-        let (domain, mut unread, mut needs) = (commit.domain, [commit.nodes, commit.held].concat(), BTreeSet::new());
+        let domain = commit.domain;
+        let mut unread = [commit.nodes, commit.held].concat();
+        let mut needs = BTreeSet::new();
         while let Some(id) = unread.pop() {
             if needs.insert((domain, id)) {
                 self.nodes.insert((domain, id));

@@ -55,7 +55,8 @@ async fn start_fleet(stage: &mut Stage, output: Output) -> Result<(), CliError> 
         let mut tokens = Vec::new();
         for (tag, _) in TAGS {
             let uses = MACHINES.iter().filter(|machine| machine.tag == tag).count() as u32;
-            let (name, tags) = (format!("{tag}s"), [tag.to_owned()]);
+            let name = format!("{tag}s");
+            let tags = [tag.to_owned()];
             let new = NewToken { domain: DOMAIN, uses, lasts: TOKEN_LASTS, tags: &tags, name: &name };
             tokens.push((tag, new.make(session).await?.0.to_text()));
         }
@@ -121,7 +122,8 @@ async fn set_policies(stage: &Stage) -> Result<(), CliError> {
 
 /// Makes all backups of a machine.
 async fn back_up(stage: &Stage, machine: &Machine) -> Result<(), CliError> {
-    let (source, directory) = (source(stage, machine.name), data_dir(stage, machine.name));
+    let source = source(stage, machine.name);
+    let directory = data_dir(stage, machine.name);
     for changes in machine.history {
         let changed = changes.iter().try_for_each(|change| apply(&source, change));
         changed.map_err(|error| CliError::file("write to", &source, &error))?;

@@ -116,7 +116,8 @@ pub struct HistoryArgs {
 /// Imports a history, and prints a [`Report`].
 pub async fn run(history: &dyn History, args: &HistoryArgs, output: Output) -> Result<Exit, CliError> {
     let mut session = args.data.open().await?;
-    let (env, cancel) = (session.env().clone(), CancellationToken::new());
+    let env = session.env().clone();
+    let cancel = CancellationToken::new();
     let mut driver = Driver { history, args, env, client: &mut session.client, output, cancel: cancel.clone() };
     let done = until_stopped(output, &cancel, Box::pin(driver.import_all())).await;
     let (items, stop) = session.close(done).await?;
@@ -148,7 +149,9 @@ impl Driver<'_> {
             return Ok((items, None));
         }
         let pending: Vec<&mut Item> = items.iter_mut().filter(|item| matches!(item.state, State::Pending)).collect();
-        let (count, mut failures, mut stop) = (pending.len(), 0, None);
+        let count = pending.len();
+        let mut failures = 0;
+        let mut stop = None;
         for (index, item) in pending.into_iter().enumerate() {
             let waited = cancel.run_until_cancelled(Box::pin(self.wait_for_daily_limit(count - index))).await;
             if let Err(error) = waited.unwrap_or_else(|| Err(interrupted())) {
@@ -161,13 +164,15 @@ impl Driver<'_> {
                 Ok(outcome) => {
                     self.output.status(&format!("imported as {}", outcome.snapshot.short()));
                     finish(&outcome.problems, "could not be imported completely", self.output);
-                    (item.state, failures) = (State::Imported(Box::new(outcome)), 0);
+                    item.state = State::Imported(Box::new(outcome));
+                    failures = 0;
                 }
                 Err(_) if cancel.is_cancelled() => stop = Some(interrupted()),
                 // Only these can be due to one snapshot. Any other error would recur with the next.
                 Err(error) if matches!(error.code, "invalid" | "corrupt" | "not_found") => {
                     self.output.status(&format!("failed: {error}"));
-                    (item.state, failures) = (State::Failed(error), failures + 1);
+                    item.state = State::Failed(error);
+                    failures = failures + 1;
                     if failures == FAILURES_IN_A_ROW_MAX && index + 1 < count && !self.args.keep_going {
                         let message = format!("the import stopped after {failures} failures in a row");
                         stop = Some(CliError::invalid(message).hint("Use --keep-going to try the others."));
@@ -227,8 +232,8 @@ impl Driver<'_> {
     async fn import(&mut self, snapshot: &mut OldSnapshot) -> Result<Outcome, CliError> {
         let opened = self.cancel.run_until_cancelled(self.history.open(&self.env, snapshot)).await;
         let entries = opened.ok_or_else(interrupted)??;
-        let (program, OldSnapshot { taken_at, host, sources, series, tags, description, bytes, .. }) =
-            (self.history.program(), snapshot.clone());
+        let program = self.history.program();
+        let OldSnapshot { taken_at, host, sources, series, tags, description, bytes, .. } = snapshot.clone();
         let series = if series.is_empty() { program.into() } else { format!("{program} {series}") };
         let origin = ImportOrigin { taken_at, name: snapshot.origin(program), series };
         let import = Import { origin, entries, host, sources, tags, description, bytes };

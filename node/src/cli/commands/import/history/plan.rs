@@ -61,7 +61,8 @@ pub async fn earlier_imports(client: &mut Client) -> Result<EarlierImports, CliE
     for (record, shown) in records.iter().zip(client.show_all(&records).await?) {
         match shown {
             Ok(snapshot) => {
-                let (program, stats) = (&snapshot.manifest.program, snapshot.manifest.stats);
+                let program = &snapshot.manifest.program;
+                let stats = snapshot.manifest.stats;
                 let Some(origin) = ImportOrigin::name_in(program) else { continue };
                 let was_compared = !["nuthatch/0.1.", "nuthatch/0.2."].iter().any(|old| program.starts_with(old));
                 // The records are oldest first, so a repeated import replaces the one that it has mended.
@@ -148,7 +149,8 @@ mod tests {
     use super::*;
 
     fn snapshot(id: &str, host: &str, taken_at: u64) -> OldSnapshot {
-        let (name, taken_at) = (format!("name-{id}"), UnixMillis(taken_at));
+        let name = format!("name-{id}");
+        let taken_at = UnixMillis(taken_at);
         OldSnapshot { id: id.into(), name, taken_at, host: host.into(), ..OldSnapshot::default() }
     }
 

@@ -103,7 +103,8 @@ pub(super) fn print(
             summary.push_str(&format!("; {} {label}", human::count(count)));
         }
     }
-    let (skipped, has_failed) = (present + forgotten, failure.is_some());
+    let skipped = present + forgotten;
+    let has_failed = failure.is_some();
     let program = history.program();
     let report = Report { program, dry_run, snapshots, imported, skipped, pending, failed, bytes_stored, failure };
     output.result(report, || format!("{}\n{summary}.", table(items, dry_run)));
@@ -145,7 +146,8 @@ fn table(items: &[Item], dry_run: bool) -> String {
             State::Failed(_) => "failed".into(),
         };
         let paths: Vec<String> = snapshot.sources.iter().map(safe_path).collect();
-        let (name, host) = (safe(&snapshot.name).into_owned(), safe(&snapshot.host).into_owned());
+        let name = safe(&snapshot.name).into_owned();
+        let host = safe(&snapshot.host).into_owned();
         vec![name, human::time(snapshot.taken_at), host, result, paths.join(" ")]
     };
     let mut rows = vec![["ORIGINAL", "TIME", "HOST", "RESULT", "PATHS"].map(String::from).to_vec()];

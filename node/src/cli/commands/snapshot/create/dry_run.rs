@@ -54,7 +54,8 @@ pub async fn run(
     is_quiet: bool,
     output: Output,
 ) -> Result<Exit, CliError> {
-    let (progress, cancel) = (Arc::new(Progress::default()), CancellationToken::new());
+    let progress = Arc::new(Progress::default());
+    let cancel = CancellationToken::new();
     let listener: FindingListener = Arc::new(move |finding: &Finding| {
         if !is_quiet {
             print(finding, output);
@@ -101,7 +102,8 @@ fn print(finding: &Finding, output: Output) {
         });
         return;
     }
-    let (size, path) = (bytes.map(human::bytes).unwrap_or_default(), listed_path(path, *is_directory));
+    let size = bytes.map(human::bytes).unwrap_or_default();
+    let path = listed_path(path, *is_directory);
     line(&match excluded {
         None => format!("+ {size:>10}  {path}"),
         Some(reason) => format!("- {size:>10}  {path}: {}", safe(reason)),

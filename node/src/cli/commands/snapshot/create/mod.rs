@@ -171,7 +171,8 @@ struct Report {
 
 /// Runs `snapshot create`.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
-    let (overrides, mut session) = (overrides(&args)?, args.data.open().await?);
+    let overrides = overrides(&args)?;
+    let mut session = args.data.open().await?;
     let source = match sources(args.source, &*session.env().clock, output) {
         Ok(source) => source,
         Err(error) => return session.close(Err(error)).await,
@@ -187,14 +188,14 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         retry_policy: stamina(&args.retry),
         overrides,
     };
-    let (is_by_policy, overridden) = (request.sources.is_empty(), policy_text::lines(&request.overrides));
+    let is_by_policy = request.sources.is_empty();
+    let overridden = policy_text::lines(&request.overrides);
     let is_stream = request.stream.is_some();
-    let (has_rules, overrides) = (request.rules != Rules::default(), request.overrides.clone());
-    let (clock, progress, cancel) = (
-        session.env().clock.clone(),
-        Arc::new(Progress::new(!output.is_json() && !args.quiet)),
-        CancellationToken::new(),
-    );
+    let has_rules = request.rules != Rules::default();
+    let overrides = request.overrides.clone();
+    let clock = session.env().clock.clone();
+    let progress = Arc::new(Progress::new(!output.is_json() && !args.quiet));
+    let cancel = CancellationToken::new();
     session.client.link().try_for(args.retry.retry_for);
     if args.dry_run {
         let done = Box::pin(dry_run::run(&mut session.client, clock, request, args.quiet, output)).await;
@@ -307,7 +308,8 @@ fn overrides(args: &Args) -> Result<Layer, CliError> {
 /// Reports where the command line overrode the policy, and which parts of the policy applied to explicit paths.
 fn note_policy(followed: &Followed, overrides: &Layer, is_by_policy: bool, has_rules: bool, output: Output) {
     let note = |line: String| output.note(&text::safe(&line));
-    let (own, resolved) = (followed.layers.resolve(), followed.with(overrides).resolve());
+    let own = followed.layers.resolve();
+    let resolved = followed.with(overrides).resolve();
     for field in overrides.settings.keys() {
         note(match (own.texts(field).join(" "), resolved.texts(field).join(" ")) {
             _ if resolved.unheeded.iter().skip(own.unheeded.len()).any(|it| it.field == *field) => {

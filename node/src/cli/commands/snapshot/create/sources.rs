@@ -132,7 +132,8 @@ pub fn sources(args: SourceArgs, clock: &dyn Clock, output: Output) -> Result<So
             Rules { aliases, devices, reports_excluded_sources, ..rules(args.rules, &roots.collect::<Vec<_>>())? };
         return Ok(Sources { paths, rules, stream: None });
     }
-    let (rules, stdin_filename) = (rules(args.rules, &[])?, stdin_filename.unwrap_or_else(|| "stdin".into()));
+    let rules = rules(args.rules, &[])?;
+    let stdin_filename = stdin_filename.unwrap_or_else(|| "stdin".into());
     // The name is checked before anything is run.
     let stdin_filename = stored_name(&stdin_filename);
     let path = StoredPath::new("/").join(&stdin_filename);
@@ -236,7 +237,8 @@ fn naming_stalls<T>(paths: &[PathBuf], lookup: impl Fn(&Path) -> Result<T, CliEr
     std::thread::scope(|scope| {
         // Without the thread only the message is lost.
         let _ = std::thread::Builder::new().spawn_scoped(scope, move || {
-            let (mut before, mut named) = (0, None);
+            let mut before = 0;
+            let mut named = None;
             while ended.recv_timeout(STALL_AFTER) == Err(RecvTimeoutError::Timeout) {
                 let now = current.load(Ordering::Relaxed);
                 if let Some(path) = paths.get(now).filter(|_| now == before && named != Some(now)) {

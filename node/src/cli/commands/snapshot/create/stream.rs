@@ -146,7 +146,8 @@ mod tests {
     use super::*;
 
     fn read(source: &mut dyn SourceFile) -> io::Result<Vec<u8>> {
-        let (mut all, mut buffer) = (Vec::new(), [0; 64]);
+        let mut all = Vec::new();
+        let mut buffer = [0; 64];
         loop {
             match source.read(&mut buffer)? {
                 0 => return Ok(all),
