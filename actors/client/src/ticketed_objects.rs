@@ -255,9 +255,10 @@ impl TicketedObjects {
         A: Future<Output = Result<T, Attempt>>,
     {
         let refused_for = self.timeout();
-        let tries = match refused_for > TIMEOUT {
-            true => Tries { max: u32::MAX, unclear_for: refused_for, refused_for },
-            false => Tries { max: ATTEMPTS_MAX, unclear_for: TIMEOUT, refused_for },
+        let tries = if refused_for > TIMEOUT {
+            Tries { max: u32::MAX, unclear_for: refused_for, refused_for }
+        } else {
+            Tries { max: ATTEMPTS_MAX, unclear_for: TIMEOUT, refused_for }
         };
         self.persist_for(tries, attempt).await.map_err(Attempt::error)
     }

@@ -141,9 +141,10 @@ impl Operator {
         let (number, present) = self.versions(payloads.iter().map(Payload::subject).collect()).await?;
         // Use the time as the version, so that a secret and the record that commits to it win together, even against a
         // concurrent renewal. The later pair wins if the clocks are right.
-        let least = match payloads.iter().any(|payload| matches!(payload, Payload::Secret(_))) {
-            true => self.env.clock.now().0,
-            false => 0,
+        let least = if payloads.iter().any(|payload| matches!(payload, Payload::Secret(_))) {
+            self.env.clock.now().0
+        } else {
+            0
         };
         let records = payloads.into_iter().map(|payload| {
             let version = present.get(&payload.subject()).copied().unwrap_or_default();

@@ -18,14 +18,15 @@ use super::{ChangedAdmins, Operator, TIMEOUT, roster::keyset_of};
 impl Operator {
     /// Fails unless this is the root key of the newest keyset that was seen.
     pub fn check_root(&self, root: &Signer) -> Result<(), Failure> {
-        match root.public() == self.trust().newest_root() {
-            true => Ok(()),
-            false => Err(Failure::denied(format!(
+        if root.public() == self.trust().newest_root() {
+            Ok(())
+        } else {
+            Err(Failure::denied(format!(
                 "this is root key {}, but the cluster's root key is {}: get root.json from the person who rotated \
                  the key, or rerun an interrupted `nuthatch cluster rotate-root`",
                 root.public().short(),
                 self.trust().newest_root().short()
-            ))),
+            )))
         }
     }
 

@@ -154,9 +154,10 @@ impl Operator {
             .next()
             .ok_or_else(|| Failure::retry("the orchestrator did not send the keyset that it reported"))?;
         let shown = self.check_keyset(Record::open(shown, &self.cluster)?)?;
-        match shown.version() > known.version() {
-            true => Ok(shown),
-            false => Err(Failure::denied(format!("{} reports a newer keyset than it sends", node.name))),
+        if shown.version() > known.version() {
+            Ok(shown)
+        } else {
+            Err(Failure::denied(format!("{} reports a newer keyset than it sends", node.name)))
         }
     }
 

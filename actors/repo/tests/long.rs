@@ -95,9 +95,10 @@ async fn in_parts(world: &mut World, stream: Option<Stream>, part_bytes: u64) ->
 
 async fn comes_back(world: &World, is_stream: bool, target: &str) {
     assert_eq!(world.restore(None, target).await.unwrap().problems.count, 0);
-    match is_stream {
-        true => assert!(world.files.read(format!("{target}/dump")) == noise(2, HUGE)),
-        false => assert_eq!(world.files.seen("/src"), world.files.seen(format!("{target}/src"))),
+    if is_stream {
+        assert!(world.files.read(format!("{target}/dump")) == noise(2, HUGE))
+    } else {
+        assert_eq!(world.files.seen("/src"), world.files.seen(format!("{target}/src")))
     }
     assert!(world.verify(true).await.is_sound());
 }
@@ -350,9 +351,10 @@ async fn suspect_pack_affects_only_backups_that_need_it() {
             world.cache.pages.lock().unwrap().clear();
         }
         let done = world.go_on(next, &mut checkpoint).await;
-        match is_ours || trees_are_gone {
-            true => assert_eq!(done.unwrap_err().kind, Kind::Poisoned, "{lost}"),
-            false => assert!(done.unwrap().facts.complete),
+        if is_ours || trees_are_gone {
+            assert_eq!(done.unwrap_err().kind, Kind::Poisoned, "{lost}")
+        } else {
+            assert!(done.unwrap().facts.complete)
         }
     }
 }

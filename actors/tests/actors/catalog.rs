@@ -40,9 +40,10 @@ impl Reader for MemoryReader {
     }
 
     async fn reading(&mut self, _: &SnapshotRecord) -> Result<Context, RepoError> {
-        match self.0.is_down.load(SeqCst) {
-            true => Err(RepoError::new(Kind::Retry, "no orchestrator answers")),
-            false => Ok(Context { damaged: Arc::default(), ..self.1.clone() }),
+        if self.0.is_down.load(SeqCst) {
+            Err(RepoError::new(Kind::Retry, "no orchestrator answers"))
+        } else {
+            Ok(Context { damaged: Arc::default(), ..self.1.clone() })
         }
     }
 

@@ -68,10 +68,7 @@ impl Secrets {
 
     /// Decrypts a file's content if it is an encrypted key file.
     pub fn open(&self, name: &str, bytes: Vec<u8>) -> io::Result<Vec<u8>> {
-        match is_encrypted(&bytes) && Self::is_key_file(name) {
-            true => Ok(self.unlock(name, &bytes)?.1),
-            false => Ok(bytes),
-        }
+        if is_encrypted(&bytes) && Self::is_key_file(name) { Ok(self.unlock(name, &bytes)?.1) } else { Ok(bytes) }
     }
 
     /// Encrypts a file's content for writing, if required.

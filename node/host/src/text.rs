@@ -45,10 +45,11 @@ pub fn printable(text: &str) -> Cow<'_, str> {
     }
     let mut shown = String::with_capacity(text.len() + 8);
     for char in text.chars() {
-        match is_escaped(char) {
+        if is_escaped(char) {
             // Writing into a string does not fail.
-            true => _ = write!(shown, "\\u{:04x}", char as u32),
-            false => shown.push(char),
+            _ = write!(shown, "\\u{:04x}", char as u32);
+        } else {
+            shown.push(char)
         }
     }
     Cow::Owned(shown)

@@ -103,9 +103,10 @@ impl Node {
     pub fn stored(parent: &Arc<Self>, source: &Arc<Source>, entry: Entry) -> Arc<Self> {
         let Attributes { volume, inode, uid, gid, .. } = entry.attributes;
         // As in a restore, a file that changed between two of its names during the backup is two files.
-        let key = match is_hard_link(&entry) {
-            true => key(!source.key, &codec::encode(&(volume, inode, uid, gid, &entry.what))),
-            false => key(parent.key, &entry.name.0),
+        let key = if is_hard_link(&entry) {
+            key(!source.key, &codec::encode(&(volume, inode, uid, gid, &entry.what)))
+        } else {
+            key(parent.key, &entry.name.0)
         };
         Self::new(key, Role::Stored(source.clone()), entry, Some(parent.clone()))
     }
@@ -186,9 +187,10 @@ fn is_hard_link(entry: &Entry) -> bool {
 
 fn system_time(time: FileTime) -> SystemTime {
     let seconds = Duration::from_secs(time.secs.unsigned_abs());
-    let whole = match time.secs < 0 {
-        true => SystemTime::UNIX_EPOCH.checked_sub(seconds),
-        false => SystemTime::UNIX_EPOCH.checked_add(seconds),
+    let whole = if time.secs < 0 {
+        SystemTime::UNIX_EPOCH.checked_sub(seconds)
+    } else {
+        SystemTime::UNIX_EPOCH.checked_add(seconds)
     };
     whole.and_then(|whole| whole.checked_add(Duration::from_nanos(time.nanos.into()))).unwrap_or(SystemTime::UNIX_EPOCH)
 }

@@ -157,9 +157,10 @@ impl ReadArgs {
         let share = self.share_file.as_deref().map(read_share).transpose()?;
         if location.is_none() && share.is_none() {
             let path = self.data.path()?;
-            let (real, mut client) = match uses_disk_cache || !path.is_dir() {
-                true => ClientSession::open(&path).await?.into_parts(),
-                false => ClientSession::of(reader_env(&path).await?)?.into_parts(),
+            let (real, mut client) = if uses_disk_cache || !path.is_dir() {
+                ClientSession::open(&path).await?.into_parts()
+            } else {
+                ClientSession::of(reader_env(&path).await?)?.into_parts()
             };
             let chosen = match &self.from_copy {
                 Some(name) => client.read_from_copy(name).await,
@@ -251,9 +252,10 @@ impl FromStorageArgs {
     /// The address and options of the storage, or `None` if the orchestrators are used.
     fn location(&self) -> Result<Option<(&str, BucketArgs)>, CliError> {
         let Some(endpoint) = &self.endpoint else {
-            return match self.credential.is_given() {
-                false => Ok(None),
-                true => Err(CliError::usage("a credential is only used with --from-storage")),
+            return if self.credential.is_given() {
+                Err(CliError::usage("a credential is only used with --from-storage"))
+            } else {
+                Ok(None)
             };
         };
         let options = BucketArgs {

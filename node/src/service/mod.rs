@@ -91,10 +91,11 @@ pub async fn run(config: &Path, options: RunOptions) -> Result<(), CliError> {
         drop(guard);
         return restart(&program.path, options);
     }
-    let cache = match follows_schedule {
+    let cache = if follows_schedule {
         // The agent has a separate cache, so that commands can lock theirs while it runs.
-        true => client_cache(&settings.data_dir.join("cache-resident")),
-        false => CacheSettings { directory: None, memory_bytes: CACHE_BYTES, disk_bytes: 0 },
+        client_cache(&settings.data_dir.join("cache-resident"))
+    } else {
+        CacheSettings { directory: None, memory_bytes: CACHE_BYTES, disk_bytes: 0 }
     };
     let real = RealEnv::open(&EnvSettings { data: settings.data_dir.clone(), cache }).await.map_err(unusable)?;
     let mut env = real.env().clone();
@@ -143,10 +144,7 @@ fn die_of_panics(disk: Arc<DataDir>) {
 
 /// Continues with the program that an upgrade or a rollback has installed.
 fn restart(program: &Path, options: RunOptions) -> Result<(), CliError> {
-    match options.supervised {
-        true => Ok(()),
-        false => Err(go_on_as(Command::new(program).args(std::env::args_os().skip(1)))),
-    }
+    if options.supervised { Ok(()) } else { Err(go_on_as(Command::new(program).args(std::env::args_os().skip(1)))) }
 }
 
 /// Records that a stopped node's data directory is the one that it last ran with.

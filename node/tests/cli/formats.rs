@@ -120,9 +120,10 @@ fn below(root: &Path) -> Vec<PathBuf> {
 
 fn describe(path: &Path) -> Value {
     let found = path.symlink_metadata().unwrap();
-    let content = match found.is_file() {
-        true => fs::read(path).unwrap(),
-        false => fs::read_link(path).unwrap_or_default().into_os_string().into_encoded_bytes(),
+    let content = if found.is_file() {
+        fs::read(path).unwrap()
+    } else {
+        fs::read_link(path).unwrap_or_default().into_os_string().into_encoded_bytes()
     };
     let mut names = [0_u8; 1024];
     let mut value = [0_u8; 4096];

@@ -150,8 +150,9 @@ pub fn open<'a>(
 
 /// Checks that the plaintext yields the reference's message key.
 pub fn check(chunk_key: &ChunkKey, plain: &[u8], reference: &ChunkRef) -> Result<(), DecodeError> {
-    match chunk_key.of(plain) == reference.key {
-        true => Ok(()),
-        false => Err(DecodeError::Forged { what: WHAT, reason: "its key does not match its content" }),
+    if chunk_key.of(plain) == reference.key {
+        Ok(())
+    } else {
+        Err(DecodeError::Forged { what: WHAT, reason: "its key does not match its content" })
     }
 }

@@ -159,9 +159,10 @@ impl CommitBody {
         let signed: Signed = codec::decode(what, format::body(MAGIC, bytes)?)?;
         let body = CommitObject::open(bytes, &[signed.author])?;
         let authority = KeyCertificate::open(&body.authority)?;
-        match (authority.client, body.client, authority.commit) == (*client, *client, signed.author) {
-            true => Ok((body, authority)),
-            false => Err(DecodeError::Forged { what, reason: "its key certificate does not match its author" }),
+        if (authority.client, body.client, authority.commit) == (*client, *client, signed.author) {
+            Ok((body, authority))
+        } else {
+            Err(DecodeError::Forged { what, reason: "its key certificate does not match its author" })
         }
     }
 

@@ -108,9 +108,10 @@ pub fn total(pieces: &[Piece]) -> u64 {
 /// Refuses empty pieces and oversized inline data.
 pub(super) fn check(pieces: &[Piece]) -> Result<(), DecodeError> {
     let is_long = |piece: &Piece| matches!(piece, Piece::Bytes(bytes) if bytes.0.len() > limits::INLINE_BYTES_MAX);
-    match pieces.iter().any(|piece| piece.is_empty() || is_long(piece)) {
-        true => Err(malformed("a piece of a file is empty or too long")),
-        false => Ok(()),
+    if pieces.iter().any(|piece| piece.is_empty() || is_long(piece)) {
+        Err(malformed("a piece of a file is empty or too long"))
+    } else {
+        Ok(())
     }
 }
 
@@ -124,8 +125,9 @@ pub fn decode(node: &Node, list: &PieceList) -> Result<Vec<Piece>, DecodeError> 
     finder.finish()?;
     list::check_node(&pieces)?;
     check(&pieces)?;
-    match total(&pieces) == list.len {
-        true => Ok(pieces),
-        false => Err(malformed("its pieces do not add up to the expected length")),
+    if total(&pieces) == list.len {
+        Ok(pieces)
+    } else {
+        Err(malformed("its pieces do not add up to the expected length"))
     }
 }

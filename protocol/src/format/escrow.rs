@@ -84,11 +84,10 @@ impl Escrow {
     pub fn open(signed: &Signed, root: &PublicKey, domain: &DomainId) -> Result<EscrowKey, DecodeError> {
         let escrow: Self = signed.open(WHAT, sign::ESCROW)?;
         escrow.more.understood(WHAT, &[])?;
-        match signed.author == *root && escrow.domain == *domain {
-            true => Ok(escrow.key),
-            false => {
-                Err(DecodeError::Forged { what: WHAT, reason: "it is not signed by the root key for this domain" })
-            }
+        if signed.author == *root && escrow.domain == *domain {
+            Ok(escrow.key)
+        } else {
+            Err(DecodeError::Forged { what: WHAT, reason: "it is not signed by the root key for this domain" })
         }
     }
 }

@@ -194,12 +194,13 @@ impl Manifest {
         let is_sane = manifest.volumes.len() <= limits::VOLUMES_MAX
             && [&manifest.users, &manifest.groups].iter().all(|owners| owners.len() <= limits::OWNERS_MAX)
             && matches!(root.what, What::Directory { .. });
-        match is_sane {
-            true => Ok(Self { root, ..manifest }),
-            false => Err(DecodeError::Malformed {
+        if is_sane {
+            Ok(Self { root, ..manifest })
+        } else {
+            Err(DecodeError::Malformed {
                 what: WHAT,
                 reason: "its root is not a directory, or it lists too many volumes or owners".into(),
-            }),
+            })
         }
     }
 

@@ -162,9 +162,10 @@ impl<'a> Finder<'a> {
 
     /// Refuses a node that needs more than it refers to.
     pub fn finish(self) -> Result<(), DecodeError> {
-        match self.met == [self.needs.chunks.len(), self.needs.nodes.len()] {
-            true => Ok(()),
-            false => Err(malformed("it lists chunks to which it does not refer")),
+        if self.met == [self.needs.chunks.len(), self.needs.nodes.len()] {
+            Ok(())
+        } else {
+            Err(malformed("it lists chunks to which it does not refer"))
         }
     }
 }
@@ -234,17 +235,19 @@ impl NodeKeys {
     /// Decrypts a node into its needs, codec and encoded body. The caller must then call [`NodeKeys::check`].
     pub fn open(&self, sealed: &[u8], reference: &ChunkRef) -> Result<(Needs, PayloadCodec, Vec<u8>), DecodeError> {
         let opened = open(sealed, reference)?;
-        match sealed.starts_with(&siv::seal(&self.keeper.0, b"", &derived(&reference.key).0)) {
-            true => Ok(opened),
-            false => Err(DecodeError::Forged { what: WHAT, reason: "its key does not decrypt it" }),
+        if sealed.starts_with(&siv::seal(&self.keeper.0, b"", &derived(&reference.key).0)) {
+            Ok(opened)
+        } else {
+            Err(DecodeError::Forged { what: WHAT, reason: "its key does not decrypt it" })
         }
     }
 
     /// Checks that the node yields the reference's message key.
     pub fn check(&self, node: &Node, reference: &ChunkRef) -> Result<(), DecodeError> {
-        match self.key(node) == reference.key {
-            true => Ok(()),
-            false => Err(DecodeError::Forged { what: WHAT, reason: "its key does not match its content" }),
+        if self.key(node) == reference.key {
+            Ok(())
+        } else {
+            Err(DecodeError::Forged { what: WHAT, reason: "its key does not match its content" })
         }
     }
 }

@@ -53,9 +53,10 @@ impl Entry {
     pub fn with_windows(mut self, change: impl FnOnce(&mut WindowsMetadata)) -> Self {
         let mut metadata = self.windows();
         change(&mut metadata);
-        match metadata == WindowsMetadata::default() {
-            true => self.more.remove(WINDOWS_TAG),
-            false => self.more.set(WINDOWS_TAG, &metadata),
+        if metadata == WindowsMetadata::default() {
+            self.more.remove(WINDOWS_TAG)
+        } else {
+            self.more.set(WINDOWS_TAG, &metadata)
         }
         self
     }

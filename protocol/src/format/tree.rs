@@ -135,9 +135,12 @@ impl Entry {
     /// Validates the extended attributes, contents and branches.
     pub(super) fn check(&self) -> Result<(), DecodeError> {
         check_xattrs(&self.xattrs)?;
-        self.contents().try_for_each(|content| match content.len() <= list::SHORT_MAX {
-            true => content::check(content),
-            false => Err(malformed("a file has more pieces than an entry holds")),
+        self.contents().try_for_each(|content| {
+            if content.len() <= list::SHORT_MAX {
+                content::check(content)
+            } else {
+                Err(malformed("a file has more pieces than an entry holds"))
+            }
         })?;
         match &self.what {
             What::File { len, content } if content::total(content) != *len => {
@@ -187,9 +190,10 @@ impl Default for Entry {
 
 /// Refuses branches that are unsorted or too many.
 fn check_branches(branches: &[Branch], most: usize) -> Result<(), DecodeError> {
-    match branches.len() <= most && branches.is_sorted_by(|a, b| a.first < b.first) {
-        true => Ok(()),
-        false => Err(malformed("its nodes are too many or out of order")),
+    if branches.len() <= most && branches.is_sorted_by(|a, b| a.first < b.first) {
+        Ok(())
+    } else {
+        Err(malformed("its nodes are too many or out of order"))
     }
 }
 
@@ -360,10 +364,7 @@ pub fn decode(node: &Node, branch: &Branch) -> Result<Names, DecodeError> {
         Names::Entries(entries) => entries.first().map(|entry| &entry.name),
         Names::Branches(branches) => branches.first().map(|branch| &branch.first),
     };
-    match first == Some(&branch.first) {
-        true => Ok(names),
-        false => Err(malformed("its first name is not the expected one")),
-    }
+    if first == Some(&branch.first) { Ok(names) } else { Err(malformed("its first name is not the expected one")) }
 }
 
 fn decode_branches(node: &Node, body: &[u8]) -> Result<Vec<Branch>, DecodeError> {

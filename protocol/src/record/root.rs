@@ -49,9 +49,10 @@ impl Keyset {
 
     fn line(&self) -> Result<Vec<Signed>, DecodeError> {
         let line: Vec<Signed> = self.more.read(WHAT, LINE)?.unwrap_or_default();
-        match line.len() < limits::ROOTS_MAX {
-            true => Ok(line),
-            false => Err(DecodeError::Malformed { what: WHAT, reason: format!("more than {}", limits::ROOTS_MAX) }),
+        if line.len() < limits::ROOTS_MAX {
+            Ok(line)
+        } else {
+            Err(DecodeError::Malformed { what: WHAT, reason: format!("more than {}", limits::ROOTS_MAX) })
         }
     }
 }

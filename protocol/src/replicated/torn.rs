@@ -24,9 +24,10 @@ impl ClientReport {
 
     /// The same report, with these numbers of torn files.
     pub fn with_torn_files(mut self, torn: TornFiles) -> Self {
-        match torn == TornFiles::default() {
-            true => self.more.remove(TAG),
-            false => self.more.set(TAG, &(torn.by_policy, torn.named)),
+        if torn == TornFiles::default() {
+            self.more.remove(TAG)
+        } else {
+            self.more.set(TAG, &(torn.by_policy, torn.named))
         }
         self
     }

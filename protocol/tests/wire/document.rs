@@ -87,9 +87,10 @@ fn declarations(source: &str) -> Vec<String> {
             serialized = line.contains("Serialize");
         } else if (line.starts_with("pub struct ") || line.starts_with("pub enum ")) && std::mem::take(&mut serialized)
         {
-            match line.ends_with('{') {
-                true => open = Some(vec![bare]),
-                false => found.push(words(&bare)),
+            if line.ends_with('{') {
+                open = Some(vec![bare]);
+            } else {
+                found.push(words(&bare))
             }
         }
     }

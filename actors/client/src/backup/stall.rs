@@ -46,11 +46,10 @@ pub async fn give_up(clock: &dyn Clock, progress: &Progress) -> RepoError {
         checks = if state() == before && progress.waiting().is_none() { checks + 1 } else { 0 };
     }
     let path = progress.last_access().path;
-    let cause = match path.as_os_str().is_empty() {
-        true => "check for a mount that hangs".into(),
-        false => {
-            format!("{} does not respond. If it is on a mount that hangs, repair or exclude the mount", path.display())
-        }
+    let cause = if path.as_os_str().is_empty() {
+        "check for a mount that hangs".into()
+    } else {
+        format!("{} does not respond. If it is on a mount that hangs, repair or exclude the mount", path.display())
     };
     RepoError::invalid(format!("the backup has made no progress for two hours: {cause}"))
 }

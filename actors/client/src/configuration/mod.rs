@@ -55,9 +55,12 @@ impl Verified {
         let cluster = trust.cluster();
         // A policy counts only if the signed index names the hash of what it says.
         let is_policy = |record: &SignedRecord| matches!(record.claims(), Some(Subject::Policy(_)));
-        let open = |record: SignedRecord| match self.0.contains(&record.hash()) || is_policy(&record) {
-            true => Record::reopen(record, &cluster),
-            false => Record::open(record, &cluster),
+        let open = |record: SignedRecord| {
+            if self.0.contains(&record.hash()) || is_policy(&record) {
+                Record::reopen(record, &cluster)
+            } else {
+                Record::open(record, &cluster)
+            }
         };
         Ok(signed.into_iter().map(open).collect::<Result<_, _>>()?)
     }

@@ -194,15 +194,16 @@ fn take_backup_lock(env: &Env, me: &str) -> Result<impl Sized + use<>, Failure> 
 
 fn unreachable_error(failures: &[Failure]) -> Failure {
     let each: Vec<&str> = failures.iter().map(|failure| failure.message.as_str()).collect();
-    match each.is_empty() {
-        true => Failure::invalid(
+    if each.is_empty() {
+        Failure::invalid(
             "this machine does not know the cluster's address: add --orchestrator HOST:PORT, as shown on the \
              recovery kit's page",
-        ),
-        false => Failure::retry(format!(
+        )
+    } else {
+        Failure::retry(format!(
             "no orchestrator responds: {}. Any orchestrator will do, as long as the cluster has a quorum. If they \
              are lost, restore without them: nuthatch restore --kit-file - --from-storage",
             each.join("; ")
-        )),
+        ))
     }
 }

@@ -76,11 +76,10 @@ fn copy_issues(storage: &StorageCopies, now: UnixMillis) -> Vec<(String, HealthI
     }
     for copy in &storage.copies {
         if copies::is_late(copy, now) {
-            let advice = match copy.settings.is_removable {
-                true => "Plug its disk in, and run `nuthatch storage copy run NAME`.",
-                false => {
-                    "`nuthatch storage copy list` shows its state, and `nuthatch storage copy run NAME` tries again."
-                }
+            let advice = if copy.settings.is_removable {
+                "Plug its disk in, and run `nuthatch storage copy run NAME`."
+            } else {
+                "`nuthatch storage copy list` shows its state, and `nuthatch storage copy run NAME` tries again."
             };
             add(about(copy), IssueKind::CopyLate, Severity::Warning, late_text(name, copy), advice);
         }

@@ -19,9 +19,10 @@ impl Ledger {
     /// Binds a command to the key certificate of the client with this TLS key. First keys need no wrapper.
     pub fn with_key_certificate(&self, key: &PublicKey, command: Command) -> Result<Command, Failure> {
         let authority = self.client_by_key(key).ok_or_else(replaced)?.authority;
-        Ok(match authority == FIRST || self.cluster_version() < cluster_version::FLEET {
-            true => command,
-            false => Command::UseKeyCertificate { authority, command: Blob(codec::encode(&command)) },
+        Ok(if authority == FIRST || self.cluster_version() < cluster_version::FLEET {
+            command
+        } else {
+            Command::UseKeyCertificate { authority, command: Blob(codec::encode(&command)) }
         })
     }
 
@@ -31,9 +32,10 @@ impl Ledger {
         self.check_cluster_version(&command)?;
         let client =
             command.caller().ok_or_else(|| Failure::invalid("this command is not one that a client can request"))?;
-        match self.enrollment(&client).is_some_and(|enrollment| enrollment.authority == authority) {
-            true => Ok(command),
-            false => Err(replaced()),
+        if self.enrollment(&client).is_some_and(|enrollment| enrollment.authority == authority) {
+            Ok(command)
+        } else {
+            Err(replaced())
         }
     }
 

@@ -93,9 +93,10 @@ impl Ledger {
             hasher.update(&PartHash::of(&key, &part).0);
             empty.put_part(&key, &part)?;
         }
-        match whole == Some(Hash(*hasher.finalize().as_bytes())) {
-            true => Ok(empty),
-            false => Err(DecodeError::Forged { what: "ledger", reason: "its parts do not match the sender's" }),
+        if whole == Some(Hash(*hasher.finalize().as_bytes())) {
+            Ok(empty)
+        } else {
+            Err(DecodeError::Forged { what: "ledger", reason: "its parts do not match the sender's" })
         }
     }
 }

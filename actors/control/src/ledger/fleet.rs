@@ -247,8 +247,9 @@ impl Ledger {
 pub fn check_report(report: &ClientReport) -> Result<(), Failure> {
     let is_plain = report.agent.len() <= 64
         && report.agent.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/.+-".contains(&byte));
-    match is_plain && codec::encode(report).len() <= limits::REPORT_BYTES_MAX {
-        true => Ok(()),
-        false => Err(Failure::invalid("this is not a valid client report")),
+    if is_plain && codec::encode(report).len() <= limits::REPORT_BYTES_MAX {
+        Ok(())
+    } else {
+        Err(Failure::invalid("this is not a valid client report"))
     }
 }

@@ -31,16 +31,18 @@ fn read_succession(signed: &Signed) -> Result<(Succession, KeyCertificate), Fail
     succession.more.understood(WHAT, &[]).map_err(refused)?;
     let authority = KeyCertificate::open(&succession.ring.authority).map_err(refused)?;
     let named = (ClusterId::of_root(&authority.root), authority.client, authority.commit);
-    match named == (succession.cluster, succession.client, succession.keys.commit) {
-        true => Ok((succession, authority)),
-        false => Err(Failure::denied("the recovery kit's key certificate does not match this client and its new keys")),
+    if named == (succession.cluster, succession.client, succession.keys.commit) {
+        Ok((succession, authority))
+    } else {
+        Err(Failure::denied("the recovery kit's key certificate does not match this client and its new keys"))
     }
 }
 
 fn check_len(what: &str, signed: &Signed) -> Result<(), Failure> {
-    match signed.body.len() <= limits::DEPOSITION_BYTES_MAX {
-        true => Ok(()),
-        false => Err(Failure::invalid(format!("the {what} is too long"))),
+    if signed.body.len() <= limits::DEPOSITION_BYTES_MAX {
+        Ok(())
+    } else {
+        Err(Failure::invalid(format!("the {what} is too long")))
     }
 }
 

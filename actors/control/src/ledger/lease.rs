@@ -301,9 +301,10 @@ impl Ledger {
     /// Ends a lease without a snapshot. Ending it again is no failure.
     pub(super) fn close(&mut self, place: LogPosition, client: &ClientId, id: &LeaseId) -> Result<(), Failure> {
         let Some((holder, repository)) = self.open.get(id).copied() else {
-            return match *id < self.lease_id(place)? {
-                true => Ok(()),
-                false => Err(Failure::not_found(format!("no lease {id} was ever granted"))),
+            return if *id < self.lease_id(place)? {
+                Ok(())
+            } else {
+                Err(Failure::not_found(format!("no lease {id} was ever granted")))
             };
         };
         if holder != *client {
@@ -323,10 +324,7 @@ impl Ledger {
     pub fn ended(&self, client: &ClientId, lease: &LeaseId) -> Failure {
         let granted_last = || self.chains(client).filter_map(Chain::granted_last);
         let newest = self.open.contains_key(lease) || granted_last().any(|last| last == *lease);
-        match !newest && granted_last().any(|last| last > *lease) {
-            true => superseded(lease),
-            false => fenced(lease),
-        }
+        if !newest && granted_last().any(|last| last > *lease) { superseded(lease) } else { fenced(lease) }
     }
 
     /// The data that an open lease may reuse, as of its grant. Segments published since then stand in for those they

@@ -238,9 +238,10 @@ impl Ledger {
     }
 
     fn check_policy(&self, policy: u64) -> Result<(), Failure> {
-        match policy == self.policy_entry() {
-            true => Ok(()),
-            false => Err(Failure::retry("the policies changed while retention was evaluated")),
+        if policy == self.policy_entry() {
+            Ok(())
+        } else {
+            Err(Failure::retry("the policies changed while retention was evaluated"))
         }
     }
 

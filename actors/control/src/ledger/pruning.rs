@@ -423,9 +423,10 @@ impl Ledger {
     }
 
     fn check_member(&self, client: &ClientId, domain: &DomainId) -> Result<(), Failure> {
-        match self.enrollment(client).is_some_and(|enrollment| enrollment.domain == *domain) {
-            true => Ok(()),
-            false => Err(Failure::invalid(format!("client {} is not a member of this domain", client.short()))),
+        if self.enrollment(client).is_some_and(|enrollment| enrollment.domain == *domain) {
+            Ok(())
+        } else {
+            Err(Failure::invalid(format!("client {} is not a member of this domain", client.short())))
         }
     }
 }

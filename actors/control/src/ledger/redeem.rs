@@ -151,9 +151,10 @@ impl Ledger {
     ) -> Result<KitKeys, Failure> {
         let authority = KeyCertificate::open(signed).map_err(refused)?;
         let named = (ClusterId::of_root(&authority.root), authority.client, authority.number, authority.commit);
-        match named == (self.cluster, *client, 1, keys.commit) {
-            true => Ok(authority.kit),
-            false => Err(Failure::denied("the recovery kit's key certificate does not match this client and its keys")),
+        if named == (self.cluster, *client, 1, keys.commit) {
+            Ok(authority.kit)
+        } else {
+            Err(Failure::denied("the recovery kit's key certificate does not match this client and its keys"))
         }
     }
 

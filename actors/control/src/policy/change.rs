@@ -133,10 +133,7 @@ fn edit_list(before: Option<Value>, edits: &[&Edit]) -> Value {
     }
     [&mut add, &mut remove].into_iter().for_each(|items| items.retain(|item| !edited.contains(item)));
     for (item, is_in) in last_edits.into_iter().rev() {
-        match is_in {
-            true => add.push(item.clone()),
-            false => remove.extend((!replace).then(|| item.clone())),
-        }
+        if is_in { add.push(item.clone()) } else { remove.extend((!replace).then(|| item.clone())) }
     }
     Value::List { replace, remove, add }
 }

@@ -96,11 +96,10 @@ impl Layers {
         let ancestors: Vec<&str> = path.ancestors().filter_map(Path::to_str).collect();
         for above in ancestors.into_iter().rev() {
             for (selector, layer) in &self.layers {
-                let sections: Vec<_> = match self.system.ignores_case() {
-                    true => {
-                        layer.paths.iter().filter(|(name, _)| systems::is_same_ignoring_case(name, above)).collect()
-                    }
-                    false => layer.paths.get_key_value(above).into_iter().collect(),
+                let sections: Vec<_> = if self.system.ignores_case() {
+                    layer.paths.iter().filter(|(name, _)| systems::is_same_ignoring_case(name, above)).collect()
+                } else {
+                    layer.paths.get_key_value(above).into_iter().collect()
                 };
                 for (name, settings) in sections {
                     resolved.merge_all(settings, &Origin::Policy(selector.clone(), Some(name.clone())));

@@ -26,10 +26,7 @@ pub fn switch(text: &str) -> Result<String, String> {
 
 /// Converts a duration. A single word is taken for a keyword of the field, such as `never`.
 pub fn duration(text: &str) -> Result<String, String> {
-    match text.chars().all(char::is_alphabetic) {
-        true => keyword(text),
-        false => units::duration(text).map(units::duration_text),
-    }
+    if text.chars().all(char::is_alphabetic) { keyword(text) } else { units::duration(text).map(units::duration_text) }
 }
 
 pub fn keep_duration(text: &str) -> Result<String, String> {
@@ -65,11 +62,10 @@ pub fn path(text: &str) -> Result<String, String> {
     }
     let text = systems::windows_path(text).unwrap_or_else(|| text.into());
     let names: Vec<&str> = text.split('/').filter(|name| !["", "."].contains(name)).collect();
-    match text.starts_with('/') && !names.contains(&"..") {
-        true => Ok(format!("/{}", names.join("/"))),
-        false => {
-            Err(r"write an absolute path: it begins with a slash or a drive such as C:\, and has no .. in it".into())
-        }
+    if text.starts_with('/') && !names.contains(&"..") {
+        Ok(format!("/{}", names.join("/")))
+    } else {
+        Err(r"write an absolute path: it begins with a slash or a drive such as C:\, and has no .. in it".into())
     }
 }
 

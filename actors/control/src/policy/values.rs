@@ -128,12 +128,10 @@ impl Overdue {
 /// Parses an absolute path in canonical form.
 pub fn path(text: &str) -> Result<PathBuf, String> {
     let is_plain = |rest: &str| rest.is_empty() || rest.split('/').all(|name| !["", ".", ".."].contains(&name));
-    match text.strip_prefix('/').is_some_and(is_plain) && !text.contains('\0') {
-        true => Ok(text.into()),
-        false => {
-            Err("a path must begin with a slash, must not end with one, and must not contain . or .. as a component"
-                .into())
-        }
+    if text.strip_prefix('/').is_some_and(is_plain) && !text.contains('\0') {
+        Ok(text.into())
+    } else {
+        Err("a path must begin with a slash, must not end with one, and must not contain . or .. as a component".into())
     }
 }
 
@@ -172,9 +170,10 @@ pub fn action(text: &str) -> Result<String, String> {
 }
 
 pub fn name(text: &str) -> Result<String, String> {
-    match (1..=limits::LABEL_BYTES_MAX).contains(&text.len()) && !text.chars().any(char::is_control) {
-        true => Ok(text.into()),
-        false => Err(format!("a name must have 1 to {} bytes and no control characters", limits::LABEL_BYTES_MAX)),
+    if (1..=limits::LABEL_BYTES_MAX).contains(&text.len()) && !text.chars().any(char::is_control) {
+        Ok(text.into())
+    } else {
+        Err(format!("a name must have 1 to {} bytes and no control characters", limits::LABEL_BYTES_MAX))
     }
 }
 
@@ -247,9 +246,10 @@ pub fn keep_count(text: &str) -> Result<u32, String> {
 /// Refuses minutes. To restic, `6m` means six months, and taking it for minutes would expire nearly every snapshot.
 pub fn refuse_minutes(text: &str) -> Result<(), String> {
     let mut units = text.split(|letter: char| !letter.is_alphabetic());
-    match units.any(|unit| unit.eq_ignore_ascii_case("m")) {
-        true => Err("`m` could mean minutes or months: write `mo` for months, or use hours or days".into()),
-        false => Ok(()),
+    if units.any(|unit| unit.eq_ignore_ascii_case("m")) {
+        Err("`m` could mean minutes or months: write `mo` for months, or use hours or days".into())
+    } else {
+        Ok(())
     }
 }
 

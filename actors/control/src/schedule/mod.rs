@@ -84,9 +84,10 @@ impl Schedule {
             }
         }
         let never = |rule: &Rule| matches!(rule, Rule::At(calendar) if calendar.after(civil(&TimeZone::UTC, UnixMillis(0))).is_none() && calendar.after(civil(&TimeZone::UTC, SAMPLE)).is_none());
-        match rules.iter().any(never) {
-            true => Err("this date never occurs".into()),
-            false => Ok(Self { text: text.into(), rules }),
+        if rules.iter().any(never) {
+            Err("this date never occurs".into())
+        } else {
+            Ok(Self { text: text.into(), rules })
         }
     }
 

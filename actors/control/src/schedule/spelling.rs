@@ -81,10 +81,11 @@ fn calendar(text: &str) -> Result<String, String> {
     if let Some(word) = words.next() {
         return Err(format!("unexpected {word:?} after the time; to set a time zone, use the field time_zone"));
     }
-    let times = match times.contains(['*', '/']) || times.contains("..") {
+    let times = if times.contains(['*', '/']) || times.contains("..") {
         // This is a pattern of systemd, such as `8..17:0/15`.
-        true => vec![times.to_owned()],
-        false => times.split(',').map(time_of_day).collect::<Result<_, _>>()?,
+        vec![times.to_owned()]
+    } else {
+        times.split(',').map(time_of_day).collect::<Result<_, _>>()?
     };
     let rule = |time: &String| {
         let words = [days.as_str(), date.unwrap_or_default(), time];

@@ -33,10 +33,11 @@ impl ForgetSelection<'_> {
             match it.mark {
                 None => is_named || is_expired,
                 Some(Mark::Forgotten(known)) if known.purged.is_none() && known.by != ForgottenBy::AdminNow => {
-                    match self.now {
-                        true => is_named || is_expired || self.forgotten,
+                    if self.now {
+                        is_named || is_expired || self.forgotten
+                    } else {
                         // A change of the policy would bring an expired snapshot back.
-                        false => is_named && matches!(known.by, ForgottenBy::Policy(_)),
+                        is_named && matches!(known.by, ForgottenBy::Policy(_))
                     }
                 }
                 Some(_) => false,

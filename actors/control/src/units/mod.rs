@@ -155,9 +155,10 @@ fn strip_unit<'a>(text: &'a str, endings: &[&str]) -> Option<&'a str> {
 /// Refuses a comma between digits: `1,500` is one and a half in some countries and fifteen hundred in others.
 fn refuse_comma(text: &str) -> Result<(), String> {
     let is_in_number = |three: &[u8]| three[0].is_ascii_digit() && three[1] == b',' && three[2].is_ascii_digit();
-    match text.as_bytes().windows(3).any(is_in_number) {
-        true => Err(format!("the comma in {text:?} is ambiguous: write a decimal point, and no thousands separator")),
-        false => Ok(()),
+    if text.as_bytes().windows(3).any(is_in_number) {
+        Err(format!("the comma in {text:?} is ambiguous: write a decimal point, and no thousands separator"))
+    } else {
+        Ok(())
     }
 }
 

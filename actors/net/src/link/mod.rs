@@ -156,11 +156,12 @@ impl Link {
         let first = self.call(call.clone()).await?;
         self.fail_over(&self.report()).await;
         let second = self.call(call).await?;
-        match first.tags == second.tags {
-            true => Ok(second),
-            false => Err(Failure::retry(
+        if first.tags == second.tags {
+            Ok(second)
+        } else {
+            Err(Failure::retry(
                 "two orchestrators report different tags for this client: one of them may be compromised",
-            )),
+            ))
         }
     }
 
@@ -461,14 +462,13 @@ impl Link {
 async fn why_idle(peer: &Peer, address: &str) -> Failure {
     let seen = peer.call(Inspect {}, DIAL_TIMEOUT).await;
     let is_unfit = seen.is_ok_and(|seen| seen.readiness == Readiness::Unfit);
-    Failure::retry(match is_unfit {
-        true => {
-            format!(
-                "the node at {address} is running, but cannot join the cluster with its current data directory: see \
+    Failure::retry(if is_unfit {
+        format!(
+            "the node at {address} is running, but cannot join the cluster with its current data directory: see \
                  its log"
-            )
-        }
-        false => format!("the node at {address} does not belong to a cluster yet"),
+        )
+    } else {
+        format!("the node at {address} does not belong to a cluster yet")
     })
 }
 

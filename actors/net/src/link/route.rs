@@ -46,9 +46,10 @@ impl LastRoute {
         if *self == Self::load(env) {
             return;
         }
-        let is_saved = match *self == Self::default() {
-            true => env.disk.remove(FILE).is_ok(),
-            false => small_file::write(&*env.disk, FILE, self).is_ok(),
+        let is_saved = if *self == Self::default() {
+            env.disk.remove(FILE).is_ok()
+        } else {
+            small_file::write(&*env.disk, FILE, self).is_ok()
         };
         tracing::debug!(route = %self.route(), problem = ?self.problem, is_saved, "the route has changed");
     }

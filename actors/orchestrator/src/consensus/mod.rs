@@ -137,10 +137,8 @@ impl Log {
         let forgeries = Forgeries::open(env)?;
         let machine = Machine::restore(store.clone(), forgeries.clone(), env.clock.clone(), progress);
         let ledger = machine.ledger();
-        let (entries_per_snapshot, entries_kept) = match probe::buggify(Point::SnapshotEarly) {
-            true => (8, 2),
-            false => (ENTRIES_PER_SNAPSHOT, ENTRIES_KEPT),
-        };
+        let (entries_per_snapshot, entries_kept) =
+            if probe::buggify(Point::SnapshotEarly) { (8, 2) } else { (ENTRIES_PER_SNAPSHOT, ENTRIES_KEPT) };
         let config = Config {
             cluster_name: "nuthatch".into(),
             heartbeat_interval: HEARTBEAT_MS,

@@ -87,9 +87,10 @@ impl Task {
     /// The location's state in the ledger. It fails if another leader has claimed the location.
     pub fn state(&self) -> Result<LocationState, Failure> {
         let state = self.context.log.ledger().read().location_state(&self.repository(), self.own.location.slot);
-        match state.claim == Some(self.claim) {
-            true => Ok(state),
-            false => Err(Failure::fenced("another leader has taken over this location")),
+        if state.claim == Some(self.claim) {
+            Ok(state)
+        } else {
+            Err(Failure::fenced("another leader has taken over this location"))
         }
     }
 
@@ -160,9 +161,10 @@ impl Task {
     async fn check_claim(&self) -> Result<(), Failure> {
         self.context.log.sync().await?;
         self.state()?;
-        match self.context.records.set().read().storage(&self.repository()) == Some(&self.storage) {
-            true => Ok(()),
-            false => Err(Failure::fenced("the locations of the storage have changed")),
+        if self.context.records.set().read().storage(&self.repository()) == Some(&self.storage) {
+            Ok(())
+        } else {
+            Err(Failure::fenced("the locations of the storage have changed"))
         }
     }
 

@@ -109,9 +109,10 @@ impl Task {
 
     async fn list_copy(&self) -> Result<Listing, Failure> {
         // Clients may still be writing to a former primary.
-        match is_just_promoted(&self.primary.location, self.context.now()) {
-            true => self.own.list_all().await,
-            false => self.own.list_all_unordered().await,
+        if is_just_promoted(&self.primary.location, self.context.now()) {
+            self.own.list_all().await
+        } else {
+            self.own.list_all_unordered().await
         }
     }
 

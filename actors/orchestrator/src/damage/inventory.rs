@@ -428,9 +428,12 @@ async fn compare(
                             Err(failure) => unread = Some(failure),
                         }
                     }
-                    Ok(packs) => packs.iter().flatten().for_each(|pack| match by_word {
-                        true => miss(store.pack(pack.name).into(), true),
-                        false => miss(Wanted::pack(store, pack), false),
+                    Ok(packs) => packs.iter().flatten().for_each(|pack| {
+                        if by_word {
+                            miss(store.pack(pack.name).into(), true)
+                        } else {
+                            miss(Wanted::pack(store, pack), false)
+                        }
                     }),
                     // Continue with the other segments.
                     Err(failure) => unread = Some(failure),

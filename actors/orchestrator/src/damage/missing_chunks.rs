@@ -262,8 +262,9 @@ impl<'a> MissingChunkFinder<'a> {
 }
 
 pub fn check(ids: usize) -> Result<(), Failure> {
-    match ids <= IDS_MAX {
-        true => Ok(()),
-        false => Err(Failure::invalid("a snapshot refers to too many chunks at once to be checked")),
+    if ids <= IDS_MAX {
+        Ok(())
+    } else {
+        Err(Failure::invalid("a snapshot refers to too many chunks at once to be checked"))
     }
 }

@@ -79,10 +79,13 @@ pub async fn publish(
                 round.aside.never(piece);
                 continue;
             }
-            Err(failure) => match round.failed(piece, failure).await? {
-                true => continue,
-                false => break,
-            },
+            Err(failure) => {
+                if round.failed(piece, failure).await? {
+                    continue;
+                } else {
+                    break;
+                }
+            }
         }
         publication.covers_own.push((client, name));
         if rows.len() >= limits::SEGMENT_ROWS_MAX {

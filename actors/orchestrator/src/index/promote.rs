@@ -126,9 +126,10 @@ pub async fn locations(
         let pack = PackRow { name, len: bytes.len() as u32, tail };
         let location = |row: pack::Row| {
             let sealed = bytes.get(row.offset as usize..row.offset as usize + row.len as usize).unwrap_or_default();
-            match *blake3::hash(sealed).as_bytes() == row.id.0 {
-                true => Ok(Location { id: row.id, pack, offset: row.offset, len: row.len }),
-                false => Err(format!("chunk {} is not at the offset given in the table of contents", row.id)),
+            if *blake3::hash(sealed).as_bytes() == row.id.0 {
+                Ok(Location { id: row.id, pack, offset: row.offset, len: row.len })
+            } else {
+                Err(format!("chunk {} is not at the offset given in the table of contents", row.id))
             }
         };
         Ok(rows.into_iter().map(location).collect())

@@ -63,10 +63,13 @@ pub async fn mend(
                     tracing::error!(%client, %lease, "a client has uploaded too many invalid objects; ignoring them");
                 }
             }
-            Err(failure) => match round.failed(Piece::Lost(client, lease), failure).await? {
-                true => continue,
-                false => break,
-            },
+            Err(failure) => {
+                if round.failed(Piece::Lost(client, lease), failure).await? {
+                    continue;
+                } else {
+                    break;
+                }
+            }
         }
         mends.push((client, lease));
         round.begin();

@@ -237,12 +237,13 @@ impl DomainStore {
         };
         let hashed = bytes.clone();
         let hash = self.run(move || Sha256::of(&hashed)).await;
-        match hash == key.name.hash {
-            true => Ok(Read::Sound(bytes)),
-            false => Ok(Read::Bad {
+        if hash == key.name.hash {
+            Ok(Read::Sound(bytes))
+        } else {
+            Ok(Read::Bad {
                 doubt: Suspect { key, is_missing: false },
                 reason: "its content does not match the hash in its name".into(),
-            }),
+            })
         }
     }
 

@@ -114,9 +114,10 @@ impl<'a> Run<'a> {
         if primary_slot(self.context, &self.store.repository) != self.primary {
             return Err(Failure::fenced("a copy was promoted during the prune; the next run continues there"));
         }
-        match self.reuse(|reuse| reuse.pruning().run()) == Some(self.claim) {
-            true => Ok(()),
-            false => Err(Failure::fenced("another prune run has taken over")),
+        if self.reuse(|reuse| reuse.pruning().run()) == Some(self.claim) {
+            Ok(())
+        } else {
+            Err(Failure::fenced("another prune run has taken over"))
         }
     }
 }
@@ -162,9 +163,10 @@ pub async fn measure(
     let store = DomainStore::open(context, repository, domain)?;
     let strays = strays::find(context, &store).await?;
     let mut census = census::take(context, &store, Some(options), &Activity::default()).await?;
-    census.usage.blocked = match is_archive(context, &repository) {
-        true => Some(archive::CANNOT_PRUNE.into()),
-        false => strays::check_known(context, &strays, options).err().map(|it| it.message).or(census.usage.blocked),
+    census.usage.blocked = if is_archive(context, &repository) {
+        Some(archive::CANNOT_PRUNE.into())
+    } else {
+        strays::check_known(context, &strays, options).err().map(|it| it.message).or(census.usage.blocked)
     };
     let plan = census.plan(&store, options).await?;
     census.record(context, &store, request, &plan).await

@@ -26,9 +26,10 @@ pub async fn find(context: &Context, store: &DomainStore) -> Result<StrayCommits
     context.log.sync().await?;
     let mut strays = context.log.ledger().read().stray_commits(&store.repository, &store.domain, &listed);
     for key in std::mem::take(&mut strays.interrupted) {
-        match may_be_lost_snapshot(context, store, key).await? {
-            true => strays.unknown.push(key),
-            false => strays.interrupted.push(key),
+        if may_be_lost_snapshot(context, store, key).await? {
+            strays.unknown.push(key)
+        } else {
+            strays.interrupted.push(key)
         }
     }
     if !strays.unknown.is_empty() {

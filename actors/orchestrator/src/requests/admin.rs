@@ -148,21 +148,23 @@ pub fn get_records(context: &Context, caller: &Caller<'_>, call: &wire::GetRecor
         let is_public = |record: &&Record| {
             !matches!(record.subject(), Subject::Secret(SecretId::StorageMinting(_) | SecretId::StorageLocation(..)))
         };
-        return match call.all {
-            true => page(&mut records.iter().filter(is_public)),
+        return if call.all {
+            page(&mut records.iter().filter(is_public))
+        } else {
             // There is one for each client, and for each change of a policy.
-            false => page(
+            page(
                 &mut records
                     .winners()
                     .filter(is_public)
                     .filter(|record| !matches!(record.subject(), Subject::MemberSecrets(_) | Subject::Policy(_))),
-            ),
+            )
         };
     }
     let subjects: BTreeSet<Subject> = call.subjects.iter().copied().collect();
-    match call.all {
-        true => page(&mut subjects.into_iter().flat_map(|subject| records.about(subject))),
-        false => page(&mut subjects.iter().filter_map(|subject| records.winner(subject))),
+    if call.all {
+        page(&mut subjects.into_iter().flat_map(|subject| records.about(subject)))
+    } else {
+        page(&mut subjects.iter().filter_map(|subject| records.winner(subject)))
     }
 }
 

@@ -27,20 +27,22 @@ pub async fn redeem(context: &Context, caller: &Caller<'_>, call: wire::Redeem) 
     }
     let subject = Subject::Token(redemption.token);
     let known = || context.records.set().read().winner(&subject).map(|record| record.signed().clone());
-    let terms = match known() {
-        Some(terms) => terms,
-        None => {
-            let all_answered = fetch(context, &subject).await;
-            known().ok_or_else(|| match all_answered {
-                true => Failure::not_found("this cluster does not know the token"),
-                // The token's record may have reached only one orchestrator.
-                false => Failure::retry(
+    let terms =
+        match known() {
+            Some(terms) => terms,
+            None => {
+                let all_answered = fetch(context, &subject).await;
+                known().ok_or_else(|| if all_answered {
+Failure::not_found("this cluster does not know the token")
+} else {
+// The token's record may have reached only one orchestrator.
+Failure::retry(
                     "no reachable orchestrator knows the token, but an offline one may: try again when all of them \
                      are running",
-                ),
-            })?
-        }
-    };
+                )
+})?
+            }
+        };
     if context.records.set().read().token_revoked(&redemption.token) {
         return Err(Failure::denied("the token was revoked: ask an admin for a new one"));
     }

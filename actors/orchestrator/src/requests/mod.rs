@@ -303,12 +303,13 @@ pub async fn await_cluster_version(context: &Context, level: u8) -> Result<(), F
         context.env.clock.sleep(VERSION_POLL_INTERVAL).await;
     }
     context.log.sync().await?;
-    match context.log.ledger().read().cluster_version() >= level {
-        true => Ok(()),
-        false => Err(Failure::invalid(
+    if context.log.ledger().read().cluster_version() >= level {
+        Ok(())
+    } else {
+        Err(Failure::invalid(
             "not all orchestrators support this yet: upgrade nuthatch on them, and make sure that all of them are \
              running",
-        )),
+        ))
     }
 }
 
@@ -394,9 +395,10 @@ impl Busy {
 
     /// Gives a client its turn, unless it has it.
     pub fn begin(&self, client: ClientId) -> Result<Turn, Failure> {
-        match self.clients().insert(client) {
-            true => Ok(Turn(self.clone(), client)),
-            false => Err(Failure::retry("an earlier request of the same kind from this client is still in progress")),
+        if self.clients().insert(client) {
+            Ok(Turn(self.clone(), client))
+        } else {
+            Err(Failure::retry("an earlier request of the same kind from this client is still in progress"))
         }
     }
 }

@@ -66,9 +66,10 @@ impl Matcher {
             .iter()
             .map(|(_, place)| Patterns::parse(&place.patterns, rules.ignores_case))
             .collect::<Result<_, _>>()?;
-        let command_line = match rules.ignores_case {
-            true => Patterns::parse(&[&rules.patterns[..], &rules.caseless_patterns[..]].concat(), true)?,
-            false => Patterns::parse_mixed(&rules.patterns, &rules.caseless_patterns)?,
+        let command_line = if rules.ignores_case {
+            Patterns::parse(&[&rules.patterns[..], &rules.caseless_patterns[..]].concat(), true)?
+        } else {
+            Patterns::parse_mixed(&rules.patterns, &rules.caseless_patterns)?
         };
         let always_read = FilePatterns::new(rules, |place| &place.always_read)?;
         let allow_inconsistent = FilePatterns::new(rules, |place| &place.allow_inconsistent)?;

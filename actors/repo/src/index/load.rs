@@ -102,9 +102,10 @@ impl Index {
             return Ok(rows);
         }
         let cache_name = self.block_name::<R>(&opened.name, number);
-        let cached = match self.context.damaged.spares_cached(&opened.name) {
-            true => self.context.cache.get(&cache_name).await,
-            false => None,
+        let cached = if self.context.damaged.spares_cached(&opened.name) {
+            self.context.cache.get(&cache_name).await
+        } else {
+            None
         };
         let rows = match cached.and_then(|bytes| opened.segment.open_block(number, &bytes).ok()) {
             Some(rows) => rows,

@@ -37,9 +37,10 @@ impl CaseSensitivity {
         if self.names.is_none() {
             self.names.insert(destination.directory.names()?).sort();
         }
-        match self.names.as_ref().is_some_and(|names| names.has(name)) {
-            true => Ok(()),
-            false => Err(io::Error::new(io::ErrorKind::AlreadyExists, SAME)),
+        if self.names.as_ref().is_some_and(|names| names.has(name)) {
+            Ok(())
+        } else {
+            Err(io::Error::new(io::ErrorKind::AlreadyExists, SAME))
         }
     }
 }

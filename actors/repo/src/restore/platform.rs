@@ -42,9 +42,10 @@ impl Platform {
     /// The path at which an entry is restored, given its stored names below `target`. Fails if the target cannot hold
     /// the last name.
     pub fn destination(self, target: &Path, stored: &Path) -> io::Result<PathBuf> {
-        let path = match self.has_drives {
-            true => target.join(paths::with_drive_directory(paths::below(stored, target))),
-            false => stored.to_path_buf(),
+        let path = if self.has_drives {
+            target.join(paths::with_drive_directory(paths::below(stored, target)))
+        } else {
+            stored.to_path_buf()
         };
         if self.target == System::Windows {
             let name = Name::last_of(&path)?;

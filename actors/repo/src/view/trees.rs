@@ -107,10 +107,8 @@ impl TreeReader {
         };
         let mut tried = vec![first];
         for asks_packs in [false, true] {
-            let homes = match asks_packs {
-                false => self.index.homes(id).await?,
-                true => self.index.locations_from_packs(id).await?,
-            };
+            let homes =
+                if asks_packs { self.index.locations_from_packs(id).await? } else { self.index.homes(id).await? };
             for home in homes {
                 if tried.contains(&home) {
                     continue;
@@ -214,14 +212,15 @@ impl TreeReader {
 
     /// The chunks that a node needs.
     pub async fn needs(&self, id: &ChunkId) -> Result<Needs, RepoError> {
-        let open = &mut |sealed: &[u8]| match chunk::id_of(sealed) == *id {
-            true => {
+        let open = &mut |sealed: &[u8]| {
+            if chunk::id_of(sealed) == *id {
                 let secrets = &self.context.keys.secrets;
                 let earlier = || secrets.all_own().skip(1).find_map(|own| node::needs(own.nodes.keeper(), sealed).ok());
                 let needs = node::needs(secrets.own.nodes.keeper(), sealed).or_else(|error| earlier().ok_or(error));
                 needs.map_err(|error| RepoError::decoding(format_args!("tree {id}"), error))
+            } else {
+                Err(RepoError::corrupt(format!("the bytes of tree {id} do not match its id")))
             }
-            false => Err(RepoError::corrupt(format!("the bytes of tree {id} do not match its id"))),
         };
         self.read(id, open).await
     }

@@ -261,9 +261,10 @@ impl MemoryFiles {
     pub fn map(&self, path: impl AsRef<Path>, mapped: bool) {
         let mut tree = self.tree.lock().unwrap();
         let inode = tree.names[path.as_ref()];
-        match mapped {
-            true => tree.mapped.insert(inode),
-            false => tree.mapped.remove(&inode),
+        if mapped {
+            tree.mapped.insert(inode)
+        } else {
+            tree.mapped.remove(&inode)
         };
     }
 

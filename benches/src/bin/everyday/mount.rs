@@ -153,9 +153,10 @@ fn tar(directory: &Path) -> Result<(u64, Duration), BenchError> {
     command.args(["-c", "-f", "-", "-C"]).arg(directory).arg(".").stdout(Stdio::piped());
     let mut child = command.spawn().map_err(failed)?;
     let bytes = child.stdout.take().map_or(Ok(0), |mut archive| io::copy(&mut archive, &mut io::sink()));
-    match child.wait().map_err(failed)?.success() {
-        true => Ok((bytes.map_err(failed)?, started.elapsed())),
-        false => Err(failed(io::Error::other("tar failed"))),
+    if child.wait().map_err(failed)?.success() {
+        Ok((bytes.map_err(failed)?, started.elapsed()))
+    } else {
+        Err(failed(io::Error::other("tar failed")))
     }
 }
 

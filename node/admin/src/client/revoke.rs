@@ -83,15 +83,19 @@ async fn revoke(session: &OperatorSession, args: &Args, output: Output) -> Resul
     };
     let uses_left = human::counted(report.token_left.into(), "more machine");
     let mut would = vec![
-        match args.keys_only {
-            true => format!("revoke the keys of {called}; its recovery kit lets another machine take over"),
-            false => format!("revoke {called} permanently; no machine can take over (--keys-only allows that)"),
+        if args.keys_only {
+            format!("revoke the keys of {called}; its recovery kit lets another machine take over")
+        } else {
+            format!("revoke {called} permanently; no machine can take over (--keys-only allows that)")
         },
         format!("keep its {}", human::counted(client.snapshots, "snapshot")),
     ];
-    would.extend(token.as_ref().map(tokens::called).map(|token| match args.with_token {
-        true => format!("revoke its token {token}, which could enroll {uses_left}"),
-        false => format!("keep its token {token}, with which anyone can enroll again (--with-token revokes it)"),
+    would.extend(token.as_ref().map(tokens::called).map(|token| {
+        if args.with_token {
+            format!("revoke its token {token}, which could enroll {uses_left}")
+        } else {
+            format!("keep its token {token}, with which anyone can enroll again (--with-token revokes it)")
+        }
     }));
     if !choose::decided(output, args.yes, &would, &report) {
         return Ok(());
@@ -100,9 +104,10 @@ async fn revoke(session: &OperatorSession, args: &Args, output: Output) -> Resul
     if let Some(token) = token.as_ref().filter(|_| args.with_token) {
         session.operator.revoke_token(token.token, &args.reason).await?;
     }
-    match args.keys_only {
-        true => session.operator.revoke_keys(&client.enrollment, &args.reason).await?,
-        false => session.operator.revoke_client(id, &args.reason).await?,
+    if args.keys_only {
+        session.operator.revoke_keys(&client.enrollment, &args.reason).await?
+    } else {
+        session.operator.revoke_client(id, &args.reason).await?
     }
     output.result(report, || format!("Revoked {}{called}.", if args.keys_only { "the keys of " } else { "" }));
     if args.keys_only {

@@ -136,10 +136,11 @@ fn requested(path: &Path) -> Result<Vec<Requested>, CliError> {
             None => all.push(Requested { client, name: name.trim().into(), rings: vec![ring] }),
         }
     }
-    match all.is_empty() {
-        false => Ok(all),
-        true => Err(CliError::invalid(format!("{} is not an escrow request", text::safe_path(path)))
-            .hint("An admin can create one: nuthatch escrow request")),
+    if all.is_empty() {
+        Err(CliError::invalid(format!("{} is not an escrow request", text::safe_path(path)))
+            .hint("An admin can create one: nuthatch escrow request"))
+    } else {
+        Ok(all)
     }
 }
 

@@ -94,9 +94,10 @@ pub(super) async fn run(args: &Args, output: Output) -> Result<Exit, CliError> {
 /// Parses `[SNAPSHOT:]PATH`. A colon after a leading slash or a drive letter belongs to the path.
 fn parse(text: &std::ffi::OsStr) -> Result<RestoreSource, CliError> {
     let whole = from_typed(text);
-    let address = match whole.is_absolute() {
-        true => SnapshotAddress { snapshot: SnapshotRef::Latest, path: Some(whole) },
-        false => SnapshotAddress::parse(text),
+    let address = if whole.is_absolute() {
+        SnapshotAddress { snapshot: SnapshotRef::Latest, path: Some(whole) }
+    } else {
+        SnapshotAddress::parse(text)
     };
     let example = "Write an absolute path on the client, such as /home/ada/report.odt or latest~1:/home/ada.";
     let path = address.path.ok_or_else(|| CliError::usage(format!("{text:?} names no path")).hint(example))?;

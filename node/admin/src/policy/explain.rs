@@ -108,9 +108,10 @@ impl ClientPolicies {
 /// Normalizes a path on a client, which must be absolute.
 pub fn absolute(path: &str) -> Result<PathBuf, CliError> {
     let stored = from_typed(path.as_ref());
-    match stored.is_absolute() && stored.components().all(|part| part != Component::ParentDir) {
-        true => Ok(stored.components().collect()),
-        false => Err(CliError::usage(format!("{path:?} must be an absolute path that does not contain \"..\""))),
+    if stored.is_absolute() && stored.components().all(|part| part != Component::ParentDir) {
+        Ok(stored.components().collect())
+    } else {
+        Err(CliError::usage(format!("{path:?} must be an absolute path that does not contain \"..\"")))
     }
 }
 

@@ -113,9 +113,12 @@ pub(super) async fn diff(args: DiffArgs, output: Output) -> Result<(), CliError>
     })
     .await?;
     let DiffReport { from, to, changes } = &report;
-    output.result(&report, || match changes.is_empty() {
-        true => format!("Revisions {from} and {to} are identical."),
-        false => format!("Changes from revision {from} to {to}:\n{}", differences_text(changes)),
+    output.result(&report, || {
+        if changes.is_empty() {
+            format!("Revisions {from} and {to} are identical.")
+        } else {
+            format!("Changes from revision {from} to {to}:\n{}", differences_text(changes))
+        }
     });
     Ok(())
 }

@@ -90,9 +90,12 @@ pub async fn get(args: GetArgs, output: Output) -> Result<(), CliError> {
     let layer = policies.remove(&selector).unwrap_or_default();
     let toml = policy_text::write(&layer);
     let report = GetReport { who: &args.who, number, toml: &toml, settings: policy_text::lines(&layer) };
-    output.result(report, || match layer.is_empty() {
-        true => "# This policy has no settings.".into(),
-        false => toml.lines().map(|line| format!("{}\n", text::safe(line))).collect(),
+    output.result(report, || {
+        if layer.is_empty() {
+            "# This policy has no settings.".into()
+        } else {
+            toml.lines().map(|line| format!("{}\n", text::safe(line))).collect()
+        }
     });
     Ok(())
 }

@@ -190,10 +190,7 @@ impl Export {
 
     /// Returns the next bytes of the output, or `None` when it is complete.
     pub async fn next(&mut self) -> Result<Option<Bytes>, RepoError> {
-        let bytes = match self.archive.is_some() {
-            true => self.next_slice().await?,
-            false => read(&mut self.file).await?,
-        };
+        let bytes = if self.archive.is_some() { self.next_slice().await? } else { read(&mut self.file).await? };
         self.summary.bytes += bytes.as_ref().map_or(0, |bytes| bytes.len() as u64);
         Ok(bytes)
     }

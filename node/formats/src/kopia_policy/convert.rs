@@ -147,11 +147,10 @@ fn is_source(export: &Export, target: &Target, all: &[&Target], findings: &mut F
     let is_source = export.0.get(target).is_some_and(|policy| {
         policy.scheduling != Scheduling::default() || policy.retention.counts().iter().any(Option::is_some)
     });
-    let message = match is_source {
-        true => {
-            format!("It is a source of its own, so only its own rules apply there, and not those of {}.", outer.path)
-        }
-        false => format!("It is inside the source {}, whose ignore rules also apply there.", outer.path),
+    let message = if is_source {
+        format!("It is a source of its own, so only its own rules apply there, and not those of {}.", outer.path)
+    } else {
+        format!("It is inside the source {}, whose ignore rules also apply there.", outer.path)
     };
     findings.add(target, "sources", message);
     is_source

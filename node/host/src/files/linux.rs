@@ -202,9 +202,10 @@ pub fn set_flags(fd: impl AsFd, which: u32, wanted: u32) -> rustix::io::Result<(
 /// Sets the immutable and append-only flags, and fails if they do not take effect.
 pub fn lock(fd: impl AsFd, wanted: u32) -> io::Result<()> {
     set_flags(&fd, LOCKS, wanted)?;
-    match flags(fd) & LOCKS == wanted & LOCKS {
-        true => Ok(()),
-        false => Err(io::Error::new(io::ErrorKind::Unsupported, "the file system does not support this")),
+    if flags(fd) & LOCKS == wanted & LOCKS {
+        Ok(())
+    } else {
+        Err(io::Error::new(io::ErrorKind::Unsupported, "the file system does not support this"))
     }
 }
 

@@ -34,9 +34,10 @@ pub fn contains(directory: BorrowedFd<'_>, name: &OsStr) -> bool {
 pub fn explain(directory: BorrowedFd<'_>, name: &OsStr, error: io::Error) -> io::Error {
     // Not even root can look at another user's mount, or at one whose process was killed.
     let is_closed = matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::NotConnected);
-    match is_closed && contains(directory, name) {
-        true => io::Error::new(io::ErrorKind::CrossesDevices, "it is an inaccessible mount of snapshots"),
-        false => error,
+    if is_closed && contains(directory, name) {
+        io::Error::new(io::ErrorKind::CrossesDevices, "it is an inaccessible mount of snapshots")
+    } else {
+        error
     }
 }
 

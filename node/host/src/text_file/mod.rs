@@ -32,10 +32,7 @@ pub fn read_bytes(path: &Path, len_max: u64) -> io::Result<Zeroizing<Vec<u8>>> {
 pub fn read_bounded(reader: impl Read, len_max: u64) -> io::Result<Zeroizing<Vec<u8>>> {
     let mut bytes = Zeroizing::new(Vec::new());
     reader.take(len_max + 1).read_to_end(&mut bytes)?;
-    match bytes.len() as u64 <= len_max {
-        true => Ok(bytes),
-        false => Err(invalid(format!("it is longer than {len_max} bytes"))),
-    }
+    if bytes.len() as u64 <= len_max { Ok(bytes) } else { Err(invalid(format!("it is longer than {len_max} bytes"))) }
 }
 
 /// Reads a file that is either PEM, which is decoded like any text, or binary DER.

@@ -48,10 +48,7 @@ impl Files for HostFiles {
     }
 
     fn directory(&self, path: &Path) -> io::Result<Arc<dyn Directory>> {
-        match path.is_absolute() {
-            true => root::open(path),
-            false => root::open(&from_host(&std::env::current_dir()?).join(path)),
-        }
+        if path.is_absolute() { root::open(path) } else { root::open(&from_host(&std::env::current_dir()?).join(path)) }
     }
 
     /// Owners are not restored, but an elevated restore needs the same guards against planted links as root.

@@ -41,11 +41,10 @@ pub fn rename(directory: &HostHandle, from: Name<'_>, to: Name<'_>, replace: boo
 }
 
 fn explain(error: io::Error) -> io::Error {
-    match file::may_be_in_use(&error) {
-        true => {
-            io::Error::new(error.kind(), format!("it cannot be replaced; close any program that has it open: {error}"))
-        }
-        false => error,
+    if file::may_be_in_use(&error) {
+        io::Error::new(error.kind(), format!("it cannot be replaced; close any program that has it open: {error}"))
+    } else {
+        error
     }
 }
 

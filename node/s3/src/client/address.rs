@@ -111,9 +111,10 @@ impl Bucket {
                 return Err(format!("the address names {known:?}, but {option} is {given:?}: give only one of them"));
             }
         }
-        match self.name.is_empty() {
-            true => Err(format!("the bucket is missing: write {}/BUCKET, or add --bucket", self.endpoint)),
-            false => Ok(self),
+        if self.name.is_empty() {
+            Err(format!("the bucket is missing: write {}/BUCKET, or add --bucket", self.endpoint))
+        } else {
+            Ok(self)
         }
     }
 

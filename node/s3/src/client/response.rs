@@ -124,9 +124,10 @@ fn without_paths(text: &str) -> String {
 /// The storage's own words, with the status.
 fn quote(status: u16, code: Option<&str>, message: Option<&str>) -> String {
     let said: Vec<&str> = [code, message].into_iter().flatten().filter(|part| !part.trim().is_empty()).collect();
-    match said.is_empty() {
-        true => format!("HTTP status {status}"),
-        false => clean(&format!("{} (HTTP status {status})", said.join(": "))),
+    if said.is_empty() {
+        format!("HTTP status {status}")
+    } else {
+        clean(&format!("{} (HTTP status {status})", said.join(": ")))
     }
 }
 

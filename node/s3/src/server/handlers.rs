@@ -104,18 +104,16 @@ impl Handlers {
 impl S3 for Handlers {
     async fn create_bucket(&self, request: S3Request<CreateBucketInput>) -> S3Result<S3Response<CreateBucketOutput>> {
         let created = self.with(&request.input.bucket, Directory::create_bucket).await?;
-        match created {
-            true => Ok(S3Response::new(CreateBucketOutput::default())),
-            false => Err(s3_error!(BucketAlreadyOwnedByYou)),
+        if created {
+            Ok(S3Response::new(CreateBucketOutput::default()))
+        } else {
+            Err(s3_error!(BucketAlreadyOwnedByYou))
         }
     }
 
     async fn head_bucket(&self, request: S3Request<HeadBucketInput>) -> S3Result<S3Response<HeadBucketOutput>> {
         let exists = self.with(&request.input.bucket, |directory, bucket| Ok(directory.has_bucket(bucket))).await?;
-        match exists {
-            true => Ok(S3Response::new(HeadBucketOutput::default())),
-            false => Err(s3_error!(NoSuchBucket)),
-        }
+        if exists { Ok(S3Response::new(HeadBucketOutput::default())) } else { Err(s3_error!(NoSuchBucket)) }
     }
 
     async fn put_object(&self, request: S3Request<PutObjectInput>) -> S3Result<S3Response<PutObjectOutput>> {
@@ -125,9 +123,12 @@ impl S3 for Handlers {
         // The answer comes before the body, so that it need not be sent.
         let early = key.clone();
         let len = input.content_length.and_then(|len| u64::try_from(len).ok()).unwrap_or(0);
-        let admit = move |directory: &Directory, bucket: &str| match directory.has(bucket, &early)? {
-            true => Err(io::ErrorKind::AlreadyExists.into()),
-            false => directory.reserve.admit(&early, len),
+        let admit = move |directory: &Directory, bucket: &str| {
+            if directory.has(bucket, &early)? {
+                Err(io::ErrorKind::AlreadyExists.into())
+            } else {
+                directory.reserve.admit(&early, len)
+            }
         };
         self.with(&input.bucket, admit).await?;
         let draft = self.receive(body).await?;
@@ -301,9 +302,10 @@ fn key_of(text: &str) -> S3Result<Key> {
 }
 
 fn refuse_any(asked: &[bool]) -> S3Result<()> {
-    match asked.contains(&true) {
-        true => Err(s3_error!(NotImplemented, "this storage does not support the request")),
-        false => Ok(()),
+    if asked.contains(&true) {
+        Err(s3_error!(NotImplemented, "this storage does not support the request"))
+    } else {
+        Ok(())
     }
 }
 

@@ -43,9 +43,10 @@ impl Reads {
             reads.retain(|_, read| Arc::strong_count(&read.0) > 1);
         }
         let read = reads.entry(object).or_default().clone();
-        match read.0.load(Relaxed) < READS_MAX {
-            true => Ok(read),
-            false => Err(s3_error!(SlowDown, "too many concurrent reads of this object")),
+        if read.0.load(Relaxed) < READS_MAX {
+            Ok(read)
+        } else {
+            Err(s3_error!(SlowDown, "too many concurrent reads of this object"))
         }
     }
 }

@@ -41,9 +41,10 @@ impl OperatorSession {
 
     /// Fails for anyone but an admin. Orchestrators omit secret records for others, which would look like their absence.
     pub async fn require_admin(&self, purpose: &str) -> Result<(), CliError> {
-        match self.operator.keyset().await?.1.admins.iter().any(|admin| admin.key == self.operator.key()) {
-            true => Ok(()),
-            false => Err(CliError::new("denied", format!("only admins can {purpose}"))),
+        if self.operator.keyset().await?.1.admins.iter().any(|admin| admin.key == self.operator.key()) {
+            Ok(())
+        } else {
+            Err(CliError::new("denied", format!("only admins can {purpose}")))
         }
     }
 

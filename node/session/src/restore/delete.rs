@@ -88,9 +88,10 @@ impl Deletion {
         }
         let print = |deed: &'static str, path: &Path, reason: Option<&str>, text: String| {
             // A failed write is reported when the command ends.
-            let _ = match output.is_json() {
-                true => json_line(PlannedDeletion { deed, path: path.to_string_lossy().into_owned(), reason }),
-                false => line(&text),
+            let _ = if output.is_json() {
+                json_line(PlannedDeletion { deed, path: path.to_string_lossy().into_owned(), reason })
+            } else {
+                line(&text)
             };
         };
         let outcome = self.plan.preview(|path, is_directory| {

@@ -93,10 +93,7 @@ pub async fn refuse_collisions(
             return;
         }
         let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
-        match found.len() < COLLISIONS_NAMED_MAX {
-            true => found.push(safe_path(path)),
-            false => enough.cancel(),
-        }
+        if found.len() < COLLISIONS_NAMED_MAX { found.push(safe_path(path)) } else { enough.cancel() }
     }));
     let target = safe_path(&request.target);
     let progress = Arc::new(Progress::default());

@@ -39,15 +39,16 @@ pub fn restore_from_copies(storage: &Storage) -> String {
     const RESTORE: &str = "nuthatch restore latest DIRECTORY --kit-file -";
     let section = |copy: &Location| {
         let name = safe(&copy.storage.name);
-        match copy.settings.is_removable {
-            true => format!(
+        if copy.settings.is_removable {
+            format!(
                 "\nIf the storage is lost, mount the disk with the copy \"{name}\" and run:\n\n  {RESTORE}\
                  {OPTION_BREAK}--from-storage MOUNT_POINT\n"
-            ),
-            false => format!(
+            )
+        } else {
+            format!(
                 "\nIf the storage is lost, use the copy \"{name}\", which has its own credential:\n\n{}",
                 command(RESTORE, "--from-storage", &copy.storage)
-            ),
+            )
         }
     };
     storage.copies().iter().map(section).collect()

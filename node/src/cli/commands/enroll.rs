@@ -115,9 +115,10 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let env = real.env().clone();
     let mut session = ClientSession::of(real)?;
     let done = async {
-        let outcome = match is_repeat {
-            true => confirm(&mut session.client, &token, &args, output).await?,
-            false => accept_escrow(&mut session.client, output).await?,
+        let outcome = if is_repeat {
+            confirm(&mut session.client, &token, &args, output).await?
+        } else {
+            accept_escrow(&mut session.client, output).await?
         };
         let started = finish(&env, &session.client, &args, &path, &outcome, output).await?;
         if let Some(joined) = joined.filter(|joined| joined.is_name_in_use) {

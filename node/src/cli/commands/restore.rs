@@ -211,10 +211,7 @@ async fn restore(session: &mut ReaderSession, args: &Args, target: &Path, output
         options,
         limits: JobLimits::default(),
     };
-    let deletion = match args.delete {
-        true => Some(Deletion::plan(&mut *session.reader, &request, output).await?),
-        false => None,
-    };
+    let deletion = if args.delete { Some(Deletion::plan(&mut *session.reader, &request, output).await?) } else { None };
     let (mut outcome, seconds, progress) = run_job(session, args, request, output).await?;
     let deletion = match deletion {
         Some(deletion) if args.dry_run => Some(deletion.preview(&mut outcome, output)),
@@ -332,9 +329,10 @@ fn print_planned(action: RestoreAction, path: &Path, output: Output) {
         RestoreAction::Kept => ("keep", '='),
     };
     // A failed write is reported when the command ends.
-    let _ = match output.is_json() {
-        true => json_line(PlannedAction { deed: name, path: path.to_string_lossy().into_owned() }),
-        false => line(&format!("{sign} {}", safe_path(path))),
+    let _ = if output.is_json() {
+        json_line(PlannedAction { deed: name, path: path.to_string_lossy().into_owned() })
+    } else {
+        line(&format!("{sign} {}", safe_path(path)))
     };
 }
 

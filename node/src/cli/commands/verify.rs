@@ -220,13 +220,14 @@ fn verdict(found: &VerifyReport) -> String {
 }
 
 fn text(found: &VerifyReport, read_data: bool, seconds: f64) -> String {
-    let read = match read_data {
-        true => format!(
+    let read = if read_data {
+        format!(
             "; {} read and decrypted from {}",
             human::bytes(found.bytes_read),
             human::counted(found.packs_read, "pack")
-        ),
-        false => String::new(),
+        )
+    } else {
+        String::new()
     };
     format!(
         "{} in {} ({}, {} in {}{read}) in {}",

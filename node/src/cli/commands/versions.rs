@@ -86,9 +86,10 @@ fn not_found(found: &Findings, path: &Path) -> CliError {
     let snapshots = human::counted(found.listing.len() as u64, "snapshot");
     let code = if found.unreadable.is_empty() { "not_found" } else { "corrupt" };
     let name = path.file_name().map(|name| name.to_string_lossy()).unwrap_or_default();
-    let hint: String = match path.to_string_lossy().matches(":/").count() > usize::from(is_windows(path)) {
-        true => "This command searches all snapshots. Give the path without `SNAPSHOT:`.".into(),
-        false => format!("To search other directories for its name, run: nuthatch find -- {}", word(&name)),
+    let hint: String = if path.to_string_lossy().matches(":/").count() > usize::from(is_windows(path)) {
+        "This command searches all snapshots. Give the path without `SNAPSHOT:`.".into()
+    } else {
+        format!("To search other directories for its name, run: nuthatch find -- {}", word(&name))
     };
     CliError::new(code, format!("{} was not found in {snapshots}", safe_path(path))).hint(hint)
 }

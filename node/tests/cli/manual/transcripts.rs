@@ -234,9 +234,10 @@ fn transcripts_work_as_printed() {
             }
             Step::Type { machine, command, shown } => {
                 let began = std::time::Instant::now();
-                let said = match command.starts_with("nuthatch node run") {
-                    true => walk.start(machine),
-                    false => walk.type_in(machine, command),
+                let said = if command.starts_with("nuthatch node run") {
+                    walk.start(machine)
+                } else {
+                    walk.type_in(machine, command)
                 };
                 println!("{machine}$ {command}\n{said}({:.1?})", began.elapsed());
                 let mut printed = said.lines().map(form);

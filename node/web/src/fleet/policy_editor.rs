@@ -93,9 +93,8 @@ impl Group {
 
     /// The fields that the policy sets, for the heading of the folded group.
     fn summary(&self) -> String {
-        let own = self.rows.iter().filter(|row| row.inputs != Inputs::default()).map(|row| match row.is_list {
-            true => row.label.clone(),
-            false => format!("{}: {}", row.label, shown(&row.inputs.value)),
+        let own = self.rows.iter().filter(|row| row.inputs != Inputs::default()).map(|row| {
+            if row.is_list { row.label.clone() } else { format!("{}: {}", row.label, shown(&row.inputs.value)) }
         });
         own.collect::<Vec<_>>().join(" · ")
     }

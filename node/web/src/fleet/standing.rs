@@ -105,9 +105,10 @@ impl<'a> Machine<'a> {
             Standing::Good => Badge::new("good", "protected"),
             Standing::Revoked => Badge::new("neutral", "revoked"),
         };
-        let next = match self.is_paused(now) && self.client.lease.is_none() {
-            true => Moment::or(None, now, "paused"),
-            false => Moment::or(None, now, &activity::next_backup(self.client, now)),
+        let next = if self.is_paused(now) && self.client.lease.is_none() {
+            Moment::or(None, now, "paused")
+        } else {
+            Moment::or(None, now, &activity::next_backup(self.client, now))
         };
         let running = self.health.running();
         let current = activity::of_client(self.client, now).map(|text| CurrentBackup {

@@ -84,9 +84,10 @@ pub(super) fn encode(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {
         for character in chunk.valid().chars() {
-            match character == '%' || character.is_control() {
-                true => text.push_str(&escape(character.to_string().as_bytes())),
-                false => text.push(character),
+            if character == '%' || character.is_control() {
+                text.push_str(&escape(character.to_string().as_bytes()))
+            } else {
+                text.push(character)
             }
         }
         text.push_str(&escape(chunk.invalid()));

@@ -55,12 +55,13 @@ pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Addres
     let never = CancellationToken::new();
     state.snapshots().await?;
     let found = snapshots::versions(&state.catalog, &path, &never).await?;
-    let address = match address.snapshot.is_empty() {
-        false => address,
-        true => match newest_source(&found) {
+    let address = if address.snapshot.is_empty() {
+        match newest_source(&found) {
             Some(id) => Address::new(&id, &path),
             None => return Err(PageError::not_found(format!("{} is not in any snapshot", safe_path(&path)))),
-        },
+        }
+    } else {
+        address
     };
     let listed = state.snapshot(&address).await?;
     let item = state.item(&address).await?;

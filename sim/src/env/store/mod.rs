@@ -213,9 +213,10 @@ impl TicketedStore for SimTicketedStore {
 /// Whether a ticket leads into this repository.
 fn check_prefix(storage: &Storage, target: &str) -> Result<(), StoreError> {
     let root = format!("{}/", address(storage, ""));
-    match target.strip_prefix(&root).is_some_and(is_path) {
-        true => Ok(()),
-        false => Err(StoreError::Invalid { reason: format!("the ticket for {target} is not for this repository") }),
+    if target.strip_prefix(&root).is_some_and(is_path) {
+        Ok(())
+    } else {
+        Err(StoreError::Invalid { reason: format!("the ticket for {target} is not for this repository") })
     }
 }
 

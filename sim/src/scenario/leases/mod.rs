@@ -182,10 +182,10 @@ fn lose_a_log(stage: &mut Stage<'_, Script>, stream: &mut Stream) -> anyhow::Res
     let first = stream.below(u64::from(ORCHESTRATORS)) as u32;
     let [away, lags, forgets] = [0, 1, 2].map(|turn| Node((first + turn) % ORCHESTRATORS));
     let cut = |heal: bool| {
-        [away, forgets].into_iter().flat_map(|other| [(lags, other), (other, lags)]).map(move |(from, to)| match heal {
-            false => Fault::Cut { from, to },
-            true => Fault::Heal { from, to },
-        })
+        [away, forgets]
+            .into_iter()
+            .flat_map(|other| [(lags, other), (other, lags)])
+            .map(move |(from, to)| if heal { Fault::Heal { from, to } } else { Fault::Cut { from, to } })
     };
     cut(false).for_each(|fault| stage.world.strike(fault));
     let steps = stage.script().steps;

@@ -97,13 +97,12 @@ pub async fn work(me: Player<Script>, domain: &'static str) -> anyhow::Result<()
     let mut blackouts = 0;
     for _ in 0..STEPS {
         let seen = client.me.script().blackouts;
-        match std::mem::replace(&mut blackouts, seen) < seen {
+        if std::mem::replace(&mut blackouts, seen) < seen {
             // After a blackout, the leader may not yet have applied all acknowledged commits, so test a read.
-            true => {
-                client.hand.hang_up();
-                client.list().await?;
-            }
-            false => client.step().await?,
+            client.hand.hang_up();
+            client.list().await?;
+        } else {
+            client.step().await?
         }
         client.me.script().steps += 1;
         client.hand.env.clock.sleep(BREATH).await;

@@ -200,9 +200,10 @@ impl Held {
         match (&self.image, &other.image) {
             (Some(mine), Some(theirs)) if mine.0 == theirs.0 => {
                 sometimes("minority: two orchestrators have an image of the same place");
-                match mine.1 == theirs.1 {
-                    true => Ok(()),
-                    false => Err(format!("another image of {} parts, and not {}", mine.1.len(), theirs.1.len())),
+                if mine.1 == theirs.1 {
+                    Ok(())
+                } else {
+                    Err(format!("another image of {} parts, and not {}", mine.1.len(), theirs.1.len()))
                 }
             }
             _ => Ok(()),

@@ -69,9 +69,10 @@ impl Client {
         let copies: Vec<Location> = configuration.records.storages().flat_map(Storage::copies).collect();
         let Some(copy) = copies.iter().find(|copy| copy.storage.name == name) else {
             let names: Vec<&str> = copies.iter().map(|copy| copy.storage.name.as_str()).collect();
-            return Err(Failure::not_found(match names.is_empty() {
-                true => "this machine's storage has no copy: leave out --from-copy".to_owned(),
-                false => format!("there is no copy {name:?}: the copies are {}", names.join(", ")),
+            return Err(Failure::not_found(if names.is_empty() {
+                "this machine's storage has no copy: leave out --from-copy".to_owned()
+            } else {
+                format!("there is no copy {name:?}: the copies are {}", names.join(", "))
             }));
         };
         self.copies.only = Some(Box::new(copy.clone()));

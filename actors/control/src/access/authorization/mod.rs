@@ -62,10 +62,7 @@ impl Standing {
         if holder.keys.tls != *key {
             return Self::Replaced;
         }
-        match records.keys_revoked(&holder.client, holder.authority) {
-            true => Self::Revoked,
-            false => Self::Client(holder.client),
-        }
+        if records.keys_revoked(&holder.client, holder.authority) { Self::Revoked } else { Self::Client(holder.client) }
     }
 
     /// The client whose objects it reads: itself, or the one that shares with it.

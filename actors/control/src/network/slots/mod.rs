@@ -108,9 +108,12 @@ impl<T> Slots<T> {
             *addresses.entry(from).or_insert(0_usize) += 1;
         }
         let greed = |from: Origin| (networks.get(&from.network), addresses.get(&from));
-        let compared = |from: Origin| match from.network == newcomer.network {
-            true => greed(from).1.cmp(&greed(newcomer).1),
-            false => greed(from).0.cmp(&greed(newcomer).0),
+        let compared = |from: Origin| {
+            if from.network == newcomer.network {
+                greed(from).1.cmp(&greed(newcomer).1)
+            } else {
+                greed(from).0.cmp(&greed(newcomer).0)
+            }
         };
         let has_to_go = |taken: &Taken<T>| match compared(taken.from) {
             Ordering::Greater => true,

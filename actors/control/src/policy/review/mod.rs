@@ -23,9 +23,10 @@ const MESSAGE_CHARS_MAX: usize = 400;
 pub fn check_size(layer: &Layer) -> Result<(), String> {
     let bytes = codec::encode(layer).len();
     let most = limits::RECORD_BYTES_MAX;
-    match bytes <= most {
-        true => Ok(()),
-        false => Err(format!("a policy is too long ({bytes} bytes; the limit is {most}): divide it among tags")),
+    if bytes <= most {
+        Ok(())
+    } else {
+        Err(format!("a policy is too long ({bytes} bytes; the limit is {most}): divide it among tags"))
     }
 }
 

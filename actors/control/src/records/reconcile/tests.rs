@@ -149,9 +149,10 @@ fn a_session_with_a_liar_ends() {
     while let Some(probes) = session.ask(&own) {
         assert!(probes.len() <= limits::PROBES_MAX);
         let lie = |probe: Probe| {
-            let content = match probe.range.digits() < Prefix::DIGITS_MAX {
-                true => Content::Parts(vec![Hash([calls as u8; 32]); 16]),
-                false => Content::Hashes(vec![]),
+            let content = if probe.range.digits() < Prefix::DIGITS_MAX {
+                Content::Parts(vec![Hash([calls as u8; 32]); 16])
+            } else {
+                Content::Hashes(vec![])
             };
             Part { range: probe.range, content }
         };

@@ -257,9 +257,10 @@ impl Network {
     /// terms never come close, because an election takes over a millisecond. The limit keeps rising, so a peer that
     /// claims the highest allowed term blocks elections only for a moment.
     fn check_term(&self, vote: &Vote) -> Result<(), Failure> {
-        match vote.leader_id().term <= self.clocks.own().0.max(limits::CLOCK_MS_MIN) {
-            true => Ok(()),
-            false => Err(Failure::invalid("a replication message has an implausibly high term")),
+        if vote.leader_id().term <= self.clocks.own().0.max(limits::CLOCK_MS_MIN) {
+            Ok(())
+        } else {
+            Err(Failure::invalid("a replication message has an implausibly high term"))
         }
     }
 }

@@ -271,9 +271,10 @@ impl Assembly {
         let file = std::mem::take(&mut self.file);
         let whole = file.finish(&mut |node| self.node(node))?;
         if let What::File { len, content } = &mut entry.what {
-            match whole.is_empty() {
-                true => self.stats.bytes_read += *len,
-                false => (*len, *content) = (content::total(&whole), whole),
+            if whole.is_empty() {
+                self.stats.bytes_read += *len;
+            } else {
+                (*len, *content) = (content::total(&whole), whole)
             }
         }
         self.file_entry(entry, linked, false)

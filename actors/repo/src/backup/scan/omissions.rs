@@ -33,9 +33,10 @@ impl Omitted {
     /// The record for the directory's entry, or `None` if nothing was omitted.
     pub fn finish(mut self) -> Option<Omissions> {
         self.settle();
-        match self.is_unknown {
-            true => Some(Omissions::Unknown),
-            false => (!self.digests.is_empty()).then_some(Omissions::Names(self.digests)),
+        if self.is_unknown {
+            Some(Omissions::Unknown)
+        } else {
+            (!self.digests.is_empty()).then_some(Omissions::Names(self.digests))
         }
     }
 

@@ -417,9 +417,10 @@ impl Examiner {
     fn fail(&mut self, frame: &mut Frame, name: Option<&OsStr>, error: &io::Error) {
         let mut path = self.in_target(&frame.relative);
         path.extend(name);
-        match is_cloud_only(error) {
-            true => self.plan.spare(path, error.to_string()),
-            false => self.plan.problems.add(&path, format!("it cannot be examined: {error}")),
+        if is_cloud_only(error) {
+            self.plan.spare(path, error.to_string())
+        } else {
+            self.plan.problems.add(&path, format!("it cannot be examined: {error}"))
         }
         frame.is_doomed = false;
     }
@@ -427,11 +428,10 @@ impl Examiner {
     fn leave(&mut self, mut frame: Frame) {
         let has_spared = self.plan.spared > frame.spared_before;
         for (name, file) in std::mem::take(&mut frame.deferred) {
-            match has_spared {
-                true => {
-                    self.plan.spare(self.in_target(&frame.relative.join(name)), "it may exclude files that are kept")
-                }
-                false => self.plan.steps.push(Step::Remove(name, file)),
+            if has_spared {
+                self.plan.spare(self.in_target(&frame.relative.join(name)), "it may exclude files that are kept")
+            } else {
+                self.plan.steps.push(Step::Remove(name, file))
             }
         }
         let Some(parent) = self.stack.last_mut() else { return };

@@ -48,12 +48,13 @@ impl StoredMounts {
         stored: &[(PathBuf, Entry)],
     ) -> Result<(), RepoError> {
         for (present, (path, entry)) in target.ancestors().zip(stored) {
-            let found = match present == target && is_listed {
-                true => files.directory(present).and_then(|directory| directory.metadata()).ok(),
-                false => files.stat(present).ok().filter(|found| {
+            let found = if present == target && is_listed {
+                files.directory(present).and_then(|directory| directory.metadata()).ok()
+            } else {
+                files.stat(present).ok().filter(|found| {
                     let parent = files.open_parent(present).and_then(|(parent, _)| parent.metadata());
                     found.kind == Kind::Directory && parent.is_ok_and(|parent| parent.device != found.device)
-                }),
+                })
             };
             if found.is_some_and(|found| !self.was_mounted(path, entry, found.inode)) {
                 return Err(RepoError::invalid(format!(

@@ -76,9 +76,10 @@ impl DiskService {
         let host = host.ok_or_else(|| CliError::usage("this machine's address is unknown: give it with --address"))?;
         let listen = choose_port(disk, &host, configs, known)?;
         let config = config_path(configs, listen.port());
-        let data_dir = match is_service {
-            true => PathBuf::from(format!("/var/lib/nuthatch-copy-{}", listen.port())),
-            false => config.with_extension(""),
+        let data_dir = if is_service {
+            PathBuf::from(format!("/var/lib/nuthatch-copy-{}", listen.port()))
+        } else {
+            config.with_extension("")
         };
         let created = node_host::private_dir(&disk.directory).and_then(|()| trash::mark_removable(&disk.directory));
         created.map_err(|error| CliError::file("write to", &disk.directory, &error))?;

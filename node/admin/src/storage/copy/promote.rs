@@ -107,9 +107,10 @@ async fn promote(session: &OperatorSession, args: &Args, output: Output) -> Resu
     }
     session.operator.promote_copy(storage.repository, copy.slot).await?;
     output.result(&report, || {
-        let next = match runs_round {
-            true => format!("nuthatch storage copy run {0} && nuthatch storage copy remove {0} --yes", word(old)),
-            false => format!("nuthatch storage copy remove {} --yes", word(old)),
+        let next = if runs_round {
+            format!("nuthatch storage copy run {0} && nuthatch storage copy remove {0} --yes", word(old))
+        } else {
+            format!("nuthatch storage copy remove {} --yes", word(old))
         };
         format!("{name:?} is now the primary, at {url}, and {old:?} is a copy.\nTo stop using {old:?}: {next}")
     });

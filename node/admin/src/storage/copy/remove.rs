@@ -73,9 +73,12 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
             if let Some(service) = DiskService::find(&args.home.path()?, &copy) {
                 service.uninstall(output).await;
             }
-            output.result(report, || match copy.settings.is_removable {
-                true => format!("Removed the copy {name:?}. Its objects stay on the disk."),
-                false => format!("Removed the copy {name:?}. Its objects stay at {url}. Disable its credential."),
+            output.result(report, || {
+                if copy.settings.is_removable {
+                    format!("Removed the copy {name:?}. Its objects stay on the disk.")
+                } else {
+                    format!("Removed the copy {name:?}. Its objects stay at {url}. Disable its credential.")
+                }
             });
             output.note(sheet::OUTDATED);
         }

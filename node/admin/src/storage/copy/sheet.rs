@@ -32,12 +32,11 @@ pub async fn text(session: &OperatorSession) -> Result<String, CliError> {
             let role = if location.slot == storage.primary().slot { "the primary" } else { "a copy" };
             text += &format!("\n{:?} is {role} of the storage {:?}:\n\n", location.storage.name, storage.name);
             text += &recovery::command(REBUILD, "--endpoint", &location.storage);
-            text += match location.settings.is_removable {
-                true => {
-                    "\nThis is a disk. First serve its directory nuthatch-copy as a built-in storage.\n\
+            text += if location.settings.is_removable {
+                "\nThis is a disk. First serve its directory nuthatch-copy as a built-in storage.\n\
                      CREDENTIAL is its file access/credentials.\n\nThe disk is kept at: ______________________________\n"
-                }
-                false => "\nThe credential is kept at: ______________________________\n",
+            } else {
+                "\nThe credential is kept at: ______________________________\n"
             };
         }
     }

@@ -235,9 +235,10 @@ fn text(report: &Report, state: Option<&StorageHealth>) -> String {
         lines.insert(0, format!("Deleted {}, but that space is not free yet.", human::bytes(report.bytes_freed)));
     } else if report.acted {
         lines.insert(0, format!("Freed {}.", human::bytes(report.bytes_freed)));
-        lines.push(match report.ok {
-            true => "Backups that wait for space continue by themselves.".into(),
-            false => format!("That is not enough yet. {}", report.largest.text()),
+        lines.push(if report.ok {
+            "Backups that wait for space continue by themselves.".into()
+        } else {
+            format!("That is not enough yet. {}", report.largest.text())
         });
     } else if report.steps.is_empty() {
         lines.push(format!("No step would free a useful amount of space. {}", report.largest.text()));

@@ -24,14 +24,11 @@ impl Trash {
     /// Finds the configuration whose directory holds this storage. None if the storage is elsewhere.
     pub fn find(storage: &Storage, given: Option<&Path>, home: &Path) -> Result<Option<Self>, CliError> {
         if let Some(config) = given {
-            return match serves(Settings::load(config)?, storage)? {
-                true => Ok(Some(Self { config: config.into() })),
-                false => Err(CliError::invalid(format!(
-                    "{} does not serve the storage {:?}",
-                    config.display(),
-                    storage.name
-                ))
-                .hint("Give the configuration of that built-in storage, and check that its disk is mounted.")),
+            return if serves(Settings::load(config)?, storage)? {
+                Ok(Some(Self { config: config.into() }))
+            } else {
+                Err(CliError::invalid(format!("{} does not serve the storage {:?}", config.display(), storage.name))
+                    .hint("Give the configuration of that built-in storage, and check that its disk is mounted."))
             };
         }
         for config in [home.join(HOME_CONFIG), SERVICE_CONFIG.into()] {

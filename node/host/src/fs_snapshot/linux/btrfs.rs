@@ -205,9 +205,10 @@ fn uuid_of(device: &str) -> io::Result<String> {
 fn open_holder(workspace: &Workspace, top: &Path) -> io::Result<File> {
     let holder = open_below(top, Path::new(&workspace.directory_name()))?;
     let found = holder.metadata()?;
-    match found.uid() == 0 && found.mode() & 0o077 == 0 {
-        true => Ok(holder),
-        false => Err(io::Error::other(format!("users other than root can open {}", workspace.directory_name()))),
+    if found.uid() == 0 && found.mode() & 0o077 == 0 {
+        Ok(holder)
+    } else {
+        Err(io::Error::other(format!("users other than root can open {}", workspace.directory_name())))
     }
 }
 

@@ -39,10 +39,8 @@ fn load(disk: &dyn Disk) -> io::Result<Backups> {
 }
 
 fn save(disk: &dyn Disk, backups: &Backups) -> io::Result<()> {
-    let saved = match backups.is_empty() {
-        true => disk.remove(JOURNAL),
-        false => disk.replace(JOURNAL, &serde_json::to_vec(backups)?),
-    };
+    let saved =
+        if backups.is_empty() { disk.remove(JOURNAL) } else { disk.replace(JOURNAL, &serde_json::to_vec(backups)?) };
     saved.map_err(|error| io::Error::other(format!("cannot write {}/{JOURNAL}: {error}", disk.location())))
 }
 

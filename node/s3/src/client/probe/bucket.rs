@@ -134,14 +134,15 @@ fn clock(date: Option<&str>, before: u64, after: u64) -> Finding {
 /// Checks that anonymous reads are denied.
 pub async fn private(probe: &Probe<'_>) -> Result<Finding, StoreError> {
     let (path, _) = probe.write("private").await?;
-    Ok(match anyone_reads(probe, &path).await? {
-        false => Finding::good("private", "Nothing can be read without a ticket."),
-        true => Finding::warning(
+    Ok(if anyone_reads(probe, &path).await? {
+        Finding::warning(
             "private",
             "Anyone can read the bucket without a ticket.",
             "All data is encrypted, but anyone can copy it and see object sizes and times. Turn off public access to \
              the bucket.",
-        ),
+        )
+    } else {
+        Finding::good("private", "Nothing can be read without a ticket.")
     })
 }
 

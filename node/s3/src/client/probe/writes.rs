@@ -23,26 +23,28 @@ pub async fn kept(probe: &Probe<'_>) -> Result<[Finding; 2], StoreError> {
     let (path, body) = probe.write("reading").await?;
     let store = probe.store;
     let whole = store.head(&path).await? == body.len() as u64 && store.get(&path, body.len()).await? == body;
-    let kept = match whole && store.get_range(&path, 3..9).await? == body.slice(3..9) {
-        true => Finding::good(CHECK, "A new object can be read immediately, whole and by byte range."),
-        false => Finding::bad(
+    let kept = if whole && store.get_range(&path, 3..9).await? == body.slice(3..9) {
+        Finding::good(CHECK, "A new object can be read immediately, whole and by byte range.")
+    } else {
+        Finding::bad(
             CHECK,
             "An object was read back with different contents.",
             "This storage is unreliable: do not use it.",
-        ),
+        )
     };
     let mut paths = vec![path];
     for _ in 1..LISTED_OBJECTS {
         paths.push(probe.write("listing").await?.0);
     }
     let listed = store.list(&probe.below).await?;
-    let listed = match paths.iter().all(|path| listed.iter().any(|(listed, _)| listed == path)) {
-        true => Finding::good("listing", "A new object is listed immediately."),
-        false => Finding::warning(
+    let listed = if paths.iter().all(|path| listed.iter().any(|(listed, _)| listed == path)) {
+        Finding::good("listing", "A new object is listed immediately.")
+    } else {
+        Finding::warning(
             "listing",
             "A new object is not listed immediately.",
             "No backup relies on listings, but rebuilding a lost ledger would miss the newest snapshots.",
-        ),
+        )
     };
     Ok([kept, listed])
 }
@@ -149,14 +151,15 @@ pub async fn signed_headers(probe: &Probe<'_>) -> Result<Finding, StoreError> {
             obeyed.push(name);
         }
     }
-    Ok(match obeyed.is_empty() {
-        true => Finding::good(CHECK, "A ticket whose signed headers were changed is refused."),
-        false => Finding::bad(
+    Ok(if obeyed.is_empty() {
+        Finding::good(CHECK, "A ticket whose signed headers were changed is refused.")
+    } else {
+        Finding::bad(
             CHECK,
             format!("Signed headers can be changed or left out: {}.", obeyed.join(", ")),
             "The storage does not check signatures: anyone with a ticket can do more than it allows. Do not use it \
              with clients that you do not trust.",
-        ),
+        )
     })
 }
 
@@ -206,13 +209,14 @@ pub async fn expired(probe: &Probe<'_>) -> Result<Finding, StoreError> {
     let late = UnixMillis(now.0.saturating_sub(4 * PUT_TICKET_SECS * 1000));
     let ticket: PutTicket = probe.store.signer.put(&path, body.len() as u64, &Sha256::of(&body), late)?;
     let accepted = probe.store.is_accepted(&ticket, body.clone()).await?;
-    Ok(match accepted || probe.found(&path, body.len()).await?.is_some() {
-        false => Finding::good("expired_tickets", "A ticket issued an hour ago is refused."),
-        true => Finding::note(
+    Ok(if accepted || probe.found(&path, body.len()).await?.is_some() {
+        Finding::note(
             "expired_tickets",
             "A ticket issued an hour ago is still accepted.",
             "A ticket that leaks can be used for longer, but only to store the bytes that it names.",
-        ),
+        )
+    } else {
+        Finding::good("expired_tickets", "A ticket issued an hour ago is refused.")
     })
 }
 

@@ -65,9 +65,10 @@ pub async fn run(
                 .into(),
         );
     }
-    let mut notes = match exists {
-        true => vec![format!("The bucket {} exists already, so its settings were left as they are.", storage.bucket)],
-        false => admin.create_bucket(storage).await?,
+    let mut notes = if exists {
+        vec![format!("The bucket {} exists already, so its settings were left as they are.", storage.bucket)]
+    } else {
+        admin.create_bucket(storage).await?
     };
     // A key that was made elsewhere may not be allowed to read the rules.
     if exists
@@ -184,9 +185,10 @@ impl Admin<'_> {
             let response = store.line.send(what, &request, STORE_ERROR_BYTES_MAX as u64).await?;
             let status = response.status();
             let answer = error_of(&store.line, what, response).await;
-            match status.is_success() {
-                true => Ok(String::from_utf8_lossy(&answer).into_owned()),
-                false => Err(failure_in(what, status.as_u16(), &minio::as_xml(&answer))),
+            if status.is_success() {
+                Ok(String::from_utf8_lossy(&answer).into_owned())
+            } else {
+                Err(failure_in(what, status.as_u16(), &minio::as_xml(&answer)))
             }
         };
         store.retry(|| Box::pin(attempt())).await

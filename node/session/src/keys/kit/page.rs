@@ -31,9 +31,10 @@ pub fn page(sheet: &Sheet) -> Result<String, CliError> {
         Err(_) => format!("<p>{ABOUT_LOCATION}</p>\n<div class=\"blank\"></div>\n"),
     };
     let certificates = sheet.certificates();
-    let ca = match certificates.is_empty() {
-        true => String::new(),
-        false => format!("<p>{ABOUT_CA}</p>\n<pre>{}</pre>\n", certificates.join("\n")),
+    let ca = if certificates.is_empty() {
+        String::new()
+    } else {
+        format!("<p>{ABOUT_CA}</p>\n<pre>{}</pre>\n", certificates.join("\n"))
     };
     let copies = escape(sheet.copies());
     let earlier = sheet.earlier.iter().map(|kit| Ok(format!("<p>{}:</p>\n{}", about_earlier(kit), words(kit)?)));

@@ -148,12 +148,13 @@ fn print_matches(found: &Findings, long: bool, output: Output) {
     }
     for path in &found.paths {
         for version in &path.versions {
-            let is_written = match output.is_json() {
-                true => json_line(Match {
+            let is_written = if output.is_json() {
+                json_line(Match {
                     path: path.path.to_string_lossy().into_owned(),
                     version: VersionInfo::new(found, version),
-                }),
-                false => line(&table.version(found, path, version)),
+                })
+            } else {
+                line(&table.version(found, path, version))
             };
             if !is_written {
                 return;

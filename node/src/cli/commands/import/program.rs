@@ -124,8 +124,9 @@ pub fn time(text: &str) -> Result<UnixMillis, CliError> {
 
 /// Converts a source in a list to an absolute path. As in restic, `C:\Users` from Windows becomes `/C/Users`.
 pub fn source(text: &str) -> PathBuf {
-    match text.starts_with('/') {
-        true => text.into(),
-        false => Path::new("/").join(text.replacen(':', "", 1).replace('\\', "/").trim_start_matches('/')),
+    if text.starts_with('/') {
+        text.into()
+    } else {
+        Path::new("/").join(text.replacen(':', "", 1).replace('\\', "/").trim_start_matches('/'))
     }
 }

@@ -74,10 +74,8 @@ pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
     if !args.remove {
         warn(&disk)?;
     }
-    let passphrase = match args.remove {
-        true => None,
-        false => Some(input::new_passphrase(args.passphrase_file.as_deref(), "these keys")?),
-    };
+    let passphrase =
+        if args.remove { None } else { Some(input::new_passphrase(args.passphrase_file.as_deref(), "these keys")?) };
     let guards: io::Result<Vec<_>> = LOCKS.iter().map(|lock| disk.lock(lock)).collect();
     let _guards = guards.map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock => {

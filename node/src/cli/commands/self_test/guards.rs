@@ -70,9 +70,10 @@ pub(super) fn link_in_target(repository: &mut Repository) -> CheckResult {
     let restored = repository.restore();
     ensure(fs::read_dir(outside)?.next().is_none(), "a restore followed a link out of its target")?;
     // The link may be replaced or reported, but a restore that did nothing would prove nothing.
-    match repository.target.join("sibling").exists() {
-        true => Ok(()),
-        false => restored.and(Err(CheckError::Failed("nothing was restored beside the link".into()))),
+    if repository.target.join("sibling").exists() {
+        Ok(())
+    } else {
+        restored.and(Err(CheckError::Failed("nothing was restored beside the link".into())))
     }
 }
 

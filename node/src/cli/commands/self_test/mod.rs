@@ -161,9 +161,10 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         all_passed: passed == checks.len(),
         checks,
     };
-    let note = match System::CURRENT == System::Linux || args.dir.is_some() {
-        true => Ok(None),
-        false => record(&args.data, required_result(&report.checks)).map(Some),
+    let note = if System::CURRENT == System::Linux || args.dir.is_some() {
+        Ok(None)
+    } else {
+        record(&args.data, required_result(&report.checks)).map(Some)
     };
     output.result(&report, || {
         let row = |check: &CheckInfo| vec![check.name.into(), check.result.into(), safe(&check.reason).into_owned()];

@@ -78,9 +78,10 @@ pub async fn add(
             Err(error) => output.note(&format!("Warning: the second copy is not ready: {error}")),
         }
     }
-    match names.is_empty() {
-        true => "none; add one with `nuthatch storage copy add`".into(),
-        false => format!("{}; print `nuthatch storage copy list --sheet`", names.join(", ")),
+    if names.is_empty() {
+        "none; add one with `nuthatch storage copy add`".into()
+    } else {
+        format!("{}; print `nuthatch storage copy list --sheet`", names.join(", "))
     }
 }
 

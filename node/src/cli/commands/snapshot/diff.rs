@@ -81,9 +81,8 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let compared = async {
         let before = session.resolve(args.before, output).await?;
         let after = session.resolve(args.after, output).await?;
-        let mut visit = |change: &Change<'_>| match output.is_json() {
-            true => json_line(change_info(change)),
-            false => line(&change_text(change)),
+        let mut visit = |change: &Change<'_>| {
+            if output.is_json() { json_line(change_info(change)) } else { line(&change_text(change)) }
         };
         Ok(session.reader.diff(&before, &after, args.path, &mut visit).await?)
     }

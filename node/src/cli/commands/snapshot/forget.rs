@@ -98,9 +98,10 @@ struct Choice {
 /// Runs `snapshot forget`.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let choices = OperatorSession::with(&args.whose.home, async |session| {
-        let clients = match args.all_clients {
-            true => session.operator.clients().await?.into_iter().map(|client| client.enrollment).collect(),
-            false => vec![client(session, args.whose.client.as_deref(), &args.whose.data).await?],
+        let clients = if args.all_clients {
+            session.operator.clients().await?.into_iter().map(|client| client.enrollment).collect()
+        } else {
+            vec![client(session, args.whose.client.as_deref(), &args.whose.data).await?]
         };
         let mut choices = Vec::new();
         for client in clients {
@@ -220,9 +221,10 @@ fn show(args: &Args, choices: &[Choice], output: Output) {
             ),
             (true, true) => format!("Forgot {counted}. The next `nuthatch storage prune` frees the space."),
         };
-        let secret = match args.snapshots.is_empty() {
-            true => "",
-            false => "\nForgetting alone does not erase a secret: see \"Erasing a secret\" in docs/retention.md.",
+        let secret = if args.snapshots.is_empty() {
+            ""
+        } else {
+            "\nForgetting alone does not erase a secret: see \"Erasing a secret\" in docs/retention.md."
         };
         format!("{}{more}\n{warnings}{end}{secret}", human::columns(&rows, &[2]))
     });

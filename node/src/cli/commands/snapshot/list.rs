@@ -108,9 +108,10 @@ struct ForgottenItem {
 
 /// Runs `snapshot list`.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
-    match args.forgotten {
-        true => Box::pin(list_forgotten(&args.read, output)).await,
-        false => Box::pin(list(&args.read, args.latest, output)).await,
+    if args.forgotten {
+        Box::pin(list_forgotten(&args.read, output)).await
+    } else {
+        Box::pin(list(&args.read, args.latest, output)).await
     }
 }
 

@@ -63,9 +63,12 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let mut session = args.read.open(output).await?;
     let listed = async {
         let record = session.resolve(args.address, output).await?;
-        let mut visit = |path: &Path, entry: &Entry| match output.is_json() {
-            true => json_line(Item { path: path.to_string_lossy().into_owned(), entry: EntryInfo::new(entry) }),
-            false => line(&entry_text(path, entry)),
+        let mut visit = |path: &Path, entry: &Entry| {
+            if output.is_json() {
+                json_line(Item { path: path.to_string_lossy().into_owned(), entry: EntryInfo::new(entry) })
+            } else {
+                line(&entry_text(path, entry))
+            }
         };
         session.reader.ls(&record, start, args.recursive, &mut visit).await?;
         Ok(Exit::Success)

@@ -88,9 +88,10 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     }
     let (client, (mut review, closing)) = OperatorSession::with(&args.whose.home, async |session| {
         let client = client(session, name.map(String::as_str), &args.whose.data).await?;
-        let review = match args.release_holds {
-            true => release_holds::review(session, client.client, args.accept.yes).await?,
-            false => args.accept.review(session, client.client, overrides).await?,
+        let review = if args.release_holds {
+            release_holds::review(session, client.client, args.accept.yes).await?
+        } else {
+            args.accept.review(session, client.client, overrides).await?
         };
         Ok((client, review))
     })

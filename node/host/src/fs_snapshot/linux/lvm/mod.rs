@@ -180,9 +180,10 @@ fn snapshot(
 
 fn check_pool(pool: &LogicalVolume, limit: f64) -> io::Result<()> {
     let is_full = |percent: &str| percent.parse::<f64>().is_ok_and(|percent| percent > limit);
-    match is_full(&pool.data_percent) || is_full(&pool.metadata_percent) {
-        true => Err(io::Error::other(format!("the thin pool {} is over {limit}% full", pool.full_name()))),
-        false => Ok(()),
+    if is_full(&pool.data_percent) || is_full(&pool.metadata_percent) {
+        Err(io::Error::other(format!("the thin pool {} is over {limit}% full", pool.full_name())))
+    } else {
+        Ok(())
     }
 }
 

@@ -92,9 +92,10 @@ pub(super) fn print(
         }
         None => None,
     };
-    let mut summary = match dry_run {
-        true => format!("Would import {}", human::counted(pending, "snapshot")),
-        false => format!("Imported {} and stored {}", human::counted(imported, "snapshot"), human::bytes(bytes_stored)),
+    let mut summary = if dry_run {
+        format!("Would import {}", human::counted(pending, "snapshot"))
+    } else {
+        format!("Imported {} and stored {}", human::counted(imported, "snapshot"), human::bytes(bytes_stored))
     };
     let left = if dry_run { 0 } else { pending };
     for (count, label) in [(present, "already imported"), (forgotten, "forgotten"), (failed, "failed"), (left, "left")]

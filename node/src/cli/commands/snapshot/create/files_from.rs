@@ -30,9 +30,10 @@ impl ListArgs {
         let lists = self.files_from.iter().map(|file| (file, false));
         let mut all = Vec::new();
         for (file, is_raw) in lists.chain(self.files_from_raw.iter().map(|file| (file, true))) {
-            let bytes = match file == Path::new("-") {
-                true => text_file::read_bounded(io::stdin().lock(), LIST_BYTES_MAX),
-                false => text_file::read_bytes(file, LIST_BYTES_MAX),
+            let bytes = if file == Path::new("-") {
+                text_file::read_bounded(io::stdin().lock(), LIST_BYTES_MAX)
+            } else {
+                text_file::read_bytes(file, LIST_BYTES_MAX)
             };
             let paths = bytes.and_then(|bytes| parse(&bytes, is_raw));
             let paths = paths.map_err(|error| CliError::file("read", file, &error))?;

@@ -259,9 +259,10 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
             .as_ref()
             .map(|(cause, details)| JobFailure::new("invalid", format!("a snapshot was made, but {cause}: {details}"))),
     };
-    match args.quiet {
-        true => output.object(report),
-        false => output.result(report, || outcome_text(&outcome, seconds)),
+    if args.quiet {
+        output.object(report)
+    } else {
+        output.result(report, || outcome_text(&outcome, seconds))
     }
     if !has_kit && !is_in_escrow {
         output.note(
