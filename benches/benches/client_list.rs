@@ -44,8 +44,8 @@ fn client(number: u64) -> ClientStatus {
         machines: Vec::new(),
         more: Default::default(),
     };
-    let (lacking, overdue_secs, concerns, report, more) = Default::default();
-    let health = Health { tags, newest, is_present: true, lacking, overdue_secs, concerns, report, more };
+    let (lacking, overdue_secs, issues, report, more) = Default::default();
+    let health = Health { tags, newest, is_present: true, lacking, overdue_secs, issues, report, more };
     status.more.set(ClientStatus::HEALTH, &health);
     let activity = Activity { today: NOW.day(), good: 0x3fff_ffdf, failed: 0x20, bytes: number << 20 };
     status.more.set(ClientStatus::ACTIVITY, &activity);

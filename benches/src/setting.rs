@@ -71,11 +71,11 @@ impl Setting {
         runtime.block_on(async {
             let listen = |kind| signal(kind).map_err(|error| BenchError(format!("cannot listen for signals: {error}")));
             let mut interrupted = listen(SignalKind::interrupt())?;
-            let mut told = listen(SignalKind::terminate())?;
+            let mut terminate = listen(SignalKind::terminate())?;
             tokio::select! {
                 measured = measure(&nuthatch, work.path()) => measured,
                 _ = interrupted.recv() => Err(BenchError("interrupted: everything is ended and removed".into())),
-                _ = told.recv() => Err(BenchError("told to stop: everything is ended and removed".into())),
+                _ = terminate.recv() => Err(BenchError("told to stop: everything is ended and removed".into())),
             }
         })
     }

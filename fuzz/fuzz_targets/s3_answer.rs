@@ -8,9 +8,9 @@ fuzz_target!(|data: &[u8]| {
     bounded(data, || {
         let _ = node_s3::client::listing_page(data);
         for status in [400, 403, 404, 412, 500, 503] {
-            let told = node_s3::client::failure_in("an object", status, data).to_string();
-            assert!(told.len() < 4096, "no storage fills a log");
-            assert!(!told.contains(|c: char| c.is_control()), "no storage writes to a terminal");
+            let message = node_s3::client::failure_in("an object", status, data).to_string();
+            assert!(message.len() < 4096, "no storage fills a log");
+            assert!(!message.contains(|c: char| c.is_control()), "no storage writes to a terminal");
         }
     });
 });

@@ -61,10 +61,10 @@ pub fn bounded_by(bytes: usize, target: impl FnOnce()) {
     // Lift the limit on a panic, because reporting it allocates.
     static FREED_BY_PANICS: Once = Once::new();
     FREED_BY_PANICS.call_once(|| {
-        let tell = std::panic::take_hook();
+        let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             let _ = MEMORY.set_limit(usize::MAX);
-            tell(panic);
+            previous_hook(panic);
         }));
     });
     // This cannot fail: the limit is above the current usage.

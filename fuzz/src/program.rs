@@ -77,7 +77,7 @@ impl env::Disk for OneFile {
     fn lock(&self, _: &str) -> io::Result<Box<dyn Guard>> {
         Err(io::ErrorKind::Unsupported.into())
     }
-    fn mark(&self, _: &str) -> io::Result<env::disk::Mark> {
+    fn marker(&self, _: &str) -> io::Result<env::disk::Marker> {
         Err(io::ErrorKind::Unsupported.into())
     }
     fn space(&self) -> io::Result<env::disk::DiskSpace> {

@@ -106,7 +106,7 @@ id!(
 );
 id!(
     /// A random value that a machine renews each time it reports its presence, for clone detection.
-    MarkId, 16, "mark id"
+    MarkerId, 16, "mark id"
 );
 id!(
     /// An order. Random.

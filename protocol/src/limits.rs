@@ -300,7 +300,7 @@ pub const READINGS_MAX: usize = 16_384;
 pub const MACHINES_MAX: usize = 8;
 /// The last marks of a machine by which a call that is repeated late is recognised: a repetition
 /// comes within a minute, and a person runs few commands in that.
-pub const MARKS_KEPT: usize = 4;
+pub const MARKERS_KEPT: usize = 4;
 /// Time after its last contact for which a machine counts as active, in seconds: enough for monthly backups.
 pub const MACHINE_SILENT_SECS: u64 = 35 * 86_400;
 /// Contacts by its clones after which a silent machine counts as gone: three weeks of daily backups.
@@ -362,7 +362,7 @@ pub const PRUNE_BATCH_MAX: usize = 65_536;
 pub const PRUNE_COPY_BYTES_MAX: u64 = 64 << 30;
 /// Time between the fence and the deletion, in seconds, in which running restores can finish.
 pub const PRUNE_WAIT_SECS: u64 = 86_400;
-/// Time between scheduled prune runs, and between audits, in seconds. It is half of the 14 days for which a storage
+/// Time between scheduled prune runs, and between integrity checks, in seconds. It is half of the 14 days for which a storage
 /// keeps deleted objects.
 pub const PRUNE_INTERVAL_SECS: u64 = 7 * 86_400;
 /// Time after which the uploads of a silent client's interrupted backup are given up, in seconds.
@@ -386,7 +386,7 @@ pub const COPY_ROUND_PAUSE_SECS: u64 = 3600;
 pub const COPY_ROUND_INTERVAL_SECS: u64 = 86_400;
 /// Time between two sweeps of a copy, in seconds: as often as prunes run.
 pub const COPY_SWEEP_INTERVAL_SECS: u64 = PRUNE_INTERVAL_SECS;
-/// Default time for which a copy keeps pruned objects, in seconds: two audits can find a wrong prune in it.
+/// Default time for which a copy keeps pruned objects, in seconds: two integrity checks can find a wrong prune in it.
 pub const COPY_DELAY_SECS: u64 = 14 * 86_400;
 /// Default time in which a scrub reads a whole disk, in seconds.
 pub const COPY_READ_EVERY_SECS: u64 = 30 * 86_400;

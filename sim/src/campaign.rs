@@ -107,7 +107,7 @@ impl Campaign {
                     println!("{failure}");
                 }
                 tally.add(scenario, took, &done);
-                progress.tell(&tally);
+                progress.print(&tally);
             }
             progress.clear();
         });
@@ -121,7 +121,7 @@ struct Progress {
     is_terminal: bool,
     goal: String,
     started: Instant,
-    told: Instant,
+    last_shown: Instant,
 }
 
 impl Progress {
@@ -130,7 +130,7 @@ impl Progress {
             Some(lasts) => format!("{} min", lasts.as_secs() / 60),
             None => format!("{} seeds", campaign.seeds),
         };
-        Self { is_terminal: io::stderr().is_terminal(), goal, started, told: started }
+        Self { is_terminal: io::stderr().is_terminal(), goal, started, last_shown: started }
     }
 
     fn clear(&self) {
@@ -139,7 +139,7 @@ impl Progress {
         }
     }
 
-    fn tell(&mut self, tally: &Tally) {
+    fn print(&mut self, tally: &Tally) {
         let all = tally.all();
         let took = self.started.elapsed();
         let minutes = took.as_secs_f64() / 60.0;
@@ -150,8 +150,8 @@ impl Progress {
         );
         if self.is_terminal {
             eprint!("{line}");
-        } else if self.told.elapsed() >= PROGRESS {
-            self.told = now();
+        } else if self.last_shown.elapsed() >= PROGRESS {
+            self.last_shown = now();
             println!("{line}");
         }
     }
@@ -191,7 +191,7 @@ impl Tally {
     }
 
     /// Prints a table of the scenarios, the coverage and the totals.
-    pub fn tell(&self, out: &mut dyn Write) -> io::Result<()> {
+    pub fn print(&self, out: &mut dyn Write) -> io::Result<()> {
         let line = |out: &mut dyn Write, name: &str, row: &Row| {
             let hours = hours(row.simulated);
             let each = row.real.as_secs_f64() / row.runs.max(1) as f64;

@@ -319,7 +319,7 @@ fn fresh_seed() -> u64 {
 fn play(campaign: &Campaign, once: fn(&'static Scenario, u64) -> Done) -> anyhow::Result<bool> {
     println!("seeds from {} on, {} at a time", campaign.from, campaign.jobs);
     let tally = campaign.run(once);
-    tally.tell(&mut io::stdout().lock())?;
+    tally.print(&mut io::stdout().lock())?;
     Ok(tally.is_sound())
 }
 
@@ -413,7 +413,7 @@ fn explain(scenario: &'static Scenario, run: &Run) -> anyhow::Result<bool> {
     writeln!(out, "{}, seed {}: {}\nits faults:", scenario.name, run.seed, scenario.about)?;
     timeline::write_plan(&mut out, &(scenario.plan)(run.seed), &report.names, run.only.as_deref())?;
     writeln!(out, "what happened:")?;
-    timeline::tell(&mut out, &report.trace, &report.names)?;
+    timeline::print(&mut out, &report.trace, &report.names)?;
     let reached: Vec<&str> = report.reached.iter().map(|(name, _)| name.as_str()).collect();
     writeln!(out, "paths taken: {}", if reached.is_empty() { "none".to_owned() } else { reached.join("; ") })?;
     drop(out);

@@ -16,7 +16,7 @@ use crate::{
     rare,
     scenario::{
         Scenario,
-        stage::{accident, comeback, copied, needs::Needs, twin, verdicts},
+        stage::{accident, cloned, comeback, needs::Needs, twin, verdicts},
     },
     world::World,
 };
@@ -155,7 +155,7 @@ fn epilogue(world: &mut World) -> anyhow::Result<()> {
         return Ok(());
     }
     accident::invariant_accidents_pass(world)?;
-    copied::invariant_copies_part(world)?;
+    cloned::invariant_clones_separate(world)?;
     twin::invariant_twins_stop_nothing(world)?;
     verdicts::invariant_verdicts_are_true(world)?;
     comeback::invariant_everything_comes_back(world)

@@ -38,7 +38,7 @@ fn small(limit: Limit) -> Range<u64> {
         Limit::BatchItems | Limit::KnownChunks => 4..32,
         Limit::OwnSegmentRows | Limit::PublishedSegmentRows => 24..64,
         Limit::OpenIndexBlocks | Limit::AttestBatchIds | Limit::PageItems => 1..5,
-        Limit::AuditPauseSecs => 30..600,
+        Limit::IntegrityPauseSecs => 30..600,
         Limit::MarkMemoryBytes => 1..512,
     }
 }

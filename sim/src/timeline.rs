@@ -15,7 +15,7 @@ const COLUMNS_MAX: usize = 200;
 const WORLD: &str = "*";
 
 /// Writes a trace as a timeline.
-pub fn tell(out: &mut dyn Write, trace: &[u8], names: &[String]) -> io::Result<()> {
+pub fn print(out: &mut dyn Write, trace: &[u8], names: &[String]) -> io::Result<()> {
     let mut packets = 0_u64;
     let mut syncs = 0_u64;
     let width = names.iter().map(String::len).max().unwrap_or_default().max(8);
@@ -99,15 +99,15 @@ mod tests {
             \x20   2.000001 packet 10.0.0.1:1 > 10.0.0.2:1 99 bytes\n\
             \x20   2.000002 n1 disk sync log changes 3\n\
             \x20   3.000000 n1 ended: well\n";
-        let mut told = Vec::new();
-        tell(&mut told, trace.as_bytes(), &names).unwrap();
-        let told = String::from_utf8(told).unwrap();
+        let mut printed = Vec::new();
+        print(&mut printed, trace.as_bytes(), &names).unwrap();
+        let printed = String::from_utf8(printed).unwrap();
         let expected = "     0.000 s  *         seed 7 hashers 00\n\
             \x20    1.500 s  *         FAULT 3: packets from client to o0 vanish\n\
             \x20    2.000 s  o0        warn store: the disk of client, n12 and in1 is slow\n\
             \x20    3.000 s  client    ended: well\n\
             left out: 1 packets, 1 syncs of disks\n";
-        assert_eq!(told, expected);
+        assert_eq!(printed, expected);
     }
 
     #[test]

@@ -90,7 +90,7 @@ impl TicketedObjects {
         let read_tickets = Mutex::default();
         let readable = ReadFailures::default();
         let reporting = tokio::sync::Mutex::default();
-        let is_told = AtomicBool::new(false);
+        let is_logged = AtomicBool::new(false);
         Self {
             env: env.clone(),
             link,
@@ -98,7 +98,7 @@ impl TicketedObjects {
             repository,
             copy: None,
             writing,
-            is_wait_logged: is_told,
+            is_wait_logged: is_logged,
             read_tickets,
             readable,
             reporting,
@@ -217,8 +217,8 @@ impl TicketedObjects {
         self.copy.is_some() || self.link.call(GetView { repository: self.repository }).await.is_ok()
     }
 
-    fn tickets<R>(&self, look: impl FnOnce(&mut BTreeMap<ObjectKey, ReadTicket>) -> R) -> R {
-        look(&mut self.read_tickets.lock().unwrap_or_else(PoisonError::into_inner))
+    fn tickets<R>(&self, access: impl FnOnce(&mut BTreeMap<ObjectKey, ReadTicket>) -> R) -> R {
+        access(&mut self.read_tickets.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     async fn read_ticket(&self, key: &ObjectKey) -> Result<ReadTicket, Failure> {

@@ -24,7 +24,7 @@ const HIDING: [IssueKind; 3] = [IssueKind::Unfounded, IssueKind::OrchestratorDow
 /// The kinds that a silence does not hold back: they are about the stored snapshots, which a machine's absence does not
 /// explain, and waiting can make the loss permanent.
 pub const NEVER_SILENCED: [IssueKind; 5] =
-    [IssueKind::Damaged, IssueKind::Unfounded, IssueKind::Forgotten, IssueKind::Held, IssueKind::Copied];
+    [IssueKind::Damaged, IssueKind::Unfounded, IssueKind::Forgotten, IssueKind::Held, IssueKind::Cloned];
 /// The limit on the targets that one alert names.
 const NOTIFIED_MAX: usize = 16;
 
@@ -40,7 +40,7 @@ impl RecordSet {
     /// Whether a silence holds back the alert about a condition.
     pub fn is_silenced(&self, condition: &Condition, now: UnixMillis) -> bool {
         condition.client.is_some_and(|client| self.silence(&client, now).is_some())
-            && !NEVER_SILENCED.contains(&condition.concern.kind)
+            && !NEVER_SILENCED.contains(&condition.issue.kind)
     }
 
     /// Whether a silence suppresses the notifications of an alert. Its resolution is always sent.
@@ -68,22 +68,22 @@ pub fn notified(records: &RecordSet, names: &[String]) -> Vec<String> {
 /// Whether a condition is routed to a target.
 pub fn is_routed_to(target: &Target, condition: &Condition) -> bool {
     let matcher = &target.matcher;
-    let concern = &condition.concern;
+    let issue = &condition.issue;
     let is_anybodys = condition.client.is_none() || condition.notify.iter().any(|name| name == "*");
     // These can conceal late clients, so they match `late`. Cluster-wide ones bypass the tag and name filters.
-    let hides = concern.severity == Severity::Critical && HIDING.contains(&concern.kind);
-    let is_of_kind = |kind: IssueKind| kind == concern.kind || kind == IssueKind::Late && hides;
+    let hides = issue.severity == Severity::Critical && HIDING.contains(&issue.kind);
+    let is_of_kind = |kind: IssueKind| kind == issue.kind || kind == IssueKind::Late && hides;
     let is_in_scope = (matcher.tags.is_empty() || matcher.tags.iter().any(|tag| condition.tags.contains(tag)))
         && (condition.notify.contains(&target.name) || is_anybodys && !matcher.only_named);
     !matches!(target.channel, None | Some(Channel::Heartbeat { .. }))
-        && concern.severity >= matcher.severity
+        && issue.severity >= matcher.severity
         && (matcher.kinds.is_empty() || matcher.kinds.iter().any(|name| is_of_kind(name.as_str().into())))
         && (is_in_scope || hides && condition.client.is_none())
 }
 
 /// Whether a target must still be notified of an alert's current state.
 pub fn is_owed(target: &Target, alert: &Alert) -> bool {
-    is_routed_to(target, &alert.condition) && !alert.told.contains(&target.name)
+    is_routed_to(target, &alert.condition) && !alert.notified.contains(&target.name)
 }
 
 /// The changes that make the ledger's alerts match the conditions in `holding`. Alerts of the `unknown` kinds, which
@@ -100,15 +100,15 @@ pub fn changes(
     for (key, alert) in ledger.alerts(None) {
         room = room.saturating_sub(1);
         let mut holds = holding.remove(key);
-        if let Some(Condition { concern, .. }) = holds.as_mut().filter(|_| alert.over.is_none()) {
+        if let Some(Condition { issue, .. }) = holds.as_mut().filter(|_| alert.over.is_none()) {
             // Never lower the severity: targets that matched the higher one must also get the resolution.
-            concern.severity = concern.severity.max(alert.condition.concern.severity);
+            issue.severity = issue.severity.max(alert.condition.issue.severity);
         }
         changes.extend(match (holds, alert.over) {
             (Some(same), None) if same == alert.condition => None,
             (Some(condition), _) if records.is_silenced(&condition, now) => None,
             (Some(condition), _) => Some(AlertChange::Holds(condition)),
-            (None, None) => (!unknown.contains(&alert.condition.concern.kind)).then_some(AlertChange::Over(*key)),
+            (None, None) => (!unknown.contains(&alert.condition.issue.kind)).then_some(AlertChange::Over(*key)),
             (None, Some(over)) => {
                 let is_owed = records.targets().any(|(target, _)| is_owed(target, alert));
                 (!is_owed || over.plus_secs(OVER_SECS) < now).then_some(AlertChange::Forget(*key))
@@ -116,7 +116,7 @@ pub fn changes(
         });
     }
     let mut new: Vec<Condition> = holding.into_values().filter(|it| !records.is_silenced(it, now)).collect();
-    new.sort_by_key(|condition| std::cmp::Reverse(condition.concern.severity));
+    new.sort_by_key(|condition| std::cmp::Reverse(condition.issue.severity));
     changes.extend(new.into_iter().take(room).map(AlertChange::Holds));
     changes
 }
@@ -143,9 +143,9 @@ impl Reminder {
     /// Resolves an alert that was sent but never entered the log, because no other node would.
     fn end(&mut self, time: UnixMillis) {
         let alert = &mut self.alert;
-        if alert.over.is_none() && alert.entry == 0 && !alert.told.is_empty() {
+        if alert.over.is_none() && alert.entry == 0 && !alert.notified.is_empty() {
             alert.over = Some(time);
-            alert.told = Vec::new();
+            alert.notified = Vec::new();
         }
     }
 }
@@ -166,7 +166,7 @@ impl Reminders {
             let reminder = match before.remove(&key).filter(|known| known.alert.over.is_none()) {
                 Some(known) => Reminder { alert: Alert { condition, ..known.alert }, ..known },
                 None => {
-                    let alert = Alert { condition, entry: 0, since: time, over: None, told: Vec::new() };
+                    let alert = Alert { condition, entry: 0, since: time, over: None, notified: Vec::new() };
                     Reminder { alert, due: now + wait * (rank as u32 + 1) }
                 }
             };
@@ -190,7 +190,7 @@ impl Reminders {
     pub fn adopt_ids(&mut self, ledger: &Ledger) {
         for (key, noted) in ledger.alerts(None).filter(|(_, noted)| noted.over.is_none()) {
             let alert = self.0.get_mut(key).map(|reminder| &mut reminder.alert);
-            if let Some(alert) = alert.filter(|alert| alert.told.is_empty() && alert.over.is_none()) {
+            if let Some(alert) = alert.filter(|alert| alert.notified.is_empty() && alert.over.is_none()) {
                 alert.entry = noted.entry;
                 alert.since = noted.since;
             }
@@ -205,7 +205,9 @@ impl Reminders {
     /// Records that a target was reminded of these alerts.
     pub fn record_reminded(&mut self, target: &Target, alerts: &[Alert]) {
         for alert in alerts {
-            self.0.entry(alert.condition.key()).and_modify(|reminder| reminder.alert.told.push(target.name.clone()));
+            self.0
+                .entry(alert.condition.key())
+                .and_modify(|reminder| reminder.alert.notified.push(target.name.clone()));
         }
     }
 }
@@ -221,7 +223,7 @@ mod tests {
     use crate::testing::{self, ADMINS, ROOT, apply, client};
 
     fn late(notify: &str) -> Condition {
-        let concern = HealthIssue {
+        let issue = HealthIssue {
             kind: IssueKind::Late,
             severity: Severity::Warning,
             text: "It is.".into(),
@@ -232,7 +234,7 @@ mod tests {
             about: "a".into(),
             tags: vec!["db".into()],
             notify: vec![notify.into()],
-            concern,
+            issue,
         }
     }
 
@@ -263,8 +265,8 @@ mod tests {
         let scoped =
             Matcher { kinds: vec!["late".into()], tags: vec!["db".into()], only_named: true, ..Matcher::default() };
         let heard = [Severity::Warning, Severity::Critical].map(|severity| {
-            let concern = crate::health::issues::of_cluster(IssueKind::OrchestratorDown, severity, "");
-            is_routed_to(&target(scoped.clone()), &Condition { client: None, tags: Vec::new(), concern, ..late("*") })
+            let issue = crate::health::issues::of_cluster(IssueKind::OrchestratorDown, severity, "");
+            is_routed_to(&target(scoped.clone()), &Condition { client: None, tags: Vec::new(), issue, ..late("*") })
         });
         assert_eq!(heard, [false, true]);
     }
@@ -275,14 +277,14 @@ mod tests {
         let hours = |hours: u64| Duration::from_secs(hours * 3600);
         let reminded = |rank, is_late: fn(u64) -> bool| {
             let mut reminders = Reminders::default();
-            let mut look = |hour: &u64| {
+            let mut poll = |hour: &u64| {
                 let holding = is_late(*hour).then(|| (late("*"), Reminders::wait(Some(36 * 3600))));
                 reminders.note(holding.into_iter().collect(), rank, (hours(*hour), UnixMillis(*hour * 3_600_000)));
                 let owed: Vec<Alert> = reminders.owed(&ops, hours(*hour)).cloned().collect();
                 reminders.record_reminded(&ops, &owed);
                 !owed.is_empty()
             };
-            (0..100).filter(|hour| look(hour)).collect::<Vec<_>>()
+            (0..100).filter(|hour| poll(hour)).collect::<Vec<_>>()
         };
         assert_eq!([0, 2].map(|rank| reminded(rank, |_| true)), [[18], [54]]);
         assert_eq!(reminded(0, |hour| hour != 10 && hour != 50), [29, 50, 69], "and of the end");
@@ -295,8 +297,8 @@ mod tests {
         let later = Duration::from_secs(9);
         let waiting = (Condition { client: Some(client(1)), ..late("*") }, later);
         reminders.note(vec![(late("*"), Duration::ZERO), waiting], 0, (Duration::ZERO, UnixMillis(1)));
-        let told: Vec<Alert> = reminders.owed(&ops, Duration::ZERO).cloned().collect();
-        reminders.record_reminded(&ops, &told);
+        let notified: Vec<Alert> = reminders.owed(&ops, Duration::ZERO).cloned().collect();
+        reminders.record_reminded(&ops, &notified);
         reminders.resolve_sent(UnixMillis(2));
         let owed: BTreeMap<_, _> = reminders.owed(&ops, later).map(|it| (it.condition.client, it.over)).collect();
         assert_eq!(owed, [(Some(client(0)), Some(UnixMillis(2))), (Some(client(1)), None)].into());
@@ -314,7 +316,7 @@ mod tests {
             changes(ledger, &records, [(condition.key(), condition)].into(), &[], UnixMillis(now))
         };
         let mut damaged = late("*");
-        damaged.concern.kind = IssueKind::Damaged;
+        damaged.issue.kind = IssueKind::Damaged;
         let other_client = Condition { client: Some(client(1)), ..late("*") };
         assert_eq!([late("*"), damaged, other_client].map(|it| changed(&ledger, it, 8).len()), [0, 1, 1]);
 
@@ -336,12 +338,12 @@ mod tests {
         assert_eq!(notified(&records, &["opps".into()]), ["*"]);
         let rounds = [Severity::Warning, Severity::Warning, Severity::Critical, Severity::Warning].map(|severity| {
             let mut condition = late("*");
-            condition.concern.severity = severity;
+            condition.issue.severity = severity;
             let changes = changes(&ledger, &records, [(condition.key(), condition)].into(), &[], UnixMillis(9));
             apply(&mut ledger, 9, Command::UpdateAlerts { changes }).unwrap();
             let alert = ledger.alerts(None).next().unwrap().1.clone();
             apply(&mut ledger, 9, Command::UpdateAlerts { changes: vec![notified_change(&alert, &ops)] }).unwrap();
-            (is_owed(&ops, &alert), alert.condition.concern.severity == Severity::Critical)
+            (is_owed(&ops, &alert), alert.condition.issue.severity == Severity::Critical)
         });
         assert_eq!(rounds, [(true, false), (false, false), (true, true), (false, true)]);
     }

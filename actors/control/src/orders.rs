@@ -63,16 +63,16 @@ pub fn to_send<'a>(
     member: &Member,
     now: UnixMillis,
 ) -> Vec<&'a KeptOrder> {
-    let mut told: Vec<_> =
+    let mut to_report: Vec<_> =
         ledger.orders().filter(|kept| now < kept.order.expires && kept.is_for(enrollment, member)).collect();
     // An older client never answers an order that it cannot read, so those would crowd out the others.
-    told.retain(|kept| kept.order.task != Task::Restore || !is_too_old_to_restore(ledger, &enrollment.client));
-    told.sort_by_key(|kept| {
+    to_report.retain(|kept| kept.order.task != Task::Restore || !is_too_old_to_restore(ledger, &enrollment.client));
+    to_report.sort_by_key(|kept| {
         (answer(ledger, enrollment, &kept.order.id).is_none(), ledger.is_admin(&kept.record.head.author), kept.at)
     });
-    let mut told = told.split_off(told.len().saturating_sub(limits::ANSWERS_MAX));
-    told.sort_by_key(|kept| kept.at);
-    told
+    let mut to_report = to_report.split_off(to_report.len().saturating_sub(limits::ANSWERS_MAX));
+    to_report.sort_by_key(|kept| kept.at);
+    to_report
 }
 
 /// Verifies that the client may run an order at its local time `now`. Returns the order and its author.

@@ -110,8 +110,8 @@ impl Drop for ConnectionSlot {
 }
 
 impl Connections {
-    fn with<R>(&self, look: impl FnOnce(&mut Listing) -> R) -> R {
-        look(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with<R>(&self, access: impl FnOnce(&mut Listing) -> R) -> R {
+        access(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Registers a connection, or closes it if a limit is reached or its key is revoked.

@@ -39,9 +39,9 @@ impl Operator {
     /// Finds orchestrators at new addresses, remembers them and introduces them to each other. They discover the rest
     /// through the storage.
     pub async fn reconnect(&self, addresses: &[String]) -> Result<Vec<Orchestrator>, Failure> {
-        let looks = addresses.iter().map(|address| self.link.find(address));
+        let probes = addresses.iter().map(|address| self.link.find(address));
         let found: Vec<Orchestrator> =
-            futures_util::future::join_all(looks).await.into_iter().collect::<Result<_, _>>()?;
+            futures_util::future::join_all(probes).await.into_iter().collect::<Result<_, _>>()?;
         if found.len() > 1 {
             self.introduce(&found).await;
         }
@@ -61,8 +61,8 @@ impl Operator {
             let records: Vec<SignedRecord> = said.into_iter().flatten().flat_map(|page| page.items).collect();
             // An isolated orchestrator publishes its address shortly.
             if records.len() >= nodes.len() || self.env.clock.monotonic() >= give_up {
-                let tell = |node| self.ask(node, wire::Submit { records: records.clone() });
-                futures_util::future::join_all(nodes.iter().map(tell)).await;
+                let submit_to = |node| self.ask(node, wire::Submit { records: records.clone() });
+                futures_util::future::join_all(nodes.iter().map(submit_to)).await;
                 return;
             }
             self.env.clock.sleep(PAUSE).await;

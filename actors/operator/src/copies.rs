@@ -13,7 +13,7 @@ use protocol::{
     wire,
 };
 
-use super::{Expect, Operator, PAUSE, copy_checks, mark};
+use super::{Expect, Operator, PAUSE, copy_checks, write_marker};
 
 /// The first interval between two requests for a run's progress. It grows up to `PAUSE`.
 const POLL_FIRST: Duration = Duration::from_millis(5);
@@ -56,7 +56,7 @@ impl Operator {
         self.require_copies().await?;
         let (mut storage, mut location) = self.plan_copy(copy, credential, settings).await?;
         copy_checks::refuse_alias(&self.env, &storage, &location, credential).await?;
-        mark(&self.env, &self.cluster, &location.storage, credential, Expect::ItselfOrNothing).await?;
+        write_marker(&self.env, &self.cluster, &location.storage, credential, Expect::ItselfOrNothing).await?;
         let id = SecretId::of_location(storage.repository, location.slot);
         let credential = self.commit_to(codec::encode(credential));
         location.storage.credential = credential.hash(&id);

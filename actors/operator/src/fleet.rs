@@ -100,8 +100,9 @@ impl Operator {
         let mut all = self.clients().await?;
         let asked = self.link.report().connected.map(|node| node.key);
         let others = self.located(&self.keyset_record().await?).await?;
-        let looks = others.iter().filter(|node| Some(node.key) != asked).map(|node| self.connected_to(node, all.len()));
-        let connected: BTreeSet<ClientId> = join_all(looks).await.into_iter().flatten().collect();
+        let probes =
+            others.iter().filter(|node| Some(node.key) != asked).map(|node| self.connected_to(node, all.len()));
+        let connected: BTreeSet<ClientId> = join_all(probes).await.into_iter().flatten().collect();
         all.iter_mut().for_each(|client| client.connected |= connected.contains(&client.enrollment.client));
         Ok(all)
     }

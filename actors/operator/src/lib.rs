@@ -42,7 +42,7 @@ use protocol::{
 };
 pub use rebuild::{Rebuilt, Remains, Without, is_local, survivor};
 pub use roster::{Changed, Roster};
-pub use storages_and_tokens::{Expect, NewToken, mark, refuse_foreign};
+pub use storages_and_tokens::{Expect, NewToken, refuse_foreign, write_marker};
 
 /// The timeout for a call to one node.
 const TIMEOUT: Duration = Duration::from_secs(5);

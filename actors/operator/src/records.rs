@@ -173,9 +173,10 @@ impl Operator {
         let mut newest = BTreeMap::new();
         let counts = |record: &&Record| {
             // Secrets of different authors do not compete, so only this admin's own version matters.
-            let bears = !matches!(record.subject(), Subject::Secret(_)) || *record.author() == self.signer.public();
+            let is_relevant =
+                !matches!(record.subject(), Subject::Secret(_)) || *record.author() == self.signer.public();
             let may = || may_author(&keyset, &root, &record.subject(), record.author());
-            bears && record.version().keyset <= number && may()
+            is_relevant && record.version().keyset <= number && may()
         };
         for record in records.iter().filter(counts) {
             let version: &mut Version = newest.entry(record.subject()).or_default();

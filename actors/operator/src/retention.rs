@@ -6,7 +6,7 @@ use protocol::{
     ids::{ClientId, LeaseId, RepositoryId, SnapshotId},
     limits,
     record::{AcceptedImports, Payload, ReleasedHolds, Storage},
-    replicated::{MarkAction, MarkStatement, PruneAction, PruneStatement},
+    replicated::{DispositionAction, DispositionStatement, PruneAction, PruneStatement},
     wire,
 };
 
@@ -27,10 +27,10 @@ impl Operator {
     }
 
     /// Changes the marks of snapshots. It is refused if somebody else has changed the client's marks since `seen`.
-    pub async fn mark_snapshots(
+    pub async fn change_dispositions(
         &self,
         (client, seen): (ClientId, &wire::SnapshotReview),
-        action: MarkAction,
+        action: DispositionAction,
         snapshots: &[SnapshotId],
     ) -> Result<(), Failure> {
         let cluster = self.cluster;
@@ -38,7 +38,7 @@ impl Operator {
         for (number, some) in (seen.statements + 1..).zip(snapshots.chunks(limits::MARKS_AT_ONCE)) {
             let snapshots = some.to_vec();
             let more = Default::default();
-            let statement = MarkStatement { cluster, incarnation, client, number, action, snapshots, more };
+            let statement = DispositionStatement { cluster, incarnation, client, number, action, snapshots, more };
             self.call(wire::MarkSnapshots { statement: statement.sign(&self.signer) }).await?;
         }
         Ok(())

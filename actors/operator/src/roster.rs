@@ -321,8 +321,8 @@ impl Operator {
 
     /// Notifies a removed node. One that is offline finds out when it returns.
     async fn notify_removed(&self, leaving: &Orchestrator, record: &Record) {
-        let told = self.ask(leaving, wire::Submit { records: vec![record.signed().clone()] }).await;
-        if let Err(failure) = told {
+        let submitted = self.ask(leaving, wire::Submit { records: vec![record.signed().clone()] }).await;
+        if let Err(failure) = submitted {
             tracing::debug!(%failure, "cannot notify the removed orchestrator");
         }
     }
@@ -352,7 +352,7 @@ impl Operator {
             .await
             .into_iter()
             .flatten()
-            .filter_map(|speech| speech.active)
+            .filter_map(|supported| supported.active)
             .max();
         match level {
             Some(level) if !theirs.speaks(level) => Err(Failure::invalid(format!(

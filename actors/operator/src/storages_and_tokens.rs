@@ -63,7 +63,7 @@ impl Operator {
         if storage.needs_new_orchestrators() {
             self.require_new_orchestrators("this storage").await?;
         }
-        storage.repository = mark(&self.env, &cluster, &storage, credential, expect).await?;
+        storage.repository = write_marker(&self.env, &cluster, &storage, credential, expect).await?;
         if expect == Expect::Another {
             self.refuse_copy(&storage).await?;
         }
@@ -128,7 +128,7 @@ impl Operator {
 /// Backups of the ledger that are looked at where a marker is missing.
 const HEADS_READ: usize = 4;
 /// The number of attempts on transient storage errors.
-const MARK_ATTEMPTS: u32 = 5;
+const MARKER_ATTEMPTS: u32 = 5;
 
 pub(super) fn unusable(error: StoreError) -> Failure {
     let code = if matches!(error, StoreError::Unclear { .. }) { Code::Retry } else { Code::Invalid };
@@ -136,7 +136,7 @@ pub(super) fn unusable(error: StoreError) -> Failure {
 }
 
 /// Writes or reads a storage's marker, and returns its repository id. Retries transient errors.
-pub async fn mark(
+pub async fn write_marker(
     env: &Env,
     cluster: &ClusterId,
     storage: &Storage,
@@ -144,13 +144,13 @@ pub async fn mark(
     expect: Expect,
 ) -> Result<RepositoryId, Failure> {
     let store = env.storages.store(storage, credential).map_err(unusable)?;
-    for _ in 1..MARK_ATTEMPTS {
-        match mark_once(&*store, cluster, storage, expect).await {
+    for _ in 1..MARKER_ATTEMPTS {
+        match write_marker_once(&*store, cluster, storage, expect).await {
             Err(Failure { code: Code::Retry, .. }) => env.clock.sleep(PAUSE).await,
             done => return done,
         }
     }
-    mark_once(&*store, cluster, storage, expect).await
+    write_marker_once(&*store, cluster, storage, expect).await
 }
 
 /// Fails if the marker at a known storage's location names another repository. It is called before test
@@ -207,7 +207,7 @@ pub(super) async fn refuse_parent(store: &dyn ObjectStore, storage: &Storage) ->
     }
 }
 
-async fn mark_once(
+async fn write_marker_once(
     store: &dyn ObjectStore,
     cluster: &ClusterId,
     storage: &Storage,

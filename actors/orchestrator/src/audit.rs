@@ -36,8 +36,8 @@ pub struct Acts {
 }
 
 impl Acts {
-    fn with<R>(&self, look: impl FnOnce(&mut VecDeque<SignedRecord>) -> R) -> R {
-        look(&mut self.waiting.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with<R>(&self, access: impl FnOnce(&mut VecDeque<SignedRecord>) -> R) -> R {
+        access(&mut self.waiting.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Queues submitted records, dropping the oldest on overflow.

@@ -87,8 +87,8 @@ pub struct Context {
     pub publishing: Arc<tokio::sync::Mutex<()>>,
     /// A cache of the dates in commit objects whose signatures this node has verified.
     pub signed_dates: Shared<SignedDates>,
-    /// The confirmed finding of this node's audit of retention and pruning.
-    pub audit_finding: Shared<Option<HealthIssue>>,
+    /// The confirmed finding of this node's integrity check of retention and pruning.
+    pub integrity_issue: Shared<Option<HealthIssue>>,
 }
 
 impl Context {

@@ -145,8 +145,8 @@ impl EnrollmentSecrets {
         })
     }
 
-    fn expired<T>(&self, look: impl FnOnce(&mut BTreeMap<TokenId, Duration>) -> T) -> T {
-        look(&mut self.expired.lock().unwrap_or_else(PoisonError::into_inner))
+    fn expired<T>(&self, access: impl FnOnce(&mut BTreeMap<TokenId, Duration>) -> T) -> T {
+        access(&mut self.expired.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 

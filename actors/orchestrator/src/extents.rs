@@ -24,7 +24,7 @@ pub async fn measure_new(context: &Context, client: &ClientId) -> Result<(), Fai
         let Some(enrollment) = ledger.enrollment(client) else { return Ok(()) };
         let judged = ledger
             .extents(client)
-            .filter(|(it, mark, _)| is_judged(*mark) && !records.is_storage_removed(&it.repository));
+            .filter(|(it, disposition, _)| is_judged(*disposition) && !records.is_storage_removed(&it.repository));
         let snapshots: Vec<_> = judged.map(|(it, _, extent)| (it.clone(), extent.map(|it| it.size))).collect();
         (enrollment.domain, ledger.keepers(client).to_vec(), snapshots)
     };

@@ -358,14 +358,14 @@ impl State {
     /// Notifies this actor if another voter detects a disk rollback. Once that is ruled out, marks the disk as current.
     fn watch_memory(&self, myself: &ActorRef<Message>, log: &Log) {
         let env = self.env.clone();
-        let mut doubt = log.rollback_suspected();
-        if *doubt.borrow() {
+        let mut rollback_suspected = log.rollback_suspected();
+        if *rollback_suspected.borrow() {
             tracing::warn!(
                 "the files in the data directory were changed by another program; this node will rejoin Raft after \
                  all other orchestrators have confirmed that its disk was not rolled back"
             );
             self.tasks.spawn(async move {
-                if doubt.wait_for(|doubt| !*doubt).await.is_ok() {
+                if rollback_suspected.wait_for(|rollback_suspected| !*rollback_suspected).await.is_ok() {
                     match disk_rollback::settle(&env) {
                         Ok(()) => tracing::info!("the other orchestrators confirmed that this disk is up to date"),
                         Err(failure) => tracing::warn!(

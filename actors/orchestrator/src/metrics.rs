@@ -64,12 +64,12 @@ pub fn measure(context: Option<Context>, page: &mut Page) {
         );
         let index = records.policy_index().ok().flatten();
         page.gauge("policy_number", "Current policy revision.", &[], index.map(|index| index.number));
-        let doubted = ledger.reuses().map(|(_, reuse)| reuse.suspects().count() as u64).sum();
+        let suspect_count = ledger.reuses().map(|(_, reuse)| reuse.suspects().count() as u64).sum();
         page.gauge(
             "objects_doubted",
             "Number of objects that were found to be missing or damaged.",
             &[],
-            Some(doubted),
+            Some(suspect_count),
         );
         for (target, _) in records.targets() {
             let owed = ledger.alerts(None).filter(|(_, alert)| alerts::is_owed(target, alert)).count() as u64;
@@ -81,15 +81,15 @@ pub fn measure(context: Option<Context>, page: &mut Page) {
             );
         }
     }
-    cluster_issues(&context.health.findings.read(), page);
+    cluster_issues(&context.health.cluster_issues.read(), page);
     health::storages::describe(&context).iter().for_each(|state| storage(state, page));
     usage(&context, page);
     clients(&context, page);
 }
 
-fn cluster_issues(findings: &Watchlist, page: &mut Page) {
-    for condition in findings.current() {
-        let issue = &condition.concern;
+fn cluster_issues(cluster_issues: &Watchlist, page: &mut Page) {
+    for condition in cluster_issues.current() {
+        let issue = &condition.issue;
         let labels = [("about", &*condition.about), ("kind", issue.kind.name()), ("severity", issue.severity.name())];
         page.gauge(
             "cluster_concern",
@@ -218,7 +218,7 @@ fn clients(context: &Context, page: &mut Page) {
             }
             let help = "Time of the client's newest snapshot that a copy of the storage holds.";
             page.time("client_last_copied_timestamp_seconds", help, &who, health.newest_copied().flatten());
-            client_issues(who, &health.concerns, page);
+            client_issues(who, &health.issues, page);
         }
         if after == before {
             return;
@@ -231,7 +231,7 @@ mod tests {
     use std::time::Duration;
 
     use actors_net::metrics::Metrics;
-    use control::cluster_health::{Finding, Findings};
+    use control::cluster_health::{ClusterIssue, ClusterIssues};
     use protocol::replicated::{IssueKind, Severity};
 
     use super::*;
@@ -244,10 +244,11 @@ mod tests {
             text: String::new(),
             advice: String::new(),
         });
-        let findings: Findings = issues.iter().map(|issue| Finding::of("main", issue.clone())).collect();
+        let cluster_issues: ClusterIssues =
+            issues.iter().map(|issue| ClusterIssue::of("main", issue.clone())).collect();
         let metrics = Metrics::default();
         let mut watchlist = Watchlist::default();
-        watchlist.update(&findings, "home", Duration::ZERO);
+        watchlist.update(&cluster_issues, "home", Duration::ZERO);
         metrics.set("test", move |page| {
             cluster_issues(&watchlist, page);
             client_issues([("client", "1"), ("name", "a")], &issues, page);

@@ -135,7 +135,7 @@ impl State {
             rebuilds: keyset.version().keyset > 1 && founding.is_some(),
             publishing: Arc::default(),
             signed_dates: Shared::new(BTreeMap::new()),
-            audit_finding: Shared::new(None),
+            integrity_issue: Shared::new(None),
         };
         let start = |name, work| background::start(name, &supervisor, work);
         start("the record watcher", Box::pin(upkeep::follow_records(context.clone(), self.gate.clone()))).await?;
@@ -151,7 +151,7 @@ impl State {
         start("retention", Box::pin(jobs::retention::run(context.clone()))).await?;
         start("pruning", Box::pin(jobs::prune::run(context.clone()))).await?;
         start("copying", Box::pin(jobs::copies::run(context.clone()))).await?;
-        start("the audit of pruning", Box::pin(jobs::audit::run(context.clone()))).await?;
+        start("the audit of pruning", Box::pin(jobs::integrity_check::run(context.clone()))).await?;
         start("the lifecycle check", Box::pin(jobs::lifecycle::run(context.clone()))).await?;
         if let Some(keyset) = founding {
             let members: BTreeMap<u64, NodeId> =

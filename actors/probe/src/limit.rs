@@ -31,8 +31,8 @@ named! {
         RestoreBufferBytes,
         /// Items that a caller takes from one page of a list.
         PageItems,
-        /// Seconds between two rounds of an orchestrator's audit.
-        AuditPauseSecs,
+        /// Seconds between two rounds of an orchestrator's integrity check.
+        IntegrityPauseSecs,
         /// Bytes that a mark keeps in memory before it uses a temporary file.
         MarkMemoryBytes,
     }

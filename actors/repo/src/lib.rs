@@ -33,7 +33,7 @@ mod verify;
 pub mod view;
 
 pub use backup::{
-    BackupJob, BuiltIn, Checkpoint, DryRunOutcome, EntrySource, Finding, FindingListener, ImportEntry, ImportKind,
+    BackupJob, BuiltIn, Checkpoint, DryRunEntry, DryRunListener, DryRunOutcome, EntrySource, ImportEntry, ImportKind,
     ImportMetadata, ImportOrigin, Journal, NoJournal, Outcome, ProtectedDirs, Rules, Skeleton, SnapshotFiles,
     SnapshotPlan, StoredPack, Stream, backup, count, dry_run, is_unnamed_snapshot,
 };

@@ -56,14 +56,14 @@ pub async fn not_found<O: Objects + ?Sized>(
     storage: &O,
     objects: &[ExpectedObject],
 ) -> Result<Vec<ExpectedObject>, RepoError> {
-    let looks = stream::iter(objects.to_vec()).map(|object| async move {
+    let checks = stream::iter(objects.to_vec()).map(|object| async move {
         match storage.get(&object.key, Some(object.probe())).await {
             Ok(bytes) => Ok((bytes.len() != 1).then_some(object)),
             Err(error) if matches!(error.kind, Kind::NotFound | Kind::Corrupt) => Ok(Some(object)),
             Err(error) => Err(error),
         }
     });
-    let missing: Vec<Option<ExpectedObject>> = looks.buffer_unordered(CHECKS_IN_FLIGHT).try_collect().await?;
+    let missing: Vec<Option<ExpectedObject>> = checks.buffer_unordered(CHECKS_IN_FLIGHT).try_collect().await?;
     Ok(missing.into_iter().flatten().collect())
 }
 

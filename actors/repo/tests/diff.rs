@@ -147,11 +147,11 @@ async fn consumer_can_stop_a_diff_early() {
     let before = before.facts.object;
     let after = after.facts.object;
     let job = DiffJob { before, after, segments: world.segments(), path: "/".into() };
-    let mut told = 0;
+    let mut reported = 0;
     let mut visit = |_: &repo::Change<'_>| {
-        told += 1;
-        told < 3
+        reported += 1;
+        reported < 3
     };
     repo::diff(&world.context, job, &mut visit).await.unwrap();
-    assert_eq!(told, 3);
+    assert_eq!(reported, 3);
 }

@@ -93,9 +93,9 @@ async fn write_back_error_is_reported() {
     world.files.write("/src/f", noise(1, 1000));
     world.backup(&["/src"]).await;
     world.files.break_disk();
-    let told = world.restore(Some("/src"), "/out").await.unwrap();
-    assert_eq!((told.files, told.problems.count), (1, 1), "{told:?}");
-    assert!(told.problems.named[0].reason.contains("could not be flushed"), "{told:?}");
+    let reported = world.restore(Some("/src"), "/out").await.unwrap();
+    assert_eq!((reported.files, reported.problems.count), (1, 1), "{reported:?}");
+    assert!(reported.problems.named[0].reason.contains("could not be flushed"), "{reported:?}");
 }
 
 #[tokio::test]

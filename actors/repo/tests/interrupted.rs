@@ -124,7 +124,7 @@ async fn backup_resumes_only_from_leases_in_the_view() {
     assert!(world.try_backup(job).await.unwrap().stats.bytes_new >= FILES * FILE_LEN as u64);
 
     let mut job = job_under(&world, 3, &[1]);
-    job.lease.view.doubted = left
+    job.lease.view.suspects = left
         .iter()
         .map(|left| protocol::replicated::SuspectObject { name: left.pack.name, epoch: 1, is_segment: false })
         .collect();

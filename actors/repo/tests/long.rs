@@ -343,7 +343,7 @@ async fn suspect_pack_affects_only_backups_that_need_it() {
         world.objects.remove(&lost);
         let mut next = world.job(SOURCE);
         next.lease.view.epoch = 1;
-        next.lease.view.doubted =
+        next.lease.view.suspects =
             vec![SuspectObject { name: lost.parse::<ObjectKey>().unwrap().name, epoch: 1, is_segment: false }];
         if trees_are_gone {
             // Without the trees, the needed chunks are unknown.
@@ -380,13 +380,13 @@ async fn a_list_of_chunks_that_was_lost_is_made_again_by_a_backup_in_parts() {
     let trees = world.objects.paths("/pack/").into_iter().min_by_key(|path| world.objects.bytes(path)).unwrap();
     // The cache still has what is in it.
     world.objects.remove(&trees);
-    let doubted = SuspectObject { name: trees.parse::<ObjectKey>().unwrap().name, epoch: 1, is_segment: false };
+    let suspects = SuspectObject { name: trees.parse::<ObjectKey>().unwrap().name, epoch: 1, is_segment: false };
     let mut checkpoint = None;
     let mut parts = 0;
     while parts == 0 || !world.history.last().unwrap().facts.complete {
         let mut next = BackupJob { part_bytes: 1, ..world.job(SOURCE) };
         next.lease.view.epoch = 1;
-        next.lease.view.doubted = vec![doubted];
+        next.lease.view.suspects = vec![suspects];
         // The first part's parent predates the loss. Later parts build on the previous part.
         next.lease.parent.as_mut().unwrap().epoch = u64::from(parts > 0);
         next.lease.parent_complete = None;

@@ -45,7 +45,7 @@ fn soft(len: usize) -> Vec<u8> {
 
 /// Counts the problems inside `/out`, ignoring any about the target directory itself.
 fn within(outcome: &RestoreOutcome) -> u64 {
-    outcome.problems.named.iter().filter(|told| told.path != "/out").count() as u64
+    outcome.problems.named.iter().filter(|reported| reported.path != "/out").count() as u64
 }
 
 fn counts(outcome: &RestoreOutcome) -> (u64, u64, u64, u64) {
@@ -556,17 +556,17 @@ async fn a_dry_run_says_what_a_real_one_does() {
     world.files.write("/out/f1", "changed");
     world.files.change("/out/f2", |metadata| metadata.mode = 0);
     let before = world.files.seen("/out");
-    let told = Arc::new(Mutex::new(Vec::new()));
+    let reported = Arc::new(Mutex::new(Vec::new()));
     let mut job = world.restore_job(Some("/src"), "/out");
-    let list = told.clone();
+    let list = reported.clone();
     job.options.overwrite = Overwrite::IfChanged;
     job.options.dry_run = Some(Listing::new(move |deed, path: &Path| {
         list.lock().unwrap().push((deed, path.strip_prefix("/out").unwrap().display().to_string()));
     }));
     let dry = repo::restore(world.context.clone(), job, Arc::new(Progress::default())).await.unwrap();
     assert_eq!(world.files.seen("/out"), before, "nothing was touched");
-    let mut told = told.lock().unwrap().clone();
-    told.sort_by(|a, b| a.1.cmp(&b.1));
+    let mut reported = reported.lock().unwrap().clone();
+    reported.sort_by(|a, b| a.1.cmp(&b.1));
     let expected = [
         (RestoreAction::Replaced, "f1"),
         (RestoreAction::Adjusted, "f2"),
@@ -575,7 +575,7 @@ async fn a_dry_run_says_what_a_real_one_does() {
         (RestoreAction::Made, "new/f"),
         (RestoreAction::Replaced, "third"),
     ];
-    assert_eq!(told, expected.map(|(deed, path)| (deed, path.to_owned())));
+    assert_eq!(reported, expected.map(|(deed, path)| (deed, path.to_owned())));
     assert_eq!(dry.bytes_fetched, 0);
     let real = world.restore_over(Some("/src"), "/out", Overwrite::IfChanged).await;
     assert_eq!((counts(&dry), dry.directories, dry.others), (counts(&real), real.directories, real.others));

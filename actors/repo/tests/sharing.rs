@@ -204,10 +204,10 @@ async fn chunk_is_read_from_any_surviving_pack() {
 async fn chunk_is_found_despite_a_wrong_offset_in_the_index() {
     let mut first = world();
     let outcome = first.backup(SOURCE).await;
-    let mut told = packs(&first);
-    let truth = publish(&first, &told);
-    told.iter_mut().flat_map(|(_, rows)| rows).for_each(|row| row.offset += 1);
-    let lie = publish(&first, &told);
+    let mut reported = packs(&first);
+    let truth = publish(&first, &reported);
+    reported.iter_mut().flat_map(|(_, rows)| rows).for_each(|row| row.offset += 1);
+    let lie = publish(&first, &reported);
     for shared in [[truth, lie], [lie, truth]] {
         let reading = Segments { shared: shared.to_vec(), ..Segments::default() };
         restores(&first, &outcome, reading, &format!("/{}", lie.name == shared[0].name)).await;
@@ -223,28 +223,28 @@ async fn lost_chunks_of_unchanged_files_are_stored_again() {
     assert_eq!(unchanged.stats.bytes_read, 0, "taken over: {:?}", unchanged.stats);
     let largest = packs(&world).into_iter().max_by_key(|(pack, _)| pack.len).unwrap().0;
     world.objects.remove(&ObjectPrefix::Pack(DOMAIN).object(largest.name).to_string());
-    let doubted = |epoch| vec![SuspectObject { name: largest.name, epoch, is_segment: false }];
+    let suspects = |epoch| vec![SuspectObject { name: largest.name, epoch, is_segment: false }];
 
     // A snapshot that was made when the loss was known does not need it.
     let mut known = world.job(SOURCE);
-    known.lease.view.doubted = doubted(0);
+    known.lease.view.suspects = suspects(0);
     known.lease.id.index = 700;
     assert_eq!(world.try_backup(known).await.unwrap().stats.bytes_read, 0);
 
     let mut job = world.job(SOURCE);
-    job.lease.view.doubted = doubted(1);
-    let mended = world.try_backup(job).await.unwrap();
-    assert_eq!(mended.stats.bytes_read, 3 << 20, "{:?}", mended.stats);
-    assert!(mended.stats.bytes_new >= 2 << 20, "{:?}", mended.stats);
+    job.lease.view.suspects = suspects(1);
+    let repaired = world.try_backup(job).await.unwrap();
+    assert_eq!(repaired.stats.bytes_read, 3 << 20, "{:?}", repaired.stats);
+    assert!(repaired.stats.bytes_new >= 2 << 20, "{:?}", repaired.stats);
     let segments = Segments {
-        own: [first.facts.segments, mended.facts.segments.clone()].concat(),
+        own: [first.facts.segments, repaired.facts.segments.clone()].concat(),
         suspects: [largest.name].into(),
         last_resort: true,
         ..Segments::default()
     };
-    restores(&world, &mended, segments.clone(), "/target").await;
+    restores(&world, &repaired, segments.clone(), "/target").await;
     let job = repo::VerifyJob {
-        snapshots: vec![mended.facts.object],
+        snapshots: vec![repaired.facts.object],
         segments,
         read: repo::ReadData::All,
         memory_bytes: 96 << 20,

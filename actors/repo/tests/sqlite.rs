@@ -411,7 +411,7 @@ async fn dry_run_reads_no_part_of_a_database() {
     let world = wal_world();
     let context = world.context.clone();
     let sources = vec!["/src".into()];
-    let listener = Arc::new(|_: &repo::Finding| ());
+    let listener = Arc::new(|_: &repo::DryRunEntry| ());
     let run = repo::dry_run(context, sources, Rules::default(), None, listener, Arc::default(), Default::default());
     assert_eq!(run.await.unwrap().files, 4);
     assert_eq!(world.files.bytes_read(), 0);

@@ -234,7 +234,7 @@ async fn a_lost_segment_is_one_damage_however_many_chunks_it_knew() {
 }
 
 #[tokio::test]
-async fn a_segment_that_a_snapshot_does_not_need_is_looked_at_as_well() {
+async fn a_segment_that_a_snapshot_does_not_need_is_checked_as_well() {
     let mut world = World::new();
     world.files.write("/src/a", noise(1, 100_000));
     world.backup(&["/src"]).await;

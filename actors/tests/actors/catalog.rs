@@ -10,7 +10,7 @@ use std::{
 
 use actors_client::{
     Reader, snapshots,
-    snapshots::{Catalog, Findings},
+    snapshots::{Catalog, SearchResults},
 };
 use async_trait::async_trait;
 use protocol::{
@@ -93,7 +93,7 @@ impl Machine {
         record
     }
 
-    async fn find(&self, pattern: &str, under: &str, limit: usize) -> Findings {
+    async fn find(&self, pattern: &str, under: &str, limit: usize) -> SearchResults {
         let pattern = NamePattern::parse(pattern, false).unwrap();
         let never = CancellationToken::new();
         snapshots::find(&self.catalog, pattern, Path::new(under), limit, &mut |_, _, _| {}, &never).await.unwrap()
@@ -101,7 +101,7 @@ impl Machine {
 }
 
 /// Each version as its path and the positions of its snapshots.
-fn summary(found: &Findings) -> Vec<String> {
+fn summary(found: &SearchResults) -> Vec<String> {
     let versions = found.paths.iter().flat_map(|path| path.versions.iter().map(move |version| (&path.path, version)));
     versions.map(|(path, it)| format!("{} {:?}", path.display(), it.snapshots.iter().collect::<Vec<_>>())).collect()
 }

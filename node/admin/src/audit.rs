@@ -16,7 +16,7 @@ use protocol::{
     ids::{ClusterId, NodeId},
     record::{Payload, Record, Subject},
     replicated::{
-        MarkAction, PruneAction,
+        DispositionAction, PruneAction,
         audit::{Act, AuditEntry},
     },
 };
@@ -193,13 +193,13 @@ impl<'a> Entry<'a> {
                 let about = format!("{name} ({}){}", client.short(), if *new_kit { ", and a new kit" } else { "" });
                 Self { entry, who: "a recovery kit".into(), act: "new keys", about, verified: None }
             }
-            Act::Marked { by, client, name, action, snapshots } => {
+            Act::DispositionChanged { by, client, name, action, snapshots } => {
                 let act = match action {
-                    MarkAction::Forget => "snapshots forgotten",
-                    MarkAction::ForgetNow => "snapshots forgotten now",
-                    MarkAction::Undelete => "snapshots undeleted",
-                    MarkAction::Pin => "snapshots pinned",
-                    MarkAction::Unpin => "snapshots unpinned",
+                    DispositionAction::Forget => "snapshots forgotten",
+                    DispositionAction::ForgetNow => "snapshots forgotten now",
+                    DispositionAction::Undelete => "snapshots undeleted",
+                    DispositionAction::Pin => "snapshots pinned",
+                    DispositionAction::Unpin => "snapshots unpinned",
                 };
                 let about = format!("{snapshots} of {name} ({})", client.short());
                 Self { entry, who: by.clone(), act, about, verified: None }

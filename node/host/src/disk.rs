@@ -12,7 +12,7 @@ use std::{
 
 use ::env::{
     Disk,
-    disk::{DiskSpace, Guard, Mark},
+    disk::{DiskSpace, Guard, Marker},
 };
 use protocol::path::{StoredPath, StoredPathBuf, from_host};
 use redb::{StorageBackend, backends::FileBackend};
@@ -167,13 +167,13 @@ impl Disk for DataDir {
     }
 
     #[cfg(target_os = "linux")]
-    fn mark(&self, name: &str) -> io::Result<Mark> {
-        crate::disk_mark::of(&component(&self.path, name)?)
+    fn marker(&self, name: &str) -> io::Result<Marker> {
+        crate::disk_marker::of(&component(&self.path, name)?)
     }
 
     /// Only orchestrators ask for it, and they run on Linux.
     #[cfg(not(target_os = "linux"))]
-    fn mark(&self, _: &str) -> io::Result<Mark> {
+    fn marker(&self, _: &str) -> io::Result<Marker> {
         Err(ErrorKind::Unsupported.into())
     }
 

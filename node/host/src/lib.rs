@@ -5,7 +5,7 @@ mod cache;
 mod clock;
 mod disk;
 #[cfg(target_os = "linux")]
-mod disk_mark;
+mod disk_marker;
 mod dns;
 #[cfg(unix)]
 mod files;

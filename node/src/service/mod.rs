@@ -133,9 +133,9 @@ async fn is_taken_back(program: &ThisProgram, disk: &Arc<DataDir>) -> bool {
 
 /// Makes panics fatal on probation, because a role's restart within the process would not be counted.
 fn die_of_panics(disk: Arc<DataDir>) {
-    let tell = std::panic::take_hook();
+    let previous_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        tell(panic);
+        previous_hook(panic);
         if !actors_net::db::is_guarded() && upgrade::remembered(&*disk).is_on_probation() {
             std::process::abort();
         }
@@ -170,7 +170,7 @@ fn hold(disk: &dyn Disk, settings: &Settings) -> Result<Box<dyn Guard>, CliError
 
 /// The reason for a graceful stop.
 enum Ended {
-    Told,
+    Requested,
     /// The executable was replaced.
     Replaced,
 }
@@ -197,14 +197,14 @@ async fn serve(
     for name in &settings.roles {
         match name {
             RoleName::Orchestrator => {
-                let told = actors_orchestrator::Settings {
+                let role_settings = actors_orchestrator::Settings {
                     address: settings.address.clone(),
                     for_people: settings.admin_listen.map(|listen| actors::for_people(env, listen)).transpose()?,
                     for_tunnels: for_tunnels(env, settings).await?,
                     metrics: metrics.clone(),
                     ..Default::default()
                 };
-                let bound = actors::orchestrator(env, settings.listen, told)?;
+                let bound = actors::orchestrator(env, settings.listen, role_settings)?;
                 lines.extend([format!("listening on {}", bound.address), format!("code {}", bound.code)]);
                 roles.push(bound.role);
             }
@@ -219,8 +219,8 @@ async fn serve(
                 };
                 let refresh = settings.client_refresh;
                 let restore_dir = settings.client_restore_dir.as_deref().map(protocol::path::from_host);
-                let told = AgentSettings { refresh, duties: duty, restore_dir, metrics: metrics.clone() };
-                let (id, role) = actors_client::agent(env, told)?;
+                let role_settings = AgentSettings { refresh, duties: duty, restore_dir, metrics: metrics.clone() };
+                let (id, role) = actors_client::agent(env, role_settings)?;
                 lines.push(format!("client {id}"));
                 roles.push(role);
             }
@@ -266,11 +266,11 @@ async fn serve(
     let ended = tokio::select! {
         () = system.ended() => return Err(failed()),
         () = measured => return Err(failed()),
-        () = signals.next() => Ended::Told,
-        () = process::stop_request(), if options.supervised => Ended::Told,
+        () = signals.next() => Ended::Requested,
+        () = process::stop_request(), if options.supervised => Ended::Requested,
         () = reported.cancelled() => {
             line(&format!("{REPORTED}{AGENT}"));
-            Ended::Told
+            Ended::Requested
         }
         () = replaced => Ended::Replaced,
     };

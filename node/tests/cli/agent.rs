@@ -27,10 +27,10 @@ pub fn polls_every(pause: Duration, timeout: Duration) -> impl Iterator<Item = (
 
 /// Polls `look` until its result satisfies `is_so`, and returns that result.
 #[track_caller]
-pub fn eventually<T: std::fmt::Debug>(mut look: impl FnMut() -> T, is_so: impl Fn(&T) -> bool) -> T {
+pub fn eventually<T: std::fmt::Debug>(mut poll: impl FnMut() -> T, is_so: impl Fn(&T) -> bool) -> T {
     let mut last = None;
     for () in polls_every(Duration::from_millis(250), TIMEOUT) {
-        let seen = look();
+        let seen = poll();
         if is_so(&seen) {
             return seen;
         }

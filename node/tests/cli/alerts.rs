@@ -129,10 +129,11 @@ fn late_alert_and_its_resolution_survive_a_leader_crash() {
     web.hangs.store(false, Relaxed);
     cluster.stop(leader["name"].as_str().unwrap());
     assert_eq!(alert_in(&web.wait_for(&["POST /hook"], 2)), first);
-    let is_told_of = |status: &Value| status["warnings"].to_string().contains("Alerts cannot be delivered to \\\"gone");
-    cluster.wait_status(is_told_of);
+    let is_reported =
+        |status: &Value| status["warnings"].to_string().contains("Alerts cannot be delivered to \\\"gone");
+    cluster.wait_status(is_reported);
     cluster.fleet.operator(&["alert", "remove", "gone"]).well();
-    cluster.wait_status(|status| !is_told_of(status));
+    cluster.wait_status(|status| !is_reported(status));
     assert_eq!([&first["about"], &first["kind"], &first["state"]], ["a", "late", "open"]);
     let id = first["id"].as_str().unwrap();
     mail.wait_for(&["a: late (critical)", id], 1);

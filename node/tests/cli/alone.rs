@@ -40,8 +40,8 @@ fn restores(fleet: &Fleet, source: &Path, target: &str) {
     for name in ["f0", "own", "other name", "link"] {
         let before = of(source, name);
         let after = of(&below, name);
-        let told = |found: &fs::Metadata| (found.mode(), found.mtime(), found.mtime_nsec(), found.nlink());
-        assert_eq!(told(&before), told(&after), "{name}");
+        let summarize = |found: &fs::Metadata| (found.mode(), found.mtime(), found.mtime_nsec(), found.nlink());
+        assert_eq!(summarize(&before), summarize(&after), "{name}");
     }
     assert_eq!(of(&below, "own").ino(), of(&below, "other name").ino());
 }

@@ -93,8 +93,8 @@ impl Cluster {
     /// Asks for the status until something is so.
     #[track_caller]
     pub fn wait_status(&self, reached: impl Fn(&Value) -> bool) -> Value {
-        let mut looks = polls().map(|()| self.fleet.operator(&["cluster", "status"]).json());
-        let found = looks.find(|status| reached(status));
+        let mut statuses = polls().map(|()| self.fleet.operator(&["cluster", "status"]).json());
+        let found = statuses.find(|status| reached(status));
         found.unwrap_or_else(|| panic!("{:?}", self.fleet.operator(&["cluster", "status"])))
     }
 
@@ -116,8 +116,8 @@ impl Cluster {
     #[track_caller]
     pub fn wait_well(&self) {
         let well = |status: &Value| status["problems"] == json!([]) && status["warnings"] == json!([]);
-        let mut looks = polls().map(|()| self.fleet.operator(&["cluster", "status"]).json());
-        assert!(looks.any(|status| well(&status)), "{:?}", self.fleet.operator(&["cluster", "status"]));
+        let mut statuses = polls().map(|()| self.fleet.operator(&["cluster", "status"]).json());
+        assert!(statuses.any(|status| well(&status)), "{:?}", self.fleet.operator(&["cluster", "status"]));
     }
 
     /// Kills a node, and its disk is gone.

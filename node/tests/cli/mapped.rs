@@ -33,10 +33,10 @@ fn backup_detects_mmap_write_with_unchanged_mtime() {
     let mut command = Command::new("python3");
     command.args(["-c", PROGRAM, database.to_str().unwrap()]).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut program = command.spawn().expect("python3 is installed");
-    let mut told = program.stdin.take().unwrap();
+    let mut input = program.stdin.take().unwrap();
     let mut said = BufReader::new(program.stdout.take().unwrap());
     let mut store = |place: u32| {
-        writeln!(told, "{place}").unwrap();
+        writeln!(input, "{place}").unwrap();
         said.read_line(&mut String::new()).unwrap();
     };
     let backup = || fleet.client("c", &["snapshot", "create", database.to_str().unwrap()]).well();
@@ -52,6 +52,6 @@ fn backup_detects_mmap_write_with_unchanged_mtime() {
     fleet.client("c", &["restore", "latest", target.to_str().unwrap()]).well();
     let restored = target.join(database.strip_prefix("/").unwrap());
     assert!(fs::read(restored).unwrap() == fs::read(&database).unwrap(), "the second store is not in the backup");
-    drop(told);
+    drop(input);
     program.wait().unwrap();
 }

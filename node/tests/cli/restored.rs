@@ -247,7 +247,7 @@ fn parts_are_chosen_listed_and_compared() {
 
     let done = fleet.client("c", &["snapshot", "diff", &first[..12], "latest"]);
     let lines: Vec<Value> = done.stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    let told: Vec<(String, String)> = lines[..lines.len() - 1]
+    let reported: Vec<(String, String)> = lines[..lines.len() - 1]
         .iter()
         .map(|line| {
             let below = line["path"].as_str().unwrap().strip_prefix(path).unwrap();
@@ -256,7 +256,7 @@ fn parts_are_chosen_listed_and_compared() {
         .collect();
     let expected =
         [("removed", "/music/c.ogg"), ("added", "/new"), ("modified", "/notes/a.txt"), ("metadata", "/notes/b.log")];
-    assert_eq!(told, expected.map(|(change, path)| (change.to_owned(), path.to_owned())));
+    assert_eq!(reported, expected.map(|(change, path)| (change.to_owned(), path.to_owned())));
     let summary = done.well();
     assert_eq!(
         (&summary["added"], &summary["bytes_added"], &summary["bytes_removed"]),

@@ -150,10 +150,10 @@ fn lost_data_is_detected_reported_and_stored_again() {
     let health = fleet.operator(&["cluster", "status"]);
     assert!(health.stdout.contains("or damaged in the storage"), "{health:?}");
 
-    let mended = create();
-    assert!(number(&mended, "bytes_stored") > 4 << 20, "what was lost is stored again: {mended}");
-    assert!(number(&mended, "files_unchanged") < 4, "{mended}");
-    let snapshot = mended["snapshot"].as_str().unwrap();
+    let repaired = create();
+    assert!(number(&repaired, "bytes_stored") > 4 << 20, "what was lost is stored again: {repaired}");
+    assert!(number(&repaired, "files_unchanged") < 4, "{repaired}");
+    let snapshot = repaired["snapshot"].as_str().unwrap();
     fleet.client("a", &["verify", snapshot, "--read-data"]).well();
     restored(&fleet, "a", &source, "target");
     // From then on it is as before.

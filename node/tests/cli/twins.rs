@@ -12,7 +12,7 @@ use super::{
 const ALL: [&str; 3] = ["one", "two", "three"];
 
 /// Makes a cluster with the client `c`, stops it, and copies the orchestrator `one` to `twin`.
-fn stopped_and_copied() -> Cluster {
+fn stopped_and_cloned() -> Cluster {
     let mut cluster = Cluster::of_three();
     let fleet = &cluster.fleet;
     fleet.enroll("c", &fleet.token(&[])).well();
@@ -37,7 +37,7 @@ fn wait_until_named(cluster: &Cluster, copy: &str) {
 
 #[test]
 fn a_copy_is_shut_out_and_named_for_as_long_as_it_runs() {
-    let mut cluster = stopped_and_copied();
+    let mut cluster = stopped_and_cloned();
     ALL.iter().for_each(|name| drop(cluster.again(name)));
     cluster.wait_well();
     cluster.again("twin");
@@ -49,7 +49,7 @@ fn a_copy_is_shut_out_and_named_for_as_long_as_it_runs() {
 
 #[test]
 fn an_original_that_returns_after_its_copy_took_over_is_shut_out() {
-    let mut cluster = stopped_and_copied();
+    let mut cluster = stopped_and_cloned();
     ["twin", "two", "three"].iter().for_each(|name| drop(cluster.again(name)));
     cluster.wait_well();
     cluster.fleet.back_up("c").well();

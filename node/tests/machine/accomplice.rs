@@ -130,7 +130,7 @@ fn plant(sub: &Path, mark: &str, owner: u32, mode: u32, large: bool) {
     fs::hard_link(sub.join("c-file"), sub.join("g-other-name")).unwrap();
     plant_file(&sub.join("h-file"), mark.as_bytes(), mode);
     rustix::fs::setxattr(sub.join("h-file"), "user.note", mark.as_bytes(), XattrFlags::empty()).unwrap();
-    for (path, _) in look(sub) {
+    for (path, _) in scan_tree(sub) {
         lchown(sub.join(&path), Some(owner), Some(owner)).unwrap();
         let time = Timespec { tv_sec: 1_000_000_000, tv_nsec: 0 };
         let times = Timestamps { last_access: time, last_modification: time };
@@ -154,7 +154,7 @@ struct Seen {
     label: Vec<u8>,
 }
 
-fn look(root: &Path) -> BTreeMap<PathBuf, Seen> {
+fn scan_tree(root: &Path) -> BTreeMap<PathBuf, Seen> {
     let mut seen = BTreeMap::new();
     let mut waiting = vec![PathBuf::new()];
     while let Some(below) = waiting.pop() {
@@ -208,12 +208,12 @@ async fn restore_at_each_moment(overwrite: Overwrite, prepare: impl Fn(&Path, &P
         fs::create_dir(&target).unwrap();
         prepare(&target, &victim);
         chown(&target, Some(ACCOMPLICE), Some(ACCOMPLICE)).unwrap();
-        let before = look(&victim);
+        let before = scan_tree(&victim);
         let accomplice = Accomplice::new(target.clone(), strikes_at);
         world.context.objects = Arc::new(SlowStorage(objects.clone(), accomplice.clone()));
         world.context.cache = Arc::new(crate::support::MemoryCache::default());
         let done = world.restore_over(Some(source), target.to_str().unwrap(), overwrite).await;
-        let touched = differences(&before, &look(&victim));
+        let touched = differences(&before, &scan_tree(&victim));
         assert!(touched.is_empty(), "at moment {strikes_at}, outside of the target was touched: {touched:?}");
         if accomplice.moments.load(Ordering::SeqCst) <= strikes_at {
             return struck;
@@ -226,12 +226,12 @@ async fn restore_at_each_moment(overwrite: Overwrite, prepare: impl Fn(&Path, &P
             struck += 1;
             // It went where it belongs: into the directory, whatever that is called by now.
             let is_link = fs::symlink_metadata(target.join("sub")).unwrap().is_symlink();
-            let restored = look(&target.join(if is_link { "away" } else { "sub" }));
-            let wanted = look(&Path::new(source).join("sub"));
-            let told = |seen: &BTreeMap<PathBuf, Seen>| -> Vec<_> {
+            let restored = scan_tree(&target.join(if is_link { "away" } else { "sub" }));
+            let wanted = scan_tree(&Path::new(source).join("sub"));
+            let summarize = |seen: &BTreeMap<PathBuf, Seen>| -> Vec<_> {
                 seen.iter().map(|(path, seen)| (path.clone(), seen.mode, seen.owner, seen.links)).collect()
             };
-            assert_eq!(told(&restored), told(&wanted), "at moment {strikes_at}: {:?}", done.problems);
+            assert_eq!(summarize(&restored), summarize(&wanted), "at moment {strikes_at}: {:?}", done.problems);
             let same = |(path, seen): (&PathBuf, &Seen)| {
                 (&seen.content, &seen.label) == (&wanted[path].content, &wanted[path].label)
             };
@@ -274,7 +274,7 @@ async fn a_backup_reads_nothing_through_a_link_that_appears() {
         let source = ground.join("source");
         let victim = ground.join("victim");
         plant(&source.join("sub"), "mine", ACCOMPLICE, 0o640, false);
-        let planted = look(&source.join("sub"));
+        let planted = scan_tree(&source.join("sub"));
         chown(&source, Some(ACCOMPLICE), Some(ACCOMPLICE)).unwrap();
         plant(&victim, "root", SECRET, 0o600, false);
         let mut world = world();
@@ -285,7 +285,7 @@ async fn a_backup_reads_nothing_through_a_link_that_appears() {
         world.context.clock = clock;
         let restored = ground.join("restored");
         world.restore(source.to_str(), restored.to_str().unwrap()).await.unwrap();
-        for (path, seen) in look(&restored) {
+        for (path, seen) in scan_tree(&restored) {
             let outside = seen.owner.1 == SECRET || seen.label == b"root" || seen.content.starts_with(b"root");
             assert!(!outside, "at moment {strikes_at}, {} was read outside of the source", path.display());
         }
@@ -298,10 +298,10 @@ async fn a_backup_reads_nothing_through_a_link_that_appears() {
         if accomplice.struck.load(Ordering::SeqCst) > 0 && is_directory {
             struck += 1;
             assert_eq!(stored.problems.count, 0, "{:?}", stored.problems);
-            let told = |seen: BTreeMap<PathBuf, Seen>| -> Vec<_> {
+            let summarize = |seen: BTreeMap<PathBuf, Seen>| -> Vec<_> {
                 seen.into_iter().map(|(path, seen)| (path, seen.content, seen.label)).collect()
             };
-            assert_eq!(told(look(&sub)), told(planted), "at moment {strikes_at}");
+            assert_eq!(summarize(scan_tree(&sub)), summarize(planted), "at moment {strikes_at}");
         }
     }
     assert!(struck > 1, "there was no moment to strike while it was read");

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use env::Storages as _;
-use node_s3::client::{Finding, Verdict};
+use node_s3::client::{ProbeResult, Verdict};
 use protocol::record::{Storage, StorageCredential};
 use tempfile::TempDir;
 
@@ -12,12 +12,12 @@ use crate::{
     suite::{Other, storages, variable},
 };
 
-async fn probe(storage: &Storage, credential: &StorageCredential) -> BTreeMap<&'static str, Finding> {
+async fn probe(storage: &Storage, credential: &StorageCredential) -> BTreeMap<&'static str, ProbeResult> {
     let found = storages().probe(storage, credential, [7; 16]).await.unwrap();
     found.into_iter().map(|finding| (finding.check, finding)).collect()
 }
 
-fn verdicts(found: &BTreeMap<&'static str, Finding>) -> Vec<(&'static str, Verdict)> {
+fn verdicts(found: &BTreeMap<&'static str, ProbeResult>) -> Vec<(&'static str, Verdict)> {
     found.values().map(|finding| (finding.check, finding.verdict)).collect()
 }
 

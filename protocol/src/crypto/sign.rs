@@ -58,7 +58,7 @@ pub const OFFER: Context = Context("nuthatch v2 offer");
 /// The programs of a version, by the release key.
 pub const RELEASE: Context = Context("nuthatch v2 release");
 /// A change to the marks of snapshots, by an admin or the machine's owner.
-pub const MARKS: Context = Context("nuthatch v2 snapshot marks");
+pub const DISPOSITIONS: Context = Context("nuthatch v2 snapshot marks");
 /// An instruction about pruning, by an admin.
 pub const PRUNE: Context = Context("nuthatch v2 prune");
 

@@ -46,7 +46,7 @@ pub struct Condition {
     /// The targets that its policy names.
     pub notify: Vec<String>,
     /// The health issue.
-    pub concern: HealthIssue,
+    pub issue: HealthIssue,
 }
 
 /// Tracks a condition from its detection until all targets were notified of its resolution.
@@ -61,7 +61,7 @@ pub struct Alert {
     /// The time at which it was resolved.
     pub over: Option<UnixMillis>,
     /// The targets that were notified of its current state.
-    pub told: Vec<String>,
+    pub notified: Vec<String>,
 }
 
 /// A change to an alert, which is identified by `Condition::key`.
@@ -103,7 +103,7 @@ impl Severity {
 impl Condition {
     /// Identifies the condition by its kind and its client, or by `about` if it has no client.
     pub fn key(&self) -> Hash {
-        Hash::of(&codec::encode(&(&self.concern.kind, self.client.ok_or(&self.about))))
+        Hash::of(&codec::encode(&(&self.issue.kind, self.client.ok_or(&self.about))))
     }
 }
 

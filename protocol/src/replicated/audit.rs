@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     ids::{ClientId, Hash, NodeId, PublicKey, RepositoryId},
     record::{SignedRecord, Subject, Version},
-    replicated::{MarkAction, PruneAction},
+    replicated::{DispositionAction, PruneAction},
     time::UnixMillis,
 };
 
@@ -74,7 +74,7 @@ pub enum Act {
         new_kit: bool,
     },
     /// A person has changed the marks of snapshots. Cluster version 5.
-    Marked {
+    DispositionChanged {
         /// The person's name.
         by: String,
         /// The client.
@@ -82,7 +82,7 @@ pub enum Act {
         /// Its name.
         name: String,
         /// The change.
-        action: MarkAction,
+        action: DispositionAction,
         /// The number of snapshots.
         snapshots: u64,
     },

@@ -6,7 +6,7 @@ use crate::{
     codec::extensions::Extensions,
     crypto::sign::{Signature, Signed},
     format::kit::KitKeys,
-    ids::{ClientId, ClusterId, DomainId, EncryptionKey, LeaseId, MarkId, PublicKey, TokenId},
+    ids::{ClientId, ClusterId, DomainId, EncryptionKey, LeaseId, MarkerId, PublicKey, TokenId},
     time::UnixMillis,
 };
 
@@ -36,9 +36,9 @@ pub struct Redemption {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Presence {
     /// The previous mark, if there was one.
-    pub last: Option<MarkId>,
-    /// The new mark. The machine writes it to disk before sending it.
-    pub next: MarkId,
+    pub last: Option<MarkerId>,
+    /// The new marker. The machine writes it to disk before sending it.
+    pub next: MarkerId,
     /// Its name, for people.
     pub host: String,
 }
@@ -71,8 +71,8 @@ pub struct Separation {
     pub cluster: ClusterId,
     /// The client that it separates from.
     pub client: ClientId,
-    /// Its last mark as that client.
-    pub mark: Option<MarkId>,
+    /// Its last marker as that client.
+    pub marker: Option<MarkerId>,
     /// Its new keys.
     pub keys: ClientKeys,
     /// The first `KeyCertificate`, signed by its new recovery kit.

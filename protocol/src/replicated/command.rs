@@ -231,7 +231,7 @@ pub enum Command {
     },
     /// Forgets, undeletes, pins or unpins snapshots. Cluster version 5.
     MarkSnapshots {
-        /// A `MarkStatement`.
+        /// A `DispositionStatement`.
         statement: Signed,
         /// The `Person` that has signed it, unless an admin has.
         person: Option<SignedRecord>,

@@ -34,7 +34,7 @@ pub struct Publication {
     /// Published segments of the same scope that they replace.
     pub covers: Vec<ObjectName>,
     /// Leases that lost their segments, and whose packs these segments index again.
-    pub mends: Vec<(ClientId, LeaseId)>,
+    pub repairs: Vec<(ClientId, LeaseId)>,
 }
 
 /// One index segment to be published.

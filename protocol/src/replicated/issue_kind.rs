@@ -77,7 +77,7 @@ kinds! {
     /// A machine has neither a recovery kit nor an escrow.
     NoKit = "no_kit",
     /// Several machines use the keys of one client or orchestrator.
-    Copied = "copied",
+    Cloned = "copied",
     /// A machine's owner has forgotten snapshots.
     Forgotten = "forgotten",
     /// A policy cannot be applied, or is not fully understood.
@@ -109,7 +109,7 @@ kinds! {
     /// A scheduled prune run has stopped early.
     Prune = "prune",
     /// Data expired or was deleted that should have stayed.
-    Audit = "audit",
+    Integrity = "audit",
     /// A copy of a storage is too old.
     CopyLate = "copy_late",
     /// The rounds of a copy that should always be online keep failing.

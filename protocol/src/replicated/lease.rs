@@ -53,7 +53,7 @@ pub struct View {
     /// The client's leases that ended without a commit since its last one. Their packs may be reused.
     pub left: Vec<LeaseId>,
     /// Missing or damaged objects. Backups must not reuse them even if an index lists them, but reads still try them.
-    pub doubted: Vec<SuspectObject>,
+    pub suspects: Vec<SuspectObject>,
     /// Extension fields.
     pub more: Extensions,
 }

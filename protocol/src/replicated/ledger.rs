@@ -11,7 +11,7 @@ use crate::{
     format::keys::KeeperKey,
     ids::{ClientId, ClusterId, DomainId, Hash, LeaseId, PublicKey, RepositoryId},
     names::ObjectName,
-    replicated::{Custody, Enrollment, Mark, NewSegment, SnapshotRecord, Suspect, Tenure},
+    replicated::{Custody, Disposition, Enrollment, NewSegment, SnapshotRecord, Suspect, Tenure},
     time::UnixMillis,
 };
 
@@ -69,7 +69,7 @@ pub enum Item {
         /// The domain.
         domain: DomainId,
         /// The object, and whether it is missing or damaged.
-        doubt: Suspect,
+        suspect: Suspect,
         /// The epoch in which it became suspect.
         epoch: u64,
         /// The owner, if the published index may lack the object's contents.
@@ -104,16 +104,16 @@ pub enum Item {
     Tenure(ClientId, Tenure),
     /// The state of a client's recovery kit and escrow. Cluster version 3.
     Custody(ClientId, Custody),
-    /// The mark of a snapshot that was named before. Cluster version 5.
-    Mark {
+    /// The disposition of a snapshot that was named before. Cluster version 5.
+    Disposition {
         /// Its client.
         client: ClientId,
         /// Its repository.
         repository: RepositoryId,
         /// Its sequence number.
         sequence: u64,
-        /// The mark.
-        mark: Mark,
+        /// The disposition.
+        disposition: Disposition,
     },
     /// A domain from which data may have been deleted. Cluster version 5.
     Pruned {
@@ -133,7 +133,7 @@ impl Item {
 
     /// Whether it needs cluster version 5.
     pub fn is_about_retention(&self) -> bool {
-        matches!(self, Self::Mark { .. } | Self::Pruned { .. })
+        matches!(self, Self::Disposition { .. } | Self::Pruned { .. })
     }
 
     /// Whether it needs cluster version 6.

@@ -44,7 +44,10 @@ pub use self::{
         PruneTotals, Usage,
     },
     report::{Cause, ClientReport, DETAILS, FailedUpgrade, OrderAnswer, Run},
-    retention::{Coverage, Expiry, Extent, Forgotten, ForgottenBy, Mark, MarkAction, MarkStatement, TreeSize},
+    retention::{
+        Coverage, Disposition, DispositionAction, DispositionStatement, Expiry, Extent, Forgotten, ForgottenBy,
+        TreeSize,
+    },
     share::{Offer, Share},
     snapshot::SnapshotRecord,
     torn::TornFiles,

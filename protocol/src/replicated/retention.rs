@@ -1,6 +1,6 @@
-//! Marks on snapshots: pinned, forgotten and purged.
+//! Dispositions of snapshots: pinned, forgotten and purged.
 //!
-//! Invariant: a snapshot's record and commit object are never removed. Only its mark changes, so the
+//! Invariant: a snapshot's record and commit object are never removed. Only its disposition changes, so the
 //! client's signed chain and its key rings stay complete.
 
 use serde::{Deserialize, Serialize};
@@ -13,16 +13,16 @@ use crate::{
     time::UnixMillis,
 };
 
-/// The mark of a snapshot. An ordinary snapshot has none.
+/// The disposition of a snapshot. An ordinary snapshot has none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Mark {
+pub enum Disposition {
     /// It cannot be forgotten, and it never expires.
     Pinned,
     /// It is hidden.
     Forgotten(Forgotten),
 }
 
-impl Mark {
+impl Disposition {
     /// The details, if the snapshot is forgotten.
     pub fn forgotten(&self) -> Option<&Forgotten> {
         match self {
@@ -70,9 +70,9 @@ pub enum ForgottenBy {
     Rebuild,
 }
 
-/// A change that a person makes to the marks of snapshots.
+/// A change that a person makes to the dispositions of snapshots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum MarkAction {
+pub enum DispositionAction {
     /// Hide them, and purge them after the grace period.
     Forget,
     /// Hide them, and let the next prune purge them.
@@ -85,9 +85,9 @@ pub enum MarkAction {
     Unpin,
 }
 
-/// A person's signed instruction about snapshots of one client (`sign::MARKS`).
+/// A person's signed instruction about snapshots of one client (`sign::DISPOSITIONS`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MarkStatement {
+pub struct DispositionStatement {
     /// The cluster that it is meant for.
     pub cluster: ClusterId,
     /// The ledger's incarnation, so that it cannot be replayed after a rebuild.
@@ -97,7 +97,7 @@ pub struct MarkStatement {
     /// One more than the number of statements about this client, so that it cannot be replayed after an undelete.
     pub number: u64,
     /// The change.
-    pub action: MarkAction,
+    pub action: DispositionAction,
     /// The snapshots.
     #[serde(deserialize_with = "codec::at_most::<{ limits::MARKS_AT_ONCE }, _, _>")]
     pub snapshots: Vec<SnapshotId>,
@@ -105,17 +105,17 @@ pub struct MarkStatement {
     pub more: Extensions,
 }
 
-impl MarkStatement {
+impl DispositionStatement {
     const WHAT: &str = "statement about snapshots";
 
     /// Signs it.
     pub fn sign(&self, person: &Signer) -> Signed {
-        Signed::new(person, sign::MARKS, codec::encode(self))
+        Signed::new(person, sign::DISPOSITIONS, codec::encode(self))
     }
 
     /// Checks the signature and decodes it. The caller checks the author's role.
     pub fn open(signed: &Signed) -> Result<Self, DecodeError> {
-        let statement: Self = signed.open(Self::WHAT, sign::MARKS)?;
+        let statement: Self = signed.open(Self::WHAT, sign::DISPOSITIONS)?;
         statement.more.understood(Self::WHAT, &[]).map(|()| statement)
     }
 }

@@ -76,7 +76,7 @@ pub struct NodeStatus {
     /// Clients' index segments that wait to be published.
     pub segments_waiting: u64,
     /// Objects that were found lost or damaged.
-    pub objects_doubted: u64,
+    pub suspect_objects: u64,
     /// The affected timestamps, if the cluster time is ahead of its own clock and of the majority's.
     pub time_ahead: Option<TimeAhead>,
     /// Clients that have active clones.
@@ -107,9 +107,9 @@ impl NodeStatus {
     }
 
     /// The same status, with these health issues.
-    pub fn with_health_issues(mut self, concerns: &[HealthIssue]) -> Self {
-        if !concerns.is_empty() {
-            self.more.set(Self::HEALTH_ISSUES, &concerns);
+    pub fn with_health_issues(mut self, issues: &[HealthIssue]) -> Self {
+        if !issues.is_empty() {
+            self.more.set(Self::HEALTH_ISSUES, &issues);
         }
         self
     }

@@ -147,8 +147,8 @@ impl SuspectSummary {
     /// Summarizes the suspects in a view.
     pub fn of(view: &View) -> Self {
         // `view.epoch` also rises for other clients' suspects, which must not restart this client's backup.
-        let epoch = view.doubted.iter().map(|doubted| doubted.epoch).max().unwrap_or_default();
-        Self { epoch, objects: view.doubted.len() as u64 }
+        let epoch = view.suspects.iter().map(|suspect| suspect.epoch).max().unwrap_or_default();
+        Self { epoch, objects: view.suspects.len() as u64 }
     }
 }
 

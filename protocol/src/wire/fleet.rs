@@ -122,7 +122,7 @@ pub struct Health {
     /// The age in seconds at which the newest snapshot is overdue, if there is a limit.
     pub overdue_secs: Option<u64>,
     /// Its health issues, most severe first.
-    pub concerns: Vec<HealthIssue>,
+    pub issues: Vec<HealthIssue>,
     /// The cluster time and contents of its last report, without the order results.
     pub report: Option<(UnixMillis, ClientReport)>,
     /// Extension fields.

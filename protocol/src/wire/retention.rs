@@ -6,11 +6,13 @@ use super::Page;
 use crate::{
     crypto::sign::Signed,
     ids::{ClientId, DomainId, RepositoryId, SnapshotId},
-    replicated::{ClientUsage, Mark, PruneOptions, PruneProgress, PruneReport, PruneTotals, SnapshotRecord, Usage},
+    replicated::{
+        ClientUsage, Disposition, PruneOptions, PruneProgress, PruneReport, PruneTotals, SnapshotRecord, Usage,
+    },
     time::UnixMillis,
 };
 
-/// Asks for all snapshots of a client with their marks, forgotten ones included.
+/// Asks for all snapshots of a client with their dispositions, forgotten ones included.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReviewSnapshots {
     /// The client.
@@ -26,7 +28,7 @@ pub struct ReviewSnapshots {
 pub struct SnapshotReview {
     /// The ledger's incarnation.
     pub incarnation: u32,
-    /// The number of `MarkStatement`s about this client so far.
+    /// The number of `DispositionStatement`s about this client so far.
     pub statements: u64,
     /// The retention fields that were applied and are above zero, as `field=value`.
     pub rules: Vec<String>,
@@ -46,7 +48,7 @@ pub struct ReviewedSnapshot {
     /// The snapshot.
     pub record: SnapshotRecord,
     /// Its mark.
-    pub mark: Option<Mark>,
+    pub disposition: Option<Disposition>,
     /// The reasons for which retention keeps it; empty if it expires. None if it was not evaluated.
     pub keep: Option<Vec<String>>,
 }
@@ -54,7 +56,7 @@ pub struct ReviewedSnapshot {
 /// Forgets, undeletes, pins or unpins snapshots.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MarkSnapshots {
-    /// A `MarkStatement`, signed by the caller.
+    /// A `DispositionStatement`, signed by the caller.
     pub statement: Signed,
 }
 

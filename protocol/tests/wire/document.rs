@@ -179,7 +179,7 @@ fn every_constant_stands_in_the_document() {
         sign::DEPOSITION.0.to_owned(),
         sign::OFFER.0.to_owned(),
         sign::RELEASE.0.to_owned(),
-        sign::MARKS.0.to_owned(),
+        sign::DISPOSITIONS.0.to_owned(),
         sign::PRUNE.0.to_owned(),
         String::from_utf8_lossy(wire::KIT_EXPORTER).into_owned(),
     ];

@@ -78,7 +78,7 @@ fn invariant_tokens_are_used_up(history: &[Event], found: &mut Vec<String>) {
 
 /// I3: the final client list has every acknowledged enrollment, and no more clients than machines asked to join.
 fn invariant_enrollments_stay(history: &[Event], found: &mut Vec<String>) {
-    let Some((looked, listed)) = history.iter().rev().find_map(|event| match &event.what {
+    let Some((observation, listed)) = history.iter().rev().find_map(|event| match &event.what {
         What::Clients { clients } => Some((event, clients)),
         _ => None,
     }) else {
@@ -92,7 +92,7 @@ fn invariant_enrollments_stay(history: &[Event], found: &mut Vec<String>) {
             asked.insert(machine);
         }
         let Some(client) = client else { continue };
-        let was_before = event.to_ms <= looked.from_ms;
+        let was_before = event.to_ms <= observation.from_ms;
         if *outcome == Outcome::Done && was_before && !listed.contains(client) {
             found.push(format!("I3: {machine} was told that it joined as {client}, and is gone"));
         }
@@ -113,12 +113,12 @@ fn invariant_snapshots_stay_in_order(history: &[Event], found: &mut Vec<String>)
             lists.insert(client, (event, snapshots));
         }
     }
-    for (client, (looked, list)) in lists {
+    for (client, (observation, list)) in lists {
         let mut made: Vec<(&Event, &String)> = history
             .iter()
             .filter_map(|event| match &event.what {
                 What::Backup { client: whose, outcome: Outcome::Done, snapshot: Some(snapshot), .. }
-                    if whose == client && event.to_ms <= looked.from_ms =>
+                    if whose == client && event.to_ms <= observation.from_ms =>
                 {
                     Some((event, snapshot))
                 }
@@ -224,15 +224,15 @@ fn invariant_acts_are_audited(history: &[Event], found: &mut Vec<String>) {
         What::Audit { entries } => Some((event, entries)),
         _ => None,
     });
-    let Some((mut looked, mut last)) = trails.next() else { return };
+    let Some((mut observation, mut last)) = trails.next() else { return };
     for (event, entries) in trails {
-        if event.from_ms > looked.to_ms && !entries.starts_with(last) {
-            found.push(format!("the audit trail of {} ms is another at {} ms", looked.to_ms, event.to_ms));
+        if event.from_ms > observation.to_ms && !entries.starts_with(last) {
+            found.push(format!("the audit trail of {} ms is another at {} ms", observation.to_ms, event.to_ms));
         }
-        looked = event;
+        observation = event;
         last = entries;
     }
-    for event in history.iter().filter(|event| event.to_ms < looked.from_ms) {
+    for event in history.iter().filter(|event| event.to_ms < observation.from_ms) {
         let What::Act { subject, version, outcome: Outcome::Done } = &event.what else { continue };
         if !last.iter().any(|(about, number)| (about, number) == (subject, version)) {
             let at = event.to_ms;

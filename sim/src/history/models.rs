@@ -26,7 +26,7 @@ fn judge<S, A>(
     ops: &[Op<A>],
     first: S,
     apply: impl Fn(&S, &A) -> Option<S>,
-    tell: impl Fn(&A) -> String,
+    describe: impl Fn(&A) -> String,
     found: &mut Vec<String>,
 ) where
     S: Clone + Ord,
@@ -34,10 +34,10 @@ fn judge<S, A>(
     match linearize(ops, first, apply) {
         Verdict::Linearizable => {}
         Verdict::Not { stuck_at } => {
-            let told = ops
-                .get(stuck_at)
-                .map_or_else(String::new, |op| format!("{} from {} to {} ms", tell(&op.act), op.during.0, op.during.1));
-            found.push(format!("{what} is not linearizable: nothing explains {told}"));
+            let described = ops.get(stuck_at).map_or_else(String::new, |op| {
+                format!("{} from {} to {} ms", describe(&op.act), op.during.0, op.during.1)
+            });
+            found.push(format!("{what} is not linearizable: nothing explains {described}"));
         }
         Verdict::TooTangled => found.push(format!("{what}: too tangled to be judged")),
     }

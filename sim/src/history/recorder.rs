@@ -95,8 +95,8 @@ impl Recorder {
             let next = things.len();
             let thing = *things.entry((metadata.device, metadata.inode)).or_insert(next);
             let Metadata { kind, mode, uid, gid, mtime, links, rdev, .. } = metadata;
-            let told = format!("{relative:?} {thing} {kind:?} {mode} {uid} {gid} {mtime:?} {links} {rdev} ");
-            hasher.update(told.as_bytes());
+            let description = format!("{relative:?} {thing} {kind:?} {mode} {uid} {gid} {mtime:?} {links} {rdev} ");
+            hasher.update(description.as_bytes());
             for xattr in held.xattrs()? {
                 hasher.update(format!("{xattr:?} ").as_bytes());
             }

@@ -104,11 +104,11 @@ fn policy_rollback_and_missing_audit_entry_are_detected() {
     let audit = |entries: &[u64]| What::Audit {
         entries: entries.iter().map(|counter| ("s".into(), version(*counter))).collect(),
     };
-    let told =
+    let reported =
         |first: &[u64], last: &[u64]| violations(&[at(1, 1, act(1)), at(3, 3, audit(first)), at(5, 5, audit(last))]);
-    assert_eq!(told(&[1], &[1, 2]), Vec::<String>::new());
-    assert!(told(&[], &[2])[0].contains("the audit trail lacks it"));
-    assert!(told(&[1], &[2, 1])[0].contains("is another at 5 ms"));
+    assert_eq!(reported(&[1], &[1, 2]), Vec::<String>::new());
+    assert!(reported(&[], &[2])[0].contains("the audit trail lacks it"));
+    assert!(reported(&[1], &[2, 1])[0].contains("is another at 5 ms"));
 }
 
 #[test]
@@ -136,18 +136,18 @@ fn listed(snapshots: &[&str]) -> What {
 #[test]
 fn leases_and_snapshots_must_be_linearizable() {
     let first = [at(0, 1, grant("l1", None, 1)), at(2, 9, commit("l1", "s1", Outcome::Done))];
-    let told = |more: &[Event]| violations(&[&first[..], more].concat());
+    let reported = |more: &[Event]| violations(&[&first[..], more].concat());
     // A listing during the commit may omit the snapshot, but not after another listing has shown it.
-    assert_eq!(told(&[at(3, 4, listed(&[])), at(5, 6, listed(&["s1"]))]), Vec::<String>::new());
-    assert_eq!(told(&[at(3, 4, listed(&["s1"])), at(5, 6, listed(&[]))]).len(), 1);
-    assert_eq!(told(&[at(10, 11, grant("l2", None, 1))]).len(), 1, "it forgets the snapshot");
-    assert_eq!(told(&[at(10, 11, grant("l2", Some("s1"), 2))]), Vec::<String>::new());
-    assert_eq!(told(&[at(10, 11, commit("l1", "s2", Outcome::Done))]).len(), 1, "the lease has ended");
+    assert_eq!(reported(&[at(3, 4, listed(&[])), at(5, 6, listed(&["s1"]))]), Vec::<String>::new());
+    assert_eq!(reported(&[at(3, 4, listed(&["s1"])), at(5, 6, listed(&[]))]).len(), 1);
+    assert_eq!(reported(&[at(10, 11, grant("l2", None, 1))]).len(), 1, "it forgets the snapshot");
+    assert_eq!(reported(&[at(10, 11, grant("l2", Some("s1"), 2))]), Vec::<String>::new());
+    assert_eq!(reported(&[at(10, 11, commit("l1", "s2", Outcome::Done))]).len(), 1, "the lease has ended");
     // An unclear commit may take effect late, but cannot disappear once it was listed.
     let unclear = [at(10, 11, grant("l2", Some("s1"), 2)), at(12, 13, commit("l2", "s2", Outcome::Unclear))];
-    let told = |more: &[Event]| told(&[&unclear[..], more].concat());
-    assert_eq!(told(&[at(20, 21, listed(&["s1"])), at(30, 31, listed(&["s1", "s2"]))]), Vec::<String>::new());
-    assert_eq!(told(&[at(20, 21, listed(&["s1", "s2"])), at(30, 31, listed(&["s1"]))]).len(), 1);
+    let reported = |more: &[Event]| reported(&[&unclear[..], more].concat());
+    assert_eq!(reported(&[at(20, 21, listed(&["s1"])), at(30, 31, listed(&["s1", "s2"]))]), Vec::<String>::new());
+    assert_eq!(reported(&[at(20, 21, listed(&["s1", "s2"])), at(30, 31, listed(&["s1"]))]).len(), 1);
 }
 
 #[test]

@@ -91,13 +91,13 @@ impl Search {
         let mut found = 0;
         for fault in list::all().filter(|fault| self.fault.is_none_or(|only| only.name == fault.name)) {
             all += 1;
-            found += u64::from(self.look_for(fault)?);
+            found += u64::from(self.search_for(fault)?);
         }
         println!("{found} of {all} planted faults were caught");
         Ok(found == all)
     }
 
-    fn look_for(&self, fault: &'static Fault) -> anyhow::Result<bool> {
+    fn search_for(&self, fault: &'static Fault) -> anyhow::Result<bool> {
         let name = fault.name;
         let breaks = fault.breaks;
         let mut first = 0;
@@ -118,13 +118,13 @@ impl Search {
                         println!(
                             "{name:22} {breaks:9} {:>5} {place:22} FAILS WITHOUT IT: {}",
                             number + 1,
-                            told(&failure)
+                            summarize_failure(&failure)
                         );
                         first = number + 1;
                         is_clean = false;
                         continue;
                     }
-                    println!("{name:22} {breaks:9} {:>5} {place:22} {}", number + 1, told(&failure));
+                    println!("{name:22} {breaks:9} {:>5} {place:22} {}", number + 1, summarize_failure(&failure));
                     return Ok(is_clean);
                 }
                 End::NotFound { struck } => {
@@ -175,7 +175,7 @@ impl Search {
 }
 
 /// The first line of a failure, cut to fit the table.
-fn told(failure: &str) -> String {
+fn summarize_failure(failure: &str) -> String {
     let line = failure.lines().next().unwrap_or_default();
     line.chars().take(SUMMARY_CHARS).collect()
 }

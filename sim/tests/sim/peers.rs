@@ -37,13 +37,13 @@ fn keyset(root: &Signer, number: u64, orchestrators: &[Orchestrator]) -> Record 
 fn address_counts_as_an_orchestrator_only_after_a_successful_call() {
     let mut world = World::new(1, Options::default()).unwrap();
     let callee = Arc::new(Mutex::new(None));
-    let told = callee.clone();
+    let shared_callee = callee.clone();
     world.add_node(Machine::new("callee", [10, 0, 0, 1].into()), move |env, info| {
-        let told = told.clone();
+        let shared_callee = shared_callee.clone();
         async move {
             let own = SocketAddr::new(info.address, PORT);
             let _system = System::start(&env, vec![actors::orchestrator(&env, own, Settings::default())?.role]).await?;
-            *told.lock().unwrap() = Some((Identity::load_or_create(&*env.disk, &*env.rng)?.key(), own));
+            *shared_callee.lock().unwrap() = Some((Identity::load_or_create(&*env.disk, &*env.rng)?.key(), own));
             std::future::pending().await
         }
     });

@@ -30,9 +30,9 @@ fn the_same_seed_twice_writes_the_same_trace() {
 
 #[test]
 fn explain_prints_a_timeline_and_run_prints_a_summary() {
-    let told = text(&sim(&["explain", "1", "--scenario", "network"]).stdout);
-    assert!(told.contains("FAULT 0: ") && told.contains(" s  server0 "), "{told}");
-    assert!(!told.lines().any(|line| line.contains(" s  ") && line.contains(" packet ")), "{told}");
+    let explanation = text(&sim(&["explain", "1", "--scenario", "network"]).stdout);
+    assert!(explanation.contains("FAULT 0: ") && explanation.contains(" s  server0 "), "{explanation}");
+    assert!(!explanation.lines().any(|line| line.contains(" s  ") && line.contains(" packet ")), "{explanation}");
     // Consecutive seeds run different scenarios.
     let said = text(&sim(&["run", "--seeds", "2", "--from", "1"]).stdout);
     for part in ["joins", "roster", "paths taken", "2 seeds, 0 failed"] {

@@ -108,7 +108,7 @@ impl Actor for Agent {
         let client = Client::open(&env, Pace::Idle)?;
         let link = client.link().clone();
         let tasks = Tasks::new();
-        let (told, news) = watch::channel(None);
+        let (policy_sender, news) = watch::channel(None);
         let stop = CancellationToken::new();
         let stopped = CancellationToken::new();
         let scheduler = Scheduler::new(env.clone(), link.clone(), news, stop.clone(), settings.restore_dir.clone());
@@ -133,7 +133,7 @@ impl Actor for Agent {
         }
         tasks.spawn(async move {
             tokio::select! {
-                () = follow_configuration(env, client, settings.refresh, &told) => end.cancel(),
+                () = follow_configuration(env, client, settings.refresh, &policy_sender) => end.cancel(),
                 () = has_ended.cancelled(), if is_scheduled => {}
             }
             has_ended.cancelled().await;
@@ -157,7 +157,7 @@ impl Actor for Agent {
 }
 
 /// Alternates between fetching the configuration and watching it, until this machine's keys are replaced.
-async fn follow_configuration(env: Env, mut client: Client, refresh: Duration, told: &PolicySender) {
+async fn follow_configuration(env: Env, mut client: Client, refresh: Duration, policy_sender: &PolicySender) {
     let mut reached = true;
     while !client.is_replaced() {
         let refreshed = client.refresh().await;
@@ -169,8 +169,8 @@ async fn follow_configuration(env: Env, mut client: Client, refresh: Duration, t
         reached = client.link().report().connected.is_some();
         let pause = match refreshed {
             Ok(()) => {
-                told.send_replace(client.followed());
-                follow(&env, &mut client, refresh, told).await
+                policy_sender.send_replace(client.followed());
+                follow(&env, &mut client, refresh, policy_sender).await
             }
             Err(_) => refresh,
         };
@@ -180,9 +180,9 @@ async fn follow_configuration(env: Env, mut client: Client, refresh: Duration, t
 
 /// Deposits the key ring now, so that new domain secrets and escrow changes do not wait for the next backup. This also
 /// refetches the configuration. On success, returns the record versions that the deposit reflects.
-async fn deposit(client: &mut Client, told: &PolicySender) -> Option<(u64, Option<Version>)> {
+async fn deposit(client: &mut Client, policy_sender: &PolicySender) -> Option<(u64, Option<Version>)> {
     let done = client.deposit().await;
-    told.send_replace(client.followed());
+    policy_sender.send_replace(client.followed());
     done.inspect_err(|failure| tracing::debug!(%failure, "cannot deposit the key ring with the orchestrators")).ok()?;
     Some(key_record_versions(client))
 }
@@ -195,8 +195,8 @@ fn key_record_versions(client: &Client) -> (u64, Option<Version>) {
 
 /// Watches for changes until a call fails. Returns the delay before the next fetch: short if the orchestrator went
 /// offline, and the full `refresh` if it refuses `Watch` or is too old to support it.
-async fn follow(env: &Env, client: &mut Client, refresh: Duration, told: &PolicySender) -> Duration {
-    let mut deposited = deposit(client, told).await;
+async fn follow(env: &Env, client: &mut Client, refresh: Duration, policy_sender: &PolicySender) -> Duration {
+    let mut deposited = deposit(client, policy_sender).await;
     let began = env.clock.monotonic();
     loop {
         if client.is_replaced() {
@@ -208,11 +208,11 @@ async fn follow(env: &Env, client: &mut Client, refresh: Duration, told: &Policy
         match watched {
             Ok(true) => {
                 tracing::info!("applied a new configuration from the orchestrators");
-                told.send_replace(client.followed());
+                policy_sender.send_replace(client.followed());
                 // Wait, because the orchestrator is still notifying the other clients.
                 env.clock.sleep(JITTER / 2 + env.rng.jitter(JITTER / 2)).await;
                 if deposited != Some(key_record_versions(client)) {
-                    deposited = deposit(client, told).await;
+                    deposited = deposit(client, policy_sender).await;
                 }
             }
             // Watch timeouts are already staggered. Avoid a busy loop if the orchestrator answers immediately.

@@ -409,16 +409,16 @@ impl Scheduler {
     /// Executes instant orders and reports status changes, concurrently with long-running jobs.
     async fn report_status(&self) {
         let mut news = self.policy.clone();
-        let mut told = None;
+        let mut last_reported = None;
         let mut has_changed = false;
-        let mut look = self.env.clock.monotonic() + self.env.rng.jitter(POLL_INTERVAL);
+        let mut next_poll = self.env.clock.monotonic() + self.env.rng.jitter(POLL_INTERVAL);
         loop {
             let followed = news.borrow_and_update().clone();
             let now = self.env.clock.monotonic();
             // A policy change reaches all agents at once, so each reports it at its own jittered poll.
-            let is_time = has_changed || look <= now;
-            if look <= now {
-                look = now + POLL_INTERVAL;
+            let is_time = has_changed || next_poll <= now;
+            if next_poll <= now {
+                next_poll = now + POLL_INTERVAL;
             }
             if let Some(followed) = followed {
                 self.execute_instant_orders(&followed).await;
@@ -427,17 +427,18 @@ impl Scheduler {
                     self.link.report().failovers,
                     self.attempts.load(Relaxed),
                 );
-                let is_known = told.as_ref().is_some_and(|(known, until)| *known == state && now < *until);
+                let is_known = last_reported.as_ref().is_some_and(|(known, until)| *known == state && now < *until);
                 if is_time && !is_known && self.is_connected() {
                     let done = self.link.call(wire::RecordRuns { report: Box::new(state.0.clone()) }).await;
                     let done = done.inspect_err(
                         |failure| tracing::debug!(%failure, "cannot send the status report to the orchestrators"),
                     );
-                    told = Some((state, now + if done.is_ok() { health::REPORT_INTERVAL } else { RETRY_DELAY }));
+                    last_reported =
+                        Some((state, now + if done.is_ok() { health::REPORT_INTERVAL } else { RETRY_DELAY }));
                 }
             }
             has_changed = tokio::select! {
-                () = self.env.clock.sleep(look.saturating_sub(self.env.clock.monotonic())) => false,
+                () = self.env.clock.sleep(next_poll.saturating_sub(self.env.clock.monotonic())) => false,
                 Ok(()) = news.changed() => false,
                 () = self.changed.notified() => true,
             };

@@ -10,7 +10,7 @@ use actors_net::{AGENT, small_file};
 use control::{
     health,
     policy::{Values, version_of},
-    upgrade::{Start, Upgrades, Wish},
+    upgrade::{Start, UpgradeGoal, Upgrades},
 };
 use env::{Disk, Env, Installer, run_blocking};
 use protocol::{
@@ -83,8 +83,8 @@ impl Upgrader {
         let terms = Hash::of(&codec::encode(&(is_allowed, key, &values.upgrade_from, values.upgrade_timeout)));
         let delay = values.backups(&followed.member.client, env.host.time_zone()).delay();
         let backed_up = RunLog::load(env).backup.filter(|last| last.run.failed.is_none()).map(|last| last.run.at);
-        let wish = Wish { own: &own, wanted, terms, delay, backed_up };
-        let is_due = note(env, |upgrades| upgrades.plan(wish, env.clock.now())).await?;
+        let goal = UpgradeGoal { own: &own, wanted, terms, delay, backed_up };
+        let is_due = note(env, |upgrades| upgrades.plan(goal, env.clock.now())).await?;
         let wanted = wanted.filter(|_| is_due)?;
         Some(Attempt { env, installer: &*self.installer, values, own, wanted, key, is_allowed })
     }

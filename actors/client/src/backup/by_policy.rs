@@ -8,7 +8,7 @@ use std::sync::Arc;
 use control::policy::{FileErrors, Layers, Values};
 use env::{Env, host::Hook, run_blocking};
 use protocol::{failure::Failure, replicated::Cause, wire};
-use repo::{CancellationToken, DryRunOutcome, FindingListener, Kind, Outcome, Progress, ProtectedDirs, RepoError};
+use repo::{CancellationToken, DryRunListener, DryRunOutcome, Kind, Outcome, Progress, ProtectedDirs, RepoError};
 
 use super::{
     fs_snapshot::{self, FsSnapshots},
@@ -139,7 +139,7 @@ impl Client {
     pub async fn dry_run(
         &mut self,
         mut request: BackupRequest,
-        listener: FindingListener,
+        listener: DryRunListener,
         progress: Arc<Progress>,
         cancel: CancellationToken,
     ) -> Result<(DryRunOutcome, Vec<String>), RepoError> {
@@ -200,9 +200,9 @@ impl Client {
         if values.before.is_empty() {
             return Ok(());
         }
-        let look = self.link.call_to_scrub(wire::CheckStorage { repository: configuration.storage.repository });
-        let looked = cancel.run_until_cancelled(look).await.ok_or_else(|| failed(RepoError::cancelled()))?;
-        looked.map(drop).map_err(|failure| failed(failure.into()))
+        let check = self.link.call_to_scrub(wire::CheckStorage { repository: configuration.storage.repository });
+        let checked = cancel.run_until_cancelled(check).await.ok_or_else(|| failed(RepoError::cancelled()))?;
+        checked.map(drop).map_err(|failure| failed(failure.into()))
     }
 
     async fn act_and_back_up(
@@ -269,11 +269,11 @@ async fn find_sources(
     let layers = layers.clone();
     let watched = progress.clone();
     let protected = ProtectedDirs::new(env.disk.path(), &configuration.storage);
-    let look = run_blocking(&*env.blocking, move || Sources::find(&*files, &layers, &protected, &watched));
+    let check = run_blocking(&*env.blocking, move || Sources::find(&*files, &layers, &protected, &watched));
     tokio::select! {
         biased;
         () = cancel.cancelled() => Err(RepoError::cancelled()),
-        sources = look => Ok(sources),
+        sources = check => Ok(sources),
         never = stall::warn(&*env.clock, progress) => match never {},
     }
 }

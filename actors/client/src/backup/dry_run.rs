@@ -20,9 +20,9 @@ impl Client {
         configuration: &Configuration,
         request: &BackupRequest,
     ) -> Result<Option<(LineageId, Vec<ObjectName>, Segments)>, RepoError> {
-        let wish = self.wish(configuration, request, Some(BEFORE_ALL))?;
-        let wire::Grant { repository, lineage, .. } = wish;
-        self.check_quota(configuration, wish).await?;
+        let lease_request = self.lease_request(configuration, request, Some(BEFORE_ALL))?;
+        let wire::Grant { repository, lineage, .. } = lease_request;
+        self.check_quota(configuration, lease_request).await?;
         self.link.call_to_scrub(wire::CheckStorage { repository }).await?;
 
         let mut snapshots = self.snapshots().await?;
@@ -38,7 +38,7 @@ impl Client {
 
     /// Only orchestrators know the usage, and they check it first when a lease is requested. A request to follow
     /// [`BEFORE_ALL`] is then refused as superseded, unless the client has never had a lease that it could displace.
-    async fn check_quota(&self, configuration: &Configuration, wish: wire::Grant) -> Result<(), RepoError> {
+    async fn check_quota(&self, configuration: &Configuration, lease_request: wire::Grant) -> Result<(), RepoError> {
         let values = configuration.followed.layers.resolve().values();
         if values.quota.or(values.domain_quota).is_none() {
             return Ok(());
@@ -47,7 +47,7 @@ impl Client {
             // The orchestrators know this program's version only from a report.
             self.record_runs().await?;
         }
-        match self.link.call(wish).await {
+        match self.link.call(lease_request).await {
             Ok(lease) => Ok(self.link.call(wire::Close { lease: lease.id }).await?),
             Err(failure) if matches!(failure.code, Code::Superseded | Code::Fenced) => Ok(()),
             Err(failure) => Err(failure.into()),

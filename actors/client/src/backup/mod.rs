@@ -153,14 +153,14 @@ impl Run<'_> {
                 self.progress.walk_again();
                 parts.begin_anew();
             }
-            if !self.bears(&mut standstill)? {
+            if !self.check_standstill(&mut standstill)? {
                 parts.check()?;
             }
         }
     }
 
     /// Returns whether the backup is waiting. Fails once the wait, across leases, exceeds the timeout.
-    fn bears(&self, standstill: &mut Standstill) -> Result<bool, RepoError> {
+    fn check_standstill(&self, standstill: &mut Standstill) -> Result<bool, RepoError> {
         let now = self.client.env.clock.monotonic();
         let moved = self.progress.bytes_moved.get();
         standstill.check(self.progress.waiting(), now, moved, self.request.retry_policy.timeout)
@@ -183,10 +183,10 @@ impl Run<'_> {
                 () = self.cancel.cancelled() => Err(RepoError::cancelled()),
             };
             match checked {
-                Ok(doubts) if doubts == wire::SuspectSummary::of(&lease.view) => return Ok(lease),
+                Ok(suspects) if suspects == wire::SuspectSummary::of(&lease.view) => return Ok(lease),
                 Ok(_) => {}
                 Err(error) if error.kind == Kind::Fenced => {
-                    self.bears(standstill)?;
+                    self.check_standstill(standstill)?;
                 }
                 Err(error) => {
                     if error.kind != Kind::Superseded {
@@ -201,13 +201,13 @@ impl Run<'_> {
     /// Requests a lease. The first request is retried only if the backup would also wait for the lock, so that an
     /// interactive user learns of an outage at once.
     async fn grant(&self, last: Option<LeaseId>) -> Result<Lease, RepoError> {
-        let wish = self.client.wish(&self.configuration, &self.request, last)?;
+        let lease_request = self.client.lease_request(&self.configuration, &self.request, last)?;
         let lease = async {
             match last {
                 None if self.request.retry_policy.contention != Contention::Wait => {
-                    Ok(self.client.link.call(wish).await?)
+                    Ok(self.client.link.call(lease_request).await?)
                 }
-                _ => self.persist(wish).await,
+                _ => self.persist(lease_request).await,
             }
         };
         let lease: Lease = tokio::select! {
@@ -311,8 +311,8 @@ impl Run<'_> {
                 std::future::pending().await
             } => never,
         };
-        let doubts = self.check_storage(lease.repository).await?;
-        if doubts.epoch > lease.view.epoch {
+        let suspects = self.check_storage(lease.repository).await?;
+        if suspects.epoch > lease.view.epoch {
             tracing::warn!("the storage has lost data since this backup started");
             // The next lease lists the suspect objects, and the backup is checked against them then. Closing this lease
             // prevents a late commit under it.
@@ -374,8 +374,8 @@ impl Run<'_> {
     async fn until_ended(&self, lease: &Lease) -> Failure {
         loop {
             self.client.env.clock.sleep(LEASE_CHECK_INTERVAL).await;
-            let look = wire::MintPuts { lease: lease.id, repository: lease.repository, objects: Vec::new() };
-            match self.client.link.call(look).await {
+            let lease_probe = wire::MintPuts { lease: lease.id, repository: lease.repository, objects: Vec::new() };
+            match self.client.link.call(lease_probe).await {
                 Err(ended) if matches!(ended.code, Code::Fenced | Code::Superseded) => return ended,
                 // The uploads handle unreachable orchestrators.
                 _ => {}

@@ -55,8 +55,8 @@ pub struct BackupRequest {
 impl BackupRequest {
     /// A request with only the host name set, for `Client::run`.
     pub fn by_policy(host: String) -> Self {
-        let (sources, rules, stream, description, tags, means, stamina, overrides) = Default::default();
-        Self { sources, rules, stream, host, description, tags, limits: means, retry_policy: stamina, overrides }
+        let (sources, rules, stream, description, tags, means, retry_policy, overrides) = Default::default();
+        Self { sources, rules, stream, host, description, tags, limits: means, retry_policy, overrides }
     }
 
     /// The origin of the snapshot, if this is an import.
@@ -148,7 +148,7 @@ impl Client {
                 // This lease only supersedes the other backup, which stops when it notices. It is not used for writing,
                 // because a pending request of the other backup may supersede it in turn.
                 let configuration = self.configure().await?;
-                self.link.call(self.wish(&configuration, request, None)?).await?;
+                self.link.call(self.lease_request(&configuration, request, None)?).await?;
             }
         }
         let lock = lock::take(&self.env, &request.retry_policy.me, progress, cancel).await?;
@@ -163,7 +163,7 @@ impl Client {
         cancel: CancellationToken,
     ) -> Result<Outcome, RepoError> {
         let env = self.env.clone();
-        let stamina = request.retry_policy.clone();
+        let retry_policy = request.retry_policy.clone();
         let started = env.clock.now();
         let is_import = request.import_origin().is_some();
         if is_import {
@@ -172,7 +172,7 @@ impl Client {
         }
         let mut moves = 0;
         loop {
-            let configuration = self.configure_with_retries(&stamina, &progress, &cancel).await?;
+            let configuration = self.configure_with_retries(&retry_policy, &progress, &cancel).await?;
             if self.welcome.generation() < configuration.domain.generation {
                 tracing::warn!(
                     "this machine does not have its domain's newest secret and is backing up with an older one: ask \
@@ -276,12 +276,12 @@ impl Client {
     /// may wake up before its network.
     pub(crate) async fn configure_with_retries(
         &mut self,
-        stamina: &RetryPolicy,
+        retry_policy: &RetryPolicy,
         progress: &Progress,
         cancel: &CancellationToken,
     ) -> Result<Configuration, RepoError> {
         let clock = self.env.clock.clone();
-        let timeout = if stamina.contention == Contention::Wait { stamina.timeout } else { Duration::ZERO };
+        let timeout = if retry_policy.contention == Contention::Wait { retry_policy.timeout } else { Duration::ZERO };
         let give_up = clock.monotonic() + timeout;
         loop {
             match self.configure().await {
@@ -301,7 +301,7 @@ impl Client {
     }
 
     /// Builds a lease request. Its attempt id stays the same across retries.
-    pub(crate) fn wish(
+    pub(crate) fn lease_request(
         &self,
         configuration: &Configuration,
         request: &BackupRequest,

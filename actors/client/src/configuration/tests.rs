@@ -110,9 +110,9 @@ fn client_rejects_policies_signed_by_an_orchestrator() {
     // `followed` returns the number of hooks that the client would run, or `None` if it cannot back up.
     let sign = |by: &Signer, payload| Record::sign(by, cluster, Version::first(1), payload).signed().clone();
     let followed = |index_by: &Signer, policy: SignedRecord| {
-        let mut told = domain_records();
-        told.extend([sign(index_by, Payload::Policies(index.clone())), policy]);
-        let read = Configuration::of_client(told, &Default::default(), &trust, &enrollment, UnixMillis(2)).ok()?;
+        let mut sent = domain_records();
+        sent.extend([sign(index_by, Payload::Policies(index.clone())), policy]);
+        let read = Configuration::of_client(sent, &Default::default(), &trust, &enrollment, UnixMillis(2)).ok()?;
         read.policy_failure.is_none().then(|| read.followed.layers.resolve().values().before.len())
     };
     let actions = |index_by: &Signer, by: &Signer| followed(index_by, sign(by, Payload::Policy(policy.clone())));

@@ -51,18 +51,18 @@ const PUBLISHED_POLLS: u32 = 20;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Unconfirmed {
     repository: RepositoryId,
-    objects: BTreeMap<ObjectKey, Finding>,
+    objects: BTreeMap<ObjectKey, DamageReport>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct Finding {
+struct DamageReport {
     found: UnixMillis,
     /// The number of reports so far. `last` is the time of the latest.
     asked: u8,
     last: UnixMillis,
 }
 
-impl Finding {
+impl DamageReport {
     /// Whether it was reported within the last hour. Repeats in that hour count as one report, because a busy
     /// orchestrator may have refused them.
     fn is_asked_now(&self, now: UnixMillis) -> bool {
@@ -94,7 +94,7 @@ impl Unconfirmed {
         let mut objects =
             kept.filter(|kept| kept.repository == repository).map(|kept| kept.objects).unwrap_or_default();
         let now = env.clock.now();
-        objects.retain(|key, finding| finding.is_of_use(key.place, now));
+        objects.retain(|key, damage| damage.is_of_use(key.place, now));
         Self { repository, objects }
     }
 
@@ -122,10 +122,10 @@ impl Unconfirmed {
     /// Adds objects that a job found damaged.
     fn add(&mut self, objects: impl IntoIterator<Item = ObjectKey>, found: UnixMillis) {
         for key in objects {
-            let fresh = Finding { found, asked: 0, last: UnixMillis(0) };
+            let fresh = DamageReport { found, asked: 0, last: UnixMillis(0) };
             // A known object is reported again within an hour, but after those that were never reported.
             let known = self.objects.entry(key).or_insert(fresh);
-            *known = Finding { found, asked: known.asked.min(1), ..*known };
+            *known = DamageReport { found, asked: known.asked.min(1), ..*known };
         }
         while self.objects.len() > limits::DAMAGED_OBJECTS_MAX {
             self.objects.pop_first();
@@ -133,18 +133,18 @@ impl Unconfirmed {
     }
 
     /// Drops objects that are now suspect, since all clients avoid those.
-    fn confirm(&mut self, doubted: &[ObjectName]) {
-        let doubted: BTreeSet<&ObjectName> = doubted.iter().collect();
-        self.objects.retain(|key, _| !doubted.contains(&key.name));
+    fn confirm(&mut self, suspects: &[ObjectName]) {
+        let suspects: BTreeSet<&ObjectName> = suspects.iter().collect();
+        self.objects.retain(|key, _| !suspects.contains(&key.name));
     }
 
     /// Counts a report of these objects.
     fn ask(&mut self, asked: &[ObjectKey], now: UnixMillis) {
         for key in asked {
-            self.objects.entry(*key).and_modify(|finding| {
-                if !finding.is_asked_now(now) {
-                    finding.asked = finding.asked.saturating_add(1);
-                    finding.last = now;
+            self.objects.entry(*key).and_modify(|damage| {
+                if !damage.is_asked_now(now) {
+                    damage.asked = damage.asked.saturating_add(1);
+                    damage.last = now;
                 }
             });
         }
@@ -152,8 +152,8 @@ impl Unconfirmed {
 
     /// The objects that are due to be reported, least reported first.
     fn unanswered(&self, now: UnixMillis) -> Vec<ObjectKey> {
-        let mut unanswered: Vec<_> = self.objects.iter().filter(|(_, finding)| finding.is_due(now)).collect();
-        unanswered.sort_by_key(|(_, finding)| (finding.asked, finding.last));
+        let mut unanswered: Vec<_> = self.objects.iter().filter(|(_, damage)| damage.is_due(now)).collect();
+        unanswered.sort_by_key(|(_, damage)| (damage.asked, damage.last));
         unanswered.into_iter().map(|(key, _)| *key).collect()
     }
 }
@@ -198,8 +198,8 @@ impl Client {
     /// Sends the reports that are due. This is best effort: the next job continues it.
     async fn send_reports(&self, repository: RepositoryId) {
         let Ok(view) = self.link.call(wire::GetView { repository }).await else { return };
-        let doubted: Vec<ObjectName> = view.doubted.iter().map(|doubted| doubted.name).collect();
-        let change = |unconfirmed: &mut Unconfirmed| unconfirmed.confirm(&doubted);
+        let suspects: Vec<ObjectName> = view.suspects.iter().map(|suspect| suspect.name).collect();
+        let change = |unconfirmed: &mut Unconfirmed| unconfirmed.confirm(&suspects);
         let unanswered = Unconfirmed::change(&self.env, repository, change).await.unanswered(self.env.clock.now());
         for objects in unanswered.chunks(limits::REPORT_OBJECTS_MAX) {
             // Count the report before the call, which may be cancelled after it was sent.
@@ -292,12 +292,12 @@ impl repo::FallbackIndex for FallbackIndex {
     }
 
     async fn published(&self, wait: bool) -> Result<Vec<SharedSegment>, RepoError> {
-        for look in 0..PUBLISHED_POLLS {
+        for poll in 0..PUBLISHED_POLLS {
             let news = self.news().await?;
             if !news.is_empty() || !wait {
                 return Ok(news);
             }
-            if look == 0 {
+            if poll == 0 {
                 probe::sometimes("a chunk is waited for that is in no index segment yet");
                 tracing::warn!(
                     "a chunk is in no index segment; waiting, because the orchestrators may be reindexing it"
@@ -356,7 +356,7 @@ mod tests {
         let segment = ObjectPrefix::Index(DomainId([0; 16]));
         let found = UnixMillis(5);
         let last = UnixMillis(0);
-        let is_of_use = |place, now, asked| Finding { found, asked, last }.is_of_use(place, UnixMillis(now));
+        let is_of_use = |place, now, asked| DamageReport { found, asked, last }.is_of_use(place, UnixMillis(now));
         assert!(is_of_use(pack, 4 + AVOIDED_MS, REPORTS_MAX) && !is_of_use(pack, 5 + AVOIDED_MS, REPORTS_MAX));
         assert!(is_of_use(pack, 0, REPORTS_MAX), "a clock was set back");
         assert!(is_of_use(segment, 5, REPORTS_MAX - 1) && !is_of_use(segment, 5, REPORTS_MAX));

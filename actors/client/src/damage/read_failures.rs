@@ -28,8 +28,8 @@ pub struct ReadFailures {
 const GIVEN_UP_DELAY: Duration = Duration::from_secs(600);
 
 impl ReadFailures {
-    fn with<R>(&self, look: impl FnOnce(&mut [Option<ObjectKey>; 2]) -> R) -> R {
-        look(&mut self.last.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with<R>(&self, access: impl FnOnce(&mut [Option<ObjectKey>; 2]) -> R) -> R {
+        access(&mut self.last.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Whether an object could not be read, though others could.

@@ -2,14 +2,14 @@
 //! directory whose original still runs.
 //!
 //! Invariant: each random mark is saved before it is sent, and is resent until it is acknowledged. So after any
-//! interruption the original continues from the ledger's last mark, while a clone presents a stale one.
+//! interruption the original continues from the ledger's last marker, while a clone presents a stale one.
 
 use std::time::Duration;
 
 use actors_net::small_file;
 use env::{Env, disk::Guard};
 use protocol::{
-    ids::{LeaseId, MarkId},
+    ids::{LeaseId, MarkerId},
     limits,
     replicated::{Clones, Presence, SnapshotRecord},
     wire,
@@ -35,9 +35,9 @@ const LOCK_PAUSE: Duration = Duration::from_millis(20);
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Memory {
     /// The last acknowledged mark.
-    last: Option<MarkId>,
-    /// The mark to send next. It may have been sent without an acknowledgement.
-    next: Option<MarkId>,
+    last: Option<MarkerId>,
+    /// The marker to send next. It may have been sent without an acknowledgement.
+    next: Option<MarkerId>,
     /// The leases under which this machine has backed up, oldest first.
     leases: Vec<LeaseId>,
 }
@@ -48,8 +48,8 @@ impl Memory {
         small_file::read(&*env.disk, FILE).ok().flatten().unwrap_or_default()
     }
 
-    /// The mark that identifies this machine in the ledger.
-    pub fn mark(&self) -> Option<MarkId> {
+    /// The marker that identifies this machine in the ledger.
+    pub fn marker(&self) -> Option<MarkerId> {
         self.last.or(self.next)
     }
 
@@ -62,8 +62,8 @@ impl Memory {
         self.leases.first().is_none_or(|first| lease < *first) || self.leases.contains(&lease)
     }
 
-    /// Resets the marks after this machine got new keys. Keeps the leases, so that its snapshots remain its own.
-    pub async fn reset_marks(env: &Env) {
+    /// Resets the markers after this machine got new keys. Keeps the leases, so that its snapshots remain its own.
+    pub async fn reset_markers(env: &Env) {
         let _ = Self::change(env, |memory| (memory.last, memory.next) = (None, None)).await;
         let _ = env.disk.remove(SHARED);
     }
@@ -92,9 +92,9 @@ impl Client {
     /// Records this machine's presence under the name `host`, and returns the client's clones. Returns none on failure,
     /// which must not stop the caller's job.
     pub async fn record_presence(&self, host: &str) -> Clones {
-        let fresh = MarkId(self.env.rng.array());
-        let marks = Memory::change(&self.env, |memory| (memory.last, *memory.next.get_or_insert(fresh))).await;
-        let Some((last, next)) = marks else { return Clones::default() };
+        let fresh = MarkerId(self.env.rng.array());
+        let markers = Memory::change(&self.env, |memory| (memory.last, *memory.next.get_or_insert(fresh))).await;
+        let Some((last, next)) = markers else { return Clones::default() };
         let presence = Presence { last, next, host: name(host) };
         let company = match self.link.call(wire::RecordPresence { presence }).await {
             Ok(company) => company,

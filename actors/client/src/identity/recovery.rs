@@ -132,13 +132,13 @@ impl Recovery {
         let known = Self::local_profile(env, &self.words)?;
         if let Some(profile) = &known {
             // Local secrets take precedence over the deposited ring, because backups were encrypted with them.
-            let told = ring.clone();
+            let ring_to_save = ring.clone();
             ring.own = profile.present().author().own;
             if let Some(welcome) = &profile.welcome {
                 ring.generations = welcome.generations.clone();
                 ring.index = welcome.index.clone();
             }
-            ring.add(&told);
+            ring.add(&ring_to_save);
         }
         let secrets = ring.welcome();
         let mut next = MachineKeys::next(&*env.rng, &self.words.kit(), &self.authority, ring, new_kit)?;
@@ -184,7 +184,7 @@ async fn finish(env: &Env, mut profile: Profile) -> Result<Option<Enrollment>, F
     let enrollment = decided?;
     profile.learn(link.trust());
     profile.replace(enrollment.clone(), &*env.disk)?;
-    Memory::reset_marks(env).await;
+    Memory::reset_markers(env).await;
     Ok(Some(enrollment))
 }
 

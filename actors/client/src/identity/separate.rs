@@ -43,7 +43,7 @@ impl Client {
         let separation = Separation {
             cluster: profile.trust().cluster(),
             client: self.enrollment.client,
-            mark: Memory::load(&self.env).mark(),
+            marker: Memory::load(&self.env).marker(),
             keys,
             authority,
             name: name.into(),
@@ -55,7 +55,7 @@ impl Client {
         let enrollment = self.link.call_twice(wire::Separate { separation }).await?;
         profile.replace(enrollment.clone(), &*disk)?;
         self.profile = profile;
-        Memory::reset_marks(&self.env).await;
+        Memory::reset_markers(&self.env).await;
         Ok(enrollment)
     }
 }

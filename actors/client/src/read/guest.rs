@@ -45,11 +45,11 @@ impl Guest {
     }
 
     async fn fetch(env: &Env, link: Link, token: &ShareToken) -> Result<Self, RepoError> {
-        let told = link.call(wire::ListShares {}).await.map_err(|failure| match failure.code {
+        let listed = link.call(wire::ListShares {}).await.map_err(|failure| match failure.code {
             Code::Denied => Failure::denied("this share has expired or was revoked: ask its owner for a new one"),
             _ => failure,
         })?;
-        let share = told.shares.first().ok_or_else(|| Failure::corrupt("the orchestrator returned no share"))?;
+        let share = listed.shares.first().ok_or_else(|| Failure::corrupt("the orchestrator returned no share"))?;
         let excerpt = token.open(&share.sealed).map_err(Failure::from)?;
         let domain = excerpt.commit.domain;
         let trusting = &link;

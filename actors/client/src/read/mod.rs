@@ -289,7 +289,7 @@ impl Reader for Client {
 
     async fn forgotten(&self) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, Failure> {
         let all = actors_net::listings::review(&self.link, self.enrollment.client, None).await?.snapshots.items;
-        Ok(all.into_iter().filter_map(|it| Some((it.record, Some(*it.mark?.forgotten()?)))).collect())
+        Ok(all.into_iter().filter_map(|it| Some((it.record, Some(*it.disposition?.forgotten()?)))).collect())
     }
 
     async fn attests(&self) -> Vec<ClientAttest> {

@@ -14,7 +14,7 @@ type OnMatch<'a> = dyn FnMut(SnapshotId, &Path, &Entry) + Send + 'a;
 
 /// The result of [`find`] or [`versions`].
 #[derive(Debug)]
-pub struct Findings {
+pub struct SearchResults {
     /// The snapshots that were searched, oldest first. [`Version::snapshots`] holds positions in this list.
     pub listing: Listing,
     /// The matching paths in order, each with its distinct versions, newest first.
@@ -36,7 +36,7 @@ pub struct Unreadable {
     pub error: RepoError,
 }
 
-impl Findings {
+impl SearchResults {
     /// The snapshots that contain a version, oldest first.
     pub fn snapshots_of<'a>(&'a self, version: &'a Version) -> impl DoubleEndedIterator<Item = &'a ListedSnapshot> {
         version.snapshots.iter().filter_map(|position| self.listing.get(position))
@@ -58,12 +58,12 @@ pub async fn find(
     limit: usize,
     on_match: &mut OnMatch<'_>,
     cancel: &CancellationToken,
-) -> Result<Findings, RepoError> {
+) -> Result<SearchResults, RepoError> {
     run(catalog, Search::by_pattern(pattern, under, limit)?, on_match, cancel).await
 }
 
 /// Finds the distinct versions of the absolute `path` in all snapshots. The result has one path, or none.
-pub async fn versions(catalog: &Catalog, path: &Path, cancel: &CancellationToken) -> Result<Findings, RepoError> {
+pub async fn versions(catalog: &Catalog, path: &Path, cancel: &CancellationToken) -> Result<SearchResults, RepoError> {
     run(catalog, Search::by_path(path)?, &mut |_, _, _| {}, cancel).await
 }
 
@@ -72,12 +72,16 @@ async fn run(
     search: Search,
     on_match: &mut OnMatch<'_>,
     cancel: &CancellationToken,
-) -> Result<Findings, RepoError> {
+) -> Result<SearchResults, RepoError> {
     let searched = cancel.run_until_cancelled(Box::pin(search_all(catalog, search, on_match))).await;
     searched.unwrap_or_else(|| Err(RepoError::cancelled()))
 }
 
-async fn search_all(catalog: &Catalog, mut search: Search, on_match: &mut OnMatch<'_>) -> Result<Findings, RepoError> {
+async fn search_all(
+    catalog: &Catalog,
+    mut search: Search,
+    on_match: &mut OnMatch<'_>,
+) -> Result<SearchResults, RepoError> {
     let listing = catalog.snapshots();
     let mut unreadable = Vec::new();
     for position in (0..listing.len()).rev() {
@@ -91,5 +95,5 @@ async fn search_all(catalog: &Catalog, mut search: Search, on_match: &mut OnMatc
         };
         unreadable.extend(failures.into_iter().map(|(path, error)| Unreadable { snapshot: record.id, path, error }));
     }
-    Ok(Findings { listing, is_truncated: search.is_truncated(), paths: search.finish(), unreadable })
+    Ok(SearchResults { listing, is_truncated: search.is_truncated(), paths: search.finish(), unreadable })
 }

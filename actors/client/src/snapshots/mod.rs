@@ -14,7 +14,7 @@ mod tests;
 
 pub use self::{
     catalog::{Catalog, Listing},
-    find::{Findings, Unreadable, find, versions},
+    find::{SearchResults, Unreadable, find, versions},
     list::{ListedSnapshot, list},
     select::{Notice, SelectError, select},
     shrinkage::{Shrinkage, shrinkage, shrinkage_in},

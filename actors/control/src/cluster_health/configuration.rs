@@ -7,12 +7,12 @@ use protocol::{
     replicated::IssueKind,
 };
 
-use super::Findings;
+use super::ClusterIssues;
 
 /// The most names that are reported, and the most ids for each.
 const LISTED_MAX: usize = 5;
 
-impl Findings {
+impl ClusterIssues {
     /// Checks the storages and domains. This is separate from the other checks, because their records may be
     /// unavailable when the cluster is unwell.
     pub fn check_configuration(&mut self, storages: &[Storage], domains: &[Domain]) {

@@ -2,12 +2,12 @@
 
 use protocol::replicated::IssueKind;
 
-use super::{Answers, ClusterView, Findings, Wording, storages::CHECK_STORAGE};
+use super::{Answers, ClusterIssues, ClusterView, Wording, storages::CHECK_STORAGE};
 
 /// Checks the ledger backup, which is all that remains if every orchestrator is lost.
-pub(super) fn backup(answers: &Answers, wording: &Wording, findings: &mut Findings) {
+pub(super) fn backup(answers: &Answers, wording: &Wording, issues: &mut ClusterIssues) {
     if answers.inspections.iter().flatten().any(|seen| seen.importing) {
-        findings.problem(
+        issues.problem(
             IssueKind::Rebuilding,
             "The ledger is being rebuilt from its backup. Backups are blocked until that has finished.",
             "If `nuthatch cluster rebuild` was interrupted, run it again.",
@@ -20,7 +20,7 @@ pub(super) fn backup(answers: &Answers, wording: &Wording, findings: &mut Findin
             Some(at) => format!("The last ledger backup was at {}.", (wording.time)(at)),
             None => "The leader knows of no earlier ledger backup.".to_owned(),
         };
-        findings.problem(
+        issues.problem(
             IssueKind::LedgerBackup,
             format!(
                 "The ledger could not be backed up to every storage, or its backup lacks a secret ({error}). {last} \
@@ -31,11 +31,11 @@ pub(super) fn backup(answers: &Answers, wording: &Wording, findings: &mut Findin
     }
 }
 
-pub(super) fn counters(view: &ClusterView<'_>, wording: &Wording, findings: &mut Findings) {
+pub(super) fn counters(view: &ClusterView<'_>, wording: &Wording, issues: &mut ClusterIssues) {
     let counted = wording.counted;
     let overused = view.highest(|status| status.tokens_overused);
     if overused > 0 {
-        findings.warn(
+        issues.warn(
             IssueKind::TokenOverused,
             format!("{} may have been stolen: more machines tried to enroll than allowed.", counted(overused, "token")),
             "Run `nuthatch token list` to see which, and `nuthatch token revoke` to revoke a token.",
@@ -44,23 +44,23 @@ pub(super) fn counters(view: &ClusterView<'_>, wording: &Wording, findings: &mut
     let cloned = view.highest(|status| status.clients_shared);
     if cloned > 0 {
         let subject = if cloned == 1 { "A client is".to_owned() } else { format!("{} are", counted(cloned, "client")) };
-        findings.warn(
-            IssueKind::Copied,
+        issues.warn(
+            IssueKind::Cloned,
             format!("{subject} used by several machines. They are clones of one disk, and their snapshots are mixed."),
             "Run `nuthatch client list` to see which, then `nuthatch separate` on one of the clones.",
         );
     }
     let overdue = view.statuses().map(|(_, status)| status.leases_overdue).min().unwrap_or(0);
     if overdue > 0 {
-        findings.warn(
+        issues.warn(
             IssueKind::LeasesOverdue,
             format!("{} expired without being closed.", counted(overdue, "lease")),
             "Check that the cluster has a quorum and that the clocks are right.",
         );
     }
-    let suspect = view.highest(|status| status.objects_doubted);
+    let suspect = view.highest(|status| status.suspect_objects);
     if suspect > 0 {
-        findings.warn(
+        issues.warn(
             IssueKind::ObjectsDamaged,
             format!(
                 "{} {} missing or damaged in the storage. New backups do not rely on such objects, and each client's \

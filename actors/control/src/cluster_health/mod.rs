@@ -1,11 +1,11 @@
-//! Cluster health: turns the orchestrators' answers into findings, each with a severity and a next step.
+//! Cluster health: turns the orchestrators' answers into issues, each with a severity and a next step.
 //!
 //! Invariant: a problem means that some or all backups cannot be made now, or not be relied on; everything else
 //! is a warning or a note. `nuthatch status`, the web page and every orchestrator run the same `check`.
 
 mod configuration;
 mod consensus;
-mod finding;
+mod issue;
 mod ledger;
 mod orchestrators;
 pub mod quorum;
@@ -32,7 +32,7 @@ use protocol::{
 
 pub use self::{
     configuration::{shared_domain_names, shared_names, shared_storage_names},
-    finding::{Finding, Findings, Verdict},
+    issue::{ClusterIssue, ClusterIssues, Verdict},
     storage_state::describe_storages,
     watchlist::Watchlist,
 };
@@ -86,7 +86,7 @@ pub struct Answers {
     /// Its version, its readiness and the state of the ledger backup.
     pub inspections: Vec<Result<Inspection, Failure>>,
     /// The cluster versions that it supports.
-    pub speeches: Vec<Result<SupportedVersions, Failure>>,
+    pub supported_versions: Vec<Result<SupportedVersions, Failure>>,
     /// Its disk space and the storages that it cannot reach. Older versions do not report these.
     pub examinations: Vec<Result<NodeDiagnostics, Failure>>,
 }
@@ -99,11 +99,11 @@ impl Answers {
 
     /// The highest cluster version that any orchestrator has applied.
     pub fn cluster_version(&self) -> Option<u8> {
-        self.speeches.iter().flatten().filter_map(|speech| speech.active).max()
+        self.supported_versions.iter().flatten().filter_map(|supported| supported.active).max()
     }
 }
 
-/// The parts of a finding's text that depend on the caller, such as its time zone.
+/// The parts of an issue's text that depend on the caller, such as its time zone.
 ///
 /// Findings contain names and messages from other machines unescaped. The caller escapes them for its medium.
 #[derive(Debug, Clone, Copy)]
@@ -123,7 +123,7 @@ pub struct Wording {
 }
 
 impl Wording {
-    /// UTC and unrounded numbers, for callers that act on a finding's kind and only log its text.
+    /// UTC and unrounded numbers, for callers that act on an issue's kind and only log its text.
     pub const PLAIN: Self = Self {
         time: |at| at.to_string(),
         span: |ms| format!("{} s", ms / 1000),
@@ -138,23 +138,23 @@ impl Wording {
 }
 
 /// Runs every health check. `now` is the caller's clock.
-pub fn check(view: &ClusterView<'_>, answers: &Answers, now: UnixMillis, wording: &Wording) -> Findings {
-    let mut findings = Findings::default();
-    orchestrators::offline(view, answers, wording, &mut findings);
-    quorum::check(view, &mut findings);
-    consensus::membership(view, wording, &mut findings);
-    consensus::replication(view, wording, &mut findings);
-    time::check(view, now, wording, &mut findings);
-    consensus::connectivity(view, &mut findings);
-    ledger::counters(view, wording, &mut findings);
-    orchestrators::reported(view, &mut findings);
-    storages::state(view, answers, wording, &mut findings);
-    ledger::backup(answers, wording, &mut findings);
-    orchestrators::disks(view, answers, wording, &mut findings);
-    storages::reachability(view, answers, &mut findings);
-    orchestrators::versions(view, answers, &mut findings);
-    consensus::cluster_version(view, answers, &mut findings);
-    findings
+pub fn check(view: &ClusterView<'_>, answers: &Answers, now: UnixMillis, wording: &Wording) -> ClusterIssues {
+    let mut issues = ClusterIssues::default();
+    orchestrators::offline(view, answers, wording, &mut issues);
+    quorum::check(view, &mut issues);
+    consensus::membership(view, wording, &mut issues);
+    consensus::replication(view, wording, &mut issues);
+    time::check(view, now, wording, &mut issues);
+    consensus::connectivity(view, &mut issues);
+    ledger::counters(view, wording, &mut issues);
+    orchestrators::reported(view, &mut issues);
+    storages::state(view, answers, wording, &mut issues);
+    ledger::backup(answers, wording, &mut issues);
+    orchestrators::disks(view, answers, wording, &mut issues);
+    storages::reachability(view, answers, &mut issues);
+    orchestrators::versions(view, answers, &mut issues);
+    consensus::cluster_version(view, answers, &mut issues);
+    issues
 }
 
 /// The number of protected machines, out of those that are expected to back up.
@@ -183,7 +183,7 @@ impl Coverage {
     }
 
     fn add(&mut self, health: &Health) {
-        let worst = health.concerns.iter().map(|concern| concern.severity).max().unwrap_or(Severity::Info);
+        let worst = health.issues.iter().map(|issue| issue.severity).max().unwrap_or(Severity::Info);
         self.total += 1;
         let is_protected = health.newest.is_some() && worst < Severity::Critical;
         self.protected += u64::from(is_protected);

@@ -6,7 +6,7 @@ use protocol::{
     wire::{DiskSpaceReport, Readiness},
 };
 
-use super::{Answers, ClusterView, Findings, Wording};
+use super::{Answers, ClusterIssues, ClusterView, Wording};
 
 /// The number of issues that are taken from one orchestrator.
 const REPORTED_MAX: usize = 32;
@@ -14,43 +14,43 @@ const REPORTED_MAX: usize = 32;
 const FREE_BYTES_MIN: u64 = 512 << 20;
 
 /// Explains why each orchestrator that returned no status did not.
-pub(super) fn offline(view: &ClusterView<'_>, answers: &Answers, wording: &Wording, findings: &mut Findings) {
+pub(super) fn offline(view: &ClusterView<'_>, answers: &Answers, wording: &Wording, issues: &mut ClusterIssues) {
     for ((node, status), seen) in view.nodes.iter().zip(&answers.inspections) {
         let Err(failure) = status else { continue };
         let name = &node.name;
         let error = &failure.message;
         let flag = format!("--replace {}", (wording.shell_word)(name));
         let replace = format!("`nuthatch orchestrator add NAME=HOST:PORT#CODE {flag}`");
-        let finding = match seen {
-            Ok(seen) if seen.readiness == Readiness::Unfit => findings.warn(
+        let issue = match seen {
+            Ok(seen) if seen.readiness == Readiness::Unfit => issues.warn(
                 IssueKind::OrchestratorDown,
                 format!("{name} runs and does not take part: {}.", seen.why.replace("--replace NAME", &flag)),
                 "",
             ),
-            Ok(seen) if seen.readiness == Readiness::Waiting && !view.keyset.orchestrators.is_empty() => findings.warn(
+            Ok(seen) if seen.readiness == Readiness::Waiting && !view.keyset.orchestrators.is_empty() => issues.warn(
                 IssueKind::OrchestratorDown,
                 format!("{name} runs, but is still starting or has an empty disk."),
                 format!("If its data was lost, run {replace} with the code that it printed at startup."),
             ),
-            Ok(seen) if seen.readiness == Readiness::Removed => findings.warn(
+            Ok(seen) if seen.readiness == Readiness::Removed => issues.warn(
                 IssueKind::OrchestratorDown,
                 format!("{name} reports that it was removed, but the keyset still lists it."),
                 format!("Replace it with {replace}."),
             ),
             // A running orchestrator must not be replaced. Its peers notice within seconds if it has stopped.
-            _ if is_seen_alive(view, node) => findings.warn(
+            _ if is_seen_alive(view, node) => issues.warn(
                 IssueKind::Network,
                 format!("{name} does not answer this machine ({error}), but the other orchestrators reach it."),
                 "Unless it has just stopped, check the network and the routers between this machine and it.",
             ),
-            _ => findings.warn(
+            _ => issues.warn(
                 IssueKind::OrchestratorDown,
                 format!("{name} does not answer ({error})."),
                 format!("Start it, or read its log. If its disk is lost, replace it with {replace}."),
             ),
         };
-        finding.is_transient |= seen.as_ref().is_ok_and(|seen| seen.readiness == Readiness::Waiting);
-        finding.about(name);
+        issue.is_transient |= seen.as_ref().is_ok_and(|seen| seen.readiness == Readiness::Waiting);
+        issue.about(name);
     }
 }
 
@@ -59,19 +59,19 @@ fn is_seen_alive(view: &ClusterView<'_>, node: &Orchestrator) -> bool {
 }
 
 /// Passes on the health issues that only one orchestrator can detect.
-pub(super) fn reported(view: &ClusterView<'_>, findings: &mut Findings) {
+pub(super) fn reported(view: &ClusterView<'_>, issues: &mut ClusterIssues) {
     let has_storages = !view.storages().is_empty();
     for (node, status) in view.statuses() {
         // A lifecycle rule is an issue of its storage, and is repeated here only for older programs.
         let own = status.health_issues().into_iter().filter(|it| it.kind != IssueKind::Lifecycle || !has_storages);
         for issue in own.take(REPORTED_MAX) {
             let text = format!("{}: {}", node.name, issue.text);
-            findings.add(issue.kind, issue.severity, text, issue.advice).about(&node.name);
+            issues.add(issue.kind, issue.severity, text, issue.advice).about(&node.name);
         }
     }
 }
 
-pub(super) fn disks(view: &ClusterView<'_>, answers: &Answers, wording: &Wording, findings: &mut Findings) {
+pub(super) fn disks(view: &ClusterView<'_>, answers: &Answers, wording: &Wording, issues: &mut ClusterIssues) {
     let is_nearly_full = |disk: &&DiskSpaceReport| disk.free < FREE_BYTES_MIN.min(disk.total / 10);
     for ((node, _), seen) in view.nodes.iter().zip(&answers.examinations) {
         let Some(disk) = seen.as_ref().ok().and_then(|seen| seen.disk.as_ref()).filter(is_nearly_full) else {
@@ -79,7 +79,7 @@ pub(super) fn disks(view: &ClusterView<'_>, answers: &Answers, wording: &Wording
         };
         let free = (wording.bytes)(disk.free);
         let total = (wording.bytes)(disk.total);
-        findings
+        issues
             .warn(
                 IssueKind::OrchestratorDisk,
                 format!("{} has {free} left of {total} on the disk of its data directory ({}).", node.name, disk.place),
@@ -89,7 +89,7 @@ pub(super) fn disks(view: &ClusterView<'_>, answers: &Answers, wording: &Wording
     }
 }
 
-pub(super) fn versions(view: &ClusterView<'_>, answers: &Answers, findings: &mut Findings) {
+pub(super) fn versions(view: &ClusterView<'_>, answers: &Answers, issues: &mut ClusterIssues) {
     let mut versions: Vec<&str> = answers.inspections.iter().flatten().map(|seen| seen.agent.as_str()).collect();
     versions.sort_unstable();
     versions.dedup();
@@ -97,7 +97,7 @@ pub(super) fn versions(view: &ClusterView<'_>, answers: &Answers, findings: &mut
         let nodes = view.nodes.iter().zip(&answers.inspections);
         let outdated = nodes.filter(|(_, seen)| seen.as_ref().is_ok_and(|seen| seen.agent == oldest));
         let names: Vec<&str> = outdated.map(|((node, _), _)| node.name.as_str()).collect();
-        findings.warn(
+        issues.warn(
             IssueKind::Versions,
             format!("The orchestrators run different versions, {oldest} and {newest}."),
             format!("Upgrade {}, one orchestrator at a time.", names.join(", ")),

@@ -2,7 +2,7 @@
 
 use protocol::{replicated::IssueKind, wire::NodeStatus};
 
-use super::{ClusterView, Findings, consensus::is_lagging};
+use super::{ClusterIssues, ClusterView, consensus::is_lagging};
 
 /// The number of orchestrators that form a quorum of `voters`.
 pub fn size(voters: usize) -> usize {
@@ -15,18 +15,18 @@ pub fn tolerated_failures(voters: usize) -> usize {
 }
 
 /// Whether an up-to-date quorum would remain if any one orchestrator were stopped now.
-pub fn may_lose_one(view: &ClusterView<'_>, findings: &Findings) -> bool {
+pub fn may_lose_one(view: &ClusterView<'_>, issues: &ClusterIssues) -> bool {
     let newest = view.highest(|status| status.applied);
     let current =
         view.statuses().filter(|(node, status)| view.voters.contains(&node.id()) && !is_lagging(status, newest));
-    findings.can_commit() && current.count() > size(view.voters.len())
+    issues.can_commit() && current.count() > size(view.voters.len())
 }
 
-pub(super) fn check(view: &ClusterView<'_>, findings: &mut Findings) {
+pub(super) fn check(view: &ClusterView<'_>, issues: &mut ClusterIssues) {
     let online = view.voters.intersection(&view.answering()).count();
     let needed = size(view.voters.len());
     if online < needed {
-        findings.problem(
+        issues.problem(
             IssueKind::NoQuorum,
             format!(
                 "The cluster has no quorum: it has {online} of {} voting orchestrators online and needs {} more. \
@@ -43,7 +43,7 @@ pub(super) fn check(view: &ClusterView<'_>, findings: &mut Findings) {
         view.statuses().any(|(node, _)| status.leader == Some(node.voter) && view.voters.contains(&node.id()))
     };
     if view.statuses().filter(|(_, status)| follows_a_voter(status)).count() < needed {
-        findings.problem(
+        issues.problem(
             IssueKind::NoLeader,
             "The orchestrators have not elected a leader. An election takes a few seconds after a failure.",
             "If this persists, check the network between the orchestrators (UDP).",

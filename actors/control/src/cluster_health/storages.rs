@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use protocol::replicated::IssueKind;
 
-use super::{Answers, ClusterView, Findings, Wording};
+use super::{Answers, ClusterIssues, ClusterView, Wording};
 
 /// The next step for a storage that fails.
 pub(super) const CHECK_STORAGE: &str =
     "Check the storage, or renew its credential with `nuthatch storage add --adopt`.";
 
 /// Reports the storages that are full, and the issues that an orchestrator has found for each storage.
-pub(super) fn state(view: &ClusterView<'_>, answers: &Answers, wording: &Wording, findings: &mut Findings) {
+pub(super) fn state(view: &ClusterView<'_>, answers: &Answers, wording: &Wording, issues: &mut ClusterIssues) {
     let storages = view.storages();
     // The leader's list is fresher, and also has the buckets that refuse the ledger's backups.
     let full: Vec<String> = match answers.ledger_backup() {
@@ -20,16 +20,16 @@ pub(super) fn state(view: &ClusterView<'_>, answers: &Answers, wording: &Wording
     };
     for name in &full {
         let text = format!("The storage {name} is full and accepts no backups.");
-        findings.problem(IssueKind::StorageFull, text, format!("{}.", wording.how_to_free_space)).about(name);
+        issues.problem(IssueKind::StorageFull, text, format!("{}.", wording.how_to_free_space)).about(name);
     }
     for (about, issue) in storages.into_iter().flat_map(|storage| storage.issues) {
         if !(matches!(issue.kind, IssueKind::StorageLow | IssueKind::StorageFull) && full.contains(&about)) {
-            findings.add(issue.kind, issue.severity, issue.text, issue.advice).about(&about);
+            issues.add(issue.kind, issue.severity, issue.text, issue.advice).about(&about);
         }
     }
 }
 
-pub(super) fn reachability(view: &ClusterView<'_>, answers: &Answers, findings: &mut Findings) {
+pub(super) fn reachability(view: &ClusterView<'_>, answers: &Answers, issues: &mut ClusterIssues) {
     // For each storage, the first error and the orchestrators that cannot reach it.
     let mut unreachable: BTreeMap<&str, (&str, Vec<&str>)> = BTreeMap::new();
     for ((node, _), seen) in view.nodes.iter().zip(&answers.examinations) {
@@ -40,7 +40,7 @@ pub(super) fn reachability(view: &ClusterView<'_>, answers: &Answers, findings: 
     let asked = answers.examinations.iter().flatten().count();
     for (storage, (error, names)) in unreachable {
         if names.len() == asked {
-            findings
+            issues
                 .problem(
                     IssueKind::StorageUnreachable,
                     format!(
@@ -51,14 +51,14 @@ pub(super) fn reachability(view: &ClusterView<'_>, answers: &Answers, findings: 
                 .about(storage);
         } else {
             let names = names.join(", ");
-            let finding = findings.warn(
+            let issue = issues.warn(
                 IssueKind::Network,
                 format!("The storage {storage} is unreachable from {names} ({error}). Other orchestrators reach it."),
                 format!("Check the network of {names}."),
             );
             // Each check of it may take until a timeout.
-            finding.is_transient = false;
-            finding.about(storage);
+            issue.is_transient = false;
+            issue.about(storage);
         }
     }
 }

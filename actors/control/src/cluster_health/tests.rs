@@ -25,16 +25,16 @@ impl Roster {
     }
 }
 
-fn look(roster: &Roster, answers: &Answers, now: UnixMillis) -> Findings {
+fn check_health(roster: &Roster, answers: &Answers, now: UnixMillis) -> ClusterIssues {
     check(&roster.view(), answers, now, &Wording::PLAIN)
 }
 
-fn problems(findings: &Findings) -> Vec<String> {
-    findings.problems().map(ToString::to_string).collect()
+fn problems(issues: &ClusterIssues) -> Vec<String> {
+    issues.problems().map(ToString::to_string).collect()
 }
 
-fn warnings(findings: &Findings) -> Vec<String> {
-    findings.warnings().map(ToString::to_string).collect()
+fn warnings(issues: &ClusterIssues) -> Vec<String> {
+    issues.warnings().map(ToString::to_string).collect()
 }
 
 fn orchestrator(number: u8) -> Orchestrator {
@@ -87,7 +87,7 @@ fn well() -> Roster {
         leases_overdue: 0,
         tokens_overused: 0,
         segments_waiting: 0,
-        objects_doubted: 0,
+        suspect_objects: 0,
         time_ahead: None,
         clients_shared: 0,
         more: Default::default(),
@@ -96,12 +96,12 @@ fn well() -> Roster {
     Roster { record, keyset, nodes }
 }
 
-fn change(change: impl Fn(usize, &mut NodeStatus)) -> Findings {
+fn change(change: impl Fn(usize, &mut NodeStatus)) -> ClusterIssues {
     let mut roster = well();
     for (place, (_, status)) in roster.nodes.iter_mut().enumerate() {
         change(place, status.as_mut().unwrap());
     }
-    look(&roster, &answers(&roster), UnixMillis(NOW))
+    check_health(&roster, &answers(&roster), UnixMillis(NOW))
 }
 
 /// Takes these orchestrators offline.
@@ -114,10 +114,10 @@ fn silence(roster: &mut Roster, silent: &[usize]) {
     }
 }
 
-fn without(silent: &[usize]) -> Findings {
+fn without(silent: &[usize]) -> ClusterIssues {
     let mut roster = well();
     silence(&mut roster, silent);
-    look(&roster, &answers(&roster), UnixMillis(NOW))
+    check_health(&roster, &answers(&roster), UnixMillis(NOW))
 }
 
 /// Healthy answers from every reachable orchestrator.
@@ -126,23 +126,23 @@ fn answers(roster: &Roster) -> Answers {
     let examination = NodeDiagnostics { disk: Some(disk), unreachable: vec![] };
     Answers {
         inspections: inspections(roster),
-        speeches: speeches(roster),
+        supported_versions: supported_versions(roster),
         examinations: roster.nodes.iter().map(|(_, status)| status.clone().map(|_| examination.clone())).collect(),
     }
 }
 
-/// The findings after `change` has edited each node's diagnostics.
-fn examine(change: impl Fn(usize, &mut NodeDiagnostics)) -> Findings {
+/// The issues after `change` has edited each node's diagnostics.
+fn examine(change: impl Fn(usize, &mut NodeDiagnostics)) -> ClusterIssues {
     let roster = well();
     let mut answers = answers(&roster);
     for (place, seen) in answers.examinations.iter_mut().enumerate() {
         change(place, seen.as_mut().unwrap());
     }
-    look(&roster, &answers, UnixMillis(NOW))
+    check_health(&roster, &answers, UnixMillis(NOW))
 }
 
 #[test]
-fn a_disk_that_is_about_to_be_full_is_told() {
+fn a_disk_that_is_about_to_be_full_is_reported() {
     let room = |free: u64, total: u64| {
         examine(move |place, seen| {
             let disk = seen.disk.as_mut().unwrap();
@@ -154,12 +154,12 @@ fn a_disk_that_is_about_to_be_full_is_told() {
         &["o2 has 104857600 B left of 42949672960 B", "/var/lib/nuthatch", "Free some space"],
     );
     warns(&room(0, 1 << 20), &["o2 has 0 B left", "Free some space"]);
-    assert_eq!(room(600 << 20, 400 << 30), Findings::default());
-    assert_eq!(room(100 << 20, 256 << 20), Findings::default(), "a small disk that is not full");
+    assert_eq!(room(600 << 20, 400 << 30), ClusterIssues::default());
+    assert_eq!(room(100 << 20, 256 << 20), ClusterIssues::default(), "a small disk that is not full");
 }
 
 #[test]
-fn a_storage_that_orchestrators_do_not_reach_is_told_once() {
+fn a_storage_that_orchestrators_do_not_reach_is_reported_once() {
     let cut_off = |whom: &'static [usize]| {
         examine(move |place, seen| {
             if whom.contains(&place) {
@@ -175,11 +175,11 @@ fn a_storage_that_orchestrators_do_not_reach_is_told_once() {
 }
 
 #[test]
-fn older_programs_that_do_not_tell_are_no_finding() {
+fn older_programs_that_do_not_report_are_no_issue() {
     let roster = well();
     let unknown = || Err(Failure::invalid("this program does not know call 33"));
     let answers = Answers { examinations: (0..3).map(|_| unknown()).collect(), ..answers(&roster) };
-    assert_eq!(look(&roster, &answers, UnixMillis(NOW)), Findings::default());
+    assert_eq!(check_health(&roster, &answers, UnixMillis(NOW)), ClusterIssues::default());
 }
 
 fn inspections(roster: &Roster) -> Vec<Result<Inspection, Failure>> {
@@ -199,44 +199,49 @@ fn inspections(roster: &Roster) -> Vec<Result<Inspection, Failure>> {
 }
 
 /// Every reachable orchestrator supports the active cluster version and no later one.
-fn speeches(roster: &Roster) -> Vec<Result<SupportedVersions, Failure>> {
-    let speech = SupportedVersions { levels: ClusterVersions { first: 1, last: 2 }, active: Some(2), statement: None };
-    roster.nodes.iter().map(|(_, status)| status.clone().map(|_| speech.clone())).collect()
+fn supported_versions(roster: &Roster) -> Vec<Result<SupportedVersions, Failure>> {
+    let supported =
+        SupportedVersions { levels: ClusterVersions { first: 1, last: 2 }, active: Some(2), statement: None };
+    roster.nodes.iter().map(|(_, status)| status.clone().map(|_| supported.clone())).collect()
 }
 
-/// The findings at cluster version `active`, given each node's highest supported version (0 for no answer).
-fn speaking(active: u8, last: [u8; 3]) -> Findings {
+/// The issues at cluster version `active`, given each node's highest supported version (0 for no answer).
+fn speaking(active: u8, last: [u8; 3]) -> ClusterIssues {
     let roster = well();
-    let speech = |last| match last {
+    let supported = |last| match last {
         0 => Err(Failure::retry("no answer")),
         last => {
             Ok(SupportedVersions { levels: ClusterVersions { first: 1, last }, active: Some(active), statement: None })
         }
     };
-    look(&roster, &Answers { speeches: last.map(speech).into(), ..answers(&roster) }, UnixMillis(NOW))
+    check_health(
+        &roster,
+        &Answers { supported_versions: last.map(supported).into(), ..answers(&roster) },
+        UnixMillis(NOW),
+    )
 }
 
 #[test]
 fn orchestrator_that_blocks_an_upgrade_is_named() {
-    assert_eq!(speaking(1, [1, 1, 1]), Findings::default());
-    assert_eq!(speaking(1, [2, 2, 2]), Findings::default(), "it is about to rise");
-    assert_eq!(speaking(2, [2, 2, 0]), Findings::default(), "nothing waits for the silent one");
+    assert_eq!(speaking(1, [1, 1, 1]), ClusterIssues::default());
+    assert_eq!(speaking(1, [2, 2, 2]), ClusterIssues::default(), "it is about to rise");
+    assert_eq!(speaking(2, [2, 2, 0]), ClusterIssues::default(), "nothing waits for the silent one");
     warns(&speaking(1, [2, 1, 2]), &["stays at 1", "support version 2", "o2 is not up to date"]);
     warns(&speaking(1, [2, 2, 0]), &["stays at 1", "o3 does not answer"]);
     warns(&speaking(2, [2, 2, 1]), &["o3 cannot take part", "version is 2", "supports 1 to 1", "Upgrade"]);
 }
 
-/// The findings if `silent` nodes return no status. `change` edits the inspection of the first of them, or node 0.
-fn inspect(silent: &[usize], change: impl Fn(&mut Inspection)) -> Findings {
+/// The issues if `silent` nodes return no status. `change` edits the inspection of the first of them, or node 0.
+fn inspect(silent: &[usize], change: impl Fn(&mut Inspection)) -> ClusterIssues {
     let mut roster = well();
     let mut answers = answers(&roster);
     silent.iter().for_each(|place| roster.nodes[*place].1 = Err(Failure::retry("it is not ready")));
     change(answers.inspections[silent.first().copied().unwrap_or(0)].as_mut().unwrap());
-    look(&roster, &answers, UnixMillis(NOW))
+    check_health(&roster, &answers, UnixMillis(NOW))
 }
 
 #[test]
-fn self_reported_issues_become_findings() {
+fn self_reported_issues_become_cluster_issues() {
     let unfit = inspect(&[2], |seen| {
         seen.readiness = Readiness::Unfit;
         seen.why = "its files are copies: add it again with --replace NAME".into();
@@ -256,25 +261,25 @@ fn self_reported_issues_become_findings() {
 }
 
 #[track_caller]
-fn warns(findings: &Findings, words: &[&str]) {
-    assert!(problems(findings).is_empty(), "{findings:?}");
-    assert_eq!(warnings(findings).len(), 1, "{findings:?}");
-    words.iter().for_each(|word| assert!(warnings(findings)[0].contains(word), "{word:?}: {findings:?}"));
+fn warns(issues: &ClusterIssues, words: &[&str]) {
+    assert!(problems(issues).is_empty(), "{issues:?}");
+    assert_eq!(warnings(issues).len(), 1, "{issues:?}");
+    words.iter().for_each(|word| assert!(warnings(issues)[0].contains(word), "{word:?}: {issues:?}"));
 }
 
 #[test]
 fn replacement_is_not_advised_if_peers_reach_the_node() {
     let mut roster = well();
     roster.nodes[1].1 = Err(Failure::retry("cannot reach it: no answer"));
-    let findings = look(&roster, &answers(&roster), UnixMillis(NOW));
-    warns(&findings, &["o2 does not answer this machine", "the other orchestrators reach it", "check the network"]);
-    assert!(findings.is_transient() && !warnings(&findings)[0].contains("--replace"), "{findings:?}");
+    let issues = check_health(&roster, &answers(&roster), UnixMillis(NOW));
+    warns(&issues, &["o2 does not answer this machine", "the other orchestrators reach it", "check the network"]);
+    assert!(issues.is_transient() && !warnings(&issues)[0].contains("--replace"), "{issues:?}");
     warns(&without(&[1]), &["o2 does not answer", "--replace o2"]);
 }
 
 #[test]
 fn a_cluster_that_is_well_has_nothing_to_say() {
-    assert_eq!(inspect(&[], |_| ()), Findings::default());
+    assert_eq!(inspect(&[], |_| ()), ClusterIssues::default());
 }
 
 #[test]
@@ -291,7 +296,7 @@ fn without_a_leader_nothing_is_decided() {
     assert_eq!(problems(&none).len(), 1, "{none:?}");
     assert!(none.is_transient() && problems(&none)[0].contains("not elected a leader"));
     // One of three that is late does not matter.
-    assert_eq!(change(|place, status| status.leader = (place != 1).then_some(1)), Findings::default());
+    assert_eq!(change(|place, status| status.leader = (place != 1).then_some(1)), ClusterIssues::default());
 }
 
 #[test]
@@ -313,7 +318,7 @@ fn status_anomalies_cause_warnings() {
     warns(&change(|place, status| status.peers[2].alive = place != 0), &["o1 cannot reach o3"]);
     warns(&change(|_, status| status.tokens_overused = 1), &["stolen", "token list"]);
     warns(&change(|_, status| status.leases_overdue = 2), &["2 leases"]);
-    warns(&change(|_, status| status.objects_doubted = 3), &["3 objects", "verify"]);
+    warns(&change(|_, status| status.suspect_objects = 3), &["3 objects", "verify"]);
     warns(
         &change(|_, status| status.clients_shared = 1),
         &["A client is used by several machines", "nuthatch separate"],
@@ -333,8 +338,9 @@ fn quorum_is_a_majority() {
 
 #[test]
 fn one_may_be_stopped_only_if_an_up_to_date_quorum_remains() {
-    let may_lose_one =
-        |roster: &Roster| quorum::may_lose_one(&roster.view(), &look(roster, &answers(roster), UnixMillis(NOW)));
+    let may_lose_one = |roster: &Roster| {
+        quorum::may_lose_one(&roster.view(), &check_health(roster, &answers(roster), UnixMillis(NOW)))
+    };
     let mut lagging = well();
     let mut offline = well();
     lagging.nodes[2].1.as_mut().unwrap().applied -= 900;
@@ -343,20 +349,20 @@ fn one_may_be_stopped_only_if_an_up_to_date_quorum_remains() {
 }
 
 #[test]
-fn verdict_is_that_of_the_worst_finding() {
-    let mut findings = without(&[]);
-    assert_eq!(findings.verdict(None), Verdict::Healthy);
+fn verdict_is_that_of_the_worst_issue() {
+    let mut issues = without(&[]);
+    assert_eq!(issues.verdict(None), Verdict::Healthy);
     let one_of_two =
         |with_issues, critical| Some(Coverage { protected: 1, total: 2, with_issues, critical, manual: 0 });
-    assert_eq!(findings.verdict(one_of_two(0, 0)), Verdict::AwaitingBackups);
-    assert_eq!(findings.verdict(one_of_two(1, 0)), Verdict::NeedsAttention);
-    assert_eq!(findings.verdict(one_of_two(1, 1)), Verdict::Unprotected);
+    assert_eq!(issues.verdict(one_of_two(0, 0)), Verdict::AwaitingBackups);
+    assert_eq!(issues.verdict(one_of_two(1, 0)), Verdict::NeedsAttention);
+    assert_eq!(issues.verdict(one_of_two(1, 1)), Verdict::Unprotected);
     assert_eq!(without(&[2]).verdict(None), Verdict::NeedsAttention);
     assert_eq!(without(&[1, 2]).verdict(None), Verdict::NoQuorum);
     assert_eq!(inspect(&[], |seen| seen.importing = true).verdict(None), Verdict::Rebuilding);
-    findings.check_configuration(&[], &[]);
-    assert_eq!(findings.verdict(None), Verdict::NoStorage);
-    warns(&findings, &["no storage", "nuthatch storage add"]);
+    issues.check_configuration(&[], &[]);
+    assert_eq!(issues.verdict(None), Verdict::NoStorage);
+    warns(&issues, &["no storage", "nuthatch storage add"]);
 }
 
 #[test]
@@ -366,8 +372,8 @@ fn protected_clients_have_a_snapshot_and_no_critical_issue() {
     for (newest, severity) in
         [(at, Severity::Info), (at, Severity::Warning), (at, Severity::Critical), (None, Severity::Info)]
     {
-        let concern = HealthIssue { kind: "late".into(), severity, text: String::new(), advice: String::new() };
-        coverage.add(&Health { newest, concerns: vec![concern], ..Health::default() });
+        let issue = HealthIssue { kind: "late".into(), severity, text: String::new(), advice: String::new() };
+        coverage.add(&Health { newest, issues: vec![issue], ..Health::default() });
     }
     assert_eq!(coverage, Coverage { protected: 2, total: 4, with_issues: 2, critical: 1, manual: 0 });
 }

@@ -7,7 +7,7 @@ use protocol::{
     wire::{NodeStatus, TimeAhead},
 };
 
-use super::{ClusterView, Findings, Wording};
+use super::{ClusterIssues, ClusterView, Wording};
 
 /// The clock skew that causes a warning, in milliseconds. Storages refuse tickets at 15 minutes.
 const SKEW_MS_MAX: u64 = 60_000;
@@ -40,7 +40,7 @@ pub fn misdated(ahead: &TimeAhead, wording: &Wording) -> String {
     if some.is_empty() { "0 snapshots, clients or leases".into() } else { some.join(", ") }
 }
 
-pub(super) fn check(view: &ClusterView<'_>, now: UnixMillis, wording: &Wording, findings: &mut Findings) {
+pub(super) fn check(view: &ClusterView<'_>, now: UnixMillis, wording: &Wording, issues: &mut ClusterIssues) {
     let reference = reference_clock(view, now);
     let skew = |clock: UnixMillis| clock.0.abs_diff(reference.0);
     let offset = |one: UnixMillis, other: UnixMillis| {
@@ -49,7 +49,7 @@ pub(super) fn check(view: &ClusterView<'_>, now: UnixMillis, wording: &Wording, 
     for (node, status) in view.statuses().filter(|(_, status)| skew(status.clock) > SKEW_MS_MAX) {
         let redirects = skew(status.clock) > limits::CLOCKS_APART_MS_MAX;
         let effect = if redirects { " It redirects backups and restores to the other orchestrators." } else { "" };
-        findings.warn(
+        issues.warn(
             IssueKind::Clocks,
             format!("{}'s clock is {} the others.{effect}", node.name, offset(status.clock, reference)),
             "Set its clock with NTP.",
@@ -57,7 +57,7 @@ pub(super) fn check(view: &ClusterView<'_>, now: UnixMillis, wording: &Wording, 
     }
     if skew(now) > SKEW_MS_MAX {
         let whose = if view.statuses().count() == 1 { "orchestrator's" } else { "orchestrators'" };
-        findings.warn(
+        issues.warn(
             IssueKind::Clocks,
             format!(
                 "This machine's clock is {} the {whose}. Storages refuse requests whose time is 15 minutes off.",
@@ -67,7 +67,7 @@ pub(super) fn check(view: &ClusterView<'_>, now: UnixMillis, wording: &Wording, 
         );
     }
     if let Some((status, ahead)) = ahead(view) {
-        findings.warn(
+        issues.warn(
             IssueKind::Clocks,
             format!(
                 "The cluster's time is {}, which is {} the clocks, because most of them were once wrong. New tokens \

@@ -1,4 +1,4 @@
-//! Follows the cluster's findings over time, and turns those that last into the conditions of alerts.
+//! Follows the cluster's issues over time, and turns those that last into the conditions of alerts.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -7,7 +7,7 @@ use protocol::{
     replicated::{Condition, HealthIssue, IssueKind},
 };
 
-use super::{Finding, Findings};
+use super::{ClusterIssue, ClusterIssues};
 
 /// The time for which most issues may last without an alert, to allow for a restart or an election.
 const GRACE: Duration = Duration::from_secs(60);
@@ -16,7 +16,7 @@ const REFRESH: Duration = Duration::from_secs(600);
 /// The limit on a text, of which other machines supply parts.
 const TEXT_BYTES_MAX: usize = 2000;
 
-/// The current findings, one for each kind and subject. Times are by the local monotonic clock.
+/// The current issues, one for each kind and subject. Times are by the local monotonic clock.
 #[derive(Debug, Default)]
 pub struct Watchlist {
     entries: BTreeMap<Hash, Entry>,
@@ -32,21 +32,21 @@ struct Entry {
 }
 
 impl Watchlist {
-    /// Replaces the findings. `cluster` is the cluster's name.
-    pub fn update(&mut self, findings: &Findings, cluster: &str, now: Duration) {
+    /// Replaces the issues. `cluster` is the cluster's name.
+    pub fn update(&mut self, issues: &ClusterIssues, cluster: &str, now: Duration) {
         let mut before = std::mem::take(&mut self.entries);
-        for finding in findings.problems().chain(findings.warnings()).chain(findings.notes()) {
-            let condition = condition(finding, cluster);
+        for cluster_issue in issues.problems().chain(issues.warnings()).chain(issues.notes()) {
+            let condition = condition(cluster_issue, cluster);
             let key = condition.key();
-            let severity = finding.severity;
+            let severity = cluster_issue.severity;
             let entry = match before.remove(&key) {
-                Some(known) if known.condition.concern.severity == severity && now < known.refreshed + REFRESH => known,
+                Some(known) if known.condition.issue.severity == severity && now < known.refreshed + REFRESH => known,
                 Some(known) => Entry { condition, due: known.due, refreshed: now },
-                None => Entry { condition, due: grace(finding).map(|grace| now + grace), refreshed: now },
+                None => Entry { condition, due: grace(cluster_issue).map(|grace| now + grace), refreshed: now },
             };
             self.entries.entry(key).or_insert(entry);
         }
-        self.has_quorum = findings.can_commit();
+        self.has_quorum = issues.can_commit();
     }
 
     /// All current conditions.
@@ -56,12 +56,12 @@ impl Watchlist {
 
     /// Whether there is an issue of this kind about this subject.
     pub fn has(&self, kind: &IssueKind, about: &str) -> bool {
-        self.current().any(|it| it.concern.kind == *kind && it.about == about)
+        self.current().any(|it| it.issue.kind == *kind && it.about == about)
     }
 
     /// The conditions that should have an alert now, given those of the cluster's `open` alerts.
     pub fn alerted(&self, open: &BTreeMap<Hash, Condition>, now: Duration) -> Vec<Condition> {
-        // Only a leader with a quorum asks, so these findings are from before its election.
+        // Only a leader with a quorum asks, so these issues are from before its election.
         if !self.has_quorum {
             return open.values().cloned().collect();
         }
@@ -69,7 +69,7 @@ impl Watchlist {
             self.entries.iter().filter(|(key, it)| it.due.is_some_and(|due| due <= now) || open.contains_key(*key));
         // The warning about space is not resolved by the storage filling up, or by its going offline.
         let has_worsened = |it: &&Condition| {
-            it.concern.kind == IssueKind::StorageLow
+            it.issue.kind == IssueKind::StorageLow
                 && !self.entries.contains_key(&it.key())
                 && (self.has(&IssueKind::StorageFull, &it.about) || self.has(&IssueKind::StorageUnreachable, &it.about))
         };
@@ -77,9 +77,9 @@ impl Watchlist {
     }
 }
 
-fn grace(finding: &Finding) -> Option<Duration> {
-    match finding.kind {
-        IssueKind::Copied if finding.about.is_empty() => None,
+fn grace(cluster_issue: &ClusterIssue) -> Option<Duration> {
+    match cluster_issue.kind {
+        IssueKind::Cloned if cluster_issue.about.is_empty() => None,
         IssueKind::StorageFull
         | IssueKind::StorageLow
         | IssueKind::LedgerBackup
@@ -93,16 +93,16 @@ fn grace(finding: &Finding) -> Option<Duration> {
     }
 }
 
-fn condition(finding: &Finding, cluster: &str) -> Condition {
+fn condition(cluster_issue: &ClusterIssue, cluster: &str) -> Condition {
     let bounded = |text: &str| text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned();
-    let concern = HealthIssue {
-        kind: finding.kind.clone(),
-        severity: finding.severity,
-        text: bounded(&finding.text),
-        advice: bounded(&finding.next_step),
+    let issue = HealthIssue {
+        kind: cluster_issue.kind.clone(),
+        severity: cluster_issue.severity,
+        text: bounded(&cluster_issue.text),
+        advice: bounded(&cluster_issue.next_step),
     };
-    let about = if finding.about.is_empty() { cluster.to_owned() } else { bounded(&finding.about) };
-    Condition { client: None, about, tags: Vec::new(), notify: Vec::new(), concern }
+    let about = if cluster_issue.about.is_empty() { cluster.to_owned() } else { bounded(&cluster_issue.about) };
+    Condition { client: None, about, tags: Vec::new(), notify: Vec::new(), issue }
 }
 
 #[cfg(test)]
@@ -113,7 +113,7 @@ mod tests {
 
     fn update(list: &mut Watchlist, kind: IssueKind, text: &str, now: Duration) {
         let issue = HealthIssue { kind, severity: Severity::Warning, text: text.into(), advice: String::new() };
-        list.update(&Findings::from_iter([Finding::of("main", issue)]), "home", now);
+        list.update(&ClusterIssues::from_iter([ClusterIssue::of("main", issue)]), "home", now);
     }
 
     fn opened(list: &Watchlist) -> BTreeMap<Hash, Condition> {
@@ -138,7 +138,7 @@ mod tests {
         assert!(list.alerted(&BTreeMap::new(), GRACE / 2).is_empty());
         for (now, expected) in [(GRACE, "by 300"), (REFRESH, "by 400")] {
             update(&mut list, IssueKind::Lagging, "by 400", now);
-            assert_eq!(list.alerted(&BTreeMap::new(), now)[0].concern.text, expected);
+            assert_eq!(list.alerted(&BTreeMap::new(), now)[0].issue.text, expected);
         }
     }
 
@@ -150,7 +150,7 @@ mod tests {
         assert_eq!(Watchlist::default().alerted(&open, Duration::ZERO).len(), 1);
         update(&mut list, IssueKind::StorageFull, "", Duration::ZERO);
         assert_eq!(list.alerted(&open, Duration::ZERO).len(), 2);
-        list.update(&Findings::default(), "home", Duration::ZERO);
+        list.update(&ClusterIssues::default(), "home", Duration::ZERO);
         assert!(list.alerted(&open, Duration::ZERO).is_empty());
     }
 }

@@ -70,7 +70,7 @@ pub fn newest_copied<'a>(
         let damaged = ledger.lacking_snapshots(client);
         for snapshot in ledger.history_in(client, &storage.repository) {
             // A snapshot may expire before its successor is copied. One that a person forgot may have been damaged.
-            let forgotten = ledger.mark_of(snapshot).and_then(|mark| mark.forgotten().copied());
+            let forgotten = ledger.disposition_of(snapshot).and_then(|disposition| disposition.forgotten().copied());
             let is_kept = forgotten.is_none_or(|it| it.purged.is_none() && matches!(it.by, ForgottenBy::Policy(_)));
             let is_copied = ledger.corrected(snapshot.at) < began;
             if is_copied && is_kept && snapshot.commit.complete && !damaged.contains(&snapshot.id) {

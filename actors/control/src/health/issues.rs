@@ -58,13 +58,13 @@ pub fn forged(by: Option<&str>, at: UnixMillis, first: &str, count: u64) -> Heal
 }
 
 /// A second process with the keys of this orchestrator runs at this address.
-pub fn copied_orchestrator(name: &str, at: &SocketAddr) -> HealthIssue {
+pub fn cloned_orchestrator(name: &str, at: &SocketAddr) -> HealthIssue {
     let text = format!(
         "A copy of the orchestrator {name} is running at {at} with the same keys. Its connections are refused."
     );
     let advice = "Stop the one that you do not want, and delete its data directory. Restart the other if it does not \
                   rejoin the cluster. To add an orchestrator, start it with an empty data directory.";
-    health_issue(IssueKind::Copied, Severity::Warning, text, advice.into())
+    health_issue(IssueKind::Cloned, Severity::Warning, text, advice.into())
 }
 
 /// Alert delivery to a target fails. The error is omitted: it may reveal the address, which only admins may see.
@@ -89,14 +89,14 @@ pub fn prune_stopped(storage: &str, problem: &str) -> HealthIssue {
     )
 }
 
-/// An orchestrator's own audit has found that data was deleted, or expired, that should have stayed.
-pub fn audit_failed(finding: &str) -> HealthIssue {
+/// An orchestrator's own integrity check has found that data was deleted, or expired, that should have stayed.
+pub fn integrity_check_failed(problem: &str) -> HealthIssue {
     let advice = "Run `nuthatch storage prune --disable` now. The storage keeps deleted objects for 14 days: see \"Undoing a \
                   prune\" in docs/retention.md.";
     health_issue(
-        IssueKind::Audit,
+        IssueKind::Integrity,
         Severity::Critical,
-        format!("An orchestrator's audit has found that {finding}."),
+        format!("An orchestrator's audit has found that {problem}."),
         advice.into(),
     )
 }

@@ -124,19 +124,19 @@ impl Judge {
             running: self.observed.running.get(client).copied().filter(|_| is_at_work),
             now,
         };
-        let mut concerns: Vec<HealthIssue> =
+        let mut issues: Vec<HealthIssue> =
             [case.late().or_else(|| case.unscheduled()), case.damaged(), case.outdated(), case.manual()]
                 .into_iter()
                 .flatten()
                 .collect();
-        concerns.extend(case.reported());
+        issues.extend(case.reported());
         if retention::wants_holds(&terms.values) {
-            concerns.extend(case.held(&Holds::of((records, ledger), client)));
+            issues.extend(case.held(&Holds::of((records, ledger), client)));
         }
         if !ledger.custody(client).is_some_and(|custody| custody.kit_kept || custody.escrow.is_some()) {
             let severity = if case.joined.plus_secs(KIT_SECS) < now { Severity::Warning } else { Severity::Info };
             let text = "The client has no recovery kit. If the machine is lost, nobody can decrypt its backups.";
-            concerns.push(case.health_issue(
+            issues.push(case.health_issue(
                 IssueKind::NoKit,
                 severity,
                 text,
@@ -145,8 +145,8 @@ impl Judge {
         }
         if !ledger.machines(client).is_empty() {
             let text = "Several machines are using this client's keys, so their snapshots are mixed.";
-            concerns.push(case.health_issue(
-                IssueKind::Copied,
+            issues.push(case.health_issue(
+                IssueKind::Cloned,
                 Severity::Warning,
                 text,
                 "Run `nuthatch separate` on one of them.",
@@ -154,7 +154,7 @@ impl Judge {
         }
         if let Some(text) = quota::exceeded(ledger, enrollment, terms.values.quota, terms.values.domain_quota) {
             let text = format!("{text} New backups are refused.");
-            concerns.push(case.health_issue(IssueKind::Quota, Severity::Critical, &text, quota::ADVICE));
+            issues.push(case.health_issue(IssueKind::Quota, Severity::Critical, &text, quota::ADVICE));
         }
         let by_owner = ledger.forgotten(client).filter(|it| it.by == ForgottenBy::Owner && it.purged.is_none());
         let recent = by_owner.filter(|it| ledger.corrected(it.at).plus_secs(OWNER_ALERT_SECS) > now).count();
@@ -164,20 +164,20 @@ impl Judge {
             );
             let advice =
                 "`nuthatch snapshot retention CLIENT` lists them; `nuthatch snapshot undelete` brings one back.";
-            concerns.push(case.health_issue(IssueKind::Forgotten, Severity::Warning, &text, advice));
+            issues.push(case.health_issue(IssueKind::Forgotten, Severity::Warning, &text, advice));
         }
         let storage = selection.as_ref().map_err(Clone::clone).and_then(|selection| selection.storage(records));
         let blocked =
             storage.as_ref().ok().and_then(|it| case.blocked(it, self.observed.storages.get(&it.repository).copied()));
         if let Some(blocked) = blocked {
-            concerns.retain(|issue| issue.kind != blocked.kind);
-            concerns.push(blocked);
+            issues.retain(|issue| issue.kind != blocked.kind);
+            issues.push(blocked);
         }
         if let Err(failure) = storage {
-            concerns.retain(|concern| concern.kind != IssueKind::Policy);
+            issues.retain(|issue| issue.kind != IssueKind::Policy);
             let advice =
                 "If this persists, find a working revision with `nuthatch policy history` and roll back to it.";
-            concerns.push(case.health_issue(
+            issues.push(case.health_issue(
                 IssueKind::Policy,
                 Severity::Critical,
                 &format!("The client cannot back up: {failure}."),
@@ -185,15 +185,15 @@ impl Judge {
             ));
         }
         let silence = records.silence(client, now);
-        concerns.extend(silence.map(|silence| case.silenced(silence)));
-        concerns.sort_by_key(|issue| (std::cmp::Reverse(issue.severity), issue.kind.clone()));
+        issues.extend(silence.map(|silence| case.silenced(silence)));
+        issues.sort_by_key(|issue| (std::cmp::Reverse(issue.severity), issue.kind.clone()));
         let health = Health {
             tags: selection.map_or_else(|_| enrollment.tags.clone(), |selection| selection.member.tags),
             newest: protection.newest,
             is_present: protection.is_present,
             lacking: protection.lacking,
             overdue_secs: terms.overdue.map(|overdue| overdue.as_secs()),
-            concerns,
+            issues,
             report: reported
                 .map(|it| (ledger.corrected(it.at), ClientReport { answers: Vec::new(), ..it.report.clone() })),
             more: Default::default(),
@@ -246,7 +246,7 @@ fn overtaken(ledger: &Ledger, client: &ClientId, id: SnapshotId) -> Option<UnixM
 
 /// Summarizes a client's health in one word.
 pub fn verdict(health: &Health) -> &str {
-    match health.concerns.first().filter(|worst| worst.severity > Severity::Info) {
+    match health.issues.first().filter(|worst| worst.severity > Severity::Info) {
         Some(worst) => worst.kind.name(),
         None if health.newest.is_none() => "new",
         None => "good",
@@ -255,7 +255,7 @@ pub fn verdict(health: &Health) -> &str {
 
 /// Whether nothing is scheduled on a client, so that it is backed up only when somebody starts a backup.
 pub fn is_manual(health: &Health) -> bool {
-    health.concerns.iter().any(|issue| issue.kind == IssueKind::Manual)
+    health.issues.iter().any(|issue| issue.kind == IssueKind::Manual)
 }
 
 impl Case<'_> {

@@ -16,7 +16,7 @@ const CHECK_SHADOW_COPIES: &str = "`nuthatch snapshot show latest` on the machin
     self-test` checks that shadow copies work there. They are used unless the policy has `fs_snapshot=off`.";
 const DUMP: &str = "Dump databases with a hook and exclude their files. `nuthatch snapshot show latest` on the machine \
     lists the files.";
-const KEEP_OFFLINE: &str = "Make the files available offline on the machine, or exclude their folders. `nuthatch \
+const OFFLINE: &str = "Make the files available offline on the machine, or exclude their folders. `nuthatch \
     backup --dry-run` on the machine lists them.";
 
 fn cloud_only_text(items: u64) -> Option<String> {
@@ -39,9 +39,9 @@ impl Case<'_> {
     /// The health issues that come from the client's own report.
     pub(super) fn reported(&self) -> Vec<HealthIssue> {
         let Some(report) = self.report else { return Vec::new() };
-        let mut concerns = Vec::new();
+        let mut issues = Vec::new();
         let mut add =
-            |kind, severity, text: String, advice| concerns.push(self.health_issue(kind, severity, &text, advice));
+            |kind, severity, text: String, advice| issues.push(self.health_issue(kind, severity, &text, advice));
         let torn = report.torn_files();
         let ignores_errors = self.terms.values.file_errors == FileErrors::Ignore;
         if let Some(text) = torn_text(torn.by_policy.saturating_add(torn.named)) {
@@ -58,7 +58,7 @@ impl Case<'_> {
             // Most Windows machines have some cloud-only files, so a warning for each would hide the real problems.
             let is_majority = report.backup.is_some_and(|run| run.failed.is_none() && report.cloud_only() > run.files);
             let severity = if is_majority && !ignores_errors { Severity::Warning } else { Severity::Info };
-            add(IssueKind::CloudOnly, severity, text, KEEP_OFFLINE);
+            add(IssueKind::CloudOnly, severity, text, OFFLINE);
         }
         if let Some(run) = report.backup.filter(|_| !self.has_recovered) {
             let unread = run.problems.saturating_sub(torn.by_policy);
@@ -136,6 +136,6 @@ impl Case<'_> {
                 "To resume, run `nuthatch order resume client:CLIENT`.",
             );
         }
-        concerns
+        issues
     }
 }

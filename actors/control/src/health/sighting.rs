@@ -91,13 +91,13 @@ mod tests {
         let hours = |hours: u64| Duration::from_secs(hours * 3600);
         let mut sighting = Sighting::new(hours(0));
         let overdue = Some(hours(36));
-        let mut look = |hour: u64| {
+        let mut poll = |hour: u64| {
             if sighting.due(read(hour).lease(), overdue, hours(18)) <= hours(hour) {
                 sighting.note(answers(hour).then(|| read(hour)), hours(hour));
             }
             sighting.is_late(overdue)
         };
-        (0..168).filter(|hour| look(*hour)).collect()
+        (0..168).filter(|hour| poll(*hour)).collect()
     }
 
     fn lease(index: u64) -> LeaseId {

@@ -40,7 +40,7 @@ impl World {
         .unwrap();
     }
 
-    fn tell(&mut self, hour: u64, report: ClientReport) {
+    fn record_runs(&mut self, hour: u64, report: ClientReport) {
         let report = Box::new(ClientReport { agent: "nuthatch/1.2.0".into(), ..report });
         apply(&mut self.ledger, hour * HOUR, Command::RecordRuns { client: client(0), report }).unwrap();
     }
@@ -52,7 +52,7 @@ impl World {
 
     /// The kinds of its health issues, except those about the kit, the storage and the agent, which this fixture lacks.
     fn kinds(&self, hour: u64) -> String {
-        let kinds = self.health(hour).unwrap().concerns.into_iter().map(|concern| concern.kind);
+        let kinds = self.health(hour).unwrap().issues.into_iter().map(|issue| issue.kind);
         let kinds = kinds.filter(|kind| !matches!(kind, IssueKind::NoKit | IssueKind::Policy | IssueKind::Manual));
         kinds.map(|kind| kind.to_string()).collect::<Vec<_>>().join(" ")
     }
@@ -69,13 +69,16 @@ fn ran(hour: u64, failed: Option<Cause>, problems: u64) -> ClientReport {
 fn the_backup_that_did_not_happen_is_noticed_whatever_the_client_says() {
     let mut world = World::new(&[]);
     assert_eq!([world.kinds(35), world.kinds(37)], ["", "late"], "it has never run");
-    world.tell(37, ran(37, None, 0));
+    world.record_runs(37, ran(37, None, 0));
     world.back_up(37, false);
     assert_eq!(world.kinds(37), "late", "neither its word nor a part counts");
     world.back_up(40, true);
     assert_eq!([world.kinds(76), world.kinds(77)], ["", "late"]);
-    world.tell(77, ClientReport { waits: Some(Cause::BATTERY), next_run: Some(UnixMillis(1)), ..Default::default() });
-    let [soon, later] = [78, 100].map(|hour| world.health(hour).unwrap().concerns.remove(0).text);
+    world.record_runs(
+        77,
+        ClientReport { waits: Some(Cause::BATTERY), next_run: Some(UnixMillis(1)), ..Default::default() },
+    );
+    let [soon, later] = [78, 100].map(|hour| world.health(hour).unwrap().issues.remove(0).text);
     assert!(soon.contains("battery") && later.contains("last reported at"), "{soon} {later}");
     assert!(later.contains(" UTC"), "{later}");
     world.records.insert(testing::revocation(ADMINS[0], 0));
@@ -103,8 +106,8 @@ fn the_policy_says_when_it_is_late() {
 fn losing_the_network_raises_no_alert_until_the_machine_is_late() {
     let severity = |settings: &[&str], hour| {
         let mut world = World::new(settings);
-        world.tell(1, ran(1, Some(Cause::UNREACHABLE), 0));
-        let issues = world.health(hour).unwrap().concerns;
+        world.record_runs(1, ran(1, Some(Cause::UNREACHABLE), 0));
+        let issues = world.health(hour).unwrap().issues;
         issues.into_iter().find(|issue| issue.kind == IssueKind::Failing).unwrap().severity
     };
     assert_eq!(severity(&[], 1), Severity::Info);
@@ -115,15 +118,15 @@ fn losing_the_network_raises_no_alert_until_the_machine_is_late() {
 #[test]
 fn a_success_is_never_called_a_failure() {
     let mut world = World::new(&[]);
-    world.tell(1, ran(1, Some(Cause::REFUSED), 0));
+    world.record_runs(1, ran(1, Some(Cause::REFUSED), 0));
     assert_eq!(world.kinds(1), "failing");
     world.back_up(2, true);
     assert_eq!(world.kinds(2), "");
-    world.tell(3, ClientReport { policy: 2, ..ran(1, Some(Cause::REFUSED), 0) });
+    world.record_runs(3, ClientReport { policy: 2, ..ran(1, Some(Cause::REFUSED), 0) });
     assert_eq!(world.kinds(3), "", "it tells of the same run again");
-    world.tell(4, ran(4, None, 3));
+    world.record_runs(4, ran(4, None, 3));
     assert_eq!(world.kinds(4), "file_errors");
-    world.tell(5, ClientReport { backup: Some(Run::default()), ..ClientReport::default() });
+    world.record_runs(5, ClientReport { backup: Some(Run::default()), ..ClientReport::default() });
     assert_eq!(world.kinds(5), "empty", "as if a pattern leaves out everything");
 }
 
@@ -132,27 +135,27 @@ fn snapshots_by_hand_do_not_hide_that_the_schedule_is_dead() {
     for (settings, expected) in [(&[][..], "unscheduled"), (&["schedule=manual", "overdue=36h"], "")] {
         let mut world = World::new(settings);
         world.back_up(1, true);
-        world.tell(1, ran(1, None, 0));
+        world.record_runs(1, ran(1, None, 0));
         world.back_up(50, true);
         assert_eq!(world.kinds(50), "", "it is about to tell of that one");
         world.back_up(60, true);
         assert_eq!(world.kinds(60), expected);
-        world.tell(60, ran(60, None, 0));
+        world.record_runs(60, ran(60, None, 0));
         assert_eq!(world.kinds(60), "");
     }
 }
 
 #[test]
 fn versions_that_are_too_old_or_not_wanted_are_named() {
-    for (setting, untold, told) in [
+    for (setting, unreported, reported) in [
         ("least_version=1.2.0", "outdated", ""),
         ("least_version=1.10.0", "outdated", "outdated"),
         ("wanted_version=1.3.0", "behind", "behind"),
     ] {
         let mut world = World::new(&[setting]);
-        assert_eq!(world.kinds(1), untold);
-        world.tell(1, ClientReport::default());
-        assert_eq!(world.kinds(1), told);
+        assert_eq!(world.kinds(1), unreported);
+        world.record_runs(1, ClientReport::default());
+        assert_eq!(world.kinds(1), reported);
     }
 }
 
@@ -160,13 +163,12 @@ fn versions_that_are_too_old_or_not_wanted_are_named() {
 fn a_dump_that_fails_each_night_is_not_made_good_by_snapshots_of_something_else() {
     let mut world = World::new(&[]);
     for (hour, severity) in [(1, Severity::Warning), (25, Severity::Warning), (49, Severity::Critical)] {
-        world.tell(hour, ClientReport { next_run: Some(UnixMillis(1)), ..ran(hour, Some(Cause::BEFORE), 0) });
+        world.record_runs(hour, ClientReport { next_run: Some(UnixMillis(1)), ..ran(hour, Some(Cause::BEFORE), 0) });
         world.back_up(hour + 1, true);
-        let failing =
-            world.health(hour + 1).unwrap().concerns.into_iter().find(|concern| concern.kind == IssueKind::Failing);
-        assert_eq!(failing.map(|concern| concern.severity), Some(severity));
+        let failing = world.health(hour + 1).unwrap().issues.into_iter().find(|issue| issue.kind == IssueKind::Failing);
+        assert_eq!(failing.map(|issue| issue.severity), Some(severity));
     }
-    world.tell(51, ran(51, None, 0));
+    world.record_runs(51, ran(51, None, 0));
     assert_eq!(world.kinds(51), "");
 }
 
@@ -176,7 +178,7 @@ fn machine_without_an_agent_or_a_schedule_is_marked_as_manual() {
         let mut world = World::new(settings);
         world.back_up(1, true);
         assert!(is_manual(&world.health(1).unwrap()));
-        world.tell(1, ClientReport { next_run: Some(UnixMillis(2 * HOUR)), ..ran(1, None, 0) });
+        world.record_runs(1, ClientReport { next_run: Some(UnixMillis(2 * HOUR)), ..ran(1, None, 0) });
         assert_eq!(is_manual(&world.health(1).unwrap()), with_agent);
     }
 }
@@ -185,7 +187,7 @@ fn machine_without_an_agent_or_a_schedule_is_marked_as_manual() {
 fn files_that_changed_are_not_counted_as_unreadable() {
     let mut world = World::new(&[]);
     for (problems, expected) in [(2, "inconsistent"), (3, "file_errors inconsistent")] {
-        world.tell(1, ran(1, None, problems).with_torn_files(TornFiles { by_policy: 2, named: 0 }));
+        world.record_runs(1, ran(1, None, problems).with_torn_files(TornFiles { by_policy: 2, named: 0 }));
         assert_eq!(world.kinds(1), expected);
     }
 }
@@ -199,8 +201,8 @@ fn cloud_only_files_are_a_warning_if_they_outnumber_the_stored_files() {
         (&["file_errors=ignore"], 20, Some(Severity::Info)),
     ] {
         let mut world = World::new(settings);
-        world.tell(1, ran(1, None, 0).with_cloud_only(count));
-        let issue = world.health(1).unwrap().concerns.into_iter().find(|issue| issue.kind == IssueKind::CloudOnly);
+        world.record_runs(1, ran(1, None, 0).with_cloud_only(count));
+        let issue = world.health(1).unwrap().issues.into_iter().find(|issue| issue.kind == IssueKind::CloudOnly);
         assert_eq!(issue.map(|issue| issue.severity), expected, "{count} items with {settings:?}");
     }
 }

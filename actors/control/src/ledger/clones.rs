@@ -1,11 +1,11 @@
 //! Clone detection: tracks the machines that act as one client, as after a disk was copied.
 //!
-//! Invariant: a machine always presents the random mark that it registered last. A mark that is no known machine's
+//! Invariant: a machine always presents the random mark that it registered last. A marker that is no known machine's
 //! latest comes from an earlier copy of a disk. If the original reports again, the two are clones; otherwise the copy
 //! has replaced it.
 
 use protocol::{
-    ids::MarkId,
+    ids::MarkerId,
     limits,
     replicated::{Clones, Machine, Presence},
     time::UnixMillis,
@@ -22,8 +22,8 @@ pub(super) struct Machines {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Known {
-    /// Its last marks, the newest at the end.
-    marks: Vec<MarkId>,
+    /// Its last markers, the newest at the end.
+    markers: Vec<MarkerId>,
     machine: Machine,
     /// The number of reports from other machines since its last one.
     missed: u32,
@@ -39,13 +39,13 @@ impl Machines {
     /// Records a machine's presence, and returns its clones.
     pub fn record_presence(&mut self, presence: &Presence, now: UnixMillis) -> Clones {
         let Presence { last, next, host } = presence;
-        if self.known.iter().any(|known| known.marks.contains(next)) {
+        if self.known.iter().any(|known| known.markers.contains(next)) {
             probe::sometimes("a machine says again that it is there");
             return self.clones_of(next, now);
         }
         // Forget clones that have gone silent, so that a later disk rollback is not mistaken for a clone.
         self.shared = self.shared.filter(|_| self.are_shared(now));
-        let place = self.known.iter().position(|known| last.is_some() && known.marks.last() == last.as_ref());
+        let place = self.known.iter().position(|known| last.is_some() && known.markers.last() == last.as_ref());
         let mut known = match place {
             Some(place) => {
                 if place + 1 < self.known.len() {
@@ -55,11 +55,11 @@ impl Machines {
             }
             None => {
                 let machine = Machine { host: host.clone(), since: now, seen: now };
-                Known { marks: Vec::new(), machine, missed: 0 }
+                Known { markers: Vec::new(), machine, missed: 0 }
             }
         };
-        known.marks.push(*next);
-        known.marks.drain(..known.marks.len().saturating_sub(limits::MARKS_KEPT));
+        known.markers.push(*next);
+        known.markers.drain(..known.markers.len().saturating_sub(limits::MARKERS_KEPT));
         known.machine = Machine { host: host.clone(), seen: now, ..known.machine };
         known.missed = 0;
         self.known.iter_mut().for_each(|other| other.missed = other.missed.saturating_add(1));
@@ -68,15 +68,15 @@ impl Machines {
         self.clones_of(next, now)
     }
 
-    /// The clones of the machine with the mark `own`.
-    fn clones_of(&self, own: &MarkId, now: UnixMillis) -> Clones {
-        let others = || self.known.iter().filter(|known| !known.marks.contains(own));
+    /// The clones of the machine with the marker `own`.
+    fn clones_of(&self, own: &MarkerId, now: UnixMillis) -> Clones {
+        let others = || self.known.iter().filter(|known| !known.markers.contains(own));
         if self.are_shared(now) {
             let others = others().filter(|other| other.is_active(now)).map(|other| other.machine.clone()).collect();
             return Clones { others, at_work: true };
         }
         // A new machine has probably replaced the previous one, so report that only on its first appearance.
-        let is_new = self.known.last().is_some_and(|known| known.marks == [*own]);
+        let is_new = self.known.last().is_some_and(|known| known.markers == [*own]);
         let last = others().next_back().filter(|_| is_new).map(|other| other.machine.clone());
         Clones { others: last.into_iter().collect(), at_work: false }
     }
@@ -93,8 +93,8 @@ impl Machines {
     }
 
     /// Forgets the machine with this mark.
-    pub fn leave(&mut self, mark: &MarkId) {
-        self.known.retain(|known| !known.marks.contains(mark));
+    pub fn leave(&mut self, marker: &MarkerId) {
+        self.known.retain(|known| !known.markers.contains(marker));
         if self.known.len() < 2 {
             self.shared = None;
         }

@@ -28,7 +28,8 @@ impl Ledger {
         let whole = whole.into_iter().filter(|(is_so, _)| *is_so).map(|(_, what)| what.to_owned());
         let of_clients = earlier.clients.iter().filter_map(|(id, was)| {
             let what = self.clients.get(id).map_or(Some("is missing"), |now| {
-                now.contradiction(was, earlier.cluster_version()).or_else(|| self.mark_contradiction(earlier, now, was))
+                now.contradiction(was, earlier.cluster_version())
+                    .or_else(|| self.disposition_contradiction(earlier, now, was))
             })?;
             Some(format!("the client {:?} {what}", was.enrollment.name))
         });

@@ -3,7 +3,7 @@
 use protocol::{
     failure::Failure,
     ids::{ClientId, RepositoryId},
-    replicated::{Extent, Mark, SnapshotRecord},
+    replicated::{Disposition, Extent, SnapshotRecord},
 };
 
 use super::Ledger;
@@ -19,17 +19,20 @@ impl Ledger {
     ) -> Result<(), Failure> {
         let chain = self.holder(client)?.chains.get_mut(repository).filter(|it| it.snapshots.contains_key(&sequence));
         let chain = chain.ok_or_else(|| Failure::invalid("the measured snapshot does not exist"))?;
-        if !chain.marks.get(&sequence).is_some_and(Mark::is_purged) {
+        if !chain.dispositions.get(&sequence).is_some_and(Disposition::is_purged) {
             chain.extents.entry(sequence).or_insert_with(|| extent.clone());
         }
         Ok(())
     }
 
     /// A client's complete backups with their marks and extents, in the order of each chain. Imports are left out.
-    pub fn extents(&self, client: &ClientId) -> impl Iterator<Item = (&SnapshotRecord, Option<Mark>, Option<&Extent>)> {
+    pub fn extents(
+        &self,
+        client: &ClientId,
+    ) -> impl Iterator<Item = (&SnapshotRecord, Option<Disposition>, Option<&Extent>)> {
         self.chains(client).flat_map(|chain| {
             let backups = chain.snapshots.iter().filter(|(_, it)| it.commit.complete && it.imported().is_none());
-            backups.map(|(sequence, it)| (it, chain.marks.get(sequence).copied(), chain.extents.get(sequence)))
+            backups.map(|(sequence, it)| (it, chain.dispositions.get(sequence).copied(), chain.extents.get(sequence)))
         })
     }
 }

@@ -202,12 +202,12 @@ impl Ledger {
                 let key = condition.key();
                 let has_room = alerts.len() < limits::ALERTS_MAX;
                 let new =
-                    Alert { condition: condition.clone(), entry: index, since: now, over: None, told: Vec::new() };
+                    Alert { condition: condition.clone(), entry: index, since: now, over: None, notified: Vec::new() };
                 match alerts.get_mut(&key) {
                     Some(open) if open.over.is_none() => {
                         let open = Arc::make_mut(open);
-                        if new.condition.concern.severity > open.condition.concern.severity {
-                            open.told.clear();
+                        if new.condition.issue.severity > open.condition.issue.severity {
+                            open.notified.clear();
                         }
                         open.condition = new.condition;
                     }
@@ -218,15 +218,15 @@ impl Ledger {
             AlertChange::Over(key) => {
                 if let Some(open) = alerts.get_mut(key).filter(|alert| alert.over.is_none()).map(Arc::make_mut) {
                     open.over = Some(now);
-                    open.told = Vec::new();
+                    open.notified = Vec::new();
                 }
             }
             AlertChange::Notified { key, entry, over, target } => {
                 let is_news = |alert: &Alert| {
-                    (alert.entry, alert.over.is_some()) == (*entry, *over) && !alert.told.contains(target)
+                    (alert.entry, alert.over.is_some()) == (*entry, *over) && !alert.notified.contains(target)
                 };
                 if let Some(alert) = alerts.get_mut(key).filter(|alert| is_news(alert)) {
-                    Arc::make_mut(alert).told.push(target.clone());
+                    Arc::make_mut(alert).notified.push(target.clone());
                 }
             }
             AlertChange::Forget(key) if alerts.get(key).is_some_and(|alert| alert.over.is_some()) => {

@@ -17,7 +17,7 @@ use protocol::{
     ids::{AttemptId, ClientId, DomainId, LeaseId, LineageId, RepositoryId, SnapshotId},
     limits,
     names::ObjectName,
-    replicated::{ClientUsage, Extent, Lease, Mark, ParentSnapshot, SnapshotRecord, View, cluster_version},
+    replicated::{ClientUsage, Disposition, Extent, Lease, ParentSnapshot, SnapshotRecord, View, cluster_version},
     time::UnixMillis,
 };
 use serde::{Deserialize, Serialize};
@@ -81,8 +81,8 @@ pub(super) struct Chain {
     /// The attempts at leases, oldest first, and what was granted for each: the newest
     /// `ATTEMPTS_KEPT_MAX`.
     pub attempts: Vec<(AttemptId, LeaseId)>,
-    /// The marks of snapshots, by sequence number. Level 5.
-    pub marks: BTreeMap<u64, Mark>,
+    /// The dispositions of snapshots, by sequence number. Level 5.
+    pub dispositions: BTreeMap<u64, Disposition>,
     /// The space that the snapshots took when it was last measured. Level 5.
     pub usage: Option<ClientUsage>,
     /// The extents of the snapshots that were measured, by sequence number. Level 7.
@@ -147,8 +147,8 @@ fn parent(snapshot: &SnapshotRecord) -> ParentSnapshot {
 
 impl Ledger {
     /// Grants a lease and closes the client's open one in this repository, unless the attempt is repeated or stale.
-    pub(super) fn grant(&mut self, place: LogPosition, wish: LeaseRequest<'_>) -> Result<Lease, Failure> {
-        let LeaseRequest { client, repository, lineage, attempt, after } = wish;
+    pub(super) fn grant(&mut self, place: LogPosition, lease_request: LeaseRequest<'_>) -> Result<Lease, Failure> {
+        let LeaseRequest { client, repository, lineage, attempt, after } = lease_request;
         let id = self.lease_id(place)?;
         let Some(holder) = self.clients.get_mut(client).map(Arc::make_mut) else {
             return Err(Failure::denied(format!("client {} is not enrolled: enroll it first", client.short())));

@@ -18,6 +18,7 @@ mod clones;
 mod cluster_version;
 mod continuity;
 pub mod difference;
+mod dispositions;
 mod extents;
 mod fleet;
 mod history;
@@ -25,7 +26,6 @@ mod key_rings;
 mod keysets;
 mod lease;
 mod locations;
-mod marks;
 mod pack_sources;
 mod parts;
 mod prune_orders;
@@ -49,6 +49,7 @@ pub use attest::{Protection, Unattested};
 use audit::Audit;
 use clones::Machines;
 use cluster_version::Later;
+use dispositions::Holds;
 use fleet::Fleet;
 pub use fleet::{KeptOrder, RESTORE_PATH_BYTES_MAX, Reported, check_report};
 use history::{FailedDays, UsageDays};
@@ -56,7 +57,6 @@ use keysets::Admitted;
 pub use lease::OpenLease;
 use lease::{Chain, LeaseRequest};
 pub use locations::PruneGeneration;
-use marks::Holds;
 pub use pack_sources::PackSources;
 pub use parts::PartKey;
 use protocol::{
@@ -139,7 +139,7 @@ struct Client {
     /// Its last run report.
     reported: Option<Reported>,
     /// The signed statements about its snapshots, by their numbers from 1.
-    statements: BTreeMap<u64, marks::Statement>,
+    statements: BTreeMap<u64, dispositions::Statement>,
     /// Facts that hold back the expiry of its snapshots.
     holds: Holds,
     /// The recent days on which its backups failed.
@@ -302,7 +302,7 @@ impl Ledger {
                 Ok(Applied::Noted)
             }
             Command::MarkSnapshots { statement, person } => {
-                self.mark(statement, person.as_ref()).map(|()| Applied::Noted)
+                self.change_disposition(statement, person.as_ref()).map(|()| Applied::Noted)
             }
             Command::ExpireSnapshots { expiry } => self.expire(expiry).map(|()| Applied::Noted),
             Command::RecordExtent { client, repository, sequence, extent } => {

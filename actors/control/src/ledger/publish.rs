@@ -81,7 +81,7 @@ impl Reuse {
 
     /// The objects that are missing or damaged.
     pub fn suspects(&self) -> impl Iterator<Item = &Suspect> {
-        self.suspects.all().map(|doubted| &doubted.suspect)
+        self.suspects.all().map(|entry| &entry.suspect)
     }
 
     /// The suspect epoch, which increases whenever objects become suspect.
@@ -101,12 +101,12 @@ impl Reuse {
 
     /// Whether an object is suspect because it is corrupt rather than missing.
     pub fn is_damaged(&self, key: &ObjectKey) -> bool {
-        self.suspects.get(key).is_some_and(|doubted| !doubted.suspect.is_missing)
+        self.suspects.get(key).is_some_and(|entry| !entry.suspect.is_missing)
     }
 
     /// The epoch in which an object became suspect.
     pub fn suspects_since(&self, key: &ObjectKey) -> Option<u64> {
-        self.suspects.get(key).map(|doubted| doubted.epoch)
+        self.suspects.get(key).map(|entry| entry.epoch)
     }
 
     /// Queues the segments of a new commit for publication.
@@ -136,15 +136,15 @@ impl Reuse {
             let published = self.published.get(name);
             published.map_or(self.pruning.is_pruned(), |published| published.scope.is_none_or(|scope| scope == *client))
         };
-        let doubted = self.suspects.view(client, uses);
-        View { epoch, index, own, shared: shared.collect(), left: left.to_vec(), doubted, more: Default::default() }
+        let entry = self.suspects.view(client, uses);
+        View { epoch, index, own, shared: shared.collect(), left: left.to_vec(), entry, more: Default::default() }
     }
 
     /// Exports the state as items for a rebuild.
     pub(super) fn items(&self, repository: RepositoryId, domain: DomainId) -> impl Iterator<Item = Item> {
-        let doubted = self.suspects.all().map(move |doubted| {
-            let SuspectEntry { suspect: doubt, epoch, own } = *doubted;
-            Item::Suspect { repository, domain, doubt, epoch, own }
+        let entry = self.suspects.all().map(move |entry| {
+            let SuspectEntry { suspect, epoch, own } = *entry;
+            Item::Suspect { repository, domain, suspect, epoch, own }
         });
         let own =
             self.own.iter().map(move |(client, name)| Item::Own { repository, domain, client: *client, name: *name });
@@ -162,7 +162,7 @@ impl Reuse {
         // The rows of an open batch may be in replaced segments only, and those are not handed over.
         let reindex = self.pruning.batch().is_some() || self.needs_reindex();
         let pruned = self.pruning.is_pruned().then_some(Item::Pruned { repository, domain, reindex });
-        doubted.chain(own).chain(published).chain(lost).chain(pruned)
+        entry.chain(own).chain(published).chain(lost).chain(pruned)
     }
 
     /// Imports an item that `items` exported.
@@ -173,15 +173,15 @@ impl Reuse {
                 let NewSegment { name, rows, first, last } = *segment;
                 self.published.insert(name, Published { scope: *scope, run: *run, rows, first, last });
             }
-            Item::Suspect { doubt, epoch, own, .. } => {
+            Item::Suspect { suspect, epoch, own, .. } => {
                 self.epoch = self.epoch.max(*epoch);
-                self.suspects.insert(SuspectEntry { suspect: *doubt, epoch: *epoch, own: *own });
+                self.suspects.insert(SuspectEntry { suspect: *suspect, epoch: *epoch, own: *own });
             }
             Item::Lost { client, lease, .. } => _ = self.lost.insert((*client, *lease)),
             Item::Client { .. }
             | Item::Tenure(..)
             | Item::Custody(..)
-            | Item::Mark { .. }
+            | Item::Disposition { .. }
             | Item::Pruned { .. }
             | Item::Snapshot(_)
             | Item::Left { .. }
@@ -197,12 +197,12 @@ impl Reuse {
         if !self.own.is_empty() || !self.lost.is_empty() || self.suspects.has_own() || self.pruning.is_pruned() {
             return;
         }
-        let doubts = &mut self.suspects;
-        self.published.retain(|name, _| !doubts.remove_segment(name));
+        let suspects = &mut self.suspects;
+        self.published.retain(|name, _| !suspects.remove_segment(name));
     }
 
     fn check(&self, publication: &Publication) -> Result<(), Failure> {
-        let Publication { claim, scope, segments, covers_own, covers, mends, .. } = publication;
+        let Publication { claim, scope, segments, covers_own, covers, repairs, .. } = publication;
         let invalid = |message: String| Err(Failure::invalid(message));
         let names: BTreeSet<&ObjectName> = segments.iter().map(|segment| &segment.name).collect();
         if names.len() < segments.len() || names.iter().any(|name| name.lease != *claim) {
@@ -219,7 +219,7 @@ impl Reuse {
         if let Some(name) = covers.iter().find(|name| !replaceable(name)) {
             return invalid(format!("segment {name} is not published for these members"));
         }
-        if let Some((_, lease)) = mends.iter().find(|lost| !ours(&lost.0) || !self.lost.contains(lost)) {
+        if let Some((_, lease)) = repairs.iter().find(|lost| !ours(&lost.0) || !self.lost.contains(lost)) {
             return invalid(format!("no segment of lease {lease} is lost"));
         }
         // Merges are exempt from the limit, because they are how the number of segments falls.
@@ -282,7 +282,7 @@ impl Ledger {
     }
 
     pub(super) fn publish(&mut self, place: LogPosition, publication: &Publication) -> Result<(), Failure> {
-        let Publication { claim, repository, domain, scope, segments, covers_own, covers, mends } = publication;
+        let Publication { claim, repository, domain, scope, segments, covers_own, covers, repairs } = publication;
         let run = self.lease_id(place)?;
         let reuse = self.reuse.entry((*repository, *domain)).or_default();
         if reuse.claim.is_none_or(|current| current.id != *claim) {
@@ -299,7 +299,7 @@ impl Ledger {
         for (name, segment) in covers.iter().filter_map(|name| reuse.published.remove_entry(name)) {
             reuse.pruning.keep_replaced(name, segment);
         }
-        for (client, lease) in mends {
+        for (client, lease) in repairs {
             reuse.lost.remove(&(*client, *lease));
             reuse.suspects.mark_reindexed(*client, *lease);
         }
@@ -323,11 +323,11 @@ impl Ledger {
         // Views identify suspects by name alone, so ignore a pack that has the name of a published segment.
         let is_segment =
             |key: &ObjectKey| matches!(key.place, ObjectPrefix::Pack(_)) && reuse.published.contains_key(&key.name);
-        let damaged = objects.iter().filter(|doubt| !doubt.is_missing);
-        damaged.for_each(|doubt| reuse.suspects.mark_corrupt(&doubt.key));
-        let fresh = objects.iter().filter(|doubt| !reuse.is_suspect(&doubt.key) && !is_segment(&doubt.key));
-        let fresh = fresh.filter(|doubt| !reuse.may_be_deleted(&doubt.key));
-        let fresh: BTreeMap<ObjectKey, Suspect> = fresh.map(|doubt| (doubt.key, *doubt)).collect();
+        let damaged = objects.iter().filter(|suspect| !suspect.is_missing);
+        damaged.for_each(|suspect| reuse.suspects.mark_corrupt(&suspect.key));
+        let fresh = objects.iter().filter(|suspect| !reuse.is_suspect(&suspect.key) && !is_segment(&suspect.key));
+        let fresh = fresh.filter(|suspect| !reuse.may_be_deleted(&suspect.key));
+        let fresh: BTreeMap<ObjectKey, Suspect> = fresh.map(|suspect| (suspect.key, *suspect)).collect();
         if fresh.is_empty() {
             return Ok(reuse.epoch);
         }
@@ -352,7 +352,7 @@ impl Ledger {
         let epoch = reuse.epoch;
         let published = reuse.published.iter().filter(|(name, _)| is_fresh(name));
         let scopes: BTreeSet<Option<ClientId>> = published.map(|(_, published)| published.scope).collect();
-        fresh.into_values().for_each(|doubt| reuse.suspects.insert(SuspectEntry { suspect: doubt, epoch, own: None }));
+        fresh.into_values().for_each(|suspect| reuse.suspects.insert(SuspectEntry { suspect, epoch, own: None }));
         for (client, name) in lost {
             reuse.own.remove(&(client, name));
             let chain = self.clients.get(&client).and_then(|client| client.chains.get(repository));
@@ -370,10 +370,10 @@ impl Ledger {
     pub(super) fn clear_suspect(&mut self, repository: &RepositoryId, domain: &DomainId, objects: &[ObjectKey]) {
         let Some(reuse) = self.reuse.get_mut(&(*repository, *domain)) else { return };
         for key in objects {
-            let Some(doubted) = reuse.suspects.remove(key) else { continue };
+            let Some(entry) = reuse.suspects.remove(key) else { continue };
             probe::sometimes("an object is in use again that was in doubt");
             // It may hold chunks or rows that the published index lacks.
-            match (doubted.own, key.place) {
+            match (entry.own, key.place) {
                 (Some(client), ObjectPrefix::Pack(_)) => _ = reuse.lost.insert((client, key.name.lease)),
                 // Its packs may have been deleted since, so those that are left are indexed instead.
                 (Some(client), _) if reuse.pruning.is_pruned() => {
@@ -410,9 +410,9 @@ impl Ledger {
             for name in chain.segments() {
                 match reuse.suspects.segment_mut(&name) {
                     None => _ = reuse.own.insert((*id, name)),
-                    Some(doubted) => {
+                    Some(entry) => {
                         // If the segment reappears, it may be the only index of these packs.
-                        doubted.own = Some(*id);
+                        entry.own = Some(*id);
                         reuse.lost.extend(chain.sources(name.lease).map(|lease| (*id, lease)));
                     }
                 }

@@ -12,7 +12,7 @@ use protocol::{
     ids::{Hash, LeaseId},
     limits,
     replicated::{
-        Forgotten, ForgottenBy, Mark,
+        Disposition, Forgotten, ForgottenBy,
         audit::Act,
         ledger::{self, Charter, EMPTY_DIGEST, Item},
     },
@@ -166,14 +166,14 @@ impl Ledger {
             }
             Item::Tenure(client, tenure) => self.put_tenure(client, tenure.clone()).ok_or_else(unknown)?,
             Item::Custody(client, custody) => self.holder(client)?.custody = Some(*custody),
-            Item::Mark { client, repository, sequence, mark } => {
-                let mark = imported(*mark, self.cluster_time());
+            Item::Disposition { client, repository, sequence, disposition } => {
+                let disposition = imported(*disposition, self.cluster_time());
                 let chain = self.holder(client)?.chains.get_mut(repository);
                 let chain = chain.filter(|chain| chain.snapshots.contains_key(sequence));
                 chain
                     .ok_or_else(|| Failure::invalid("a snapshot mark was imported before its snapshot"))?
-                    .marks
-                    .insert(*sequence, mark);
+                    .dispositions
+                    .insert(*sequence, disposition);
             }
             Item::Pruned { repository, domain, reindex } => {
                 // The lost ledger may have fenced any of its leases.
@@ -198,13 +198,13 @@ impl Ledger {
             let rest = client.chains.iter().flat_map(|(repository, chain)| {
                 let left = chain.left.iter().copied().chain(chain.lease.as_ref().map(|lease| lease.id));
                 let left = left.map(|lease| Item::Left { client: *id, repository: *repository, lease });
-                let marks = chain.marks.iter().map(|(sequence, mark)| Item::Mark {
+                let dispositions = chain.dispositions.iter().map(|(sequence, disposition)| Item::Disposition {
                     client: *id,
                     repository: *repository,
                     sequence: *sequence,
-                    mark: *mark,
+                    disposition: *disposition,
                 });
-                chain.snapshots.values().cloned().map(Item::Snapshot).chain(marks).chain(left)
+                chain.snapshots.values().cloned().map(Item::Snapshot).chain(dispositions).chain(left)
             });
             let tenures = client.tenures.iter().map(|tenure| Item::Tenure(*id, tenure.clone()));
             let custody = client.custody.map(|custody| Item::Custody(*id, custody));
@@ -216,13 +216,13 @@ impl Ledger {
 }
 
 /// A mark as a rebuilt ledger takes it. The grace period begins anew, because a recent undelete may be lost.
-fn imported(mark: Mark, now: UnixMillis) -> Mark {
-    let Mark::Forgotten(Forgotten { at, by, purged }) = mark else { return mark };
+fn imported(disposition: Disposition, now: UnixMillis) -> Disposition {
+    let Disposition::Forgotten(Forgotten { at, by, purged }) = disposition else { return disposition };
     let by = match by {
         // The new ledger numbers its policy amendments from the start.
         ForgottenBy::Policy(_) => ForgottenBy::Policy(u64::MAX),
         ForgottenBy::AdminNow if purged.is_none() => ForgottenBy::Admin,
         other => other,
     };
-    Mark::Forgotten(Forgotten { at: if purged.is_some() { at } else { now }, by, purged })
+    Disposition::Forgotten(Forgotten { at: if purged.is_some() { at } else { now }, by, purged })
 }

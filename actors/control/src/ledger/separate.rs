@@ -9,7 +9,7 @@ use protocol::{
     codec,
     crypto::sign::{self, Signed},
     failure::Failure,
-    ids::{ClientId, MarkId, RepositoryId},
+    ids::{ClientId, MarkerId, RepositoryId},
     limits,
     names::ObjectName,
     replicated::{
@@ -66,7 +66,7 @@ impl Ledger {
         signed.verify(WHAT, sign::SEPARATION).map_err(refused)?;
         let separation: Separation = codec::decode(WHAT, &signed.body).map_err(refused)?;
         separation.more.understood(WHAT, &[]).map_err(refused)?;
-        let Separation { cluster, client: from, mark, keys, authority, name, warrant, .. } = separation;
+        let Separation { cluster, client: from, marker, keys, authority, name, warrant, .. } = separation;
         if (cluster, from, signed.author) != (self.cluster, *client, keys.tls) {
             return Err(Failure::denied(
                 "the separation request is for another client, or is not signed with its new key",
@@ -77,7 +77,7 @@ impl Ledger {
         check_name(&name)?;
         let id = ClientId::of_key(&keys.tls);
         if self.enrollment(&id).is_some() {
-            return self.separate_again(place, &from, (&id, keys), mark);
+            return self.separate_again(place, &from, (&id, keys), marker);
         }
         if self.is_taken(&keys.tls) {
             return Err(Failure::denied("this key is already in use: a client needs its own"));
@@ -97,7 +97,7 @@ impl Ledger {
                 old.enrollment.name
             )));
         }
-        mark.iter().for_each(|mark| old.machines.leave(mark));
+        marker.iter().for_each(|marker| old.machines.leave(marker));
         let former = Some(Former { client: from, until });
         let enrollment = Enrollment {
             client: id,
@@ -122,7 +122,7 @@ impl Ledger {
         place: LogPosition,
         from: &ClientId,
         (id, keys): (&ClientId, ClientKeys),
-        mark: Option<MarkId>,
+        marker: Option<MarkerId>,
     ) -> Result<Enrollment, Failure> {
         probe::sometimes("a machine separates again, with the same keys");
         let has_begun = !self.history(id).is_empty() || self.leases(id).next().is_some();
@@ -137,7 +137,7 @@ impl Ledger {
         }
         let enrollment = new.enrollment.clone();
         if let Some(old) = self.clients.get_mut(from).map(Arc::make_mut) {
-            mark.iter().for_each(|mark| old.machines.leave(mark));
+            marker.iter().for_each(|marker| old.machines.leave(marker));
         }
         Ok(enrollment)
     }

@@ -11,7 +11,7 @@ use protocol::{
     failure::Failure,
     limits,
     replicated::{
-        Mark,
+        Disposition,
         audit::Act,
         cluster_version,
         ledger::{Item, TimeCheck},
@@ -174,8 +174,8 @@ impl Ledger {
         let postponed = |at: UnixMillis| UnixMillis(at.0.saturating_add(gap_ms));
         for client in self.clients.values_mut().map(Arc::make_mut) {
             client.holds.recovered = client.holds.recovered.map(postponed);
-            for mark in client.chains.values_mut().flat_map(|chain| chain.marks.values_mut()) {
-                if let Mark::Forgotten(forgotten) = mark
+            for disposition in client.chains.values_mut().flat_map(|chain| chain.dispositions.values_mut()) {
+                if let Disposition::Forgotten(forgotten) = disposition
                     && forgotten.purged.is_none()
                 {
                     forgotten.at = postponed(forgotten.at);
@@ -252,7 +252,7 @@ impl Ledger {
 fn correct(client: &mut Arc<Client>, time: &Time) {
     let dates = client.chains.values().flat_map(|chain| {
         let snapshots = chain.snapshots.values().map(|snapshot| snapshot.at);
-        let forgotten = chain.marks.values().filter_map(Mark::forgotten).map(|forgotten| forgotten.at);
+        let forgotten = chain.dispositions.values().filter_map(Disposition::forgotten).map(|forgotten| forgotten.at);
         snapshots.chain(forgotten).chain(chain.lease.iter().map(|lease| lease.granted))
     });
     let dates = dates.chain(client.holds.recovered);
@@ -264,8 +264,8 @@ fn correct(client: &mut Arc<Client>, time: &Time) {
     client.machines.correct(|date| time.corrected(date));
     client.holds.recovered = client.holds.recovered.map(|date| time.corrected(date));
     for chain in client.chains.values_mut() {
-        for mark in chain.marks.values_mut() {
-            if let Mark::Forgotten(forgotten) = mark {
+        for disposition in chain.dispositions.values_mut() {
+            if let Disposition::Forgotten(forgotten) = disposition {
                 forgotten.at = time.corrected(forgotten.at);
             }
         }

@@ -114,7 +114,7 @@ fn a_needed_chunk_that_the_index_lacks_is_repacked() {
 }
 
 #[test]
-fn usage_tells_own_from_shared_and_forgotten_bytes() {
+fn usage_distinguishes_own_from_shared_and_forgotten_bytes() {
     let mut chunks = stored(&[[1, 2, 3, 4]]);
     for (client, is_kept, number) in
         [(0, true, 1), (0, true, 1), (0, true, 2), (0, false, 3), (0, false, 4), (1, true, 2), (1, true, 3)]

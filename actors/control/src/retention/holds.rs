@@ -12,7 +12,7 @@ use protocol::{
     ids::{ClientId, LeaseId, SnapshotId},
     limits,
     record::{Payload, Subject},
-    replicated::{Coverage, Extent, ForgottenBy, Mark, SnapshotRecord, TreeSize, cluster_version},
+    replicated::{Coverage, Disposition, Extent, ForgottenBy, SnapshotRecord, TreeSize, cluster_version},
 };
 
 use super::{Reason, is_judged};
@@ -95,13 +95,13 @@ impl Holds {
         let mut all = BTreeMap::<_, Vec<Measured<'_>>>::new();
         // For each series, whether its previous snapshot is measured. Otherwise a loss may hide in the gap.
         let mut is_measured = BTreeMap::new();
-        for (record, mark, extent) in ledger.extents(client) {
+        for (record, disposition, extent) in ledger.extents(client) {
             let key = (record.repository, record.commit.lineage);
             let series = all.entry(key).or_default();
             let follows_measured = is_measured.insert(key, extent.is_some()) == Some(true);
-            let is_judged = is_judged(mark);
+            let is_judged = is_judged(disposition);
             let is_lacking = lacking.contains(&record.id);
-            let by = mark.as_ref().and_then(Mark::forgotten).map(|forgotten| forgotten.by);
+            let by = disposition.as_ref().and_then(Disposition::forgotten).map(|forgotten| forgotten.by);
             let is_good = !is_lacking && matches!(by, None | Some(ForgottenBy::Policy(_)));
             match extent {
                 Some(extent) => {

@@ -18,7 +18,7 @@ use protocol::{
     ids::{ClientId, LeaseId, SnapshotId},
     limits,
     record::{Payload, Subject},
-    replicated::{Expiry, Forgotten, ForgottenBy, Mark, SnapshotRecord},
+    replicated::{Disposition, Expiry, Forgotten, ForgottenBy, SnapshotRecord},
     time::UnixMillis,
 };
 
@@ -37,8 +37,8 @@ const FIELD_PREFIX: &str = "keep_";
 pub const HOLDS_FIELD: &str = "retention_holds";
 /// The override by which a preview treats all imports as accepted. It is not a policy field.
 pub const ACCEPT_IMPORTS: &str = "accept_imports";
-/// The age up to which an audit checks purged snapshots, in seconds: after it, the storage has let their data go.
-const AUDITED_SECS: u64 = 15 * 86_400;
+/// The age up to which an integrity check checks purged snapshots, in seconds: after it, the storage has let their data go.
+const INTEGRITY_CHECK_SECS: u64 = 15 * 86_400;
 
 /// The dates in commit objects whose signatures were verified. A commit that is lost or damaged has none.
 pub type SignedDates = BTreeMap<SnapshotId, UnixMillis>;
@@ -87,7 +87,7 @@ pub struct History {
     /// The reason why nothing expires at present, for a person.
     pub pause: Option<String>,
     /// All snapshots with their marks, oldest first. Dates are corrected for wrong clocks.
-    pub snapshots: Vec<(SnapshotRecord, Option<Mark>)>,
+    pub snapshots: Vec<(SnapshotRecord, Option<Disposition>)>,
     holds: Holds,
     missing_data: BTreeSet<SnapshotId>,
     shared: BTreeSet<SnapshotId>,
@@ -140,7 +140,7 @@ impl History {
             policy: ledger.policy_entry(),
             pause: pause(ledger, client, now),
             holds: if wants_holds(&values) { Holds::of((records, ledger), client) } else { Holds::default() },
-            snapshots: present.map(|it| (dated(it), ledger.mark_of(it))).collect(),
+            snapshots: present.map(|it| (dated(it), ledger.disposition_of(it))).collect(),
             missing_data: lacking,
             shared: ledger.shared_snapshots(client, now),
             accepted,
@@ -148,8 +148,8 @@ impl History {
     }
 
     /// The snapshots that retention judges: all but those that a person has forgotten, and purged ones.
-    pub fn judged(&self) -> impl Iterator<Item = &(SnapshotRecord, Option<Mark>)> {
-        self.snapshots.iter().filter(|(_, mark)| is_judged(*mark))
+    pub fn judged(&self) -> impl Iterator<Item = &(SnapshotRecord, Option<Disposition>)> {
+        self.snapshots.iter().filter(|(_, disposition)| is_judged(*disposition))
     }
 
     /// Whether snapshots stay until their sizes have been measured.
@@ -171,9 +171,9 @@ impl History {
             self.evaluate(judged().filter(|it| having.contains(&it.id)), |it| Some(it.taken_at()), &self.missing_data)
         });
         let by_disk: BTreeSet<SnapshotId> = by_disk.filter(|(_, kept)| !kept.is_empty()).map(|(id, _)| id).collect();
-        let reasons = self.judged().map(|(snapshot, mark)| {
+        let reasons = self.judged().map(|(snapshot, disposition)| {
             let mut reasons = by_ledger.get(&snapshot.id).cloned().unwrap_or_default();
-            reasons.extend((*mark == Some(Mark::Pinned)).then_some(Reason::Pinned));
+            reasons.extend((*disposition == Some(Disposition::Pinned)).then_some(Reason::Pinned));
             reasons.extend(self.shared.contains(&snapshot.id).then_some(Reason::Shared));
             reasons.extend(self.holds.held.get(&snapshot.id));
             match by_client.remove(&snapshot.id) {
@@ -181,7 +181,7 @@ impl History {
                 None => _ = reasons.insert(Reason::Unreadable),
                 Some(signed) if !signed.is_empty() => _ = reasons.insert(Reason::ClientClock),
                 Some(_) if by_disk.contains(&snapshot.id) => _ = reasons.insert(Reason::HasMissingSource),
-                Some(_) if self.pause.is_some() && mark.is_none() => _ = reasons.insert(Reason::Paused),
+                Some(_) if self.pause.is_some() && disposition.is_none() => _ = reasons.insert(Reason::Paused),
                 Some(_) if self.holds.pending.contains(&snapshot.id) => _ = reasons.insert(Reason::Unmeasured),
                 Some(_) => {}
             }
@@ -194,9 +194,9 @@ impl History {
     pub fn expiries(&self, signed: &SignedDates) -> Vec<Expiry> {
         let reasons = self.reasons(signed);
         let mut all = Vec::<Expiry>::new();
-        for (snapshot, mark) in self.judged() {
+        for (snapshot, disposition) in self.judged() {
             let is_kept = reasons.get(&snapshot.id).is_some_and(|reasons| !reasons.is_empty());
-            let is_marked = mark.is_some_and(|mark| mark.forgotten().is_some());
+            let is_marked = disposition.is_some_and(|disposition| disposition.forgotten().is_some());
             if is_kept != is_marked {
                 continue;
             }
@@ -216,25 +216,28 @@ impl History {
         all
     }
 
-    /// The snapshots that an audit at `now` compares: every one that can have justified a recent expiry.
-    pub fn audited(&self, now: UnixMillis) -> impl Iterator<Item = &(SnapshotRecord, Option<Mark>)> {
-        let is_recent = move |it: &Forgotten| it.purged.is_none() || it.at.plus_secs(AUDITED_SECS) > now;
-        self.snapshots.iter().filter(move |(_, mark)| mark.as_ref().and_then(Mark::forgotten).is_none_or(is_recent))
+    /// The snapshots that an integrity check at `now` compares: every one that can have justified a recent expiry.
+    pub fn checkable(&self, now: UnixMillis) -> impl Iterator<Item = &(SnapshotRecord, Option<Disposition>)> {
+        let is_recent = move |it: &Forgotten| it.purged.is_none() || it.at.plus_secs(INTEGRITY_CHECK_SECS) > now;
+        self.snapshots
+            .iter()
+            .filter(move |(_, disposition)| disposition.as_ref().and_then(Disposition::forgotten).is_none_or(is_recent))
     }
 
     /// The expired snapshots that the signed policy keeps by their signed dates. Adding snapshots to an evaluation never
     /// makes it keep more of the others, so later snapshots cannot turn an honest expiry into one of these.
     pub fn unjustified(&self, signed: &SignedDates, now: UnixMillis) -> Vec<SnapshotId> {
         // A lost commit may have been the one that displaced them. The mark reports the loss.
-        if !self.keep.is_off() && self.audited(now).any(|(snapshot, _)| !signed.contains_key(&snapshot.id)) {
+        if !self.keep.is_off() && self.checkable(now).any(|(snapshot, _)| !signed.contains_key(&snapshot.id)) {
             return Vec::new();
         }
-        let all = self.audited(now).map(|(snapshot, _)| snapshot);
+        let all = self.checkable(now).map(|(snapshot, _)| snapshot);
         let kept =
             self.evaluate(all, |it| Some(signed.get(&it.id).copied().unwrap_or(it.taken_at())), &BTreeSet::new());
         let is_checked = |it: &Forgotten| is_expired(it) || it.by == ForgottenBy::Policy(self.policy);
-        let expired =
-            self.audited(now).filter(|(_, mark)| mark.as_ref().and_then(Mark::forgotten).is_some_and(is_checked));
+        let expired = self
+            .checkable(now)
+            .filter(|(_, disposition)| disposition.as_ref().and_then(Disposition::forgotten).is_some_and(is_checked));
         let ids = expired.map(|(snapshot, _)| snapshot.id);
         ids.filter(|id| kept.get(id).is_some_and(|reasons| !reasons.is_empty())).collect()
     }
@@ -276,8 +279,8 @@ impl History {
 }
 
 /// Whether retention judges a snapshot with this mark: no person has forgotten it, and it is not purged.
-pub fn is_judged(mark: Option<Mark>) -> bool {
-    mark.as_ref().and_then(Mark::forgotten).is_none_or(is_expired)
+pub fn is_judged(disposition: Option<Disposition>) -> bool {
+    disposition.as_ref().and_then(Disposition::forgotten).is_none_or(is_expired)
 }
 
 /// Whether the policy forgot a snapshot, and can still bring it back.

@@ -127,7 +127,7 @@ proptest! {
         prop_assert_eq!(kept(&keep, &snapshots), first);
     }
 
-    /// The audit relies on this.
+    /// The integrity check relies on this.
     #[test]
     fn a_later_snapshot_never_brings_an_earlier_one_back(keep in any_rules(), snapshots in any_history()) {
         let before = kept(&keep, &snapshots[..snapshots.len() - 1]);

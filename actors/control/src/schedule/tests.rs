@@ -147,7 +147,7 @@ struct Laptop {
 }
 
 impl Laptop {
-    fn look(&mut self, real: UnixMillis, clock: UnixMillis) {
+    fn poll(&mut self, real: UnixMillis, clock: UnixMillis) {
         if self.timetable.due(&self.runs, clock).is_some_and(|due| due <= clock) && self.timetable.is_open(clock) {
             self.made.push((real, self.timetable.note(&mut self.runs, (clock, clock), None)));
         }
@@ -163,16 +163,16 @@ fn laptop_runs_each_due_slot_once_and_reports_missed_ones() {
         let mut laptop =
             Laptop { timetable: timetable(schedule, &[], 1800, 7), runs: Runs::default(), made: Vec::new() };
         let is_awake = |real: &UnixMillis| (8..22).contains(&civil(&berlin(), *real).hour()) && !away.contains(real);
-        let looks: Vec<UnixMillis> =
+        let polls: Vec<UnixMillis> =
             (first.0..=last.0).step_by(5 * MINUTE as usize).map(UnixMillis).filter(is_awake).collect();
-        looks.iter().for_each(|real| laptop.look(*real, *real));
+        polls.iter().for_each(|real| laptop.poll(*real, *real));
 
         // Each slot is covered by the first check at or after it.
         let mut expected = std::collections::BTreeMap::<UnixMillis, u32>::new();
         for slot in slots(&laptop.timetable, first).take_while(|slot| *slot <= last) {
-            *expected.entry(looks[looks.partition_point(|look| *look < slot)]).or_default() += 1;
+            *expected.entry(polls[polls.partition_point(|poll| *poll < slot)]).or_default() += 1;
         }
-        let expected = expected.into_iter().map(|(look, slots)| (look, slots - 1));
+        let expected = expected.into_iter().map(|(poll, slots)| (poll, slots - 1));
         assert_eq!(laptop.made, [(first, 0)].into_iter().chain(expected).collect::<Vec<_>>(), "{schedule}");
         assert!(laptop.made.iter().any(|(_, missed)| *missed >= 30), "{schedule}: a month away");
     }
@@ -188,7 +188,7 @@ fn a_wrong_clock_costs_a_run_too_many_at_most() {
         let mut laptop = Laptop { timetable: timetable("12:30", &[], 0, 0), runs: Runs::default(), made: Vec::new() };
         for real in (first..first + 20 * DAY).step_by(MINUTE as usize) {
             let is_wrong = (wrong_from..wrong_from + lasts).contains(&real);
-            laptop.look(UnixMillis(real), UnixMillis(real.saturating_add_signed(if is_wrong { off } else { 0 })));
+            laptop.poll(UnixMillis(real), UnixMillis(real.saturating_add_signed(if is_wrong { off } else { 0 })));
         }
         assert!((21..=21 + more).contains(&laptop.made.len()), "{off}: {:?}", laptop.made);
         assert!(laptop.made.windows(2).all(|pair| pair[1].0.since(pair[0].0) <= DAY + HOUR), "{off}");

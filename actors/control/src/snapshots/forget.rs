@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use protocol::{
     ids::SnapshotId,
-    replicated::{ForgottenBy, Mark, SnapshotRecord},
+    replicated::{Disposition, ForgottenBy, SnapshotRecord},
     wire::ReviewedSnapshot,
 };
 
@@ -30,9 +30,9 @@ impl ForgetSelection<'_> {
         let is_selected = |it: &&ReviewedSnapshot| {
             let is_named = self.all || named.contains(&it.record.id);
             let is_expired = self.expired && it.keep.as_ref().is_some_and(Vec::is_empty);
-            match it.mark {
+            match it.disposition {
                 None => is_named || is_expired,
-                Some(Mark::Forgotten(known)) if known.purged.is_none() && known.by != ForgottenBy::AdminNow => {
+                Some(Disposition::Forgotten(known)) if known.purged.is_none() && known.by != ForgottenBy::AdminNow => {
                     if self.now {
                         is_named || is_expired || self.forgotten
                     } else {
@@ -60,6 +60,7 @@ fn with_parts(snapshot: &SnapshotRecord, all: &[ReviewedSnapshot]) -> Vec<Snapsh
 /// Whether forgetting `selected` leaves the client without a visible complete snapshot.
 pub fn leaves_no_complete_snapshot(snapshots: &[ReviewedSnapshot], selected: &[SnapshotRecord]) -> bool {
     let ids: BTreeSet<SnapshotId> = selected.iter().map(|snapshot| snapshot.id).collect();
-    let mut visible = snapshots.iter().filter(|it| it.mark.is_none_or(|mark| mark == Mark::Pinned));
+    let mut visible =
+        snapshots.iter().filter(|it| it.disposition.is_none_or(|disposition| disposition == Disposition::Pinned));
     !visible.any(|it| it.record.commit.complete && !ids.contains(&it.record.id))
 }

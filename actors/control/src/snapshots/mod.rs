@@ -6,7 +6,7 @@
 mod address;
 mod filter;
 mod forget;
-mod hold_marks;
+mod hold_flags;
 mod select;
 mod shrinkage;
 mod state;
@@ -17,7 +17,7 @@ pub use self::{
     address::{SnapshotAddress, SnapshotRef},
     filter::{SnapshotFilter, in_time_order},
     forget::{ForgetSelection, leaves_no_complete_snapshot},
-    hold_marks::HoldMarks,
+    hold_flags::HoldFlags,
     select::{
         NoMatch, STRICT_PREFIX_DIGITS_MIN, find_by_prefix, find_forgotten, find_reviewed, latest_candidates,
         newest_of_other_lineages, partition_current,

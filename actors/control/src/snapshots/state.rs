@@ -1,7 +1,7 @@
 //! The state of a snapshot: the presence of its data, and its standing under the retention policy.
 
 use protocol::{
-    replicated::{ClientAttest, Mark, SnapshotRecord},
+    replicated::{ClientAttest, Disposition, SnapshotRecord},
     wire::ReviewedSnapshot,
 };
 
@@ -67,7 +67,7 @@ pub enum RetentionState {
 impl RetentionState {
     /// The state of a snapshot in a review.
     pub fn of(snapshot: &ReviewedSnapshot) -> Self {
-        match (snapshot.keep.as_deref(), snapshot.mark.as_ref().and_then(Mark::forgotten)) {
+        match (snapshot.keep.as_deref(), snapshot.disposition.as_ref().and_then(Disposition::forgotten)) {
             (Some([]), None) => Self::Expire,
             (Some([]), Some(_)) => Self::Expired,
             (None, Some(_)) => Self::Forgotten,

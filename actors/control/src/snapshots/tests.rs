@@ -6,7 +6,7 @@ use protocol::{
     format::commit::CommitFacts,
     ids::{ClientId, LeaseId, LineageId, RepositoryId, Sha256, SnapshotId},
     names::ObjectName,
-    replicated::{Attest, ClientAttest, Forgotten, ForgottenBy, IncompleteSnapshot, Mark, SnapshotRecord},
+    replicated::{Attest, ClientAttest, Disposition, Forgotten, ForgottenBy, IncompleteSnapshot, SnapshotRecord},
     time::UnixMillis,
     wire::ReviewedSnapshot,
 };
@@ -62,8 +62,12 @@ fn purged() -> Forgotten {
     Forgotten { purged: Some(LeaseId { incarnation: 1, index: 99 }), ..forgotten(ForgottenBy::Admin) }
 }
 
-fn reviewed(record: SnapshotRecord, mark: Option<Mark>, keep: Option<&[&str]>) -> ReviewedSnapshot {
-    ReviewedSnapshot { record, mark, keep: keep.map(|reasons| reasons.iter().map(ToString::to_string).collect()) }
+fn reviewed(record: SnapshotRecord, disposition: Option<Disposition>, keep: Option<&[&str]>) -> ReviewedSnapshot {
+    ReviewedSnapshot {
+        record,
+        disposition,
+        keep: keep.map(|reasons| reasons.iter().map(ToString::to_string).collect()),
+    }
 }
 
 fn numbers<'a>(snapshots: impl IntoIterator<Item = &'a SnapshotRecord>) -> Vec<u64> {
@@ -158,9 +162,10 @@ fn data_state_follows_the_attestation_of_the_same_client_and_repository() {
 }
 
 #[test]
-fn retention_state_combines_the_rules_and_the_mark() {
-    let hidden = Some(Mark::Forgotten(forgotten(ForgottenBy::Policy(1))));
-    let state = |mark, keep: Option<&[&str]>| RetentionState::of(&reviewed(snapshot(1), mark, keep)).name();
+fn retention_state_combines_the_rules_and_the_disposition() {
+    let hidden = Some(Disposition::Forgotten(forgotten(ForgottenBy::Policy(1))));
+    let state =
+        |disposition, keep: Option<&[&str]>| RetentionState::of(&reviewed(snapshot(1), disposition, keep)).name();
     assert_eq!(state(None, None), "keep");
     assert_eq!(state(hidden, Some(&["daily"])), "keep");
     assert_eq!(state(None, Some(&[])), "expire");
@@ -180,16 +185,16 @@ fn forgetting_a_complete_snapshot_includes_its_partial_ones() {
 }
 
 #[test]
-fn forgetting_selects_only_snapshots_whose_mark_would_change() {
-    let hidden = |by| Some(Mark::Forgotten(forgotten(by)));
+fn forgetting_selects_only_snapshots_whose_disposition_would_change() {
+    let hidden = |by| Some(Disposition::Forgotten(forgotten(by)));
     let all = [
         reviewed(snapshot(1), None, Some(&["daily"])),
         reviewed(snapshot(2), None, Some(&[])),
-        reviewed(snapshot(3), Some(Mark::Pinned), Some(&["pinned"])),
+        reviewed(snapshot(3), Some(Disposition::Pinned), Some(&["pinned"])),
         reviewed(snapshot(4), hidden(ForgottenBy::Policy(1)), Some(&[])),
         reviewed(snapshot(5), hidden(ForgottenBy::Admin), None),
         reviewed(snapshot(6), hidden(ForgottenBy::AdminNow), None),
-        reviewed(snapshot(7), Some(Mark::Forgotten(purged())), None),
+        reviewed(snapshot(7), Some(Disposition::Forgotten(purged())), None),
     ];
     let selected = |selection: ForgetSelection<'_>| numbers(&selection.apply(&all));
     assert_eq!(selected(ForgetSelection { all: true, ..Default::default() }), [1, 2, 4]);

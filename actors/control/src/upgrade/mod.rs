@@ -101,7 +101,7 @@ pub enum Start {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Pending {
     version: String,
-    /// The `Wish::terms` of the attempts so far. A change resets the backoff.
+    /// The `UpgradeGoal::terms` of the attempts so far. A change resets the backoff.
     terms: Hash,
     due: UnixMillis,
     attempts: u32,
@@ -118,7 +118,7 @@ impl Pending {
 
 /// The inputs of upgrade planning.
 #[derive(Debug, Clone, Copy)]
-pub struct Wish<'a> {
+pub struct UpgradeGoal<'a> {
     /// The running version.
     pub own: &'a Version,
     /// The target version.
@@ -140,17 +140,17 @@ impl Step {
 
 impl Upgrades {
     /// Updates the pending upgrade, and returns whether an attempt is due.
-    pub fn plan(&mut self, wish: Wish<'_>, now: UnixMillis) -> bool {
-        self.probation.take_if(|probation| wish.backed_up > Some(probation.step.at));
+    pub fn plan(&mut self, goal: UpgradeGoal<'_>, now: UnixMillis) -> bool {
+        self.probation.take_if(|probation| goal.backed_up > Some(probation.step.at));
         let undoable = self.last.as_ref().filter(|last| now < last.at.plus_secs(UNDO_SECS)).and_then(Step::range);
-        let undoes = |wanted| undoable.as_ref().is_some_and(|range| range.end == *wish.own && range.contains(wanted));
-        let Some(wanted) = wish.wanted.filter(|wanted| *wanted > wish.own || undoes(*wanted)) else {
+        let undoes = |wanted| undoable.as_ref().is_some_and(|range| range.end == *goal.own && range.contains(wanted));
+        let Some(wanted) = goal.wanted.filter(|wanted| *wanted > goal.own || undoes(*wanted)) else {
             self.pending = None;
             return false;
         };
         let version = wanted.to_string();
-        let terms = wish.terms;
-        let delay = if wanted < wish.own { Duration::ZERO } else { wish.delay.min(PAUSE_MAX) };
+        let terms = goal.terms;
+        let delay = if wanted < goal.own { Duration::ZERO } else { goal.delay.min(PAUSE_MAX) };
         let known = self.pending.take().filter(|known| (&known.version, known.terms) == (&version, terms));
         let due = now.plus_secs(delay.as_secs());
         let pending = self.pending.insert(known.unwrap_or(Pending { version, terms, due, attempts: 0, failed: None }));

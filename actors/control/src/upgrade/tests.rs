@@ -11,7 +11,7 @@ fn plan(upgrades: &mut Upgrades, (own, wanted): (&str, &str), terms: u8, hours: 
     let own = own.parse().unwrap();
     let wanted = wanted.parse().ok();
     upgrades.plan(
-        Wish { own: &own, wanted: wanted.as_ref(), terms: Hash([terms; 32]), delay: RETRY, backed_up: None },
+        UpgradeGoal { own: &own, wanted: wanted.as_ref(), terms: Hash([terms; 32]), delay: RETRY, backed_up: None },
         at(hours),
     )
 }
@@ -93,7 +93,10 @@ fn crashing_upgrade_is_rolled_back_and_not_retried_for_a_day() {
     }
     let mut proven = upgrades.clone();
     let own = Version::new(1, 1, 0);
-    proven.plan(Wish { own: &own, wanted: None, terms: Hash([0; 32]), delay: RETRY, backed_up: Some(at(2)) }, at(3));
+    proven.plan(
+        UpgradeGoal { own: &own, wanted: None, terms: Hash([0; 32]), delay: RETRY, backed_up: Some(at(2)) },
+        at(3),
+    );
     assert_eq!(start(&mut proven, "1.1.0"), Start::Proven);
     assert_eq!(upgrades.clone().start(&own, at(31 * 24)), Start::Proven);
 

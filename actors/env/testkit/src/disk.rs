@@ -7,7 +7,7 @@ use std::{
     time::Instant,
 };
 
-use env::disk::{Disk, DiskSpace, Guard, Mark};
+use env::disk::{Disk, DiskSpace, Guard, Marker};
 use redb::StorageBackend;
 
 /// A file in memory. Clones share it.
@@ -69,7 +69,7 @@ fn open_exclusive(files: &Files, name: &str) -> io::Result<Memory> {
 pub struct MemoryDisk {
     files: Files,
     locks: Files,
-    mark: Mutex<Option<Mark>>,
+    marker: Mutex<Option<Marker>>,
     replaced: Mutex<Option<Instant>>,
 }
 
@@ -80,8 +80,8 @@ impl MemoryDisk {
     }
 
     /// Sets the inode number and change time that all files report.
-    pub fn mark_as(&self, inode: u64, changed_ns: i128) {
-        *self.mark.lock().unwrap() = Some(Mark { inode, born_ns: None, changed_ns, machine: None });
+    pub fn set_marker(&self, inode: u64, changed_ns: i128) {
+        *self.marker.lock().unwrap() = Some(Marker { inode, born_ns: None, changed_ns, machine: None });
     }
 
     /// The real time of the last `replace`.
@@ -118,8 +118,8 @@ impl Disk for MemoryDisk {
     fn lock(&self, name: &str) -> io::Result<Box<dyn Guard>> {
         Ok(Box::new(open_exclusive(&self.locks, name)?))
     }
-    fn mark(&self, _: &str) -> io::Result<Mark> {
-        self.mark.lock().unwrap().clone().ok_or_else(|| io::ErrorKind::NotFound.into())
+    fn marker(&self, _: &str) -> io::Result<Marker> {
+        self.marker.lock().unwrap().clone().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
     fn space(&self) -> io::Result<DiskSpace> {
         Err(io::ErrorKind::Unsupported.into())

@@ -6,7 +6,7 @@ use std::{
     },
 };
 
-use env::disk::{DiskSpace, Guard, Mark};
+use env::disk::{DiskSpace, Guard, Marker};
 use proptest::prelude::*;
 use protocol::failure::Code;
 use redb::{ReadableTable, TableDefinition};
@@ -193,8 +193,8 @@ impl Disk for Dying {
     fn lock(&self, name: &str) -> io::Result<Box<dyn Guard>> {
         self.disk.lock(name)
     }
-    fn mark(&self, name: &str) -> io::Result<Mark> {
-        self.disk.mark(name)
+    fn marker(&self, name: &str) -> io::Result<Marker> {
+        self.disk.marker(name)
     }
     fn space(&self) -> io::Result<DiskSpace> {
         self.disk.space()

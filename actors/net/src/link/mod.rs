@@ -277,11 +277,11 @@ impl Link {
     /// Probes all orchestrators concurrently.
     async fn reachability(&self) -> Reachability {
         let addresses: Vec<String> = lock(&self.0.candidates).addresses().map(str::to_owned).collect();
-        let looks = addresses.into_iter().map(|address| async move {
+        let probes = addresses.into_iter().map(|address| async move {
             let reached = self.introduce(&address).await.map(|(peer, _)| peer.close());
             (address, reached)
         });
-        Reachability::of(&*self.0.env.net, futures_util::future::join_all(looks).await).await
+        Reachability::of(&*self.0.env.net, futures_util::future::join_all(probes).await).await
     }
 
     /// Fetches a whole list. `call` asks for the page after an item.

@@ -19,8 +19,10 @@ impl Link {
 
     /// Picks up addresses that another command has saved meanwhile, since this process may wait for hours.
     pub(super) fn reload_addresses(&self) {
-        let told = (self.0.remedy.read_saved)(&*self.0.env.disk);
-        let Some(Trust { addresses, .. }) = told.filter(|told| told.keyset_floor >= self.trust().keyset_floor) else {
+        let saved_trust = (self.0.remedy.read_saved)(&*self.0.env.disk);
+        let Some(Trust { addresses, .. }) =
+            saved_trust.filter(|saved_trust| saved_trust.keyset_floor >= self.trust().keyset_floor)
+        else {
             return;
         };
         if self.note_saved(&addresses) {

@@ -68,7 +68,7 @@ impl Peers {
         let Some(reached) = reached.filter(|peer| ProcessId::of(peer.connection()) != caller.id) else { return Ok(()) };
         // After a restart the connection leads to a process that has ended, and cannot answer a new call.
         match reached.call(wire::GetVersions {}, PROBE_TIMEOUT).await {
-            Ok(speech) if speech.active.is_some() => {
+            Ok(supported) if supported.active.is_some() => {
                 self.watch_copy(node, *reached.key(), caller);
                 let at = reached.address();
                 Err(Failure::new(Code::Superseded, format!("another process with the same keys is active at {at}")))

@@ -181,9 +181,9 @@ impl Peers {
         !there.is_empty() && self.others().iter().any(|other| there.contains(&other.id()))
     }
 
-    fn with_slot<R>(&self, node: NodeId, look: impl FnOnce(&mut Slot) -> R) -> R {
+    fn with_slot<R>(&self, node: NodeId, access: impl FnOnce(&mut Slot) -> R) -> R {
         let mut slots = self.0.slots.lock().unwrap_or_else(PoisonError::into_inner);
-        look(slots.entry(node).or_insert_with(|| Slot {
+        access(slots.entry(node).or_insert_with(|| Slot {
             dial: watch::Sender::new(Dial::Never),
             silences: 0,
             contact: Contact::default(),
@@ -271,10 +271,10 @@ impl Peers {
 
     /// Tells a node at which address it was reached.
     fn notify_moved(&self, peer: &Peer) {
-        let told = peer.clone();
+        let reported_peer = peer.clone();
         self.0.tasks.spawn(async move {
             // If this is lost, the next dial repeats it.
-            let _ = told.call(wire::Moved { to: told.address().into() }, DIAL_TIMEOUT).await;
+            let _ = reported_peer.call(wire::Moved { to: reported_peer.address().into() }, DIAL_TIMEOUT).await;
         });
     }
 }

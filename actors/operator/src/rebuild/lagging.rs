@@ -11,7 +11,7 @@ use protocol::{
     failure::Failure,
     ids::{ClientId, DomainId, RepositoryId, SnapshotId},
     names::ObjectName,
-    replicated::{Forgotten, ForgottenBy, Mark, SnapshotRecord, ledger::Item},
+    replicated::{Disposition, Forgotten, ForgottenBy, SnapshotRecord, ledger::Item},
 };
 
 use super::{
@@ -31,7 +31,7 @@ pub async fn adjust(
     for domain in domains {
         recorded.extend(purged(store, domain).await.map_err(unusable)?.unwrap_or_default());
     }
-    let absent = mark_snapshots(repository, &commits, &recorded, items);
+    let absent = change_dispositions(repository, &commits, &recorded, items);
     for domain in domains.iter().copied() {
         let segments = names(store, &format!("domain/{domain}/index")).await?;
         let indexed = indexed(items, (repository, domain));
@@ -62,7 +62,7 @@ fn indexed(items: &[Item], scope: (RepositoryId, DomainId)) -> BTreeSet<ObjectNa
 ///
 /// Older snapshots expired because of those, and may be all that an old disk has. They are listed again, unless the
 /// location's own prune records name them.
-fn mark_snapshots(
+fn change_dispositions(
     repository: RepositoryId,
     commits: &BTreeSet<ObjectName>,
     recorded: &BTreeSet<SnapshotId>,
@@ -82,9 +82,9 @@ fn mark_snapshots(
                     whole.insert(position(snapshot));
                 }
             }
-            Item::Mark { client, repository: of, sequence, mark } if *of == repository => {
-                forgotten.extend(mark.forgotten().map(|_| (*client, *sequence)));
-                purged.extend(mark.is_purged().then_some((*client, *sequence)));
+            Item::Disposition { client, repository: of, sequence, disposition } if *of == repository => {
+                forgotten.extend(disposition.forgotten().map(|_| (*client, *sequence)));
+                purged.extend(disposition.is_purged().then_some((*client, *sequence)));
             }
             _ => {}
         }
@@ -93,16 +93,16 @@ fn mark_snapshots(
     let lost: BTreeSet<(ClientId, u64)> = absent.iter().map(position).collect();
     let behind: BTreeSet<ClientId> = lost.difference(&forgotten).map(|(client, _)| *client).collect();
     items.retain(|item| match item {
-        Item::Mark { client, repository: of, sequence, mark } if *of == repository => {
-            let is_expired = mark.forgotten().is_some_and(|it| matches!(it.by, ForgottenBy::Policy(_)));
+        Item::Disposition { client, repository: of, sequence, disposition } if *of == repository => {
+            let is_expired = disposition.forgotten().is_some_and(|it| matches!(it.by, ForgottenBy::Policy(_)));
             let returns = is_expired && behind.contains(client) && whole.contains(&(*client, *sequence));
             !returns && !lost.contains(&(*client, *sequence))
         }
         _ => true,
     });
     items.extend(absent.iter().map(|snapshot| {
-        let mark = Mark::Forgotten(Forgotten { at: snapshot.at, by: ForgottenBy::Rebuild, purged: None });
-        Item::Mark { client: snapshot.client, repository, sequence: snapshot.commit.sequence, mark }
+        let disposition = Disposition::Forgotten(Forgotten { at: snapshot.at, by: ForgottenBy::Rebuild, purged: None });
+        Item::Disposition { client: snapshot.client, repository, sequence: snapshot.commit.sequence, disposition }
     }));
     absent.retain(|snapshot| !forgotten.contains(&position(snapshot)));
     absent
@@ -140,20 +140,30 @@ mod tests {
 
     #[test]
     fn an_old_disk_keeps_the_snapshots_that_expired_after_its_last_round() {
-        let mark = |sequence, mark| Item::Mark { client: CLIENT, repository: REPOSITORY, sequence, mark };
-        let forgotten = |by, purged| Mark::Forgotten(Forgotten { at: UnixMillis(0), by, purged });
+        let disposition =
+            |sequence, disposition| Item::Disposition { client: CLIENT, repository: REPOSITORY, sequence, disposition };
+        let forgotten = |by, purged| Disposition::Forgotten(Forgotten { at: UnixMillis(0), by, purged });
         let expired = forgotten(ForgottenBy::Policy(1), Some(LEASE));
         let by_admin = forgotten(ForgottenBy::Admin, None);
         let mut items: Vec<Item> = (1..=5).map(snapshot).map(Item::Snapshot).collect();
-        items.extend([mark(1, expired), mark(2, by_admin), mark(3, expired), mark(4, expired), mark(5, Mark::Pinned)]);
+        items.extend([
+            disposition(1, expired),
+            disposition(2, by_admin),
+            disposition(3, expired),
+            disposition(4, expired),
+            disposition(5, Disposition::Pinned),
+        ]);
         let through = |last: u8| (1..=last).map(|number| snapshot(number).commit.object).collect::<BTreeSet<_>>();
         let recorded = BTreeSet::from([snapshot(1).id]);
         let before = items.clone();
 
-        assert!(mark_snapshots(REPOSITORY, &through(5), &recorded, &mut items).is_empty());
+        assert!(change_dispositions(REPOSITORY, &through(5), &recorded, &mut items).is_empty());
         assert_eq!(items, before, "a complete copy changes nothing");
-        assert_eq!(mark_snapshots(REPOSITORY, &through(3), &recorded, &mut items), [snapshot(5)]);
+        assert_eq!(change_dispositions(REPOSITORY, &through(3), &recorded, &mut items), [snapshot(5)]);
         let lost = forgotten(ForgottenBy::Rebuild, None);
-        assert_eq!(items[5..], [mark(1, expired), mark(2, by_admin), mark(4, expired), mark(5, lost)]);
+        assert_eq!(
+            items[5..],
+            [disposition(1, expired), disposition(2, by_admin), disposition(4, expired), disposition(5, lost)]
+        );
     }
 }

@@ -157,12 +157,12 @@ impl Remains {
         let is_left_out = |other: &Storage| left_out.contains(&other.repository);
         // The given storage may have been offline or rolled back. Others may hold a newer backup, with later
         // revocations and storage addresses.
-        let (mut looked, mut away): (Vec<StorageAccess>, Vec<(StorageAccess, Failure)>) = Default::default();
+        let (mut searched, mut away): (Vec<StorageAccess>, Vec<(StorageAccess, Failure)>) = Default::default();
         let is_other = |place: &StorageAccess| place.0.repository != repository && !is_left_out(&place.0);
         while let Some(place) =
-            remains.storage_accesses().into_iter().find(|place| is_other(place) && !looked.contains(place))
+            remains.storage_accesses().into_iter().find(|place| is_other(place) && !searched.contains(place))
         {
-            looked.push(place.clone());
+            searched.push(place.clone());
             let search = async { Search::of(env, &*remains.store(env, &place.0)?, root, without, known).await };
             match search.await {
                 Ok(search) => {

@@ -265,7 +265,7 @@ fn fitting(rest: &[Item], most: usize) -> &[Item] {
 pub async fn survivor(env: &Env, admin_seed: [u8; 32], trust: &Trust) -> Result<Option<String>, Failure> {
     let identity = Identity::of_operator(admin_seed);
     let endpoint = Endpoint::bind(env, &identity, any_port(&trust.addresses), false)?.of_person();
-    let looks = trust.addresses.iter().map(|address| async {
+    let probes = trust.addresses.iter().map(|address| async {
         let peer = endpoint.dial(address, None, Pace::Busy, TIMEOUT).await.ok()?;
         let at_work = match peer.call(wire::Inspect {}, TIMEOUT).await {
             Ok(seen) => seen.readiness == wire::Readiness::Open && !seen.importing,
@@ -281,7 +281,7 @@ pub async fn survivor(env: &Env, admin_seed: [u8; 32], trust: &Trust) -> Result<
         peer.close();
         at_work.then(|| address.clone())
     });
-    let found = futures_util::future::join_all(looks).await.into_iter().flatten().next();
+    let found = futures_util::future::join_all(probes).await.into_iter().flatten().next();
     endpoint.close().await;
     Ok(found)
 }
@@ -301,8 +301,8 @@ mod tests {
         let repository = RepositoryId([1; 16]);
         let domain = DomainId([2; 16]);
         let name = ObjectName { lease: LeaseId { incarnation: 1, index: 1 }, hash: Sha256([3; 32]) };
-        let doubt = Suspect { key: ObjectPrefix::Pack(domain).object(name), is_missing: true };
-        let item = Item::Suspect { repository, domain, doubt, epoch: 1, own: Some(ClientId([4; 16])) };
+        let suspect = Suspect { key: ObjectPrefix::Pack(domain).object(name), is_missing: true };
+        let item = Item::Suspect { repository, domain, suspect, epoch: 1, own: Some(ClientId([4; 16])) };
         let one = codec::encode(&item).len();
         let items = vec![item; 2 * IMPORT_BYTES / one];
         assert_eq!(fitting(&items, usize::MAX).len(), IMPORT_BYTES / one);

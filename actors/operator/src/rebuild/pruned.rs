@@ -11,7 +11,7 @@ use protocol::{
     failure::Failure,
     ids::{ClientId, DomainId, RepositoryId, SnapshotId},
     names::{ObjectKey, ObjectName, ObjectPrefix},
-    replicated::{Forgotten, ForgottenBy, Mark, NewSegment, ledger::Item},
+    replicated::{Disposition, Forgotten, ForgottenBy, NewSegment, ledger::Item},
     time::UnixMillis,
 };
 
@@ -55,7 +55,7 @@ pub(super) fn apply(
         _ => true,
     });
     let is_deleted = |key: &ObjectKey| deleted.contains(key);
-    items.retain(|item| !matches!(item, Item::Suspect { repository: of, doubt, .. } if *of == repository && is_deleted(&doubt.key)));
+    items.retain(|item| !matches!(item, Item::Suspect { repository: of, suspect, .. } if *of == repository && is_deleted(&suspect.key)));
     // A record may be false, so its snapshots get a new grace period, and a pin in the backup wins over it.
     let mut unmarked: BTreeMap<(ClientId, u64), UnixMillis> = BTreeMap::new();
     items.retain(|item| match item {
@@ -63,8 +63,8 @@ pub(super) fn apply(
             unmarked.insert((it.client, it.commit.sequence), it.at);
             true
         }
-        Item::Mark { client, repository: of, sequence, mark } if *of == repository => {
-            if *mark == Mark::Pinned || mark.is_purged() {
+        Item::Disposition { client, repository: of, sequence, disposition } if *of == repository => {
+            if *disposition == Disposition::Pinned || disposition.is_purged() {
                 unmarked.remove(&(*client, *sequence));
             }
             !unmarked.contains_key(&(*client, *sequence))
@@ -72,8 +72,8 @@ pub(super) fn apply(
         _ => true,
     });
     items.extend(unmarked.into_iter().map(|((client, sequence), at)| {
-        let mark = Mark::Forgotten(Forgotten { at, by: ForgottenBy::Rebuild, purged: None });
-        Item::Mark { client, repository, sequence, mark }
+        let disposition = Disposition::Forgotten(Forgotten { at, by: ForgottenBy::Rebuild, purged: None });
+        Item::Disposition { client, repository, sequence, disposition }
     }));
     items.push(Item::Pruned { repository, domain, reindex: !deleted.is_empty() });
 }

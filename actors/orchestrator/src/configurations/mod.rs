@@ -111,9 +111,9 @@ pub fn of_member(
         .iter()
         .for_each(|domain| _ = subjects.remove(&Subject::Storage(domain.repository)));
     subjects.extend(orders.iter().map(|kept| Subject::Person(kept.record.head.author)).chain([Subject::Policies]));
-    let told = subjects.iter().filter_map(|subject| records.winner(subject));
-    let told = told.chain(selection.policies.iter().map(|(_, record, _)| *record)).map(|record| record.signed());
-    Ok(told.chain(orders.iter().map(|kept| &kept.record)).cloned().collect())
+    let sent = subjects.iter().filter_map(|subject| records.winner(subject));
+    let sent = sent.chain(selection.policies.iter().map(|(_, record, _)| *record)).map(|record| record.signed());
+    Ok(sent.chain(orders.iter().map(|kept| &kept.record)).cloned().collect())
 }
 
 fn newest(domain: &DomainId, records: &RecordSet) -> Newest {

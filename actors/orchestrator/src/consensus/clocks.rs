@@ -78,7 +78,7 @@ impl Clocks {
         self.peers.others().iter().map(|other| other.id()).collect()
     }
 
-    fn known<T>(&self, look: impl FnOnce(&mut clocks::Clocks) -> T) -> T {
-        look(&mut self.known.lock().unwrap_or_else(PoisonError::into_inner))
+    fn known<T>(&self, access: impl FnOnce(&mut clocks::Clocks) -> T) -> T {
+        access(&mut self.known.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }

@@ -18,31 +18,31 @@ use super::types::RaftEntry;
 
 /// The high-water mark, and the versions that this program supports. Clones share it.
 #[derive(Debug, Clone)]
-pub struct Mark {
+pub struct VersionMarker {
     versions: ClusterVersions,
-    mark: Arc<AtomicU8>,
+    marker: Arc<AtomicU8>,
 }
 
-impl Mark {
+impl VersionMarker {
     /// Fails unless this program supports the saved mark. `place` names the directory in the error.
-    pub fn new(levels: ClusterVersions, mark: u8, place: &str) -> Result<Self, Failure> {
-        if levels.speaks(mark) {
-            return Ok(Self { versions: levels, mark: Arc::new(AtomicU8::new(mark)) });
+    pub fn new(levels: ClusterVersions, marker: u8, place: &str) -> Result<Self, Failure> {
+        if levels.speaks(marker) {
+            return Ok(Self { versions: levels, marker: Arc::new(AtomicU8::new(marker)) });
         }
-        let remedy = if mark > levels.last {
+        let remedy = if marker > levels.last {
             "run the newer version of nuthatch that wrote it"
         } else {
             "upgrade nuthatch in smaller steps, as the changelog describes"
         };
         Err(Failure::invalid(format!(
-            "the Raft log in {place} is at cluster version {mark}, but this program supports {levels}: {remedy}; \
+            "the Raft log in {place} is at cluster version {marker}, but this program supports {levels}: {remedy}; \
              nothing was changed"
         )))
     }
 
     /// The highest cluster version in the log, committed or not.
     pub fn get(&self) -> u8 {
-        self.mark.load(Ordering::Acquire)
+        self.marker.load(Ordering::Acquire)
     }
 
     /// The mark that these entries need, if it is a higher one.
@@ -52,7 +52,7 @@ impl Mark {
 
     /// Raises the mark. The new value must already be on disk.
     pub fn raise(&self, level: u8) {
-        self.mark.fetch_max(level, Ordering::AcqRel);
+        self.marker.fetch_max(level, Ordering::AcqRel);
     }
 
     /// Fails unless this program supports the cluster version.

@@ -11,18 +11,18 @@
 use std::io;
 
 use actors_net::{identity, small_file};
-use env::{Env, disk::Mark};
+use env::{Env, disk::Marker};
 use protocol::failure::Failure;
 use serde::{Deserialize, Serialize};
 
 use crate::consensus::log_marker;
 
 /// Holds the saved mark of the identity file.
-const MARK_FILE: &str = "disk-mark";
+const MARKER_FILE: &str = "disk-mark";
 /// Exists if a peer has revealed a rollback, and holds the explanation.
 const OLD_FILE: &str = "disk-old";
 
-/// The contents of `MARK_FILE`.
+/// The contents of `MARKER_FILE`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Kept {
     inode: u64,
@@ -32,8 +32,8 @@ struct Kept {
 }
 
 impl Kept {
-    fn of(mark: Mark) -> Self {
-        let Mark { inode, born_ns, changed_ns, machine } = mark;
+    fn of(marker: Marker) -> Self {
+        let Marker { inode, born_ns, changed_ns, machine } = marker;
         Self { inode, born_ns, changed_ns, machine }
     }
 
@@ -65,8 +65,8 @@ pub fn check(env: &Env) -> Result<Verdict, Failure> {
     if let Some(why) = small_file::read::<String>(&*env.disk, OLD_FILE)? {
         return Ok(Verdict::Old(format!("{why}. The data directory {place} can no longer be used: {REMEDY}")));
     }
-    let now = mark(env)?;
-    let kept = if log_marker::is_noted(env)? { small_file::read::<Kept>(&*env.disk, MARK_FILE)? } else { None };
+    let now = marker(env)?;
+    let kept = if log_marker::is_noted(env)? { small_file::read::<Kept>(&*env.disk, MARKER_FILE)? } else { None };
     let touched = kept.as_ref().is_some_and(|kept| kept.changed_ns != now.changed_ns);
     match kept.and_then(|kept| kept.differs_from(&now)) {
         Some(what) => Ok(Verdict::Old(format!(
@@ -86,7 +86,7 @@ const REMEDY: &str = "start the node with an empty data directory, and replace t
 
 /// Saves the current mark, after all peers have confirmed that this disk lost nothing.
 pub fn settle(env: &Env) -> Result<(), Failure> {
-    note(env, mark(env)?)
+    note(env, marker(env)?)
 }
 
 /// Permanently records that a peer has revealed a rollback.
@@ -99,24 +99,24 @@ pub fn vouch(env: &Env) -> Result<(), Failure> {
     if let Some(why) = small_file::read::<String>(&*env.disk, OLD_FILE)? {
         return Err(Failure::denied(format!("{why}: {REMEDY}")));
     }
-    small_file::write(&*env.disk, MARK_FILE, &mark(env)?)
+    small_file::write(&*env.disk, MARKER_FILE, &marker(env)?)
 }
 
-fn mark(env: &Env) -> Result<Kept, Failure> {
-    let mark = env.disk.mark(identity::FILE).map_err(|error| match error.kind() {
+fn marker(env: &Env) -> Result<Kept, Failure> {
+    let marker = env.disk.marker(identity::FILE).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => {
             Failure::not_found(format!("{} holds no node keys: no node has run there yet", env.disk.location()))
         }
         _ => small_file::failure("read", &*env.disk, &error),
     })?;
-    Ok(Kept::of(mark))
+    Ok(Kept::of(marker))
 }
 
 fn note(env: &Env, mut now: Kept) -> Result<(), Failure> {
-    let kept = small_file::read::<Kept>(&*env.disk, MARK_FILE)?;
+    let kept = small_file::read::<Kept>(&*env.disk, MARKER_FILE)?;
     // Keep the old generation id if it cannot be read this time.
     now.machine = now.machine.or_else(|| kept.as_ref().and_then(|kept| kept.machine.clone()));
-    if kept.as_ref() == Some(&now) { Ok(()) } else { small_file::write(&*env.disk, MARK_FILE, &now) }
+    if kept.as_ref() == Some(&now) { Ok(()) } else { small_file::write(&*env.disk, MARKER_FILE, &now) }
 }
 
 #[cfg(test)]
@@ -131,14 +131,14 @@ mod tests {
     fn changed_ctime_needs_peer_confirmation_and_changed_inode_needs_vouching() {
         let disk = Arc::new(MemoryDisk::default());
         let env = testkit::env(disk.clone());
-        disk.mark_as(7, 1);
+        disk.set_marker(7, 1);
         assert_eq!(check(&env), Ok(Verdict::Newest));
         disk.set(log_marker::FILE, b"");
-        disk.mark_as(7, 2);
+        disk.set_marker(7, 2);
         assert_eq!((check(&env), check(&env)), (Ok(Verdict::Uncertain), Ok(Verdict::Uncertain)));
         settle(&env).unwrap();
         assert_eq!(check(&env), Ok(Verdict::Newest));
-        disk.mark_as(8, 2);
+        disk.set_marker(8, 2);
         assert!(matches!(check(&env), Ok(Verdict::Old(why)) if why.contains("its files are copies")));
         vouch(&env).unwrap();
         assert_eq!(check(&env), Ok(Verdict::Newest));

@@ -129,10 +129,10 @@ pub struct Opening {
 impl Log {
     /// Opens the log from disk and starts its actor under `supervisor`.
     pub async fn start(env: &Env, opening: Opening, peers: Peers, supervisor: &ActorCell) -> Result<Self, Failure> {
-        let Opening { voter, empty, may_be_rolled_back: doubtful, versions: levels } = opening;
+        let Opening { voter, empty, may_be_rolled_back: is_suspect, versions: levels } = opening;
         let refuse = |error: &dyn std::fmt::Display| Failure::internal(format!("cannot start Raft: {error}"));
         let store = Store::open(env, voter, levels, empty).await?;
-        store.memory().set_rollback_suspected(doubtful);
+        store.memory().set_rollback_suspected(is_suspect);
         let (progress, watched) = watch::channel(0);
         let forgeries = Forgeries::open(env)?;
         let machine = Machine::restore(store.clone(), forgeries.clone(), env.clock.clone(), progress);
@@ -152,10 +152,10 @@ impl Log {
         let config = Arc::new(config.validate().map_err(|error| refuse(&error))?);
         let clocks = Clocks::new(env, &peers);
         let memory = store.memory().clone();
-        let mark = store.mark().clone();
+        let marker = store.marker().clone();
         let is_lost = store.is_lost();
-        let arrivals = Arrivals::new(store.images().clone(), store.mark().clone(), env.blocking.clone());
-        let network = Network { peers: peers.clone(), memory, mark, clocks: clocks.clone(), arrivals };
+        let arrivals = Arrivals::new(store.images().clone(), store.marker().clone(), env.blocking.clone());
+        let network = Network { peers: peers.clone(), memory, marker, clocks: clocks.clone(), arrivals };
         let raft = Raft::new(voter, config, network.clone(), store, machine).await.map_err(|error| refuse(&error))?;
         let core = Core {
             env: env.clone(),

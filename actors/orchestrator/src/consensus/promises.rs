@@ -50,13 +50,13 @@ impl Memory {
     pub fn new(voter: u64, kept: Promise, promises: Promises) -> Self {
         let others = Mutex::new(Others { promises, unsaved: false });
         let verdict = watch::Sender::new(None);
-        let doubt = watch::Sender::new(false);
-        Self(Arc::new(Inner { voter, kept, others, met: Mutex::default(), verdict, rollback_suspected: doubt }))
+        let rollback_suspected = watch::Sender::new(false);
+        Self(Arc::new(Inner { voter, kept, others, met: Mutex::default(), verdict, rollback_suspected }))
     }
 
     /// Sets whether a rollback is suspected.
-    pub fn set_rollback_suspected(&self, doubtful: bool) {
-        self.0.rollback_suspected.send_replace(doubtful);
+    pub fn set_rollback_suspected(&self, is_suspect: bool) {
+        self.0.rollback_suspected.send_replace(is_suspect);
     }
 
     /// Watches whether a rollback is still suspected.

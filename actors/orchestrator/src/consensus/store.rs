@@ -35,7 +35,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::watch;
 
 use super::{
-    cluster_version::Mark,
+    cluster_version::VersionMarker,
     promises::Memory,
     raft_snapshot::{Kept, META, RaftSnapshotStore, meta, undecodable},
     types::{LogId, RaftEntry, StorageError, TypeConfig},
@@ -59,7 +59,7 @@ const LOST: &str = "lost";
 pub struct Store {
     database: Db,
     memory: Memory,
-    mark: Mark,
+    marker: VersionMarker,
     snapshots: RaftSnapshotStore,
     /// The last commit index from openraft. The saved one may be an entry behind.
     committed: Arc<Mutex<Option<LogId>>>,
@@ -93,9 +93,9 @@ impl Store {
         let level = database
             .read(|transaction| meta(transaction, CLUSTER_VERSION))
             .map_err(|error| database.failure(&error))?;
-        let mark = Mark::new(levels, level.unwrap_or(cluster_version::FIRST), &env.disk.location())?;
+        let marker = VersionMarker::new(levels, level.unwrap_or(cluster_version::FIRST), &env.disk.location())?;
         let (images, image) = RaftSnapshotStore::open(env, levels, empty).await?;
-        image.iter().for_each(|image| mark.raise(image.snapshot.0.cluster_version()));
+        image.iter().for_each(|image| marker.raise(image.snapshot.0.cluster_version()));
         let last = image.and_then(|image| image.last());
         let read = |transaction: &ReadTransaction| {
             let is_lost = meta::<Vote<u64>>(transaction, VOTE)?.is_none() && last.is_some();
@@ -125,7 +125,7 @@ impl Store {
             covered: watch::Sender::new(Covered { index: last.map(|last| last.index), is_broken: false }),
             database,
             memory: Memory::new(voter, promised, promises.unwrap_or_default()),
-            mark,
+            marker,
             snapshots: images,
             committed: Arc::new(Mutex::new(committed)),
             is_lost,
@@ -133,8 +133,8 @@ impl Store {
     }
 
     /// The highest cluster version in the log.
-    pub fn mark(&self) -> &Mark {
-        &self.mark
+    pub fn marker(&self) -> &VersionMarker {
+        &self.marker
     }
 
     /// Whether the log is lost while a Raft snapshot remains, which does not record this node's promises.
@@ -193,7 +193,7 @@ impl Store {
             StorageError::from(openraft::StorageIOError::write_snapshot(None, &failure))
         })?;
         if counts {
-            self.mark.raise(level);
+            self.marker.raise(level);
             // A newer snapshot may have been saved meanwhile.
             self.covered.send_modify(|covered| covered.index = covered.index.max(last.map(|last| last.index)));
         }
@@ -285,7 +285,7 @@ impl RaftLogStorage<TypeConfig> for Store {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<RaftEntry> = entries.into_iter().collect();
-        let level = self.mark.raised_by(&entries);
+        let level = self.marker.raised_by(&entries);
         let entries: Vec<(u64, Vec<u8>)> =
             entries.iter().map(|entry| (entry.log_id.index, codec::encode(entry))).collect();
         let committed = codec::encode(&*self.committed());
@@ -306,7 +306,7 @@ impl RaftLogStorage<TypeConfig> for Store {
             Ok(())
         })
         .await?;
-        level.inspect(|level| self.mark.raise(*level));
+        level.inspect(|level| self.marker.raise(*level));
         callback.log_io_completed(Ok(()));
         Ok(())
     }
@@ -331,9 +331,9 @@ impl RaftLogStorage<TypeConfig> for Store {
             let failure = Failure::internal("cannot install a received Raft snapshot");
             return Err(openraft::StorageIOError::write(&failure).into());
         }
-        let mark = codec::encode(&through);
+        let marker = codec::encode(&through);
         self.write(move |transaction| {
-            transaction.open_table(META)?.insert(PURGED, mark.as_slice())?;
+            transaction.open_table(META)?.insert(PURGED, marker.as_slice())?;
             transaction.open_table(ENTRIES)?.retain_in(..=through.index, |_, _| false)?;
             Ok(())
         })

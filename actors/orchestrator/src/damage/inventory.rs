@@ -165,7 +165,7 @@ pub(super) fn newest_objects(
 
 /// Whether a snapshot's commit may be absent for good, as it is after a rebuild from a copy that never received it.
 fn is_given_up(ledger: &control::Ledger, snapshot: &SnapshotRecord) -> bool {
-    let forgotten = ledger.mark_of(snapshot).and_then(|mark| mark.forgotten().copied());
+    let forgotten = ledger.disposition_of(snapshot).and_then(|disposition| disposition.forgotten().copied());
     forgotten.is_some_and(|it| it.purged.is_some() || it.by == ForgottenBy::Rebuild)
 }
 
@@ -242,9 +242,9 @@ async fn check_newest(
     word: Option<Word<'_>>,
     segments: &(dyn Fn() -> Vec<ObjectName> + Sync),
 ) -> Result<(), Failure> {
-    let doubted = store.suspect_keys();
+    let suspect_keys = store.suspect_keys();
     let (known, mut unknown): (Vec<Wanted>, Vec<Wanted>) =
-        newest.into_iter().partition(|wanted| doubted.contains(&wanted.key));
+        newest.into_iter().partition(|wanted| suspect_keys.contains(&wanted.key));
     let now = store.env.clock.monotonic();
     unknown.retain(|wanted| !early.length(&wanted.key, now).is_some_and(|len| wanted.may_be(len)));
     let CheckResult { bad, unclear } = check_objects(store, unknown).await?;
@@ -252,18 +252,18 @@ async fn check_newest(
     if bad.is_empty() && compared.covers(store, &known) {
         return unclear.map_or(Ok(()), Err);
     }
-    if let Some(doubt) = bad.first() {
+    if let Some(suspect) = bad.first() {
         probe::sometimes("the storage has lost what is newest, and all of it is compared");
         tracing::warn!(
-            key = %doubt.key,
+            key = %suspect.key,
             "the most recently stored objects are missing; checking all objects against the storage's listing"
         );
     }
     compare(store, segments, word).await?;
     // The rest is in no current segment. Mark it last, because a later check may take that to mean that the comparison
     // has finished.
-    let doubted = store.suspect_keys();
-    let left: Vec<Suspect> = bad.into_iter().filter(|doubt| !doubted.contains(&doubt.key)).collect();
+    let suspect_keys = store.suspect_keys();
+    let left: Vec<Suspect> = bad.into_iter().filter(|suspect| !suspect_keys.contains(&suspect.key)).collect();
     mark_suspect(store, &left, word, |_| true).await?;
     compared.epoch = Some(store.epoch());
     unclear.map_or(Ok(()), Err)
@@ -276,7 +276,7 @@ async fn mark_suspect(
     word: Option<Word<'_>>,
     is_by_word: impl Fn(&ObjectName) -> bool,
 ) -> Result<(), Failure> {
-    let by_word: Vec<ObjectName> = bad.iter().map(|doubt| doubt.key.name).filter(is_by_word).collect();
+    let by_word: Vec<ObjectName> = bad.iter().map(|suspect| suspect.key.name).filter(is_by_word).collect();
     if word.is_some_and(|word| !(word.accept)(&by_word)) {
         return Err(Failure::invalid(
             "this client has committed too many objects that are not in the storage: enroll it again with another \
@@ -299,25 +299,25 @@ pub async fn known(
     context: &Context,
     (repository, domain): (RepositoryId, DomainId),
     client: &ClientId,
-    doubts: Vec<Suspect>,
+    suspects: Vec<Suspect>,
     charge: impl Fn(ObjectName) -> bool,
 ) -> Result<Vec<Suspect>, Failure> {
     let store = DomainStore::open(context, repository, domain)?;
     let segments = store.segments(client);
-    let is_pack = |doubt: &&Suspect| matches!(doubt.key.place, ObjectPrefix::Pack(_));
-    let packs: Vec<ObjectName> = doubts.iter().filter(is_pack).map(|doubt| doubt.key.name).collect();
+    let is_pack = |suspect: &&Suspect| matches!(suspect.key.place, ObjectPrefix::Pack(_));
+    let packs: Vec<ObjectName> = suspects.iter().filter(is_pack).map(|suspect| suspect.key.name).collect();
     let published: BTreeSet<ObjectName> = store.published(|_| true).into_iter().map(|(name, _)| name).collect();
     let mut named = BTreeMap::new();
     let mut all_read = true;
     if !packs.is_empty() {
-        let looks = stream::iter(segments.clone()).map(|segment| {
+        let checks = stream::iter(segments.clone()).map(|segment| {
             let store = &store;
             let packs = &packs;
             let is_own = !published.contains(&segment);
             async move { (is_own, lookup::named(store, segment, packs).await) }
         });
-        let mut looks = looks.buffer_unordered(READS_IN_FLIGHT);
-        while let Some((is_own, found)) = looks.next().await {
+        let mut checks = checks.buffer_unordered(READS_IN_FLIGHT);
+        while let Some((is_own, found)) = checks.next().await {
             // An unreadable segment might reference any of the packs.
             let found = found.ok().flatten();
             all_read &= found.is_some();
@@ -329,15 +329,15 @@ pub async fn known(
         }
     }
     // A pack that appears only in the client's own segments counts against its quota.
-    let is_known = |doubt: &Suspect| match doubt.key.place {
-        ObjectPrefix::Pack(_) => match named.get(&doubt.key.name) {
-            Some(is_own) => !is_own || charge(doubt.key.name),
-            None => !all_read && charge(doubt.key.name),
+    let is_known = |suspect: &Suspect| match suspect.key.place {
+        ObjectPrefix::Pack(_) => match named.get(&suspect.key.name) {
+            Some(is_own) => !is_own || charge(suspect.key.name),
+            None => !all_read && charge(suspect.key.name),
         },
-        ObjectPrefix::Index(_) => segments.contains(&doubt.key.name),
-        _ => charge(doubt.key.name),
+        ObjectPrefix::Index(_) => segments.contains(&suspect.key.name),
+        _ => charge(suspect.key.name),
     };
-    Ok(doubts.into_iter().filter(is_known).collect())
+    Ok(suspects.into_iter().filter(is_known).collect())
 }
 
 struct CheckResult {
@@ -349,12 +349,12 @@ struct CheckResult {
 
 /// Scrubs an object. Fails if the result is inconclusive.
 async fn judge(store: &DomainStore, key: ObjectKey) -> Result<Option<Suspect>, Failure> {
-    store.judge(key).await.map(|judged| judged.map(|(doubt, _)| doubt))
+    store.judge(key).await.map(|judged| judged.map(|(suspect, _)| suspect))
 }
 
 /// Checks that these objects exist with the expected lengths.
 async fn check_objects(store: &DomainStore, wanted: Vec<Wanted>) -> Result<CheckResult, Failure> {
-    let looks = stream::iter(wanted).map(|wanted| async move {
+    let checks = stream::iter(wanted).map(|wanted| async move {
         let key = wanted.key;
         match store.objects.head(&key.to_string()).await {
             Ok(len) if wanted.may_be(len) => Ok(Ok(None)),
@@ -368,15 +368,15 @@ async fn check_objects(store: &DomainStore, wanted: Vec<Wanted>) -> Result<Check
             },
         }
     });
-    let found: Vec<Result<Option<Suspect>, Failure>> = looks.buffer_unordered(CHECKS_IN_FLIGHT).try_collect().await?;
-    let mut looked = CheckResult { bad: Vec::new(), unclear: None };
+    let found: Vec<Result<Option<Suspect>, Failure>> = checks.buffer_unordered(CHECKS_IN_FLIGHT).try_collect().await?;
+    let mut checked = CheckResult { bad: Vec::new(), unclear: None };
     for found in found {
         match found {
-            Ok(doubt) => looked.bad.extend(doubt),
-            Err(failure) => looked.unclear = Some(failure),
+            Ok(suspect) => checked.bad.extend(suspect),
+            Err(failure) => checked.unclear = Some(failure),
         }
     }
-    Ok(looked)
+    Ok(checked)
 }
 
 /// Compares the objects that these index segments reference with the storage's listing.
@@ -392,7 +392,7 @@ async fn compare(
     let mut seen = BTreeSet::new();
     let mut unread = None;
     loop {
-        let doubted = store.suspect_keys();
+        let suspect_keys = store.suspect_keys();
         let epoch = store.epoch();
         let unchecked = word.map(|word| store.own_segments(&word.client)).unwrap_or_default();
         let mut unlisted = BTreeMap::new();
@@ -400,7 +400,7 @@ async fn compare(
         let mut by_word_alone = 0;
         let mut miss = |wanted: Wanted, by_word: bool| {
             let is_listed = listed.get(&wanted.key.name).is_some_and(|len| wanted.may_be(*len));
-            if is_listed || doubted.contains(&wanted.key) {
+            if is_listed || suspect_keys.contains(&wanted.key) {
                 return;
             }
             match unlisted.entry(wanted.key.name) {
@@ -422,9 +422,9 @@ async fn compare(
                 let by_word = unchecked.binary_search(&segment).is_ok();
                 match lookup::packs(store, segment).await {
                     // The segment cannot be opened and is not suspect yet.
-                    Ok(None) if !doubted.contains(&store.segment(segment)) => {
+                    Ok(None) if !suspect_keys.contains(&store.segment(segment)) => {
                         match judge(store, store.segment(segment)).await {
-                            Ok(doubt) => rotten.extend(doubt),
+                            Ok(suspect) => rotten.extend(suspect),
                             Err(failure) => unread = Some(failure),
                         }
                     }

@@ -172,11 +172,11 @@ impl<'a> MissingChunkFinder<'a> {
         if ids.is_empty() {
             return Ok(Vec::new());
         }
-        let doubted = self.store.suspect_keys();
+        let suspect_keys = self.store.suspect_keys();
         let (mut found, all_read) = lookup::seek(self.store, self.published.clone(), ids, &self.heads).await?;
         self.all_read.fetch_and(all_read, Relaxed);
         let heard_of: BTreeSet<ChunkId> = found.iter().map(|home| home.id).collect();
-        found.retain(|home| !doubted.contains(&self.store.pack(home.pack.name)));
+        found.retain(|home| !suspect_keys.contains(&self.store.pack(home.pack.name)));
         let there: BTreeSet<ChunkId> = found.iter().map(|home| home.id).collect();
         for id in ids.iter().filter(|id| !there.contains(id)) {
             missing.chunks += 1;
@@ -190,7 +190,7 @@ impl<'a> MissingChunkFinder<'a> {
         &self,
         nodes: &[ChunkId],
         missing: &mut Missing,
-        tell: &mut (dyn FnMut(ChunkId, Needs) -> Result<(), Failure> + Send),
+        on_chunk: &mut (dyn FnMut(ChunkId, Needs) -> Result<(), Failure> + Send),
     ) -> Result<(), Failure> {
         let mut homes = Homes::new();
         for home in self.homes(nodes, missing).await? {
@@ -208,7 +208,7 @@ impl<'a> MissingChunkFinder<'a> {
                     match needs {
                         Read::Needs(needs) => {
                             homes.remove(&home.id);
-                            tell(home.id, needs)?;
+                            on_chunk(home.id, needs)?;
                         }
                         // Any other copy has the same bytes, so do not try it.
                         Read::Closed => missing.chunks += u64::from(homes.remove(&home.id).is_some()),
@@ -229,9 +229,9 @@ impl<'a> MissingChunkFinder<'a> {
     /// Scrubs these packs and marks the damaged ones as suspect, so that the next backup avoids them.
     async fn judge(&self, packs: BTreeSet<ObjectName>) -> Result<(), Failure> {
         for pack in packs {
-            if let Some((doubt, reason)) = self.store.judge(self.store.pack(pack)).await? {
-                tracing::warn!(key = %doubt.key, reason, "a tree pack is suspect");
-                self.store.mark_suspect(&[doubt]).await?;
+            if let Some((suspect, reason)) = self.store.judge(self.store.pack(pack)).await? {
+                tracing::warn!(key = %suspect.key, reason, "a tree pack is suspect");
+                self.store.mark_suspect(&[suspect]).await?;
             }
         }
         Ok(())

@@ -26,7 +26,7 @@ const TURNS: usize = 16;
 /// Clears the missing objects that are back. It first probes a random sample, or the share for this `turn`.
 pub async fn review(store: &DomainStore, turn: Option<usize>) -> Result<(), Failure> {
     let missing: Vec<ObjectKey> =
-        store.suspects().into_iter().filter(|doubt| doubt.is_missing).map(|doubt| doubt.key).collect();
+        store.suspects().into_iter().filter(|suspect| suspect.is_missing).map(|suspect| suspect.key).collect();
     let (start, count) = match turn {
         Some(turn) => {
             let count = SUSPECTS_CHECKED.max(missing.len().div_ceil(TURNS));
@@ -45,7 +45,7 @@ pub async fn review(store: &DomainStore, turn: Option<usize>) -> Result<(), Fail
 /// Clears the damaged or unreadable objects that are intact again. It reads the others only if a random one is.
 pub async fn reread(store: &DomainStore) -> Result<(), Failure> {
     let mut damaged: Vec<ObjectKey> =
-        store.suspects().into_iter().filter(|doubt| !doubt.is_missing).map(|doubt| doubt.key).collect();
+        store.suspects().into_iter().filter(|suspect| !suspect.is_missing).map(|suspect| suspect.key).collect();
     let Some(first) = usize::from_le_bytes(store.env.rng.array()).checked_rem(damaged.len()) else { return Ok(()) };
     damaged.rotate_left(first);
     let mut sound = Vec::new();
@@ -65,7 +65,7 @@ pub async fn reread(store: &DomainStore) -> Result<(), Failure> {
 
 /// Returns the objects that exist and look intact, without reading them in full.
 async fn there(store: &DomainStore, keys: Vec<ObjectKey>) -> Result<Vec<ObjectKey>, Failure> {
-    let looks = stream::iter(keys).map(|key| async move {
+    let checks = stream::iter(keys).map(|key| async move {
         let there = match store.objects.head(&key.to_string()).await {
             Ok(len) => match (key.place, u32::try_from(len)) {
                 // Reading it may have shown that it came back damaged.
@@ -89,6 +89,6 @@ async fn there(store: &DomainStore, keys: Vec<ObjectKey>) -> Result<Vec<ObjectKe
         };
         Ok(there.then_some(key))
     });
-    let found: Vec<Option<ObjectKey>> = looks.buffer_unordered(CHECKS_IN_FLIGHT).try_collect().await?;
+    let found: Vec<Option<ObjectKey>> = checks.buffer_unordered(CHECKS_IN_FLIGHT).try_collect().await?;
     Ok(found.into_iter().flatten().collect())
 }

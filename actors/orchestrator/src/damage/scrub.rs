@@ -34,7 +34,7 @@ pub enum Verdict {
     /// The content matches the hash in its name.
     Sound,
     /// The object is damaged, unreadable or missing.
-    Bad { doubt: Suspect, reason: String },
+    Bad { suspect: Suspect, reason: String },
     /// The scrub was inconclusive. If `again` is set, the caller should retry after that delay.
     Unknown { reason: String, again: Option<Duration> },
 }
@@ -58,7 +58,7 @@ impl Scrubber {
         index: &IndexKeys,
         others: &[ObjectKey],
     ) -> Verdict {
-        let bad = |is_missing, reason| Verdict::Bad { doubt: Suspect { key: *key, is_missing }, reason };
+        let bad = |is_missing, reason| Verdict::Bad { suspect: Suspect { key: *key, is_missing }, reason };
         match read(env, store, key, others).await {
             Ok(bytes) => {
                 self.was_read(key);
@@ -155,7 +155,7 @@ async fn gives_any(store: &dyn ObjectStore, others: &[ObjectKey]) -> Result<(), 
 }
 
 fn judge_bytes(key: &ObjectKey, bytes: &[u8], index: &IndexKeys) -> Verdict {
-    let bad = |reason| Verdict::Bad { doubt: Suspect { key: *key, is_missing: false }, reason };
+    let bad = |reason| Verdict::Bad { suspect: Suspect { key: *key, is_missing: false }, reason };
     if Sha256::of(bytes) != key.name.hash {
         return bad("its content does not match the hash in its name".into());
     }

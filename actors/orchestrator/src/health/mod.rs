@@ -20,7 +20,7 @@ use super::context::Context;
 #[derive(Clone)]
 pub struct Observations {
     /// The result of the health job's last round.
-    pub findings: Shared<Watchlist>,
+    pub issues: Shared<Watchlist>,
     /// Whether this node led a quorum in that round, and found no time on which most clocks agree.
     pub clocks_disagree: Shared<bool>,
     probes: Shared<BTreeMap<RepositoryId, storages::Probe>>,
@@ -30,7 +30,7 @@ pub struct Observations {
 impl Default for Observations {
     fn default() -> Self {
         Self {
-            findings: Shared::new(Watchlist::default()),
+            issues: Shared::new(Watchlist::default()),
             clocks_disagree: Shared::new(false),
             probes: Shared::new(BTreeMap::new()),
             backups: Shared::new(BTreeMap::new()),

@@ -105,18 +105,20 @@ async fn reach(context: &Context, repository: &RepositoryId) -> Result<(), Strin
 
 /// The ledger backup's status, if this node leads. Until it has written a backup, the log's record is used.
 fn backup_status(context: &Context, ledger: &Ledger) -> Option<wire::BackupStatus> {
-    let told = context.backups.borrow().clone();
+    let reported = context.backups.borrow().clone();
     let noted = ledger.backup().filter(|_| context.log.leads());
-    match (told, noted) {
-        (told, Some(noted)) if told.as_ref().is_none_or(|told| told.at.is_none()) => Some(wire::BackupStatus {
-            at: Some(noted.at),
-            applied: noted.applied,
-            clients: noted.clients,
-            snapshots: noted.snapshots,
-            trouble: told.as_ref().and_then(|told| told.trouble.clone()),
-            full: told.map(|told| told.full).unwrap_or_default(),
-        }),
-        (told, _) => told,
+    match (reported, noted) {
+        (reported, Some(noted)) if reported.as_ref().is_none_or(|reported| reported.at.is_none()) => {
+            Some(wire::BackupStatus {
+                at: Some(noted.at),
+                applied: noted.applied,
+                clients: noted.clients,
+                snapshots: noted.snapshots,
+                trouble: reported.as_ref().and_then(|reported| reported.trouble.clone()),
+                full: reported.map(|reported| reported.full).unwrap_or_default(),
+            })
+        }
+        (reported, _) => reported,
     }
 }
 
@@ -136,9 +138,9 @@ pub fn status(context: &Context) -> wire::NodeStatus {
     let machines: BTreeSet<ClientId> = open.iter().filter_map(|(key, _)| context.standing(key).client()).collect();
     let storages = storages::describe(context);
     let mut own: Vec<_> = context.forgery().into_iter().collect();
-    own.extend(context.peers.copies().iter().map(|(node, at)| issues::copied_orchestrator(&node.name, at)));
+    own.extend(context.peers.copies().iter().map(|(node, at)| issues::cloned_orchestrator(&node.name, at)));
     own.extend((*context.health.clocks_disagree.read() && now.is_none()).then(issues::clocks_disagree));
-    own.extend(context.audit_finding.read().clone());
+    own.extend(context.integrity_issue.read().clone());
     own.extend(context.scrubber.archived(context.env.clock.monotonic()).map(|key| issues::archived(&key.to_string())));
     own.extend(context.secrets.stores().iter().filter_map(|store| store.expiry_issue()).map(|(_, issue)| issue));
     own.extend(context.unreached.read().iter().take(UNREACHED_MAX).map(|target| issues::unreached(target)));
@@ -172,7 +174,7 @@ pub fn status(context: &Context) -> wire::NodeStatus {
         time_ahead: now.and_then(|now| ledger.misdated(now)),
         tokens_overused: ledger.refused_redemptions().filter(|(token, _)| !records.token_revoked(token)).count() as u64,
         segments_waiting: stored().map(|(_, reuse)| reuse.own().len() as u64).sum(),
-        objects_doubted: stored().map(|(_, reuse)| reuse.suspects().count() as u64).sum(),
+        suspect_objects: stored().map(|(_, reuse)| reuse.suspects().count() as u64).sum(),
         voters: log.voters,
         more: Default::default(),
     }

@@ -97,17 +97,17 @@ pub(super) fn unreachable(context: &Context) -> Vec<Unreachable> {
 pub(super) fn states(context: &Context) -> BTreeMap<RepositoryId, StorageState> {
     let all = probes(context);
     let now = context.env.clock.monotonic();
-    let findings = context.health.findings.read();
+    let issues = context.health.issues.read();
     let state = |(repository, name, known): (RepositoryId, String, Probe)| {
         let is_down = known.outage.is_some_and(|(since, _)| since + OUTAGE <= now);
-        let state = if is_down && findings.has(&IssueKind::StorageUnreachable, &name) {
+        let state = if is_down && issues.has(&IssueKind::StorageUnreachable, &name) {
             StorageState::Unreachable
         } else if known.reading.is_full {
             StorageState::Full
         } else if known.reading.disk.is_some() {
             StorageState::HasSpace
         } else {
-            findings.has(&IssueKind::StorageFull, &name).then_some(StorageState::Full)?
+            issues.has(&IssueKind::StorageFull, &name).then_some(StorageState::Full)?
         };
         Some((repository, state))
     };

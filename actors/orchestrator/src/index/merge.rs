@@ -87,9 +87,9 @@ impl Cursor {
                     };
                     match store.read(store.segment(name)).await? {
                         Read::Sound(bytes) => self.whole = Some((Whole::open(bytes, &store.index)?, 0)),
-                        Read::Bad { doubt, reason } => {
+                        Read::Bad { suspect, reason } => {
                             tracing::warn!(segment = %name, reason, "a published index segment is suspect");
-                            lost.push(doubt);
+                            lost.push(suspect);
                         }
                     }
                 }

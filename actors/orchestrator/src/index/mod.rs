@@ -10,11 +10,11 @@
 pub mod lookup;
 pub mod merge;
 mod own_segments;
-mod promote;
 mod read_retries;
 pub mod reindex;
 pub(crate) mod repair;
 mod run_writer;
+mod share_packs;
 pub mod store;
 mod tables;
 
@@ -91,8 +91,8 @@ struct Work {
 }
 
 impl Work {
-    fn memory<R>(&self, look: impl FnOnce(&mut Memory) -> R) -> R {
-        look(&mut self.memory.lock().unwrap_or_else(PoisonError::into_inner))
+    fn memory<R>(&self, access: impl FnOnce(&mut Memory) -> R) -> R {
+        access(&mut self.memory.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     async fn round(&self) {
@@ -176,7 +176,7 @@ impl Work {
                     _ => Ok(()),
                 }
             }
-            Chore::Mend { scope, lost } => repair::mend(store, scope, lost, &mut charged, round).await,
+            Chore::Repair { scope, lost } => repair::repair(store, scope, lost, &mut charged, round).await,
         };
         self.memory(|memory| memory.charged = charged);
         done

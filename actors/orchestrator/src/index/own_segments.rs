@@ -15,9 +15,9 @@ use protocol::{
 };
 
 use super::{
-    promote,
     read_retries::{Attempts, Round},
     run_writer::RunWriter,
+    share_packs,
     store::{DomainStore, Location, Publisher, READS_IN_FLIGHT, Read, Whole},
     tables::{Table, table},
 };
@@ -56,8 +56,8 @@ pub async fn publish(
         let piece = Piece::Own(client, name);
         let mut fresh = BTreeMap::new();
         let read = read(publisher, &client, name, &mut fresh).await;
-        if let Ok(Own::Bad(doubt)) = read {
-            fresh.insert(name, doubt);
+        if let Ok(Own::Bad(suspect)) = read {
+            fresh.insert(name, suspect);
         }
         if !charged.charge(&publisher.eldest(&client), &fresh.keys().copied().collect::<Vec<_>>()) {
             let key = publisher.segment(name);
@@ -105,7 +105,7 @@ pub async fn publish(
     }
     let mut rows = publisher.run(move || sorted(rows)).await;
     if let Some(client) = scope {
-        rows = promote::promote(publisher, client, rows).await?;
+        rows = share_packs::share_packs(publisher, client, rows).await?;
     }
     let mut writer = RunWriter::new(publisher);
     for row in rows {
@@ -134,9 +134,9 @@ async fn read(
     let key = store.segment(name);
     let bytes = match store.read(key).await? {
         Read::Sound(bytes) => bytes,
-        Read::Bad { doubt, reason } => {
+        Read::Bad { suspect, reason } => {
             tracing::warn!(%key, reason, "an index segment is suspect; rebuilding it from its packs");
-            return Ok(Own::Bad(doubt));
+            return Ok(Own::Bad(suspect));
         }
     };
     let index = store.index.clone();
@@ -203,10 +203,10 @@ async fn compare(
     for row in rows {
         by_pack.entry(row.pack).or_default().push(row);
     }
-    let doubted = store.suspect_keys();
+    let suspect_keys = store.suspect_keys();
     let mut tables = stream::iter(by_pack)
         .map(|(pack, rows)| {
-            let known = doubted.contains(&store.pack(pack.name));
+            let known = suspect_keys.contains(&store.pack(pack.name));
             async move {
                 // Keep a suspect pack's rows: readers still try it, and it may return.
                 let table = if known { Table::Suspect } else { table(store, &pack).await? };
@@ -235,9 +235,9 @@ async fn compare(
                 }
             }
             Table::Suspect => {}
-            Table::Bad { doubt, reason } => {
+            Table::Bad { suspect, reason } => {
                 tracing::warn!(%key, %client, reason, "a pack is suspect");
-                lost.insert(pack.name, doubt);
+                lost.insert(pack.name, suspect);
                 // The client's limit of suspect objects is exceeded, so skip the rest.
                 if lost.len() > limits::SUSPECTS_OWN_MAX {
                     return Ok(Some(Vec::new()));

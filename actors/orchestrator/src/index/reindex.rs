@@ -14,8 +14,9 @@ use protocol::{
 };
 
 use super::{
-    promote, repair,
+    repair,
     run_writer::RunWriter,
+    share_packs,
     store::{Location, Publisher, Read, unanswered, with_retries},
 };
 use crate::context::Context;
@@ -86,7 +87,7 @@ pub async fn index_packs(publisher: &Publisher, mut packs: Vec<(ObjectName, u64)
         match read {
             Ok(Ok(more)) => rows.extend(more),
             // Anybody can store junk, so it takes only a part of the room that there is for suspect objects.
-            Ok(Err(doubt)) => damaged.extend((damaged.len() < limits::SUSPECTS_OWN_MAX).then_some(doubt)),
+            Ok(Err(suspect)) => damaged.extend((damaged.len() < limits::SUSPECTS_OWN_MAX).then_some(suspect)),
             Err(failure) if failure.code == Code::Invalid => {
                 tracing::warn!(%failure, "leaving a pack out of the index")
             }
@@ -110,7 +111,7 @@ async fn locations(
 ) -> Result<Result<Vec<Location>, Suspect>, Failure> {
     match trust {
         Trust::Trusting => repair::locations(publisher, publisher.pack(name), len).await,
-        Trust::Untrusting => Ok(promote::locations(publisher, name).await?.map_err(|(doubt, _)| doubt)),
+        Trust::Untrusting => Ok(share_packs::locations(publisher, name).await?.map_err(|(suspect, _)| suspect)),
     }
 }
 

@@ -29,7 +29,7 @@ const TABLES_IN_FLIGHT: usize = 3;
 
 /// Reindexes the packs of these leases, or of the first few if they are large. Defers leases with unreadable packs, and
 /// marks damaged packs as suspect up to the client's limit.
-pub async fn mend(
+pub async fn repair(
     publisher: &Publisher,
     scope: Option<ClientId>,
     lost: Vec<(ClientId, LeaseId)>,
@@ -51,12 +51,12 @@ pub async fn mend(
         }
     }
     let mut rows = Vec::new();
-    let mut mends = Vec::new();
+    let mut repairs = Vec::new();
     for (client, lease) in lost {
         match index(publisher, scope, packs.remove(&lease).unwrap_or_default()).await {
             Ok((more, damaged)) => {
                 rows.extend(more);
-                let names: Vec<ObjectName> = damaged.iter().map(|doubt| doubt.key.name).collect();
+                let names: Vec<ObjectName> = damaged.iter().map(|suspect| suspect.key.name).collect();
                 if charged.charge(&publisher.eldest(&client), &names) {
                     publisher.mark_suspect(&damaged).await?;
                 } else {
@@ -71,13 +71,13 @@ pub async fn mend(
                 }
             }
         }
-        mends.push((client, lease));
+        repairs.push((client, lease));
         round.begin();
         if rows.len() >= limits::SEGMENT_ROWS_MAX {
             break;
         }
     }
-    if mends.is_empty() { Ok(()) } else { publish(publisher, scope, rows, mends).await }
+    if repairs.is_empty() { Ok(()) } else { publish(publisher, scope, rows, repairs).await }
 }
 
 /// Publishes rows, and records the leases that they repair.
@@ -85,7 +85,7 @@ async fn publish(
     publisher: &Publisher,
     scope: Option<ClientId>,
     mut rows: Vec<Location>,
-    mends: Vec<(ClientId, LeaseId)>,
+    repairs: Vec<(ClientId, LeaseId)>,
 ) -> Result<(), Failure> {
     rows.sort_unstable();
     let mut writer = RunWriter::new(publisher);
@@ -94,7 +94,7 @@ async fn publish(
     }
     let mut publication = publisher.publication(scope);
     publication.segments = writer.finish().await?;
-    publication.mends = mends;
+    publication.repairs = repairs;
     publisher.publish(publication).await
 }
 
@@ -113,7 +113,7 @@ async fn index(
         match attempts.take(read)? {
             Some(Ok(more)) => rows.extend(more),
             // One more than the client's limit shows that it is exceeded.
-            Some(Err(doubt)) if damaged.len() <= limits::SUSPECTS_OWN_MAX => damaged.push(doubt),
+            Some(Err(suspect)) if damaged.len() <= limits::SUSPECTS_OWN_MAX => damaged.push(suspect),
             Some(Err(_)) | None => {}
         }
         if rows.len() >= limits::SEGMENT_ROWS_MAX {
@@ -137,13 +137,13 @@ async fn unsaid(
     if store.is_damaged(&key) {
         return Ok(Ok(Vec::new()));
     }
-    let Some((doubt, reason)) = store.judge(key).await? else {
+    let Some((suspect, reason)) = store.judge(key).await? else {
         return Err(Failure::invalid(format!(
             "{key} matches its hash, but its table of contents cannot be read: {error}"
         )));
     };
     tracing::warn!(%key, reason, "cannot read a pack's table of contents");
-    Ok(Err(doubt))
+    Ok(Err(suspect))
 }
 
 /// Returns a pack's rows, or damage for the caller to record. A suspect pack has no rows; an unreadable one has none

@@ -59,9 +59,9 @@ impl<'a> RunWriter<'a> {
         }
         // Cap the locations per chunk against flooding. Count suspect ones separately, so they displace no sound one.
         let is_suspect = self.suspects.contains(&self.publisher.pack(location.pack.name));
-        let doubted = if is_suspect { &mut self.homes_suspect } else { &mut self.homes_sound };
-        if *doubted < 4 * limits::CHUNK_HOMES_MAX {
-            *doubted += 1;
+        let suspect_set = if is_suspect { &mut self.homes_suspect } else { &mut self.homes_sound };
+        if *suspect_set < 4 * limits::CHUNK_HOMES_MAX {
+            *suspect_set += 1;
             self.homes.push(location);
         }
         Ok(())
@@ -77,9 +77,9 @@ impl<'a> RunWriter<'a> {
     }
 
     fn close_chunk(&mut self) {
-        let doubted = &self.suspects;
+        let suspect_set = &self.suspects;
         let store = &self.publisher.store;
-        self.homes.sort_unstable_by_key(|location| (doubted.contains(&store.pack(location.pack.name)), *location));
+        self.homes.sort_unstable_by_key(|location| (suspect_set.contains(&store.pack(location.pack.name)), *location));
         self.homes.dedup_by_key(|location| location.pack.name);
         self.homes.truncate(limits::CHUNK_HOMES_MAX);
         self.rows.append(&mut self.homes);

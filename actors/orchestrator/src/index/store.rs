@@ -82,7 +82,7 @@ pub enum Read {
     /// Its bytes match the hash in its name.
     Sound(Bytes),
     /// It is missing, or damaged.
-    Bad { doubt: Suspect, reason: String },
+    Bad { suspect: Suspect, reason: String },
 }
 
 impl DomainStore {
@@ -131,9 +131,9 @@ impl DomainStore {
     /// The error for a published segment that could not be read. If it is damaged, it is suspect from now on.
     pub async fn unreadable_segment(&self, name: ObjectName) -> Failure {
         let judged = async {
-            let doubts: Vec<Suspect> =
-                self.judge(self.segment(name)).await?.into_iter().map(|(doubt, _)| doubt).collect();
-            self.mark_suspect(&doubts).await
+            let suspects: Vec<Suspect> =
+                self.judge(self.segment(name)).await?.into_iter().map(|(suspect, _)| suspect).collect();
+            self.mark_suspect(&suspects).await
         };
         judged.await.err().unwrap_or_else(|| Failure::retry(format!("{} cannot be read", self.segment(name))))
     }
@@ -167,7 +167,7 @@ impl DomainStore {
 
     /// The keys of the suspect objects.
     pub fn suspect_keys(&self) -> BTreeSet<ObjectKey> {
-        self.suspects().into_iter().map(|doubt| doubt.key).collect()
+        self.suspects().into_iter().map(|suspect| suspect.key).collect()
     }
 
     /// Whether everything that members of the domain have stored is published.
@@ -225,14 +225,14 @@ impl DomainStore {
                 bytes
             }
             Err(StoreError::NotFound { .. }) => {
-                let doubt = Suspect { key, is_missing: true };
-                return Ok(Read::Bad { doubt, reason: "it is not in the storage".into() });
+                let suspect = Suspect { key, is_missing: true };
+                return Ok(Read::Bad { suspect, reason: "it is not in the storage".into() });
             }
             // Report a permanently unreadable object as bad.
             Err(error) => {
                 let judged = self.judge(key).await?;
                 return judged
-                    .map_or_else(|| Err(unanswered(&error)), |(doubt, reason)| Ok(Read::Bad { doubt, reason }));
+                    .map_or_else(|| Err(unanswered(&error)), |(suspect, reason)| Ok(Read::Bad { suspect, reason }));
             }
         };
         let hashed = bytes.clone();
@@ -241,7 +241,7 @@ impl DomainStore {
             Ok(Read::Sound(bytes))
         } else {
             Ok(Read::Bad {
-                doubt: Suspect { key, is_missing: false },
+                suspect: Suspect { key, is_missing: false },
                 reason: "its content does not match the hash in its name".into(),
             })
         }
@@ -259,9 +259,9 @@ impl DomainStore {
         }
         let hangs = self.env.clock.monotonic().saturating_sub(began) > HANGS;
         let judged = if self.is_damaged(&key) { None } else { Some(self.judge(key).await?) };
-        if let Some(Some((doubt, reason))) = &judged {
+        if let Some(Some((suspect, reason))) = &judged {
             tracing::warn!(%key, reason, "an object is suspect");
-            self.mark_suspect(&[*doubt]).await?;
+            self.mark_suspect(&[*suspect]).await?;
         }
         let is_sound = matches!(judged, Some(None));
         // Retry: the error may have been transient, or the damage may lie outside this range.
@@ -297,7 +297,7 @@ impl DomainStore {
     pub async fn judge(&self, key: ObjectKey) -> Result<Option<(Suspect, String)>, Failure> {
         match self.scrub(key).await {
             Verdict::Sound => Ok(None),
-            Verdict::Bad { doubt, reason } => Ok(Some((doubt, reason))),
+            Verdict::Bad { suspect, reason } => Ok(Some((suspect, reason))),
             Verdict::Unknown { reason, .. } => Err(Failure::retry(reason)),
         }
     }
@@ -353,7 +353,7 @@ impl Publisher {
             segments: Vec::new(),
             covers_own: Vec::new(),
             covers: Vec::new(),
-            mends: Vec::new(),
+            repairs: Vec::new(),
         }
     }
 

@@ -17,7 +17,7 @@ pub enum Table {
     /// These are its chunks, by their offset.
     Rows(Vec<Row>),
     /// The pack is missing, damaged or false: this node has seen it.
-    Bad { doubt: Suspect, reason: String },
+    Bad { suspect: Suspect, reason: String },
     /// The pack was already suspect.
     Suspect,
     /// The pack is sound, but it is not what the segment says of it.
@@ -36,7 +36,7 @@ pub async fn table(store: &DomainStore, pack: &PackRow) -> Result<Table, Failure
         // Report a permanently unreadable pack as bad.
         Err(error) => {
             return match store.judge(store.pack(pack.name)).await? {
-                Some((doubt, reason)) => Ok(Table::Bad { doubt, reason }),
+                Some((suspect, reason)) => Ok(Table::Bad { suspect, reason }),
                 None => Err(unanswered(&error)),
             };
         }
@@ -44,8 +44,8 @@ pub async fn table(store: &DomainStore, pack: &PackRow) -> Result<Table, Failure
     if let Ok(rows) = pack::open_tail(&store.index, &tail, len, &pack.tail) {
         return Ok(Table::Rows(rows));
     }
-    if let Some((doubt, reason)) = store.judge(store.pack(pack.name)).await? {
-        return Ok(Table::Bad { doubt, reason });
+    if let Some((suspect, reason)) = store.judge(store.pack(pack.name)).await? {
+        return Ok(Table::Bad { suspect, reason });
     }
     // The first read may have been corrupted in transit.
     let tail = store.objects.get_range(&store.pack(pack.name).to_string(), pack.tail_range()).await;

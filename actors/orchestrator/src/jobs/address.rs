@@ -54,12 +54,12 @@ struct Work {
 impl Work {
     async fn round(&mut self) -> Result<(), Failure> {
         self.alone = if self.context.peers.is_alone() { self.alone.saturating_add(1) } else { 0 };
-        let looks = self.alone >= ROUNDS_ALONE
+        let should_search = self.alone >= ROUNDS_ALONE
             && (self.alone < ROUNDS_BETWEEN_LOOKUPS || self.alone.is_multiple_of(ROUNDS_BETWEEN_LOOKUPS));
-        let own = if looks { self.own_address().await } else { None };
+        let own = if should_search { self.own_address().await } else { None };
         announce_address(&self.context, own.as_deref()).await?;
         self.store_address().await;
-        if looks {
+        if should_search {
             self.read_peer_addresses().await?;
         }
         Ok(())

@@ -108,13 +108,13 @@ impl Work {
                 .reuse(|reuse| (reuse.pruning().batch().map(|batch| (batch.id, batch.phase)), reuse.pruning().totals()))
         };
         let batch_before = batch();
-        let looker = MissingChunkFinder::new(&store, *client, keepers);
+        let finder = MissingChunkFinder::new(&store, *client, keepers);
         let mut whole = match &base {
             Some(base) => self.nodes(&store, base).await?.unwrap_or_default(),
             None => Vec::new(),
         };
         for snapshot in &fresh {
-            match self.missing(&store, &looker, snapshot, &whole).await? {
+            match self.missing(&store, &finder, snapshot, &whole).await? {
                 (None, nodes) => whole = nodes,
                 (Some(missing), _) => found.lacking.push(lacking(snapshot, missing, is_settled)),
             }
@@ -127,7 +127,7 @@ impl Work {
         let mut whole_again = 0;
         let mut lack = 0;
         for snapshot in &again {
-            let (missing, _) = self.missing(&store, &looker, snapshot, &whole).await?;
+            let (missing, _) = self.missing(&store, &finder, snapshot, &whole).await?;
             found.lacking.retain(|lacking| lacking.snapshot != snapshot.id);
             match missing {
                 None => whole_again += 1,
@@ -169,14 +169,14 @@ impl Work {
     async fn missing(
         &self,
         store: &DomainStore,
-        looker: &MissingChunkFinder<'_>,
+        finder: &MissingChunkFinder<'_>,
         snapshot: &SnapshotRecord,
         whole: &[ChunkId],
     ) -> Result<(Option<Missing>, Vec<ChunkId>), Failure> {
         let Some(nodes) = self.nodes(store, snapshot).await? else {
             return Ok((Some(Missing { chunks: 1, never_stored: false }), Vec::new()));
         };
-        let missing = looker.missing(&nodes, whole).await?;
+        let missing = finder.missing(&nodes, whole).await?;
         Ok(((missing.chunks > 0).then_some(missing), nodes))
     }
 

@@ -58,7 +58,7 @@ async fn check(context: &Context) {
     let inspection = status::inspect(context);
     let active = Some(context.log.ledger().read().cluster_version());
     let versions = wire::SupportedVersions { levels: context.cluster_versions, active, statement: None };
-    let (statuses, inspections, speeches, examinations) = tokio::join!(
+    let (statuses, inspections, supported_versions, examinations) = tokio::join!(
         ask_each(context, &roster, wire::Status {}, &own),
         ask_each(context, &roster, wire::Inspect {}, &inspection),
         ask_each(context, &roster, wire::GetVersions {}, &versions),
@@ -72,18 +72,18 @@ async fn check(context: &Context) {
         }
     }
     let view = ClusterView::new(&record, keyset, &nodes, own.voters.iter().copied().collect());
-    let answers = Answers { inspections, speeches, examinations };
+    let answers = Answers { inspections, supported_versions, examinations };
     let wording = Wording { how_to_free_space: env::store::HOW_TO_FREE_SPACE, ..Wording::ALERT };
     // This node's clock is among those in the view, so it needs no check as the caller's.
-    let mut findings = cluster_health::check(&view, &answers, time::reference_clock(&view, own.clock), &wording);
+    let mut issues = cluster_health::check(&view, &answers, time::reference_clock(&view, own.clock), &wording);
     {
         let records = context.records.set().read();
         let storages: Vec<_> = records.storages().cloned().collect();
         let domains: Vec<_> = records.domains().filter(|domain| !domain.is_removed()).cloned().collect();
-        findings.check_configuration(&storages, &domains);
+        issues.check_configuration(&storages, &domains);
     }
     let now = context.env.clock.monotonic();
-    context.health.findings.write(|known| known.update(&findings, &keyset.name, now));
+    context.health.issues.write(|known| known.update(&issues, &keyset.name, now));
 }
 
 /// The answer of each orchestrator, in the order of the roster. This node's answer is `own`.

@@ -3,11 +3,11 @@
 pub mod address;
 pub mod alerts;
 pub mod attest;
-pub mod audit;
 pub mod background;
 pub mod copies;
 pub mod enrollment_secrets;
 pub mod health;
+pub mod integrity_check;
 pub mod ledger_backup;
 pub mod lifecycle;
 pub mod prune;

@@ -45,8 +45,8 @@ pub async fn follow_roster(context: &Context) -> Result<(), Failure> {
 /// The nodes of the roster that respond and support the cluster version, including this one.
 async fn answering(context: &Context) -> BTreeSet<NodeId> {
     let level = context.log.ledger().read().cluster_version();
-    let speeches = peer_versions(context).await;
-    let fit = speeches.iter().filter(|(_, speech)| speech.levels.speaks(level));
+    let supported_versions = peer_versions(context).await;
+    let fit = supported_versions.iter().filter(|(_, supported)| supported.levels.speaks(level));
     fit.map(|(node, _)| *node).chain([context.me]).collect()
 }
 
@@ -54,7 +54,7 @@ async fn answering(context: &Context) -> BTreeSet<NodeId> {
 async fn peer_versions(context: &Context) -> Vec<(NodeId, wire::SupportedVersions)> {
     let calls = context.peers.others().into_iter().map(|other| async move {
         let answer = context.peers.call(other.id(), wire::GetVersions {}, PASS_ON_TIMEOUT).await;
-        answer.ok().map(|speech| (other.id(), speech))
+        answer.ok().map(|supported| (other.id(), supported))
     });
     futures_util::future::join_all(calls).await.into_iter().flatten().collect()
 }
@@ -77,10 +77,10 @@ async fn raise_once(context: &Context) -> Result<(), Failure> {
     if !context.cluster_versions.speaks(level) || !context.log.follows(&roster) {
         return Ok(());
     }
-    let speeches = peer_versions(context).await;
-    let speaking = speeches.into_iter().filter(|(_, speech)| speech.levels.speaks(level));
+    let supported_versions = peer_versions(context).await;
+    let speaking = supported_versions.into_iter().filter(|(_, supported)| supported.levels.speaks(level));
     let mut statements: BTreeMap<NodeId, Signed> =
-        speaking.filter_map(|(node, speech)| Some((node, speech.statement?))).collect();
+        speaking.filter_map(|(node, supported)| Some((node, supported.statement?))).collect();
     statements.insert(context.me, context.statement.clone());
     let is_missing = |node: &NodeId| !statements.contains_key(node);
     if roster.values().any(is_missing) {
@@ -106,8 +106,8 @@ pub async fn ask_for_keyset(context: &Context) -> Result<(), Failure> {
     });
     let shown: Vec<_> = futures_util::future::join_all(asked).await.into_iter().flatten().collect();
     let late = shown.iter().filter(|(_, shown)| shown.version() < own.version());
-    let told = late.map(|(node, _)| context.peers.call(*node, adopt(), PASS_ON_TIMEOUT));
-    futures_util::future::join_all(told).await;
+    let submitted = late.map(|(node, _)| context.peers.call(*node, adopt(), PASS_ON_TIMEOUT));
+    futures_util::future::join_all(submitted).await;
     let newer: Vec<Record> =
         shown.into_iter().map(|(_, shown)| shown).filter(|shown| shown.version() > own.version()).collect();
     if newer.is_empty() { Ok(()) } else { context.records.insert(newer).await }

@@ -1,6 +1,6 @@
 //! Measures a storage that archives its packs on purpose. The index stands in for the tables that cannot be read.
 //!
-//! Invariant: the result serves only for figures. Such a storage is neither pruned nor audited for missing data.
+//! Invariant: the result serves only for figures. Such a storage is neither pruned nor checked for missing data.
 
 use std::{collections::BTreeMap, ops::Range};
 

@@ -185,14 +185,14 @@ fn roots(context: &Context, store: &DomainStore, preview: Option<PruneOptions>) 
 
 /// Notes for each pack how the index names it, and whether a backup may still use it.
 async fn classify(store: &DomainStore, input: &MarkInput, mark: &Mark) -> Result<(), Failure> {
-    let doubted = store.suspect_keys();
+    let suspect_keys = store.suspect_keys();
     let withdrawn = store.reuse(|reuse| reuse.pruning().withdrawn()).unwrap_or_default();
     let horizon = input.horizon;
     let pending = input.pending.clone();
     let domain = store.domain;
     mark.update_all(move |name, pack| {
         pack.is_pending = name.lease >= horizon || pending.contains(&name.lease);
-        pack.is_suspect = doubted.contains(&ObjectPrefix::Pack(domain).object(name));
+        pack.is_suspect = suspect_keys.contains(&ObjectPrefix::Pack(domain).object(name));
     })
     .await?;
     let segments: Vec<(ObjectName, Option<Indexed>)> = store

@@ -146,9 +146,9 @@ impl Run<'_> {
         let segments = store.published(|scope| scope.is_none());
         let (found, _) = seek(store, segments, &ids, &Heads::default()).await?;
         let withdrawn = self.reuse(|reuse| reuse.pruning().withdrawn());
-        let doubted = store.suspect_keys();
+        let suspect_keys = store.suspect_keys();
         let mut names: BTreeSet<ObjectName> = found.iter().map(|location| location.pack.name).collect();
-        names.retain(|name| !withdrawn.contains(name) && !doubted.contains(&store.pack(*name)));
+        names.retain(|name| !withdrawn.contains(name) && !suspect_keys.contains(&store.pack(*name)));
         let mut packs = mark.select_named(names.into_iter().collect(), Selection::Nothing).await?;
         self.retain_confirmed(&mut packs).await?;
         let mut homes: BTreeMap<ChunkId, Vec<Home>> = ids.into_iter().map(|id| (id, Vec::new())).collect();
@@ -166,9 +166,9 @@ impl Run<'_> {
         let bad: BTreeSet<ObjectName> =
             unread.iter().filter_map(|id| homes.get(id)).flatten().map(|home| home.pack.name).collect();
         for name in bad {
-            if let Some((doubt, reason)) = store.judge(store.pack(name)).await? {
-                tracing::warn!(key = %doubt.key, reason, "a copy of needed data is damaged; marking it as suspect");
-                store.mark_suspect(&[doubt]).await?;
+            if let Some((suspect, reason)) = store.judge(store.pack(name)).await? {
+                tracing::warn!(key = %suspect.key, reason, "a copy of needed data is damaged; marking it as suspect");
+                store.mark_suspect(&[suspect]).await?;
             }
         }
         Ok(unread)

@@ -147,9 +147,9 @@ impl Run<'_> {
                 }
                 Ok(chunks)
             }
-            Read::Bad { doubt, reason } => {
-                tracing::warn!(key = %doubt.key, reason, "cannot repack a pack; marking it as suspect");
-                store.mark_suspect(&[doubt]).await.map(|()| None)
+            Read::Bad { suspect, reason } => {
+                tracing::warn!(key = %suspect.key, reason, "cannot repack a pack; marking it as suspect");
+                store.mark_suspect(&[suspect]).await.map(|()| None)
             }
         }
     }

@@ -36,9 +36,9 @@ pub async fn submit(context: &Context, naming: &tokio::sync::Mutex<()>, call: wi
     drop(turn);
     context.acts.note(acts);
     // The next request may go to any orchestrator, so push to all reachable ones first. The others pull later.
-    let (told, ()) =
+    let (response, ()) =
         tokio::join!(context.peers.broadcast(push), context.acts.try_flush(&context.log, context.records.set()));
-    let kept = told.len() + 1;
+    let kept = response.len() + 1;
     // The next keyset is made from this one, so it must not be lost with one disk.
     let voters = context.log.status().voters.len();
     if keyset && kept <= voters / 2 {

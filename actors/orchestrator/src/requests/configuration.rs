@@ -23,11 +23,11 @@ const MARGIN: Duration = Duration::from_secs(5);
 pub fn configure(context: &Context, caller: &Caller<'_>) -> Result<Vec<SignedRecord>, Failure> {
     let client = caller.reads_as()?;
     let domain = domain_of(context, &client)?;
-    let mut told = configurations::configuration(&domain, &context.records.set().read()).ok_or_else(not_here_yet)?;
+    let mut to_send = configurations::configuration(&domain, &context.records.set().read()).ok_or_else(not_here_yet)?;
     let is_member = caller.standing.client().is_some();
     if is_member {
         match of_member(context, &client) {
-            Ok(own) => return Ok([told, own].concat()),
+            Ok(own) => return Ok([to_send, own].concat()),
             Err(failure) => {
                 tracing::debug!(%failure, "sending a client only the configuration for restores, without a policy")
             }
@@ -37,8 +37,8 @@ pub fn configure(context: &Context, caller: &Caller<'_>) -> Result<Vec<SignedRec
     let ledger = context.log.ledger().read();
     // The index lets a member detect a missing policy.
     let subjects = configurations::storages(&domain, &records, &ledger).chain(is_member.then_some(Subject::Policies));
-    told.extend(subjects.filter_map(|subject| records.winner(&subject)).map(|record| record.signed().clone()));
-    Ok(told)
+    to_send.extend(subjects.filter_map(|subject| records.winner(&subject)).map(|record| record.signed().clone()));
+    Ok(to_send)
 }
 
 /// Waits for another configuration than the caller has.
@@ -57,10 +57,10 @@ pub async fn watch(
     let news = async {
         loop {
             let newest = common.borrow_and_update().clone();
-            let told =
+            let to_send =
                 newest.zip(of_member(context, &client).ok()).map(|(common, own)| [&common.records[..], &own].concat());
-            if let Some(told) = told.filter(|told| wire::Watch::edition(told) != call.seen) {
-                return Ok(told);
+            if let Some(to_send) = to_send.filter(|to_send| wire::Watch::edition(to_send) != call.seen) {
+                return Ok(to_send);
             }
             let changed = tokio::select! {
                 changed = common.changed() => changed,

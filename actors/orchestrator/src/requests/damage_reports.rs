@@ -63,25 +63,25 @@ impl Default for ReportScrubs {
 /// Checks the storage for missing objects, and summarizes the suspect ones. Later calls reuse earlier results.
 pub async fn check_storage(
     context: &Context,
-    looks: &ReportScrubs,
+    scrubs: &ReportScrubs,
     caller: &Caller<'_>,
     repository: RepositoryId,
 ) -> Result<wire::SuspectSummary, Failure> {
     let client = caller.client()?;
     check_repository(context, &client, &repository)?;
-    let prefetch = Box::pin(async { Ok(looks.prefetcher.run(context, repository, client).await) });
+    let prefetch = Box::pin(async { Ok(scrubs.prefetcher.run(context, repository, client).await) });
     let ((), early) = try_join(inventory::require_marker(context, &repository), prefetch).await?;
     context.log.sync().await?;
     let domain = context.log.ledger().read().enrollment(&client).map(|enrollment| enrollment.domain);
     let domain = domain.ok_or_else(not_here_yet)?;
     let place = (repository, domain);
-    let shared = looks.checks.turn(place, None);
-    let own = looks.checks.turn(place, Some(client));
+    let shared = scrubs.checks.turn(place, None);
+    let own = scrubs.checks.turn(place, Some(client));
     let checking = context.clone();
-    let charged = looks.charged.clone();
+    let charged = scrubs.charged.clone();
     let (answer, answered) = oneshot::channel();
     let asked = context.env.clock.monotonic();
-    looks.tasks.spawn(async move {
+    scrubs.tasks.spawn(async move {
         let mut compared = shared.lock_owned().await;
         if answer.is_closed() {
             return;
@@ -121,7 +121,7 @@ pub async fn get_view(context: &Context, caller: &Caller<'_>, call: &wire::GetVi
 /// Scrubs the objects that a client reports, and returns those confirmed as bad.
 pub async fn report(
     context: &Context,
-    looks: &ReportScrubs,
+    scrubs: &ReportScrubs,
     caller: &Caller<'_>,
     call: wire::Report,
 ) -> Result<Vec<ObjectKey>, Failure> {
@@ -132,25 +132,25 @@ pub async fn report(
     let domain = context.log.ledger().read().enrollment(&client).map(|enrollment| enrollment.domain);
     let place = (call.repository, domain.ok_or_else(not_here_yet)?);
     // One at a time for each client, so that a noisy one leaves others their turn.
-    let turn = looks.clients.begin(client)?;
-    let turns = looks.turns.clone();
-    let charged = looks.charged.clone();
-    let checks = looks.checks.clone();
-    let look =
-        ReportScrub { context: context.clone(), client, place, turns, charged, waiting: looks.unsettled.clone() };
+    let turn = scrubs.clients.begin(client)?;
+    let turns = scrubs.turns.clone();
+    let charged = scrubs.charged.clone();
+    let checks = scrubs.checks.clone();
+    let scrub =
+        ReportScrub { context: context.clone(), client, place, turns, charged, waiting: scrubs.unsettled.clone() };
     let (answer, answered) = oneshot::channel();
-    looks.tasks.spawn(async move {
-        let mut found = look.at(&call.objects).await;
+    scrubs.tasks.spawn(async move {
+        let mut found = scrub.at(&call.objects).await;
         drop(turn);
         let unsettled = found.as_mut().map(|found| std::mem::take(&mut found.unsettled)).unwrap_or_default();
-        let decided = look.mark_suspect(found).await;
+        let decided = scrub.mark_suspect(found).await;
         let more_missing = decided.as_ref().is_ok_and(|(_, more_missing)| *more_missing);
         let _ = answer.send(decided.map(|(bad, _)| bad));
         if more_missing {
-            checks.compare(&look.context, place).await;
+            checks.compare(&scrub.context, place).await;
         }
-        if look.again(unsettled).await {
-            checks.compare(&look.context, place).await;
+        if scrub.again(unsettled).await {
+            checks.compare(&scrub.context, place).await;
         }
     });
     answered.await.map_err(|_| Failure::retry("this orchestrator is shutting down"))?
@@ -194,9 +194,9 @@ impl ReportScrub {
                 Verdict::Sound => {
                     tracing::info!(%key, client = client.short(), "an object that was reported as damaged is intact")
                 }
-                Verdict::Bad { doubt, reason } => {
+                Verdict::Bad { suspect, reason } => {
                     tracing::warn!(%key, reason, client = client.short(), "an object is suspect");
-                    found.suspects.push(doubt);
+                    found.suspects.push(suspect);
                 }
                 Verdict::Unknown { reason, again } => {
                     tracing::warn!(%key, reason, "cannot check an object");
@@ -212,17 +212,17 @@ impl ReportScrub {
 
     /// Marks the findings as suspect. Returns the bad objects, and whether packs or segments are newly missing.
     async fn mark_suspect(&self, found: Result<Found, Failure>) -> Result<(Vec<ObjectKey>, bool), Failure> {
-        let Found { suspects: doubts, known, .. } = found?;
-        let bad = doubts.iter().map(|doubt| doubt.key).chain(known).collect();
-        if doubts.is_empty() {
+        let Found { suspects, known, .. } = found?;
+        let bad = suspects.iter().map(|suspect| suspect.key).chain(known).collect();
+        if suspects.is_empty() {
             return Ok((bad, false));
         }
         let is_shared = |key: &ObjectKey| matches!(key.place, ObjectPrefix::Pack(_) | ObjectPrefix::Index(_));
-        let is_missing = doubts.iter().any(|doubt| doubt.is_missing && is_shared(&doubt.key));
+        let is_missing = suspects.iter().any(|suspect| suspect.is_missing && is_shared(&suspect.key));
         let log = &self.context.log;
         let (repository, domain) = self.place;
         let epoch = log.ledger().read().reuse(&repository, &domain).map_or(0, |reuse| reuse.epoch());
-        match log.propose(Command::MarkSuspect { repository, domain, objects: doubts }).await? {
+        match log.propose(Command::MarkSuspect { repository, domain, objects: suspects }).await? {
             Applied::SuspectMarked(now) => Ok((bad, is_missing && now > epoch)),
             other => Err(unexpected(&other)),
         }

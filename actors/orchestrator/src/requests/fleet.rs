@@ -164,11 +164,11 @@ pub async fn test_alert(context: &Context, call: &wire::TestAlert) -> Result<(),
         (channel, records.keyset().map(|(_, keyset)| keyset.name.clone()).unwrap_or_default(), me.unwrap_or_default())
     };
     let text = "This is a test alert, sent on request to check that alerts are delivered.".into();
-    let concern =
+    let issue =
         HealthIssue { kind: "test".into(), severity: Severity::Info, text, advice: "No action is needed.".into() };
-    let condition = Condition { client: None, about: me, tags: Vec::new(), notify: Vec::new(), concern };
+    let condition = Condition { client: None, about: me, tags: Vec::new(), notify: Vec::new(), issue };
     let since = context.now();
-    let alert = Alert { condition, entry: since.0, since, over: None, told: Vec::new() };
+    let alert = Alert { condition, entry: since.0, since, over: None, notified: Vec::new() };
     let id = alert.id();
     let is_heartbeat = matches!(channel, Channel::Heartbeat { .. });
     let notice = Notice { id, cluster, alerts: if is_heartbeat { Vec::new() } else { vec![alert] } };

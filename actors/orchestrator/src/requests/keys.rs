@@ -68,13 +68,13 @@ pub async fn find_client(
              {WITHOUT}"
         ))
     })?;
-    let mut told = configurations::configuration(domain, &records).ok_or_else(not_here_yet)?;
-    told.extend(records.winner(&Subject::MemberSecrets(*client)).map(|record| record.signed().clone()));
+    let mut to_send = configurations::configuration(domain, &records).ok_or_else(not_here_yet)?;
+    to_send.extend(records.winner(&Subject::MemberSecrets(*client)).map(|record| record.signed().clone()));
     let copies = ledger.copies(client).filter(|copy| !records.client_revoked(&copy.client));
     Ok(wire::Predecessor {
         status: client_status(&records, &ledger, enrollment, false),
         ring,
-        records: told,
+        records: to_send,
         machine: ledger.last_machine(client).cloned(),
         copies: copies.map(|copy| (copy.client, copy.name.clone())).collect(),
         more: Default::default(),

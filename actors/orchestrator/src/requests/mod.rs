@@ -158,7 +158,9 @@ impl Requests {
             Request::ListAlerts(call) => fleet::list_alerts(context, &call).await.map(Reply::Alerts),
             Request::TestAlert(call) => fleet::test_alert(context, &call).await.map(Reply::Tested),
             Request::ReviewSnapshots(call) => retention::review(context, call).await.map(Reply::ReviewedSnapshots),
-            Request::MarkSnapshots(call) => retention::mark(context, &caller, call).await.map(Reply::MarkedSnapshots),
+            Request::MarkSnapshots(call) => {
+                retention::change_disposition(context, &caller, call).await.map(Reply::MarkedSnapshots)
+            }
             Request::OrderPrune(call) => retention::order_prune(context, call).await.map(Reply::OrderedPrune),
             Request::GetPruning(_) => retention::status(context).await.map(Reply::Pruning),
             Request::ListUsage(call) => retention::list_usage(context, &call).await.map(Reply::Usages),

@@ -41,7 +41,7 @@ pub async fn review(context: &Context, call: wire::ReviewSnapshots) -> Result<wi
         let mut record = SnapshotRecord { at: ledger.corrected(snapshot.at), ..snapshot.clone() };
         record.commit.segments.clear();
         let keep = reasons.get(&snapshot.id).map(|reasons| reasons.iter().map(ToString::to_string).collect());
-        wire::ReviewedSnapshot { record, mark: ledger.mark_of(snapshot), keep }
+        wire::ReviewedSnapshot { record, disposition: ledger.disposition_of(snapshot), keep }
     };
     let all = ledger.history(&call.client);
     let start =
@@ -59,7 +59,11 @@ pub async fn review(context: &Context, call: wire::ReviewSnapshots) -> Result<wi
 }
 
 /// Commits the caller's statement about snapshots.
-pub async fn mark(context: &Context, caller: &Caller<'_>, call: wire::MarkSnapshots) -> Result<(), Failure> {
+pub async fn change_disposition(
+    context: &Context,
+    caller: &Caller<'_>,
+    call: wire::MarkSnapshots,
+) -> Result<(), Failure> {
     let key = caller.incoming.caller;
     if call.statement.author != key {
         return Err(Failure::denied("a statement must be sent by the person who signed it"));

@@ -1,9 +1,9 @@
 //! Handlers that list snapshots and their missing chunks.
 
-use control::{Ledger, snapshots::HoldMarks};
+use control::{Ledger, snapshots::HoldFlags};
 use protocol::{
     failure::Failure,
-    replicated::{Applied, ClientAttest, Command, Mark, SnapshotRecord},
+    replicated::{Applied, ClientAttest, Command, Disposition, SnapshotRecord},
     wire,
 };
 
@@ -25,7 +25,7 @@ pub async fn list_snapshots(
     context.log.sync().await?;
     let records = context.records.set().read();
     let ledger = context.log.ledger().read();
-    let holds = HoldMarks::of(&records, &ledger, &client);
+    let holds = HoldFlags::of(&records, &ledger, &client);
     let snapshots = if own.is_some() { ledger.readable_snapshots(&client) } else { ledger.history(&client) };
     let start = match call.after {
         None => 0,
@@ -39,13 +39,13 @@ pub async fn list_snapshots(
     };
     // The last snapshot of the previous page may have been forgotten since, so they are left out only now.
     let visible = snapshots.into_iter().skip(start).filter(|snapshot| !ledger.is_forgotten(snapshot));
-    Ok(wire::Page::of(visible.map(|snapshot| holds.mark(as_listed(&ledger, snapshot)))))
+    Ok(wire::Page::of(visible.map(|snapshot| holds.flag(as_listed(&ledger, snapshot)))))
 }
 
 /// A snapshot with its pin, and without possibly pruned segments, which a reader would mistake for damage.
 fn as_listed(ledger: &Ledger, snapshot: &SnapshotRecord) -> SnapshotRecord {
     let mut listed = snapshot.clone();
-    if ledger.mark_of(snapshot) == Some(Mark::Pinned) {
+    if ledger.disposition_of(snapshot) == Some(Disposition::Pinned) {
         listed.more.set(SnapshotRecord::PINNED, &());
     }
     let reuse = ledger.enrollment(&snapshot.client).and_then(|it| ledger.reuse(&snapshot.repository, &it.domain));

@@ -51,8 +51,8 @@ pub async fn recover(
     index: &Index,
 ) -> Result<Recovered, RepoError> {
     let view = &job.lease.view;
-    let doubted: BTreeSet<ObjectName> = view.doubted.iter().map(|doubted| doubted.name).collect();
-    let is_bad = |name: &ObjectName| doubted.contains(name) || context.damaged.has(name);
+    let suspects: BTreeSet<ObjectName> = view.suspects.iter().map(|suspect| suspect.name).collect();
+    let is_bad = |name: &ObjectName| suspects.contains(name) || context.damaged.has(name);
     let allowed = |left: &&StoredPack| view.left.contains(&left.pack.name.lease) && !is_bad(&left.pack.name);
     if let Some(barred) = needed.iter().find(|needed| !allowed(needed)) {
         return Err(lost(context, barred));

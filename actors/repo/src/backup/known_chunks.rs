@@ -79,13 +79,13 @@ impl KnownChunks {
         halves.iter().find_map(|half| half.get(key)).map(|found| found.0)
     }
 
-    pub fn insert(&self, reference: ChunkRef, doubtful: bool) {
+    pub fn insert(&self, reference: ChunkRef, is_suspect: bool) {
         let mut halves = self.halves.lock().unwrap_or_else(PoisonError::into_inner);
         let [newer, older] = &mut *halves;
         if newer.len() >= probe::limit(Limit::KnownChunks, limits::KNOWN_CHUNKS_MAX) / 2 {
             std::mem::swap(newer, older);
             newer.clear();
         }
-        newer.replace(ByKey(Known { reference, unconfirmed: doubtful }));
+        newer.replace(ByKey(Known { reference, unconfirmed: is_suspect }));
     }
 }

@@ -74,7 +74,7 @@ pub use self::{
     journal::{Journal, NoJournal, StoredPack},
     protected::ProtectedDirs,
     rules::Rules,
-    scan::{DryRunOutcome, Finding, FindingListener, dry_run},
+    scan::{DryRunEntry, DryRunListener, DryRunOutcome, dry_run},
     size_estimate::count,
     stream::Stream,
     tool_data::is_unnamed_snapshot,
@@ -461,7 +461,7 @@ fn holes(lease: &Lease, distrust: &DamagedObjects) -> Option<BTreeSet<ObjectName
 /// The objects that became suspect after the epoch `known`, plus those that this backup found damaged. `None` if an
 /// index segment is suspect, because the affected chunks are then unknown.
 fn holes_since(known: u64, lease: &Lease, distrust: &DamagedObjects) -> Option<BTreeSet<ObjectName>> {
-    let holes = lease.view.doubted.iter().filter(|doubted| doubted.epoch > known);
+    let holes = lease.view.suspects.iter().filter(|suspect| suspect.epoch > known);
     let found = distrust.keys().into_iter().map(|key| Some(key.name));
-    holes.map(|doubted| (!doubted.is_segment).then_some(doubted.name)).chain(found).collect()
+    holes.map(|suspect| (!suspect.is_segment).then_some(suspect.name)).chain(found).collect()
 }

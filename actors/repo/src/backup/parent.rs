@@ -64,32 +64,32 @@ impl Parents {
 
     /// Looks up a name, which must sort after all earlier ones.
     pub fn lookup(&mut self, name: &Blob) -> Before {
-        for (directory, looked) in self.directories.iter_mut().filter(|(_, looked)| looked.is_none()) {
-            *looked = Some(match directory.lookup(name) {
+        for (directory, loaded) in self.directories.iter_mut().filter(|(_, loaded)| loaded.is_none()) {
+            *loaded = Some(match directory.lookup(name) {
                 Lookup::Found(entry) => Some(*entry),
                 Lookup::Absent => None,
                 Lookup::Needs(branch) => return Before::Needs(branch),
             });
         }
-        Before::Found(self.directories.iter_mut().filter_map(|(_, looked)| looked.take().flatten()).collect())
+        Before::Found(self.directories.iter_mut().filter_map(|(_, loaded)| loaded.take().flatten()).collect())
     }
 
     /// Finds the first name after `passed` that has not been looked up yet.
     pub fn next_after(&mut self, passed: &Blob) -> Next {
-        for (directory, looked) in self.directories.iter_mut().filter(|(_, looked)| looked.is_none()) {
+        for (directory, loaded) in self.directories.iter_mut().filter(|(_, loaded)| loaded.is_none()) {
             if let Some(branch) = directory.skip_through(passed) {
                 return Next::Needs(branch);
             }
-            *looked = Some(None);
+            *loaded = Some(None);
         }
-        self.directories.iter_mut().for_each(|(_, looked)| *looked = None);
+        self.directories.iter_mut().for_each(|(_, loaded)| *loaded = None);
         let names = self.directories.iter_mut().filter_map(|(directory, _)| Some(&directory.entries.peek()?.name));
         names.min().cloned().map_or(Next::End, Next::Name)
     }
 
     /// Supplies the node that the last lookup requested, or `None` if it is unreadable.
     pub fn supply(&mut self, names: Option<Names>) {
-        if let Some((directory, _)) = self.directories.iter_mut().find(|(_, looked)| looked.is_none()) {
+        if let Some((directory, _)) = self.directories.iter_mut().find(|(_, loaded)| loaded.is_none()) {
             directory.supply(names);
         }
     }

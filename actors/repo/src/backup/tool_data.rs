@@ -64,11 +64,11 @@ pub fn exclusion(
 /// Whether a mount point below a source is in another tool's data, so that it needs no file system snapshot. Blocks.
 pub fn contains_mount(matcher: &Matcher, files: &dyn Files, source: &Path, mount: &Path) -> bool {
     // Other paths are not opened, because a mount on the way may hang.
-    let is_telling = |name: &str| {
+    let is_evidence = |name: &str| {
         [&SNAPSHOT_DIRECTORIES[..], &TIMESHIFT_DIRECTORIES, &DRIVERS].iter().any(|names| names.contains(&name))
             || CONTAINERD_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
     };
-    if !mount.iter().filter_map(OsStr::to_str).any(is_telling) {
+    if !mount.iter().filter_map(OsStr::to_str).any(is_evidence) {
         return false;
     }
     let is_excluded = |path: &Path| {

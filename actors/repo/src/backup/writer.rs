@@ -333,7 +333,7 @@ impl WriterState {
         let Some(assembled) = self.assembled.take() else { return Ok(()) };
         let Assembled { root, mut stats, not_stored, volumes, coverage, owners, held, mut problems, complete, .. } =
             assembled;
-        if self.job.lease.view.doubted.len() + limits::SUSPECTS_AT_ONCE > limits::SUSPECT_OBJECTS_MAX {
+        if self.job.lease.view.suspects.len() + limits::SUSPECTS_AT_ONCE > limits::SUSPECT_OBJECTS_MAX {
             problems.add(Path::new("/"), LOST_MORE);
             stats.problems += 1;
         }

@@ -56,14 +56,8 @@ pub struct Segments {
 impl Segments {
     /// The segments that a lease may reuse.
     pub fn of_view(view: &View) -> Self {
-        let doubted = view.doubted.iter().map(|doubted| doubted.name).collect();
-        Self {
-            own: view.own.clone(),
-            shared: view.shared.clone(),
-            suspects: doubted,
-            last_resort: false,
-            fallback_index: None,
-        }
+        let suspects = view.suspects.iter().map(|suspect| suspect.name).collect();
+        Self { own: view.own.clone(), shared: view.shared.clone(), suspects, last_resort: false, fallback_index: None }
     }
 
     /// Enables the fallbacks of a read-only job, which tries every possible copy.

@@ -70,9 +70,9 @@ impl Destination {
     /// Like `hold`, but also compares mode, group, length and mtime. An attacker could delete the file, have its inode
     /// number reused, and move the new file here.
     pub fn hold_found(&self, found: &Metadata) -> io::Result<Box<dyn Handle>> {
-        let looks = |is: &Metadata| (is.mode, is.gid, is.len, is.mtime);
+        let attributes_of = |is: &Metadata| (is.mode, is.gid, is.len, is.mtime);
         let held = self.hold(Identity::of(found))?;
-        if looks(&held.metadata()?) == looks(found) { Ok(held) } else { Err(replaced_error()) }
+        if attributes_of(&held.metadata()?) == attributes_of(found) { Ok(held) } else { Err(replaced_error()) }
     }
 
     /// Whether the existing entry has the `wanted` attributes.

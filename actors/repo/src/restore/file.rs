@@ -423,11 +423,11 @@ impl PartWriter {
             // The earlier partial copy may be more complete, or may have been edited.
             let _ = at.remove();
             let before = damaged.path.display();
-            let told = format!(
+            let message = format!(
                 "it cannot be restored completely, and the earlier partial copy {before} was kept; remove that \
                      copy to get a new one: {reason}"
             );
-            return self.problem(&placed.destination.path, told);
+            return self.problem(&placed.destination.path, message);
         }
         self.problem(
             &placed.destination.path,

@@ -229,9 +229,9 @@ impl RestoreOutcome {
         self.files + self.unchanged + self.kept + self.others == 0
     }
 
-    fn refused(&mut self, path: &Path, told: impl Into<String>, reason: io::ErrorKind) {
+    fn refused(&mut self, path: &Path, message: impl Into<String>, reason: io::ErrorKind) {
         self.no_room += u64::from(write_failures::is_full(reason));
-        self.problems.add(path, told);
+        self.problems.add(path, message);
     }
 
     /// Records a failure other than one to write file content. `what` is the prefix of the message.

@@ -311,13 +311,13 @@ impl Planner {
         }
         self.survey = Some(survey);
         if let Some(mut dry) = self.dry.take() {
-            let told = self.context.run(move || {
+            let reported = self.context.run(move || {
                 dry.report(&mut wave);
                 (dry, wave)
             });
-            let (dry, told) = told.await;
+            let (dry, reported) = reported.await;
             self.dry = Some(dry);
-            wave = told;
+            wave = reported;
         }
         let pieces = wave.parts.iter().flat_map(|placed| &placed.part.pieces);
         let needed = pieces.filter(|at| !at.same).filter_map(|at| match at.piece {

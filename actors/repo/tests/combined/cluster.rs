@@ -31,7 +31,7 @@ pub struct Cluster {
     pub segments: Vec<ObjectName>,
     /// Leases that ended without a commit since the last one.
     pub left: Vec<LeaseId>,
-    doubted: Vec<SuspectObject>,
+    suspects: Vec<SuspectObject>,
     /// The newest snapshot, forgotten or not, and its sequence number.
     newest: Option<(SnapshotId, u64)>,
     leases: u64,
@@ -45,12 +45,12 @@ impl Cluster {
 
     pub fn view(&self) -> View {
         View {
-            epoch: self.doubted.len() as u64,
+            epoch: self.suspects.len() as u64,
             index: self.leases,
             own: self.segments.clone(),
             shared: Vec::new(),
             left: self.left.clone(),
-            doubted: self.doubted.clone(),
+            suspects: self.suspects.clone(),
             more: Default::default(),
         }
     }
@@ -82,8 +82,8 @@ impl Cluster {
         self.left.clear();
     }
 
-    pub fn doubt(&mut self, name: ObjectName) {
-        self.doubted.push(SuspectObject { name, epoch: self.doubted.len() as u64 + 1, is_segment: false });
+    pub fn suspect(&mut self, name: ObjectName) {
+        self.suspects.push(SuspectObject { name, epoch: self.suspects.len() as u64 + 1, is_segment: false });
     }
 
     pub fn forget(&mut self, which: Index) {

@@ -177,7 +177,7 @@ impl Machine {
         self.world.objects.remove(&key.to_string());
         self.has_lost_pack = true;
         if !self.cluster.left.contains(&key.name.lease) {
-            self.cluster.doubt(key.name);
+            self.cluster.suspect(key.name);
         }
     }
 

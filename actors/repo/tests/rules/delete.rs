@@ -9,7 +9,7 @@ use std::{
 use env::files::Kind;
 use proptest::{collection::vec, prelude::*, sample::select};
 use repo::{
-    BackupJob, CancellationToken, DeletionOutcome, DeletionPlan, Finding, Overwrite, RepoError, RestoreJob, Rules,
+    BackupJob, CancellationToken, DeletionOutcome, DeletionPlan, DryRunEntry, Overwrite, RepoError, RestoreJob, Rules,
     Selection,
 };
 
@@ -303,9 +303,9 @@ async fn doomed(world: &World, path: &str) -> Option<BTreeSet<String>> {
 async fn dry_run(world: &World, rules: &Rules) -> BTreeSet<String> {
     let found = Arc::new(Mutex::new(BTreeSet::new()));
     let seen = found.clone();
-    let listener = Arc::new(move |finding: &Finding| {
-        if finding.excluded.is_none() && finding.path != Path::new("/src") {
-            seen.lock().unwrap().insert(relative(&finding.path));
+    let listener = Arc::new(move |entry: &DryRunEntry| {
+        if entry.excluded.is_none() && entry.path != Path::new("/src") {
+            seen.lock().unwrap().insert(relative(&entry.path));
         }
     });
     let context = world.context.clone();

@@ -234,10 +234,11 @@ async fn source_that_vanishes_when_opened_is_reported() {
     world.files.write("/src/f", "x");
     world.files.write("/src/nas/data/f", "away");
     world.files.remove_when_opened("/src/nas");
-    for (sources, told) in [(&["/src", "/src/nas"][..], "/src/nas"), (&["/src", "/src/nas/data"], "/src/nas/data")] {
+    for (sources, reported) in [(&["/src", "/src/nas"][..], "/src/nas"), (&["/src", "/src/nas/data"], "/src/nas/data")]
+    {
         let outcome = backup(&mut world, sources, Rules::default()).await;
         let named: Vec<_> = outcome.problems.named.iter().map(|problem| &*problem.path).collect();
-        assert_eq!((named, stored(&world).await), (vec![told], set(&["f"])), "{:?}", outcome.problems);
+        assert_eq!((named, stored(&world).await), (vec![reported], set(&["f"])), "{:?}", outcome.problems);
     }
 }
 

@@ -251,7 +251,7 @@ impl World {
                 own: self.segments().own,
                 shared: Vec::new(),
                 left: Vec::new(),
-                doubted: Vec::new(),
+                suspects: Vec::new(),
                 more: Default::default(),
             },
             parent: self.history.last().map(parent),

@@ -127,7 +127,7 @@ async fn previous_version_whose_chunks_are_lost_is_reported() {
     let mut job = world.job(&[HOME]);
     let name = data.parse::<ObjectKey>().unwrap().name;
     job.lease.view.epoch = 1;
-    job.lease.view.doubted = vec![SuspectObject { name, epoch: 1, is_segment: false }];
+    job.lease.view.suspects = vec![SuspectObject { name, epoch: 1, is_segment: false }];
     let outcome = world.try_backup(job).await.unwrap();
     assert_eq!((counts(&outcome), outcome.stats.files), ((0, 3), 0));
 }

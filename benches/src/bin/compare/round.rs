@@ -94,7 +94,7 @@ pub const COPY: &str = "cp -a";
 impl Round<'_> {
     /// Generates the corpus and measures every phase, passing each result to the callback. Truncates all files
     /// afterwards.
-    pub fn run(&self, told: &mut dyn FnMut(&Taken)) -> Result<Vec<Taken>, BenchError> {
+    pub fn run(&self, reported: &mut dyn FnMut(&Taken)) -> Result<Vec<Taken>, BenchError> {
         let source = self.work.join("source");
         let at_source = |error| BenchError::about("make the corpus", &source, &error);
         corpus::make(self.part, &source, self.seed, self.scale).map_err(at_source)?;
@@ -110,11 +110,11 @@ impl Round<'_> {
             measure::settle(matches!(phase, Phase::First | Phase::Edited));
             if phase == Phase::Restore {
                 all.push(self.copy(&source)?);
-                all.last().into_iter().for_each(&mut *told);
+                all.last().into_iter().for_each(&mut *reported);
             }
             for (who, contender) in &contenders {
                 if let Some(taken) = self.measure(&source, phase, who, &**contender)? {
-                    told(&taken);
+                    reported(&taken);
                     all.push(taken);
                 }
             }

@@ -120,7 +120,7 @@ impl Fleet {
             let token = token.clone();
             workers.spawn(async move { joining.work(&crew, &token).await });
         }
-        let mut told = Instant::now();
+        let mut last_shown = Instant::now();
         loop {
             tokio::select! {
                 ended = workers.join_next() => match ended {
@@ -128,8 +128,8 @@ impl Fleet {
                     Some(Ok(outcome)) => outcome?,
                     Some(Err(error)) => return Err(BenchError(format!("a client ended: {error}"))),
                 },
-                () = tokio::time::sleep(PROGRESS.saturating_sub(told.elapsed())) => {
-                    told = Instant::now();
+                () = tokio::time::sleep(PROGRESS.saturating_sub(last_shown.elapsed())) => {
+                    last_shown = Instant::now();
                     let done = joining.done();
                     let seconds = began.elapsed().as_secs_f64();
                     eprintln!("{done} of {clients} enrolled, {:.0} a second", f64::from(done) / seconds);
@@ -177,11 +177,11 @@ impl Fleet {
                 Ok(system)
             });
         }
-        let mut told = Instant::now();
+        let mut last_shown = Instant::now();
         while let Some(started) = starting.join_next().await {
             self.systems.push(started.map_err(|error| BenchError(format!("a client ended: {error}")))??);
-            if told.elapsed() > PROGRESS {
-                told = Instant::now();
+            if last_shown.elapsed() > PROGRESS {
+                last_shown = Instant::now();
                 eprintln!("{} of {} live", self.systems.len(), self.live());
             }
         }

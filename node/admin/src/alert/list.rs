@@ -47,8 +47,8 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         Ok((session.operator.alerts().await?, has_target))
     })
     .await?;
-    alerts.sort_by_key(|alert| (Reverse(alert.condition.concern.severity), alert.since));
-    let reports = alerts.iter().map(|alert| AlertReport { alert: AlertJson::new(alert), told: alert.told.clone() });
+    alerts.sort_by_key(|alert| (Reverse(alert.condition.issue.severity), alert.since));
+    let reports = alerts.iter().map(|alert| AlertReport { alert: AlertJson::new(alert), told: alert.notified.clone() });
     output.result(Report { alerts: reports.collect() }, || {
         if alerts.is_empty() && has_target {
             return "There are no alerts.".into();
@@ -61,8 +61,8 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         let mut rows = vec![["SINCE", "ABOUT", "KIND", "SEVERITY", "NOTIFIED", "MESSAGE"].map(String::from).to_vec()];
         for alert in &alerts {
             let about = &alert.condition.about;
-            let issue = &alert.condition.concern;
-            let notified = if alert.told.is_empty() { "none".into() } else { alert.told.join(",") };
+            let issue = &alert.condition.issue;
+            let notified = if alert.notified.is_empty() { "none".into() } else { alert.notified.join(",") };
             let cells =
                 [&human::time(alert.since), about, issue.kind.name(), message::label(alert), &notified, &issue.text];
             rows.push(cells.map(|cell| text::safe(cell).into()).to_vec());

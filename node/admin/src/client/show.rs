@@ -110,7 +110,7 @@ fn details(client: &ClientStatus, domain: Option<&str>, now: UnixMillis) -> Stri
     ]
     .map(|(label, value)| vec![label.to_owned(), value])
     .to_vec();
-    rows.extend(health.concerns.iter().map(|it| vec![it.kind.to_string(), format!("{} {}", it.text, it.advice)]));
+    rows.extend(health.issues.iter().map(|it| vec![it.kind.to_string(), format!("{} {}", it.text, it.advice)]));
     rows.retain(|row| !row[1].is_empty());
     human::columns(&rows, &[])
 }

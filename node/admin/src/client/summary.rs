@@ -34,7 +34,7 @@ pub(super) struct Summary {
     machines: Vec<MachineJson>,
     was: Option<String>,
     health: Option<String>,
-    concerns: Vec<ConcernJson>,
+    concerns: Vec<HealthIssueJson>,
     sure: Option<&'static str>,
     snapshots_lacking: Option<u64>,
     overdue_secs: Option<u64>,
@@ -56,7 +56,7 @@ struct MachineJson {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct ConcernJson {
+struct HealthIssueJson {
     kind: String,
     severity: &'static str,
     text: String,
@@ -71,7 +71,7 @@ impl Summary {
         let health = health.as_ref();
         let report = health.and_then(|health| health.report.as_ref());
         let machine = |it: &Machine| MachineJson { host: it.host.clone(), since_ms: it.since.0, seen_ms: it.seen.0 };
-        let concern = |it: &HealthIssue| ConcernJson {
+        let issue_json = |it: &HealthIssue| HealthIssueJson {
             kind: it.kind.to_string(),
             severity: it.severity.name(),
             text: it.text.clone(),
@@ -96,7 +96,7 @@ impl Summary {
             machines: client.machines.iter().map(machine).collect(),
             was: enrollment.former.map(|former| former.client.to_string()),
             health: health.map(|health| verdict(health).to_owned()),
-            concerns: health.iter().flat_map(|health| &health.concerns).map(concern).collect(),
+            concerns: health.iter().flat_map(|health| &health.issues).map(issue_json).collect(),
             sure: health.and_then(assurance),
             snapshots_lacking: health.map(|health| health.lacking),
             overdue_secs: health.and_then(|health| health.overdue_secs),

@@ -13,7 +13,7 @@ use node_session::{
         location,
         location::Keys,
         name_taken,
-        probe::{FindingJson, dangers},
+        probe::{ProbeResultJson, dangers},
         storages,
     },
     terminal::{json_help, output::Output},
@@ -86,7 +86,7 @@ struct Report<'a> {
     name: &'a str,
     repository: String,
     warnings: Vec<String>,
-    checks: Vec<FindingJson>,
+    checks: Vec<ProbeResultJson>,
 }
 
 /// The keys in the preview of `--start-over`.
@@ -132,7 +132,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         name: &storage.name,
         repository: storage.repository.to_string(),
         warnings: dangers(&findings).collect(),
-        checks: findings.iter().map(FindingJson::new).collect(),
+        checks: findings.iter().map(ProbeResultJson::new).collect(),
     };
     output.result(report, || {
         if args.start_over {

@@ -1,7 +1,7 @@
 //! `storage check`, which tests the guarantees that a storage enforces.
 
 use node_host::human;
-use node_s3::client::{Finding, Verdict};
+use node_s3::client::{ProbeResult, Verdict};
 use node_session::{
     error::{CliError, Exit},
     options::{args::HomeArgs, value_parsers::label},
@@ -9,7 +9,7 @@ use node_session::{
     storage::{
         args::CredentialArgs,
         chosen,
-        probe::{FindingJson, probe},
+        probe::{ProbeResultJson, probe},
         read_credential, storages,
     },
     terminal::{json_help, output::Output},
@@ -53,7 +53,7 @@ struct Report {
     name: String,
     repository: String,
     usable: bool,
-    checks: Vec<FindingJson>,
+    checks: Vec<ProbeResultJson>,
 }
 
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
@@ -68,14 +68,14 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let checked = checked.await;
     let (storage, findings) = session.close(checked).await?;
     let usable = findings.iter().all(|finding| finding.verdict < Verdict::Bad);
-    let checks = findings.iter().map(FindingJson::new).collect();
+    let checks = findings.iter().map(ProbeResultJson::new).collect();
     let report = Report { name: storage.name, repository: storage.repository.to_string(), usable, checks };
     output.result(report, || table(&findings));
     Ok(if usable { Exit::Success } else { Exit::Failed })
 }
 
 /// Formats each finding, with its consequence below it.
-fn table(findings: &[Finding]) -> String {
+fn table(findings: &[ProbeResult]) -> String {
     let mut rows = vec![["", "CHECK", "RESULT"].map(String::from).to_vec()];
     for finding in findings {
         let check = finding.check.replace('_', " ");

@@ -15,13 +15,13 @@ use protocol::{
 
 use super::{
     export::{Effective, Export, Files, Scheduling, Target},
-    findings::Findings,
     patterns::{self, Base},
+    review_notes::ReviewNotes,
 };
 
 type Settings = BTreeMap<String, Setting>;
 
-const KEEP_FIELDS: [&str; 6] = ["keep_last", "keep_hourly", "keep_daily", "keep_weekly", "keep_monthly", "keep_yearly"];
+const FIELDS: [&str; 6] = ["keep_last", "keep_hourly", "keep_daily", "keep_weekly", "keep_monthly", "keep_yearly"];
 /// The one default exclusion that a source keeps, because it covers the data of Nuthatch's own services.
 const OWN_DATA: &str = "/var/lib/nuthatch*";
 
@@ -32,7 +32,7 @@ pub struct Converted {
     /// The settings that could be converted.
     pub layer: Layer,
     /// The settings that were dropped or behave differently.
-    pub findings: Findings,
+    pub findings: ReviewNotes,
 }
 
 /// Converts all policies. The cluster's comes first.
@@ -45,7 +45,7 @@ pub fn convert(export: &Export) -> Vec<Converted> {
 
 fn convert_cluster(export: &Export) -> Converted {
     let target = Target::default();
-    let mut findings = Findings::default();
+    let mut findings = ReviewNotes::default();
     match export.0.get(&target) {
         Some(policy) => findings.add_unconverted(&target, policy),
         None => findings.add(&target, "policy", "The export has no global policy, so Kopia's defaults were assumed."),
@@ -68,7 +68,7 @@ fn convert_cluster(export: &Export) -> Converted {
 
 fn convert_host(export: &Export, host: &str, cluster: &Settings) -> Converted {
     let machine = Target::host(host);
-    let mut findings = Findings::default();
+    let mut findings = ReviewNotes::default();
     let mut accounts = vec![&machine];
     let mut paths = Vec::new();
     let following = export.0.range(machine.clone()..);
@@ -141,7 +141,7 @@ fn resolve<'a>(export: &Export, targets: &[&'a Target]) -> Vec<(&'a Target, Effe
 
 /// The export does not say whether a path inside another is backed up separately. It is taken to be if it has a
 /// schedule or retention of its own.
-fn is_source(export: &Export, target: &Target, all: &[&Target], findings: &mut Findings) -> bool {
+fn is_source(export: &Export, target: &Target, all: &[&Target], findings: &mut ReviewNotes) -> bool {
     let contains = |outer: &&&Target| outer.path != target.path && Path::new(&target.path).starts_with(&outer.path);
     let Some(outer) = all.iter().filter(|outer| outer.user == target.user).find(contains) else { return true };
     let is_source = export.0.get(target).is_some_and(|policy| {
@@ -162,7 +162,7 @@ fn path_sections(
     sources: &[&Target],
     subdirectories: &[&Target],
     machine: &Settings,
-    findings: &mut Findings,
+    findings: &mut ReviewNotes,
 ) -> BTreeMap<String, Settings> {
     let mut sections = BTreeMap::new();
     for target in sources.iter().chain(subdirectories) {
@@ -224,7 +224,7 @@ fn change_exclusions(remove: Vec<String>, add: Vec<String>) -> Option<(String, S
 }
 
 /// The settings that can be set for a path, except for `exclude`.
-fn file_settings(files: &Files, target: &Target, findings: &mut Findings) -> Settings {
+fn file_settings(files: &Files, target: &Target, findings: &mut ReviewNotes) -> Settings {
     let mut names = files.ignore_dot_files.clone();
     names.retain(|name| is_valid("ignore_file_names", name, (target, "files.ignoreDotFiles"), findings));
     let largest = if files.max_file_size == 0 { "none".into() } else { format!("{}B", files.max_file_size) };
@@ -236,7 +236,7 @@ fn file_settings(files: &Files, target: &Target, findings: &mut Findings) -> Set
     ])
 }
 
-fn retention(targets: &[(&Target, Effective)], findings: &mut Findings) -> Settings {
+fn retention(targets: &[(&Target, Effective)], findings: &mut ReviewNotes) -> Settings {
     let highest: [u64; 6] =
         std::array::from_fn(|rule| targets.iter().map(|(_, target)| target.keep[rule]).max().unwrap_or(u64::MAX));
     for (target, _) in targets.iter().filter(|(target, policy)| policy.keep != highest && !target.user.is_empty()) {
@@ -244,11 +244,11 @@ fn retention(targets: &[(&Target, Effective)], findings: &mut Findings) -> Setti
         findings.add(target, "retention", message);
     }
     let count = |count: u64| if count >= u64::from(u32::MAX) { "unlimited".into() } else { count.to_string() };
-    KEEP_FIELDS.into_iter().zip(highest).map(|(field, highest)| one(field, count(highest))).collect()
+    FIELDS.into_iter().zip(highest).map(|(field, highest)| one(field, count(highest))).collect()
 }
 
 /// The fields `schedule` and `file_errors` for sources that are backed up in one run.
-fn run_settings(sources: &[(&Target, Effective)], findings: &mut Findings) -> Settings {
+fn run_settings(sources: &[(&Target, Effective)], findings: &mut ReviewNotes) -> Settings {
     let schedules: Vec<_> =
         sources.iter().map(|(target, source)| schedule(&source.scheduling, target, findings)).collect();
     let union: BTreeSet<&str> = schedules.iter().flatten().map(String::as_str).collect();
@@ -273,7 +273,7 @@ fn run_settings(sources: &[(&Target, Effective)], findings: &mut Findings) -> Se
 }
 
 /// The parts of a schedule.
-fn schedule(scheduling: &Scheduling, target: &Target, findings: &mut Findings) -> BTreeSet<String> {
+fn schedule(scheduling: &Scheduling, target: &Target, findings: &mut ReviewNotes) -> BTreeSet<String> {
     if scheduling.manual {
         return BTreeSet::from(["manual".into()]);
     }
@@ -293,7 +293,7 @@ fn schedule(scheduling: &Scheduling, target: &Target, findings: &mut Findings) -
 }
 
 /// Whether a field accepts a value. If not, that is reported for the target and the setting of `origin`.
-fn is_valid(field: &str, value: &str, origin: (&Target, &str), findings: &mut Findings) -> bool {
+fn is_valid(field: &str, value: &str, origin: (&Target, &str), findings: &mut ReviewNotes) -> bool {
     let checked = policy::field(field).and_then(|field| field.check(value));
     checked.map_err(|why| findings.add(origin.0, origin.1, format!("{value:?} was left out: {why}."))).is_ok()
 }

@@ -2,11 +2,11 @@
 
 mod convert;
 mod export;
-mod findings;
 mod patterns;
+mod review_notes;
 
 pub use self::{
     convert::{Converted, convert},
     export::Export,
-    findings::Finding,
+    review_notes::ReviewNote,
 };

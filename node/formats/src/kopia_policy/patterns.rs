@@ -6,7 +6,7 @@
 use control::policy;
 use repo::Rules;
 
-use super::{export::Target, findings::Findings};
+use super::{export::Target, review_notes::ReviewNotes};
 
 /// The directory to which a list of rules belongs.
 #[derive(Clone, Copy)]
@@ -20,7 +20,7 @@ pub enum Base<'a> {
 }
 
 /// Converts a list of rules, and reports those that cannot be converted.
-pub fn convert(rules: &[String], base: Base<'_>, target: &Target, findings: &mut Findings) -> Vec<String> {
+pub fn convert(rules: &[String], base: Base<'_>, target: &Target, findings: &mut ReviewNotes) -> Vec<String> {
     let mut patterns: Vec<String> = Vec::new();
     for rule in rules.iter().filter(|rule| !rule.trim().is_empty()) {
         match convert_rule(rule, base) {

@@ -153,20 +153,20 @@ pub fn sync_volume(directory: BorrowedFd<'_>) -> io::Result<()> {
 
 /// The metadata of an open file.
 pub fn of(fd: impl AsFd) -> io::Result<Metadata> {
-    look(fd, c"", AtFlags::EMPTY_PATH)
+    stat_entry(fd, c"", AtFlags::EMPTY_PATH)
 }
 
 /// The metadata of a directory entry, without following a symlink.
 pub fn at(directory: impl AsFd, name: &OsStr) -> io::Result<Metadata> {
-    look(directory, name, AtFlags::SYMLINK_NOFOLLOW)
+    stat_entry(directory, name, AtFlags::SYMLINK_NOFOLLOW)
 }
 
 /// As [`at`], without asking the server of a network or FUSE file system, and without triggering an automount.
 pub fn cached_at(directory: impl AsFd, name: &OsStr) -> io::Result<Metadata> {
-    look(directory, name, AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT | AtFlags::STATX_DONT_SYNC)
+    stat_entry(directory, name, AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT | AtFlags::STATX_DONT_SYNC)
 }
 
-fn look(at: impl AsFd, name: impl Arg + Copy, flags: AtFlags) -> io::Result<Metadata> {
+fn stat_entry(at: impl AsFd, name: impl Arg + Copy, flags: AtFlags) -> io::Result<Metadata> {
     match rustix::fs::statx(&at, name, flags, StatxFlags::BASIC_STATS | StatxFlags::BTIME) {
         // Old kernels lack `statx`, and old containers forbid it.
         Err(Errno::NOSYS | Errno::PERM) => {

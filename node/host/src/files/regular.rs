@@ -160,12 +160,12 @@ impl TargetFile for HostTarget {
             rustix::fs::ftruncate(&self.file, len)?;
         }
         // NFS and others buffer writes, and report a full server only when a descriptor is closed.
-        let told = again(|| match self.file.try_clone() {
+        let attempt = again(|| match self.file.try_clone() {
             Ok(copy) => nix::unistd::close(copy).map_err(|error| Errno::from_raw_os_error(error as i32)),
             // No descriptor is left for the duplicate.
             Err(_) => system::sync_data(&self.file),
         });
-        Ok(told?)
+        Ok(attempt?)
     }
 
     fn set_attributes(&mut self, attributes: &Attributes) -> io::Result<()> {

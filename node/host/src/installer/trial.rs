@@ -14,7 +14,7 @@ use std::{
 
 use ::env::{
     Disk,
-    disk::{DiskSpace, Guard, Mark},
+    disk::{DiskSpace, Guard, Marker},
 };
 use control::units::duration_text;
 use tokio::{process::Command, time};
@@ -96,8 +96,8 @@ impl Disk for Unwritten {
         Ok(Box::new(NoLock))
     }
 
-    fn mark(&self, name: &str) -> io::Result<Mark> {
-        self.0.mark(name)
+    fn marker(&self, name: &str) -> io::Result<Marker> {
+        self.0.marker(name)
     }
 
     fn space(&self) -> io::Result<DiskSpace> {

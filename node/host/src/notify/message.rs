@@ -42,19 +42,19 @@ pub fn title(notice: &Notice) -> String {
 }
 
 fn headline(alert: &Alert) -> String {
-    format!("{}: {} ({})", safe(&alert.condition.about), alert.condition.concern.kind, label(alert))
+    format!("{}: {} ({})", safe(&alert.condition.about), alert.condition.issue.kind, label(alert))
 }
 
 /// Returns the severity of an open alert, or "resolved".
 pub fn label(alert: &Alert) -> &'static str {
-    if alert.over.is_some() { "resolved" } else { alert.condition.concern.severity.name() }
+    if alert.over.is_some() { "resolved" } else { alert.condition.issue.severity.name() }
 }
 
 /// Returns the body, with one paragraph for each alert. Times are in UTC, because the reader's time zone is unknown.
 pub fn text(notice: &Notice) -> String {
     let paragraph = |alert: &Alert| {
         let headline = headline(alert);
-        let issue = &alert.condition.concern;
+        let issue = &alert.condition.issue;
         let id = alert.id();
         let since = alert.since;
         match alert.over {
@@ -103,7 +103,7 @@ impl AlertJson {
     /// Converts an alert from the ledger.
     pub fn new(alert: &Alert) -> Self {
         let condition = &alert.condition;
-        let issue = &alert.condition.concern;
+        let issue = &alert.condition.issue;
         Self {
             id: alert.id(),
             state: if alert.over.is_some() { "over" } else { "open" },
@@ -123,7 +123,7 @@ impl AlertJson {
 /// Returns the highest severity of the open alerts, or `None` if all are resolved.
 pub(super) fn severity(notice: &Notice) -> Option<Severity> {
     let open = notice.alerts.iter().filter(|alert| alert.over.is_none());
-    open.map(|alert| alert.condition.concern.severity).max()
+    open.map(|alert| alert.condition.issue.severity).max()
 }
 
 /// Returns the whole notice as JSON.
@@ -151,15 +151,15 @@ pub fn render(template: &str, notice: &Notice) -> Result<String, String> {
 /// A notice of one alert, to try templates on.
 pub fn sample() -> Notice {
     use protocol::replicated::{Condition, HealthIssue};
-    let concern = HealthIssue {
+    let issue = HealthIssue {
         kind: "late".into(),
         severity: Severity::Critical,
         text: "It is.".into(),
         advice: "Look.".into(),
     };
     let condition =
-        Condition { client: None, about: "<!here> \"a\"".into(), tags: Vec::new(), notify: Vec::new(), concern };
-    let alert = Alert { condition, entry: 1, since: Default::default(), over: None, told: Vec::new() };
+        Condition { client: None, about: "<!here> \"a\"".into(), tags: Vec::new(), notify: Vec::new(), issue };
+    let alert = Alert { condition, entry: 1, since: Default::default(), over: None, notified: Vec::new() };
     Notice { id: "1".into(), cluster: "main".into(), alerts: vec![alert] }
 }
 

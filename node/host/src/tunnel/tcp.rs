@@ -24,7 +24,7 @@ const HEAD_BYTES_MAX: usize = 8 << 10;
 /// A connection without acknowledgements for this long is closed, because one side has probably changed its address.
 #[cfg(target_os = "linux")]
 const DEAD_PEER_MS: u32 = 30_000;
-const KEEP_ALIVE: Duration = Duration::from_secs(10);
+const ALIVE: Duration = Duration::from_secs(10);
 /// The time that a relay's client gets to read the last response.
 const LINGER: Duration = Duration::from_millis(500);
 /// The buffer for each direction of a relayed connection.
@@ -99,7 +99,7 @@ pub(super) fn prepare(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     #[cfg(target_os = "linux")]
     rustix::net::sockopt::set_tcp_user_timeout(stream, DEAD_PEER_MS)?;
-    SockRef::from(stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEP_ALIVE).with_interval(KEEP_ALIVE))
+    SockRef::from(stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(ALIVE).with_interval(ALIVE))
 }
 
 /// Copies bytes both ways until either side ends, so that the other cannot hold a half-closed connection.

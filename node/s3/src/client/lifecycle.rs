@@ -9,7 +9,7 @@ use protocol::names::MARKER;
 use serde::{Deserialize, de::IgnoredAny};
 
 use super::{
-    Finding, PROBES,
+    PROBES, ProbeResult,
     object_store::S3ObjectStore,
     probe::bucket::setting,
     response::{clean, failure_in, is_transient},
@@ -166,19 +166,19 @@ async fn expiry_under(store: &S3ObjectStore, rules: Option<&Rules>) -> Result<Op
 }
 
 /// The result of `storage check` for the lifecycle rules.
-pub async fn finding(store: &S3ObjectStore, keeps_versions: bool, has_trash: bool) -> Result<Finding, StoreError> {
+pub async fn finding(store: &S3ObjectStore, keeps_versions: bool, has_trash: bool) -> Result<ProbeResult, StoreError> {
     let rules = Rules::read(store).await?;
     Ok(match (expiry_under(store, rules.as_ref()).await?, rules) {
-        (Some(rule), _) => Finding::bad(
+        (Some(rule), _) => ProbeResult::bad(
             CHECK,
             rule,
             "This destroys backups, even the newest, because they reuse old objects. Remove that expiration from the \
              bucket, and let retention and pruning delete old snapshots.",
         ),
-        (None, _) if has_trash => Finding::good(CHECK, "The built-in storage needs no lifecycle rules."),
+        (None, _) if has_trash => ProbeResult::good(CHECK, "The built-in storage needs no lifecycle rules."),
         (None, Some(rules)) if keeps_versions => old_versions(&rules),
-        (None, Some(_)) => Finding::good(CHECK, "No lifecycle rule deletes live objects."),
-        (None, None) => Finding::note(
+        (None, Some(_)) => ProbeResult::good(CHECK, "No lifecycle rule deletes live objects."),
+        (None, None) => ProbeResult::note(
             CHECK,
             "The lifecycle rules cannot be read.",
             "Allow s3:GetLifecycleConfiguration, or check them yourself: none may expire live objects, and a versioned \
@@ -187,15 +187,15 @@ pub async fn finding(store: &S3ObjectStore, keeps_versions: bool, has_trash: boo
     })
 }
 
-fn old_versions(rules: &Rules) -> Finding {
+fn old_versions(rules: &Rules) -> ProbeResult {
     match rules.undo_period() {
-        Some((RETENTION_DAYS.., rule)) => Finding::good(CHECK, rule),
-        Some((_, rule)) => Finding::warning(
+        Some((RETENTION_DAYS.., rule)) => ProbeResult::good(CHECK, rule),
+        Some((_, rule)) => ProbeResult::warning(
             CHECK,
             rule,
             "That is too soon to notice and undo a delete. Keep them for at least 14 days.",
         ),
-        None => Finding::warning(
+        None => ProbeResult::warning(
             CHECK,
             "No lifecycle rule expires old versions, so pruning frees no space.",
             "Add a rule that expires old (noncurrent) versions after at least 14 days.",

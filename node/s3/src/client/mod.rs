@@ -42,7 +42,7 @@ pub use self::{
     directory_store::directory_storage,
     location::{PLAIN_HTTP_RISK, is_bucket, is_remote_http},
     policy::{bucket_policy, user_policy},
-    probe::{Finding, Verdict},
+    probe::{ProbeResult, Verdict},
     provision::Provisioned,
     undelete::{UndeleteError, UndeleteStats},
 };
@@ -109,10 +109,10 @@ impl S3Storages {
         storage: &mut Storage,
         credential: &StorageCredential,
         random: [u8; 16],
-    ) -> Result<Vec<Finding>, StoreError> {
+    ) -> Result<Vec<ProbeResult>, StoreError> {
         Box::pin(upload_form::detect(self, storage, credential)).await?.write_to(storage);
         let findings = self.probe(storage, credential, random).await?;
-        let is_obeyed = |it: &Finding| it.verdict == Verdict::Bad && it.found.contains(probe::writes::COPY_SOURCE);
+        let is_obeyed = |it: &ProbeResult| it.verdict == Verdict::Bad && it.found.contains(probe::writes::COPY_SOURCE);
         storage.set(StorageFlag::CopiesUnsigned, findings.iter().any(is_obeyed));
         Ok(findings)
     }
@@ -129,7 +129,7 @@ impl S3Storages {
         storage: &Storage,
         credential: &StorageCredential,
         random: [u8; 16],
-    ) -> Result<Vec<Finding>, StoreError> {
+    ) -> Result<Vec<ProbeResult>, StoreError> {
         let store = self.s3_store(storage, credential)?.retrying();
         Box::pin(probe::Probe::new(&store, &*self.clock, random).run()).await
     }

@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_told_without_paths_and_signatures() {
+    fn addresses_are_shown_without_paths_and_signatures() {
         let of = without_paths;
         assert_eq!(of("for GET https://s3.example/b/k?X-Amz-Signature=1: no"), "for GET https://s3.example: no");
         assert_eq!(of("for PUT http://[::1]:80/b no"), "for PUT http://[::1]:80 no");

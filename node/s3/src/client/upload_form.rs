@@ -4,7 +4,7 @@ use ::env::{ObjectStore as _, store::StoreError};
 use bytes::Bytes;
 use protocol::record::{Storage, StorageCredential, StorageFlag};
 
-use super::{Finding, S3Storages, deletion, probe::bucket::setting};
+use super::{ProbeResult, S3Storages, deletion, probe::bucket::setting};
 
 const BODY: &[u8] = b"Nuthatch tests which upload headers this storage accepts.\n";
 
@@ -46,12 +46,12 @@ impl UploadForm {
     }
 
     /// Describes the form, and the protection that it gives up.
-    pub fn finding(self) -> Finding {
+    pub fn finding(self) -> ProbeResult {
         const CHECK: &str = "upload_headers";
         let checksum = if self.checksum { " Uploads carry a SHA-256 checksum, as Object Lock requires." } else { "" };
         let (found, follows) = match (self.conditional, self.acl) {
             (true, true) => {
-                return Finding::good(CHECK, format!("If-None-Match and x-amz-acl are accepted.{checksum}"));
+                return ProbeResult::good(CHECK, format!("If-None-Match and x-amz-acl are accepted.{checksum}"));
             }
             (true, false) => (
                 "The bucket rejects x-amz-acl, so uploads omit it.",
@@ -66,7 +66,7 @@ impl UploadForm {
                 "A client can upload one of its own objects a second time, with the same bytes, and only the bucket's own settings keep objects private. Clients need nuthatch 0.2.0 or later.",
             ),
         };
-        Finding::note(CHECK, format!("{found}{checksum}"), follows)
+        ProbeResult::note(CHECK, format!("{found}{checksum}"), follows)
     }
 }
 

@@ -132,10 +132,10 @@ where
         .serve_connection(TokioIo::new(stream), answer);
     let served = {
         let mut stopped = pin!(stopping.wait_for(|stop| *stop));
-        let mut told = false;
+        let mut is_logged = false;
         std::future::poll_fn(|context| {
-            if !told && stopped.as_mut().poll(context).is_ready() {
-                told = true;
+            if !is_logged && stopped.as_mut().poll(context).is_ready() {
+                is_logged = true;
                 std::pin::Pin::new(&mut connection).graceful_shutdown();
             }
             connection.poll_without_shutdown(context)

@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn no_name_hides_an_id_and_doubt_is_refused() {
+    fn no_name_hides_an_id_and_ambiguity_is_refused() {
         assert_eq!(find("ada").unwrap(), "aaaa00000000");
         assert_eq!(find("abcd").unwrap(), "abcd00000000");
         assert_eq!(find("abce").unwrap_err().code, "invalid");

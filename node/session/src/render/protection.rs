@@ -33,15 +33,15 @@ pub fn issues(clients: &[ClientStatus]) -> Vec<Issue> {
     let mut all: Vec<(&str, HealthIssue)> = Vec::new();
     for (client, health) in clients.iter().filter_map(|client| Some((client, client.health()?))) {
         let serious =
-            health.concerns.into_iter().filter(|it| it.severity > Severity::Info || it.kind == IssueKind::Silenced);
-        all.extend(serious.map(|concern| (client.enrollment.name.as_str(), concern)));
+            health.issues.into_iter().filter(|it| it.severity > Severity::Info || it.kind == IssueKind::Silenced);
+        all.extend(serious.map(|issue| (client.enrollment.name.as_str(), issue)));
     }
     // The issue of a storage is listed once, so that it does not crowd out the others.
     let mut sharing: BTreeMap<String, u64> = BTreeMap::new();
     all.retain(|(_, it)| {
         !is_of_storage(it) || *sharing.entry(it.text.clone()).and_modify(|others| *others += 1).or_default() == 0
     });
-    all.sort_by_key(|(_, concern)| Reverse(concern.severity));
+    all.sort_by_key(|(_, issue)| Reverse(issue.severity));
     let more = all.len().saturating_sub(LISTED_MAX);
     let more = (more > 0).then(|| Issue {
         text: format!("{} not shown.", human::counted(more as u64, "more issue")),

@@ -68,8 +68,10 @@ pub fn is_all_drives(typed: &std::path::Path) -> bool {
 /// Whether the target exists and has anything in it.
 pub async fn is_occupied(env: &Env, target: &Path) -> bool {
     let files = env.files.clone();
-    let looked = target.to_path_buf();
-    run_blocking(&*env.blocking, move || files.directory(&looked)?.names()).await.is_ok_and(|names| !names.is_empty())
+    let target_path = target.to_path_buf();
+    run_blocking(&*env.blocking, move || files.directory(&target_path)?.names())
+        .await
+        .is_ok_and(|names| !names.is_empty())
 }
 
 /// Fails if a dry run of the request finds a name taken. Directories that exist on both sides do not collide.

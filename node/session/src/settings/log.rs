@@ -29,6 +29,8 @@ const RENAMED: &[(&str, &[&str])] = &[
     ("actors::orchestrator::desk::acts", &["actors_orchestrator::audit"]),
     ("actors::orchestrator::desk::damage", &["actors_orchestrator::requests::damage_reports"]),
     ("actors::orchestrator::desk::roster", &["actors_orchestrator::jobs::roster"]),
+    ("actors::orchestrator::index::promote", &["actors_orchestrator::index::share_packs"]),
+    ("actors::orchestrator::jobs::audit", &["actors_orchestrator::jobs::integrity_check"]),
     ("actors::orchestrator::verifier", &["actors_orchestrator::index"]),
     ("actors::orchestrator::verifier::own", &["actors_orchestrator::index::own_segments"]),
     ("node::cli", &["node_admin", "node_session", "node_web"]),

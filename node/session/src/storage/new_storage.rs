@@ -1,7 +1,7 @@
 //! The steps that add a storage to the cluster, or update a known one.
 
 use actors_operator::Expect;
-use node_s3::client::{Finding, Verdict};
+use node_s3::client::{ProbeResult, Verdict};
 use protocol::{
     ids::RepositoryId,
     record::{Storage, StorageCredential, StorageFlag},
@@ -34,7 +34,7 @@ pub struct Added {
     /// Whether there was one of that name, which this renews.
     pub is_known: bool,
     /// The results of the probe.
-    pub findings: Vec<Finding>,
+    pub findings: Vec<ProbeResult>,
 }
 
 impl NewStorage {

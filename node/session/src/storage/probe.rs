@@ -1,7 +1,7 @@
 //! Probes of what a storage enforces, and their findings in JSON.
 
 use env::{Env, store::StoreError};
-use node_s3::client::{Finding, S3Storages, Verdict};
+use node_s3::client::{ProbeResult, S3Storages, Verdict};
 use protocol::record::{Storage, StorageCredential};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -9,7 +9,7 @@ use serde::Serialize;
 use crate::error::CliError;
 
 /// Probes a storage with a credential.
-pub async fn probe(env: &Env, storage: &Storage, credential: &StorageCredential) -> Result<Vec<Finding>, CliError> {
+pub async fn probe(env: &Env, storage: &Storage, credential: &StorageCredential) -> Result<Vec<ProbeResult>, CliError> {
     let s3 = S3Storages::new(env.clock.clone(), env.blocking.clone());
     match s3.probe(storage, credential, env.rng.array()).await {
         Err(error @ StoreError::Refused { .. }) if s3.needs_other_headers(storage, credential).await => {
@@ -23,7 +23,11 @@ pub async fn probe(env: &Env, storage: &Storage, credential: &StorageCredential)
 }
 
 /// Probes a storage that is being added, and notes in its record what it needs.
-pub async fn adapt(env: &Env, storage: &mut Storage, credential: &StorageCredential) -> Result<Vec<Finding>, CliError> {
+pub async fn adapt(
+    env: &Env,
+    storage: &mut Storage,
+    credential: &StorageCredential,
+) -> Result<Vec<ProbeResult>, CliError> {
     let s3 = S3Storages::new(env.clock.clone(), env.blocking.clone());
     s3.adapt(storage, credential, env.rng.array()).await.map_err(|error| about(storage, error))
 }
@@ -36,25 +40,25 @@ pub fn about(storage: &Storage, error: StoreError) -> CliError {
 }
 
 /// Returns a warning for each finding that is a risk.
-pub fn dangers(findings: &[Finding]) -> impl Iterator<Item = String> {
-    let is_lesser_form = |finding: &Finding| finding.check == "upload_headers" && finding.verdict > Verdict::Good;
-    let danger = move |finding: &&Finding| finding.verdict >= Verdict::Warning || is_lesser_form(finding);
+pub fn dangers(findings: &[ProbeResult]) -> impl Iterator<Item = String> {
+    let is_lesser_form = |finding: &ProbeResult| finding.check == "upload_headers" && finding.verdict > Verdict::Good;
+    let danger = move |finding: &&ProbeResult| finding.verdict >= Verdict::Warning || is_lesser_form(finding);
     findings.iter().filter(danger).map(|finding| format!("{} {}", finding.found, finding.follows))
 }
 
 /// A finding in JSON output.
 #[derive(Serialize, JsonSchema)]
-pub struct FindingJson {
+pub struct ProbeResultJson {
     check: &'static str,
     verdict: String,
     found: String,
     follows: String,
 }
 
-impl FindingJson {
+impl ProbeResultJson {
     /// Converts a finding.
-    pub fn new(finding: &Finding) -> Self {
-        let Finding { check, verdict, found, follows } = finding;
+    pub fn new(finding: &ProbeResult) -> Self {
+        let ProbeResult { check, verdict, found, follows } = finding;
         Self { check, verdict: verdict.to_string(), found: found.clone(), follows: follows.clone() }
     }
 }

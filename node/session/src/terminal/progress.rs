@@ -82,7 +82,7 @@ struct View {
     started: Duration,
     bar: Option<ProgressBar>,
     /// The time of the last message about waiting.
-    waiting_told: Cell<Option<Duration>>,
+    waiting_shown: Cell<Option<Duration>>,
 }
 
 impl View {
@@ -97,7 +97,7 @@ impl View {
         if bar.is_none() {
             output.status(shown.verb);
         }
-        Self { output, shown, started, bar, waiting_told: Cell::new(None) }
+        Self { output, shown, started, bar, waiting_shown: Cell::new(None) }
     }
 
     fn pause(&self) -> Duration {
@@ -111,7 +111,7 @@ impl View {
         if let Some(waiting) = progress.waiting() {
             return self.show_waiting(&waiting, now);
         }
-        self.waiting_told.set(None);
+        self.waiting_shown.set(None);
         let Shown { verb, moved, bytes_total } = self.shown;
         let done = progress.bytes.get();
         let mut text = format!(
@@ -146,8 +146,8 @@ impl View {
         if let Some(bar) = &self.bar {
             bar.set_message(format!("waiting: {what} (Ctrl-C to stop)"));
             bar.tick();
-        } else if self.waiting_told.get().is_none_or(|told| now - told >= WAITING_LINE) {
-            self.waiting_told.set(Some(now));
+        } else if self.waiting_shown.get().is_none_or(|last_shown| now - last_shown >= WAITING_LINE) {
+            self.waiting_shown.set(Some(now));
             say(&format!("waiting: {what}"));
         }
     }
@@ -174,10 +174,14 @@ mod tests {
 
     #[test]
     fn remaining_time_is_shown_once_the_estimate_is_reliable() {
-        let told = |done, total, secs| left(done, total, Duration::from_secs(secs));
-        assert!(told(100, Some(400), 600).unwrap().ends_with("300 B left, about 30 min"));
-        let untold =
-            [told(100, Some(400), 1), told(0, Some(400), 600), told(500, Some(400), 600), told(100, None, 600)];
-        assert_eq!(untold, [None, None, None, None]);
+        let last_shown = |done, total, secs| left(done, total, Duration::from_secs(secs));
+        assert!(last_shown(100, Some(400), 600).unwrap().ends_with("300 B left, about 30 min"));
+        let not_shown = [
+            last_shown(100, Some(400), 1),
+            last_shown(0, Some(400), 600),
+            last_shown(500, Some(400), 600),
+            last_shown(100, None, 600),
+        ];
+        assert_eq!(not_shown, [None, None, None, None]);
     }
 }

@@ -2,7 +2,7 @@
 
 use actors_client::{
     snapshots,
-    snapshots::{Findings, ListedSnapshot},
+    snapshots::{ListedSnapshot, SearchResults},
 };
 use node_host::{
     human,
@@ -82,7 +82,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     Ok(report::note_unreadable(&found, output))
 }
 
-fn not_found(found: &Findings, path: &Path) -> CliError {
+fn not_found(found: &SearchResults, path: &Path) -> CliError {
     let snapshots = human::counted(found.listing.len() as u64, "snapshot");
     let code = if found.unreadable.is_empty() { "not_found" } else { "corrupt" };
     let name = path.file_name().map(|name| name.to_string_lossy()).unwrap_or_default();
@@ -94,7 +94,7 @@ fn not_found(found: &Findings, path: &Path) -> CliError {
     CliError::new(code, format!("{} was not found in {snapshots}", safe_path(path))).hint(hint)
 }
 
-fn table(found: &Findings, versions: &[Version]) -> String {
+fn table(found: &SearchResults, versions: &[Version]) -> String {
     let time = |snapshot: Option<&ListedSnapshot>| snapshot.map(|it| human::time(it.record.taken_at()));
     let mut rows = vec![
         ["SNAPSHOT", "MODIFIED", "SIZE", "SNAPSHOTS", "FIRST BACKUP", "LAST BACKUP", ""].map(String::from).to_vec(),

@@ -7,7 +7,7 @@ cd "$(dirname "$0")" && cat "$2"
 "#;
 
 #[test]
-fn a_short_export_of_restic_fails_and_a_short_import_is_mended() {
+fn a_short_export_of_restic_fails_and_a_short_import_is_repaired() {
     let fleet = enrolled();
     let summary = json!({ "total_files_processed": 2 });
     let list = json!([{ "id": "aaaa", "time": "2020-03-01T12:00:00Z", "paths": ["/d"], "summary": summary }]);

@@ -184,8 +184,8 @@ impl Walk {
         };
         // On a busy machine, a leader election may be in progress.
         let chooses = |(well, said): &(bool, String)| !well && said.contains("have not elected a leader");
-        let mut looks = std::iter::repeat_with(once).take(60);
-        let (well, said) = looks.find(|look| !chooses(look)).expect("nobody ever leads");
+        let mut attempts = std::iter::repeat_with(once).take(60);
+        let (well, said) = attempts.find(|attempt| !chooses(attempt)).expect("nobody ever leads");
         assert!(well, "{machine}$ {command}\n{said}");
         said
     }

@@ -9,7 +9,7 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse as _, Response},
 };
-use control::cluster_health::{Answers, Findings, quorum};
+use control::cluster_health::{Answers, ClusterIssues, quorum};
 use node_admin::{audit, cluster::status, orchestrator};
 use node_host::{human, notify::message};
 use node_session::error::CliError;
@@ -37,7 +37,7 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(3);
 const UNREACHABLE_HINT: &str = "Start the orchestrators, and check that firewalls pass their UDP port. If they have moved, run \
                                 `nuthatch cluster reconnect HOST:PORT`. `nuthatch status` shows the addresses that it tries.";
 
-pub(super) async fn check(fleet: &Fleet) -> Result<(Roster, Answers, Findings), PageError> {
+pub(super) async fn check(fleet: &Fleet) -> Result<(Roster, Answers, ClusterIssues), PageError> {
     // Any one orchestrator can send the keyset, even without a quorum. The checks would wait most of a minute for it.
     if read(fleet.session.operator.keyset()).await.is_err_and(|error| error.is_temporary()) {
         return Err(CliError::new("retry", "no orchestrator answers").hint(UNREACHABLE_HINT).into());
@@ -58,7 +58,7 @@ struct HealthFragment {
 
 /// The cluster's health issues. During an outage, the fleet page loads them separately.
 pub(super) async fn health(State(fleet): Shared) -> Result<Response, PageError> {
-    let issues = issues(&ClusterHealth::check(&fleet).await.findings);
+    let issues = issues(&ClusterHealth::check(&fleet).await.cluster_issues);
     if issues.is_empty() { Ok(StatusCode::NO_CONTENT.into_response()) } else { render(&HealthFragment { issues }) }
 }
 
@@ -87,7 +87,7 @@ struct NodeRow {
 }
 
 pub(super) async fn orchestrators(State(fleet): Shared, page: Page) -> Result<Response, PageError> {
-    let (roster, answers, findings) = check(&fleet).await?;
+    let (roster, answers, cluster_issues) = check(&fleet).await?;
     let voters = roster.voters();
     let mut nodes = Vec::new();
     for (node, status) in &roster.nodes {
@@ -107,12 +107,12 @@ pub(super) async fn orchestrators(State(fleet): Shared, page: Page) -> Result<Re
     let machines = read_within(CONNECTION_TIMEOUT, Box::pin(fleet.session.operator.clients_anywhere())).await;
     let connected = machines.map(|all| all.iter().filter(|client| client.connected).count() as u64);
     render(&OrchestratorsPage {
-        issues: issues(&findings),
-        has_quorum: findings.can_commit(),
+        issues: issues(&cluster_issues),
+        has_quorum: cluster_issues.can_commit(),
         online: voters.intersection(&roster.answering()).count(),
         voters: voters.len(),
         needed: quorum::size(voters.len()),
-        maintenance: status::maintenance_advice(&roster, &findings),
+        maintenance: status::maintenance_advice(&roster, &cluster_issues),
         clients: connected.map_or_else(|_| "–".into(), human::count),
         ledger_backup: Moment::or(answers.ledger_backup().and_then(|backup| backup.at), fleet.now(), "unknown"),
         nodes,
@@ -147,7 +147,7 @@ struct AlertRow {
 /// Alerts need a target and a grace period, so their absence must not look like good news.
 async fn current_issues(fleet: &Arc<Fleet>) -> Result<Vec<Issue>, PageError> {
     let clients = read(fleet.session.operator.clients()).await?;
-    let mut found = fleet.health().await.map(|cluster| issues(&cluster.findings)).unwrap_or_default();
+    let mut found = fleet.health().await.map(|cluster| issues(&cluster.cluster_issues)).unwrap_or_default();
     let count = clients.iter().filter(|client| Machine::new(client).needs_attention()).count() as u64;
     if count > 0 {
         let text = format!("The fleet page shows {} with a health issue.", human::counted(count, "machine"));
@@ -162,11 +162,11 @@ pub(super) async fn alerts(
     Query(paged): Query<Paged>,
 ) -> Result<Response, PageError> {
     let mut all = read(fleet.session.operator.alerts()).await?;
-    all.sort_by_key(|alert| (alert.over.is_some(), Reverse(alert.condition.concern.severity), alert.since));
+    all.sort_by_key(|alert| (alert.over.is_some(), Reverse(alert.condition.issue.severity), alert.since));
     let pager = Pager::new(all.len(), &paged.page, &format!("{}/alerts", page.base));
     let mut alerts = Vec::new();
     for alert in &all[pager.range.clone()] {
-        let issue = &alert.condition.concern;
+        let issue = &alert.condition.issue;
         alerts.push(AlertRow {
             badge: Badge::new(if alert.over.is_some() { "good" } else { tone(issue.severity) }, message::label(alert)),
             about: shown(&alert.condition.about),
@@ -174,7 +174,7 @@ pub(super) async fn alerts(
             text: Prose::new(&issue.text),
             advice: Prose::new(&issue.advice),
             since: Moment::new(alert.since, fleet.now()),
-            notified: if alert.told.is_empty() { "nobody".into() } else { shown(&alert.told.join(", ")) },
+            notified: if alert.notified.is_empty() { "nobody".into() } else { shown(&alert.notified.join(", ")) },
         });
     }
     let mut targets = None;

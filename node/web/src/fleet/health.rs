@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use actors_net::tasks::Tasks;
 use axum::http::StatusCode;
-use control::cluster_health::{Finding, Findings};
+use control::cluster_health::{ClusterIssue, ClusterIssues};
 use node_admin::cluster::status;
 use protocol::{
     replicated::{HealthIssue, IssueKind, Severity},
@@ -27,7 +27,7 @@ const AGE_MAX: Duration = Duration::from_secs(60);
 /// The result of one check.
 #[derive(Default)]
 pub(super) struct ClusterHealth {
-    pub(super) findings: Findings,
+    pub(super) cluster_issues: ClusterIssues,
     pub(super) storages: Vec<StorageHealth>,
 }
 
@@ -39,21 +39,21 @@ pub(super) struct HealthCache {
 }
 
 /// The problems and warnings, the most severe first.
-pub(super) fn issues(findings: &Findings) -> Vec<Issue> {
-    findings.problems().chain(findings.warnings()).map(Issue::of).collect()
+pub(super) fn issues(cluster_issues: &ClusterIssues) -> Vec<Issue> {
+    cluster_issues.problems().chain(cluster_issues.warnings()).map(Issue::of).collect()
 }
 
 impl ClusterHealth {
     pub(super) async fn check(fleet: &Fleet) -> Self {
         match cluster::check(fleet).await {
-            Ok((roster, _, findings)) => Self { findings, storages: status::storages(&roster) },
+            Ok((roster, _, cluster_issues)) => Self { cluster_issues, storages: status::storages(&roster) },
             // An owner sees only one machine, whose own issues include those of its storage.
             Err(error) if error.status == StatusCode::FORBIDDEN => Self::default(),
             Err(error) => {
                 let text = error.message;
                 let advice = error.hint;
                 let issue = HealthIssue { kind: IssueKind::NoQuorum, severity: Severity::Critical, text, advice };
-                Self { findings: [Finding::of("", issue)].into_iter().collect(), storages: Vec::new() }
+                Self { cluster_issues: [ClusterIssue::of("", issue)].into_iter().collect(), storages: Vec::new() }
             }
         }
     }

@@ -191,7 +191,7 @@ pub(super) async fn show(
         is_paused: machine.is_paused(now),
         refresh_secs: refresh_secs(is_busy, all.len()),
         policy_href: with_query(&format!("{}/policies/edit", page.base), &[("who", &format!("client:{name}"))]),
-        issues: machine.health.concerns.iter().map(|it| Issue::new(it.severity, &it.text, &it.advice)).collect(),
+        issues: machine.health.issues.iter().map(|it| Issue::new(it.severity, &it.text, &it.advice)).collect(),
         details: details(&machine, &domain, knows_connection),
         snapshot_count: human::count(snapshots.len() as u64),
         snapshots: snapshots[pager.range.clone()].iter().map(|snapshot| SnapshotRow::new(snapshot, now)).collect(),

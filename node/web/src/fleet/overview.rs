@@ -133,8 +133,8 @@ impl Overview {
         now: UnixMillis,
     ) -> Self {
         let mut machines: Vec<Machine<'_>> = clients.iter().map(Machine::new).collect();
-        let findings = cluster.map(|cluster| &cluster.findings);
-        let (headline, tone) = headline(&machines, Coverage::of(clients), findings);
+        let cluster_issues = cluster.map(|cluster| &cluster.cluster_issues);
+        let (headline, tone) = headline(&machines, Coverage::of(clients), cluster_issues);
         let snapshots = clients.iter().map(|client| client.snapshots).fold(0, u64::saturating_add);
         let mut totals = human::counted(snapshots, "snapshot");
         if let Some(newest) = clients.iter().filter_map(|client| client.newest).max() {
@@ -163,10 +163,10 @@ impl Overview {
         let command = page.operator_command("token create");
         let is_busy = cluster.is_none() || rows.iter().any(|row| row.current.as_ref().is_some_and(|it| it.is_running));
         let storages = cluster.map_or(&[][..], |cluster| &cluster.storages[..]);
-        let notes = findings.into_iter().flat_map(|findings| findings.notes());
+        let notes = cluster_issues.into_iter().flat_map(|cluster_issues| cluster_issues.notes());
         Self {
             refresh_secs: refresh_secs(is_busy, clients.len()),
-            issues: findings.map(health::issues).unwrap_or_default(),
+            issues: cluster_issues.map(health::issues).unwrap_or_default(),
             // A storage's card already says that it has no copy.
             notes: notes.filter(|it| it.kind != IssueKind::NoCopy || storages.is_empty()).map(Issue::of).collect(),
             storages: storages.iter().map(|storage| StorageCards::new(storage, now)).collect(),
@@ -223,7 +223,7 @@ pub fn fleet_html(clients: &[ClientStatus], search: &str, now: UnixMillis) -> as
 
 #[cfg(test)]
 mod tests {
-    use control::cluster_health::Finding;
+    use control::cluster_health::ClusterIssue;
     use protocol::{
         format::kit::KitKeys,
         ids::{ClientId, DomainId, EncryptionKey, PublicKey, TokenId},
@@ -259,7 +259,7 @@ mod tests {
             text: String::new(),
             advice: String::new(),
         });
-        let health = Health { newest, concerns: Vec::from_iter(issue), ..Health::default() };
+        let health = Health { newest, issues: Vec::from_iter(issue), ..Health::default() };
         status.more.set(ClientStatus::HEALTH, &health);
         status
     }
@@ -276,8 +276,10 @@ mod tests {
             for severity in [Severity::Info, Severity::Warning, Severity::Critical] {
                 let issue =
                     HealthIssue { kind: kind.clone(), severity, text: "The cause.".into(), advice: "The cure.".into() };
-                let cluster =
-                    ClusterHealth { findings: [Finding::of("", issue)].into_iter().collect(), storages: Vec::new() };
+                let cluster = ClusterHealth {
+                    cluster_issues: [ClusterIssue::of("", issue)].into_iter().collect(),
+                    storages: Vec::new(),
+                };
                 let page = overview(&good, Some(&cluster));
                 let html = page.render().unwrap();
                 assert!(html.contains("The cause.") && html.contains("The cure."), "{kind}");

@@ -1,7 +1,7 @@
 //! Presents the orchestrators' judgement of a machine's health: as a badge, and as the fleet's headline.
 
 use control::{
-    cluster_health::{Coverage, Findings},
+    cluster_health::{ClusterIssues, Coverage},
     health::{is_manual, verdict},
 };
 use node_admin::client::summary;
@@ -69,8 +69,8 @@ impl<'a> Machine<'a> {
         let standing = match &judged {
             _ if client.is_ended() => Standing::Revoked,
             None => Standing::Unknown,
-            Some(health) if health.concerns.iter().any(|issue| issue.kind == IssueKind::Late) => Standing::Late,
-            Some(health) => match health.concerns.iter().map(|issue| issue.severity).max() {
+            Some(health) if health.issues.iter().any(|issue| issue.kind == IssueKind::Late) => Standing::Late,
+            Some(health) => match health.issues.iter().map(|issue| issue.severity).max() {
                 Some(Severity::Critical) => Standing::Critical,
                 Some(Severity::Warning) => Standing::Warning,
                 _ if health.newest.is_none() => Standing::New,
@@ -137,14 +137,14 @@ impl<'a> Machine<'a> {
 pub(super) fn headline(
     machines: &[Machine<'_>],
     coverage: Option<Coverage>,
-    findings: Option<&Findings>,
+    cluster_issues: Option<&ClusterIssues>,
 ) -> (String, &'static str) {
-    let severity = findings.unwrap_or(&Findings::default()).verdict(coverage).severity();
+    let severity = cluster_issues.unwrap_or(&ClusterIssues::default()).verdict(coverage).severity();
     // The machines alone would give good news that the cluster's state may contradict.
     let is_good_news = coverage.is_some_and(|it| it.total > 0 && it.protected == it.total);
-    match findings {
+    match cluster_issues {
         None if is_good_news => ("Checking the cluster…".into(), "neutral"),
-        Some(findings) if is_good_news && findings.problems().next().is_some() => {
+        Some(cluster_issues) if is_good_news && cluster_issues.problems().next().is_some() => {
             ("The cluster has a serious problem".into(), "critical")
         }
         _ => (summarize(machines), severity.map_or(if is_good_news { "good" } else { "info" }, tone)),

@@ -175,8 +175,8 @@ pub(super) async fn show(
     let health = cluster.as_ref().and_then(|it| it.storages.iter().find(|it| it.repository == storage.repository));
     // A finding about a copy names it as `STORAGE/COPY`.
     let copy_prefix = format!("{}/", storage.name);
-    let findings = cluster.iter().flat_map(|it| it.findings.problems().chain(it.findings.warnings()));
-    let issues = findings.filter(|it| it.about == storage.name || it.about.starts_with(&copy_prefix));
+    let cluster_issues = cluster.iter().flat_map(|it| it.cluster_issues.problems().chain(it.cluster_issues.warnings()));
+    let issues = cluster_issues.filter(|it| it.about == storage.name || it.about.starts_with(&copy_prefix));
     let is_busy = cluster.is_none()
         || storage.domains.iter().any(|domain| domain.is_measuring)
         || copies.is_some_and(|it| it.copies.iter().any(|copy| copy.state.progress.is_some()));

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use askama::Template;
-use control::cluster_health::Finding;
+use control::cluster_health::ClusterIssue;
 use node_host::{human, text};
 use protocol::{replicated::Severity, time::UnixMillis};
 
@@ -90,8 +90,8 @@ pub(super) struct Issue {
 }
 
 impl Issue {
-    pub(super) fn of(finding: &Finding) -> Self {
-        Self::new(finding.severity, &finding.text, &finding.next_step)
+    pub(super) fn of(issue: &ClusterIssue) -> Self {
+        Self::new(issue.severity, &issue.text, &issue.next_step)
     }
 
     pub(super) fn new(severity: Severity, text: &str, advice: &str) -> Self {

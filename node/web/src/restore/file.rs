@@ -1,6 +1,6 @@
 //! The page of a file: its versions, and a preview of the chosen one.
 
-use actors_client::{snapshots, snapshots::Findings};
+use actors_client::{snapshots, snapshots::SearchResults};
 use askama::Template;
 use axum::{
     extract::Query,
@@ -93,11 +93,11 @@ pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Addres
     })
 }
 
-fn newest_source(found: &Findings) -> Option<SnapshotId> {
+fn newest_source(found: &SearchResults) -> Option<SnapshotId> {
     Some(found.source_of(found.paths.first()?.versions.first()?)?.record.id)
 }
 
-fn versions(found: &Findings, selected: &SnapshotId) -> Vec<VersionRow> {
+fn versions(found: &SearchResults, selected: &SnapshotId) -> Vec<VersionRow> {
     let Some(path) = found.paths.first() else { return Vec::new() };
     let describe = |version: &Version| {
         Some(VersionRow {

@@ -7,7 +7,7 @@ use std::{convert::Infallible, future::ready, time::Duration};
 
 use actors_client::{
     snapshots,
-    snapshots::{Findings, ListedSnapshot},
+    snapshots::{ListedSnapshot, SearchResults},
 };
 use askama::Template;
 use axum::{
@@ -203,7 +203,7 @@ fn expand_home(pattern: &str, home: Option<String>) -> String {
     }
 }
 
-fn describe(found: &Findings, path: &FoundPath) -> Option<Match> {
+fn describe(found: &SearchResults, path: &FoundPath) -> Option<Match> {
     let newest = path.versions.first()?;
     let last = newest.snapshots.iter().next_back()?;
     let lineage = found.listing.get(last)?.record.commit.lineage;
@@ -217,7 +217,7 @@ fn describe(found: &Findings, path: &FoundPath) -> Option<Match> {
 }
 
 /// A warning if parts of snapshots could not be searched.
-pub(super) fn unreadable(found: &Findings) -> Option<String> {
+pub(super) fn unreadable(found: &SearchResults) -> Option<String> {
     let first = found.unreadable.first()?;
     Some(format!(
         "This list may be incomplete, because {} could not be read, such as {} in snapshot {}: {}.",

@@ -53,13 +53,13 @@ fn report() -> ClientReport {
 }
 
 fn condition() -> Condition {
-    let concern = HealthIssue {
+    let issue = HealthIssue {
         kind: "late".into(),
         severity: Severity::Critical,
         text: "It is.".into(),
         advice: "Look.".into(),
     };
-    Condition { client: Some(CLIENT), about: "laptop-7".into(), tags: words(&["a"]), notify: words(&["*"]), concern }
+    Condition { client: Some(CLIENT), about: "laptop-7".into(), tags: words(&["a"]), notify: words(&["*"]), issue }
 }
 
 pub fn payloads() -> Vec<(&'static str, Payload)> {
@@ -116,13 +116,13 @@ pub fn payloads() -> Vec<(&'static str, Payload)> {
 }
 
 pub fn commands() -> Vec<(&'static str, Command)> {
-    let told = AlertChange::Notified { key: KEY, entry: 5, over: true, target: "ops".into() };
-    let changes = vec![AlertChange::Holds(condition()), AlertChange::Over(KEY), told, AlertChange::Forget(KEY)];
-    let tell = Command::RecordRuns { client: CLIENT, report: Box::new(report()) };
+    let notified = AlertChange::Notified { key: KEY, entry: 5, over: true, target: "ops".into() };
+    let changes = vec![AlertChange::Holds(condition()), AlertChange::Over(KEY), notified, AlertChange::Forget(KEY)];
+    let record_runs = Command::RecordRuns { client: CLIENT, report: Box::new(report()) };
     vec![
-        ("Under", Command::UseKeyCertificate { authority: 2, command: Blob(codec::encode(&tell)) }),
+        ("Under", Command::UseKeyCertificate { authority: 2, command: Blob(codec::encode(&record_runs)) }),
         ("Amend", Command::AmendPolicies { after: Some(KEY), index: record() }),
-        ("Tell", tell),
+        ("Tell", record_runs),
         ("Order", Command::AddOrder { order: record(), person: Some(record()) }),
         ("Alert", Command::UpdateAlerts { changes }),
     ]
@@ -139,7 +139,7 @@ pub fn calls() -> Vec<(Request, Reply)> {
         entry: 5,
         since: UnixMillis(1),
         over: Some(UnixMillis(2)),
-        told: words(&["ops"]),
+        notified: words(&["ops"]),
     };
     vec![
         (wire::GetPolicies {}.into(), Reply::Policies(wire::PolicyBase { decided: Some(KEY), index: Some(record()) })),
@@ -165,7 +165,7 @@ pub fn others() -> Vec<(&'static str, Vec<u8>)> {
         is_present: true,
         lacking: 2,
         overdue_secs: Some(3),
-        concerns: vec![condition().concern],
+        issues: vec![condition().issue],
         report: Some((UnixMillis(4), report())),
         more: Default::default(),
     };

@@ -241,7 +241,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("Publish", Command::PublishSegments { publication: publication(client) }),
         (
             "Doubt",
-            Command::MarkSuspect { repository: RepositoryId([0x22; 16]), domain: DOMAIN, objects: vec![doubt()] },
+            Command::MarkSuspect { repository: RepositoryId([0x22; 16]), domain: DOMAIN, objects: vec![suspect()] },
         ),
         ("Found", Command::BeginRebuild { charter: charter() }),
         ("Import", Command::ImportItems { from: 3, items: items() }),
@@ -256,7 +256,11 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("SetTime", Command::SetTime { check: time_check() }),
         (
             "EndDoubt",
-            Command::ClearSuspect { repository: RepositoryId([0x22; 16]), domain: DOMAIN, objects: vec![doubt().key] },
+            Command::ClearSuspect {
+                repository: RepositoryId([0x22; 16]),
+                domain: DOMAIN,
+                objects: vec![suspect().key],
+            },
         ),
         ("Appear", Command::RecordPresence { client, presence: presence() }),
         ("Separate", Command::SeparateClone { client, separation: separation() }),
@@ -275,7 +279,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     .concat()
 }
 
-fn doubt() -> Suspect {
+fn suspect() -> Suspect {
     Suspect { key: ObjectPrefix::Pack(DOMAIN).object(object()), is_missing: true }
 }
 
@@ -286,7 +290,7 @@ pub fn statement() -> Signed {
 }
 
 fn presence() -> Presence {
-    Presence { last: Some(MarkId([0x59; 16])), next: MarkId([0x5a; 16]), host: "laptop".into() }
+    Presence { last: Some(MarkerId([0x59; 16])), next: MarkerId([0x5a; 16]), host: "laptop".into() }
 }
 
 fn machine() -> Machine {
@@ -296,12 +300,12 @@ fn machine() -> Machine {
 fn separation() -> Signed {
     let client = ClientId([0x31; 16]);
     let keys = ClientKeys { tls: admin().public(), ..keys() };
-    let mark = Some(MarkId([0x59; 16]));
+    let marker = Some(MarkerId([0x59; 16]));
     let authority = authority(&keys);
     let name = "laptop-2".into();
     let warrant = root().sign(sign::WARRANT, &keys.tls.0);
     let more = Default::default();
-    let separation = Separation { cluster: cluster(), client, mark, keys, authority, name, warrant, more };
+    let separation = Separation { cluster: cluster(), client, marker, keys, authority, name, warrant, more };
     Signed::new(&admin(), sign::SEPARATION, codec::encode(&separation))
 }
 
@@ -329,7 +333,7 @@ pub fn items() -> Vec<Item> {
         Item::Left { client, repository, lease: lease_id() },
         Item::Own { repository, domain, client, name: object() },
         Item::Published { repository, domain, scope: Some(client), run: lease_id(), segment },
-        Item::Suspect { repository, domain, doubt: doubt(), epoch: 3, own: Some(client) },
+        Item::Suspect { repository, domain, suspect: suspect(), epoch: 3, own: Some(client) },
         Item::Lost { repository, domain, client, lease: lease_id() },
         Item::Leap { from: UnixMillis(1_700_000_000_000), to: UnixMillis(2_000_000_000_000) },
         Item::Reading { decided: UnixMillis(2_000_000_000_001), clock: UnixMillis(1_700_000_000_000) },
@@ -363,7 +367,7 @@ fn publication(client: ClientId) -> Publication {
         segments: vec![NewSegment { name: object(), rows: 300, first: 1, last: u32::MAX }],
         covers_own: vec![(client, object())],
         covers: vec![ObjectName { hash: Sha256([0xbb; 32]), ..object() }],
-        mends: vec![(client, lease_id())],
+        repairs: vec![(client, lease_id())],
     }
 }
 
@@ -402,7 +406,7 @@ fn lease() -> Lease {
             own: vec![object()],
             shared: vec![SharedSegment { name: object(), first: 1, last: u32::MAX, private: true }],
             left: vec![lease_id()],
-            doubted: vec![SuspectObject { name: object(), epoch: 3, is_segment: true }],
+            suspects: vec![SuspectObject { name: object(), epoch: 3, is_segment: true }],
             more: Default::default(),
         },
         parent: Some(parent),
@@ -554,7 +558,7 @@ pub fn calls() -> Vec<(Request, Reply)> {
         leases_overdue: 1,
         tokens_overused: 2,
         segments_waiting: 3,
-        objects_doubted: 4,
+        suspect_objects: 4,
         time_ahead: Some(wire::TimeAhead { clients: 1, snapshots: 2, leases: 3 }),
         clients_shared: 1,
         more: Default::default(),

@@ -7,9 +7,9 @@ use protocol::{
     ids::{ClientId, LeaseId, LineageId, RepositoryId, Sha256, SnapshotId},
     names::ObjectName,
     replicated::{
-        ClientUsage, Command, Expiry, Forgotten, ForgottenBy, Mark, MarkAction, MarkStatement, Measurement,
-        PruneAction, PruneOptions, PruneProgress, PruneReport, PruneStatement, PruneStep, PruneTotals, SnapshotRecord,
-        Usage, audit::Act, ledger::Item,
+        ClientUsage, Command, Disposition, DispositionAction, DispositionStatement, Expiry, Forgotten, ForgottenBy,
+        Measurement, PruneAction, PruneOptions, PruneProgress, PruneReport, PruneStatement, PruneStep, PruneTotals,
+        SnapshotRecord, Usage, audit::Act, ledger::Item,
     },
     time::UnixMillis,
     wire::{self, Page, Reply, Request},
@@ -25,13 +25,14 @@ const NAME: ObjectName = ObjectName { lease: LEASE, hash: Sha256([0x34; 32]) };
 const OPTIONS: PruneOptions = PruneOptions { now: true, irreversible: false, ignore_unknown: true, max_unused: 5 };
 const TOTALS: PruneTotals = PruneTotals { snapshots: 1, objects: 2, bytes_deleted: 3, bytes_copied: 4 };
 const CLIENT_USAGE: ClientUsage = ClientUsage { own: 1, shared: 2, through: 3 };
-const MARK: Mark = Mark::Forgotten(Forgotten { at: UnixMillis(1), by: ForgottenBy::Policy(2), purged: Some(LEASE) });
+const DISPOSITION: Disposition =
+    Disposition::Forgotten(Forgotten { at: UnixMillis(1), by: ForgottenBy::Policy(2), purged: Some(LEASE) });
 
-fn marks() -> Signed {
-    let action = MarkAction::ForgetNow;
+fn dispositions() -> Signed {
+    let action = DispositionAction::ForgetNow;
     let snapshots = vec![SNAPSHOT];
     let more = Default::default();
-    MarkStatement { cluster: cluster(), incarnation: 1, client: CLIENT, number: 2, action, snapshots, more }
+    DispositionStatement { cluster: cluster(), incarnation: 1, client: CLIENT, number: 2, action, snapshots, more }
         .sign(&admin())
 }
 
@@ -72,7 +73,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let expiry = Expiry { client: CLIENT, repository, policy: 1, expire: vec![2], restore: vec![3] };
     let measurement = Measurement::Domain { request: 1, result: Ok(Box::new(usage())) };
     vec![
-        ("Mark", Command::MarkSnapshots { statement: marks(), person: None }),
+        ("Mark", Command::MarkSnapshots { statement: dispositions(), person: None }),
         ("Expire", Command::ExpireSnapshots { expiry }),
         ("OrderPrune", Command::OrderPrune { statement: order() }),
         ("BeginPrune", Command::BeginPrune { repository, domain }),
@@ -101,7 +102,7 @@ pub fn calls() -> Vec<(Request, Reply)> {
     let more = Default::default();
     let record =
         SnapshotRecord { id: SNAPSHOT, client: CLIENT, repository: REPOSITORY, at, epoch: 2, commit, adopted, more };
-    let reviewed = wire::ReviewedSnapshot { record, mark: Some(MARK), keep: Some(vec!["daily".into()]) };
+    let reviewed = wire::ReviewedSnapshot { record, disposition: Some(DISPOSITION), keep: Some(vec!["daily".into()]) };
     let review = wire::SnapshotReview {
         incarnation: 1,
         statements: 2,
@@ -139,7 +140,7 @@ pub fn calls() -> Vec<(Request, Reply)> {
             wire::ReviewSnapshots { client: CLIENT, after: Some(SNAPSHOT), retention }.into(),
             Reply::ReviewedSnapshots(review),
         ),
-        (wire::MarkSnapshots { statement: marks() }.into(), Reply::MarkedSnapshots(())),
+        (wire::MarkSnapshots { statement: dispositions() }.into(), Reply::MarkedSnapshots(())),
         (wire::OrderPrune { statement: order() }.into(), Reply::OrderedPrune(())),
         (
             wire::GetPruning {}.into(),
@@ -164,11 +165,17 @@ pub fn others() -> Vec<(&'static str, Vec<u8>)> {
         PruneStep::Progress(progress()),
     ];
     let items = [
-        Item::Mark { client: CLIENT, repository: REPOSITORY, sequence: 1, mark: Mark::Pinned },
+        Item::Disposition { client: CLIENT, repository: REPOSITORY, sequence: 1, disposition: Disposition::Pinned },
         Item::Pruned { repository: REPOSITORY, domain: DOMAIN, reindex: true },
     ];
     let acts = [
-        Act::Marked { by: "a".into(), client: CLIENT, name: "c".into(), action: MarkAction::Unpin, snapshots: 1 },
+        Act::DispositionChanged {
+            by: "a".into(),
+            client: CLIENT,
+            name: "c".into(),
+            action: DispositionAction::Unpin,
+            snapshots: 1,
+        },
         Act::Pruning { by: "a".into(), repository: REPOSITORY, action: PruneAction::Reindex },
     ];
     let by = [ForgottenBy::Admin, ForgottenBy::AdminNow, ForgottenBy::Owner, ForgottenBy::Rebuild];

@@ -231,12 +231,12 @@ impl env::Disk for SimDisk {
         Ok(Box::new(self.hold(Holding::Lock, name)?))
     }
 
-    fn mark(&self, name: &str) -> io::Result<env::disk::Mark> {
+    fn marker(&self, name: &str) -> io::Result<env::disk::Marker> {
         self.life.check()?;
         let contents = lock(&self.drive.contents);
         let missing = || io::Error::new(io::ErrorKind::NotFound, format!("there is no file {name}"));
         let inode = contents.small.get(name).and_then(|_| contents.inodes.get(name)).ok_or_else(missing)?;
-        Ok(env::disk::Mark { inode: *inode, born_ns: None, changed_ns: i128::from(*inode), machine: None })
+        Ok(env::disk::Marker { inode: *inode, born_ns: None, changed_ns: i128::from(*inode), machine: None })
     }
 
     fn space(&self) -> io::Result<env::disk::DiskSpace> {

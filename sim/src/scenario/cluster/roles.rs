@@ -30,7 +30,7 @@ pub(super) async fn operate(me: Player<Script>) -> anyhow::Result<()> {
 
 /// The client: joins, backs up day after day, restores, and tries to join a second time.
 pub(super) async fn back_up(me: Player<Script>) -> anyhow::Result<()> {
-    let token: Token = me.told(|script| script.token.clone()).await.parse()?;
+    let token: Token = me.wait_for_value(|script| script.token.clone()).await.parse()?;
     let asked = enroll(&me.env, &token, "laptop");
     let enrolled = person::recorded_join(&me, &person::name_of(&me), &token, asked).await.context("enroll")?;
     let mut client = Client::open(&me.env, actors_net::Pace::Busy)?;

@@ -153,7 +153,7 @@ impl Director<'_> {
             it.me.decide(|| it.operator.copies()).await?;
             let nodes = it.me.decide(|| it.operator.status()).await?;
             let answers = nodes.into_iter().filter_map(|(_, status)| status.ok());
-            Ok(answers.max_by_key(|status| status.applied).context("no orchestrator answers")?.objects_doubted)
+            Ok(answers.max_by_key(|status| status.applied).context("no orchestrator answers")?.suspect_objects)
         })
     }
 

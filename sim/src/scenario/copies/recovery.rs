@@ -195,7 +195,8 @@ fn site_is_lost_during_round(director: &mut Director<'_>, member: Member) -> any
     director.rebuild_from(OFFSITE)?;
 
     let snapshots = director.review(member)?.snapshots.items;
-    let listed = snapshots.iter().filter(|it| it.mark.is_none_or(|mark| mark.forgotten().is_none()));
+    let listed =
+        snapshots.iter().filter(|it| it.disposition.is_none_or(|disposition| disposition.forgotten().is_none()));
     let latest = listed.max_by_key(|it| it.record.commit.sequence).context("I21: no snapshot is listed")?.record.id;
     ensure!(latest == copied.id, "I21: the rebuilt cluster's latest snapshot is not the copy's, but {latest}");
     director.restore(member, latest)?;

@@ -52,7 +52,7 @@ struct Script {
     /// Objects that a client found damaged.
     found: BTreeSet<ObjectKey>,
     /// The number of clients that have backed up and restored since the damage.
-    mended: u32,
+    repaired: u32,
     /// The reported packs that really are unreadable or missing.
     bad: Option<BTreeSet<ObjectName>>,
     /// Whether the orchestrators list all of those as suspect.
@@ -92,7 +92,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
         stage.world.store().disk(|disk| disk.tamper(now, gone, None));
     }
     stage.script().is_broken = true;
-    stage.wait("backups that do without what cannot be read", |script| script.mended == CLIENTS)?;
+    stage.wait("backups that do without what cannot be read", |script| script.repaired == CLIENTS)?;
     let bad = bad_packs(&stage);
     stage.script().bad = Some(bad);
     stage.wait("doubts about what was found damaged", |script| script.is_marked_suspect)

@@ -41,7 +41,7 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
 
 /// A client: backs up, verifies after the damage, and backs up again.
 pub async fn work(me: Player<Script>) -> anyhow::Result<()> {
-    let token = me.told(|script| script.token.clone()).await;
+    let token = me.wait_for_value(|script| script.token.clone()).await;
     person::join(&me, &token, &person::name_of(&me)).await?;
     let mut client = person::open(&me).await?;
     for day in 0..BACKUPS {
@@ -54,7 +54,7 @@ pub async fn work(me: Player<Script>) -> anyhow::Result<()> {
     }
     me.script().stored += 1;
     me.until(|script| script.is_broken).await;
-    for looks in 1.. {
+    for polls in 1.. {
         // Back up only after a completed verify: otherwise the backup may reuse objects that vanished unnoticed (I15).
         let done = match find_damage(&me, &mut client).await {
             Ok(()) => person::back_up_and_restore(&me, &mut client).await,
@@ -62,13 +62,13 @@ pub async fn work(me: Player<Script>) -> anyhow::Result<()> {
         };
         match done {
             Ok(()) => break,
-            Err(error) if looks == VERIFY_PASSES_MAX => return Err(error).context("I15: after many looks"),
+            Err(error) if polls == VERIFY_PASSES_MAX => return Err(error).context("I15: after many looks"),
             Err(error) => me.note(format_args!("{error:#}")),
         }
         me.env.clock.sleep(BETWEEN).await;
     }
-    me.script().mended += 1;
-    let bad = me.told(|script| script.bad.clone()).await;
+    me.script().repaired += 1;
+    let bad = me.wait_for_value(|script| script.bad.clone()).await;
     let repository = person::repository(&me, &client).await?;
     for later in 0.. {
         if later > 0 {
@@ -104,7 +104,7 @@ async fn unmarked_packs(
     let mut missed = packs.clone();
     for _ in 0..ASKS {
         let view = me.retry(|| client.link().call(wire::GetView { repository })).await?;
-        view.doubted.iter().for_each(|doubted| _ = missed.remove(&doubted.name));
+        view.suspects.iter().for_each(|suspect| _ = missed.remove(&suspect.name));
         if missed.is_empty() {
             break;
         }

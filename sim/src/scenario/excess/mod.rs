@@ -47,7 +47,7 @@ struct Script {
     /// Whether the dishonest member has committed.
     committed: bool,
     /// The number of suspect objects once publishing has caught up.
-    doubted: Option<usize>,
+    suspects: Option<usize>,
     /// Whether the honest member has restored its backup.
     restored: bool,
 }
@@ -71,8 +71,8 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     stage.script().stores = stage.world.stream("excess").chance(STORED_PPM);
     stage.prune_in_background()?;
     stage.world.boot_all();
-    stage.wait("publication", |script| script.doubted.is_some())?;
-    let doubted = stage.script().doubted.unwrap_or_default();
-    ensure!(doubted <= ACCEPTED_SUSPECTS_MAX, "I16: {doubted} objects are in doubt on the word of one member");
+    stage.wait("publication", |script| script.suspects.is_some())?;
+    let suspects = stage.script().suspects.unwrap_or_default();
+    ensure!(suspects <= ACCEPTED_SUSPECTS_MAX, "I16: {suspects} objects are in doubt on the word of one member");
     stage.wait("restored snapshot", |script| script.restored)
 }

@@ -41,7 +41,7 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
 
 /// The dishonest member: commits one snapshot that refers to the false packs.
 pub async fn exceed(me: Player<Script>) -> anyhow::Result<()> {
-    let token = me.told(|script| script.token.clone()).await;
+    let token = me.wait_for_value(|script| script.token.clone()).await;
     let token: Token = token.parse()?;
     // Bypass `person::join`, so that the checks after the scenario do not use this client.
     me.retry(|| enroll(&me.env, &token, "greedy")).await.context("enroll")?;
@@ -104,7 +104,7 @@ async fn commit(hand: &Hand, lease: &Lease, segments: Vec<ObjectName>) -> anyhow
 
 /// The honest member: backs up, waits until its segments are published, verifies and restores.
 pub async fn work(me: Player<Script>) -> anyhow::Result<()> {
-    let token = me.told(|script| script.token.clone()).await;
+    let token = me.wait_for_value(|script| script.token.clone()).await;
     person::join(&me, &token, "client").await?;
     let mut client = person::open(&me).await?;
     me.until(|script| script.committed).await;
@@ -117,7 +117,7 @@ pub async fn work(me: Player<Script>) -> anyhow::Result<()> {
             let view = me.retry(|| client.link().call(wire::GetView { repository })).await.context("survey")?;
             if view.own.is_empty() {
                 ensure!(!view.shared.is_empty(), "nothing is published");
-                me.script().doubted = Some(view.doubted.len());
+                me.script().suspects = Some(view.suspects.len());
                 break;
             }
             me.pause().await;

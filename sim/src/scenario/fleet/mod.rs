@@ -21,7 +21,7 @@ use protocol::ids::ClientId;
 pub use self::week::WEEK;
 use super::{
     Scenario,
-    stage::{ORCHESTRATORS, Stage, Untold, founding::Home, tree},
+    stage::{ORCHESTRATORS, Redacted, Stage, founding::Home, tree},
     swarm::{LAPSES_PASSING, OF_MACHINES, Swarm, millis, nodes},
 };
 use crate::{
@@ -79,8 +79,8 @@ struct Script {
     step: Step,
     /// The step for which the first admin has done its part.
     ruled: Option<Step>,
-    home: Untold<Option<Home>>,
-    token: Untold<Option<String>>,
+    home: Redacted<Option<Home>>,
+    token: Redacted<Option<String>>,
     clients: BTreeMap<Node, ClientId>,
     /// The number of rounds requested, and the last round that each admin has completed.
     wanted: u32,
@@ -91,7 +91,7 @@ struct Script {
     /// The number of orders attempted, including those with an unclear outcome.
     orders: usize,
     /// The hooks that have run, in order.
-    hooks: Untold<Vec<(Node, String)>>,
+    hooks: Redacted<Vec<(Node, String)>>,
     /// The orchestrator that is currently sending the alert.
     sending: Option<Node>,
     /// The orchestrator that drops its alerts but reports them as delivered.
@@ -164,8 +164,8 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     let has_arrived = |script: &Script| script.delivered.iter().any(|(_, is_over)| !is_over);
     if stage.world.stream("fleet sender").chance(500_000) {
         stage.restart(sender);
-        let is_told = stage.reach(stage.world.now() + BEFORE_REMINDERS, has_arrived)?;
-        ensure!(is_told, "I3: an alert was lost with the leader that was about to send it");
+        let is_notified = stage.reach(stage.world.now() + BEFORE_REMINDERS, has_arrived)?;
+        ensure!(is_notified, "I3: an alert was lost with the leader that was about to send it");
     } else {
         stage.script().mute = Some(sender);
         stage.wait("alert that arrives", has_arrived)?;

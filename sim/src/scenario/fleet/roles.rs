@@ -40,7 +40,7 @@ pub async fn rule(me: Player<Script>) -> anyhow::Result<()> {
     let token = me.retry(|| founded.token(&me, "all", 2)).await?;
     *me.script().token = Some(token);
     let [scheduled, ordered] =
-        [SCHEDULED, ORDERED].map(|node| me.told(move |script| script.clients.get(&node).copied()));
+        [SCHEDULED, ORDERED].map(|node| me.wait_for_value(move |script| script.clients.get(&node).copied()));
     let scheduled = Selector::Client(scheduled.await);
     let ordered = Selector::Client(ordered.await);
     me.decide(|| set_policy(operator, &scheduled, &["schedule=every 10s"])).await?;
@@ -101,7 +101,7 @@ async fn withhold(me: &Player<Script>, operator: &Operator, client: &Selector) -
 
 /// The second admin changes the policies at the same moments.
 pub async fn help(me: Player<Script>) -> anyhow::Result<()> {
-    let operator = me.told(|script| script.home.0.clone()).await.operator(&me.env)?;
+    let operator = me.wait_for_value(|script| script.home.0.clone()).await.operator(&me.env)?;
     while let Some(round) = next_round(&me, 1).await {
         add(&me, &operator, format!("second-{round}")).await?;
         me.script().made[1] = round;
@@ -146,7 +146,7 @@ pub async fn start_agent(me: &Player<Script>) -> anyhow::Result<System> {
 /// Installs the simulated hooks and enrolls.
 pub async fn join(me: &mut Player<Script>) -> anyhow::Result<()> {
     seams::fit(me);
-    let token = me.told(|script| script.token.0.clone()).await;
+    let token = me.wait_for_value(|script| script.token.0.clone()).await;
     let (_, enrollment) = person::join(me, &token, &me.info.node.to_string()).await?;
     me.script().clients.insert(me.info.node, enrollment.client);
     Ok(())

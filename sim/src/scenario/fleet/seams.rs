@@ -66,7 +66,7 @@ impl Notifier for Scripted {
         for alert in notice.alerts.iter().filter(|_| !is_mute) {
             match alert.condition.client {
                 Some(_) => script.delivered.push((alert.id(), alert.over.is_some())),
-                None if alert.condition.concern.kind == protocol::replicated::IssueKind::OrchestratorDown => {
+                None if alert.condition.issue.kind == protocol::replicated::IssueKind::OrchestratorDown => {
                     script.alone = Some(alert.over.is_some())
                 }
                 None => {}

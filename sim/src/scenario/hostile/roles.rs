@@ -167,7 +167,7 @@ async fn is_up(me: &Player<Script>) -> bool {
 
 /// A client that enrolls during the flood.
 pub async fn join(me: Player<Script>) -> anyhow::Result<()> {
-    let token = me.told(|script| script.token.clone().filter(|_| script.open)).await;
+    let token = me.wait_for_value(|script| script.token.clone().filter(|_| script.open)).await;
     person::join(&me, &token, "client").await?;
     let mut client = Client::open(&me.env, Pace::Busy)?;
     client.refresh().await.context("configure")?;

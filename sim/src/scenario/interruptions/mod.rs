@@ -13,7 +13,7 @@ use anyhow::{Context, ensure};
 use super::{
     Scenario,
     stage::{
-        ORCHESTRATORS, Stage, Untold,
+        ORCHESTRATORS, Redacted, Stage,
         tree::{self, SOURCE, Tree},
     },
     swarm::{LAPSES_PASSING, OF_MACHINES, OF_STORAGE, Swarm, millis, nodes},
@@ -53,11 +53,11 @@ struct Script {
     /// The enrollment token, once the operator has created it.
     token: Option<String>,
     /// The checker's view of the client's files.
-    files: Untold<Option<SimFiles>>,
+    files: Redacted<Option<SimFiles>>,
     /// The last day whose edits were applied to the tree.
     day: usize,
     /// The snapshots that were reported as complete, each with its source tree.
-    complete: Vec<(String, Untold<Tree>)>,
+    complete: Vec<(String, Redacted<Tree>)>,
     /// The number of backups that another one took over.
     superseded: usize,
     /// Set when the faults are over.
@@ -148,7 +148,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     let mut large = vec![0; 6 << 20];
     stream.fill(&mut large);
     files.write(PathBuf::from(SOURCE).join("d1/large"), &large)?;
-    stage.script().files = Untold(Some(files));
+    stage.script().files = Redacted(Some(files));
 
     stage.prune_in_background()?;
     stage.world.boot_all();

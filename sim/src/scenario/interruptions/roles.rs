@@ -11,7 +11,7 @@ use super::{BACKUPS, Restored, Script};
 use crate::{
     points::sometimes,
     scenario::stage::{
-        Player, Untold,
+        Player, Redacted,
         founding::found_with_token,
         person::{self, SETTLING},
         tree::{self, SOURCE, TARGET},
@@ -30,7 +30,7 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
 
 /// The client, on each boot: enrolls, backs up until there are enough complete snapshots, and restores them all.
 pub async fn back_up(me: Player<Script>) -> anyhow::Result<()> {
-    let token = me.told(|script| script.token.clone()).await;
+    let token = me.wait_for_value(|script| script.token.clone()).await;
     person::join(&me, &token, "laptop").await?;
     me.env.clock.sleep(SETTLING).await;
     let mut last = false;
@@ -47,7 +47,7 @@ pub async fn back_up(me: Player<Script>) -> anyhow::Result<()> {
                 ensure!(outcome.facts.complete && outcome.problems.count == 0, "{:?}", outcome.problems);
                 let mut script = me.script();
                 let tree = script.tree()?;
-                script.complete.push((outcome.snapshot.to_string(), Untold(tree)));
+                script.complete.push((outcome.snapshot.to_string(), Redacted(tree)));
             }
             // Retry, as a user would. `Denied` comes from tickets signed by orchestrators with wrong clocks.
             Err(error)
@@ -112,7 +112,7 @@ async fn back_up_once(me: &Player<Script>) -> Result<Outcome, RepoError> {
             }
             let mut script = me.script();
             let tree = script.tree().unwrap_or_default();
-            script.complete.push((first.snapshot.to_string(), Untold(tree)));
+            script.complete.push((first.snapshot.to_string(), Redacted(tree)));
         }
         Err(_) => {}
     }

@@ -108,7 +108,7 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
 
 /// A client: retries until it is enrolled or refused. If enrolled, it uses a lease and stays connected.
 pub async fn join(me: Player<Script>) -> anyhow::Result<()> {
-    let token: Token = me.told(|script| script.token.clone()).await.parse()?;
+    let token: Token = me.wait_for_value(|script| script.token.clone()).await.parse()?;
     // Delay half of the clients, so that they enroll during the faults.
     let late: [u8; 1] = me.env.rng.array();
     if late[0].is_multiple_of(2) {
@@ -147,7 +147,7 @@ pub async fn join(me: Player<Script>) -> anyhow::Result<()> {
 
 /// A machine that tries to enroll with an expired token.
 pub async fn come_late(me: Player<Script>) -> anyhow::Result<()> {
-    let brief: Token = me.told(|script| script.brief.clone()).await.parse()?;
+    let brief: Token = me.wait_for_value(|script| script.brief.clone()).await.parse()?;
     me.env.clock.sleep(Duration::from_secs(TARDY_SECS)).await;
     me.info.recorder.note(What::Void { token: brief.id().to_string(), outcome: Outcome::Done });
     let asked = me.retry(|| enroll(&me.env, &brief, "tardy"));
@@ -188,7 +188,7 @@ async fn stay(me: &Player<Script>, id: ClientId) -> anyhow::Result<()> {
         peers.push(me.retry(|| knock(&endpoint, number)).await.context("connect")?);
     }
     me.script().connected.insert(id);
-    if me.told(|script| script.revoked).await != id {
+    if me.wait_for_value(|script| script.revoked).await != id {
         ensure!(peers.iter().all(Peer::is_open), "a client that was not revoked was cut off");
         return Ok(());
     }

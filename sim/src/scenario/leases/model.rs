@@ -26,7 +26,7 @@ pub struct Model {
     pub ended: Vec<Held>,
     pub snapshots: Vec<SnapshotId>,
     /// The objects that orchestrators have confirmed to this client as suspect.
-    pub doubted: Vec<ObjectName>,
+    pub suspects: Vec<ObjectName>,
     /// The epoch of the last view that this client has asked for.
     pub epoch: u64,
 }
@@ -68,8 +68,8 @@ impl Model {
         let granted = lease.view.epoch;
         let seen = self.epoch;
         ensure!(seen <= granted, "I12: lease {} is granted at epoch {granted}, after a view of epoch {seen}", lease.id);
-        for name in &self.doubted {
-            let Some(found) = lease.view.doubted.iter().find(|doubted| doubted.name == *name) else {
+        for name in &self.suspects {
+            let Some(found) = lease.view.suspects.iter().find(|suspect| suspect.name == *name) else {
                 bail!("I12: {name} is in doubt, and the view of lease {} does not say so", lease.id);
             };
             let epoch = lease.view.epoch;

@@ -73,7 +73,7 @@ pub async fn steal(me: Player<Script>) -> anyhow::Result<()> {
     if me.script().done.contains(&me.info.node) {
         return Ok(());
     }
-    let void: Token = me.told(|script| script.void.clone()).await.parse()?;
+    let void: Token = me.wait_for_value(|script| script.void.clone()).await.parse()?;
     me.until(|script| script.steps > 0).await;
     let asked = me.retry(|| enroll(&me.env, &void, "thief"));
     match person::recorded_join(&me, "thief", &void, asked).await {
@@ -88,7 +88,7 @@ pub async fn work(me: Player<Script>, domain: &'static str) -> anyhow::Result<()
     if me.script().done.contains(&me.info.node) {
         return Ok(());
     }
-    let token = me.told(|script| script.tokens.get(domain).cloned()).await;
+    let token = me.wait_for_value(|script| script.tokens.get(domain).cloned()).await;
     let (_, enrollment) = person::join(&me, &token, domain).await?;
     me.script().clients.push((enrollment.client, enrollment.domain));
     me.until(|script| script.clients.len() == CLIENTS.len()).await;
@@ -141,7 +141,7 @@ impl Client {
 
     /// Requests a new lease, which ends the previous one.
     async fn grant(&mut self) -> anyhow::Result<()> {
-        let grant = self.wish(None);
+        let grant = self.lease_request(None);
         match self.ask_grant(&grant).await {
             Ok(lease) => self.model.granted(lease, grant),
             // The lease was granted, but a clock that is hours ahead expired it before the response.
@@ -153,7 +153,7 @@ impl Client {
         }
     }
 
-    fn wish(&self, after: Option<&Lease>) -> wire::Grant {
+    fn lease_request(&self, after: Option<&Lease>) -> wire::Grant {
         wire::Grant {
             repository: self.hand.storage.repository,
             lineage: LineageId([7; 16]),
@@ -187,9 +187,9 @@ impl Client {
         let Some(old) = self.model.ended.iter().find(|old| old.lease.id < held.lease.id) else {
             return self.list().await;
         };
-        let wish = self.wish(Some(&old.lease));
+        let lease_request = self.lease_request(Some(&old.lease));
         let what = format!("I14: a backup after lease {}, while {} is open", old.lease.id, held.lease.id);
-        invariant_refused(&what, self.ask_grant(&wish).await)
+        invariant_refused(&what, self.ask_grant(&lease_request).await)
     }
 
     /// I3: every orchestrator lists exactly the acknowledged snapshots.
@@ -266,7 +266,7 @@ impl Client {
         let bad = self.hand.ask(report).await.context("report")?;
         ensure!(!bad.contains(&invented), "I16: a name that was invented is in doubt");
         self.missing = None;
-        self.model.doubted.extend(bad.iter().map(|key| key.name));
+        self.model.suspects.extend(bad.iter().map(|key| key.name));
         Ok(())
     }
 

@@ -75,7 +75,7 @@ struct Script {
     /// The isolated orchestrator.
     alone: Option<u32>,
     /// The acknowledged snapshots of each enrolled client.
-    told: BTreeMap<ClientId, Vec<SnapshotId>>,
+    acknowledged: BTreeMap<ClientId, Vec<SnapshotId>>,
     /// The number of rounds in which it served reads, and in which it refused calls that need a quorum.
     served: u32,
     refused: u32,
@@ -126,7 +126,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     stage.world.boot_all();
 
     let has = |script: &Script, clients: usize| {
-        script.told.len() == clients && script.told.values().all(|snapshots| !snapshots.is_empty())
+        script.acknowledged.len() == clients && script.acknowledged.values().all(|snapshots| !snapshots.is_empty())
     };
     stage.wait("first backups", |script| has(script, 2))?;
     // Let these backups replicate to the orchestrator that will be isolated.
@@ -142,7 +142,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
         script.step = Step::Apart;
         script.alone = Some(alone);
     }
-    let before = stage.script().told.values().map(Vec::len).sum::<usize>();
+    let before = stage.script().acknowledged.values().map(Vec::len).sum::<usize>();
     let apart = stage.world.now();
     stage.pass_until(apart + COMMUTES)?;
     let others = (0..=COMMUTER.0).map(Node).filter(|node| *node != COMMUTER);
@@ -159,7 +159,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
         ensure!(script.restored, "nobody restored on the side of the majority: {script:?}");
         ensure!(script.ruled_alone, "the minority took no record: {script:?}");
         ensure!(script.heard > 0 && script.asked_alone > 2, "the commuter did not commute: {script:?}");
-        let since = script.told.values().map(Vec::len).sum::<usize>() - before;
+        let since = script.acknowledged.values().map(Vec::len).sum::<usize>() - before;
         ensure!(script.ruled && has(&script, 3) && since > 20, "the majority did not do everything: {script:?}");
         ensure!(script.served > 5, "the minority served nobody: {script:?}");
         ensure!(script.refused > 5, "the minority was not asked to decide: {script:?}");

@@ -65,16 +65,16 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     agree(&me, &founded.operator).await?;
     me.env.clock.sleep(AUDITED).await;
     record_audit(&me, &founded.operator).await?;
-    let told = me.script().told.clone();
-    for (client, snapshots) in told {
+    let acknowledged = me.script().acknowledged.clone();
+    for (client, snapshots) in acknowledged {
         let from_ms = me.info.recorder.now_ms();
         let decided = me.retry(|| founded.operator.snapshots(client)).await?;
         person::record_snapshots(&me, from_ms, client, &decided);
         let decided: Vec<SnapshotId> = decided.iter().map(|snapshot| snapshot.id).collect();
         // Backups continue, so one more may be committed but not yet acknowledged.
-        let since = me.script().told.get(&client).map_or(0, Vec::len);
-        let as_told = decided.starts_with(&snapshots) && decided.len() <= since + 1;
-        ensure!(as_told, "I3: {client} was told of {snapshots:?}, and has {decided:?}");
+        let since = me.script().acknowledged.get(&client).map_or(0, Vec::len);
+        let is_as_acknowledged = decided.starts_with(&snapshots) && decided.len() <= since + 1;
+        ensure!(is_as_acknowledged, "I3: {client} was told of {snapshots:?}, and has {decided:?}");
     }
     founded.operator.close().await;
     me.script().step = Step::Checked;
@@ -84,15 +84,15 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
 /// A client: joins, and backs up for as long as it can.
 pub async fn work(me: Player<Script>, after: Step) -> anyhow::Result<()> {
     me.until(|script| script.step >= after).await;
-    let token = me.told(|script| script.token.clone()).await;
+    let token = me.wait_for_value(|script| script.token.clone()).await;
     let (_, enrolled) = person::join(&me, &token, me.info.node.to_string().as_str()).await?;
     let mut client = person::open(&me).await?;
-    me.script().told.insert(enrolled.client, Vec::new());
+    me.script().acknowledged.insert(enrolled.client, Vec::new());
     let last = if me.info.node == ISLANDER { Step::Apart } else { Step::Healed };
     loop {
         let outcome = person::back_up(&me, &mut client, RetryPolicy::default()).await;
         let outcome = outcome.with_context(|| format!("a backup of {}", me.info.node))?;
-        me.script().told.entry(enrolled.client).or_default().push(outcome.snapshot);
+        me.script().acknowledged.entry(enrolled.client).or_default().push(outcome.snapshot);
         if me.info.node == NEWCOMER && !me.script().restored {
             let snapshots = client.snapshots().await.context("snapshot list")?;
             person::restore(&me, &mut client, snapshots.last().context("a snapshot")?, tree::TARGET).await?;
@@ -135,7 +135,7 @@ async fn rule_alone(me: &Player<Script>) -> anyhow::Result<()> {
 
 /// A client that fetches new records from the majority, and then reaches only the minority with its older records.
 pub async fn commute(me: Player<Script>) -> anyhow::Result<()> {
-    let token = me.told(|script| script.token.clone()).await;
+    let token = me.wait_for_value(|script| script.token.clone()).await;
     person::join(&me, &token, "commuter").await?;
     let mut client = person::open(&me).await?;
     me.until(|script| script.ruled).await;

@@ -17,7 +17,7 @@ use protocol::ids::{ClientId, SnapshotId};
 
 use super::{
     Scenario,
-    stage::{ORCHESTRATORS, Stage, Untold, founding, tree},
+    stage::{ORCHESTRATORS, Redacted, Stage, founding, tree},
     swarm::{LAPSES_PASSING, OF_MACHINES, OF_STORAGE, Swarm, Trouble, millis, nodes},
 };
 use crate::{
@@ -51,7 +51,7 @@ struct Script {
     /// Clients that have made a snapshot.
     clients: BTreeSet<ClientId>,
     /// Snapshots that the admin has begun to forget.
-    forgotten: Untold<BTreeSet<SnapshotId>>,
+    forgotten: Redacted<BTreeSet<SnapshotId>>,
     /// Snapshots that are being restored. The admin leaves them alone.
     restoring: BTreeSet<SnapshotId>,
     /// Clients that have made all their backups.

@@ -63,14 +63,17 @@ async fn forget_some(me: &Player<Script>, operator: &Operator, client: ClientId)
     let choose = |snapshot: &wire::ReviewedSnapshot| {
         let mut script = me.script();
         let id = snapshot.record.id;
-        snapshot.mark.is_none() && draw(me, 3) > 0 && !script.restoring.contains(&id) && script.forgotten.insert(id)
+        snapshot.disposition.is_none()
+            && draw(me, 3) > 0
+            && !script.restoring.contains(&id)
+            && script.forgotten.insert(id)
     };
     Ok(admin::forget_now(me, operator, client, choose).await?)
 }
 
 /// The person at a client changes files, backs up and restores, and verifies everything in the end.
 pub async fn work(me: Player<Script>, name: &str) -> anyhow::Result<()> {
-    let token = me.told(|script| script.token.clone()).await;
+    let token = me.wait_for_value(|script| script.token.clone()).await;
     person::join(&me, &token, name).await?;
     let mut client = person::open(&me).await?;
     for round in 0..BACKUPS {
@@ -145,6 +148,6 @@ async fn verify(me: &Player<Script>, client: &mut Client) -> anyhow::Result<()> 
     }
     let repository = person::repository(me, client).await?;
     let view = client.link().call(wire::GetView { repository }).await?;
-    ensure!(view.doubted.is_empty(), "deleted objects count as damage: {:?}", view.doubted);
+    ensure!(view.suspects.is_empty(), "deleted objects count as damage: {:?}", view.suspects);
     Ok(())
 }

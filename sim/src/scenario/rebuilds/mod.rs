@@ -76,7 +76,7 @@ struct Script {
     storage: Option<Storage>,
     token: Option<String>,
     /// The acknowledged snapshots of each enrolled client.
-    told: BTreeMap<ClientId, Vec<SnapshotId>>,
+    acknowledged: BTreeMap<ClientId, Vec<SnapshotId>>,
     /// A client that was stolen, once it has joined.
     stolen: Option<ClientId>,
     /// Whether the rebuilt cluster has refused it.
@@ -87,7 +87,7 @@ struct Script {
 
 impl Script {
     fn snapshots(&self) -> usize {
-        self.told.values().map(Vec::len).sum()
+        self.acknowledged.values().map(Vec::len).sum()
     }
 }
 

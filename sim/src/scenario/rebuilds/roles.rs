@@ -64,10 +64,10 @@ async fn prepare(me: &Player<Script>) -> anyhow::Result<()> {
     });
     let storage = storage.context("the storage was added")?;
     me.script().token = Some(token);
-    me.until(|script| script.told.len() == CLIENTS as usize && script.snapshots() > 0).await;
+    me.until(|script| script.acknowledged.len() == CLIENTS as usize && script.snapshots() > 0).await;
     // A client that joins after the last backup of the ledger is lost with it.
     me.until(|_| !me.info.copies.is_invitation_open()).await;
-    let stolen = me.told(|script| script.stolen).await;
+    let stolen = me.wait_for_value(|script| script.stolen).await;
     me.retry(|| operator.revoke_client(stolen, "it was stolen")).await.context("client revoke")?;
     me.info.recorder.note(What::Revoke { client: stolen.to_string(), outcome: Outcome::Done });
     // Clocks differ by less than a second here. The token created afterwards triggers another ledger backup.
@@ -122,8 +122,8 @@ async fn rebuild<S>(me: &Player<S>, home: &Home, storage: &Storage) -> Result<Re
 
 /// I3: all acknowledged snapshots are listed, and the ledger has a new incarnation and a backup.
 async fn check(me: &Player<Script>, operator: &Operator) -> anyhow::Result<()> {
-    let told = me.script().told.clone();
-    founding::invariant_acknowledged_snapshots_are_listed(me, operator, &told).await?;
+    let acknowledged = me.script().acknowledged.clone();
+    founding::invariant_acknowledged_snapshots_are_listed(me, operator, &acknowledged).await?;
     let roster = me.retry(|| operator.roster()).await?;
     let each =
         || async { operator.ask_each(&roster, wire::Inspect {}).await.into_iter().collect::<Result<Vec<_>, _>>() };
@@ -138,7 +138,7 @@ async fn check(me: &Player<Script>, operator: &Operator) -> anyhow::Result<()> {
 
 /// A client that was revoked before the loss, which the rebuilt cluster must also refuse.
 pub async fn steal(me: Player<Script>) -> anyhow::Result<()> {
-    let token = me.told(|script| script.token.clone()).await;
+    let token = me.wait_for_value(|script| script.token.clone()).await;
     let (_, enrollment) = person::join(&me, &token, "stolen").await?;
     me.script().stolen = Some(enrollment.client);
     me.until(|script| script.step >= Step::Rebuilt).await;
@@ -153,20 +153,20 @@ pub async fn steal(me: Player<Script>) -> anyhow::Result<()> {
 
 /// A client: enrolls, backs up throughout, and then restores and verifies all its snapshots.
 pub async fn work(me: Player<Script>) -> anyhow::Result<()> {
-    let token = me.told(|script| script.token.clone()).await;
+    let token = me.wait_for_value(|script| script.token.clone()).await;
     let name = format!("client {}", me.info.node.0);
     let (_, enrollment) = person::join(&me, &token, &name).await?;
-    me.script().told.insert(enrollment.client, Vec::new());
+    me.script().acknowledged.insert(enrollment.client, Vec::new());
     let mut client = person::open(&me).await?;
     let mut rounds = 1..;
-    let told = |script: &mut Script, made| script.told.entry(enrollment.client).or_default().push(made);
+    let acknowledged = |script: &mut Script, made| script.acknowledged.entry(enrollment.client).or_default().push(made);
     let until_rebuilt = person::back_up_until(&me, &mut client, &mut rounds, |script, made| {
-        told(script, made);
+        acknowledged(script, made);
         script.step >= Step::Rebuilt
     });
     tokio::try_join!(until_rebuilt, read_at_once(&me)).with_context(|| name.clone())?;
     let until_the_end = person::back_up_until(&me, &mut client, &mut rounds, |script, made| {
-        told(script, made);
+        acknowledged(script, made);
         script.step >= Step::Ending
     });
     until_the_end.await.with_context(|| name.clone())?;

@@ -27,7 +27,7 @@ use crate::{
 /// The timeout of one call to one orchestrator.
 const TIMEOUT: Duration = Duration::from_secs(4);
 /// The maximum number of times that the client refreshes its records during the partition.
-const LOOKS: usize = 12;
+const POLLS: usize = 12;
 /// A client that the admin revoked legitimately.
 const FORMER: ClientId = ClientId([0xf0; 16]);
 /// The name that the admin's harmful record gives the domain.
@@ -76,7 +76,7 @@ async fn check(me: &Player<Script>, operator: &Operator, domain: &Domain) -> any
 
 /// The second admin: revokes a client legitimately, then submits harmful records to the isolated orchestrator.
 pub async fn leave(me: Player<Script>) -> anyhow::Result<()> {
-    let (seed, domain) = me.told(|script| Some((script.leaves?, script.token.clone()?.1))).await;
+    let (seed, domain) = me.wait_for_value(|script| Some((script.leaves?, script.token.clone()?.1))).await;
     let identity = Identity::of_operator(seed);
     let endpoint = Endpoint::bind(&me.env, &identity, (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
     let admin = Leaver { signer: Signer::from_seed(&seed), endpoint, me };
@@ -88,7 +88,7 @@ pub async fn leave(me: Player<Script>) -> anyhow::Result<()> {
         me.retry(|| admin.say(number, 1, former.clone())).await.context("honest work")?;
     }
     me.script().worked = true;
-    let alone = me.told(|script| script.alone).await;
+    let alone = me.wait_for_value(|script| script.alone).await;
     if is_reached {
         me.retry(|| admin.say(alone, 1, former.clone())).await.context("honest work at one of them")?;
         sometimes("removals: one orchestrator alone knows whom an admin has revoked");
@@ -100,7 +100,7 @@ pub async fn leave(me: Player<Script>) -> anyhow::Result<()> {
     me.retry(|| admin.say(alone, u64::MAX, stolen.clone())).await.context("a domain")?;
     me.script().said = true;
     me.until(|script| script.listened).await;
-    let client = me.told(|script| script.client).await;
+    let client = me.wait_for_value(|script| script.client).await;
     let revoked = Payload::ClientRevocation(Revocation::new(client, STOLEN));
     match me.retry(|| admin.say(alone, u64::MAX, revoked.clone())).await {
         // That orchestrator was down until the partition healed, and has heard of the removal first.
@@ -148,11 +148,11 @@ impl Leaver {
 
 /// The client: refreshes its records repeatedly during the partition, and backs up and restores afterwards.
 pub async fn stay(me: Player<Script>) -> anyhow::Result<()> {
-    let (token, domain) = me.told(|script| script.token.clone()).await;
+    let (token, domain) = me.wait_for_value(|script| script.token.clone()).await;
     let (_, enrollment) = person::join(&me, &token, "client").await?;
     me.script().client = Some(enrollment.client);
     me.until(|script| script.said).await;
-    for _ in 0..LOOKS {
+    for _ in 0..POLLS {
         let mut client = Client::open(&me.env, Pace::Busy)?;
         // Each new link may pick a different orchestrator, which may be down.
         let _ = client.refresh().await;

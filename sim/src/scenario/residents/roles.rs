@@ -47,14 +47,14 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
 
 /// Runs an agent, and monitors the version of the domain that it follows.
 pub async fn reside(me: Player<Script>) -> anyhow::Result<()> {
-    let token = me.told(|script| script.token.clone()).await;
+    let token = me.wait_for_value(|script| script.token.clone()).await;
     person::join(&me, &token.to_text(), &format!("resident {}", me.info.node)).await?;
     let (_, role) = agent(
         &me.env,
         AgentSettings { refresh: REFRESH, duties: AgentDuties::None, restore_dir: None, metrics: Default::default() },
     )?;
     let _system = System::start(&me.env, vec![role]).await?;
-    let domain = me.told(|script| script.domain.clone()).await;
+    let domain = me.wait_for_value(|script| script.domain.clone()).await;
     let subject = Subject::Domain(domain.id);
     loop {
         let (profile, ..) = Profile::enrolled(&*me.env.disk)?;

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use super::{
     Scenario,
     stage::{
-        ORCHESTRATORS, Stage, Untold,
+        ORCHESTRATORS, Redacted, Stage,
         tree::{self, SOURCE, TARGET, Tree},
     },
     swarm::millis,
@@ -51,15 +51,15 @@ struct Script {
     /// The enrollment token, once the operator has created it.
     token: Option<String>,
     /// The checker's view of the client's files.
-    files: Untold<Option<SimFiles>>,
+    files: Redacted<Option<SimFiles>>,
     /// The snapshots, each with its source tree.
-    made: Vec<(String, Untold<Tree>)>,
+    made: Vec<(String, Redacted<Tree>)>,
     /// Whether the first was restored.
     restored: bool,
     /// Whether the step that corrupts packs is over.
     rotten: bool,
     /// The paths that the last restore reported as failed.
-    told: Option<Vec<PathBuf>>,
+    reported: Option<Vec<PathBuf>>,
 }
 
 fn options(seed: u64) -> Options {
@@ -97,7 +97,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
         rot(stage.world, &mut stream);
     }
     stage.script().rotten = true;
-    stage.wait("restore", |script| script.told.is_some())?;
+    stage.wait("restore", |script| script.reported.is_some())?;
     let found = files.entries(format!("{TARGET}{SOURCE}"))?;
     let script = stage.script();
     invariant_named_is_whole(&script, &found)
@@ -121,14 +121,14 @@ fn rot(world: &World, stream: &mut Stream) {
 /// I8: each file has the snapshot's content, or was reported as failed and is unchanged or absent.
 fn invariant_named_is_whole(script: &Script, found: &Tree) -> anyhow::Result<()> {
     let [(_, before), (_, wanted)] = script.made.as_slice() else { anyhow::bail!("two snapshots") };
-    let told = script.told.as_deref().unwrap_or_default();
+    let reported = script.reported.as_deref().unwrap_or_default();
     let content = |tree: &Tree, path: &Path| tree.get(path).map(|entry: &Entry| entry.content.clone());
     for path in wanted.keys() {
         let is = content(found, path);
         let is_right = is == content(wanted, path);
         // A reported directory covers everything below it.
-        let was_told = told.iter().any(|told| path.starts_with(told));
-        ensure!(is_right || was_told, "I8: {} is not what was backed up, and nobody was told", path.display());
+        let was_reported = reported.iter().any(|reported| path.starts_with(reported));
+        ensure!(is_right || was_reported, "I8: {} is not what was backed up, and nobody was told", path.display());
         let is_whole = is_right || is.is_none() || is == content(before, path);
         ensure!(is_whole, "I8: {} is neither what was backed up nor what was there before", path.display());
     }

@@ -15,7 +15,7 @@ use super::Script;
 use crate::{
     kernel::rng::Stream,
     scenario::stage::{
-        MayRetry, Player, Untold,
+        MayRetry, Player, Redacted,
         founding::found_with_token,
         person::{self, SETTLING},
         tree::{self, SOURCE, TARGET},
@@ -34,7 +34,7 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
 
 /// The client: makes two snapshots, and restores the second over the first. It resumes after a reboot.
 pub async fn work(me: Player<Script>) -> anyhow::Result<()> {
-    let token = me.told(|script| script.token.clone()).await;
+    let token = me.wait_for_value(|script| script.token.clone()).await;
     person::join(&me, &token, "laptop").await?;
     let mut client = person::open(&me).await?;
     if me.script().made.is_empty() {
@@ -56,8 +56,9 @@ pub async fn work(me: Player<Script>) -> anyhow::Result<()> {
     let problems = restore(&me, &mut client, &last).await?;
     client.close().await?;
     let below = format!("{TARGET}{SOURCE}");
-    let told = |problem: &Problem| Path::new(&problem.path).strip_prefix(&below).unwrap_or(Path::new("")).to_owned();
-    me.script().told = Some(problems.named.iter().map(told).collect());
+    let relative_path =
+        |problem: &Problem| Path::new(&problem.path).strip_prefix(&below).unwrap_or(Path::new("")).to_owned();
+    me.script().relative_path = Some(problems.named.iter().map(relative_path).collect());
     Ok(())
 }
 
@@ -70,7 +71,7 @@ async fn back_up(me: &Player<Script>, client: &mut Client) -> anyhow::Result<()>
     };
     let mut script = me.script();
     let tree = script.files.as_ref().context("files")?.entries(SOURCE)?;
-    script.made.push((outcome.snapshot.to_string(), Untold(tree)));
+    script.made.push((outcome.snapshot.to_string(), Redacted(tree)));
     Ok(())
 }
 

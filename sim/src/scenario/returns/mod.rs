@@ -36,7 +36,7 @@ pub const SCENARIO: Scenario = Scenario {
 /// Machines that join, one after the other, and then back up again and again.
 const CLIENTS: u32 = 5;
 /// The number of enrolled clients at which the orchestrator's disk is copied, and at which it fails.
-const COPIED_AT: usize = 2;
+const CLONED_AT: usize = 2;
 const LOST_AT: usize = 3;
 /// Clients from this index on enroll only after the orchestrator has returned.
 const LAST_AT: usize = 4;
@@ -53,7 +53,7 @@ const OLD_FILE: &str = "disk-old";
 enum Disk {
     Empty,
     /// An older copy of its files.
-    Copied,
+    Cloned,
     /// A rolled-back disk image, which file metadata cannot reveal.
     PutBack,
     /// Its current disk, intact.
@@ -88,18 +88,18 @@ struct Script {
     home: Option<Home>,
     token: Option<String>,
     /// The acknowledged snapshots of each enrolled client.
-    told: BTreeMap<ClientId, Vec<SnapshotId>>,
+    acknowledged: BTreeMap<ClientId, Vec<SnapshotId>>,
     /// The number of snapshots restored at the end.
     restored: usize,
 }
 
 impl Script {
     fn joined(&self) -> usize {
-        self.told.len()
+        self.acknowledged.len()
     }
 
     fn snapshots(&self) -> usize {
-        self.told.values().map(Vec::len).sum()
+        self.acknowledged.values().map(Vec::len).sum()
     }
 }
 
@@ -117,7 +117,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     let lost = Node(stream.below(3) as u32);
     let other = 1 + stream.below(2) as u32;
     let other = Node((lost.0 + other) % ORCHESTRATORS);
-    let disk = [Disk::Empty, Disk::Copied, Disk::PutBack, Disk::Own][stream.below(4) as usize];
+    let disk = [Disk::Empty, Disk::Cloned, Disk::PutBack, Disk::Own][stream.below(4) as usize];
     world.note(format_args!("o{} is lost, and returns with this disk: {disk:?}", lost.0));
     let mut stage = Stage::<Script>::set(world, &SCENARIO, DEADLINE);
     stage.orchestrators();
@@ -134,7 +134,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     stage.prune_in_background()?;
     stage.world.boot_all();
 
-    stage.wait("first clients", |script| script.joined() >= COPIED_AT)?;
+    stage.wait("first clients", |script| script.joined() >= CLONED_AT)?;
     let image = stage.world.disk(lost).context("a machine has a disk")?.image();
     let early = stage.script().snapshots();
     stage.wait("more clients", |script| script.joined() >= LOST_AT && script.snapshots() > early)?;
@@ -143,7 +143,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     stage.wait("backups without it", |script| script.snapshots() > later + 2)?;
     match disk {
         Disk::Empty => stage.world.strike(Fault::DiskWipe(lost)),
-        Disk::Copied => stage.world.disk(lost).context("a machine has a disk")?.restore_files(&image),
+        Disk::Cloned => stage.world.disk(lost).context("a machine has a disk")?.restore_files(&image),
         Disk::PutBack => stage.world.disk(lost).context("a machine has a disk")?.roll_back(&image),
         Disk::Own => stage.pass_until(stage.world.now() + AWAY)?,
     }
@@ -151,7 +151,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     match disk {
         Disk::Empty => stage.script().step = Step::Replacing,
         Disk::Own => stage.script().step = Step::Whole,
-        Disk::Copied | Disk::PutBack => {
+        Disk::Cloned | Disk::PutBack => {
             stage.script().step = Step::Returned;
             stage.wait("recognition of an old disk", |script| script.step == Step::Replacing)?;
             stage.world.strike(Fault::Kill(lost));

@@ -38,7 +38,7 @@ pub async fn operate(me: Player<Script>, lost: Node) -> anyhow::Result<()> {
     }
     let root = home.root();
     let operator = home.operator(&me.env)?;
-    let step = me.told(|script| (script.step != Step::Working).then_some(script.step)).await;
+    let step = me.wait_for_value(|script| (script.step != Step::Working).then_some(script.step)).await;
     if step == Step::Returned {
         recognise(&me, &operator, lost).await?;
         me.script().step = Step::Replacing;
@@ -104,8 +104,8 @@ async fn agree_at_work(me: &Player<Script>, operator: &Operator) -> anyhow::Resu
 /// I3: all acknowledged enrollments and snapshots are listed.
 async fn check(me: &Player<Script>, operator: &Operator) -> anyhow::Result<()> {
     let clients = me.retry(|| operator.clients()).await?;
-    let told = me.script().told.clone();
-    for (client, snapshots) in told {
+    let acknowledged = me.script().acknowledged.clone();
+    for (client, snapshots) in acknowledged {
         let known = clients.iter().any(|status| status.enrollment.client == client);
         ensure!(known, "I3: the enrollment of {client} was acknowledged and is gone");
         let from_ms = me.info.recorder.now_ms();
@@ -113,15 +113,15 @@ async fn check(me: &Player<Script>, operator: &Operator) -> anyhow::Result<()> {
         person::record_snapshots(me, from_ms, client, &decided);
         let decided: Vec<SnapshotId> = decided.iter().map(|snapshot| snapshot.id).collect();
         // One last backup may be committed but not yet acknowledged.
-        let told_all = decided.starts_with(&snapshots) && decided.len() <= snapshots.len() + 1;
-        ensure!(told_all, "I3: {client} was told of {snapshots:?}, and has {decided:?}");
+        let has_all_acknowledged = decided.starts_with(&snapshots) && decided.len() <= snapshots.len() + 1;
+        ensure!(has_all_acknowledged, "I3: {client} was told of {snapshots:?}, and has {decided:?}");
     }
     Ok(())
 }
 
 /// A client: enrolls in its turn, and backs up until the scenario ends. Any error fails the run.
 pub async fn work(me: Player<Script>, number: usize) -> anyhow::Result<()> {
-    let token = me.told(|script| script.token.clone()).await;
+    let token = me.wait_for_value(|script| script.token.clone()).await;
     // The last clients enroll after the orchestrator has returned.
     let after = if number >= LAST_AT { Step::Needed } else { Step::Working };
     me.until(|script| script.joined() == number && script.step >= after).await;
@@ -129,7 +129,7 @@ pub async fn work(me: Player<Script>, number: usize) -> anyhow::Result<()> {
     let name = format!("c{number}");
     let asked = actors_client::enroll(&me.env, &token, &name);
     let enrolled = person::recorded_join(&me, &name, &token, asked).await.context("enroll")?;
-    me.script().told.insert(enrolled.client, Vec::new());
+    me.script().acknowledged.insert(enrolled.client, Vec::new());
     let mut client = person::open(&me).await?;
     for round in 0.. {
         if me.script().step >= Step::Done {
@@ -139,7 +139,7 @@ pub async fn work(me: Player<Script>, number: usize) -> anyhow::Result<()> {
         let outcome = person::back_up(&me, &mut client, RetryPolicy::default()).await;
         let outcome = outcome.with_context(|| format!("backup {round} of c{number}"))?;
         ensure!(outcome.problems.count == 0, "backup {round}: {:?}", outcome.problems);
-        me.script().told.entry(enrolled.client).or_default().push(outcome.snapshot);
+        me.script().acknowledged.entry(enrolled.client).or_default().push(outcome.snapshot);
         me.env.clock.sleep(BETWEEN).await;
     }
     if number == RESTORER as usize {

@@ -189,7 +189,7 @@ pub async fn come_late(me: Player<Script>) -> anyhow::Result<()> {
 }
 
 async fn join(me: &Player<Script>) -> anyhow::Result<(ClientId, Client)> {
-    let token = me.told(|script| script.token.clone()).await;
+    let token = me.wait_for_value(|script| script.token.clone()).await;
     let (_, enrollment) = person::join(me, &token, "client").await?;
     Ok((enrollment.client, person::open(me).await?))
 }

@@ -43,7 +43,7 @@ impl Keys {
 }
 
 async fn known(me: &Player<Script>) -> (Home, Domain) {
-    me.told(|script| script.home.0.clone().zip(script.domain.0.clone())).await
+    me.wait_for_value(|script| script.home.0.clone().zip(script.domain.0.clone())).await
 }
 
 /// The operator.

@@ -35,7 +35,7 @@ const AGAIN: Duration = Duration::from_secs(1);
 
 /// Enrolls with this ownership, and backs up once the domain has an escrow key.
 async fn join(me: &Player<Script>, ownership: Ownership) -> anyhow::Result<Client> {
-    let token = me.told(|script| script.token.0.clone()).await;
+    let token = me.wait_for_value(|script| script.token.0.clone()).await;
     let (_, enrollment) = person::join(me, &token, &person::name_of(me)).await?;
     let mut client = person::open(me).await?;
     client.consent(Consent { ownership, escrow: None }).await?;

@@ -20,7 +20,7 @@ use protocol::{ids::ClientId, kit_words::KitWords, record::Domain};
 
 use super::{
     Scenario,
-    stage::{ORCHESTRATORS, Player, Stage, Untold, background, founding::Home, tree},
+    stage::{ORCHESTRATORS, Player, Redacted, Stage, background, founding::Home, tree},
     swarm::{LAPSES_PASSING, Swarm, Trouble, millis, nodes},
 };
 use crate::{
@@ -95,14 +95,14 @@ struct Script {
     day: usize,
     done: BTreeSet<Step>,
     /// The operator's directory.
-    home: Untold<Option<Home>>,
-    domain: Untold<Option<Domain>>,
-    token: Untold<Option<String>>,
+    home: Redacted<Option<Home>>,
+    domain: Redacted<Option<Domain>>,
+    token: Redacted<Option<String>>,
     /// Seeds of the second admin's key, the next root key and the escrow key.
-    seeds: Untold<[[u8; 32]; 3]>,
+    seeds: Redacted<[[u8; 32]; 3]>,
     /// The laptop's recovery kit and share.
-    kit: Untold<Option<KitWords>>,
-    share: Untold<Option<String>>,
+    kit: Redacted<Option<KitWords>>,
+    share: Redacted<Option<String>>,
     clients: BTreeMap<Node, ClientId>,
     /// The secret generations whose creation was acknowledged.
     generations: BTreeSet<u32>,

@@ -22,7 +22,7 @@ use protocol::{
 use super::{
     Scenario,
     stage::{
-        ORCHESTRATORS, Stage, Untold, founding,
+        ORCHESTRATORS, Redacted, Stage, founding,
         liar::FOREIGN_PACK,
         published::{self, invariant_published_rows_are_true},
         tree,
@@ -63,7 +63,7 @@ struct Script {
     /// Whether the domain is untrusting and has a dishonest member.
     has_liar: bool,
     /// The contents of the files that are large enough to be shared in an untrusting domain.
-    shared: Untold<Vec<Vec<u8>>>,
+    shared: Redacted<Vec<Vec<u8>>>,
     /// The enrollment token, once the operator has created it.
     token: Option<String>,
     /// Whether the dishonest member has committed its false data.
@@ -136,7 +136,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     let files = stage.world.files(clients[0]).context("a client has files")?;
     let large = |entry: &Entry| entry.content.len() as u64 >= limits::PRIVATE_FILE_BYTES_MAX;
     let shared = files.entries(tree::SOURCE)?.into_values().filter(large).map(|entry| entry.content);
-    stage.script().shared = Untold(shared.collect());
+    stage.script().shared = Redacted(shared.collect());
     stage.prune_in_background()?;
     stage.world.boot_all();
     if stage.world.stream("sharing").chance(LEFT_ALONE_PPM) {

@@ -39,7 +39,7 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
 
 /// The dishonest member of an untrusting domain: claims the others' chunks before they upload them.
 pub async fn lie(me: Player<Script>) -> anyhow::Result<()> {
-    let token = me.told(|script| script.token.clone()).await;
+    let token = me.wait_for_value(|script| script.token.clone()).await;
     let contents = {
         let script = me.script();
         (script.has_liar && !script.lied).then(|| script.shared.clone())
@@ -47,7 +47,7 @@ pub async fn lie(me: Player<Script>) -> anyhow::Result<()> {
     if let Some(contents) = contents {
         let hand = Box::pin(liar::lie(&me, &token, &contents)).await?;
         me.script().lied = true;
-        let first = me.told(|script| script.first).await;
+        let first = me.wait_for_value(|script| script.first).await;
         liar::pester(&me, &hand, first, |script| script.published).await;
         liar::is_found_out(&hand).await?;
         drop(hand);
@@ -107,7 +107,7 @@ pub async fn come_second(me: Player<Script>) -> anyhow::Result<()> {
 }
 
 async fn join(me: &Player<Script>, name: &str) -> anyhow::Result<Client> {
-    let token = me.told(|script| script.token.clone()).await;
+    let token = me.wait_for_value(|script| script.token.clone()).await;
     let (_, enrollment) = person::join(me, &token, name).await?;
     me.script().first.get_or_insert(enrollment.client);
     let client = Client::open(&me.env, Pace::Busy)?;

@@ -24,7 +24,7 @@ use redb::{ReadableDatabase, ReadableTable, TableDefinition};
 
 use super::{
     Scenario,
-    stage::{ORCHESTRATORS, Stage, Untold, tree},
+    stage::{ORCHESTRATORS, Redacted, Stage, tree},
     swarm::{LAPSES_PASSING, Swarm, Trouble, millis, nodes},
 };
 use crate::{
@@ -63,7 +63,7 @@ struct Script {
     /// The orchestrators that each admin reaches, once they are split.
     sides: Option<[Vec<u32>; 2]>,
     /// The acknowledged records.
-    taken: Untold<Vec<SignedRecord>>,
+    taken: Redacted<Vec<SignedRecord>>,
     /// The sides whose admin has finished.
     done: BTreeSet<usize>,
     /// Whether the partition has healed.

@@ -54,7 +54,7 @@ pub async fn found_and_compare(me: Player<Script>) -> anyhow::Result<()> {
 
 /// A client that reaches both sides of the partition.
 pub async fn back_up(me: Player<Script>) -> anyhow::Result<()> {
-    let token = me.told(|script| script.token.clone()).await;
+    let token = me.wait_for_value(|script| script.token.clone()).await;
     person::join(&me, &token, "client").await?;
     let mut client = person::open(&me).await?;
     person::back_up_and_restore(&me, &mut client).await?;
@@ -69,7 +69,7 @@ pub async fn decide(me: Player<Script>, number: usize) -> anyhow::Result<()> {
     if me.script().done.contains(&number) {
         return Ok(());
     }
-    let (seeds, sides) = me.told(|script| script.seeds.zip(script.sides.clone())).await;
+    let (seeds, sides) = me.wait_for_value(|script| script.seeds.zip(script.sides.clone())).await;
     let root = Signer::from_seed(&seeds.0);
     let admin = Signer::from_seed(&seeds.1);
     let endpoint = Endpoint::bind(&me.env, &Identity::of_operator(seeds.1), (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;

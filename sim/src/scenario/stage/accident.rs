@@ -92,11 +92,11 @@ pub fn invariant_accidents_pass(world: &mut World) -> anyhow::Result<()> {
     }
     lock(&script).has_liar = world.names().iter().any(|name| name == "liar");
     lock(&script).first = clients.first().copied();
-    let told = world.history().into_iter().filter_map(|event| match event.what {
+    let acknowledged = world.history().into_iter().filter_map(|event| match event.what {
         What::Backup { outcome: Outcome::Done, snapshot, .. } => snapshot,
         _ => None,
     });
-    lock(&script).made = told.collect();
+    lock(&script).made = acknowledged.collect();
     for node in &clients {
         tree::plant_if_none(&world.files(*node).context("a client has files")?, &mut stream)?;
         let script = script.clone();
@@ -315,13 +315,13 @@ async fn rely_again(me: &Player<Script>, client: &Client, storage: &Storage) -> 
         let there: BTreeSet<ObjectName> =
             there.filter_map(|(path, _)| Some(path.parse::<ObjectKey>().ok()?.name)).collect();
         let there = &there - &me.script().truncated;
-        let doubted = view.doubted.iter().filter(|object| there.contains(&object.name)).count();
-        if doubted == 0 {
+        let suspects = view.suspects.iter().filter(|object| there.contains(&object.name)).count();
+        if suspects == 0 {
             return Ok(());
         }
         ensure!(
             me.env.clock.monotonic() < give_up,
-            "I16: {doubted} objects are there again, and nothing relies on them"
+            "I16: {suspects} objects are there again, and nothing relies on them"
         );
         me.env.clock.sleep(SOON).await;
     }
@@ -348,7 +348,8 @@ async fn restore_elsewhere(me: &Player<Script>) -> anyhow::Result<()> {
 async fn start_over(me: &Player<Script>, cluster: &ClusterId, storage: &Storage) -> anyhow::Result<()> {
     me.until(|script| script.is_over).await;
     let credential = founding::credential();
-    let mark = || actors_operator::mark(&me.env, cluster, storage, &credential, Expect::ItselfOrNothing);
-    me.retry(mark).await?;
+    let write_marker =
+        || actors_operator::write_marker(&me.env, cluster, storage, &credential, Expect::ItselfOrNothing);
+    me.retry(write_marker).await?;
     Ok(())
 }

@@ -9,7 +9,7 @@ use protocol::{
     failure::Failure,
     ids::{ClientId, RepositoryId, SnapshotId},
     record::Selector,
-    replicated::{MarkAction, PruneAction, PruneOptions},
+    replicated::{DispositionAction, PruneAction, PruneOptions},
     wire::{DomainPruning, ReviewedSnapshot},
 };
 
@@ -45,12 +45,12 @@ pub async fn forget_now<S>(
     let review = me.retry(|| operator.review_snapshots(client, None)).await?;
     let mut chosen: Vec<SnapshotId> = Vec::new();
     for snapshot in &review.snapshots.items {
-        if !snapshot.mark.is_some_and(|mark| mark.is_purged()) && choose(snapshot) {
+        if !snapshot.disposition.is_some_and(|disposition| disposition.is_purged()) && choose(snapshot) {
             me.info.recorder.note(What::Forget { snapshot: snapshot.record.id.to_string() });
             chosen.push(snapshot.record.id);
         }
     }
-    me.decide(|| operator.mark_snapshots((client, &review), MarkAction::ForgetNow, &chosen)).await
+    me.decide(|| operator.change_dispositions((client, &review), DispositionAction::ForgetNow, &chosen)).await
 }
 
 /// Waits until the pruning state of the only domain satisfies `is_reached`, and returns it.

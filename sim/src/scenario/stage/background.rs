@@ -80,7 +80,7 @@ pub fn resume(world: &World) {
 }
 
 async fn work(me: Player<Script>) -> anyhow::Result<()> {
-    let invitation = me.told(|_| me.info.copies.invitation()).await;
+    let invitation = me.wait_for_value(|_| me.info.copies.invitation()).await;
     let id = match Profile::enrolled(&*me.env.disk) {
         Ok((_, enrollment, _)) => enrollment.client,
         Err(_) => person::join(&me, &invitation.token, NAME).await?.1.client,
@@ -109,7 +109,7 @@ async fn work(me: Player<Script>) -> anyhow::Result<()> {
 async fn back_up_and_prune(me: &Player<Script>, client: &mut Client, operator: &Operator) -> anyhow::Result<()> {
     person::back_up(me, client, RetryPolicy::default()).await?;
     admin::forget_now(me, operator, client.enrollment().client, |snapshot| {
-        let is_expired = snapshot.mark.is_some_and(|mark| mark.forgotten().is_some());
+        let is_expired = snapshot.disposition.is_some_and(|disposition| disposition.forgotten().is_some());
         if is_expired {
             sometimes("a snapshot expires in the background of a scenario");
         }

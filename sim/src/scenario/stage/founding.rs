@@ -255,9 +255,9 @@ pub async fn found_with_token<S>(me: &Player<S>) -> anyhow::Result<String> {
 pub async fn invariant_acknowledged_snapshots_are_listed<S>(
     me: &Player<S>,
     operator: &Operator,
-    told: &BTreeMap<ClientId, Vec<SnapshotId>>,
+    acknowledged: &BTreeMap<ClientId, Vec<SnapshotId>>,
 ) -> anyhow::Result<()> {
-    for (client, snapshots) in told {
+    for (client, snapshots) in acknowledged {
         let decided = me.retry(|| operator.snapshots(*client)).await?;
         let decided: Vec<SnapshotId> = decided.iter().map(|snapshot| snapshot.id).collect();
         let lost = snapshots.iter().find(|snapshot| !decided.contains(snapshot));

@@ -16,7 +16,9 @@ use protocol::{
         keys::{self, KeeperKey},
         pack::PackWriter,
     },
-    ids::{AttemptId, ChunkId, ClientId, Hash, LeaseId, LineageId, MarkId, RepositoryId, Sha256, SnapshotId, TokenId},
+    ids::{
+        AttemptId, ChunkId, ClientId, Hash, LeaseId, LineageId, MarkerId, RepositoryId, Sha256, SnapshotId, TokenId,
+    },
     limits,
     names::{ObjectKey, ObjectName, ObjectPrefix},
     record::SignedRecord,
@@ -186,7 +188,7 @@ fn untruths(hand: &Hand, lease: Option<&Lease>, other: ClientId) -> Vec<wire::Re
     let signer = hand.profile.commit_signer();
     let noise = Signed::new(&signer, sign::RECORD, rng.array::<64>().to_vec());
     let record = SignedRecord { head: noise.clone(), body: Blob(rng.array::<64>().to_vec()) };
-    let presence = Presence { last: None, next: MarkId(rng.array()), host: "another".into() };
+    let presence = Presence { last: None, next: MarkerId(rng.array()), host: "another".into() };
     vec![
         wire::Hello { agent: "liar".into() }.into(),
         wire::Adopt { keyset: record.clone(), root: signer.public(), proof: Hash(rng.array()) }.into(),

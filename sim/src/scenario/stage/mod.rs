@@ -6,8 +6,8 @@
 pub mod accident;
 pub mod admin;
 pub mod background;
+pub mod cloned;
 pub mod comeback;
-pub mod copied;
 pub mod founding;
 pub mod hand;
 pub mod liar;
@@ -194,22 +194,22 @@ impl Rules {
 
 /// Hides a large field of a script from `Debug` output.
 #[derive(Clone, Default)]
-pub struct Untold<T>(pub T);
+pub struct Redacted<T>(pub T);
 
-impl<T> fmt::Debug for Untold<T> {
+impl<T> fmt::Debug for Redacted<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("..")
     }
 }
 
-impl<T> Deref for Untold<T> {
+impl<T> Deref for Redacted<T> {
     type Target = T;
     fn deref(&self) -> &T {
         &self.0
     }
 }
 
-impl<T> DerefMut for Untold<T> {
+impl<T> DerefMut for Redacted<T> {
     fn deref_mut(&mut self) -> &mut T {
         &mut self.0
     }

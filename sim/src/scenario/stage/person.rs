@@ -107,7 +107,7 @@ pub async fn open<S>(me: &Player<S>) -> anyhow::Result<Client> {
 }
 
 /// Backs up the tree.
-pub async fn back_up<S>(me: &Player<S>, client: &mut Client, stamina: RetryPolicy) -> Result<Outcome, RepoError> {
+pub async fn back_up<S>(me: &Player<S>, client: &mut Client, retry_policy: RetryPolicy) -> Result<Outcome, RepoError> {
     let files = &*me.env.files;
     let digest = me.info.recorder.digest(files, tree::SOURCE.as_ref()).map_err(|error| unread(&error))?;
     keep_keys(me, &client.enrollment().client).map_err(|error| unread(&error))?;
@@ -122,7 +122,7 @@ pub async fn back_up<S>(me: &Player<S>, client: &mut Client, stamina: RetryPolic
         description: String::new(),
         tags: Vec::new(),
         limits: JobLimits { memory_bytes: 32 << 20, transfers: 4 },
-        retry_policy: stamina,
+        retry_policy,
         overrides: Default::default(),
     };
     let done = client.backup(request, Arc::new(Progress::default()), CancellationToken::new()).await;

@@ -54,10 +54,10 @@ impl<S> Player<S> {
     }
 
     /// Waits until `look` finds a value in the script, and returns it.
-    pub async fn told<T>(&self, look: impl Fn(&S) -> Option<T>) -> T {
+    pub async fn wait_for_value<T>(&self, access: impl Fn(&S) -> Option<T>) -> T {
         loop {
-            if let Some(told) = look(&lock(&self.script)) {
-                return told;
+            if let Some(value) = access(&lock(&self.script)) {
+                return value;
             }
             self.pause().await;
         }

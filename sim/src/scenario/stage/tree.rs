@@ -174,12 +174,13 @@ pub fn touch_up(directory: &dyn Directory, name: &str, round: u64) -> std::io::R
 
 /// Fails with the first difference between the source tree and the restored tree.
 pub fn compare(before: &Tree, after: &Tree) -> anyhow::Result<()> {
-    let told = |entry: &Entry| (entry.metadata.mode, entry.metadata.mtime, entry.metadata.links, entry.content.len());
+    let summarize =
+        |entry: &Entry| (entry.metadata.mode, entry.metadata.mtime, entry.metadata.links, entry.content.len());
     for (path, entry) in before {
         let restored = after.get(path).with_context(|| format!("{} was not restored", path.display()))?;
-        let same = entry.content == restored.content && told(entry) == told(restored);
-        let entry = told(entry);
-        let restored = told(restored);
+        let same = entry.content == restored.content && summarize(entry) == summarize(restored);
+        let entry = summarize(entry);
+        let restored = summarize(restored);
         ensure!(same, "{} is not what was backed up: {entry:?} became {restored:?}", path.display());
     }
     let extra = after.keys().find(|path| !before.contains_key(*path));

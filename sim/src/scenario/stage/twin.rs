@@ -138,7 +138,7 @@ async fn healthy_hosts(me: &Player<Script>, roster: &[String]) -> anyhow::Result
         let ask = async {
             endpoint.dial(address, None, Pace::Busy, ASK_TIMEOUT).await?.call(wire::GetVersions {}, ASK_TIMEOUT).await
         };
-        if !ask.await.is_ok_and(|speech| speech.active.is_some()) {
+        if !ask.await.is_ok_and(|supported| supported.active.is_some()) {
             hosts.clear();
             break;
         }

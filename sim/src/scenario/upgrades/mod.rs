@@ -64,7 +64,7 @@ struct Script {
     turned_away: bool,
     token: Option<String>,
     /// The acknowledged snapshots of each enrolled client.
-    told: BTreeMap<ClientId, Vec<SnapshotId>>,
+    acknowledged: BTreeMap<ClientId, Vec<SnapshotId>>,
     /// Whether the clients should finish.
     done: bool,
     /// The number of clients that have finished.
@@ -78,7 +78,7 @@ impl Script {
     }
 
     fn snapshots(&self) -> usize {
-        self.told.values().map(Vec::len).sum()
+        self.acknowledged.values().map(Vec::len).sum()
     }
 
     fn speaks(&self, node: Node) -> ClusterVersions {

@@ -71,8 +71,8 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
         kept.len() == news.len() && kept.iter().all(|record| news.contains(record.payload())),
         "programs that did not know what was said have not kept it: {kept:?}"
     );
-    let told = me.script().told.clone();
-    founding::invariant_acknowledged_snapshots_are_listed(&me, &operator, &told).await?;
+    let acknowledged = me.script().acknowledged.clone();
+    founding::invariant_acknowledged_snapshots_are_listed(&me, &operator, &acknowledged).await?;
     operator.close().await;
     me.script().checked = true;
     Ok(())
@@ -123,9 +123,10 @@ async fn ask_more(me: &Player<Script>) -> Result<(), Failure> {
 /// Each orchestrator's active and highest supported cluster version, or `None` unless all answer.
 async fn cluster_versions(me: &Player<Script>, operator: &Operator) -> anyhow::Result<Option<Vec<(u8, u8)>>> {
     let roster: Roster = me.retry(|| operator.roster()).await?;
-    let speeches = operator.ask_each(&roster, wire::GetVersions {}).await;
-    let each =
-        speeches.into_iter().map(|speech| speech.ok().and_then(|speech| Some((speech.active?, speech.levels.last))));
+    let supported_versions = operator.ask_each(&roster, wire::GetVersions {}).await;
+    let each = supported_versions
+        .into_iter()
+        .map(|supported| supported.ok().and_then(|supported| Some((supported.active?, supported.levels.last))));
     Ok(each.collect())
 }
 
@@ -189,12 +190,12 @@ async fn agreed(me: &Player<Script>, operator: &Operator) -> anyhow::Result<()> 
 
 /// A client: joins, and backs up until all is done.
 pub async fn work(me: Player<Script>) -> anyhow::Result<()> {
-    let token = me.told(|script| script.token.clone()).await;
+    let token = me.wait_for_value(|script| script.token.clone()).await;
     let name = format!("client {}", me.info.node.0);
     let (_, enrollment) = person::join(&me, &token, &name).await?;
     let mut client = person::open(&me).await?;
     let done = |script: &mut Script, made| {
-        script.told.entry(enrollment.client).or_default().push(made);
+        script.acknowledged.entry(enrollment.client).or_default().push(made);
         script.done
     };
     person::back_up_until(&me, &mut client, &mut (1..), done).await.context(name)?;

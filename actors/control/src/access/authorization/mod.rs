@@ -132,7 +132,7 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
     if let Some(why) = standing.refusal() {
         return Err(Failure::denied(why));
     }
-    let may_look = matches!(standing, Admin(_) | Person(Role::Viewer | Role::Operator));
+    let may_view = matches!(standing, Admin(_) | Person(Role::Viewer | Role::Operator));
     let may_run = matches!(standing, Admin(_) | Person(Role::Operator));
     let is_owner = matches!(standing, Person(Role::Owner(_)));
     let (allowed, whom) = match request {
@@ -166,18 +166,18 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
         | Request::PutShare(_)
         | Request::RecordRuns(_) => (matches!(standing, Client(_)), "enrolled clients"),
         Request::ListAttests(_) => {
-            (may_look || matches!(standing, Client(_)), "clients, admins, operators and viewers")
+            (may_view || matches!(standing, Client(_)), "clients, admins, operators and viewers")
         }
         Request::ListSnapshots(list) => (may_list(standing, list), "that client and admins"),
         Request::ReviewSnapshots(review) => {
             // Evaluating retention reads from the storage, so a client may not request it.
             let is_own = *standing == Client(review.client) && review.retention.is_none();
             let owns = *standing == Person(Role::Owner(review.client));
-            (may_look || is_own || owns, "that client, its owner and admins")
+            (may_view || is_own || owns, "that client, its owner and admins")
         }
         // Malware can obtain a machine's key, so that key may never forget snapshots.
         Request::MarkSnapshots(_) => (matches!(standing, Admin(_)) || is_owner, "admins and the machine's owner"),
-        Request::ListClients(_) | Request::ListOrders(_) => (may_look || is_owner, "admins and people with a role"),
+        Request::ListClients(_) | Request::ListOrders(_) => (may_view || is_owner, "admins and people with a role"),
         Request::GetRecords(_) => {
             (matches!(standing, Admin(_) | Orchestrator(_) | Person(_)), "admins and people with a role")
         }
@@ -200,7 +200,7 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
         | Request::GetCopies(_)
         | Request::ListUsage(_)
         | Request::GetUsageHistory(_)
-        | Request::ListAlerts(_) => (may_look, "admins, operators and viewers"),
+        | Request::ListAlerts(_) => (may_view, "admins, operators and viewers"),
         Request::Submit(_)
         | Request::BeginRebuild(_)
         | Request::Import(_)

@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use protocol::{
     failure::Code,
     format::commit::CommitFacts,
-    ids::{AttemptId, Hash, LeaseId, LineageId, MarkId, RepositoryId, TokenId},
+    ids::{AttemptId, Hash, LeaseId, LineageId, MarkerId, RepositoryId, TokenId},
     record::Payload,
     replicated::{Command, Presence},
     time::UnixMillis,
@@ -103,7 +103,10 @@ fn table() -> Vec<(Request, &'static str)> {
         (GetView { repository }.into(), "CG"),
         (CheckStorage { repository }.into(), "C"),
         (Report { repository, objects: vec![] }.into(), "C"),
-        (RecordPresence { presence: Presence { last: None, next: MarkId([1; 16]), host: "host".into() } }.into(), "C"),
+        (
+            RecordPresence { presence: Presence { last: None, next: MarkerId([1; 16]), host: "host".into() } }.into(),
+            "C",
+        ),
         (Separate { separation: signed.head.clone() }.into(), "C"),
         (StoreKeeperKey { keeper: protocol::format::keys::KeeperKey([1; 32]) }.into(), "C"),
         (ListAttests { after: None, lacking: false }.into(), "CAVU"),
@@ -189,9 +192,9 @@ fn permissions_match_the_table() {
             assert_eq!(outcome.is_ok(), allowed.contains(*letter), "{} by {standing:?}", request.name());
             let Err(failure) = outcome else { continue };
             assert_eq!(failure.code, Code::Denied);
-            let told = standing.refusal().unwrap_or(standing.description());
+            let message = standing.refusal().unwrap_or(standing.description());
             assert!(!failure.message.contains(request.name()), "people do not know the names of calls: {failure}");
-            assert!(failure.message.contains(told), "{failure}");
+            assert!(failure.message.contains(message), "{failure}");
         }
     }
 }

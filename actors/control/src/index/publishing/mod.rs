@@ -47,7 +47,7 @@ pub enum Chore {
         runs: Vec<Vec<ObjectName>>,
     },
     /// Reindex the packs of leases whose segments were lost.
-    Mend {
+    Repair {
         /// The only client that may use the result, or `None` for all members.
         scope: Option<ClientId>,
         /// At most `limits::PUBLISH_OWN_MAX` leases with their owners.
@@ -104,7 +104,7 @@ fn together(pieces: Vec<Piece>, trust: Trust) -> Option<Chore> {
     }
     own.truncate(limits::PUBLISH_OWN_MAX);
     lost.truncate(limits::PUBLISH_OWN_MAX);
-    first.map(|scope| if lost.is_empty() { Chore::Publish { scope, own } } else { Chore::Mend { scope, lost } })
+    first.map(|scope| if lost.is_empty() { Chore::Publish { scope, own } } else { Chore::Repair { scope, lost } })
 }
 
 /// The only client that may use a segment, or `None` for all members of the domain.

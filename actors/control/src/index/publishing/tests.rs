@@ -33,7 +33,7 @@ fn carry_out(ledger: &mut Ledger, claim: LeaseId, salt: &mut u8, rows_of_own: u6
         segments: Vec::new(),
         covers_own: Vec::new(),
         covers: Vec::new(),
-        mends: Vec::new(),
+        repairs: Vec::new(),
     };
     let rows = match chore {
         Chore::Publish { scope, own } => {
@@ -46,10 +46,10 @@ fn carry_out(ledger: &mut Ledger, claim: LeaseId, salt: &mut u8, rows_of_own: u6
             publication.covers = runs.concat();
             publication.covers.iter().map(|name| reuse(ledger).published()[name].rows).sum()
         }
-        Chore::Mend { scope, lost } => {
+        Chore::Repair { scope, lost } => {
             publication.scope = scope;
-            publication.mends = lost;
-            rows_of_own * publication.mends.len() as u64
+            publication.repairs = lost;
+            rows_of_own * publication.repairs.len() as u64
         }
     };
     publication.segments = vec![NewSegment { name: object(claim, *salt), rows, first: 0, last: u32::MAX }];
@@ -116,17 +116,17 @@ fn too_many_runs_are_merged_though_something_waits() {
 fn lost_segments_are_reindexed_first() {
     let mut ledger = enrolled(1);
     let segments = commit(&mut ledger, 0);
-    let doubt = Command::MarkSuspect {
+    let suspect = Command::MarkSuspect {
         repository: repository(1),
         domain: DOMAIN,
         objects: segments.iter().copied().map(missing_segment).collect(),
     };
-    assert_eq!(apply(&mut ledger, 1, doubt), Ok(Applied::SuspectMarked(1)));
+    assert_eq!(apply(&mut ledger, 1, suspect), Ok(Applied::SuspectMarked(1)));
     let scope = Some(client(0));
     let lost = vec![(client(0), segments[0].lease)];
     assert_eq!(
         next(reuse(&ledger), Trust::Untrusting, &Deferred::default(), Duration::ZERO),
-        Some(Chore::Mend { scope, lost })
+        Some(Chore::Repair { scope, lost })
     );
 }
 
@@ -134,22 +134,22 @@ fn lost_segments_are_reindexed_first() {
 fn unreadable_segment_does_not_block_other_work() {
     let mut ledger = enrolled(2);
     let own = [0, 1].map(|number| (client(number), commit(&mut ledger, number)[0]));
-    let doubt = missing_segment(own[0].1);
-    let doubt = Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects: vec![doubt] };
-    assert_eq!(apply(&mut ledger, 1, doubt), Ok(Applied::SuspectMarked(1)));
+    let suspect = missing_segment(own[0].1);
+    let suspect = Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects: vec![suspect] };
+    assert_eq!(apply(&mut ledger, 1, suspect), Ok(Applied::SuspectMarked(1)));
     let lease = own[0].1.lease;
     let name = own[1].1;
     let lost = Piece::Lost(own[0].0, lease);
     let waits = Piece::Own(own[1].0, name);
     let next = |aside: &Deferred, secs| next(reuse(&ledger), Trust::Trusting, aside, Duration::from_secs(secs));
-    let mend = Some(Chore::Mend { scope: None, lost: vec![(own[0].0, lease)] });
+    let repair = Some(Chore::Repair { scope: None, lost: vec![(own[0].0, lease)] });
     let publish = Some(Chore::Publish { scope: None, own: vec![(own[1].0, name)] });
     let mut aside = Deferred::default();
-    assert_eq!(next(&aside, 0), mend);
+    assert_eq!(next(&aside, 0), repair);
     aside.failed(lost, Duration::from_secs(1), Duration::ZERO);
     assert_eq!([next(&aside, 0), next(&aside, 10)], [publish.clone(), publish.clone()]);
     aside.failed(waits, Duration::from_secs(2), Duration::ZERO);
-    assert_eq!([next(&aside, 0), next(&aside, 10), next(&aside, 20)], [None, mend.clone(), mend]);
+    assert_eq!([next(&aside, 0), next(&aside, 10), next(&aside, 20)], [None, repair.clone(), repair]);
     aside.failed(lost, Duration::from_secs(1), Duration::from_secs(20));
     assert_eq!(next(&aside, 30), publish, "who waits longest");
 }

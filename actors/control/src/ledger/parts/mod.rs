@@ -16,16 +16,16 @@ use protocol::{
     ids::{ClientId, ClusterId, DomainId, Hash, LeaseId, OrderId, RepositoryId, TokenId},
     names::ObjectName,
     record::Slot,
-    replicated::{Enrollment, Extent, Mark, SnapshotRecord, audit::AuditEntry, cluster_version},
+    replicated::{Disposition, Enrollment, Extent, SnapshotRecord, audit::AuditEntry, cluster_version},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
     Client, Ledger,
+    dispositions::Holds,
     history::FailedDays,
     keysets::Admitted,
     lease::Chain,
-    marks::Holds,
     pruning::Pruning,
     publish::{Claim, Published, Reuse},
     rebuild::Import,
@@ -35,8 +35,8 @@ use crate::damage::SuspectEntry;
 
 /// Snapshots in one part. Each commit rewrites the newest part, which is half full on average.
 const SNAPSHOTS_PER_PART: u64 = 16;
-/// Marks of snapshots in one part.
-const MARKS_PER_PART: u64 = 256;
+/// Dispositions of snapshots in one part.
+const DISPOSITIONS_PER_PART: u64 = 256;
 /// Extents of snapshots in one part.
 const EXTENTS_PER_PART: u64 = 64;
 /// Entries of the audit trail in one part.
@@ -97,7 +97,7 @@ pub enum OfClient {
     /// Its last run report. Level 4.
     Reported,
     /// Marks of its snapshots in a repository, grouped by `sequence / MARKS_PER_PART`. Level 5.
-    Marks(RepositoryId, u64),
+    Dispositions(RepositoryId, u64),
     /// The statement about its snapshots that has this number. Level 5.
     Statement(u64),
     /// Facts that hold back the expiry of its snapshots. Level 5.
@@ -223,13 +223,13 @@ impl Ledger {
             PartKey::Client(id, OfClient::Custody) => self.client_mut(&id)?.custody = Some(read(bytes)?),
             PartKey::Client(id, OfClient::Shares) => self.put_shares(&id, read(bytes)?).ok_or_else(no_client)?,
             PartKey::Client(id, OfClient::Reported) => self.client_mut(&id)?.reported = Some(read(bytes)?),
-            PartKey::Client(id, OfClient::Marks(repository, _)) => {
-                let marks: Vec<(u64, Mark)> = read(bytes)?;
+            PartKey::Client(id, OfClient::Dispositions(repository, _)) => {
+                let dispositions: Vec<(u64, Disposition)> = read(bytes)?;
                 let chain = self.chain_mut(&id, &repository)?;
-                if marks.iter().any(|(sequence, _)| !chain.snapshots.contains_key(sequence)) {
+                if dispositions.iter().any(|(sequence, _)| !chain.snapshots.contains_key(sequence)) {
                     return Err(misplaced("it marks a snapshot that does not exist"));
                 }
-                chain.marks.extend(marks);
+                chain.dispositions.extend(dispositions);
             }
             PartKey::Client(id, OfClient::Statement(number)) => {
                 self.client_mut(&id)?.statements.insert(number, read(bytes)?);
@@ -318,11 +318,14 @@ impl Client {
         parts.extend((*holds != Holds::default()).then(|| part(OfClient::Holds, codec::encode(holds))));
         let has_failed = *failed_days != FailedDays::default();
         parts.extend(has_failed.then(|| part(OfClient::FailedDays, codec::encode(failed_days))));
-        for (repository, Chain { lease, snapshots, left, attempts, marks, usage, extents }) in chains {
+        for (repository, Chain { lease, snapshots, left, attempts, dispositions, usage, extents }) in chains {
             let extents = gathered(extents.iter().map(|extent| (extent.0 / EXTENTS_PER_PART, extent)));
             parts.extend(encoded(extents, |number| PartKey::Client(id, OfClient::Extents(*repository, number))));
-            let marks = marks.iter().map(|mark| (mark.0 / MARKS_PER_PART, mark));
-            parts.extend(encoded(gathered(marks), |number| PartKey::Client(id, OfClient::Marks(*repository, number))));
+            let dispositions =
+                dispositions.iter().map(|disposition| (disposition.0 / DISPOSITIONS_PER_PART, disposition));
+            parts.extend(encoded(gathered(dispositions), |number| {
+                PartKey::Client(id, OfClient::Dispositions(*repository, number))
+            }));
             parts.extend(usage.iter().map(|usage| part(OfClient::Usage(*repository), codec::encode(usage))));
             let chain = codec::encode(&(lease, left, attempts));
             parts.insert(PartKey::Client(id, OfClient::Chain(*repository)), chain);
@@ -347,8 +350,8 @@ impl Reuse {
         parts.extend(encoded(gathered(own), |number| key(OfReuse::Own(number))));
         let published = self.published.iter().map(|published| (of_object(published.0), published));
         parts.extend(encoded(gathered(published), |number| key(OfReuse::Published(number))));
-        let doubted = self.suspects.all().map(|doubted| (of_object(&doubted.suspect.key.name), doubted));
-        parts.extend(encoded(gathered(doubted), |number| key(OfReuse::Suspect(number))));
+        let entry = self.suspects.all().map(|entry| (of_object(&entry.suspect.key.name), entry));
+        parts.extend(encoded(gathered(entry), |number| key(OfReuse::Suspect(number))));
         let lost = self.lost.iter().map(|lost| (lost.0.0[0], lost));
         parts.extend(encoded(gathered(lost), |number| key(OfReuse::Lost(number))));
         let Pruning { state, retired, spared, condemned, replaced, in_use, ignored } = &self.pruning;
@@ -376,7 +379,7 @@ impl Reuse {
             OfReuse::Own(_) => self.own.extend(read::<BTreeSet<(ClientId, ObjectName)>>(bytes)?),
             OfReuse::Published(_) => self.published.extend(read::<Vec<(ObjectName, Published)>>(bytes)?),
             OfReuse::Suspect(_) => {
-                read::<Vec<SuspectEntry>>(bytes)?.into_iter().for_each(|doubted| self.suspects.insert(doubted));
+                read::<Vec<SuspectEntry>>(bytes)?.into_iter().for_each(|entry| self.suspects.insert(entry));
             }
             OfReuse::Lost(_) => self.lost.extend(read::<BTreeSet<(ClientId, LeaseId)>>(bytes)?),
             OfReuse::Pruning => self.pruning.state = read(bytes)?,

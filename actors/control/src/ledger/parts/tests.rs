@@ -35,12 +35,12 @@ fn removed_parts_are_reported_as_changed() {
     let mut ledger = enrolled(1);
     let name = object(grant(&mut ledger, 0, 1).id, 1);
     let repository = repository(1);
-    let doubt = missing(name);
+    let suspect = missing(name);
     let part = PartKey::Reuse(repository, DOMAIN, OfReuse::Suspect(of_object(&name)));
-    let objects = vec![doubt];
+    let objects = vec![suspect];
     assert!(changed_by(&mut ledger, Command::MarkSuspect { repository, domain: DOMAIN, objects }).contains(&part));
     let before = ledger.clone();
-    apply(&mut ledger, 50, Command::ClearSuspect { repository, domain: DOMAIN, objects: vec![doubt.key] }).unwrap();
+    apply(&mut ledger, 50, Command::ClearSuspect { repository, domain: DOMAIN, objects: vec![suspect.key] }).unwrap();
     assert!(ledger.changed_since(Some(&before)).any(|(key, bytes)| (key, bytes) == (part, None)));
 }
 

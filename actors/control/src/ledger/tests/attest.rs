@@ -56,8 +56,8 @@ fn snapshots_are_attested_once_and_again_when_suspects_change() {
 
     let lost = object(grant(&mut ledger, 0, 1).id, 9);
     let place = (repository(1), DOMAIN);
-    let doubt = Command::MarkSuspect { repository: place.0, domain: place.1, objects: vec![missing(lost)] };
-    assert_eq!(apply(&mut ledger, 1, doubt), Ok(Applied::SuspectMarked(1)));
+    let suspect = Command::MarkSuspect { repository: place.0, domain: place.1, objects: vec![missing(lost)] };
+    assert_eq!(apply(&mut ledger, 1, suspect), Ok(Applied::SuspectMarked(1)));
     assert_eq!(due(&ledger), [first, second]);
     attest(&mut ledger, 2, 0, &[], false).unwrap();
     assert_eq!(due(&ledger), [first, second], "what was found before counts no more");
@@ -75,8 +75,8 @@ fn snapshots_are_attested_once_and_again_when_suspects_change() {
     assert_eq!(due(&ledger), [first], "it may be whole since");
     attest(&mut ledger, 3, 1, &[], false).unwrap();
     // Any snapshot may need a newly lost pack, so all are due again.
-    let doubt = Command::MarkSuspect { repository: place.0, domain: place.1, objects: vec![missing(lost)] };
-    apply(&mut ledger, 1, doubt).unwrap();
+    let suspect = Command::MarkSuspect { repository: place.0, domain: place.1, objects: vec![missing(lost)] };
+    apply(&mut ledger, 1, suspect).unwrap();
     assert_eq!((due(&ledger), shown(&ledger)), (vec![first, second, third], Some(0)));
     // A suspect commit does not make snapshots due again.
     attest(&mut ledger, 3, 2, &[], false).unwrap();

@@ -54,11 +54,11 @@ fn forgeries_that_hide_a_late_client_are_contradictions() {
             "keys",
         ),
     ];
-    for (forge, told) in forgeries {
+    for (forge, sent) in forgeries {
         let mut forged = at_work();
         forge(&mut forged);
         let found = forged.contradictions(&at_work());
-        assert!(matches!(&found[..], [one] if one.contains(told)), "{told}: {found:?}");
+        assert!(matches!(&found[..], [one] if one.contains(sent)), "{sent}: {found:?}");
     }
 }
 
@@ -91,8 +91,8 @@ fn only_a_signed_policy_index_is_taken_from_the_ledger() {
     let index = policy_records(1, &Default::default()).into_iter().find(is_index).unwrap().signed().clone();
     let mut unsigned = index.clone();
     unsigned.head.signature = keyset(1).signed().head.signature;
-    let told = [index, unsigned, revocation(ADMINS[0], 0).signed().clone()];
-    assert_eq!(told.map(|signed| records.committed_index(signed).is_some()), [true, false, false]);
+    let sent = [index, unsigned, revocation(ADMINS[0], 0).signed().clone()];
+    assert_eq!(sent.map(|signed| records.committed_index(signed).is_some()), [true, false, false]);
 }
 
 #[test]

@@ -45,11 +45,11 @@ fn concurrent_policy_change_is_superseded() {
 #[test]
 fn a_report_is_short_and_plain() {
     let mut ledger = ledger();
-    let mut tell = |agent: &str| {
+    let mut is_accepted = |agent: &str| {
         let report = Box::new(ClientReport { agent: agent.into(), ..ClientReport::default() });
         decide(&mut ledger, Command::RecordRuns { client: client(0), report }).is_ok()
     };
-    assert_eq!(["nuthatch/1.0.0-rc.1", "see http://x", &"x".repeat(65)].map(&mut tell), [true, false, false]);
+    assert_eq!(["nuthatch/1.0.0-rc.1", "see http://x", &"x".repeat(65)].map(&mut is_accepted), [true, false, false]);
 }
 
 #[test]
@@ -86,8 +86,8 @@ fn owner_orders_are_limited_in_target_and_number() {
     let mut later = ledger.clone();
     let others = later.fleet.orders.values_mut().filter(|kept| kept.order.id != OrderId([201; 16]));
     others.for_each(|kept| std::sync::Arc::make_mut(kept).at.0 += 1);
-    let told = crate::orders::to_send(&later, enrollment, &member, UnixMillis(2));
-    assert_eq!((told.len(), told[0].order.id), (limits::ANSWERS_MAX, OrderId([201; 16])));
+    let sent = crate::orders::to_send(&later, enrollment, &member, UnixMillis(2));
+    assert_eq!((sent.len(), sent[0].order.id), (limits::ANSWERS_MAX, OrderId([201; 16])));
 }
 
 fn restore_order(to: Selector) -> Command {
@@ -121,14 +121,14 @@ fn restore_order_needs_version_6_and_one_client_and_is_audited() {
 }
 
 #[test]
-fn older_client_is_not_told_of_restore_orders() {
+fn older_client_is_not_sent_restore_orders() {
     let mut ledger = ledger();
     decide(&mut ledger, restore_order(Selector::Client(client(0)))).unwrap();
-    let told = [ClientReport::default(), ClientReport::default().with_restore_orders()].map(|report| {
+    let sent = [ClientReport::default(), ClientReport::default().with_restore_orders()].map(|report| {
         decide(&mut ledger, Command::RecordRuns { client: client(0), report: Box::new(report) }).unwrap();
         let enrollment = ledger.enrollment(&client(0)).unwrap();
         let member = crate::policy::Member { client: client(0), domain: enrollment.domain, tags: Vec::new() };
         crate::orders::to_send(&ledger, enrollment, &member, UnixMillis(2)).len()
     });
-    assert_eq!(told, [0, 1]);
+    assert_eq!(sent, [0, 1]);
 }

@@ -4,17 +4,17 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use protocol::{
-    ids::{LeaseId, MarkId},
+    ids::{LeaseId, MarkerId},
     limits,
     record::{Payload, ReleasedHolds},
-    replicated::{Applied, Command, Coverage, Extent, MarkAction, Presence, SnapshotRecord, TreeSize},
+    replicated::{Applied, Command, Coverage, DispositionAction, Extent, Presence, SnapshotRecord, TreeSize},
     time::UnixMillis,
 };
 
 use super::{
     imports::{accept, ledger, records},
     keys::{KITS, deposit, succeed},
-    retention::{mark, run_until},
+    retention::{change_disposition, run_until},
 };
 use crate::{Ledger, RecordSet, health::Judge, retention::History, testing::*};
 
@@ -97,7 +97,7 @@ impl Machine {
     fn is_reported(&self) -> bool {
         let enrollment = self.ledger.enrollment(&client(0)).unwrap();
         let (health, _) = Judge::default().health(&self.records, &self.ledger, enrollment, UnixMillis(1)).unwrap();
-        health.concerns.iter().any(|it| it.kind == protocol::replicated::IssueKind::Held)
+        health.issues.iter().any(|it| it.kind == protocol::replicated::IssueKind::Held)
     }
 }
 
@@ -125,7 +125,7 @@ fn a_forgotten_snapshot_does_not_show_that_the_data_is_back() {
     let mut machine = Machine::new();
     assert_eq!(machine.back_up([100, 1, 100, 1].map(megabytes)), [3, 4]);
     let accident = machine.retain()[0].id;
-    mark(&mut machine.ledger, ADMINS[0], MarkAction::Forget, &[accident]).unwrap();
+    change_disposition(&mut machine.ledger, ADMINS[0], DispositionAction::Forget, &[accident]).unwrap();
     assert_eq!(machine.back_up([]), [1, 4]);
 }
 
@@ -217,7 +217,7 @@ fn an_unmeasured_snapshot_does_not_displace_its_predecessor() {
 fn nothing_expires_or_is_purged_after_a_recovery_or_beside_a_clone() {
     let presence = |last: Option<u8>, next| Command::RecordPresence {
         client: client(0),
-        presence: Presence { last: last.map(|it| MarkId([it; 16])), next: MarkId([next; 16]), host: "host".into() },
+        presence: Presence { last: last.map(|it| MarkerId([it; 16])), next: MarkerId([next; 16]), host: "host".into() },
     };
     let recovery = vec![deposit(0, 1, None), succeed(&KITS[0], 1, keys(7), &KITS[0])];
     let clone = vec![presence(None, 1), presence(None, 2), presence(Some(1), 3)];

@@ -78,7 +78,7 @@ fn expiring(records: &RecordSet, ledger: &Ledger, overrides: &[(String, String)]
 fn is_late(ledger: &Ledger, day: u64) -> bool {
     let enrollment = ledger.enrollment(&client(0)).unwrap();
     let (health, _) = Judge::default().health(&records(&[]), ledger, enrollment, UnixMillis(day * DAY)).unwrap();
-    health.concerns.iter().any(|concern| concern.kind == protocol::replicated::IssueKind::Late)
+    health.issues.iter().any(|issue| issue.kind == protocol::replicated::IssueKind::Late)
 }
 
 #[test]

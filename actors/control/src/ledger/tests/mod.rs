@@ -69,12 +69,12 @@ fn only_the_root_signs_keysets() {
 #[test]
 fn missing_object_that_returns_corrupt_counts_as_damaged() {
     let mut ledger = enrolled(1);
-    let doubt = missing(object(grant(&mut ledger, 0, 1).id, 1));
+    let suspect = missing(object(grant(&mut ledger, 0, 1).id, 1));
     for is_missing in [true, false] {
-        let objects = vec![Suspect { is_missing, ..doubt }];
+        let objects = vec![Suspect { is_missing, ..suspect }];
         let command = Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects };
         assert_eq!(apply(&mut ledger, 1, command), Ok(Applied::SuspectMarked(1)), "it was in doubt already");
-        assert_eq!(ledger.reuse(&repository(1), &DOMAIN).unwrap().is_damaged(&doubt.key), !is_missing);
+        assert_eq!(ledger.reuse(&repository(1), &DOMAIN).unwrap().is_damaged(&suspect.key), !is_missing);
     }
 }
 
@@ -404,10 +404,10 @@ fn snapshots_per_day_are_limited() {
         let lease = grant(&mut ledger, 0, 1);
         apply(&mut ledger, 1, Command::Commit { client: client(0), commit: commit_of(&lease, true) }).unwrap();
     }
-    let wish = fresh_grant(&ledger, 0, 1);
-    assert_eq!(code(apply(&mut ledger, 86_400_000, wish)), Code::Denied);
-    let wish = fresh_grant(&ledger, 0, 1);
-    assert!(apply(&mut ledger, 86_400_001, wish).is_ok(), "the next day comes");
+    let lease_request = fresh_grant(&ledger, 0, 1);
+    assert_eq!(code(apply(&mut ledger, 86_400_000, lease_request)), Code::Denied);
+    let lease_request = fresh_grant(&ledger, 0, 1);
+    assert!(apply(&mut ledger, 86_400_001, lease_request).is_ok(), "the next day comes");
 }
 
 #[test]
@@ -540,11 +540,11 @@ fn a_view_is_bounded_and_keeps_the_newest_segments() {
     let view = ledger.current_view(&client(0), &repository(1)).unwrap();
     assert_eq!(view.own, names[1..]);
     let shared = protocol::replicated::SharedSegment { name: names[0], first: u32::MAX, last: u32::MAX, private: true };
-    let doubted = protocol::replicated::SuspectObject { name: names[0], epoch: u64::from(u32::MAX), is_segment: true };
+    let suspects = protocol::replicated::SuspectObject { name: names[0], epoch: u64::from(u32::MAX), is_segment: true };
     let view = protocol::replicated::View {
         shared: vec![shared; limits::SHARED_SEGMENTS_MAX],
-        doubted: vec![
-            doubted;
+        suspects: vec![
+            suspects;
             limits::SUSPECT_OBJECTS_MAX + limits::SUSPECT_SEGMENTS_MAX + limits::SUSPECTS_PRIVATE_MAX
         ],
         left: vec![names[0].lease; limits::LEFT_LEASES_MAX],

@@ -74,7 +74,7 @@ fn rebuild_restores_committed_state_in_a_new_incarnation() {
     assert_eq!(new.snapshots(&client(0)), old.snapshots(&client(0)));
     assert!(new.is_welcomed(&client(0)) == old.is_welcomed(&client(0)));
     let view = |ledger: &Ledger, number| ledger.current_view(&client(number), &repository(1)).unwrap();
-    assert_eq!((view(&new, 0).own, view(&new, 0).doubted), (view(&old, 0).own, view(&old, 0).doubted));
+    assert_eq!((view(&new, 0).own, view(&new, 0).suspects), (view(&old, 0).own, view(&old, 0).suspects));
     assert_eq!(view(&new, 1).left, view(&old, 1).left);
     // The open lease counts as closed, so its packs can be reused.
     assert_eq!(view(&new, 0).left, [open.id]);

@@ -1,4 +1,4 @@
-//! Marks on snapshots, and the steps of a prune run.
+//! Dispositions of snapshots, and the steps of a prune run.
 
 use protocol::{
     crypto::sign::Signed,
@@ -7,8 +7,8 @@ use protocol::{
     limits,
     record::{Payload, Person, Role, SignedRecord},
     replicated::{
-        Applied, Command, Expiry, Forgotten, ForgottenBy, Mark, MarkAction, MarkStatement, NewSegment, Outcome,
-        PruneAction, PruneOptions, PruneStatement, PruneStep, Publication,
+        Applied, Command, Disposition, DispositionAction, DispositionStatement, Expiry, Forgotten, ForgottenBy,
+        NewSegment, Outcome, PruneAction, PruneOptions, PruneStatement, PruneStep, Publication,
     },
     time::UnixMillis,
 };
@@ -46,13 +46,14 @@ fn with_snapshots() -> (Ledger, [SnapshotId; 3]) {
     (ledger, ids)
 }
 
-fn statement(ledger: &Ledger, author: u8, action: MarkAction, snapshots: &[SnapshotId]) -> Signed {
+fn statement(ledger: &Ledger, author: u8, action: DispositionAction, snapshots: &[SnapshotId]) -> Signed {
     let client = client(0);
     let snapshots = snapshots.to_vec();
     let cluster = cluster();
     let number = ledger.statements(&client) + 1;
     let more = Default::default();
-    MarkStatement { cluster, incarnation: INCARNATION, client, number, action, snapshots, more }.sign(&signer(author))
+    DispositionStatement { cluster, incarnation: INCARNATION, client, number, action, snapshots, more }
+        .sign(&signer(author))
 }
 
 fn person(role: Role) -> Option<SignedRecord> {
@@ -62,7 +63,12 @@ fn person(role: Role) -> Option<SignedRecord> {
     Some(record(ADMIN, 1, Payload::Person(person)).signed().clone())
 }
 
-pub(super) fn mark(ledger: &mut Ledger, author: u8, action: MarkAction, snapshots: &[SnapshotId]) -> Outcome {
+pub(super) fn change_disposition(
+    ledger: &mut Ledger,
+    author: u8,
+    action: DispositionAction,
+    snapshots: &[SnapshotId],
+) -> Outcome {
     let statement = statement(ledger, author, action, snapshots);
     let person = person(Role::Owner(client(0)));
     decide(ledger, 1, Command::MarkSnapshots { statement, person })
@@ -77,11 +83,11 @@ fn expire(ledger: &mut Ledger, expire: &[u64], restore: &[u64]) -> Outcome {
 
 /// The state of each snapshot of the first client, as a letter.
 fn states(ledger: &Ledger) -> String {
-    let letter = |snapshot| match ledger.mark_of(snapshot) {
+    let letter = |snapshot| match ledger.disposition_of(snapshot) {
         None => '-',
-        Some(Mark::Pinned) => 'P',
-        Some(mark) if mark.is_purged() => 'X',
-        Some(Mark::Forgotten(_)) => 'F',
+        Some(Disposition::Pinned) => 'P',
+        Some(change_disposition) if change_disposition.is_purged() => 'X',
+        Some(Disposition::Forgotten(_)) => 'F',
     };
     ledger.history(&client(0)).into_iter().map(letter).collect()
 }
@@ -139,32 +145,34 @@ fn only_an_admin_or_the_owner_forgets() {
     let (mut ledger, ids) = with_snapshots();
     // The machine's two keys, and an orchestrator.
     for author in [150, 200, ORCHESTRATORS[0]] {
-        assert_eq!(code(mark(&mut ledger, author, MarkAction::Forget, &ids)), Code::Denied);
+        assert_eq!(code(change_disposition(&mut ledger, author, DispositionAction::Forget, &ids)), Code::Denied);
     }
     for role in [Role::Viewer, Role::Operator, Role::Owner(client(1))] {
-        let statement = statement(&ledger, OWNER, MarkAction::Forget, &ids);
+        let statement = statement(&ledger, OWNER, DispositionAction::Forget, &ids);
         assert_eq!(
             code(decide(&mut ledger, 1, Command::MarkSnapshots { statement, person: person(role) })),
             Code::Denied
         );
     }
-    assert_eq!(code(mark(&mut ledger, OWNER, MarkAction::ForgetNow, &ids)), Code::Denied);
+    assert_eq!(code(change_disposition(&mut ledger, OWNER, DispositionAction::ForgetNow, &ids)), Code::Denied);
     assert_eq!(states(&ledger), "---");
-    mark(&mut ledger, OWNER, MarkAction::Forget, &ids[..1]).unwrap();
-    mark(&mut ledger, ADMIN, MarkAction::Forget, &ids[1..2]).unwrap();
-    assert_eq!(code(mark(&mut ledger, OWNER, MarkAction::Undelete, &ids[..2])), Code::Invalid);
+    change_disposition(&mut ledger, OWNER, DispositionAction::Forget, &ids[..1]).unwrap();
+    change_disposition(&mut ledger, ADMIN, DispositionAction::Forget, &ids[1..2]).unwrap();
+    assert_eq!(code(change_disposition(&mut ledger, OWNER, DispositionAction::Undelete, &ids[..2])), Code::Invalid);
     assert_eq!(states(&ledger), "FF-");
 }
 
 #[test]
 fn a_forget_cannot_be_replayed_after_an_undelete() {
     let (mut ledger, ids) = with_snapshots();
-    let forget =
-        Command::MarkSnapshots { statement: statement(&ledger, ADMIN, MarkAction::Forget, &ids[..1]), person: None };
+    let forget = Command::MarkSnapshots {
+        statement: statement(&ledger, ADMIN, DispositionAction::Forget, &ids[..1]),
+        person: None,
+    };
     decide(&mut ledger, 1, forget.clone()).unwrap();
-    mark(&mut ledger, ADMIN, MarkAction::Undelete, &ids[..1]).unwrap();
+    change_disposition(&mut ledger, ADMIN, DispositionAction::Undelete, &ids[..1]).unwrap();
     assert_eq!(states(&ledger), "P--");
-    mark(&mut ledger, ADMIN, MarkAction::Unpin, &ids[..1]).unwrap();
+    change_disposition(&mut ledger, ADMIN, DispositionAction::Unpin, &ids[..1]).unwrap();
     decide(&mut ledger, 1, forget).unwrap();
     assert_eq!(states(&ledger), "---");
 }
@@ -172,8 +180,8 @@ fn a_forget_cannot_be_replayed_after_an_undelete() {
 #[test]
 fn expiry_spares_pins_and_the_newest_snapshot() {
     let (mut ledger, ids) = with_snapshots();
-    mark(&mut ledger, OWNER, MarkAction::Pin, &ids[..1]).unwrap();
-    assert_eq!(code(mark(&mut ledger, ADMIN, MarkAction::ForgetNow, &ids)), Code::Invalid);
+    change_disposition(&mut ledger, OWNER, DispositionAction::Pin, &ids[..1]).unwrap();
+    assert_eq!(code(change_disposition(&mut ledger, ADMIN, DispositionAction::ForgetNow, &ids)), Code::Invalid);
     expire(&mut ledger, &[1, 2, 3], &[]).unwrap();
     assert_eq!(states(&ledger), "PF-");
     expire(&mut ledger, &[], &[1, 2, 3]).unwrap();
@@ -183,7 +191,7 @@ fn expiry_spares_pins_and_the_newest_snapshot() {
 #[test]
 fn the_next_backup_builds_on_a_snapshot_that_is_not_forgotten() {
     let (mut ledger, ids) = with_snapshots();
-    mark(&mut ledger, ADMIN, MarkAction::Forget, &ids[2..]).unwrap();
+    change_disposition(&mut ledger, ADMIN, DispositionAction::Forget, &ids[2..]).unwrap();
     let lease = grant(&mut ledger, 0, 1);
     assert_eq!((lease.parent.map(|it| it.id), lease.previous, lease.sequence), (Some(ids[1]), Some(ids[2]), 4));
 }
@@ -191,15 +199,15 @@ fn the_next_backup_builds_on_a_snapshot_that_is_not_forgotten() {
 #[test]
 fn a_purge_waits_for_the_grace_period_and_is_final() {
     let (mut ledger, ids) = with_snapshots();
-    mark(&mut ledger, ADMIN, MarkAction::Forget, &ids[..1]).unwrap();
-    mark(&mut ledger, ADMIN, MarkAction::ForgetNow, &ids[1..2]).unwrap();
+    change_disposition(&mut ledger, ADMIN, DispositionAction::Forget, &ids[..1]).unwrap();
+    change_disposition(&mut ledger, ADMIN, DispositionAction::ForgetNow, &ids[1..2]).unwrap();
     let run = run(&mut ledger, NOW);
     run_until(&mut ledger, GRACE);
     step(&mut ledger, GRACE, run, purge_all()).unwrap();
     assert_eq!(states(&ledger), "FX-");
     step(&mut ledger, GRACE + 1, run, purge_all()).unwrap();
     assert_eq!(states(&ledger), "XX-");
-    assert_eq!(code(mark(&mut ledger, ADMIN, MarkAction::Undelete, &ids[..1])), Code::Invalid);
+    assert_eq!(code(change_disposition(&mut ledger, ADMIN, DispositionAction::Undelete, &ids[..1])), Code::Invalid);
 }
 
 #[test]
@@ -209,17 +217,20 @@ fn the_grace_period_lasts_seven_days_for_everyone_also_across_a_leap_of_the_cloc
         [Policy(0), Admin, AdminNow, Owner, Rebuild].into_iter().flat_map(|by| [(by, 0), (by, 52 * GRACE)])
     {
         let (mut ledger, ids) = with_snapshots();
-        let expected = Mark::Forgotten(Forgotten { at: UnixMillis(1), by, purged: None });
+        let expected = Disposition::Forgotten(Forgotten { at: UnixMillis(1), by, purged: None });
         match by {
             Policy(_) => _ = expire(&mut ledger, &[1], &[]),
-            Admin => _ = mark(&mut ledger, ADMIN, MarkAction::Forget, &ids[..1]),
-            AdminNow => _ = mark(&mut ledger, ADMIN, MarkAction::ForgetNow, &ids[..1]),
-            Owner => _ = mark(&mut ledger, OWNER, MarkAction::Forget, &ids[..1]),
-            Rebuild => {
-                ledger.holder(&client(0)).unwrap().chains.values_mut().for_each(|it| _ = it.marks.insert(1, expected))
-            }
+            Admin => _ = change_disposition(&mut ledger, ADMIN, DispositionAction::Forget, &ids[..1]),
+            AdminNow => _ = change_disposition(&mut ledger, ADMIN, DispositionAction::ForgetNow, &ids[..1]),
+            Owner => _ = change_disposition(&mut ledger, OWNER, DispositionAction::Forget, &ids[..1]),
+            Rebuild => ledger
+                .holder(&client(0))
+                .unwrap()
+                .chains
+                .values_mut()
+                .for_each(|it| _ = it.dispositions.insert(1, expected)),
         }
-        assert_eq!(ledger.mark_of(ledger.history(&client(0))[0]), Some(expected));
+        assert_eq!(ledger.disposition_of(ledger.history(&client(0))[0]), Some(expected));
         let run = run(&mut ledger, NOW);
         let before = ledger.clone();
         step(&mut ledger, 1 + leap, run, purge_all()).unwrap();
@@ -236,7 +247,7 @@ fn the_grace_period_lasts_seven_days_for_everyone_also_across_a_leap_of_the_cloc
 fn an_expired_snapshot_is_not_purged_once_its_successors_are_forgotten() {
     let (mut ledger, ids) = with_snapshots();
     expire(&mut ledger, &[1, 2], &[]).unwrap();
-    mark(&mut ledger, ADMIN, MarkAction::Forget, &ids[2..]).unwrap();
+    change_disposition(&mut ledger, ADMIN, DispositionAction::Forget, &ids[2..]).unwrap();
     let run = run(&mut ledger, NOW);
     run_until(&mut ledger, 2 * GRACE);
     step(&mut ledger, 2 * GRACE, run, purge_all()).unwrap();
@@ -404,8 +415,8 @@ fn a_segment_that_returns_after_the_index_was_rebuilt_has_it_rebuilt_again() {
     let Ok(Applied::Claimed(claim)) = claimed else { panic!("{claimed:?}") };
     let name = object(claim, 1);
     let segments = vec![NewSegment { name, rows: 1, first: 0, last: 0 }];
-    let (covers_own, covers, mends) = Default::default();
-    let publication = Publication { claim, repository, domain, scope: None, segments, covers_own, covers, mends };
+    let (covers_own, covers, repairs) = Default::default();
+    let publication = Publication { claim, repository, domain, scope: None, segments, covers_own, covers, repairs };
     decide(&mut ledger, 1, Command::PublishSegments { publication }).unwrap();
     let needs_reindex = |ledger: &Ledger| ledger.reuse(&repository, &domain).unwrap().needs_reindex();
 
@@ -415,7 +426,7 @@ fn a_segment_that_returns_after_the_index_was_rebuilt_has_it_rebuilt_again() {
         .unwrap();
     assert!(!needs_reindex(&ledger));
     let view = grant(&mut ledger, 0, 1).view;
-    assert!(view.shared.is_empty() && view.doubted.iter().any(|it| it.is_segment), "{view:?}");
+    assert!(view.shared.is_empty() && view.suspects.iter().any(|it| it.is_segment), "{view:?}");
     decide(&mut ledger, 1, Command::ClearSuspect { repository, domain, objects: vec![missing_segment(name).key] })
         .unwrap();
     assert!(needs_reindex(&ledger));

@@ -5,7 +5,7 @@ use protocol::{
     codec,
     crypto::sign::{self, Signed},
     failure::Code,
-    ids::MarkId,
+    ids::MarkerId,
     limits,
     names::ObjectPrefix,
     replicated::{Applied, Clones, Command, Former, Outcome, Presence, Separation},
@@ -20,30 +20,30 @@ const DAY: u64 = 86_400_000;
 /// The marks that a machine has on its disk.
 #[derive(Debug, Clone, Default)]
 struct Disk {
-    last: Option<MarkId>,
-    next: Option<MarkId>,
+    last: Option<MarkerId>,
+    next: Option<MarkerId>,
 }
 
 /// A counter that generates unique marks.
 #[derive(Debug, Default)]
-struct Marks(u8, u8);
+struct Markers(u8, u8);
 
-impl Marks {
-    fn draw(&mut self) -> MarkId {
+impl Markers {
+    fn draw(&mut self) -> MarkerId {
         let carry = self.1 == u8::MAX;
         let low = self.1.wrapping_add(1);
         self.0 = self.0 + u8::from(carry);
         self.1 = low;
-        let mut mark = [0; 16];
-        mark[0] = self.0;
-        mark[1] = self.1;
-        MarkId(mark)
+        let mut marker = [0; 16];
+        marker[0] = self.0;
+        marker[1] = self.1;
+        MarkerId(marker)
     }
 }
 
 impl Disk {
-    fn presence(&mut self, marks: &mut Marks) -> Presence {
-        let next = *self.next.get_or_insert_with(|| marks.draw());
+    fn presence(&mut self, markers: &mut Markers) -> Presence {
+        let next = *self.next.get_or_insert_with(|| markers.draw());
         Presence { last: self.last, next, host: "host".into() }
     }
 
@@ -52,8 +52,8 @@ impl Disk {
         self.next = None;
     }
 
-    fn work(&mut self, marks: &mut Marks, machines: &mut Machines, now: u64) -> Clones {
-        let company = machines.record_presence(&self.presence(marks), UnixMillis(now));
+    fn work(&mut self, markers: &mut Markers, machines: &mut Machines, now: u64) -> Clones {
+        let company = machines.record_presence(&self.presence(markers), UnixMillis(now));
         self.answered();
         company
     }
@@ -61,12 +61,12 @@ impl Disk {
 
 #[test]
 fn clones_are_both_warned_and_a_rolled_back_disk_once() {
-    let mut marks = Marks::default();
+    let mut markers = Markers::default();
     let mut machines = Machines::default();
     let mut now = 0;
     let mut work = |disk: &mut Disk| {
         now += DAY;
-        let company = disk.work(&mut marks, &mut machines, now);
+        let company = disk.work(&mut markers, &mut machines, now);
         (company.others.len(), company.at_work)
     };
     let mut original = Disk::default();
@@ -108,11 +108,11 @@ proptest! {
             4 => Just(Event::Work),
             1 => any::<bool>().prop_map(|heard| Event::Crash { heard }),
             1 => (1..6usize).prop_map(Event::PutBack),
-            1 => (0..limits::MARKS_KEPT - 1).prop_map(Event::Again),
+            1 => (0..limits::MARKERS_KEPT - 1).prop_map(Event::Again),
         ],
         1..60,
     )) {
-        let mut marks = Marks::default();
+        let mut markers = Markers::default();
         let mut machines = Machines::default();
         let mut disk = Disk::default();
         let mut past = vec![disk.clone()];
@@ -120,11 +120,11 @@ proptest! {
         for (now, event) in (0..).zip(events) {
             let company = match event {
                 Event::Work => {
-                    said.push(disk.presence(&mut marks));
-                    disk.work(&mut marks, &mut machines, now * DAY)
+                    said.push(disk.presence(&mut markers));
+                    disk.work(&mut markers, &mut machines, now * DAY)
                 }
                 Event::Crash { heard } => {
-                    let presence = disk.presence(&mut marks);
+                    let presence = disk.presence(&mut markers);
                     said.extend(heard.then(|| presence.clone()));
                     if heard { machines.record_presence(&presence, UnixMillis(now * DAY)) } else { Clones::default() }
                 }
@@ -145,7 +145,7 @@ proptest! {
     }
 }
 
-fn separation(number: u8, new: u8, mark: Option<MarkId>) -> Command {
+fn separation(number: u8, new: u8, marker: Option<MarkerId>) -> Command {
     let keys = keys(new);
     let authority = authority(&keys);
     let name = format!("new {new}");
@@ -153,7 +153,7 @@ fn separation(number: u8, new: u8, mark: Option<MarkId>) -> Command {
     let separation = Separation {
         cluster: cluster(),
         client: client(number),
-        mark,
+        marker,
         keys,
         authority,
         name,
@@ -172,8 +172,8 @@ fn snapshot(ledger: &mut Ledger, number: u8) -> protocol::names::ObjectName {
     object
 }
 
-fn appear(ledger: &mut Ledger, disk: &mut Disk, marks: &mut Marks, number: u8) -> Clones {
-    let presence = disk.presence(marks);
+fn appear(ledger: &mut Ledger, disk: &mut Disk, markers: &mut Markers, number: u8) -> Clones {
+    let presence = disk.presence(markers);
     disk.answered();
     match apply(ledger, 1, Command::RecordPresence { client: client(number), presence }) {
         Ok(Applied::PresenceRecorded(company)) => company,
@@ -188,32 +188,32 @@ fn code(outcome: Outcome) -> Code {
 #[test]
 fn separated_clone_keeps_read_access_to_earlier_snapshots() {
     let mut ledger = enrolled(2);
-    let mut marks = Marks::default();
+    let mut markers = Markers::default();
     let mut disks = [Disk::default(), Disk::default()];
-    appear(&mut ledger, &mut disks[0], &mut marks, 0);
+    appear(&mut ledger, &mut disks[0], &mut markers, 0);
     disks[1] = disks[0].clone();
     for turn in [0, 1, 0, 1] {
-        appear(&mut ledger, &mut disks[turn], &mut marks, 0);
+        appear(&mut ledger, &mut disks[turn], &mut markers, 0);
     }
     assert_eq!((ledger.machines(&client(0)).len(), ledger.cloned_clients().count()), (2, 1));
     let before = snapshot(&mut ledger, 0);
 
-    let wish = separation(0, 5, disks[1].last);
-    let made = apply(&mut ledger, 1, wish.clone()).unwrap();
+    let request = separation(0, 5, disks[1].last);
+    let made = apply(&mut ledger, 1, request.clone()).unwrap();
     let Applied::Separated(enrollment) = made else { panic!("{made:?}") };
     assert!(matches!(enrollment.former, Some(Former { client: old, .. }) if old == client(0)));
     assert_eq!((enrollment.domain, enrollment.name.as_str()), (DOMAIN, "new 5"));
     assert!(ledger.is_welcomed(&client(5)) && ledger.client_by_key(&keys(5).tls).is_some());
     // The machine crashed before it got the reply, and continued as the old client.
     let missed = snapshot(&mut ledger, 0);
-    let again = apply(&mut ledger, 1, wish.clone()).unwrap();
+    let again = apply(&mut ledger, 1, request.clone()).unwrap();
     assert!(matches!(&again, Applied::Separated(again) if again.keys == enrollment.keys), "{again:?}");
     assert_eq!((ledger.machines(&client(0)).len(), ledger.cloned_clients().count()), (0, 0));
-    assert!(!appear(&mut ledger, &mut disks[0], &mut marks, 0).at_work);
+    assert!(!appear(&mut ledger, &mut disks[0], &mut markers, 0).at_work);
 
     let after = snapshot(&mut ledger, 0);
     let own = snapshot(&mut ledger, 5);
-    apply(&mut ledger, 1, wish).unwrap();
+    apply(&mut ledger, 1, request).unwrap();
     let read: Vec<_> = ledger.readable_snapshots(&client(5)).iter().map(|snapshot| snapshot.commit.object).collect();
     assert_eq!(read, [before, missed, own]);
     assert_eq!(ledger.snapshots(&client(0)).len(), 3, "the other has them all");

@@ -22,10 +22,10 @@ const CLIENTS: u8 = 3;
 enum Event {
     Commit { client: u8 },
     Claim { node: u8 },
-    Publish { scope: Option<u8>, own: usize, covers: usize, mend: bool, segments: u8, spoil: Spoil },
+    Publish { scope: Option<u8>, own: usize, covers: usize, repair: bool, segments: u8, spoil: Spoil },
     PublishAgain { publication: usize },
-    Doubt { own: Option<usize>, published: Option<usize>, pack: Option<u8> },
-    EndDoubt { which: usize },
+    MarkSuspect { own: Option<usize>, published: Option<usize>, pack: Option<u8> },
+    ClearSuspect { which: usize },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -52,12 +52,12 @@ fn event() -> impl Strategy<Value = Event> {
         6 => (0..CLIENTS).prop_map(|client| Event::Commit { client }),
         2 => (0..2u8).prop_map(|node| Event::Claim { node }),
         6 => (proptest::option::weighted(0.3, 0..CLIENTS), 0..4usize, 0..4usize, any::<bool>(), 0..3u8, spoil).prop_map(
-            |(scope, own, covers, mend, segments, spoil)| Event::Publish { scope, own, covers, mend, segments, spoil }
+            |(scope, own, covers, repair, segments, spoil)| Event::Publish { scope, own, covers, repair, segments, spoil }
         ),
         1 => (0..20usize).prop_map(|publication| Event::PublishAgain { publication }),
         1 => (some(), some(), proptest::option::weighted(0.5, 0..4u8))
-            .prop_map(|(own, published, pack)| Event::Doubt { own, published, pack }),
-        1 => (0..8usize).prop_map(|which| Event::EndDoubt { which }),
+            .prop_map(|(own, published, pack)| Event::MarkSuspect { own, published, pack }),
+        1 => (0..8usize).prop_map(|which| Event::ClearSuspect { which }),
     ]
 }
 
@@ -91,7 +91,7 @@ impl Model {
             Event::Claim { node } => {
                 Command::ClaimPublisher { node: NodeId([node; 16]), repository: repository(1), domain: DOMAIN }
             }
-            Event::Publish { scope, own, covers, mend, segments, spoil } => {
+            Event::Publish { scope, own, covers, repair, segments, spoil } => {
                 let reuse = reuse?;
                 let scope = scope.map(client);
                 let fits = |holder: &ClientId| scope.is_none_or(|scope| scope == *holder);
@@ -111,7 +111,13 @@ impl Model {
                     covers: (reuse.published().iter().filter(|(_, old)| old.scope == scope).take(covers))
                         .map(|(name, _)| *name)
                         .collect(),
-                    mends: reuse.lost().iter().filter(|(holder, _)| mend && fits(holder)).take(1).copied().collect(),
+                    repairs: reuse
+                        .lost()
+                        .iter()
+                        .filter(|(holder, _)| repair && fits(holder))
+                        .take(1)
+                        .copied()
+                        .collect(),
                 };
                 match spoil {
                     Spoil::Nothing | Spoil::OldClaim => {}
@@ -131,7 +137,7 @@ impl Model {
                 let publication = self.publications.get(publication.checked_rem(self.publications.len())?)?.clone();
                 Command::PublishSegments { publication }
             }
-            Event::Doubt { own, published, pack } => {
+            Event::MarkSuspect { own, published, pack } => {
                 let reuse = reuse?;
                 let pick = |number: Option<usize>, names: Vec<ObjectName>| {
                     number.and_then(|number| names.get(number.checked_rem(names.len())?).copied())
@@ -142,9 +148,9 @@ impl Model {
                 let objects = own.into_iter().chain(published).map(missing_segment).chain(pack.map(missing)).collect();
                 Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects }
             }
-            Event::EndDoubt { which } => {
-                let doubted: Vec<ObjectKey> = reuse?.suspects().map(|doubt| doubt.key).collect();
-                let objects = vec![*doubted.get(which.checked_rem(doubted.len())?)?];
+            Event::ClearSuspect { which } => {
+                let suspects: Vec<ObjectKey> = reuse?.suspects().map(|suspect| suspect.key).collect();
+                let objects = vec![*suspects.get(which.checked_rem(suspects.len())?)?];
                 Command::ClearSuspect { repository: repository(1), domain: DOMAIN, objects }
             }
         })
@@ -170,10 +176,10 @@ impl Model {
                     assert_eq!(reuse.published()[name].scope, publication.scope);
                     contents.extend(self.contents[name].clone());
                 }
-                let mended = |own: &&(ClientId, ObjectName)| publication.mends.contains(&(own.0, own.1.lease));
+                let repaired = |own: &&(ClientId, ObjectName)| publication.repairs.contains(&(own.0, own.1.lease));
                 // Reindexing a lease whose packs are missing refutes nothing, since they may reappear.
                 let refuted = contents.clone();
-                contents.extend(self.committed.iter().filter(mended));
+                contents.extend(self.committed.iter().filter(repaired));
                 match publication.segments.first() {
                     // Attribute all rows to the run's first segment: only their reachability matters.
                     Some(first) => {
@@ -193,7 +199,7 @@ impl Model {
             }
             (Command::PublishSegments { .. }, Err(failure)) => assert_eq!(failure.code, Code::Fenced, "{failure}"),
             (Command::MarkSuspect { objects, .. }, Ok(Applied::SuspectMarked(epoch))) => {
-                let is_new = |doubt: &Suspect| !reuse.is_some_and(|reuse| reuse.is_suspect(&doubt.key));
+                let is_new = |suspect: &Suspect| !reuse.is_some_and(|reuse| reuse.is_suspect(&suspect.key));
                 self.epoch += u64::from(objects.iter().any(is_new));
                 assert_eq!(*epoch, self.epoch);
             }
@@ -223,13 +229,13 @@ impl Model {
                         && (reuse.lost().contains(&(own.0, own.1.lease)) || reuse.is_segment_suspect(&own.1));
                 assert!(excused || found.contains(own), "{} cannot be found any more", own.1);
             }
-            let doubted: BTreeSet<_> = view.doubted.iter().map(|object| object.name).collect();
-            assert!(doubted.iter().all(|name| reuse.suspects().any(|doubt| doubt.key.name == *name)));
-            for untold in reuse.suspects().filter(|doubt| !doubted.contains(&doubt.key.name)) {
-                let is_others = |(holder, own): &(ClientId, ObjectName)| *own == untold.key.name && *holder != client;
-                assert!(self.committed.iter().any(is_others), "{} may be relied upon", untold.key.name);
+            let suspects: BTreeSet<_> = view.suspects.iter().map(|object| object.name).collect();
+            assert!(suspects.iter().all(|name| reuse.suspects().any(|suspect| suspect.key.name == *name)));
+            for unlisted in reuse.suspects().filter(|suspect| !suspects.contains(&suspect.key.name)) {
+                let is_others = |(holder, own): &(ClientId, ObjectName)| *own == unlisted.key.name && *holder != client;
+                assert!(self.committed.iter().any(is_others), "{} may be relied upon", unlisted.key.name);
             }
-            assert!(view.doubted.iter().all(|object| object.epoch <= self.epoch));
+            assert!(view.suspects.iter().all(|object| object.epoch <= self.epoch));
             assert_eq!(view.epoch, self.epoch);
         }
     }
@@ -237,7 +243,7 @@ impl Model {
     /// I16: once all suspect objects are back in the storage, everything can be found again.
     fn check_all_back(&self, ledger: &Ledger) {
         let Some(reuse) = ledger.reuse(&repository(1), &DOMAIN) else { return };
-        let objects = reuse.suspects().map(|doubt| doubt.key).collect();
+        let objects = reuse.suspects().map(|suspect| suspect.key).collect();
         let mut ledger = ledger.clone();
         let end = Command::ClearSuspect { repository: repository(1), domain: DOMAIN, objects };
         assert_eq!(apply(&mut ledger, 1, end), Ok(Applied::SuspectCleared));
@@ -277,27 +283,27 @@ fn enrolled_once() -> Ledger {
 fn snapshot_records_the_suspect_epoch_of_its_lease() {
     let mut ledger = enrolled(1);
     let lost = |salt| object(LeaseId { incarnation: 1, index: 1 }, salt);
-    let doubt = |ledger: &mut Ledger, salt| {
+    let suspect = |ledger: &mut Ledger, salt| {
         let objects = vec![missing(lost(salt))];
         apply(ledger, 1, Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects })
     };
-    assert_eq!(doubt(&mut ledger, 1), Ok(Applied::SuspectMarked(1)));
+    assert_eq!(suspect(&mut ledger, 1), Ok(Applied::SuspectMarked(1)));
     let lease = grant(&mut ledger, 0, 1);
-    assert_eq!((lease.view.epoch, lease.view.doubted.len()), (1, 1));
+    assert_eq!((lease.view.epoch, lease.view.suspects.len()), (1, 1));
     // This object becomes suspect while the lease is open, so the lease's snapshot may need it.
-    assert_eq!(doubt(&mut ledger, 2), Ok(Applied::SuspectMarked(2)));
-    assert_eq!(doubt(&mut ledger, 2), Ok(Applied::SuspectMarked(2)), "doubted once");
+    assert_eq!(suspect(&mut ledger, 2), Ok(Applied::SuspectMarked(2)));
+    assert_eq!(suspect(&mut ledger, 2), Ok(Applied::SuspectMarked(2)), "doubted once");
     let commit = commit_of(&lease, true);
     apply(&mut ledger, 1, Command::Commit { client: client(0), commit }).unwrap();
     let next = grant(&mut ledger, 0, 1);
     assert_eq!(next.parent.map(|parent| parent.epoch), Some(1));
-    assert_eq!(next.view.doubted.iter().filter(|doubted| doubted.epoch > 1).count(), 1);
+    assert_eq!(next.view.suspects.iter().filter(|suspects| suspects.epoch > 1).count(), 1);
     // An object that reappears and is lost again starts a new epoch.
     let objects = [1, 2, 3].map(|salt| missing(lost(salt)).key).to_vec();
     let end = Command::ClearSuspect { repository: repository(1), domain: DOMAIN, objects };
     assert_eq!(apply(&mut ledger, 1, end), Ok(Applied::SuspectCleared));
-    assert_eq!(grant(&mut ledger, 0, 1).view.doubted, []);
-    assert_eq!(doubt(&mut ledger, 1), Ok(Applied::SuspectMarked(3)));
+    assert_eq!(grant(&mut ledger, 0, 1).view.suspects, []);
+    assert_eq!(suspect(&mut ledger, 1), Ok(Applied::SuspectMarked(3)));
 }
 
 /// The storage was rolled back: a client's segment, the published segment that covers it and the packs are gone.
@@ -311,17 +317,18 @@ fn segment_reindexed_without_packs_is_used_when_it_returns() {
     let claim = Command::ClaimPublisher { node: NodeId([1; 16]), repository: repository(1), domain: DOMAIN };
     let Ok(Applied::Claimed(claim)) = apply(&mut ledger, 1, claim) else { panic!("no claim") };
     let published = NewSegment { name: object(claim, 8), rows: 1, first: 0, last: 1 };
-    let publish = |ledger: &mut Ledger, segments, covers_own, mends| {
+    let publish = |ledger: &mut Ledger, segments, covers_own, repairs| {
         let repository = repository(1);
         let domain = DOMAIN;
         let publication =
-            Publication { claim, repository, domain, scope: None, segments, covers_own, covers: vec![], mends };
+            Publication { claim, repository, domain, scope: None, segments, covers_own, covers: vec![], repairs };
         assert_eq!(apply(ledger, 1, Command::PublishSegments { publication }), Ok(Applied::Published));
     };
     publish(&mut ledger, vec![published], vec![(client(0), own)], vec![]);
     let objects = vec![own, published.name];
-    let doubts = objects.iter().copied().map(missing_segment).collect();
-    apply(&mut ledger, 1, Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects: doubts }).unwrap();
+    let suspects = objects.iter().copied().map(missing_segment).collect();
+    apply(&mut ledger, 1, Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects: suspects })
+        .unwrap();
     publish(&mut ledger, vec![], vec![], vec![(client(0), lease.id)]);
     let objects = objects.into_iter().map(|name| ObjectPrefix::Index(DOMAIN).object(name)).collect();
     apply(&mut ledger, 1, Command::ClearSuspect { repository: repository(1), domain: DOMAIN, objects }).unwrap();
@@ -347,16 +354,16 @@ fn lost_segment_reindexes_adopted_leases() {
 #[test]
 fn suspect_set_is_bounded() {
     let mut ledger = enrolled(1);
-    let doubted = |index| missing(object(LeaseId { incarnation: 0, index }, 1));
-    let mut objects: Vec<Suspect> = (0..limits::SUSPECT_OBJECTS_MAX as u64).map(doubted).collect();
-    let mut doubt = |objects: &[Suspect]| {
+    let suspects = |index| missing(object(LeaseId { incarnation: 0, index }, 1));
+    let mut objects: Vec<Suspect> = (0..limits::SUSPECT_OBJECTS_MAX as u64).map(suspects).collect();
+    let mut suspect = |objects: &[Suspect]| {
         let command = Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects: objects.to_vec() };
         apply(&mut ledger, 1, command).map_err(|failure| failure.code)
     };
-    assert_eq!(doubt(&objects), Ok(Applied::SuspectMarked(1)));
-    objects.push(doubted(limits::SUSPECT_OBJECTS_MAX as u64));
-    assert_eq!(doubt(&objects), Err(Code::Invalid));
-    assert_eq!(doubt(&objects[..2]), Ok(Applied::SuspectMarked(1)), "what is known takes no more room");
+    assert_eq!(suspect(&objects), Ok(Applied::SuspectMarked(1)));
+    objects.push(suspects(limits::SUSPECT_OBJECTS_MAX as u64));
+    assert_eq!(suspect(&objects), Err(Code::Invalid));
+    assert_eq!(suspect(&objects[..2]), Ok(Applied::SuspectMarked(1)), "what is known takes no more room");
 }
 
 /// A fleet's storage was emptied, which loses a segment and a commit for every backup ever made.
@@ -367,20 +374,20 @@ fn private_suspects_are_exempt_from_the_limit_and_only_in_their_clients_view() {
     let names: Vec<ObjectName> =
         (0..=limits::SUSPECT_OBJECTS_MAX as u64).map(|index| object(LeaseId { incarnation: 0, index }, 1)).collect();
     ledger.reuse.get_mut(&(repository(1), DOMAIN)).unwrap().queue_segments(&client(0), &names);
-    let mut doubt = |objects: Vec<Suspect>| {
+    let mut suspect = |objects: Vec<Suspect>| {
         apply(&mut ledger, 1, Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects })
     };
-    assert_eq!(doubt(names.iter().copied().map(missing_segment).collect()), Ok(Applied::SuspectMarked(1)));
+    assert_eq!(suspect(names.iter().copied().map(missing_segment).collect()), Ok(Applied::SuspectMarked(1)));
     // Commits do not count against the limit either.
     let alone = |place: ObjectPrefix, hash| names.iter().map(move |name| place.object(object(name.lease, hash)));
     let keys = alone(ObjectPrefix::Snapshot(client(0)), 2).chain(alone(ObjectPrefix::Snapshot(client(0)), 3));
-    assert_eq!(doubt(keys.map(|key| Suspect { key, is_missing: true }).collect()), Ok(Applied::SuspectMarked(2)));
-    assert_eq!(doubt(vec![missing(names[0])]), Ok(Applied::SuspectMarked(3)));
-    let told = |number| ledger.current_view(&client(number), &repository(1)).unwrap().doubted;
-    assert_eq!(told(1).len(), 1);
-    assert_eq!(told(0).len(), limits::SUSPECT_SEGMENTS_MAX + limits::SUSPECTS_PRIVATE_MAX + 1);
+    assert_eq!(suspect(keys.map(|key| Suspect { key, is_missing: true }).collect()), Ok(Applied::SuspectMarked(2)));
+    assert_eq!(suspect(vec![missing(names[0])]), Ok(Applied::SuspectMarked(3)));
+    let in_view = |number| ledger.current_view(&client(number), &repository(1)).unwrap().suspects;
+    assert_eq!(in_view(1).len(), 1);
+    assert_eq!(in_view(0).len(), limits::SUSPECT_SEGMENTS_MAX + limits::SUSPECTS_PRIVATE_MAX + 1);
     // Some suspects were evicted, so the view says that the extent of the loss is unknown.
-    assert_eq!(told(0).iter().filter(|doubted| doubted.epoch == 2 && doubted.is_segment).count(), 1);
+    assert_eq!(in_view(0).iter().filter(|suspects| suspects.epoch == 2 && suspects.is_segment).count(), 1);
 }
 
 /// A client's report about its own commit must not affect a pack or segment of the same name.
@@ -394,15 +401,15 @@ fn suspect_does_not_affect_other_objects_of_the_same_name() {
     let repository = repository(1);
     let domain = DOMAIN;
     let before = ledger.reuse(&repository, &domain).unwrap().own().clone();
-    let mut doubt = |place: ObjectPrefix| {
+    let mut suspect = |place: ObjectPrefix| {
         let objects = vec![Suspect { key: place.object(own), is_missing: true }];
         apply(&mut ledger, 1, Command::MarkSuspect { repository, domain, objects }).unwrap();
         let reuse = ledger.reuse(&repository, &domain).unwrap();
         (reuse.is_segment_suspect(&own), *reuse.own() == before, reuse.suspects().count())
     };
-    assert_eq!(doubt(ObjectPrefix::Snapshot(client(1))), (false, true, 1));
-    assert_eq!(doubt(ObjectPrefix::Pack(DOMAIN)), (false, true, 2));
-    assert_eq!(doubt(ObjectPrefix::Index(DOMAIN)), (true, false, 3));
+    assert_eq!(suspect(ObjectPrefix::Snapshot(client(1))), (false, true, 1));
+    assert_eq!(suspect(ObjectPrefix::Pack(DOMAIN)), (false, true, 2));
+    assert_eq!(suspect(ObjectPrefix::Index(DOMAIN)), (true, false, 3));
 }
 
 #[test]
@@ -422,12 +429,12 @@ fn pack_missed_by_reindexing_is_indexed_when_it_returns() {
     };
     let objects = vec![Suspect { key: segment, is_missing: true }, Suspect { key: pack, is_missing: false }];
     apply(&mut ledger, 1, Command::MarkSuspect { repository, domain, objects }).unwrap();
-    let mends = vec![(client(0), lease.id)];
+    let repairs = vec![(client(0), lease.id)];
     let scope = None;
     let segments = vec![];
     let covers_own = vec![];
     let covers = vec![];
-    let publication = Publication { claim, repository, domain, scope, segments, covers_own, covers, mends };
+    let publication = Publication { claim, repository, domain, scope, segments, covers_own, covers, repairs };
     apply(&mut ledger, 1, Command::PublishSegments { publication }).unwrap();
     assert!(ledger.reuse(&repository, &domain).unwrap().lost().is_empty());
     apply(&mut ledger, 1, Command::ClearSuspect { repository, domain, objects: vec![pack] }).unwrap();

@@ -30,8 +30,8 @@ fn join(ledger: &mut Ledger, at: u64, number: u8, expires: u64) -> Outcome {
 }
 
 fn snapshot(ledger: &mut Ledger, at: u64, number: u8) {
-    let wish = fresh_grant(ledger, number, 1);
-    let Ok(Applied::Granted(lease)) = apply(ledger, at, wish) else { panic!("no lease") };
+    let lease_request = fresh_grant(ledger, number, 1);
+    let Ok(Applied::Granted(lease)) = apply(ledger, at, lease_request) else { panic!("no lease") };
     apply(ledger, at, Command::Commit { client: client(number), commit: commit_of(&lease, true) }).unwrap();
 }
 
@@ -41,8 +41,8 @@ fn once_wrong() -> Ledger {
     join(&mut ledger, NOW, 1, NOW + HOUR).unwrap();
     snapshot(&mut ledger, NOW + 1000, 1);
     snapshot(&mut ledger, NOW + YEARS + 2000, 1);
-    let wish = fresh_grant(&ledger, 1, 2);
-    apply(&mut ledger, NOW + YEARS + 12_000, wish).unwrap();
+    let lease_request = fresh_grant(&ledger, 1, 2);
+    apply(&mut ledger, NOW + YEARS + 12_000, lease_request).unwrap();
     for hour in 0..3 {
         snapshot(&mut ledger, NOW + 20_000 + hour * HOUR, 1);
     }
@@ -99,8 +99,8 @@ fn a_clock_that_was_wrong_is_undone_by_the_root() {
 fn leases_end_by_the_clocks_while_the_time_is_ahead() {
     let mut ledger = once_wrong();
     let now = NOW + 3 * HOUR;
-    let wish = fresh_grant(&ledger, 1, 3);
-    apply(&mut ledger, now, wish).unwrap();
+    let lease_request = fresh_grant(&ledger, 1, 3);
+    apply(&mut ledger, now, lease_request).unwrap();
     let overdue = |at| ledger.overdue_leases(UnixMillis(at)).map(|lease| lease.repository).collect::<Vec<_>>();
     assert_eq!(overdue(now + 1), [repository(2)]);
     assert_eq!(overdue(now + limits::LEASE_SECS_MAX * 1000 + limits::READING_MS), [repository(2), repository(3)]);

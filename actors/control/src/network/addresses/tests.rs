@@ -57,7 +57,7 @@ fn working_address_survives_a_roster_update() {
 }
 
 #[test]
-fn one_that_moved_is_looked_for_where_it_calls_from() {
+fn one_that_moved_is_sought_where_it_calls_from() {
     let from: SocketAddr = "192.0.2.9:41000".parse().unwrap();
     assert_eq!(candidates_from(from, "one.example.org:7300,127.0.0.1:7300"), format!("{NEW},192.0.2.9:41000"));
     assert_eq!(candidates_from("[2001:db8::1]:7300".parse().unwrap(), "[::1]:7300"), "[2001:db8::1]:7300");

@@ -15,7 +15,7 @@ const REPLICAS: usize = 3;
 #[derive(Clone)]
 enum Packet {
     Ask { from: usize, to: usize, probes: Vec<Probe> },
-    Told { from: usize, to: usize, parts: Vec<Part> },
+    Sent { from: usize, to: usize, parts: Vec<Part> },
     Want { from: usize, to: usize, hashes: Vec<Hash> },
     Records { to: usize, records: Vec<Record> },
 }
@@ -90,9 +90,9 @@ impl Network {
         match packet {
             Packet::Ask { from, to, probes } => {
                 let parts = self.replicas[to].by_hash().answer(&probes).unwrap();
-                self.packets.push(Packet::Told { from, to, parts });
+                self.packets.push(Packet::Sent { from, to, parts });
             }
-            Packet::Told { from, to, parts } => {
+            Packet::Sent { from, to, parts } => {
                 let Some(session) = self.sessions.get_mut(&(from, to)) else { return };
                 // It may be the answer to an earlier question.
                 let Ok(found) = session.take(self.replicas[from].by_hash(), parts) else {

@@ -26,7 +26,7 @@ pub use self::snapshot_transfer::Arrivals;
 use self::snapshot_transfer::Step;
 use super::{
     clocks::Clocks,
-    cluster_version::Mark,
+    cluster_version::VersionMarker,
     promises::Memory,
     types::{LogId, Member, Raft, TypeConfig},
 };
@@ -52,7 +52,7 @@ pub struct Network {
     /// The peers' votes and acknowledgements.
     pub memory: Memory,
     /// The highest cluster version in this node's log.
-    pub mark: Mark,
+    pub marker: VersionMarker,
     pub clocks: Clocks,
     /// Incoming Raft snapshots.
     pub arrivals: Arrivals,
@@ -117,9 +117,9 @@ impl Route {
         T: DeserializeOwned,
         E: DeserializeOwned + std::error::Error,
     {
-        let Network { peers, memory, mark, clocks, .. } = &self.network;
+        let Network { peers, memory, marker, clocks, .. } = &self.network;
         // The mark is raised before an entry is stored as durable, so it covers this message.
-        let mut bytes = vec![mark.get()];
+        let mut bytes = vec![marker.get()];
         bytes.extend(clocks.majority().unwrap_or_default().0.to_be_bytes());
         bytes.extend(codec::encode(message));
         let call = wire::Raft { to: self.target, message: bytes };
@@ -294,11 +294,11 @@ pub async fn take(
     message: &[u8],
 ) -> Result<Vec<u8>, Failure> {
     let (level, message) = message.split_first().ok_or_else(too_short)?;
-    network.mark.check(*level)?;
+    network.marker.check(*level)?;
     let (time, message) = split_time(message)?;
     let message = codec::decode("replication message", message)?;
     if let Message::Append(request) = &message {
-        network.mark.check_entries(&request.entries)?;
+        network.marker.check_entries(&request.entries)?;
         if !is_in_order(request) {
             return Err(Failure::invalid("the log entries and the commit index in this message are inconsistent"));
         }

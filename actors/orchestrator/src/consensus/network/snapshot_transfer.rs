@@ -30,7 +30,7 @@ use super::{Appended, Message, Route, Vote, promised, unreachable};
 use crate::{
     consensus,
     consensus::{
-        cluster_version::Mark,
+        cluster_version::VersionMarker,
         raft_snapshot::{RaftSnapshot, RaftSnapshotStore},
         types::{LogId, Member, Raft, SnapshotMeta},
     },
@@ -185,7 +185,7 @@ impl Route {
 #[derive(Clone)]
 pub struct Arrivals {
     snapshots: RaftSnapshotStore,
-    mark: Mark,
+    marker: VersionMarker,
     blocking: Arc<dyn Blocking>,
     arriving: Arc<Mutex<Option<Arriving>>>,
 }
@@ -223,8 +223,8 @@ enum TransferError {
 }
 
 impl Arrivals {
-    pub fn new(images: RaftSnapshotStore, mark: Mark, blocking: Arc<dyn Blocking>) -> Self {
-        Self { snapshots: images, mark, blocking, arriving: Arc::default() }
+    pub fn new(images: RaftSnapshotStore, marker: VersionMarker, blocking: Arc<dyn Blocking>) -> Self {
+        Self { snapshots: images, marker, blocking, arriving: Arc::default() }
     }
 
     /// Discards the transfer's state, once the voter receives entries again.
@@ -319,13 +319,13 @@ impl Arrivals {
                 let empty = self.snapshots.empty();
                 let blocking = self.blocking.clone();
                 let raft = raft.clone();
-                let mark = self.mark.clone();
+                let marker = self.marker.clone();
                 let mut ends = JoinSet::new();
                 ends.spawn(async move {
                     let make = move || base.0.changed_by(changes, Ledger::clone(&empty.0));
                     let made = run_blocking(&*blocking, make).await;
                     let made = made.map_err(|error| TransferError::Unreadable(Failure::invalid(error.to_string())))?;
-                    mark.check(made.cluster_version()).map_err(TransferError::Unreadable)?;
+                    marker.check(made.cluster_version()).map_err(TransferError::Unreadable)?;
                     let snapshot = Snapshot { meta, snapshot: Box::new(RaftSnapshot(Arc::new(made))) };
                     raft.install_full_snapshot(vote, snapshot).await.map_err(TransferError::Raft)
                 });

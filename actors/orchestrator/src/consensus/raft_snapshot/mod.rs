@@ -25,7 +25,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::Mutex;
 
 use super::{
-    cluster_version::Mark,
+    cluster_version::VersionMarker,
     types::{LogId, SnapshotMeta},
 };
 
@@ -84,7 +84,7 @@ impl RaftSnapshotStore {
         let level = database
             .read(|transaction| meta(transaction, CLUSTER_VERSION))
             .map_err(|error| database.failure(&error))?;
-        Mark::new(levels, level.unwrap_or(cluster_version::FIRST), &env.disk.location())?;
+        VersionMarker::new(levels, level.unwrap_or(cluster_version::FIRST), &env.disk.location())?;
         let reading = database.clone();
         let ledger = empty.clone();
         let kept = run_blocking(&*env.blocking, move || reading.read(|transaction| read(transaction, ledger))).await;

@@ -19,7 +19,7 @@ pub struct Syncs {
 
 impl Syncs {
     /// Makes a round trip, unless one that started after this call has succeeded meanwhile.
-    pub async fn join<L, F>(&self, look: L) -> Result<(), Failure>
+    pub async fn join<L, F>(&self, round_trip: L) -> Result<(), Failure>
     where
         L: FnOnce() -> F,
         F: Future<Output = Result<(), Failure>>,
@@ -31,7 +31,7 @@ impl Syncs {
             return Ok(());
         }
         let number = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
-        look().await?;
+        round_trip().await?;
         *succeeded = number;
         Ok(())
     }

@@ -75,17 +75,17 @@ struct Case<'a> {
 }
 
 impl Case<'_> {
-    fn condition(&self, records: &RecordSet, concern: HealthIssue) -> Condition {
+    fn condition(&self, records: &RecordSet, issue: HealthIssue) -> Condition {
         let client = Some(self.enrollment.client);
         let about = records.client_name(self.enrollment).to_owned();
         let notify = alerts::notified(records, &self.terms.values.notify);
-        Condition { client, about, tags: self.tags.iter().take(TAGS_MAX).cloned().collect(), notify, concern }
+        Condition { client, about, tags: self.tags.iter().take(TAGS_MAX).cloned().collect(), notify, issue }
     }
 }
 
 /// A condition that belongs to no client.
-fn unowned(about: String, concern: HealthIssue) -> Condition {
-    Condition { client: None, about, tags: Vec::new(), notify: Vec::new(), concern }
+fn unowned(about: String, issue: HealthIssue) -> Condition {
+    Condition { client: None, about, tags: Vec::new(), notify: Vec::new(), issue }
 }
 
 impl Watch {
@@ -103,7 +103,7 @@ impl Watch {
         };
         // These alerts question the ledger, so they must not depend on it.
         self.alert_on_forgery(seen).await;
-        self.report_audit(seen).await;
+        self.report_integrity_issue(seen).await;
         // A leader that has lost all peers still considers itself the leader.
         if !is_wanted || !context.log.leads() || context.log.sync().await.is_err() {
             context.unreached.write(Vec::clear);
@@ -119,9 +119,8 @@ impl Watch {
                 let is_heard =
                     |records: &RecordSet, it: &Condition| records.targets().any(|(to, _)| alerts::is_routed_to(to, it));
                 self.each_client(now, |records, case, health| {
-                    let conditions = health.concerns.into_iter().map(|concern| case.condition(records, concern));
-                    holding
-                        .extend(conditions.filter(|it| it.concern.severity > Severity::Info || is_heard(records, it)));
+                    let conditions = health.issues.into_iter().map(|issue| case.condition(records, issue));
+                    holding.extend(conditions.filter(|it| it.issue.severity > Severity::Info || is_heard(records, it)));
                 })
                 .await;
             }
@@ -155,7 +154,7 @@ impl Watch {
                 for enrollment in ledger.enrollments_after(before).take(AT_ONCE) {
                     after = Some(enrollment.client);
                     if let Some((mut health, terms)) = self.judge.health(&records, &ledger, enrollment, now) {
-                        health.concerns.retain(|issue| !is_of_storage(issue));
+                        health.issues.retain(|issue| !is_of_storage(issue));
                         let tags = std::mem::take(&mut health.tags);
                         let joined = ledger.corrected(enrollment.at);
                         let newest = ledger.snapshot_newest(&enrollment.client).map(|newest| newest.commit.lease);
@@ -178,10 +177,10 @@ impl Watch {
             let open = ledger.alerts(None).filter(|(_, it)| it.condition.client.is_none() && it.over.is_none());
             open.map(|(key, alert)| (*key, alert.condition.clone())).collect()
         };
-        let mut holding = context.health.findings.read().alerted(&open, context.env.clock.monotonic());
+        let mut holding = context.health.issues.read().alerted(&open, context.env.clock.monotonic());
         let targets = self.targets();
         holding.retain(|it| {
-            it.concern.severity > Severity::Info || targets.iter().any(|(to, _)| alerts::is_routed_to(to, it))
+            it.issue.severity > Severity::Info || targets.iter().any(|(to, _)| alerts::is_routed_to(to, it))
         });
         let mut unknown = Vec::new();
         if context.backups.borrow().as_ref().is_none_or(|status| status.at.is_none() || status.trouble.is_some()) {
@@ -222,10 +221,10 @@ impl Watch {
             .filter(|(_, channel)| is_well || !is_beat(channel))
             .filter(|(target, _)| self.rests.get(&target.name).is_none_or(|rest| rest.0 <= now))
             .collect();
-        let told = join_all(due.iter().map(|(target, channel)| self.notify(target, channel))).await;
-        for ((target, channel), told) in due.into_iter().zip(told) {
+        let delivery = join_all(due.iter().map(|(target, channel)| self.notify(target, channel))).await;
+        for ((target, channel), delivery) in due.into_iter().zip(delivery) {
             let pause = self.rests.get(&target.name).map_or(PAUSE_FIRST, |rest| rest.1);
-            let rest = match (told, channel) {
+            let rest = match (delivery, channel) {
                 (Ok(()), Channel::Heartbeat { every_secs, .. }) => {
                     (now + Duration::from_secs((*every_secs).into()), PAUSE_FIRST)
                 }
@@ -252,9 +251,9 @@ impl Watch {
         if owed.is_empty() && !matches!(channel, Channel::Heartbeat { .. }) {
             return Ok(());
         }
-        owed.sort_by_key(|alert| (alert.over.is_some(), std::cmp::Reverse(alert.condition.concern.severity)));
+        owed.sort_by_key(|alert| (alert.over.is_some(), std::cmp::Reverse(alert.condition.issue.severity)));
         let changes: Vec<AlertChange> = owed.iter().map(|alert| alerts::notified_change(alert, target)).collect();
-        let severities: Vec<Severity> = owed.iter().map(|alert| alert.condition.concern.severity).collect();
+        let severities: Vec<Severity> = owed.iter().map(|alert| alert.condition.issue.severity).collect();
         let id = format!("{:.32}", Hash::of(&protocol::codec::encode(&(&changes, severities))).to_string());
         self.send(channel, id, owed).await?;
         self.commit(&changes).await.map_err(|failure| failure.message)

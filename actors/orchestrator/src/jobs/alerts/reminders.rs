@@ -41,7 +41,7 @@ pub struct State {
     of_clients: Reminders,
     of_itself: Reminders,
     forgery: Reminders,
-    audit: Reminders,
+    integrity: Reminders,
     next_check: Duration,
     sightings: BTreeMap<ClientId, Sighting>,
 }
@@ -97,19 +97,19 @@ impl Watch {
             let client = case.enrollment.client;
             let wait = Reminders::wait(health.overdue_secs);
             let overdue = health.overdue_secs.map(Duration::from_secs);
-            let waiting = |concern| (case.condition(records, concern), wait);
+            let waiting = |issue| (case.condition(records, issue), wait);
             let sighting = sightings.entry(client).or_insert(Sighting::new(began));
             let due = sighting.due(case.newest, overdue, wait);
             unread.extend((due <= began).then_some((due, client)));
             // Known damage has its own alert.
-            if sighting.is_unfounded() && !health.concerns.iter().any(|concern| concern.kind == IssueKind::Damaged) {
+            if sighting.is_unfounded() && !health.issues.iter().any(|issue| issue.kind == IssueKind::Damaged) {
                 unfounded.push((client, waiting(issues::unfounded())));
             }
             if let Some(limit) = overdue.filter(|_| sighting.is_late(overdue)) {
                 unseen.push((client, overdue, waiting(issues::unseen(limit))));
             }
             let is_postdated = health.newest.unwrap_or(case.joined).since(time) > limits::CLOCKS_APART_MS_MAX;
-            let critical = health.concerns.into_iter().filter(|concern| concern.severity == Severity::Critical);
+            let critical = health.issues.into_iter().filter(|issue| issue.severity == Severity::Critical);
             holding.extend(critical.chain(is_postdated.then(issues::unfounded)).map(waiting));
         })
         .await;
@@ -130,7 +130,7 @@ impl Watch {
 
     /// Alerts immediately, and only once, if a leader has sent this node a forged ledger.
     pub(super) async fn alert_on_forgery(&self, state: &mut State) {
-        let Some(condition) = self.context.forgery().and_then(|concern| self.of_itself(concern)) else { return };
+        let Some(condition) = self.context.forgery().and_then(|issue| self.of_itself(issue)) else { return };
         state.forgery.note(
             vec![(condition, Duration::ZERO)],
             0,
@@ -139,18 +139,23 @@ impl Watch {
         self.send_reminders(&mut state.forgery, |_| true).await;
     }
 
-    /// Sends this node's own alert when its audit of retention and pruning has failed, and when that is over.
-    pub(super) async fn report_audit(&self, state: &mut State) {
-        let finding = self.context.audit_finding.read().clone();
-        let holding = finding.and_then(|concern| self.of_itself(concern)).map(|condition| (condition, Duration::ZERO));
-        state.audit.note(holding.into_iter().collect(), 0, (self.context.env.clock.monotonic(), self.context.now()));
-        self.send_reminders(&mut state.audit, |_| true).await;
+    /// Sends this node's own alert when its integrity check of retention and pruning has failed, and when that is over.
+    pub(super) async fn report_integrity_issue(&self, state: &mut State) {
+        let integrity_issue = self.context.integrity_issue.read().clone();
+        let holding =
+            integrity_issue.and_then(|issue| self.of_itself(issue)).map(|condition| (condition, Duration::ZERO));
+        state.integrity.note(
+            holding.into_iter().collect(),
+            0,
+            (self.context.env.clock.monotonic(), self.context.now()),
+        );
+        self.send_reminders(&mut state.integrity, |_| true).await;
     }
 
     /// None for a node that is no orchestrator any more.
-    fn of_itself(&self, concern: HealthIssue) -> Option<Condition> {
+    fn of_itself(&self, issue: HealthIssue) -> Option<Condition> {
         let me = self.context.records.set().read().roster().into_iter().find(|it| it.id() == self.context.me)?;
-        Some(unowned(me.name, concern))
+        Some(unowned(me.name, issue))
     }
 
     async fn send_reminders(&self, reminders: &mut Reminders, which: impl Fn(&Alert) -> bool + Sync) {

@@ -159,10 +159,10 @@ impl Written {
     /// Whether the storage, which may have been rolled back or damaged, still has all volumes. A volume that cannot be
     /// checked counts as missing.
     async fn is_there(&self, env: &Env, store: &dyn ObjectStore) -> bool {
-        let looks = self.volumes.clone().into_iter();
-        let looks = looks.map(|(name, len)| async move { has(env, store, VOLUMES, &name, len).await });
-        let mut looks = stream::iter(looks).buffer_unordered(CHECKS_AT_ONCE);
-        while let Some(is_there) = looks.next().await {
+        let checks = self.volumes.clone().into_iter();
+        let checks = checks.map(|(name, len)| async move { has(env, store, VOLUMES, &name, len).await });
+        let mut checks = stream::iter(checks).buffer_unordered(CHECKS_AT_ONCE);
+        while let Some(is_there) = checks.next().await {
             if is_there != Some(true) {
                 return false;
             }

@@ -12,7 +12,7 @@ use redb::StorageBackend;
 /// The memory for blocks that the disk does not take, because a prune must also work on a full disk. It is enough for
 /// about 30 million chunks.
 const FALLBACK_BYTES_MAX: usize = 1280 << 20;
-/// Marks that may use the disk at the same time: a prune, an audit and the sweeps of copies.
+/// Marks that may use the disk at the same time: a prune, an integrity check and the sweeps of copies.
 const FILES_MAX: usize = 16;
 /// The disk space that is left to the Raft log.
 const RESERVE_BYTES: u64 = 1 << 30;

@@ -31,7 +31,7 @@ const MEASURED_DEPTH_MAX: usize = 64;
 
 /// A path that a backup would store or exclude.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Finding {
+pub struct DryRunEntry {
     /// The absolute path.
     pub path: PathBuf,
     /// Whether it is a directory.
@@ -43,7 +43,7 @@ pub struct Finding {
 }
 
 /// Receives the findings of a dry run in the order of the walk, on any thread.
-pub type FindingListener = Arc<dyn Fn(&Finding) + Send + Sync>;
+pub type DryRunListener = Arc<dyn Fn(&DryRunEntry) + Send + Sync>;
 
 /// The totals of a dry run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -66,7 +66,7 @@ pub struct DryRunOutcome {
 
 /// The state of a scanner that makes a dry run.
 pub(super) struct Dry {
-    listener: FindingListener,
+    listener: DryRunListener,
     outcome: DryRunOutcome,
 }
 
@@ -77,7 +77,7 @@ pub async fn dry_run(
     sources: Vec<PathBuf>,
     rules: Rules,
     parents: Option<(LineageId, Vec<ObjectName>, Segments)>,
-    listener: FindingListener,
+    listener: DryRunListener,
     progress: Arc<Progress>,
     cancel: CancellationToken,
 ) -> Result<DryRunOutcome, RepoError> {
@@ -176,7 +176,7 @@ impl Scanner {
         *count += 1;
         outcome.bytes = outcome.bytes.saturating_add(bytes.filter(|_| !is_hard_link).unwrap_or(0));
         let is_directory = matches!(entry.what, What::Directory { .. });
-        listener(&Finding { path: paths::join(&self.path, &entry.name), is_directory, bytes, excluded: None });
+        listener(&DryRunEntry { path: paths::join(&self.path, &entry.name), is_directory, bytes, excluded: None });
     }
 
     /// Reports an excluded entry of the directory `here`.
@@ -187,7 +187,7 @@ impl Scanner {
         let (Ok(name), Ok(parent)) = (Name::last_of(path), here.metadata()) else { return };
         let is_directory = here.stat_cached(name).is_ok_and(|found| found.kind == Kind::Directory);
         let bytes = self.measure(here, name, parent.device, 0);
-        self.report(Finding { path: path.into(), is_directory, bytes, excluded: Some(reason.into()) });
+        self.report(DryRunEntry { path: path.into(), is_directory, bytes, excluded: Some(reason.into()) });
     }
 
     /// Reports a directory that is stored without its contents. `names` are those of them that can be measured.
@@ -201,14 +201,14 @@ impl Scanner {
             Some(sizes.fold(0, u64::saturating_add))
         });
         let excluded = Some(format!("its contents are excluded, because {reason}"));
-        self.report(Finding { path: path.into(), is_directory: true, bytes, excluded });
+        self.report(DryRunEntry { path: path.into(), is_directory: true, bytes, excluded });
     }
 
-    fn report(&mut self, finding: Finding) {
+    fn report(&mut self, entry: DryRunEntry) {
         let Some(Dry { listener, outcome }) = &mut self.dry else { return };
         outcome.excluded += 1;
-        outcome.bytes_excluded = outcome.bytes_excluded.saturating_add(finding.bytes.unwrap_or(0));
-        listener(&finding);
+        outcome.bytes_excluded = outcome.bytes_excluded.saturating_add(entry.bytes.unwrap_or(0));
+        listener(&entry);
     }
 
     /// The length of the files at and below a name. As in the walk, another file system is never asked.

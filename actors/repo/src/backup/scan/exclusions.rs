@@ -150,8 +150,8 @@ impl Scanner {
     }
 
     fn excluding_pattern(&self, here: &dyn Directory, path: &Path, sources: &[Source]) -> Option<Exclusion> {
-        let look = || Name::last_of(path).and_then(|name| here.stat_cached(name));
-        let is_dir = LazyCell::new(|| look().is_ok_and(|found| found.kind == Kind::Directory));
+        let stat_entry = || Name::last_of(path).and_then(|name| here.stat_cached(name));
+        let is_dir = LazyCell::new(|| stat_entry().is_ok_and(|found| found.kind == Kind::Directory));
         let ignored = self.nearest_ignore_pattern(path, &|| *is_dir);
         let decided = self.matcher.decide(path, &|| *is_dir, sources, ignored.map(|(_, pattern)| pattern));
         if let Some(((file, overruled), decided)) = ignored.zip(decided)

@@ -80,17 +80,21 @@ impl Waiting {
     /// Merges a sorted directory listing with the planned names.
     pub fn listed(mut names: Names, plans: BTreeMap<Blob, Plan>) -> Self {
         let os = |name: &Blob| OsStr::from_bytes(&name.0).to_owned();
-        let told = plans.into_iter().map(|(name, plan)| {
+        let named_source = plans.into_iter().map(|(name, plan)| {
             let is_listed = names.has(&os(&name));
             (name, NamedSource { plan, is_listed })
         });
-        let told: BTreeMap<Blob, NamedSource> = told.collect();
-        let mut unlisted = told.iter().filter(|(_, told)| !told.is_listed).map(|(name, _)| os(name)).peekable();
+        let named_source: BTreeMap<Blob, NamedSource> = named_source.collect();
+        let mut unlisted = named_source
+            .iter()
+            .filter(|(_, named_source)| !named_source.is_listed)
+            .map(|(name, _)| os(name))
+            .peekable();
         if unlisted.peek().is_some() && unlisted.all(|name| names.push(&name)) {
             names.sort();
         }
         names.shrink();
-        Self { names, next: 0, named_sources: told, journal_names: OnceLock::new() }
+        Self { names, next: 0, named_sources: named_source, journal_names: OnceLock::new() }
     }
 
     /// Visits only the planned names.

@@ -49,7 +49,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::{
     disks::Disks,
-    dry_run::{DryRunOutcome, Finding, FindingListener, dry_run},
+    dry_run::{DryRunEntry, DryRunListener, DryRunOutcome, dry_run},
     volumes::Volumes,
 };
 use self::{

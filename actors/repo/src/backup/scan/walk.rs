@@ -110,15 +110,16 @@ impl Scanner {
             Before::Found(entries) => entries,
             Before::Needs(branch) => return self.request_names(branch),
         };
-        let told = frame.waiting.pass(&name);
+        let named_source = frame.waiting.pass(&name);
         frame.omitted.visit(&name);
         let path = paths::join(&self.path, &name);
         self.progress.access(Some(&path));
         let here = self.here();
-        let is_named = told.as_ref().is_some_and(|told| told.plan.is_source || !told.is_listed);
+        let is_named =
+            named_source.as_ref().is_some_and(|named_source| named_source.plan.is_source || !named_source.is_listed);
         let listed = here.as_ref().ok().filter(|_| !is_named);
         let exclusion = listed.and_then(|here| self.exclusion_of_listed(&**here, &path, !before.is_empty()));
-        if let (Ok(here), None) = (&here, &told) {
+        if let (Ok(here), None) = (&here, &named_source) {
             if let Some(reason) = &exclusion {
                 self.skipped.excluded += 1;
                 self.report_excluded(&**here, &path, reason);
@@ -129,15 +130,15 @@ impl Scanner {
                 return None;
             }
         }
-        let looked = here.and_then(|here| self.stat_entry(&*here, &name).map(|metadata| (here, metadata)));
-        match (looked, told) {
+        let stat_result = here.and_then(|here| self.stat_entry(&*here, &name).map(|metadata| (here, metadata)));
+        match (stat_result, named_source) {
             (Ok((here, metadata)), Some(NamedSource { plan, .. })) if is_named => {
                 self.visit_named(&*here, path, name, plan, metadata, before);
             }
-            (Ok((here, metadata)), told) => {
+            (Ok((here, metadata)), named_source) => {
                 let exclusion = exclusion.or_else(|| self.exclusion_by_metadata(&*here, &path, &metadata));
                 self.skipped.excluded += u64::from(exclusion.is_some());
-                match (told.map(|told| told.plan), exclusion) {
+                match (named_source.map(|named_source| named_source.plan), exclusion) {
                     // It leads to a source, which is walked all the same.
                     (Some(plan), Some(reason)) => {
                         self.report_emptied(&path, None, &reason);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use actors_operator::Roster;
-use control::cluster_health::{Finding, time};
+use control::cluster_health::{ClusterIssue, time};
 use node_session::{
     render::{protection::Issue, space::SpaceJson},
     storage,
@@ -36,12 +36,12 @@ pub(super) struct Report<'a> {
     pruning: Option<storage::pruning::PruningJson>,
     backup: Option<LedgerBackup<'a>>,
     orchestrators: Vec<Node<'a>>,
-    issues: Vec<FindingJson<'a>>,
+    issues: Vec<ClusterIssueJson<'a>>,
     storages: Vec<StorageJson>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct FindingJson<'a> {
+struct ClusterIssueJson<'a> {
     kind: &'a str,
     severity: &'static str,
     about: Option<&'a str>,
@@ -49,14 +49,14 @@ struct FindingJson<'a> {
     advice: &'a str,
 }
 
-impl<'a> FindingJson<'a> {
-    fn of(finding: &'a Finding) -> Self {
+impl<'a> ClusterIssueJson<'a> {
+    fn of(issue: &'a ClusterIssue) -> Self {
         Self {
-            kind: finding.kind.name(),
-            severity: finding.severity.name(),
-            about: Some(finding.about.as_str()).filter(|about| !about.is_empty()),
-            text: &finding.text,
-            advice: &finding.next_step,
+            kind: issue.kind.name(),
+            severity: issue.severity.name(),
+            about: Some(issue.about.as_str()).filter(|about| !about.is_empty()),
+            text: &issue.text,
+            advice: &issue.next_step,
         }
     }
 }
@@ -94,7 +94,7 @@ struct Error {
 
 impl<'a> Report<'a> {
     pub(super) fn of(status: &'a Status) -> Self {
-        let problems: Vec<String> = status.findings.problems().map(line).collect();
+        let problems: Vec<String> = status.cluster_issues.problems().map(line).collect();
         Self {
             ok: problems.is_empty(),
             error: (!problems.is_empty()).then(|| Error { code: "retry", message: problems.join(" ") }),
@@ -104,7 +104,7 @@ impl<'a> Report<'a> {
             keyset: status.roster.record.version().keyset,
             level: status.answers.cluster_version(),
             problems,
-            warnings: status.findings.warnings().map(line).collect(),
+            warnings: status.cluster_issues.warnings().map(line).collect(),
             clients: status.client_counts.as_ref(),
             concerns: status.client_issues.iter().map(Issue::line).collect(),
             may_lose_one: status.may_lose_one,
@@ -112,7 +112,7 @@ impl<'a> Report<'a> {
             pruning: status.pruning.as_ref().map(storage::pruning::status_json),
             backup: status.answers.ledger_backup().map(LedgerBackup::of),
             orchestrators: nodes(status),
-            issues: status.findings.iter().map(FindingJson::of).collect(),
+            issues: status.cluster_issues.iter().map(ClusterIssueJson::of).collect(),
             storages: storages(&status.roster).into_iter().map(StorageJson::of).collect(),
         }
     }
@@ -188,15 +188,15 @@ struct Node<'a> {
 
 fn nodes(status: &Status) -> Vec<Node<'_>> {
     let answers = &status.answers;
-    let answers = answers.inspections.iter().zip(&answers.speeches).zip(&answers.examinations);
+    let answers = answers.inspections.iter().zip(&answers.supported_versions).zip(&answers.examinations);
     let all = status.roster.nodes.iter().zip(answers);
-    all.map(|((node, status), ((inspection, speech), examination))| Node {
+    all.map(|((node, status), ((inspection, supported), examination))| Node {
         name: &node.name,
         address: &node.address,
         node: node.id().to_string(),
         reachable: status.is_ok(),
         error: status.as_ref().err().map(|failure| failure.message.as_str()),
-        levels: speech.as_ref().ok().map(|speech| [speech.levels.first, speech.levels.last]),
+        levels: supported.as_ref().ok().map(|supported| [supported.levels.first, supported.levels.last]),
         process: inspection.as_ref().ok().map(Process::of),
         resources: examination.as_ref().ok().map(Resources::of),
         replica: status.as_ref().ok().map(|status| Replica::of(node, status)),
@@ -279,8 +279,8 @@ impl Replica {
             client_bytes_received: status.client_bytes_received,
             clock_ms: status.clock.0,
             segments_waiting: status.segments_waiting,
-            objects_doubted: status.objects_doubted,
-            objects_condemned: status.objects_doubted,
+            objects_doubted: status.suspect_objects,
+            objects_condemned: status.suspect_objects,
         }
     }
 }

@@ -8,7 +8,7 @@ mod text;
 use std::{collections::BTreeMap, time::Duration};
 
 use actors_operator::Roster;
-use control::cluster_health::{self, Answers, Coverage, Finding, Findings, Wording, quorum};
+use control::cluster_health::{self, Answers, ClusterIssue, ClusterIssues, Coverage, Wording, quorum};
 use node_host::text::safe;
 use node_session::{
     error::{CliError, Exit},
@@ -62,7 +62,7 @@ struct Status {
     cluster: ClusterId,
     roster: Roster,
     answers: Answers,
-    findings: Findings,
+    cluster_issues: ClusterIssues,
     may_lose_one: bool,
     coverage: Option<Coverage>,
     /// The number of clients with each verdict, if the clients could be listed.
@@ -79,27 +79,27 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     output.result(json::Report::of(&status), || text::render(&status, args.verbose));
     // The text already lists the issues.
     if output.is_json() {
-        status.findings.problems().for_each(|problem| output.note(&format!("Problem: {}", line(problem))));
-        status.findings.warnings().for_each(|warning| output.note(&format!("Note: {}", line(warning))));
+        status.cluster_issues.problems().for_each(|problem| output.note(&format!("Problem: {}", line(problem))));
+        status.cluster_issues.warnings().for_each(|warning| output.note(&format!("Note: {}", line(warning))));
         status.client_issues.iter().for_each(|issue| output.note(&issue.line()));
     }
-    let works = status.findings.problems().next().is_none();
+    let works = status.cluster_issues.problems().next().is_none();
     Ok(if works { Exit::Success } else { Exit::Failed })
 }
 
 /// A finding and its next step on one line, escaped.
-fn line(finding: &Finding) -> String {
-    safe(&finding.to_string()).into_owned()
+fn line(issue: &ClusterIssue) -> String {
+    safe(&issue.to_string()).into_owned()
 }
 
 /// Runs all health checks of the cluster, without those of its clients.
-pub async fn check_cluster(session: &OperatorSession) -> Result<(Roster, Answers, Findings), CliError> {
-    let (roster, answers, mut findings) = check_until_stable(session, &wording()).await?;
+pub async fn check_cluster(session: &OperatorSession) -> Result<(Roster, Answers, ClusterIssues), CliError> {
+    let (roster, answers, mut cluster_issues) = check_until_stable(session, &wording()).await?;
     // The status is most needed when little answers, so a failure here is no reason to withhold it.
     if let (Ok(domains), Ok(storages)) = tokio::join!(domain::domains(session), storage::storages(session)) {
-        findings.check_configuration(&storages, &domains);
+        cluster_issues.check_configuration(&storages, &domains);
     }
-    Ok((roster, answers, findings))
+    Ok((roster, answers, cluster_issues))
 }
 
 /// The space and the copies of each storage. The list is empty if the orchestrators run an older program.
@@ -108,8 +108,8 @@ pub fn storages(roster: &Roster) -> Vec<StorageHealth> {
 }
 
 /// Says whether an orchestrator can be stopped now.
-pub fn maintenance_advice(roster: &Roster, findings: &Findings) -> &'static str {
-    if quorum::may_lose_one(&view(roster), findings) {
+pub fn maintenance_advice(roster: &Roster, cluster_issues: &ClusterIssues) -> &'static str {
+    if quorum::may_lose_one(&view(roster), cluster_issues) {
         "Any one orchestrator can be stopped now, for example for an upgrade."
     } else if quorum::tolerated_failures(roster.voters().len()) == 0 {
         "If an orchestrator goes down, backups pause until it is back. A cluster of three would keep working."
@@ -119,18 +119,18 @@ pub fn maintenance_advice(roster: &Roster, findings: &Findings) -> &'static str 
 }
 
 async fn gather(session: &OperatorSession) -> Result<Status, CliError> {
-    let (mut roster, answers, mut findings) = check_cluster(session).await?;
+    let (mut roster, answers, mut cluster_issues) = check_cluster(session).await?;
     let mut clients = None;
     let mut pruning = None;
     // Without a quorum, these calls would wait for one.
-    if findings.can_commit() {
+    if cluster_issues.can_commit() {
         match session.operator.clients().await {
             Ok(all) => {
                 session.operator.count_clients_once(&mut roster, all.len()).await;
                 clients = Some(all);
             }
             Err(failure) => {
-                findings.warn(
+                cluster_issues.warn(
                     IssueKind::Network,
                     format!("The health of the clients is unknown ({failure})."),
                     "Run this command again.",
@@ -140,12 +140,12 @@ async fn gather(session: &OperatorSession) -> Result<Status, CliError> {
         // Older orchestrators do not know this call.
         pruning = session.operator.pruning().await.ok();
     }
-    let may_lose_one = quorum::may_lose_one(&view(&roster), &findings);
+    let may_lose_one = quorum::may_lose_one(&view(&roster), &cluster_issues);
     Ok(Status {
         cluster: ClusterId::of_root(&session.operator.trust().root),
         roster,
         answers,
-        findings,
+        cluster_issues,
         may_lose_one,
         coverage: clients.as_deref().and_then(Coverage::of),
         client_counts: clients.as_deref().map(protection::counts),
@@ -160,11 +160,11 @@ async fn gather(session: &OperatorSession) -> Result<Status, CliError> {
 async fn check_until_stable(
     session: &OperatorSession,
     wording: &Wording,
-) -> Result<(Roster, Answers, Findings), CliError> {
+) -> Result<(Roster, Answers, ClusterIssues), CliError> {
     let mut attempt = 1;
     loop {
         let mut roster = session.operator.roster().await?;
-        let (inspections, speeches, examinations) = tokio::join!(
+        let (inspections, supported_versions, examinations) = tokio::join!(
             session.operator.ask_each(&roster, wire::Inspect {}),
             session.operator.ask_each(&roster, wire::GetVersions {}),
             session.operator.ask_each(&roster, wire::GetDiagnostics {}),
@@ -175,10 +175,10 @@ async fn check_until_stable(
             let statuses = session.operator.ask_each(&roster, wire::Status {}).await;
             roster.nodes.iter_mut().zip(statuses).for_each(|((_, known), status)| *known = status);
         }
-        let answers = Answers { inspections, speeches, examinations };
-        let findings = cluster_health::check(&view(&roster), &answers, session.env().clock.now(), wording);
-        if !findings.is_transient() || attempt >= ATTEMPTS {
-            return Ok((roster, answers, findings));
+        let answers = Answers { inspections, supported_versions, examinations };
+        let cluster_issues = cluster_health::check(&view(&roster), &answers, session.env().clock.now(), wording);
+        if !cluster_issues.is_transient() || attempt >= ATTEMPTS {
+            return Ok((roster, answers, cluster_issues));
         }
         attempt += 1;
         session.env().clock.sleep(PAUSE).await;

@@ -1,4 +1,4 @@
-use control::cluster_health::{Coverage, Finding, Findings, Verdict};
+use control::cluster_health::{ClusterIssue, ClusterIssues, Coverage, Verdict};
 use node_session::render::{activity, protection};
 use protocol::{
     format::kit::KitKeys,
@@ -44,12 +44,12 @@ fn every_kind_is_shown_and_decides_the_verdict() {
             text: "Broken.".into(),
             advice: "Fix it.".into(),
         };
-        let findings = Findings::from_iter([Finding::of("main", issue.clone())]);
-        assert_eq!(issues(&findings, &[], None), "Problem: Broken.\n  Fix it.", "{kind}");
-        assert_eq!(findings.verdict(None).severity(), Some(Severity::Critical), "{kind}");
+        let cluster_issues = ClusterIssues::from_iter([ClusterIssue::of("main", issue.clone())]);
+        assert_eq!(issues(&cluster_issues, &[], None), "Problem: Broken.\n  Fix it.", "{kind}");
+        assert_eq!(cluster_issues.verdict(None).severity(), Some(Severity::Critical), "{kind}");
 
-        let clients = [client(Health { concerns: vec![issue], ..Health::default() })];
-        let none = Findings::default();
+        let clients = [client(Health { issues: vec![issue], ..Health::default() })];
+        let none = ClusterIssues::default();
         assert_eq!(issues(&none, &protection::issues(&clients), None), "a: Broken.\n  Fix it.", "{kind}");
         assert_eq!(none.verdict(Coverage::of(&clients)).severity(), Some(Severity::Critical), "{kind}");
         assert!(list_text(&clients, NOW).ends_with(&format!("Clients: 1 {kind}.")), "{kind}");
@@ -60,7 +60,7 @@ fn every_kind_is_shown_and_decides_the_verdict() {
 fn headline_is_healthy_only_if_every_machine_is_protected() {
     let of = |protected, total, manual| {
         let coverage = Some(Coverage { protected, total, manual, ..Coverage::default() });
-        headline("c", Findings::default().verdict(coverage), coverage)
+        headline("c", ClusterIssues::default().verdict(coverage), coverage)
     };
     assert_eq!(of(3, 3, 0), "Cluster \"c\" is healthy; it protects 3 of 3 machines.");
     assert_eq!(of(0, 1, 0), "Cluster \"c\" is ready and waits for first backups; its machine is not protected.");

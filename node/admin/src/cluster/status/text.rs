@@ -1,7 +1,7 @@
 //! The text output of `cluster status`.
 
 use actors_operator::Roster;
-use control::cluster_health::{Coverage, Findings, Verdict};
+use control::cluster_health::{ClusterIssues, Coverage, Verdict};
 use node_host::{human, text::safe};
 use node_session::{
     render::{
@@ -16,10 +16,11 @@ use crate::orchestrator;
 
 /// The overall health, the issues, the orchestrators and the remaining details, separated by empty lines.
 pub(super) fn render(status: &Status, verbose: bool) -> String {
-    let headline = headline(&status.roster.keyset.name, status.findings.verdict(status.coverage), status.coverage);
+    let headline =
+        headline(&status.roster.keyset.name, status.cluster_issues.verdict(status.coverage), status.coverage);
     let sections = [
         headline,
-        issues(&status.findings, &status.client_issues, status.coverage),
+        issues(&status.cluster_issues, &status.client_issues, status.coverage),
         storages(status),
         orchestrators(&status.roster, verbose),
         details(status, verbose),
@@ -59,7 +60,7 @@ pub(super) fn headline(name: &str, verdict: Verdict, coverage: Option<Coverage>)
     }
 }
 
-pub(super) fn issues(findings: &Findings, of_clients: &[Issue], coverage: Option<Coverage>) -> String {
+pub(super) fn issues(cluster_issues: &ClusterIssues, of_clients: &[Issue], coverage: Option<Coverage>) -> String {
     let mut lines = Vec::new();
     let mut add = |label: &str, text: &str, next_step: &str| {
         lines.push(format!("{label}{}", safe(text)));
@@ -67,11 +68,11 @@ pub(super) fn issues(findings: &Findings, of_clients: &[Issue], coverage: Option
             lines.push(format!("  {}", safe(next_step)));
         }
     };
-    findings.problems().for_each(|it| add("Problem: ", &it.text, &it.next_step));
-    findings.warnings().for_each(|it| add("Warning: ", &it.text, &it.next_step));
+    cluster_issues.problems().for_each(|it| add("Problem: ", &it.text, &it.next_step));
+    cluster_issues.warnings().for_each(|it| add("Warning: ", &it.text, &it.next_step));
     of_clients.iter().for_each(|it| add("", &it.text, &it.next_step));
-    findings.notes().for_each(|it| add("Note: ", &it.text, &it.next_step));
-    if findings.verdict(coverage) == Verdict::Healthy && coverage.is_some_and(|coverage| coverage.total == 0) {
+    cluster_issues.notes().for_each(|it| add("Note: ", &it.text, &it.next_step));
+    if cluster_issues.verdict(coverage) == Verdict::Healthy && coverage.is_some_and(|coverage| coverage.total == 0) {
         lines.insert(
             0,
             "To enroll a machine, run `nuthatch token create` here, then `nuthatch enroll` on the machine.".into(),
@@ -107,7 +108,7 @@ fn orchestrators(roster: &Roster, verbose: bool) -> String {
 }
 
 fn details(status: &Status, verbose: bool) -> String {
-    let maintenance = maintenance_advice(&status.roster, &status.findings);
+    let maintenance = maintenance_advice(&status.roster, &status.cluster_issues);
     let mut lines = vec![maintenance.to_owned()];
     if let Some((at, backup)) = status.answers.ledger_backup().and_then(|backup| Some((backup.at?, backup))) {
         let clients = human::counted(backup.clients, "client");

@@ -6,7 +6,7 @@ mod tests;
 use std::{fs, path::PathBuf};
 
 use control::policy;
-use node_formats::kopia_policy::{Converted, Export, Finding, convert};
+use node_formats::kopia_policy::{Converted, Export, ReviewNote, convert};
 use node_host::{human, text};
 use node_session::{
     error::CliError,
@@ -49,7 +49,7 @@ struct Report {
     /// The number of Kopia's policies.
     policies: usize,
     files: Vec<String>,
-    findings: Vec<Finding>,
+    findings: Vec<ReviewNote>,
 }
 
 pub fn run(args: &Args, output: Output) -> Result<(), CliError> {

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use node_host::text::word;
-use node_s3::client::{Address, Finding, PLAIN_HTTP_RISK, Verdict};
+use node_s3::client::{Address, PLAIN_HTTP_RISK, ProbeResult, Verdict};
 use node_session::{
     error::CliError,
     options::{args::HomeArgs, value_parsers::label},
@@ -13,7 +13,7 @@ use node_session::{
         args::{BucketArgs, ProvisionArgs},
         chosen,
         location::{self, Keys},
-        probe::{self, FindingJson, dangers},
+        probe::{self, ProbeResultJson, dangers},
         storages,
     },
     terminal::{json_help, output::Output},
@@ -90,7 +90,7 @@ struct Report {
     #[serde(flatten)]
     settings: SettingsJson,
     warnings: Vec<String>,
-    checks: Vec<FindingJson>,
+    checks: Vec<ProbeResultJson>,
 }
 
 /// The location of a new copy.
@@ -135,7 +135,7 @@ pub struct NewCopy {
 /// A copy that was added.
 pub struct Added {
     location: Location,
-    findings: Vec<Finding>,
+    findings: Vec<ProbeResult>,
     /// The result and the next step, for the user.
     pub summary: String,
 }
@@ -168,7 +168,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         url: location.storage.url(),
         settings: SettingsJson::new(&location.settings),
         warnings: dangers(&findings).collect(),
-        checks: findings.iter().map(FindingJson::new).collect(),
+        checks: findings.iter().map(ProbeResultJson::new).collect(),
     };
     output.result(report, || summary);
     new.settings.warn(output);

@@ -17,7 +17,7 @@ use node_session::{
 };
 use protocol::{
     record::StorageFlag,
-    replicated::{IssueKind, MarkAction, PruneOptions, Usage},
+    replicated::{DispositionAction, IssueKind, PruneOptions, Usage},
     wire::{StorageHealth, StoragePruning},
 };
 use schemars::JsonSchema;
@@ -135,7 +135,7 @@ async fn free(session: &OperatorSession, args: &Args, output: Output) -> Result<
     let mut bytes_freed = 0;
     if last == Some(Step::Purge) {
         for Purge { client, review, snapshots, .. } in &purges {
-            session.operator.mark_snapshots((*client, review), MarkAction::ForgetNow, snapshots).await?;
+            session.operator.change_dispositions((*client, review), DispositionAction::ForgetNow, snapshots).await?;
         }
     }
     if let (Some(trash), Some(_)) = (&trash, last) {
@@ -163,10 +163,10 @@ async fn free(session: &OperatorSession, args: &Args, output: Output) -> Result<
 async fn check_trash_is_unneeded(session: &OperatorSession, minds_damage: bool) -> Result<(), CliError> {
     let roster = session.operator.roster().await?;
     let mut issues = roster.statuses().flat_map(|(_, status)| status.health_issues());
-    if let Some(issue) = issues.find(|issue| matches!(issue.kind, IssueKind::Audit | IssueKind::Unfounded)) {
+    if let Some(issue) = issues.find(|issue| matches!(issue.kind, IssueKind::Integrity | IssueKind::Unfounded)) {
         return Err(CliError::invalid(format!("no space can be freed safely. {}", issue.text)).hint(issue.advice));
     }
-    if minds_damage && roster.statuses().any(|(_, status)| status.objects_doubted > 0) {
+    if minds_damage && roster.statuses().any(|(_, status)| status.suspect_objects > 0) {
         return Err(CliError::invalid("some stored objects are missing or damaged, and the trash may hold them")
             .hint("`nuthatch node restore-trash` brings deleted objects back. To give them up, add --irreversible."));
     }

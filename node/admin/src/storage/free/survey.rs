@@ -57,7 +57,7 @@ pub async fn survey(session: &OperatorSession, repository: RepositoryId) -> Resu
         let mut review = session.operator.review_snapshots(user.client, None).await?;
         let mut all = std::mem::take(&mut review.snapshots.items);
         all.retain(|it| it.record.repository == repository);
-        let kept = all.iter().filter(|it| it.mark.is_none_or(|mark| mark.forgotten().is_none()));
+        let kept = all.iter().filter(|it| it.disposition.is_none_or(|disposition| disposition.forgotten().is_none()));
         largest.snapshots.extend(kept.map(|it| LargeSnapshot {
             id: it.record.id.to_string(),
             client_name: user.name.clone(),

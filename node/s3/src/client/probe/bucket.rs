@@ -6,7 +6,7 @@ use ::env::store::StoreError;
 use hyper::{HeaderMap, Method};
 use protocol::limits::{PUT_TICKET_SECS, STORE_ERROR_BYTES_MAX, STORE_LIST_BYTES_MAX};
 
-use super::{Finding, Probe};
+use super::{Probe, ProbeResult};
 use crate::client::{
     body::{body_of, error_of},
     built_in,
@@ -20,11 +20,11 @@ const APART_NOTED: Duration = Duration::from_secs(60);
 /// The findings about a bucket's settings.
 pub struct Settings {
     /// The skew between its clock and ours.
-    pub clock: Finding,
+    pub clock: ProbeResult,
     /// Whether it keeps what is overwritten or deleted.
-    pub versioning: Finding,
+    pub versioning: ProbeResult,
     /// Its Object Lock configuration.
-    pub lock: Finding,
+    pub lock: ProbeResult,
     /// Whether versioning is enabled.
     pub keeps_versions: bool,
     /// Whether it is the built-in storage, without a reverse proxy before it.
@@ -41,24 +41,24 @@ pub async fn settings(probe: &Probe<'_>) -> Result<Settings, StoreError> {
     let clock = clock(date, before.0, probe.clock.now().0);
     let enabled = element(&versioning, "Status").as_deref() == Some("Enabled");
     let versioning = match (status, enabled) {
-        _ if headers.contains_key(built_in::TRASH_HEADER) => Finding::good(
+        _ if headers.contains_key(built_in::TRASH_HEADER) => ProbeResult::good(
             "versioning",
             "The built-in storage needs no versioning: it never overwrites, and keeps deleted objects in its trash.",
         ),
-        (200, true) => Finding::note(
+        (200, true) => ProbeResult::note(
             "versioning",
             "On: deleted and overwritten objects are kept as old versions.",
             "Pruning frees space only when a lifecycle rule expires old versions. Keep them for at least 14 days, so \
              that a delete can be undone. Some servers ignore If-None-Match here.",
         ),
-        (200, false) => Finding::note(
+        (200, false) => ProbeResult::note(
             "versioning",
             "Off: deleted and overwritten objects are lost.",
             "Turn it on, with a lifecycle rule that expires old versions after at least 14 days. Pruning needs that, \
              and it protects against a stolen credential.",
         ),
         (403, _) => unknown("versioning", "The credential may not read the versioning setting."),
-        (status, _) => Finding::note(
+        (status, _) => ProbeResult::note(
             "versioning",
             format!("The storage has no versioning (HTTP status {status})."),
             "Deleted and overwritten objects are lost.",
@@ -69,27 +69,31 @@ pub async fn settings(probe: &Probe<'_>) -> Result<Settings, StoreError> {
         (200, Some(mode)) => {
             let period = ["Days", "Years"].map(|unit| element(&lock, unit).map(|count| format!("{count} {unit}")));
             let period = period.into_iter().flatten().next().unwrap_or_else(|| "a time".into()).to_lowercase();
-            Finding::note(
+            ProbeResult::note(
                 "object_lock",
                 format!("Every object is locked for {period} ({}).", mode.to_lowercase()),
                 "Nobody can destroy a younger object, and pruning frees its space only after that time.",
             )
         }
-        (200, None) => Finding::note(
+        (200, None) => ProbeResult::note(
             "object_lock",
             "Object Lock is available, but no default retention is set.",
             "A default retention would keep even the bucket's owner from destroying recent objects.",
         ),
         (403, _) => unknown("object_lock", "The credential may not read the Object Lock setting."),
-        _ => Finding::note("object_lock", "Objects are not locked.", "Only the credentials' permissions protect them."),
+        _ => ProbeResult::note(
+            "object_lock",
+            "Objects are not locked.",
+            "Only the credentials' permissions protect them.",
+        ),
     };
     let has_trash = headers.contains_key(built_in::TRASH_HEADER);
     let is_built_in = has_trash && !headers.contains_key("server");
     Ok(Settings { clock, versioning, lock, keeps_versions: enabled, is_built_in, has_trash })
 }
 
-fn unknown(check: &'static str, found: &str) -> Finding {
-    Finding::note(check, found, "Check this yourself with the credential of the bucket's owner.")
+fn unknown(check: &'static str, found: &str) -> ProbeResult {
+    ProbeResult::note(check, found, "Check this yourself with the credential of the bucket's owner.")
 }
 
 /// The status, headers and document of one of a bucket's settings.
@@ -107,7 +111,7 @@ pub async fn setting(store: &S3ObjectStore, name: &str) -> Result<(u16, HeaderMa
 }
 
 /// Rates the clock skew. `before` and `after` are our Unix times around the request, in milliseconds.
-fn clock(date: Option<&str>, before: u64, after: u64) -> Finding {
+fn clock(date: Option<&str>, before: u64, after: u64) -> ProbeResult {
     const CHECK: &str = "clock";
     let Some(date) = date.and_then(|date| httpdate::parse_http_date(date).ok()) else {
         return unknown(CHECK, "The storage does not report its time.");
@@ -119,30 +123,30 @@ fn clock(date: Option<&str>, before: u64, after: u64) -> Finding {
         Duration::from_millis(before.saturating_sub(theirs.saturating_add(999)).max(theirs.saturating_sub(after)));
     let found = format!("The storage's clock and this machine's are {} seconds apart.", apart.as_secs());
     if apart >= Duration::from_secs(PUT_TICKET_SECS) {
-        Finding::bad(CHECK, found, "Tickets do not work. Correct the clock that is wrong.")
+        ProbeResult::bad(CHECK, found, "Tickets do not work. Correct the clock that is wrong.")
     } else if apart > APART_NOTED {
-        Finding::warning(
+        ProbeResult::warning(
             CHECK,
             found,
             "Tickets stop working at a difference of 15 minutes. Correct the clock that is wrong.",
         )
     } else {
-        Finding::good(CHECK, "The storage's clock and this machine's agree.")
+        ProbeResult::good(CHECK, "The storage's clock and this machine's agree.")
     }
 }
 
 /// Checks that anonymous reads are denied.
-pub async fn private(probe: &Probe<'_>) -> Result<Finding, StoreError> {
+pub async fn private(probe: &Probe<'_>) -> Result<ProbeResult, StoreError> {
     let (path, _) = probe.write("private").await?;
     Ok(if anyone_reads(probe, &path).await? {
-        Finding::warning(
+        ProbeResult::warning(
             "private",
             "Anyone can read the bucket without a ticket.",
             "All data is encrypted, but anyone can copy it and see object sizes and times. Turn off public access to \
              the bucket.",
         )
     } else {
-        Finding::good("private", "Nothing can be read without a ticket.")
+        ProbeResult::good("private", "Nothing can be read without a ticket.")
     })
 }
 

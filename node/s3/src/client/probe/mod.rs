@@ -5,7 +5,7 @@
 //! is deleted in the end, however the checks went, as far as the credential may.
 
 pub(crate) mod bucket;
-pub(crate) mod finding;
+pub(crate) mod result;
 pub(crate) mod writes;
 
 use std::sync::{
@@ -22,7 +22,7 @@ use data_encoding::HEXLOWER;
 use futures_util::future::{FutureExt as _, join_all, ok};
 use protocol::{ids::Sha256, wire::PutTicket};
 
-pub use self::finding::{Finding, Verdict};
+pub use self::result::{ProbeResult, Verdict};
 use super::{deletion, lifecycle, object_store::S3ObjectStore};
 
 /// The check of whether the server obeys headers that were not signed.
@@ -31,10 +31,10 @@ pub const UNSIGNED_HEADERS: &str = "unsigned_headers";
 /// A test that got no clear answer proves nothing, but does not make the storage unusable either.
 async fn or_untested(
     check: &'static str,
-    test: impl Future<Output = Result<Finding, StoreError>>,
-) -> Result<Finding, StoreError> {
+    test: impl Future<Output = Result<ProbeResult, StoreError>>,
+) -> Result<ProbeResult, StoreError> {
     match test.await {
-        Err(StoreError::Unclear { reason, .. }) => Ok(Finding::warning(
+        Err(StoreError::Unclear { reason, .. }) => Ok(ProbeResult::warning(
             check,
             format!("The test {check} got no clear answer: {reason}."),
             "Run `nuthatch storage check` again later.",
@@ -60,7 +60,7 @@ impl<'a> Probe<'a> {
     }
 
     /// Tries everything. An error means that the storage cannot be used at all.
-    pub async fn run(self) -> Result<Vec<Finding>, StoreError> {
+    pub async fn run(self) -> Result<Vec<ProbeResult>, StoreError> {
         let settings = bucket::settings(&self).await?;
         let deletion = deletion::probe(self.store, &self.path()).await?;
         // The credential may not be allowed to read the bucket's settings.
@@ -72,7 +72,7 @@ impl<'a> Probe<'a> {
         Ok(findings)
     }
 
-    async fn try_all(&self, settings: bucket::Settings) -> Result<Vec<Finding>, StoreError> {
+    async fn try_all(&self, settings: bucket::Settings) -> Result<Vec<ProbeResult>, StoreError> {
         let mut findings = vec![settings.clock, self.store.line.place.form.finding()];
         findings.extend(writes::kept(self).await?);
         if !settings.is_built_in {
@@ -146,7 +146,7 @@ impl<'a> Probe<'a> {
     }
 
     /// Deletes what was written, and reports what a delete does here.
-    async fn delete_all(&self, deletion: Deletion) -> Result<Finding, StoreError> {
+    async fn delete_all(&self, deletion: Deletion) -> Result<ProbeResult, StoreError> {
         const CHECK: &str = "delete";
         let written = std::mem::take(&mut *self.written.lock().unwrap_or_else(PoisonError::into_inner));
         let mut stay = 0;
@@ -155,22 +155,22 @@ impl<'a> Probe<'a> {
         }
         let left = format!("{stay} small test objects remain under {}", self.below);
         Ok(match (deletion, stay) {
-            (Deletion::Refused(_), _) => Finding::note(
+            (Deletion::Refused(_), _) => ProbeResult::note(
                 CHECK,
                 format!("The credential may not delete; {left}."),
                 "Backups work, but pruning cannot free space. To prune, turn on bucket versioning and allow \
                  s3:DeleteObject, but not s3:DeleteObjectVersion.",
             ),
-            (Deletion::Delayed, 0) => Finding::good(
+            (Deletion::Delayed, 0) => ProbeResult::good(
                 CHECK,
                 "Deletion is delayed: the credential may delete, but cannot remove the copy that the storage keeps.",
             ),
-            (Deletion::Immediate(why), 0) => Finding::warning(
+            (Deletion::Immediate(why), 0) => ProbeResult::warning(
                 CHECK,
                 "The credential may delete objects permanently.",
                 &format!("One compromised orchestrator could destroy this repository. {why}"),
             ),
-            _ => Finding::note(
+            _ => ProbeResult::note(
                 CHECK,
                 format!("Deleting succeeds, but deletes nothing; {left}."),
                 "Pruning may not free any space. Check the bucket's rules.",

@@ -3,7 +3,7 @@
 use ::env::{ObjectStore as _, TicketedStore as _, store::StoreError};
 use protocol::{ids::Sha256, limits::PUT_TICKET_SECS, time::UnixMillis, wire::PutTicket};
 
-use super::{Finding, Probe};
+use super::{Probe, ProbeResult};
 use crate::client::{location::invalid, response::BODY_LIMIT};
 
 /// The header with which an upload becomes a copy of another object.
@@ -18,15 +18,15 @@ const LISTED_OBJECTS: usize = 4;
 const LARGE_BYTES: usize = protocol::limits::PACK_BYTES_TARGET + (4 << 20);
 
 /// That what was written is there at once, whole, and listed.
-pub async fn kept(probe: &Probe<'_>) -> Result<[Finding; 2], StoreError> {
+pub async fn kept(probe: &Probe<'_>) -> Result<[ProbeResult; 2], StoreError> {
     const CHECK: &str = "read_after_write";
     let (path, body) = probe.write("reading").await?;
     let store = probe.store;
     let whole = store.head(&path).await? == body.len() as u64 && store.get(&path, body.len()).await? == body;
     let kept = if whole && store.get_range(&path, 3..9).await? == body.slice(3..9) {
-        Finding::good(CHECK, "A new object can be read immediately, whole and by byte range.")
+        ProbeResult::good(CHECK, "A new object can be read immediately, whole and by byte range.")
     } else {
-        Finding::bad(
+        ProbeResult::bad(
             CHECK,
             "An object was read back with different contents.",
             "This storage is unreliable: do not use it.",
@@ -38,9 +38,9 @@ pub async fn kept(probe: &Probe<'_>) -> Result<[Finding; 2], StoreError> {
     }
     let listed = store.list(&probe.below).await?;
     let listed = if paths.iter().all(|path| listed.iter().any(|(listed, _)| listed == path)) {
-        Finding::good("listing", "A new object is listed immediately.")
+        ProbeResult::good("listing", "A new object is listed immediately.")
     } else {
-        Finding::warning(
+        ProbeResult::warning(
             "listing",
             "A new object is not listed immediately.",
             "No backup relies on listings, but rebuilding a lost ledger would miss the newest snapshots.",
@@ -50,7 +50,7 @@ pub async fn kept(probe: &Probe<'_>) -> Result<[Finding; 2], StoreError> {
 }
 
 /// Uploads an object as large as a pack. Reverse proxies often limit the size of requests.
-pub async fn large(probe: &Probe<'_>) -> Result<Finding, StoreError> {
+pub async fn large(probe: &Probe<'_>) -> Result<ProbeResult, StoreError> {
     const CHECK: &str = "large_upload";
     let path = probe.path();
     let mut body = vec![0; LARGE_BYTES];
@@ -58,10 +58,10 @@ pub async fn large(probe: &Probe<'_>) -> Result<Finding, StoreError> {
     let size = format!("An object of {} MiB", LARGE_BYTES >> 20);
     Ok(match probe.store.put_new(&path, body.into()).await {
         Ok(()) if probe.store.head(&path).await? == LARGE_BYTES as u64 => {
-            Finding::good(CHECK, format!("{size}, the size of a pack, is stored."))
+            ProbeResult::good(CHECK, format!("{size}, the size of a pack, is stored."))
         }
         Err(error @ StoreError::Full { .. }) => {
-            Finding::warning(CHECK, format!("{size} does not fit: {error}."), "Backups wait until there is space.")
+            ProbeResult::warning(CHECK, format!("{size} does not fit: {error}."), "Backups wait until there is space.")
         }
         stored => {
             let why = stored.err().map_or_else(|| "it was cut short".into(), |error| error.to_string());
@@ -74,12 +74,16 @@ pub async fn large(probe: &Probe<'_>) -> Result<Finding, StoreError> {
 }
 
 /// That a second ticket does not overwrite.
-pub async fn written_once(probe: &Probe<'_>) -> Result<Finding, StoreError> {
+pub async fn written_once(probe: &Probe<'_>) -> Result<ProbeResult, StoreError> {
     const CHECK: &str = "conditional_writes";
     if !probe.store.line.place.form.conditional {
         let follows = "An object's name fixes its contents, so a client can only upload the same bytes again, \
                        and no backup is at risk.";
-        return Ok(Finding::note(CHECK, "If-None-Match is not supported: an object can be written twice.", follows));
+        return Ok(ProbeResult::note(
+            CHECK,
+            "If-None-Match is not supported: an object can be written twice.",
+            follows,
+        ));
     }
     let (path, first) = probe.write("first").await?;
     let second = probe.body("second");
@@ -88,20 +92,20 @@ pub async fn written_once(probe: &Probe<'_>) -> Result<Finding, StoreError> {
     let kept = probe.found(&path, first.len()).await?.is_some_and(|found| found == first);
     Ok(match (answer, kept) {
         (Err(StoreError::Exists { .. }), true) => {
-            Finding::good(CHECK, "If-None-Match is honoured: existing objects are not overwritten.")
+            ProbeResult::good(CHECK, "If-None-Match is honoured: existing objects are not overwritten.")
         }
-        (Ok(()), true) => Finding::note(
+        (Ok(()), true) => ProbeResult::note(
             CHECK,
             "If-None-Match is ignored, but the existing object is kept.",
             "An object's name fixes its contents, so no backup is at risk.",
         ),
-        (Ok(()), false) => Finding::note(
+        (Ok(()), false) => ProbeResult::note(
             CHECK,
             "If-None-Match is ignored: an object can be written twice.",
             "An object's name fixes its contents, so a client can only upload the same bytes again, and no backup is \
              at risk.",
         ),
-        (Err(error), _) => Finding::warning(
+        (Err(error), _) => ProbeResult::warning(
             CHECK,
             format!("A repeated upload failed unexpectedly: {error}"),
             "Uploads that are repeated after a broken connection may fail.",
@@ -110,16 +114,18 @@ pub async fn written_once(probe: &Probe<'_>) -> Result<Finding, StoreError> {
 }
 
 /// That a ticket stores no other body than its own.
-pub async fn hash(probe: &Probe<'_>) -> Result<Finding, StoreError> {
+pub async fn hash(probe: &Probe<'_>) -> Result<ProbeResult, StoreError> {
     let path = probe.path();
     let signed = probe.body("signed");
     let other = probe.body("other");
     let ticket = probe.ticket(&path, &signed)?;
     let accepted = probe.store.is_accepted(&ticket, other.clone()).await?;
     Ok(match (accepted, probe.found(&path, other.len()).await?) {
-        (false, None) => Finding::good("body_hash", "An upload that does not match its signed SHA-256 is refused."),
-        (true, None) => Finding::good("body_hash", "An upload that does not match its signed SHA-256 is not stored."),
-        (_, Some(_)) => Finding::warning(
+        (false, None) => ProbeResult::good("body_hash", "An upload that does not match its signed SHA-256 is refused."),
+        (true, None) => {
+            ProbeResult::good("body_hash", "An upload that does not match its signed SHA-256 is not stored.")
+        }
+        (_, Some(_)) => ProbeResult::warning(
             "body_hash",
             "An upload that does not match its signed SHA-256 is stored.",
             "A client can store wrong data under one of its own object names, which readers detect. Use a stricter \
@@ -129,7 +135,7 @@ pub async fn hash(probe: &Probe<'_>) -> Result<Finding, StoreError> {
 }
 
 /// That a signed header cannot be changed.
-pub async fn signed_headers(probe: &Probe<'_>) -> Result<Finding, StoreError> {
+pub async fn signed_headers(probe: &Probe<'_>) -> Result<ProbeResult, StoreError> {
     const CHECK: &str = "signed_headers";
     let mut obeyed = Vec::new();
     let other_hash = Sha256::of(&probe.body("another")).to_string();
@@ -152,9 +158,9 @@ pub async fn signed_headers(probe: &Probe<'_>) -> Result<Finding, StoreError> {
         }
     }
     Ok(if obeyed.is_empty() {
-        Finding::good(CHECK, "A ticket whose signed headers were changed is refused.")
+        ProbeResult::good(CHECK, "A ticket whose signed headers were changed is refused.")
     } else {
-        Finding::bad(
+        ProbeResult::bad(
             CHECK,
             format!("Signed headers can be changed or left out: {}.", obeyed.join(", ")),
             "The storage does not check signatures: anyone with a ticket can do more than it allows. Do not use it \
@@ -164,7 +170,7 @@ pub async fn signed_headers(probe: &Probe<'_>) -> Result<Finding, StoreError> {
 }
 
 /// That a header which was not signed changes nothing.
-pub async fn unsigned_headers(probe: &Probe<'_>) -> Result<Finding, StoreError> {
+pub async fn unsigned_headers(probe: &Probe<'_>) -> Result<ProbeResult, StoreError> {
     const CHECK: &str = super::UNSIGNED_HEADERS;
     let (source, _) = probe.write("source").await?;
     let source = probe.ticket(&source, b"x")?.path;
@@ -184,7 +190,7 @@ pub async fn unsigned_headers(probe: &Probe<'_>) -> Result<Finding, StoreError> 
             None => false,
         };
         if obeyed {
-            return Ok(Finding::bad(
+            return Ok(ProbeResult::bad(
                 CHECK,
                 format!("The header {name} is obeyed although it is not signed."),
                 match name {
@@ -198,11 +204,11 @@ pub async fn unsigned_headers(probe: &Probe<'_>) -> Result<Finding, StoreError> 
         }
     }
     let found = if refused { "refused" } else { "left alone" };
-    Ok(Finding::good(CHECK, format!("Unsigned headers are {found}.")))
+    Ok(ProbeResult::good(CHECK, format!("Unsigned headers are {found}.")))
 }
 
 /// That a ticket ends.
-pub async fn expired(probe: &Probe<'_>) -> Result<Finding, StoreError> {
+pub async fn expired(probe: &Probe<'_>) -> Result<ProbeResult, StoreError> {
     let path = probe.path();
     let body = probe.body("late");
     let now = probe.clock.now();
@@ -210,31 +216,31 @@ pub async fn expired(probe: &Probe<'_>) -> Result<Finding, StoreError> {
     let ticket: PutTicket = probe.store.signer.put(&path, body.len() as u64, &Sha256::of(&body), late)?;
     let accepted = probe.store.is_accepted(&ticket, body.clone()).await?;
     Ok(if accepted || probe.found(&path, body.len()).await?.is_some() {
-        Finding::note(
+        ProbeResult::note(
             "expired_tickets",
             "A ticket issued an hour ago is still accepted.",
             "A ticket that leaks can be used for longer, but only to store the bytes that it names.",
         )
     } else {
-        Finding::good("expired_tickets", "A ticket issued an hour ago is refused.")
+        ProbeResult::good("expired_tickets", "A ticket issued an hour ago is refused.")
     })
 }
 
 /// Whether the credential itself may overwrite, if it does not say If-None-Match.
-pub async fn overwriting(probe: &Probe<'_>, keeps_versions: bool) -> Result<Finding, StoreError> {
+pub async fn overwriting(probe: &Probe<'_>, keeps_versions: bool) -> Result<ProbeResult, StoreError> {
     const CHECK: &str = "overwrite";
     let (path, first) = probe.write("mine").await?;
     let overwritten = probe.store.overwrite(&path, probe.body("thine")).await?;
     let kept = probe.found(&path, first.len()).await?.is_some_and(|found| found == first);
     Ok(match (kept, keeps_versions) {
-        (true, _) if overwritten => Finding::good(CHECK, "Overwriting succeeds, but changes nothing."),
-        (true, _) => Finding::good(CHECK, "The credential may not overwrite."),
-        (false, true) => Finding::note(
+        (true, _) if overwritten => ProbeResult::good(CHECK, "Overwriting succeeds, but changes nothing."),
+        (true, _) => ProbeResult::good(CHECK, "The credential may not overwrite."),
+        (false, true) => ProbeResult::note(
             CHECK,
             "The credential may overwrite, and the storage keeps the previous version.",
             "If the credential is stolen, the old versions preserve all data, provided that it cannot delete them.",
         ),
-        (false, false) => Finding::warning(
+        (false, false) => ProbeResult::warning(
             CHECK,
             "The credential may overwrite.",
             "One compromised orchestrator could destroy this repository. Turn on bucket versioning and keep old \

@@ -88,7 +88,7 @@ pub fn compare(files: &dyn Files, pairs: Vec<Pair>, problems: &Problems, began: 
         buffers: [vec![0; BLOCK_BYTES], vec![0; BLOCK_BYTES]],
     };
     while let Some(pair) = comparer.stack.pop() {
-        comparer.look(&pair);
+        comparer.compare_pair(&pair);
     }
     comparer.done
 }
@@ -109,7 +109,7 @@ impl Comparer<'_> {
         directory.directory(name)?.names()
     }
 
-    fn look(&mut self, pair: &Pair) {
+    fn compare_pair(&mut self, pair: &Pair) {
         if let Some(reason) = self.problems.get(&*pair.source.to_string_lossy()) {
             self.done.excluded.add(&pair.source, format!("was reported by the backup: {reason}"));
             return;

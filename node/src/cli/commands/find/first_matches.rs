@@ -6,7 +6,7 @@ use std::{pin::pin, time::Duration};
 
 use actors_client::{
     snapshots,
-    snapshots::{Catalog, Findings},
+    snapshots::{Catalog, SearchResults},
 };
 use node_host::{human, text::safe_path};
 use node_session::terminal::output::Output;
@@ -26,7 +26,7 @@ pub async fn find(
     under: &Path,
     limit: usize,
     output: Output,
-) -> Result<Findings, RepoError> {
+) -> Result<SearchResults, RepoError> {
     let (sender, mut matches) = mpsc::channel(SHOWN_MAX);
     let mut on_match = |snapshot: SnapshotId, path: &Path, _: &Entry| {
         if let Ok(slot) = sender.try_reserve() {

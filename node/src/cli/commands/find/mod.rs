@@ -3,7 +3,7 @@
 mod first_matches;
 pub(super) mod report;
 
-use actors_client::{snapshots, snapshots::Findings};
+use actors_client::{snapshots, snapshots::SearchResults};
 use node_host::{human, text::safe_path};
 use node_session::{
     error::{CliError, Exit},
@@ -101,7 +101,7 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
     let session = args.read.open_catalog(output).await?;
     let cancel = CancellationToken::new();
     let found = first_matches::find(&session.catalog, pattern, &under, limit, output).await;
-    let is_empty = |found: &Findings| found.paths.is_empty() && found.unreadable.is_empty();
+    let is_empty = |found: &SearchResults| found.paths.is_empty() && found.unreadable.is_empty();
     let lacks_directory = under.parent().is_some()
         && found.as_ref().is_ok_and(is_empty)
         && snapshots::versions(&session.catalog, &under, &cancel).await.as_ref().is_ok_and(is_empty);
@@ -137,7 +137,7 @@ fn resolve_dots(pattern: &str) -> Result<String, CliError> {
     Ok(format!("{}/{rest}", repo::escape_pattern(base.to_string_lossy().trim_end_matches('/'))))
 }
 
-fn print_matches(found: &Findings, long: bool, output: Output) {
+fn print_matches(found: &SearchResults, long: bool, output: Output) {
     let mut table = Table { long, time_width: 0 };
     if let Some(first) = found.listing.first().filter(|_| !output.is_json() && !found.paths.is_empty()) {
         // The abbreviation of the time zone may be one letter longer in summer.
@@ -170,7 +170,7 @@ struct Table {
 }
 
 impl Table {
-    fn version(&self, found: &Findings, path: &FoundPath, version: &Version) -> String {
+    fn version(&self, found: &SearchResults, path: &FoundPath, version: &Version) -> String {
         let source = found.source_of(version);
         let attributes = &version.entry.attributes;
         let main = [
@@ -195,7 +195,7 @@ impl Table {
     }
 }
 
-fn summary(found: &Findings, versions: usize, args: &Args) -> String {
+fn summary(found: &SearchResults, versions: usize, args: &Args) -> String {
     let snapshots = human::counted(found.listing.len() as u64, "snapshot");
     let Some((path, version)) = found.paths.first().and_then(|it| Some((&it.path, it.versions.first()?))) else {
         let may_be_case = !args.ignore_case && args.pattern.chars().any(|it| it.is_uppercase() || "*?[{/".contains(it));

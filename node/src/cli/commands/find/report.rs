@@ -1,6 +1,6 @@
 //! The parts of their output that `find` and `versions` have in common.
 
-use actors_client::snapshots::Findings;
+use actors_client::snapshots::SearchResults;
 use control::snapshots::NoMatch;
 use node_host::{
     human,
@@ -34,7 +34,7 @@ pub struct VersionInfo {
 }
 
 impl VersionInfo {
-    pub fn new(found: &Findings, version: &Version) -> Self {
+    pub fn new(found: &SearchResults, version: &Version) -> Self {
         let times = || found.snapshots_of(version).map(|it| it.record.taken_at().0);
         Self {
             snapshot: found.source_of(version).map(|it| it.record.id.to_string()),
@@ -61,7 +61,7 @@ struct UnreadableInfo {
 }
 
 impl Searched {
-    pub fn new(found: &Findings) -> Self {
+    pub fn new(found: &SearchResults) -> Self {
         let unreadable = found.unreadable.iter().map(|it| UnreadableInfo {
             snapshot: it.snapshot.to_string(),
             path: it.path.to_string_lossy().into_owned(),
@@ -72,7 +72,7 @@ impl Searched {
 }
 
 /// Fails if there was nothing to search, which must not look as if the file had never been backed up.
-pub fn require_snapshots(found: &Findings, read: &ReadArgs) -> Result<(), CliError> {
+pub fn require_snapshots(found: &SearchResults, read: &ReadArgs) -> Result<(), CliError> {
     match (found.listing.is_empty(), read.is_filtered()) {
         (false, _) => Ok(()),
         (true, true) => Err(NoMatch::FilteredOut.into()),
@@ -81,7 +81,7 @@ pub fn require_snapshots(found: &Findings, read: &ReadArgs) -> Result<(), CliErr
 }
 
 /// Reports what could not be searched, and returns the exit code.
-pub fn note_unreadable(found: &Findings, output: Output) -> Exit {
+pub fn note_unreadable(found: &SearchResults, output: Output) -> Exit {
     if found.unreadable.is_empty() {
         return Exit::Success;
     }
@@ -99,7 +99,7 @@ pub fn size_text(version: &Version) -> String {
 }
 
 /// A path with a slash or a link target, and warnings about the snapshot that is offered.
-pub fn path_text(found: &Findings, path: &Path, version: &Version) -> String {
+pub fn path_text(found: &SearchResults, path: &Path, version: &Version) -> String {
     let path = match &version.entry.what {
         What::Directory { .. } => listed_path(path, true),
         What::Symlink { target } => format!("{} -> {}", safe_path(path), escaped(target)),
@@ -109,7 +109,7 @@ pub fn path_text(found: &Findings, path: &Path, version: &Version) -> String {
 }
 
 /// Warnings about the snapshot that is offered for a version, each in parentheses.
-pub fn source_labels(found: &Findings, version: &Version) -> String {
+pub fn source_labels(found: &SearchResults, version: &Version) -> String {
     let Some(source) = found.source_of(version) else { return String::new() };
     labels(&[
         (!source.record.commit.complete, "in a partial snapshot"),
@@ -119,7 +119,7 @@ pub fn source_labels(found: &Findings, version: &Version) -> String {
 }
 
 /// The commands that bring a version back, indented and ready to be copied into a shell.
-pub fn restore_commands(found: &Findings, path: &Path, version: &Version, read: &ReadArgs) -> String {
+pub fn restore_commands(found: &SearchResults, path: &Path, version: &Version, read: &ReadArgs) -> String {
     let id = found.source_of(version).map(|it| it.record.id.short()).unwrap_or_default();
     let address = format!("{id}:{}", path_word(path));
     let inherited = std::env::var_os("NUTHATCH_DATA_DIR");

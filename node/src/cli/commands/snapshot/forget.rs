@@ -12,7 +12,7 @@ use node_session::{
 };
 use protocol::{
     ids::SnapshotId,
-    replicated::{Enrollment, Mark, MarkAction, SnapshotRecord},
+    replicated::{Disposition, DispositionAction, Enrollment, SnapshotRecord},
     wire::{ReviewedSnapshot, SnapshotReview},
 };
 use schemars::JsonSchema;
@@ -120,10 +120,10 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
                 "Set one with `nuthatch policy set cluster --preset retention`, or name the snapshots to forget.",
             ));
         }
-        let action = if args.now { MarkAction::ForgetNow } else { MarkAction::Forget };
+        let action = if args.now { DispositionAction::ForgetNow } else { DispositionAction::Forget };
         for Choice { client, review, chosen } in choices.iter().filter(|_| args.yes) {
             let ids: Vec<SnapshotId> = chosen.iter().map(|snapshot| snapshot.id).collect();
-            session.operator.mark_snapshots((client.client, review), action, &ids).await?;
+            session.operator.change_dispositions((client.client, review), action, &ids).await?;
         }
         Ok(choices)
     })
@@ -136,8 +136,8 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
 fn choose(args: &Args, client: &Enrollment, review: &SnapshotReview) -> Result<Vec<SnapshotRecord>, CliError> {
     let mut named = Vec::new();
     for wanted in &args.snapshots {
-        let ReviewedSnapshot { record, mark, .. } = find(review, client, wanted)?;
-        if *mark == Some(Mark::Pinned) {
+        let ReviewedSnapshot { record, disposition, .. } = find(review, client, wanted)?;
+        if *disposition == Some(Disposition::Pinned) {
             let id = record.id.short();
             let client = client.client.short();
             return Err(CliError::invalid(format!("snapshot {id} is pinned"))
@@ -155,7 +155,7 @@ fn warnings(args: &Args, Choice { client, review, chosen }: &Choice) -> Vec<Stri
     let all = &review.snapshots.items;
     let mut warnings = Vec::new();
     warnings.extend(review.hold.iter().map(|hold| format!("Nothing of {name:?} expires at present: {hold}.")));
-    let pinned = all.iter().filter(|it| it.mark == Some(Mark::Pinned)).count() as u64;
+    let pinned = all.iter().filter(|it| it.disposition == Some(Disposition::Pinned)).count() as u64;
     if args.all && pinned > 0 {
         warnings.push(format!("{name:?} keeps {}.", human::counted(pinned, "pinned snapshot")));
     }

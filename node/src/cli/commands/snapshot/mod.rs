@@ -4,10 +4,10 @@ mod accept_imports;
 pub mod create;
 pub(crate) mod describe;
 mod diff;
+mod dispositions;
 pub mod forget;
 pub mod list;
 pub mod ls;
-mod marks;
 mod readings;
 mod release_holds;
 mod retention;
@@ -18,7 +18,7 @@ use node_session::{
     error::{CliError, Exit},
     terminal::output::Output,
 };
-use protocol::replicated::MarkAction;
+use protocol::replicated::DispositionAction;
 
 /// Create, list, inspect and forget snapshots.
 #[derive(Debug, clap::Subcommand)]
@@ -32,14 +32,14 @@ pub enum Command {
     Diff(diff::Args),
     Forget(forget::Args),
     /// Bring forgotten snapshots back, and pin them.
-    #[command(after_long_help = marks::help("undelete"))]
-    Undelete(marks::Args),
+    #[command(after_long_help = dispositions::help("undelete"))]
+    Undelete(dispositions::Args),
     /// Keep snapshots from expiring and from being forgotten.
-    #[command(after_long_help = marks::help("pin"))]
-    Pin(marks::Args),
+    #[command(after_long_help = dispositions::help("pin"))]
+    Pin(dispositions::Args),
     /// Unpin snapshots, so that retention applies to them again.
-    #[command(after_long_help = marks::help("unpin"))]
-    Unpin(marks::Args),
+    #[command(after_long_help = dispositions::help("unpin"))]
+    Unpin(dispositions::Args),
     Retention(retention::Args),
 }
 
@@ -52,9 +52,9 @@ pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
         Command::Ls(args) => Box::pin(ls::run(args, output)).await,
         Command::Diff(args) => Box::pin(diff::run(args, output)).await,
         Command::Forget(args) => Box::pin(forget::run(args, output)).await,
-        Command::Undelete(args) => Box::pin(marks::run(args, MarkAction::Undelete, output)).await,
-        Command::Pin(args) => Box::pin(marks::run(args, MarkAction::Pin, output)).await,
-        Command::Unpin(args) => Box::pin(marks::run(args, MarkAction::Unpin, output)).await,
+        Command::Undelete(args) => Box::pin(dispositions::run(args, DispositionAction::Undelete, output)).await,
+        Command::Pin(args) => Box::pin(dispositions::run(args, DispositionAction::Pin, output)).await,
+        Command::Unpin(args) => Box::pin(dispositions::run(args, DispositionAction::Unpin, output)).await,
         Command::Retention(args) => Box::pin(retention::run(args, output)).await,
     }
 }

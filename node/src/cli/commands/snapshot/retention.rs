@@ -10,7 +10,7 @@ use node_session::{
     terminal::{json_help, output::Output},
 };
 use protocol::{
-    replicated::{Forgotten, Mark},
+    replicated::{Disposition, Forgotten},
     wire::{ReviewedSnapshot, SnapshotReview},
 };
 use schemars::JsonSchema;
@@ -96,7 +96,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         Ok((client, review))
     })
     .await?;
-    review.snapshots.items.retain(|it| !it.mark.is_some_and(|mark| mark.is_purged()));
+    review.snapshots.items.retain(|it| !it.disposition.is_some_and(|disposition| disposition.is_purged()));
     let all = &review.snapshots.items;
     let count =
         |states: &[RetentionState]| all.iter().filter(|it| states.contains(&RetentionState::of(it))).count() as u64;
@@ -128,7 +128,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
 }
 
 fn forgotten(snapshot: &ReviewedSnapshot) -> Option<&Forgotten> {
-    snapshot.mark.as_ref().and_then(Mark::forgotten)
+    snapshot.disposition.as_ref().and_then(Disposition::forgotten)
 }
 
 fn item(snapshot: &ReviewedSnapshot) -> Item {

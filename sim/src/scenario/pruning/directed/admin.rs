@@ -9,7 +9,7 @@ use protocol::{
     ids::SnapshotId,
     names::{ObjectKey, ObjectPrefix},
     record::Selector,
-    replicated::{MarkAction, PruneAction, PruneOptions},
+    replicated::{DispositionAction, PruneAction, PruneOptions},
     wire::{DomainPruning, SnapshotReview},
 };
 
@@ -72,17 +72,17 @@ impl Director<'_> {
     }
 
     /// Signs and sends the statement that follows those in `seen`. The same arguments give the same statement.
-    pub fn mark(
+    pub fn change_disposition(
         &mut self,
         member: Member,
         seen: &SnapshotReview,
-        action: MarkAction,
+        action: DispositionAction,
         id: SnapshotId,
     ) -> anyhow::Result<()> {
         let seen = seen.clone();
         let ids = [id];
         self.admin("a statement about a snapshot", move |it| async move {
-            Ok(it.me.decide(|| it.operator.mark_snapshots((member.id, &seen), action, &ids)).await?)
+            Ok(it.me.decide(|| it.operator.change_dispositions((member.id, &seen), action, &ids)).await?)
         })
     }
 

@@ -46,7 +46,7 @@ const TROUBLE_PPM: u32 = 300_000;
 pub struct Script {
     /// A lease that the running backup's machine is to close, as its expiry would.
     pub close: Option<LeaseId>,
-    /// The orchestrators that have sent an alert about their audit.
+    /// The orchestrators that have sent an alert about their integrity check.
     pub alerted: BTreeSet<Node>,
     /// The kinds of all alerts that were sent.
     pub alerts: BTreeSet<String>,

@@ -20,7 +20,9 @@ use protocol::{
     ids::{AttemptId, ClusterId, Sha256, SnapshotId},
     names::{ObjectName, ObjectPrefix},
     record::{Channel, Matcher, Payload, Selector, Target},
-    replicated::{Applied, Command, Expiry, MarkAction, MarkStatement, Outcome, PruneAction, PruneOptions},
+    replicated::{
+        Applied, Command, DispositionAction, DispositionStatement, Expiry, Outcome, PruneAction, PruneOptions,
+    },
     wire,
 };
 
@@ -56,28 +58,26 @@ pub const SCENARIO: Scenario = Scenario {
 const TAKEN: Node = Node(ORCHESTRATORS - 1);
 /// The time that the leader has to answer a forged command.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// The pause between the audit's rounds in this scenario, in seconds. An hour would take too long to simulate.
-const AUDIT_PAUSE_SECS: usize = 15;
+/// The pause between the integrity check's rounds in this scenario, in seconds. An hour would take too long to simulate.
+const INTEGRITY_PAUSE_SECS: usize = 15;
 
 /// Something that the attacker sends to the leader.
 enum Forgery {
     /// A statement that it signs with the orchestrator's own key.
-    Statement(MarkStatement),
+    Statement(DispositionStatement),
     Command(Box<Command>),
 }
 
-/// Records the kinds of alerts, and which orchestrator sends one about its audit.
+/// Records the kinds of alerts, and which orchestrator sends one about its integrity check.
 struct Alerts(Node, Shared<Script>);
 
 #[async_trait]
 impl Notifier for Alerts {
     async fn send(&self, _: &Channel, notice: &Notice) -> Result<(), String> {
-        lock(&self.1).alerts.extend(notice.alerts.iter().map(|alert| alert.condition.concern.kind.to_string()));
-        if notice
-            .alerts
-            .iter()
-            .any(|alert| alert.condition.concern.kind == protocol::replicated::IssueKind::Audit && alert.over.is_none())
-        {
+        lock(&self.1).alerts.extend(notice.alerts.iter().map(|alert| alert.condition.issue.kind.to_string()));
+        if notice.alerts.iter().any(|alert| {
+            alert.condition.issue.kind == protocol::replicated::IssueKind::Integrity && alert.over.is_none()
+        }) {
             lock(&self.1).alerted.insert(self.0);
         }
         Ok(())
@@ -153,17 +153,19 @@ async fn send(me: Player<Script>, forgery: Forgery) -> anyhow::Result<Outcome> {
 
 fn is_forgotten(director: &mut Director<'_>, member: Member, id: SnapshotId) -> anyhow::Result<bool> {
     let snapshots = director.review(member)?.snapshots.items;
-    Ok(snapshots.iter().any(|it| it.record.id == id && it.mark.is_some_and(|mark| mark.forgotten().is_some())))
+    Ok(snapshots
+        .iter()
+        .any(|it| it.record.id == id && it.disposition.is_some_and(|disposition| disposition.forgotten().is_some())))
 }
 
 fn forget_without_an_admin(director: &mut Director<'_>, member: Member, id: SnapshotId) -> anyhow::Result<()> {
     let seen = director.review(member)?;
-    let statement = MarkStatement {
+    let statement = DispositionStatement {
         cluster: ClusterId::of_root(&director.home.trust.root),
         incarnation: seen.incarnation,
         client: member.id,
         number: seen.statements + 1,
-        action: MarkAction::ForgetNow,
+        action: DispositionAction::ForgetNow,
         snapshots: vec![id],
         more: Default::default(),
     };
@@ -237,9 +239,9 @@ fn delete_packs(director: &mut Director<'_>, member: Member) -> anyhow::Result<(
         Ok(it.me.decide(|| it.operator.submit(vec![target.clone()])).await?)
     })?;
     let trash = director.take_away(|key, len| matches!(key.place, ObjectPrefix::Pack(_)) && len >= FILE_BYTES)?;
-    // The audit runs soon after each start, and then weekly.
+    // The integrity check runs soon after each start, and then weekly.
     probe::shrink(|limit| {
-        Some(if limit == Limit::AuditPauseSecs { AUDIT_PAUSE_SECS } else { probe::limit(limit, usize::MAX) })
+        Some(if limit == Limit::IntegrityPauseSecs { INTEGRITY_PAUSE_SECS } else { probe::limit(limit, usize::MAX) })
     });
     director.skip_days(7)?;
     let leader = leader(director)?;

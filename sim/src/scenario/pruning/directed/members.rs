@@ -212,7 +212,7 @@ async fn back_up(me: &Player<Script>, repository: RepositoryId, part_bytes: u64)
 /// Closes each lease that the director names. Returns only with an error.
 async fn close_leases(me: &Player<Script>) -> anyhow::Result<Infallible> {
     loop {
-        let lease = me.told(|script| script.close).await;
+        let lease = me.wait_for_value(|script| script.close).await;
         let client = Client::open(&me.env, Pace::Busy)?;
         me.retry(|| client.link().call(wire::Close { lease })).await?;
         client.close().await?;
@@ -243,7 +243,7 @@ async fn verify(me: Player<Script>, repository: RepositoryId, deleted: BTreeSet<
         me.pause().await;
     }
     let view = me.retry(|| client.link().call(wire::GetView { repository })).await?;
-    let suspect = view.doubted.iter().find(|object| deleted.contains(&object.name));
+    let suspect = view.suspects.iter().find(|object| deleted.contains(&object.name));
     ensure!(suspect.is_none(), "I16: an object that a prune has deleted counts as damage: {suspect:?}");
     Ok(client.close().await?)
 }

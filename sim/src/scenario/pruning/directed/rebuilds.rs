@@ -8,7 +8,7 @@ use anyhow::ensure;
 use protocol::{
     format::ledger::HEADS,
     ids::SnapshotId,
-    replicated::{MarkAction, PruneOptions},
+    replicated::{DispositionAction, PruneOptions},
 };
 
 use super::{
@@ -75,7 +75,8 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     rebuild(&mut director)?;
 
     let snapshots = director.review(member)?.snapshots.items;
-    let listed = snapshots.iter().filter(|it| it.mark.is_none_or(|mark| mark.forgotten().is_none()));
+    let listed =
+        snapshots.iter().filter(|it| it.disposition.is_none_or(|disposition| disposition.forgotten().is_none()));
     let listed: Vec<SnapshotId> = listed.map(|it| it.record.id).collect();
     ensure!(listed == [kept], "I15: the rebuilt cluster lists {listed:?}, and all but {kept} were purged");
     let made = director.back_up(member, &[dead, other])?;
@@ -103,7 +104,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
 /// Pins a snapshot, which makes a ledger backup due, and waits for that backup.
 fn back_up_ledger(director: &mut Director<'_>, member: Member, id: SnapshotId) -> anyhow::Result<()> {
     let seen = director.review(member)?;
-    director.mark(member, &seen, MarkAction::Pin, id)?;
+    director.change_disposition(member, &seen, DispositionAction::Pin, id)?;
     let count = seen.snapshots.items.len() as u64;
     director.admin("waiting for a ledger backup", move |it| async move {
         while rebuilds::backed_up(&it.me, &it.operator).await?.is_none_or(|backup| backup.snapshots < count) {

@@ -11,7 +11,7 @@ use protocol::{
     format::commit::CommitBody,
     ids::SnapshotId,
     record::Selector,
-    replicated::{Mark, MarkAction, PruneAction, PruneOptions},
+    replicated::{Disposition, DispositionAction, PruneAction, PruneOptions},
     wire::ReviewedSnapshot,
 };
 
@@ -108,14 +108,18 @@ impl History {
     /// Somebody sends the admin's statement to forget a snapshot again, after the admin has taken it back.
     fn replay_a_statement(&self, director: &mut Director<'_>, id: SnapshotId) -> anyhow::Result<()> {
         let first = director.review(self.member)?;
-        for action in [MarkAction::Forget, MarkAction::Undelete, MarkAction::Unpin] {
+        for action in [DispositionAction::Forget, DispositionAction::Undelete, DispositionAction::Unpin] {
             let seen = director.review(self.member)?;
-            director.mark(self.member, &seen, action, id)?;
+            director.change_disposition(self.member, &seen, action, id)?;
         }
-        director.mark(self.member, &first, MarkAction::Forget, id)?;
-        let mark =
-            director.review(self.member)?.snapshots.items.iter().find_map(|it| it.mark.filter(|_| it.record.id == id));
-        ensure!(mark.is_none(), "I13: a replayed statement has marked a snapshot: {mark:?}");
+        director.change_disposition(self.member, &first, DispositionAction::Forget, id)?;
+        let disposition = director
+            .review(self.member)?
+            .snapshots
+            .items
+            .iter()
+            .find_map(|it| it.disposition.filter(|_| it.record.id == id));
+        ensure!(disposition.is_none(), "I13: a replayed statement has marked a snapshot: {disposition:?}");
         Ok(())
     }
 
@@ -127,7 +131,7 @@ impl History {
         director.prune()?;
         let id = *self.expired(director)?.first().context("the flood has expired no snapshot")?;
         let seen = director.review(self.member)?;
-        director.mark(self.member, &seen, MarkAction::Undelete, id)?;
+        director.change_disposition(self.member, &seen, DispositionAction::Undelete, id)?;
         director.restore(self.member, id)
     }
 
@@ -161,7 +165,7 @@ impl History {
         let after = director.await_pruning(is_idle)?.totals.bytes_deleted;
         ensure!(after > before, "I14: a scheduled run has deleted nothing");
         let snapshots = director.review(self.member)?.snapshots.items;
-        let purged = snapshots.iter().filter(|it| it.mark.is_some_and(|mark| mark.is_purged()));
+        let purged = snapshots.iter().filter(|it| it.disposition.is_some_and(|disposition| disposition.is_purged()));
         let purged: BTreeSet<SnapshotId> = purged.map(|it| it.record.id).collect();
         ensure!(purged == expired, "I13: {expired:?} had expired, and {purged:?} were purged");
         director.order(PruneAction::Disable)
@@ -172,12 +176,13 @@ impl History {
         let mut difference = Vec::new();
         for _ in 0..COMPARISONS_MAX {
             let snapshots = director.review(self.member)?.snapshots.items;
-            let purged = snapshots.iter().find(|it| it.mark.is_some_and(|mark| mark.is_purged()));
+            let purged = snapshots.iter().find(|it| it.disposition.is_some_and(|disposition| disposition.is_purged()));
             ensure!(purged.is_none(), "I13: a snapshot was purged too early: {:?}", purged.map(|it| it.record.id));
             let kept = self.kept(director, &snapshots)?;
-            let is_marked = |it: &ReviewedSnapshot| it.mark.is_some_and(|mark| mark.forgotten().is_some());
+            let is_marked =
+                |it: &ReviewedSnapshot| it.disposition.is_some_and(|disposition| disposition.forgotten().is_some());
             let wrong = snapshots.iter().filter(|it| is_marked(it) == kept.contains(&it.record.id));
-            difference = wrong.map(|it| (it.record.commit.sequence, it.mark)).collect();
+            difference = wrong.map(|it| (it.record.commit.sequence, it.disposition)).collect();
             if difference.is_empty() {
                 return Ok(snapshots.iter().filter(|it| is_marked(it)).map(|it| it.record.id).collect());
             }
@@ -196,7 +201,7 @@ impl History {
             decided.push((record.at.0, record.id));
             signed.push((CommitBody::with_authority(&bytes, &self.member.id)?.0.at.0, record.id));
         }
-        let pinned = snapshots.iter().filter(|it| it.mark == Some(Mark::Pinned));
+        let pinned = snapshots.iter().filter(|it| it.disposition == Some(Disposition::Pinned));
         let mut kept: BTreeSet<SnapshotId> = pinned.chain(snapshots.last()).map(|it| it.record.id).collect();
         for mut dated in [decided, signed] {
             dated.sort_by_key(|(at, _)| Reverse(*at));

@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn snapshots_of_the_same_time_are_told_apart() {
+    fn snapshots_of_the_same_time_are_distinguished() {
         let states = |are_named| {
             let mut earlier = EarlierImports::default();
             let import = EarlierImport { id: SnapshotId([1; 32]), stats: Stats::default(), was_compared: true };

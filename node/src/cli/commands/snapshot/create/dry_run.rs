@@ -16,7 +16,7 @@ use node_session::{
     },
     terminal::output::{Output, line},
 };
-use repo::{CancellationToken, DryRunOutcome, Finding, FindingListener, Progress};
+use repo::{CancellationToken, DryRunEntry, DryRunListener, DryRunOutcome, Progress};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -56,9 +56,9 @@ pub async fn run(
 ) -> Result<Exit, CliError> {
     let progress = Arc::new(Progress::default());
     let cancel = CancellationToken::new();
-    let listener: FindingListener = Arc::new(move |finding: &Finding| {
+    let listener: DryRunListener = Arc::new(move |entry: &DryRunEntry| {
         if !is_quiet {
-            print(finding, output);
+            print(entry, output);
         }
     });
     let job = Box::pin(client.dry_run(request, listener, progress.clone(), cancel.clone()));
@@ -89,8 +89,8 @@ pub async fn run(
     Ok(Exit::Failed)
 }
 
-fn print(finding: &Finding, output: Output) {
-    let Finding { path, is_directory, bytes, excluded } = finding;
+fn print(entry: &DryRunEntry, output: Output) {
+    let DryRunEntry { path, is_directory, bytes, excluded } = entry;
     // A failed write is reported when the command ends.
     if output.is_json() {
         json_line(PlannedPath {

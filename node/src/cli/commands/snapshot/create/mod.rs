@@ -185,7 +185,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         description: args.description,
         tags: args.tags,
         limits: JobLimits::default(),
-        retry_policy: stamina(&args.retry),
+        retry_policy: retry_policy(&args.retry),
         overrides,
     };
     let is_by_policy = request.sources.is_empty();
@@ -332,7 +332,7 @@ fn note_policy(followed: &Followed, overrides: &Layer, is_by_policy: bool, has_r
     }
 }
 
-fn stamina(args: &RetryArgs) -> RetryPolicy {
+fn retry_policy(args: &RetryArgs) -> RetryPolicy {
     let contention = match (args.wait, args.take_over) {
         (true, _) => Contention::Wait,
         (_, true) => Contention::TakeOver,

@@ -8,7 +8,7 @@ use node_session::{
 };
 use protocol::{
     ids::SnapshotId,
-    replicated::{Mark, MarkAction},
+    replicated::{Disposition, DispositionAction},
     wire::ReviewedSnapshot,
 };
 use schemars::JsonSchema;
@@ -38,23 +38,23 @@ pub fn help(name: &str) -> String {
 }
 
 /// Runs `snapshot undelete`, `pin` or `unpin`.
-pub async fn run(args: Args, action: MarkAction, output: Output) -> Result<Exit, CliError> {
+pub async fn run(args: Args, action: DispositionAction, output: Output) -> Result<Exit, CliError> {
     let (client, ids) = OperatorSession::with(&args.whose.home, async |session| {
         let client = client(session, args.whose.client.as_deref(), &args.whose.data).await?;
         let review = session.operator.review_snapshots(client.client, None).await?;
         let mut ids: Vec<SnapshotId> = Vec::new();
         for wanted in &args.snapshots {
-            let ReviewedSnapshot { record, mark, .. } = find(&review, &client, wanted)?;
-            if action == MarkAction::Undelete && mark.is_none() {
+            let ReviewedSnapshot { record, disposition, .. } = find(&review, &client, wanted)?;
+            if action == DispositionAction::Undelete && disposition.is_none() {
                 return Err(CliError::invalid(format!("snapshot {} is not forgotten", record.id.short()))
                     .hint("`nuthatch snapshot pin` keeps it from expiring."));
             }
-            if action == MarkAction::Unpin && *mark != Some(Mark::Pinned) {
+            if action == DispositionAction::Unpin && *disposition != Some(Disposition::Pinned) {
                 return Err(CliError::invalid(format!("snapshot {} is not pinned", record.id.short())));
             }
             ids.extend((!ids.contains(&record.id)).then_some(record.id));
         }
-        session.operator.mark_snapshots((client.client, &review), action, &ids).await?;
+        session.operator.change_dispositions((client.client, &review), action, &ids).await?;
         Ok((client, ids))
     })
     .await?;
@@ -62,10 +62,10 @@ pub async fn run(args: Args, action: MarkAction, output: Output) -> Result<Exit,
     output.result(Report { client: client.client.to_string(), snapshots }, || {
         let what = format!("{} of {:?}", human::counted(ids.len() as u64, "snapshot"), client.name);
         match action {
-            MarkAction::Undelete => {
+            DispositionAction::Undelete => {
                 format!("Undeleted and pinned {what}. `nuthatch snapshot unpin` hands a snapshot back to retention.")
             }
-            MarkAction::Unpin => format!("Unpinned {what}. The retention policy applies again."),
+            DispositionAction::Unpin => format!("Unpinned {what}. The retention policy applies again."),
             _ => format!("Pinned {what}. A pinned snapshot never expires, and cannot be forgotten."),
         }
     });

@@ -29,7 +29,7 @@ const EXPIRIES_INTERVAL: Duration = Duration::from_secs(86_400);
 const DATA_INTERVAL: Duration = Duration::from_secs(limits::PRUNE_INTERVAL_SECS);
 
 fn pause() -> Duration {
-    Duration::from_secs(probe::limit(Limit::AuditPauseSecs, PAUSE_SECS) as u64)
+    Duration::from_secs(probe::limit(Limit::IntegrityPauseSecs, PAUSE_SECS) as u64)
 }
 
 /// The schedule and result of one check.
@@ -39,7 +39,7 @@ struct Check {
     /// The pause after the last attempt, if that failed. It doubles, because a provider may charge for every read.
     backoff: Duration,
     is_suspected: bool,
-    finding: Option<String>,
+    problem: Option<String>,
 }
 
 impl Check {
@@ -47,9 +47,9 @@ impl Check {
         let backoff = std::mem::take(&mut self.backoff);
         match found {
             Ok(None) => *self = Self { next: now + interval, ..Self::default() },
-            Ok(Some(finding)) if self.is_suspected => {
-                tracing::error!(finding, "the audit of retention and pruning found a problem");
-                self.finding = Some(finding);
+            Ok(Some(problem)) if self.is_suspected => {
+                tracing::error!(finding = problem, "the audit of retention and pruning found a problem");
+                self.problem = Some(problem);
                 self.next = now + EXPIRIES_INTERVAL;
             }
             Ok(Some(_)) => self.is_suspected = true,
@@ -84,8 +84,8 @@ pub async fn run(context: Context) {
                 check.note(check_data(&context, key).await, clock.monotonic(), DATA_INTERVAL);
             }
         }
-        let finding = data.values().chain([&expiries]).find_map(|check| check.finding.as_deref());
-        context.audit_finding.write(|concern| *concern = finding.map(issues::audit_failed));
+        let problem = data.values().chain([&expiries]).find_map(|check| check.problem.as_deref());
+        context.integrity_issue.write(|issue| *issue = problem.map(issues::integrity_check_failed));
     }
 }
 
@@ -107,8 +107,8 @@ async fn check_expiries(context: &Context) -> Result<Option<String>, Failure> {
         let found = async {
             let history = history(context, &client, &[])?;
             let now = context.env.clock.now();
-            let audited: Vec<_> = history.audited(now).map(|(snapshot, _)| snapshot.clone()).collect();
-            Ok::<_, Failure>(history.unjustified(&signed_dates(context, audited).await?, now))
+            let checkable: Vec<_> = history.checkable(now).map(|(snapshot, _)| snapshot.clone()).collect();
+            Ok::<_, Failure>(history.unjustified(&signed_dates(context, checkable).await?, now))
         };
         match found.await.as_deref() {
             Ok([]) => {}
@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn audit_backs_off_until_a_check_succeeds() {
+    fn integrity_check_backs_off_until_it_succeeds() {
         let mut check = Check::default();
         let mut hours_after = |found| {
             let now = check.next;

@@ -108,8 +108,8 @@ fn a_data_directory_that_was_put_back_goes_on_with_one_notice() {
     // Its disk is lost.
     fs::remove_dir_all(fleet.path("one")).unwrap();
     fs::rename(fleet.path("aside"), fleet.path("one")).unwrap();
-    let told = fleet.client("one", &["snapshot", "list"]);
-    assert!(told.stderr.contains("restored to an earlier state"), "{told:?}");
+    let listing = fleet.client("one", &["snapshot", "list"]);
+    assert!(listing.stderr.contains("restored to an earlier state"), "{listing:?}");
     // `latest` is the snapshot taken after the data directory was copied.
     assert_eq!(restore(&fleet, "one", "latest").1, "newer\n");
     for _ in 0..2 {

@@ -1,4 +1,4 @@
-//! Promotes packs in a domain of untrusting members (`--strangers`). When a second member names a chunk, every chunk in
+//! Shares packs in a domain of untrusting members (`--strangers`). When a second member names a chunk, every chunk in
 //! the first member's pack is hashed against its id, and then all members may reuse the pack.
 //!
 //! Invariant: every chunk published to all members was read and hashed here. A pack whose content contradicts its table
@@ -26,8 +26,12 @@ use super::{
 /// again when this leader dies.
 const PACKS_PER_PUBLICATION: usize = 64;
 
-/// Promotes other members' packs that share chunks with this client's sorted rows. Returns the rows.
-pub async fn promote(publisher: &Publisher, client: ClientId, rows: Vec<Location>) -> Result<Vec<Location>, Failure> {
+/// Shares other members' packs that share chunks with this client's sorted rows. Returns the rows.
+pub async fn share_packs(
+    publisher: &Publisher,
+    client: ClientId,
+    rows: Vec<Location>,
+) -> Result<Vec<Location>, Failure> {
     let mut ids: Vec<ChunkId> = rows.iter().map(|row| row.id).collect();
     ids.dedup();
     let met = match in_common(publisher, client, ids).await {
@@ -37,10 +41,10 @@ pub async fn promote(publisher: &Publisher, client: ClientId, rows: Vec<Location
             return Ok(rows);
         }
     };
-    let doubted = publisher.suspect_keys();
+    let suspect_keys = publisher.suspect_keys();
     let mut packs: BTreeMap<ObjectName, PackRow> =
         met.into_iter().map(|location| (location.pack.name, location.pack)).collect();
-    packs.retain(|name, _| !doubted.contains(&publisher.pack(*name)));
+    packs.retain(|name, _| !suspect_keys.contains(&publisher.pack(*name)));
     let packs: Vec<PackRow> = packs.into_values().collect();
     let mut attempts = Attempts::new(&publisher.env);
     for some in packs.chunks(PACKS_PER_PUBLICATION) {
@@ -55,9 +59,9 @@ pub async fn promote(publisher: &Publisher, client: ClientId, rows: Vec<Location
 async fn in_common(publisher: &Publisher, client: ClientId, mut ids: Vec<ChunkId>) -> Result<Vec<Location>, Failure> {
     let heads = Heads::default();
     let (shared, _) = seek(publisher, publisher.published(Option::is_none), &ids, &heads).await?;
-    // Ignore suspect copies, so that a surviving copy is promoted.
-    let doubted = publisher.suspect_keys();
-    let is_sound = |location: &Location| !doubted.contains(&publisher.pack(location.pack.name));
+    // Ignore suspect copies, so that a surviving copy is shared.
+    let suspect_keys = publisher.suspect_keys();
+    let is_sound = |location: &Location| !suspect_keys.contains(&publisher.pack(location.pack.name));
     let shared: BTreeSet<ChunkId> = shared.into_iter().filter(is_sound).map(|location| location.id).collect();
     ids.retain(|id| !shared.contains(id));
     let others = publisher.published(|scope| scope.is_some_and(|scope| scope != client));
@@ -85,15 +89,15 @@ async fn publish(publisher: &Publisher, packs: &[PackRow], attempts: &mut Attemp
         };
         match read {
             Ok(more) => rows.extend(more),
-            Err((doubt, reason)) => {
-                let key = doubt.key;
+            Err((suspect, reason)) => {
+                let key = suspect.key;
                 tracing::error!(
                     %key,
                     lease = %pack.name.lease,
                     reason,
                     "a pack uploaded under this lease is missing or invalid; marking it as suspect"
                 );
-                bad.push(doubt);
+                bad.push(suspect);
             }
         }
     }
@@ -118,7 +122,7 @@ pub async fn locations(
 ) -> Result<Result<Vec<Location>, (Suspect, String)>, Failure> {
     let bytes = match store.read(store.pack(name)).await? {
         Read::Sound(bytes) => bytes,
-        Read::Bad { doubt, reason } => return Ok(Err((doubt, reason))),
+        Read::Bad { suspect, reason } => return Ok(Err((suspect, reason))),
     };
     let index = store.index.clone();
     let check = move || {

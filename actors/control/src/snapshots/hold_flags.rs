@@ -1,4 +1,4 @@
-//! The marks by which a listing tells a client about its holds. A client may not evaluate retention itself.
+//! The flags by which a listing tells a client about its holds. A client may not evaluate retention itself.
 
 use protocol::{
     ids::{ClientId, LeaseId},
@@ -13,13 +13,13 @@ use crate::{
 
 /// The holds of one client, and their last release.
 #[derive(Debug)]
-pub struct HoldMarks {
+pub struct HoldFlags {
     client: ClientId,
     holds: Holds,
     released: Option<LeaseId>,
 }
 
-impl HoldMarks {
+impl HoldFlags {
     /// Derives the holds from the ledger alone. There are none unless the client's policy asks for them.
     pub fn of(records: &RecordSet, ledger: &Ledger, client: &ClientId) -> Self {
         let selection = ledger.enrollment(client).and_then(|enrollment| Selection::of(records, enrollment).ok());
@@ -29,7 +29,7 @@ impl HoldMarks {
     }
 
     /// Adds the marks that apply to a listed snapshot.
-    pub fn mark(&self, mut snapshot: SnapshotRecord) -> SnapshotRecord {
+    pub fn flag(&self, mut snapshot: SnapshotRecord) -> SnapshotRecord {
         if self.holds.held.contains_key(&snapshot.id) {
             snapshot.more.set(SnapshotRecord::HELD, &());
         }

@@ -1,4 +1,4 @@
-//! Marks on snapshots: forgetting, undeleting, pinning, expiry and purging. Level 5.
+//! Dispositions of snapshots: forgetting, undeleting, pinning, expiry and purging. Level 5.
 //!
 //! Invariant: a forgotten snapshot is hidden from lists, health, attestation and the choice of a parent, and its data
 //! is kept until it is purged. A purge is final. Only a signed statement of an admin or owner forgets a snapshot that no
@@ -11,7 +11,10 @@ use protocol::{
     failure::Failure,
     ids::{ClientId, LeaseId, LineageId, PublicKey, RepositoryId, SnapshotId},
     record::{Payload, Record, Role, SignedRecord},
-    replicated::{Expiry, Forgotten, ForgottenBy, Mark, MarkAction, MarkStatement, SnapshotRecord, audit::Act},
+    replicated::{
+        Disposition, DispositionAction, DispositionStatement, Expiry, Forgotten, ForgottenBy, SnapshotRecord,
+        audit::Act,
+    },
     time::UnixMillis,
 };
 use serde::{Deserialize, Serialize};
@@ -41,7 +44,7 @@ pub(super) struct Holds {
 impl Chain {
     /// The details, if the snapshot with this sequence number is forgotten.
     pub fn forgotten(&self, sequence: u64) -> Option<&Forgotten> {
-        self.marks.get(&sequence)?.forgotten()
+        self.dispositions.get(&sequence)?.forgotten()
     }
 
     /// The snapshots that are not forgotten, oldest first.
@@ -63,16 +66,17 @@ impl Chain {
 }
 
 impl Client {
-    /// Sets or clears a mark, and brings the attestation in line with it.
-    fn set_mark(&mut self, repository: &RepositoryId, sequence: u64, mark: Option<Mark>) {
+    /// Sets or clears a disposition, and brings the attestation in line with it.
+    fn set_disposition(&mut self, repository: &RepositoryId, sequence: u64, disposition: Option<Disposition>) {
         let Some(chain) = self.chains.get_mut(repository) else { return };
         let Some(id) = chain.snapshots.get(&sequence).map(|snapshot| snapshot.id) else { return };
-        let was = match mark {
-            Some(mark) => chain.marks.insert(sequence, mark),
-            None => chain.marks.remove(&sequence),
+        let was = match disposition {
+            Some(disposition) => chain.dispositions.insert(sequence, disposition),
+            None => chain.dispositions.remove(&sequence),
         };
-        let is_forgotten = |mark: Option<Mark>| mark.is_some_and(|mark| mark.forgotten().is_some());
-        match (is_forgotten(was), is_forgotten(mark)) {
+        let is_forgotten =
+            |disposition: Option<Disposition>| disposition.is_some_and(|disposition| disposition.forgotten().is_some());
+        match (is_forgotten(was), is_forgotten(disposition)) {
             (false, true) => self.keeping.forget(repository, &id),
             (true, false) => self.keeping.attest_again(repository, sequence),
             _ => {}
@@ -86,7 +90,7 @@ impl Client {
 
     /// Sequence numbers of the forgotten snapshots that may be purged now.
     fn purgeable(&self, repository: &RepositoryId, time: &Time, now: UnixMillis) -> BTreeSet<u64> {
-        let Some(chain) = self.chains.get(repository).filter(|chain| !chain.marks.is_empty()) else {
+        let Some(chain) = self.chains.get(repository).filter(|chain| !chain.dispositions.is_empty()) else {
             return BTreeSet::new();
         };
         let newest = chain.newest_complete();
@@ -107,43 +111,49 @@ impl Client {
     }
 }
 
-/// The mark that an action gives to a snapshot.
-fn mark_after(
+/// The disposition that an action gives to a snapshot.
+fn disposition_after(
     id: &SnapshotId,
-    mark: Option<Mark>,
-    (action, is_admin): (MarkAction, bool),
+    disposition: Option<Disposition>,
+    (action, is_admin): (DispositionAction, bool),
     at: UnixMillis,
-) -> Result<Option<Mark>, Failure> {
-    let forgotten = |by| Ok(Some(Mark::Forgotten(Forgotten { at, by, purged: None })));
+) -> Result<Option<Disposition>, Failure> {
+    let forgotten = |by| Ok(Some(Disposition::Forgotten(Forgotten { at, by, purged: None })));
     let refuse = |why: &str| Err(Failure::invalid(format!("snapshot {} {why}", id.short())));
-    let is_purged = mark.is_some_and(|mark| mark.is_purged());
-    match (action, mark) {
-        (MarkAction::Forget | MarkAction::ForgetNow, Some(Mark::Pinned)) => {
+    let is_purged = disposition.is_some_and(|disposition| disposition.is_purged());
+    match (action, disposition) {
+        (DispositionAction::Forget | DispositionAction::ForgetNow, Some(Disposition::Pinned)) => {
             refuse("is pinned: an admin can remove the pin with `nuthatch snapshot unpin`")
         }
-        (MarkAction::Forget | MarkAction::ForgetNow, _) if is_purged => Ok(mark),
-        (MarkAction::ForgetNow, _) => forgotten(ForgottenBy::AdminNow),
-        (MarkAction::Forget, Some(Mark::Forgotten(known))) if !matches!(known.by, ForgottenBy::Policy(_)) => Ok(mark),
-        (MarkAction::Forget, _) => forgotten(if is_admin { ForgottenBy::Admin } else { ForgottenBy::Owner }),
-        (MarkAction::Undelete | MarkAction::Pin, _) if is_purged => refuse("was purged, and cannot be brought back"),
-        (MarkAction::Pin, Some(Mark::Forgotten(_))) => {
+        (DispositionAction::Forget | DispositionAction::ForgetNow, _) if is_purged => Ok(disposition),
+        (DispositionAction::ForgetNow, _) => forgotten(ForgottenBy::AdminNow),
+        (DispositionAction::Forget, Some(Disposition::Forgotten(known)))
+            if !matches!(known.by, ForgottenBy::Policy(_)) =>
+        {
+            Ok(disposition)
+        }
+        (DispositionAction::Forget, _) => forgotten(if is_admin { ForgottenBy::Admin } else { ForgottenBy::Owner }),
+        (DispositionAction::Undelete | DispositionAction::Pin, _) if is_purged => {
+            refuse("was purged, and cannot be brought back")
+        }
+        (DispositionAction::Pin, Some(Disposition::Forgotten(_))) => {
             refuse("is forgotten: `nuthatch snapshot undelete` brings it back and pins it")
         }
         (
-            MarkAction::Undelete,
-            Some(Mark::Forgotten(Forgotten { by: ForgottenBy::Admin | ForgottenBy::AdminNow, .. })),
+            DispositionAction::Undelete,
+            Some(Disposition::Forgotten(Forgotten { by: ForgottenBy::Admin | ForgottenBy::AdminNow, .. })),
         ) if !is_admin => refuse("was forgotten by an admin, so only an admin can bring it back"),
-        (MarkAction::Undelete | MarkAction::Pin, _) => Ok(Some(Mark::Pinned)),
-        (MarkAction::Unpin, Some(Mark::Pinned)) => Ok(None),
-        (MarkAction::Unpin, _) => Ok(mark),
+        (DispositionAction::Undelete | DispositionAction::Pin, _) => Ok(Some(Disposition::Pinned)),
+        (DispositionAction::Unpin, Some(Disposition::Pinned)) => Ok(None),
+        (DispositionAction::Unpin, _) => Ok(disposition),
     }
 }
 
 impl Ledger {
     /// Applies a person's statement to all of its snapshots, or to none.
-    pub(super) fn mark(&mut self, signed: &Signed, person: Option<&SignedRecord>) -> Result<(), Failure> {
-        let MarkStatement { cluster, incarnation, client, number, action, snapshots, .. } =
-            MarkStatement::open(signed).map_err(refused)?;
+    pub(super) fn change_disposition(&mut self, signed: &Signed, person: Option<&SignedRecord>) -> Result<(), Failure> {
+        let DispositionStatement { cluster, incarnation, client, number, action, snapshots, .. } =
+            DispositionStatement::open(signed).map_err(refused)?;
         if (cluster, incarnation) != (self.cluster, self.incarnation) {
             return Err(Failure::denied("this statement was signed for another cluster, or before a rebuild"));
         }
@@ -151,7 +161,7 @@ impl Ledger {
         let is_admin = admin.is_some();
         let by = admin.or_else(|| self.owner_name(person?, &signed.author, &client));
         let by = by.ok_or_else(|| Failure::denied("only an admin or the machine's owner may change its snapshots"))?;
-        if !is_admin && matches!(action, MarkAction::ForgetNow | MarkAction::Unpin) {
+        if !is_admin && matches!(action, DispositionAction::ForgetNow | DispositionAction::Unpin) {
             return Err(Failure::denied("only an admin may remove a pin or skip the grace period"));
         }
         let at = self.cluster_time();
@@ -168,19 +178,22 @@ impl Ledger {
         let mut changes = Vec::new();
         for (repository, chain) in &holder.chains {
             for (sequence, snapshot) in chain.snapshots.iter().filter(|(_, snapshot)| wanted.remove(&snapshot.id)) {
-                let mark = mark_after(&snapshot.id, chain.marks.get(sequence).copied(), (action, is_admin), at)?;
-                changes.push((*repository, *sequence, mark));
+                let disposition =
+                    disposition_after(&snapshot.id, chain.dispositions.get(sequence).copied(), (action, is_admin), at)?;
+                changes.push((*repository, *sequence, disposition));
             }
         }
         if let Some(unknown) = wanted.first() {
             return Err(Failure::not_found(format!("this client has no snapshot {}", unknown.short())));
         }
-        changes.iter().for_each(|(repository, sequence, mark)| holder.set_mark(repository, *sequence, *mark));
+        changes.iter().for_each(|(repository, sequence, disposition)| {
+            holder.set_disposition(repository, *sequence, *disposition)
+        });
         holder.statements.insert(number, (signed.clone(), person.filter(|_| !is_admin).cloned()));
         let name = holder.enrollment.name.clone();
         // A pin exists nowhere else, so the ledger is backed up soon.
         self.key_changes += 1;
-        self.record_act(Act::Marked { by, client, name, action, snapshots: changes.len() as u64 });
+        self.record_act(Act::DispositionChanged { by, client, name, action, snapshots: changes.len() as u64 });
         Ok(())
     }
 
@@ -201,16 +214,23 @@ impl Ledger {
     pub(super) fn expire(&mut self, expiry: &Expiry) -> Result<(), Failure> {
         let Expiry { client, repository, policy, expire, restore } = expiry;
         self.check_policy(*policy)?;
-        let mark =
-            Mark::Forgotten(Forgotten { at: self.cluster_time(), by: ForgottenBy::Policy(*policy), purged: None });
+        let disposition = Disposition::Forgotten(Forgotten {
+            at: self.cluster_time(),
+            by: ForgottenBy::Policy(*policy),
+            purged: None,
+        });
         let holder = self.holder(client)?;
         let Some(chain) = holder.chains.get(repository) else { return Ok(()) };
         let newest = chain.newest_complete();
         let is_expired = |it: &Forgotten| matches!(it.by, ForgottenBy::Policy(_)) && it.purged.is_none();
         let restored = restore.iter().filter(|sequence| chain.forgotten(**sequence).is_some_and(is_expired));
-        let expired = expire.iter().filter(|it| !chain.marks.contains_key(it) && chain.is_followed(**it, &newest));
-        let changes: Vec<_> = restored.map(|it| (*it, None)).chain(expired.map(|it| (*it, Some(mark)))).collect();
-        changes.into_iter().for_each(|(sequence, mark)| holder.set_mark(repository, sequence, mark));
+        let expired =
+            expire.iter().filter(|it| !chain.dispositions.contains_key(it) && chain.is_followed(**it, &newest));
+        let changes: Vec<_> =
+            restored.map(|it| (*it, None)).chain(expired.map(|it| (*it, Some(disposition)))).collect();
+        changes
+            .into_iter()
+            .for_each(|(sequence, disposition)| holder.set_disposition(repository, sequence, disposition));
         Ok(())
     }
 
@@ -228,7 +248,7 @@ impl Ledger {
         let Some(chain) = self.holder(client)?.chains.get_mut(repository) else { return Ok(0) };
         let mut count = 0;
         for sequence in snapshots.iter().filter(|sequence| due.remove(sequence)) {
-            if let Some(Mark::Forgotten(it)) = chain.marks.get_mut(sequence) {
+            if let Some(Disposition::Forgotten(it)) = chain.dispositions.get_mut(sequence) {
                 let by = if let ForgottenBy::Policy(_) = it.by { ForgottenBy::Policy(policy) } else { it.by };
                 *it = Forgotten { at, by, purged: Some(position) };
                 count += 1;
@@ -255,20 +275,20 @@ impl Ledger {
         self.clients.get(client).map(|holder| holder.purgeable(repository, &self.time, now)).unwrap_or_default()
     }
 
-    /// The mark of a snapshot.
-    pub fn mark_of(&self, snapshot: &SnapshotRecord) -> Option<Mark> {
+    /// The disposition of a snapshot.
+    pub fn disposition_of(&self, snapshot: &SnapshotRecord) -> Option<Disposition> {
         let chain = self.clients.get(&snapshot.client)?.chains.get(&snapshot.repository)?;
-        chain.marks.get(&snapshot.commit.sequence).copied()
+        chain.dispositions.get(&snapshot.commit.sequence).copied()
     }
 
     /// Whether a snapshot is hidden.
     pub fn is_forgotten(&self, snapshot: &SnapshotRecord) -> bool {
-        self.mark_of(snapshot).is_some_and(|mark| mark.forgotten().is_some())
+        self.disposition_of(snapshot).is_some_and(|disposition| disposition.forgotten().is_some())
     }
 
     /// The details of all forgotten snapshots of a client.
     pub fn forgotten(&self, client: &ClientId) -> impl Iterator<Item = &Forgotten> {
-        self.chains(client).flat_map(|chain| chain.marks.values()).filter_map(Mark::forgotten)
+        self.chains(client).flat_map(|chain| chain.dispositions.values()).filter_map(Disposition::forgotten)
     }
 
     /// The number of statements about a client's snapshots.
@@ -287,32 +307,33 @@ impl Ledger {
         self.clients.get(client)?.holds.recovered.map(|at| self.corrected(at))
     }
 
-    /// The reason why the marks of a client cannot have come from those in an `earlier` ledger.
-    pub(super) fn mark_contradiction(&self, earlier: &Self, now: &Client, was: &Client) -> Option<&'static str> {
+    /// The reason why the dispositions of a client cannot have come from those in an `earlier` ledger.
+    pub(super) fn disposition_contradiction(&self, earlier: &Self, now: &Client, was: &Client) -> Option<&'static str> {
         if was.statements.iter().any(|(number, statement)| now.statements.get(number) != Some(statement)) {
             return Some("has different statements about its snapshots");
         }
-        let mut actions: BTreeMap<SnapshotId, Vec<MarkAction>> = BTreeMap::new();
+        let mut actions: BTreeMap<SnapshotId, Vec<DispositionAction>> = BTreeMap::new();
         for (number, (signed, person)) in now.statements.range(was.statements.len() as u64 + 1..) {
             let expected = (self.cluster, self.incarnation, now.enrollment.client, *number);
-            let is_valid = |it: &MarkStatement| (it.cluster, it.incarnation, it.client, it.number) == expected;
-            let statement = MarkStatement::open(signed).ok().filter(is_valid);
+            let is_valid = |it: &DispositionStatement| (it.cluster, it.incarnation, it.client, it.number) == expected;
+            let statement = DispositionStatement::open(signed).ok().filter(is_valid);
             let Some(statement) = statement.filter(|it| self.may_have_signed(earlier, it, signed, person)) else {
                 return Some("has a statement about its snapshots that no admin or owner has signed");
             };
             statement.snapshots.iter().for_each(|id| actions.entry(*id).or_default().push(statement.action));
         }
         let is_explained = |(repository, chain): (&RepositoryId, &Chain)| {
-            let before = was.chains.get(repository).map(|chain| &chain.marks);
-            if before == Some(&chain.marks) {
+            let before = was.chains.get(repository).map(|chain| &chain.dispositions);
+            if before == Some(&chain.dispositions) {
                 return true;
             }
             let complete = chain.snapshots.values().filter(|snapshot| snapshot.commit.complete);
             let newest = complete.map(|snapshot| (series(snapshot), snapshot.commit.sequence)).collect();
             chain.snapshots.iter().all(|(sequence, snapshot)| {
-                let marks = (before.and_then(|marks| marks.get(sequence)), chain.marks.get(sequence));
+                let dispositions =
+                    (before.and_then(|dispositions| dispositions.get(sequence)), chain.dispositions.get(sequence));
                 let actions = actions.get(&snapshot.id).map_or(&[][..], Vec::as_slice);
-                may_follow(marks, actions, chain.is_followed(*sequence, &newest))
+                may_follow(dispositions, actions, chain.is_followed(*sequence, &newest))
             })
         };
         (!now.chains.iter().all(is_explained)).then_some("has a snapshot that was forgotten without a signed statement")
@@ -322,7 +343,7 @@ impl Ledger {
     fn may_have_signed(
         &self,
         earlier: &Self,
-        statement: &MarkStatement,
+        statement: &DispositionStatement,
         signed: &Signed,
         person: &Option<SignedRecord>,
     ) -> bool {
@@ -332,7 +353,7 @@ impl Ledger {
         let Ok(record) = Record::open(person.clone(), &self.cluster) else { return false };
         let role = Some(Role::Owner(statement.client));
         matches!(record.payload(), Payload::Person(it) if it.key == signed.author && it.role == role)
-            && !matches!(statement.action, MarkAction::ForgetNow | MarkAction::Unpin)
+            && !matches!(statement.action, DispositionAction::ForgetNow | DispositionAction::Unpin)
             && (self.is_admin(record.author())
                 || earlier.is_admin(record.author())
                 || number(self) > number(earlier) + 1)
@@ -340,18 +361,22 @@ impl Ledger {
 }
 
 /// Whether these signed actions, expiry and purging can turn one mark into another.
-fn may_follow((was, now): (Option<&Mark>, Option<&Mark>), actions: &[MarkAction], is_followed: bool) -> bool {
-    if was == Some(&Mark::Pinned) && now != was && !actions.contains(&MarkAction::Unpin) {
+fn may_follow(
+    (was, now): (Option<&Disposition>, Option<&Disposition>),
+    actions: &[DispositionAction],
+    is_followed: bool,
+) -> bool {
+    if was == Some(&Disposition::Pinned) && now != was && !actions.contains(&DispositionAction::Unpin) {
         return false;
     }
-    let was_by = was.and_then(Mark::forgotten).map(|it| it.by);
-    match now.and_then(Mark::forgotten).map(|it| it.by) {
+    let was_by = was.and_then(Disposition::forgotten).map(|it| it.by);
+    match now.and_then(Disposition::forgotten).map(|it| it.by) {
         // Bringing a snapshot back destroys nothing.
-        None => !was.is_some_and(Mark::is_purged),
+        None => !was.is_some_and(Disposition::is_purged),
         Some(ForgottenBy::Policy(_)) => is_followed,
         Some(by) if Some(by) == was_by => true,
-        Some(ForgottenBy::AdminNow) => actions.contains(&MarkAction::ForgetNow),
-        Some(ForgottenBy::Admin | ForgottenBy::Owner) => actions.contains(&MarkAction::Forget),
+        Some(ForgottenBy::AdminNow) => actions.contains(&DispositionAction::ForgetNow),
+        Some(ForgottenBy::Admin | ForgottenBy::Owner) => actions.contains(&DispositionAction::Forget),
         Some(ForgottenBy::Rebuild) => false,
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{io, path::Path};
 
-use ::env::disk::Mark;
+use ::env::disk::Marker;
 use rustix::fs::{AtFlags, CWD, StatxFlags};
 
 /// QEMU's VM generation id: a GUID that the host changes whenever the machine is rolled back ("Virtual Machine
@@ -12,12 +12,12 @@ const MACHINE_GENERATION: &str = "/sys/firmware/qemu_fw_cfg/by_name/etc/vmgenid_
 const MACHINE_GENERATION_BYTES_MAX: u64 = 4096;
 
 /// The fingerprint of a file.
-pub fn of(path: &Path) -> io::Result<Mark> {
+pub fn of(path: &Path) -> io::Result<Marker> {
     let wanted = StatxFlags::INO | StatxFlags::CTIME | StatxFlags::BTIME;
     let found = rustix::fs::statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, wanted)?;
     let nanos = |secs: i64, nanos: u32| i128::from(secs) * 1_000_000_000 + i128::from(nanos);
     let has_birth = found.stx_mask & StatxFlags::BTIME.bits() != 0;
-    Ok(Mark {
+    Ok(Marker {
         inode: found.stx_ino,
         born_ns: has_birth.then(|| nanos(found.stx_btime.tv_sec, found.stx_btime.tv_nsec)),
         changed_ns: nanos(found.stx_ctime.tv_sec, found.stx_ctime.tv_nsec),

@@ -8,7 +8,7 @@ use super::export::{Policy, Target};
 
 /// One setting that the operator has to review.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
-pub struct Finding {
+pub struct ReviewNote {
     /// The target of Kopia's policy.
     pub target: String,
     /// The name of the setting in Kopia's JSON.
@@ -19,11 +19,11 @@ pub struct Finding {
 
 /// The findings for one policy file, without repetitions.
 #[derive(Debug, Default)]
-pub struct Findings(pub Vec<Finding>);
+pub struct ReviewNotes(pub Vec<ReviewNote>);
 
-impl Findings {
+impl ReviewNotes {
     pub fn add(&mut self, target: &Target, setting: &str, message: impl Into<String>) {
-        let finding = Finding { target: target.to_string(), setting: setting.into(), message: message.into() };
+        let finding = ReviewNote { target: target.to_string(), setting: setting.into(), message: message.into() };
         if !self.0.contains(&finding) {
             self.0.push(finding);
         }

@@ -8,7 +8,7 @@ use super::Coverage;
 
 /// One health issue of the cluster. It displays as its text, followed by its next step.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Finding {
+pub struct ClusterIssue {
     /// The check that failed.
     pub kind: IssueKind,
     /// The storage or orchestrator that has the issue. It is empty for the cluster as a whole.
@@ -23,7 +23,7 @@ pub struct Finding {
     pub is_transient: bool,
 }
 
-impl Finding {
+impl ClusterIssue {
     /// A health issue of a storage or an orchestrator.
     pub fn of(about: &str, HealthIssue { kind, severity, text, advice }: HealthIssue) -> Self {
         use IssueKind::{Lagging, LeasesOverdue, Membership, Network, NoLeader, Rebuilding};
@@ -36,7 +36,7 @@ impl Finding {
     }
 }
 
-impl fmt::Display for Finding {
+impl fmt::Display for ClusterIssue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let space = if self.next_step.is_empty() { "" } else { " " };
         write!(f, "{}{space}{}", self.text, self.next_step)
@@ -78,33 +78,33 @@ impl Verdict {
 
 /// All health issues of a cluster, in the order of the checks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Findings(Vec<Finding>);
+pub struct ClusterIssues(Vec<ClusterIssue>);
 
-impl FromIterator<Finding> for Findings {
-    fn from_iter<I: IntoIterator<Item = Finding>>(findings: I) -> Self {
-        Self(findings.into_iter().collect())
+impl FromIterator<ClusterIssue> for ClusterIssues {
+    fn from_iter<I: IntoIterator<Item = ClusterIssue>>(issues: I) -> Self {
+        Self(issues.into_iter().collect())
     }
 }
 
-impl Findings {
-    /// All findings.
-    pub fn iter(&self) -> impl Iterator<Item = &Finding> {
+impl ClusterIssues {
+    /// All issues.
+    pub fn iter(&self) -> impl Iterator<Item = &ClusterIssue> {
         self.0.iter()
     }
 
-    /// The findings that stop some or all backups.
-    pub fn problems(&self) -> impl Iterator<Item = &Finding> {
-        self.0.iter().filter(|finding| finding.severity == Severity::Critical)
+    /// The issues that stop some or all backups.
+    pub fn problems(&self) -> impl Iterator<Item = &ClusterIssue> {
+        self.0.iter().filter(|issue| issue.severity == Severity::Critical)
     }
 
-    /// The findings that need attention although backups work.
-    pub fn warnings(&self) -> impl Iterator<Item = &Finding> {
-        self.0.iter().filter(|finding| finding.severity == Severity::Warning)
+    /// The issues that need attention although backups work.
+    pub fn warnings(&self) -> impl Iterator<Item = &ClusterIssue> {
+        self.0.iter().filter(|issue| issue.severity == Severity::Warning)
     }
 
-    /// The findings that do not affect the verdict.
-    pub fn notes(&self) -> impl Iterator<Item = &Finding> {
-        self.0.iter().filter(|finding| finding.severity == Severity::Info)
+    /// The issues that do not affect the verdict.
+    pub fn notes(&self) -> impl Iterator<Item = &ClusterIssue> {
+        self.0.iter().filter(|issue| issue.severity == Severity::Info)
     }
 
     /// Whether the cluster can commit changes.
@@ -112,15 +112,15 @@ impl Findings {
         !self.0.iter().any(|it| matches!(it.kind, IssueKind::NoQuorum | IssueKind::NoLeader | IssueKind::Rebuilding))
     }
 
-    /// Whether some finding may be gone in a few seconds, so that checking again is worthwhile.
+    /// Whether some issue may be gone in a few seconds, so that checking again is worthwhile.
     pub fn is_transient(&self) -> bool {
-        self.0.iter().any(|finding| finding.is_transient)
+        self.0.iter().any(|issue| issue.is_transient)
     }
 
-    /// Sums up the findings, and the clients' health if that is known.
+    /// Sums up the issues, and the clients' health if that is known.
     pub fn verdict(&self, coverage: Option<Coverage>) -> Verdict {
         let coverage = coverage.unwrap_or_default();
-        let has = |kind: IssueKind| self.0.iter().any(|finding| finding.kind == kind);
+        let has = |kind: IssueKind| self.0.iter().any(|issue| issue.kind == kind);
         if has(IssueKind::Rebuilding) {
             Verdict::Rebuilding
         } else if !self.can_commit() {
@@ -141,7 +141,12 @@ impl Findings {
     }
 
     /// Adds a warning.
-    pub fn warn(&mut self, kind: IssueKind, text: impl Into<String>, next_step: impl Into<String>) -> &mut Finding {
+    pub fn warn(
+        &mut self,
+        kind: IssueKind,
+        text: impl Into<String>,
+        next_step: impl Into<String>,
+    ) -> &mut ClusterIssue {
         self.add(kind, Severity::Warning, text.into(), next_step.into())
     }
 
@@ -150,13 +155,19 @@ impl Findings {
         kind: IssueKind,
         text: impl Into<String>,
         next_step: impl Into<String>,
-    ) -> &mut Finding {
+    ) -> &mut ClusterIssue {
         self.add(kind, Severity::Critical, text.into(), next_step.into())
     }
 
-    pub(super) fn add(&mut self, kind: IssueKind, severity: Severity, text: String, advice: String) -> &mut Finding {
+    pub(super) fn add(
+        &mut self,
+        kind: IssueKind,
+        severity: Severity,
+        text: String,
+        advice: String,
+    ) -> &mut ClusterIssue {
         let index = self.0.len();
-        self.0.push(Finding::of("", HealthIssue { kind, severity, text, advice }));
+        self.0.push(ClusterIssue::of("", HealthIssue { kind, severity, text, advice }));
         &mut self.0[index]
     }
 }

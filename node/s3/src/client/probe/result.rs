@@ -28,7 +28,7 @@ impl fmt::Display for Verdict {
 
 /// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Finding {
+pub struct ProbeResult {
     /// The check's stable name, for scripts.
     pub check: &'static str,
     /// The severity.
@@ -39,7 +39,7 @@ pub struct Finding {
     pub follows: String,
 }
 
-impl Finding {
+impl ProbeResult {
     /// A passed check.
     pub fn good(check: &'static str, found: impl Into<String>) -> Self {
         Self { check, verdict: Verdict::Good, found: found.into(), follows: String::new() }

@@ -43,16 +43,16 @@ struct Script {
     /// Whether the original has announced its presence.
     is_known: bool,
     /// Whether the copy has started.
-    is_copied: bool,
+    is_cloned: bool,
     /// The machines that have learned of their clone.
-    told: BTreeSet<&'static str>,
+    reached: BTreeSet<&'static str>,
     have_parted: bool,
     /// The machines that have backed up and restored since the separation.
     done: BTreeSet<&'static str>,
 }
 
 /// Clones a client in some runs, and checks that the clones are detected and can separate.
-pub fn invariant_copies_part(world: &mut World) -> anyhow::Result<()> {
+pub fn invariant_clones_separate(world: &mut World) -> anyhow::Result<()> {
     let mut stream = world.stream("copied");
     // Skip runs with silently destroyed objects, in which a good backup first needs several verify passes.
     let is_spoiled = world.store().disk(|disk| disk.is_spoiled);
@@ -76,7 +76,7 @@ pub fn invariant_copies_part(world: &mut World) -> anyhow::Result<()> {
     world.disk(copy).context("a copy has a disk")?.roll_back(&image);
     diverge(&world.files(original).context("a client has files")?, &world.files(copy).context("a copy has files")?)?;
     world.strike(Fault::Boot(copy));
-    lock(&script).is_copied = true;
+    lock(&script).is_cloned = true;
 
     let failure = |world: &World| {
         let mut exits = world.exits()[failed..].iter().filter(|exit| [original, copy].contains(&exit.node));
@@ -87,8 +87,8 @@ pub fn invariant_copies_part(world: &mut World) -> anyhow::Result<()> {
     if let Some(failure) = failure(world) {
         bail!("after a machine was copied, {failure}");
     }
-    let told = lock(&script).told.clone();
-    ensure!(told.len() == 2, "I20: of a machine and its copy, only {told:?} learned of the other");
+    let reached = lock(&script).reached.clone();
+    ensure!(reached.len() == 2, "I20: of a machine and its copy, only {reached:?} learned of the other");
     ensure!(are_done(), "I14: a machine that was copied, and its copy, have come to {:?}", lock(&script));
     sometimes("a machine and its copy part");
     Ok(())
@@ -115,9 +115,9 @@ async fn live(me: Player<Script>, name: &'static str) -> anyhow::Result<()> {
         let company = client.record_presence(name).await;
         me.script().is_known = true;
         if !company.others.is_empty() {
-            me.script().told.insert(name);
+            me.script().reached.insert(name);
         }
-        if name == COPY && me.script().told.len() == 2 {
+        if name == COPY && me.script().reached.len() == 2 {
             part(&me, &mut client).await?;
             break;
         }
@@ -125,7 +125,7 @@ async fn live(me: Player<Script>, name: &'static str) -> anyhow::Result<()> {
             me.env.clock.sleep(ANNOUNCE_PAUSE).await;
             continue;
         }
-        shared_backups += usize::from(me.script().is_copied);
+        shared_backups += usize::from(me.script().is_cloned);
         tree::add(&*me.env.files, rounds.next().context("a round")?)?;
         // The other clone's backup may supersede this one.
         let _ = person::back_up(&me, &mut client, RetryPolicy::default()).await;
