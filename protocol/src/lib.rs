@@ -5,6 +5,7 @@
 //! needs either passes the result in. `WIRE.md` and `FORMAT.md` beside this
 //! crate describe the bytes well enough to write another implementation.
 
+pub mod backoff;
 pub mod codec;
 pub mod crypto;
 pub mod failure;

@@ -22,6 +22,7 @@ use env::{
 };
 use probe::Point;
 use protocol::{
+    backoff::Backoff,
     failure::{Code, Failure},
     ids::{LeaseId, RepositoryId},
     names::ObjectKey,
@@ -333,7 +334,7 @@ impl TicketedObjects {
 
 /// Sleeps with exponential backoff and jitter, so that clients do not retry together.
 pub(super) async fn pause(env: &Env, attempt: u32) {
-    let longest = PAUSE_FIRST.saturating_mul(1 << attempt.min(10)).min(PAUSE_MAX);
+    let longest = Backoff::new(PAUSE_FIRST, PAUSE_MAX).delay(attempt);
     let share = f64::from(u32::from_le_bytes(env.rng.array())) / f64::from(u32::MAX);
     env.clock.sleep(longest.mul_f64(0.5 + share / 2.0)).await;
 }

@@ -14,6 +14,7 @@ use actors_net::{link::Link, small_file};
 use async_trait::async_trait;
 use env::{Clock, Env};
 use protocol::{
+    backoff::Backoff,
     failure::Code,
     ids::{ClientId, RepositoryId},
     limits,
@@ -71,8 +72,10 @@ impl DamageReport {
 
     /// Whether it should be reported now.
     fn is_due(&self, now: UnixMillis) -> bool {
-        let pause = REPORT_INTERVAL_MS << self.asked.saturating_sub(1).min(REPORTS_MAX);
-        self.asked < REPORTS_MAX && (self.is_asked_now(now) || self.asked == 0 || now.0.abs_diff(self.last.0) >= pause)
+        let backoff = Backoff::uncapped(Duration::from_millis(REPORT_INTERVAL_MS));
+        let pause = backoff.delay(self.asked.saturating_sub(1).into());
+        let waited = Duration::from_millis(now.0.abs_diff(self.last.0));
+        self.asked < REPORTS_MAX && (self.is_asked_now(now) || self.asked == 0 || waited >= pause)
     }
 
     /// Whether this finding must still be kept.

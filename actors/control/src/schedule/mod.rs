@@ -18,7 +18,7 @@ use jiff::{
     civil::DateTime,
     tz::{AmbiguousOffset, TimeZone, TimeZoneDatabase},
 };
-use protocol::{ids::ClientId, time::UnixMillis};
+use protocol::{backoff::Backoff, ids::ClientId, time::UnixMillis};
 use serde::{Deserialize, Serialize};
 
 use self::calendar::Calendar;
@@ -215,7 +215,8 @@ impl Timetable {
         let first = runs.covered.filter(|_| runs.schedule == self.schedule.text).and_then(|at| self.slot_after(at));
         let slots = std::iter::successors(first, |last| self.slot_after(*last)).take(SLOTS_MAX);
         let passed = slots.take_while(|slot| *slot <= began).filter(|slot| self.is_open(*slot)).count();
-        let pause = retry.map(|first| first.saturating_mul(1 << runs.failures.min(16)).min(RETRY_MAX.max(first)));
+        let doublings = runs.failures.min(16);
+        let pause = retry.map(|first| Backoff::new(first, RETRY_MAX.max(first)).delay(doublings));
         *runs = Runs {
             covered: Some(
                 runs.covered.filter(|covered| covered.since(began) <= STEP_BACK_MS).map_or(began, |at| at.max(began)),

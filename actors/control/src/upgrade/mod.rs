@@ -9,6 +9,7 @@ mod tests;
 use std::{ops::Range, time::Duration};
 
 use protocol::{
+    backoff::Backoff,
     codec::extensions::Extensions,
     ids::{ClientId, Hash},
     replicated::{Cause, FailedUpgrade},
@@ -111,7 +112,8 @@ struct Pending {
 
 impl Pending {
     fn pause(&mut self, retry: Duration, now: UnixMillis) {
-        let pause = retry.saturating_mul(1 << self.attempts.saturating_sub(1).min(20)).min(PAUSE_MAX);
+        let doublings = self.attempts.saturating_sub(1).min(20);
+        let pause = Backoff::new(retry, PAUSE_MAX).delay(doublings);
         self.due = now.plus_secs(pause.as_secs());
     }
 }

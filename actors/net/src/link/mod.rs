@@ -23,6 +23,7 @@ use control::network::{
 use env::{Disk, Env};
 use probe::{Limit, Point};
 use protocol::{
+    backoff::Backoff,
     failure::{Code, Failure},
     ids::{ClusterId, PublicKey},
     limits,
@@ -262,7 +263,7 @@ impl Link {
         let mut pause = NOTICE;
         loop {
             self.0.env.clock.sleep(pause).await;
-            pause *= 2;
+            pause = Backoff::uncapped(NOTICE).after(pause);
             // An agent has no waiting user, and a whole fleet must not probe the remaining orchestrators.
             if matches!(self.0.pace, Pace::Idle) {
                 continue;

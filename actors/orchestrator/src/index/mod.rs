@@ -33,6 +33,7 @@ use control::{
 };
 use probe::Point;
 use protocol::{
+    backoff::Backoff,
     failure::{Code, Failure},
     ids::{DomainId, RepositoryId},
 };
@@ -111,7 +112,8 @@ impl Work {
                 Code::Fenced => {}
                 // The storage or the log rejects writes. Back off, because each attempt wastes many reads.
                 _ => {
-                    let pause = memory.rests.get(&place).map_or(INTERVAL, |(_, pause)| (2 * *pause).min(REST_MAX));
+                    let previous = memory.rests.get(&place).map_or(Duration::ZERO, |(_, pause)| *pause);
+                    let pause = Backoff::new(INTERVAL, REST_MAX).after(previous);
                     memory.rests.insert(place, (now() + pause, pause));
                 }
             });

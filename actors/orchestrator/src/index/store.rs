@@ -11,6 +11,7 @@ use bytes::Bytes;
 use control::ledger::{PackSources, Published, Reuse};
 use env::{Env, ObjectStore, run_blocking, store::StoreError};
 use protocol::{
+    backoff::Backoff,
     codec::DecodeError,
     crypto::sign::Signer,
     failure::{Code, Failure},
@@ -380,7 +381,7 @@ where
             Err(failure) if failure.code == Code::Retry => {}
             done => return done,
         }
-        env.clock.sleep(PAUSE * (1 << attempt)).await;
+        env.clock.sleep(Backoff::uncapped(PAUSE).delay(attempt)).await;
     }
     request().await
 }

@@ -8,6 +8,7 @@ use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 use actors_net::tasks::Tasks;
 use control::copies::{Due, Facts, is_just_promoted};
 use protocol::{
+    backoff::Backoff,
     failure::{Code, Failure},
     ids::RepositoryId,
     names::ObjectKey,
@@ -32,16 +33,16 @@ const OFFLINE_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 type LocationKey = (RepositoryId, Slot);
 
-/// Exponential backoff, by the monotonic clock.
+/// The last pause after a failure, and its end by the monotonic clock.
 #[derive(Default)]
-struct Backoff {
+struct Retry {
     pause: Duration,
     until: Duration,
 }
 
-impl Backoff {
+impl Retry {
     fn fail(&mut self, now: Duration, pause_max: Duration) {
-        self.pause = (2 * self.pause).clamp(PAUSE_MIN, pause_max);
+        self.pause = Backoff::new(PAUSE_MIN, pause_max).after(self.pause);
         self.until = now + self.pause;
     }
 }
@@ -113,7 +114,7 @@ async fn maintain(context: Context, storage: Storage, slot: Slot) {
 async fn run_when_due(task: &Task) -> Result<Infallible, Failure> {
     let clock = &task.context.env.clock;
     let mut memory = Memory::default();
-    let mut backoff = Backoff::default();
+    let mut backoff = Retry::default();
     loop {
         let state = task.state()?;
         let due = due(task, &state, &memory);
@@ -134,7 +135,7 @@ async fn run_when_due(task: &Task) -> Result<Infallible, Failure> {
         }
         let error = match done {
             Ok(()) => {
-                backoff = Backoff { until: clock.monotonic() + INTERVAL, ..Backoff::default() };
+                backoff = Retry { until: clock.monotonic() + INTERVAL, ..Retry::default() };
                 None
             }
             Err((failure, _)) if failure.code == Code::Fenced => return Err(failure),
@@ -177,9 +178,9 @@ fn due(task: &Task, state: &LocationState, memory: &Memory) -> Due {
 async fn repair_suspects(task: &Task) -> Infallible {
     let clock = &*task.context.env.clock;
     let mut tried = BTreeMap::<ObjectKey, u64>::new();
-    let mut backoff = Backoff::default();
+    let mut backoff = Retry::default();
     let mut last_round = None;
-    let mut promotion = is_just_promoted(&task.own.location, task.context.now()).then(Backoff::default);
+    let mut promotion = is_just_promoted(&task.own.location, task.context.now()).then(Retry::default);
     loop {
         if let Some(retry) = promotion.as_mut().filter(|retry| retry.until <= clock.monotonic()) {
             match Box::pin(task.check_promoted()).await {
@@ -195,7 +196,7 @@ async fn repair_suspects(task: &Task) -> Infallible {
         let mut keys: Vec<ObjectKey> =
             suspects.keys().filter(|key| tried.get(*key) != suspects.get(key)).copied().collect();
         if !keys.is_empty() {
-            backoff = Backoff::default();
+            backoff = Retry::default();
         } else if backoff.until <= clock.monotonic() || round != last_round {
             keys.extend(suspects.keys());
             last_round = round;

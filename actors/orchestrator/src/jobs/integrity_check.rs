@@ -8,6 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 use control::{health::issues, retention};
 use probe::Limit;
 use protocol::{
+    backoff::Backoff,
     failure::Failure,
     ids::{ClientId, DomainId, RepositoryId},
     limits,
@@ -54,7 +55,7 @@ impl Check {
             }
             Ok(Some(_)) => self.is_suspected = true,
             Err(failure) => {
-                self.backoff = (backoff.max(pause()) * 2).min(interval / 2);
+                self.backoff = Backoff::new(2 * pause(), interval / 2).after(backoff);
                 self.next = now + self.backoff;
                 tracing::warn!(%failure, retry_in = ?self.backoff, "cannot run the audit of retention and pruning");
             }

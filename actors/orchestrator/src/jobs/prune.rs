@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, convert::Infallible, mem::discriminant, time::D
 
 use control::{ledger::PruneTask, quota, retention};
 use protocol::{
+    backoff::Backoff,
     failure::{Code, Failure},
     ids::{DomainId, LeaseId, RepositoryId},
     limits,
@@ -144,7 +145,8 @@ async fn perform(context: &Context, key: DomainKey, task: PruneTask, memory: &mu
         let measured = measure(context, key, request, options).await;
         memory.measure_doublings =
             if measured.is_ok() { 0 } else { MEASURE_DOUBLINGS_MAX.min(memory.measure_doublings + 1) };
-        memory.measure_after = context.env.clock.monotonic() + MEASURE_AGAIN * (1 << memory.measure_doublings);
+        let pause = Backoff::uncapped(MEASURE_AGAIN).delay(memory.measure_doublings);
+        memory.measure_after = context.env.clock.monotonic() + pause;
         return measured;
     }
     let activity = Activity::default();
@@ -185,7 +187,7 @@ async fn handle_failure(context: &Context, key: DomainKey, task: PruneTask, memo
     let now = context.env.clock.monotonic();
     let (count, since) = if memory.failures.0 == 0 { (1, now) } else { (memory.failures.0 + 1, memory.failures.1) };
     memory.failures = (count, since);
-    memory.rest_until = now + REST_MAX.min(INTERVAL * (1 << (count - 1).min(10)));
+    memory.rest_until = now + Backoff::new(INTERVAL, REST_MAX).delay(count - 1);
     let is_transient = matches!(failure.code, Code::Retry | Code::Unavailable | Code::Fenced);
     if count < if is_transient { ATTEMPTS_TRANSIENT } else { ATTEMPTS_PERMANENT } {
         return;

@@ -24,6 +24,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use hyper::Method;
 use protocol::{
+    backoff::Backoff,
     ids::Sha256,
     limits::{OBJECT_BYTES_MAX, PUT_TICKET_SECS, STORE_LIST_BYTES_MAX},
     names::MARKER,
@@ -122,7 +123,7 @@ impl S3ObjectStore {
                     return result;
                 }
             }
-            self.clock.sleep(RETRY_PAUSE * (1 << attempt)).await;
+            self.clock.sleep(Backoff::uncapped(RETRY_PAUSE).delay(attempt)).await;
             attempt += 1;
         }
     }

@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
+use protocol::backoff::Backoff;
+
 /// The attempts without a delay, for typing mistakes.
 const FREE_ATTEMPTS: u32 = 5;
 const DELAY_FIRST: Duration = Duration::from_secs(30);
@@ -39,8 +41,9 @@ impl Throttle {
             return Err(attempts.next_allowed - now);
         }
         attempts.count = attempts.count.saturating_add(1);
-        let factor = attempts.count.checked_sub(FREE_ATTEMPTS).map_or(0, |excess| 2u32.saturating_pow(excess));
-        attempts.next_allowed = now + DELAY_FIRST.saturating_mul(factor).min(DELAY_MAX);
+        let excess = attempts.count.checked_sub(FREE_ATTEMPTS);
+        let delay = excess.map_or(Duration::ZERO, |excess| Backoff::new(DELAY_FIRST, DELAY_MAX).delay(excess));
+        attempts.next_allowed = now + delay;
         Ok(())
     }
 

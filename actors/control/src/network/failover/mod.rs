@@ -8,7 +8,7 @@ mod tests;
 
 use std::time::Duration;
 
-use protocol::limits;
+use protocol::{backoff::Backoff, limits};
 
 /// The orchestrators that a client knows, with their recent failures. Times are monotonic.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -123,7 +123,8 @@ impl Candidates {
 }
 
 fn backoff(failures: u32, jitter: u64) -> Duration {
-    let doublings = failures.saturating_sub(1).min(u64::BITS / 2);
-    let full = limits::FAILOVER_BACKOFF_MIN_MS.saturating_mul(1 << doublings).min(limits::FAILOVER_BACKOFF_MAX_MS);
+    let first = Duration::from_millis(limits::FAILOVER_BACKOFF_MIN_MS);
+    let max = Duration::from_millis(limits::FAILOVER_BACKOFF_MAX_MS);
+    let full = Backoff::new(first, max).delay(failures.saturating_sub(1)).as_millis() as u64;
     Duration::from_millis(full - jitter % (full / 2 + 1))
 }

@@ -14,6 +14,7 @@ use control::{
 use env::notifier::Notice;
 use futures_util::future::join_all;
 use protocol::{
+    backoff::Backoff,
     failure::Failure,
     ids::{Hash, LeaseId},
     limits,
@@ -231,7 +232,8 @@ impl Watch {
                 (Ok(()), _) => (now, PAUSE_FIRST),
                 (Err(why), _) => {
                     tracing::warn!(to = target.name, why, "cannot deliver an alert; will retry");
-                    (self.context.env.clock.monotonic() + pause, PAUSE_MAX.min(2 * pause))
+                    let next_pause = Backoff::new(PAUSE_FIRST, PAUSE_MAX).after(pause);
+                    (self.context.env.clock.monotonic() + pause, next_pause)
                 }
             };
             self.rests.insert(target.name.clone(), rest);
