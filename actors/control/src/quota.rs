@@ -4,7 +4,10 @@
 
 use protocol::replicated::Enrollment;
 
-use crate::Ledger;
+use crate::{
+    Ledger,
+    units::{Rounding, rounded_size},
+};
 
 /// The advice that goes with an exceeded quota.
 pub const ADVICE: &str = "An admin can raise the quota with `nuthatch policy set`, or forget snapshots with `nuthatch \
@@ -29,7 +32,5 @@ pub fn exceeded(ledger: &Ledger, client: &Enrollment, own: Option<u64>, domain: 
 
 /// A size for messages, in decimal units.
 pub(crate) fn size(bytes: u64) -> String {
-    let units = [(1e12, "TB"), (1e9, "GB"), (1e6, "MB")];
-    let (each, unit) = units.into_iter().find(|(each, _)| bytes as f64 >= *each).unwrap_or((1e3, "kB"));
-    format!("{:.1} {unit}", bytes as f64 / each)
+    rounded_size(bytes, Rounding::OneDecimal)
 }

@@ -3,6 +3,7 @@
 use std::sync::OnceLock;
 
 use comfy_table::{CellAlignment, Row, Table, presets};
+use control::units::{Rounding, rounded_size};
 use jiff::{Timestamp, tz::TimeZone};
 use protocol::time::{FileTime, UnixMillis};
 
@@ -18,18 +19,7 @@ pub fn use_local_time() {
 
 /// `1.2 GB`: three digits at most, in powers of a thousand, as disks are sold.
 pub fn bytes(count: u64) -> String {
-    const UNITS: [&str; 6] = ["kB", "MB", "GB", "TB", "PB", "EB"];
-    if count < 1000 {
-        return format!("{count} B");
-    }
-    let mut value = count as f64 / 1000.0;
-    let mut unit = 0;
-    while value >= 999.5 && unit + 1 < UNITS.len() {
-        value /= 1000.0;
-        unit += 1;
-    }
-    let decimals = if value < 9.995 { 2 } else { usize::from(value < 99.95) };
-    format!("{value:.decimals$} {}", UNITS[unit])
+    rounded_size(count, Rounding::ThreeDigits)
 }
 
 /// `12,345`.

@@ -1,4 +1,4 @@
-//! Parsers for durations, sizes, rates and switches as people write them.
+//! Parses durations, sizes, rates and switches as people write them, and formats durations and sizes.
 //!
 //! Flags, configuration files and policies all use these. A signed policy holds only the narrower forms of [`stored`].
 
@@ -133,6 +133,39 @@ fn amount(text: &str, kind: &str) -> Result<u64, String> {
 pub fn size_text(bytes: u64) -> String {
     let whole = PREFIXES.iter().find(|(_, _, each)| bytes >= *each && bytes.is_multiple_of(*each));
     whole.map_or_else(|| "0B".into(), |(symbol, _, each)| format!("{}{symbol}B", bytes / each))
+}
+
+/// The rounding of a size that people read. Released output has both forms.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Rounding {
+    /// `999 B`, `1.23 GB` or `123 GB`, as in the output of commands.
+    ThreeDigits,
+    /// `0.5 kB` or `123.4 GB`, from kB to TB, as in alerts and the messages of orchestrators.
+    OneDecimal,
+}
+
+/// Formats a number of bytes for people, in powers of a thousand, as disks are sold.
+pub fn rounded_size(bytes: u64, rounding: Rounding) -> String {
+    const UNITS: [&str; 6] = ["kB", "MB", "GB", "TB", "PB", "EB"];
+    let (units, next_unit_from) = match rounding {
+        Rounding::ThreeDigits if bytes < 1000 => return format!("{bytes} B"),
+        Rounding::ThreeDigits => (&UNITS[..], 999.5),
+        Rounding::OneDecimal => (&UNITS[..4], 1000.0),
+    };
+
+    let mut value = bytes as f64 / 1000.0;
+    let mut unit = 0;
+    while value >= next_unit_from && unit + 1 < units.len() {
+        value /= 1000.0;
+        unit += 1;
+    }
+
+    let decimals: usize = match rounding {
+        Rounding::ThreeDigits if value < 9.995 => 2,
+        Rounding::ThreeDigits => usize::from(value < 99.95),
+        Rounding::OneDecimal => 1,
+    };
+    format!("{value:.decimals$} {}", units[unit])
 }
 
 /// Parses `true`, `yes`, `on` or `1`, and their opposites, in any letter case.

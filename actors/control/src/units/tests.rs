@@ -92,3 +92,17 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn sizes_are_rounded_in_two_forms() {
+    for (bytes, three_digits, one_decimal) in [
+        (500, "500 B", "0.5 kB"),
+        (999_600, "1.00 MB", "999.6 kB"),
+        (12_340_000, "12.3 MB", "12.3 MB"),
+        (123_400_000_000, "123 GB", "123.4 GB"),
+        (2_000_000_000_000_000, "2.00 PB", "2000.0 TB"),
+    ] {
+        assert_eq!(rounded_size(bytes, Rounding::ThreeDigits), three_digits);
+        assert_eq!(rounded_size(bytes, Rounding::OneDecimal), one_decimal);
+    }
+}
