@@ -3,5 +3,6 @@
 pub mod args;
 pub mod paths;
 pub mod patterns;
+pub(crate) mod period;
 pub mod since;
 pub mod value_parsers;

@@ -1,11 +1,10 @@
 //! The `--since` option, which takes a point in the past: a date, a date and time, or a duration ago.
 
-use std::time::Duration;
-
-use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
+use jiff::tz::TimeZone;
 use protocol::time::UnixMillis;
 
-use crate::{error::CliError, settings::units::duration};
+use super::period::Period;
+use crate::error::CliError;
 
 /// The time from which deletes are undone.
 #[derive(Debug, clap::Args)]
@@ -19,39 +18,29 @@ pub struct SinceArgs {
 
 /// The value of `--since`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Since {
-    /// A fixed time.
-    At(UnixMillis),
-    /// A duration before now.
-    Ago(Duration),
-}
+pub struct Since(Period);
 
 impl Since {
-    /// Parses the option. A time without an offset is in this machine's time zone.
+    /// Parses the option.
     pub fn parse(text: &str) -> Result<Self, String> {
-        Self::parse_in(text, TimeZone::try_system().unwrap_or(TimeZone::UTC)).ok_or_else(|| {
-            "write a date (2026-01-31), a date and time (\"2026-01-31 14:30\") or a duration ago (12h, 3d)".into()
-        })
+        Period::parse(text).map(Self)
     }
 
-    fn parse_in(text: &str, zone: TimeZone) -> Option<Self> {
-        let text = text.trim();
-        if let Ok(ago) = duration(text.strip_suffix(" ago").unwrap_or(text)) {
-            return Some(Self::Ago(ago));
-        }
-        let local = || zone.to_timestamp(text.parse::<DateTime>().ok()?).ok();
-        let time = text.parse::<Timestamp>().ok().or_else(local)?;
-        Some(Self::At(UnixMillis(u64::try_from(time.as_millisecond()).unwrap_or(0))))
-    }
-
-    /// The time that is meant. A time in the future is an error, because it would silently match nothing.
+    /// The time that is meant. A day means its start, and a time without an offset is in this machine's time zone.
+    ///
+    /// A time in the future is an error, because it would silently match nothing.
     pub fn resolve(self, now: UnixMillis) -> Result<UnixMillis, CliError> {
-        match self {
-            Self::Ago(ago) => Ok(UnixMillis(now.0.saturating_sub(u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)))),
-            Self::At(time) if time <= now => Ok(time),
-            Self::At(time) => Err(CliError::usage(format!("--since {time} is in the future; the time is now {now}"))
-                .hint("Give a time before the first delete that you want to undo.")),
+        self.resolve_in(now, &TimeZone::try_system().unwrap_or(TimeZone::UTC))
+    }
+
+    fn resolve_in(self, now: UnixMillis, zone: &TimeZone) -> Result<UnixMillis, CliError> {
+        let (time, _) =
+            self.0.bounds(now, zone).ok_or_else(|| CliError::usage("the time of --since is out of range"))?;
+        if time > now {
+            return Err(CliError::usage(format!("--since {time} is in the future; the time is now {now}"))
+                .hint("Give a time before the first delete that you want to undo."));
         }
+        Ok(time)
     }
 }
 
@@ -61,9 +50,10 @@ mod tests {
 
     #[test]
     fn dates_times_and_durations_are_parsed() {
-        let parse = |text| Since::parse_in(text, TimeZone::fixed(jiff::tz::offset(2)));
+        let zone = TimeZone::fixed(jiff::tz::offset(2));
         // This is 2026-01-01 00:00:00Z.
         let now = UnixMillis(1_767_225_600_000);
+        let resolve = |text: &str| Since::parse(text).expect(text).resolve_in(now, &zone);
         for (text, expected) in [
             ("2025-12-30", "2025-12-29 22:00:00Z"),
             ("2025-12-30 14:30", "2025-12-30 12:30:00Z"),
@@ -72,13 +62,23 @@ mod tests {
             ("2025-12-30T14:30-01:00", "2025-12-30 15:30:00Z"),
             ("36h", "2025-12-30 12:00:00Z"),
             ("3d ago", "2025-12-29 00:00:00Z"),
+            ("1h30m", "2025-12-31 22:30:00Z"),
+            ("1.5d", "2025-12-30 12:00:00Z"),
+            ("2 weeks ago", "2025-12-18 00:00:00Z"),
+            ("2025-12-30 14:30:05 UTC", "2025-12-30 14:30:05Z"),
+            ("yesterday", "2025-12-30 22:00:00Z"),
+            ("Yesterday 9:15", "2025-12-31 07:15:00Z"),
+            ("01:30", "2025-12-31 23:30:00Z"),
+            ("1960-01-01", "1970-01-01 00:00:00Z"),
             ("99999d", "1970-01-01 00:00:00Z"),
         ] {
-            assert_eq!(parse(text).unwrap().resolve(now).unwrap().to_string(), expected, "{text}");
+            assert_eq!(resolve(text).unwrap().to_string(), expected, "{text}");
         }
-        for text in ["", "3", "yesterday", "2025-02-30", "14:30", "-3d"] {
-            assert_eq!(parse(text), None, "{text}");
+        for text in ["", "3", "soon", "2025-02-30", "25:00", "-3d", "6M"] {
+            assert!(Since::parse(text).is_err(), "{text}");
         }
-        assert!(parse("2026-01-02").unwrap().resolve(now).unwrap_err().message.contains("future"));
+        for text in ["2026-01-02", "14:30"] {
+            assert!(resolve(text).unwrap_err().message.contains("future"), "{text}");
+        }
     }
 }
