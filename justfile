@@ -73,9 +73,6 @@ compare *ARGS:
 # Forget and prune beside restic, on one S3 server: `just compare-prune --s3 URL --bucket NAME`.
 compare-prune *ARGS: (compare "--prune 30 --tools nuthatch,restic" ARGS)
 
-# Requests and downloads of prunes beside an older program: `just upkeep OLDER --s3 URL --bucket NAME`.
-upkeep OLDER *ARGS: (compare "--upkeep" OLDER ARGS)
-
 # Round trips and small files, with the storage 30 ms away: `just distant --s3 URL --bucket NAME`.
 distant *ARGS: (compare "--distant --delay-ms 30" ARGS)
 

@@ -24,7 +24,6 @@ mod remote;
 mod report;
 mod round;
 mod tree;
-mod upkeep;
 
 use std::{
     fs,
@@ -108,9 +107,6 @@ struct Arguments {
     /// With --copy, measure the leader's time and memory for so many tiny objects, and for a tenth of them.
     #[arg(long, value_name = "COUNT", requires = "copy", conflicts_with_all = ["scale", "orchestrators"], value_parser = clap::value_parser!(u64).range(10..))]
     objects: Option<u64>,
-    /// Count the requests and downloads of prunes and marks instead, beside this older Nuthatch program. It needs --s3.
-    #[arg(long, value_name = "FILE", requires = "s3", conflicts_with_all = ["prune", "parts", "tools", "distant", "idle", "copy", "orchestrators"])]
-    upkeep: Option<PathBuf>,
     /// Print one JSON object.
     #[arg(long)]
     json: bool,
@@ -119,7 +115,7 @@ struct Arguments {
 impl Arguments {
     /// Whether the benchmark runs no other backup program, and makes its own files.
     fn is_solo(&self) -> bool {
-        self.distant || self.copy || self.idle.is_some() || self.upkeep.is_some()
+        self.distant || self.copy || self.idle.is_some()
     }
 }
 
@@ -196,7 +192,6 @@ fn compare(arguments: &Arguments) -> Result<(), BenchError> {
             Arguments { idle: Some(seconds), .. } => idle::run(round, seconds),
             Arguments { objects: Some(objects), .. } => copy::many_objects(round, objects),
             Arguments { copy: true, .. } => copy::beside_rclone(round),
-            Arguments { upkeep: Some(ref older), .. } => upkeep::run(round, older),
             _ => distant::run(round),
         })?;
         let object = json!({ "versions": versions, "load_at_start": load, "targets": targets });

@@ -18,7 +18,8 @@ use std::{
     path::Path,
 };
 
-pub use self::{draws::Draws, edit::edit};
+use self::draws::Draws;
+pub use self::edit::edit;
 
 const MIB: usize = 1 << 20;
 /// Files of a tree at scale 1.
