@@ -4,6 +4,7 @@
 //! but never remove one. A reported failure ends with the next snapshot that shows recovery.
 
 mod causes;
+mod from_ledger;
 pub mod issues;
 mod observed;
 mod reported;
@@ -14,10 +15,11 @@ mod tests;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use protocol::{
+    failure::Failure,
     ids::{ClientId, Hash, SnapshotId},
     limits,
     record::Silence,
-    replicated::{Cause, ClientReport, Enrollment, ForgottenBy, HealthIssue, IssueKind, Severity},
+    replicated::{Cause, ClientReport, Enrollment, HealthIssue, IssueKind, Severity},
     system::System,
     time::UnixMillis,
     wire::{Health, RunningBackup},
@@ -35,11 +37,6 @@ use crate::{
     retention::{self, Holds},
     units::duration_text,
 };
-
-/// The time after which a missing recovery kit needs attention.
-const KIT_SECS: u64 = 24 * 3600;
-/// The time for which admins are warned that an owner has forgotten snapshots.
-const OWNER_ALERT_SECS: u64 = 24 * 3600;
 
 /// An agent repeats an unchanged report at this interval, as a heartbeat and in case orchestrators have lost it.
 pub const REPORT_INTERVAL: Duration = Duration::from_secs(6 * 3600);
@@ -104,104 +101,93 @@ impl Judge {
         }
         let selection = Selection::of(records, enrollment);
         let terms = self.terms(selection.as_ref().ok());
-        let reported = ledger.reported(client);
-        let protection = ledger.protection(client);
-        let is_at_work = ledger.leases(client).next().is_some();
-        let case = Case {
-            name: records.client_name(enrollment),
-            enrollment,
-            terms: &terms,
-            protection,
-            report: reported.map(|reported| &reported.report),
-            reported_at: reported.map(|it| ledger.corrected(it.at)),
-            by_policy: reported.and_then(|it| overtaken(ledger, client, it.newest?)),
-            has_recovered: reported.is_some_and(|it| {
-                ledger.snapshot_newest(client).map(|newest| newest.id) != it.newest && !is_of_policy(&it.report)
-            }),
-            failing: reported.and_then(|it| it.failing).map(|since| ledger.corrected(since)),
-            joined: ledger.corrected(enrollment.at),
-            is_at_work,
-            running: self.observed.running.get(client).copied().filter(|_| is_at_work),
-            now,
-        };
-        let mut issues: Vec<HealthIssue> =
-            [case.late().or_else(|| case.unscheduled()), case.damaged(), case.outdated(), case.manual()]
-                .into_iter()
-                .flatten()
-                .collect();
+        let case = self.case(records, ledger, enrollment, &terms, now);
+
+        let mut issues = Vec::new();
+        issues.extend(case.late().or_else(|| case.unscheduled()));
+        issues.extend(case.damaged());
+        issues.extend(case.outdated());
+        issues.extend(case.manual());
         issues.extend(case.reported());
         if retention::wants_holds(&terms.values) {
             issues.extend(case.held(&Holds::of((records, ledger), client)));
         }
-        if !ledger.custody(client).is_some_and(|custody| custody.kit_kept || custody.escrow.is_some()) {
-            let severity = if case.joined.plus_secs(KIT_SECS) < now { Severity::Warning } else { Severity::Info };
-            let text = "The client has no recovery kit. If the machine is lost, nobody can decrypt its backups.";
-            issues.push(case.health_issue(
-                IssueKind::NoKit,
-                severity,
-                text,
-                "On the machine, run `nuthatch key export`, then `nuthatch key check`.",
-            ));
-        }
-        if !ledger.machines(client).is_empty() {
-            let text = "Several machines are using this client's keys, so their snapshots are mixed.";
-            issues.push(case.health_issue(
-                IssueKind::Cloned,
-                Severity::Warning,
-                text,
-                "Run `nuthatch separate` on one of them.",
-            ));
-        }
-        if let Some(text) = quota::exceeded(ledger, enrollment, terms.values.quota, terms.values.domain_quota) {
-            let text = format!("{text} New backups are refused.");
-            issues.push(case.health_issue(IssueKind::Quota, Severity::Critical, &text, quota::ADVICE));
-        }
-        let by_owner = ledger.forgotten(client).filter(|it| it.by == ForgottenBy::Owner && it.purged.is_none());
-        let recent = by_owner.filter(|it| ledger.corrected(it.at).plus_secs(OWNER_ALERT_SECS) > now).count();
-        if recent > 0 {
-            let text = format!(
-                "The machine's owner has forgotten {recent} of its snapshots. They can be undeleted for seven days."
-            );
-            let advice =
-                "`nuthatch snapshot retention CLIENT` lists them; `nuthatch snapshot undelete` brings one back.";
-            issues.push(case.health_issue(IssueKind::Forgotten, Severity::Warning, &text, advice));
-        }
-        let storage = selection.as_ref().map_err(Clone::clone).and_then(|selection| selection.storage(records));
-        let blocked =
-            storage.as_ref().ok().and_then(|it| case.blocked(it, self.observed.storages.get(&it.repository).copied()));
-        if let Some(blocked) = blocked {
-            issues.retain(|issue| issue.kind != blocked.kind);
-            issues.push(blocked);
-        }
-        if let Err(failure) = storage {
-            issues.retain(|issue| issue.kind != IssueKind::Policy);
-            let advice =
-                "If this persists, find a working revision with `nuthatch policy history` and roll back to it.";
-            issues.push(case.health_issue(
-                IssueKind::Policy,
-                Severity::Critical,
-                &format!("The client cannot back up: {failure}."),
-                advice,
-            ));
+        issues.extend(case.without_kit(ledger));
+        issues.extend(case.cloned(ledger));
+        issues.extend(case.over_quota(ledger));
+        issues.extend(case.forgotten_by_owner(ledger));
+        if let Some(obstacle) = self.obstacle(&case, records, &selection) {
+            // It replaces what the client has reported of the same kind.
+            issues.retain(|issue| issue.kind != obstacle.kind);
+            issues.push(obstacle);
         }
         let silence = records.silence(client, now);
         issues.extend(silence.map(|silence| case.silenced(silence)));
         issues.sort_by_key(|issue| (std::cmp::Reverse(issue.severity), issue.kind.clone()));
+
+        let report = case.report.map(|report| ClientReport { answers: Vec::new(), ..report.clone() });
         let health = Health {
             tags: selection.map_or_else(|_| enrollment.tags.clone(), |selection| selection.member.tags),
-            newest: protection.newest,
-            is_present: protection.is_present,
-            lacking: protection.lacking,
+            newest: case.protection.newest,
+            is_present: case.protection.is_present,
+            lacking: case.protection.lacking,
             overdue_secs: terms.overdue.map(|overdue| overdue.as_secs()),
             issues,
-            report: reported
-                .map(|it| (ledger.corrected(it.at), ClientReport { answers: Vec::new(), ..it.report.clone() })),
+            report: case.reported_at.zip(report),
             more: Default::default(),
         };
         let locations = &self.observed.copies;
         let copied = (!locations.is_empty())
             .then(|| copies::newest_copied(locations, ledger, client).map(|it| ledger.corrected(it.taken_at())));
-        Some((health.with_silence(silence).with_running(case.running).with_newest_copied(copied), terms))
+        let health = health.with_silence(silence).with_running(case.running).with_newest_copied(copied);
+        Some((health, terms))
+    }
+
+    /// Gathers the inputs of a client's health checks.
+    fn case<'a>(
+        &self,
+        records: &'a RecordSet,
+        ledger: &'a Ledger,
+        enrollment: &'a Enrollment,
+        terms: &'a Terms,
+        now: UnixMillis,
+    ) -> Case<'a> {
+        let client = &enrollment.client;
+        let reported = ledger.reported(client);
+        let is_at_work = ledger.leases(client).next().is_some();
+        let has_recovered = reported.is_some_and(|reported| {
+            let has_later_snapshot = ledger.snapshot_newest(client).map(|newest| newest.id) != reported.newest;
+            has_later_snapshot && !is_of_policy(&reported.report)
+        });
+        Case {
+            name: records.client_name(enrollment),
+            enrollment,
+            terms,
+            protection: ledger.protection(client),
+            report: reported.map(|reported| &reported.report),
+            reported_at: reported.map(|it| ledger.corrected(it.at)),
+            by_policy: reported.and_then(|it| overtaken(ledger, client, it.newest?)),
+            has_recovered,
+            failing: reported.and_then(|it| it.failing).map(|since| ledger.corrected(since)),
+            joined: ledger.corrected(enrollment.at),
+            is_at_work,
+            running: self.observed.running.get(client).copied().filter(|_| is_at_work),
+            now,
+        }
+    }
+
+    /// The issue that prevents all backups of a client: its policy yields no storage, or that storage is blocked.
+    fn obstacle(
+        &self,
+        case: &Case<'_>,
+        records: &RecordSet,
+        selection: &Result<Selection<'_>, Failure>,
+    ) -> Option<HealthIssue> {
+        let storage = selection.as_ref().map_err(Clone::clone).and_then(|selection| selection.storage(records));
+        match storage {
+            Ok(storage) => case.blocked(storage, self.observed.storages.get(&storage.repository).copied()),
+            Err(failure) => Some(case.unusable_policy(&failure)),
+        }
     }
 
     fn terms(&mut self, selection: Option<&Selection<'_>>) -> Arc<Terms> {
@@ -275,6 +261,12 @@ impl Case<'_> {
             }
             Some(_) => "Start the agent on the machine with `nuthatch node service install`.",
         }
+    }
+
+    fn unusable_policy(&self, failure: &Failure) -> HealthIssue {
+        let text = format!("The client cannot back up: {failure}.");
+        let advice = "If this persists, find a working revision with `nuthatch policy history` and roll back to it.";
+        self.health_issue(IssueKind::Policy, Severity::Critical, &text, advice)
     }
 
     fn late(&self) -> Option<HealthIssue> {

@@ -73,12 +73,25 @@ pub struct Written {
     whole: (usize, u64),
     /// The size in bytes up to which every backup is a full one.
     small: u64,
-    /// The time of the last check of all volumes, and the number of such checks.
-    seen: (Duration, usize),
+    checks: Checks,
     /// The name of the head.
     pub head: ObjectName,
     /// The bytes that the last backup wrote.
     pub bytes: u64,
+}
+
+/// The checks that all volumes of a chain still exist.
+#[derive(Clone, Copy)]
+struct Checks {
+    /// The monotonic time of the last one, or else of the full backup.
+    last: Duration,
+    count: usize,
+}
+
+impl Checks {
+    fn none(now: Duration) -> Self {
+        Self { last: now, count: 0 }
+    }
 }
 
 /// A backup that was not written.
@@ -123,7 +136,7 @@ impl Written {
     /// Whether the next backup must be a full one.
     fn ends(&self, now: Duration) -> bool {
         let (volumes, whole) = self.whole;
-        let all: u64 = self.volumes.iter().map(|(_, len)| len).sum();
+        let all = total_len(&self.volumes);
         let chain = Series {
             age: now.saturating_sub(self.began),
             whole,
@@ -156,6 +169,25 @@ impl Written {
         self.storage == storage && self.keyset == content.head.keyset.hash() && self.secrets.iter().all(counts)
     }
 
+    /// Whether the storage still has this chain. It checks the newest volume, and all volumes if that is due.
+    async fn is_intact(
+        &self,
+        env: &Env,
+        store: &dyn ObjectStore,
+        now: Duration,
+        checks: &mut Checks,
+    ) -> Result<bool, Failed> {
+        // A rolled-back storage lacks the newest volume.
+        let Some((name, len)) = self.volumes.last() else { return Ok(false) };
+        let has_newest = has(env, store, VOLUMES, name, *len).await.ok_or_else(|| NO_ANSWER.to_owned())?;
+        let is_check_due = now.saturating_sub(checks.last) >= CHECK_INTERVAL;
+        if !has_newest || !is_check_due {
+            return Ok(has_newest);
+        }
+        *checks = Checks { last: now, count: checks.count + 1 };
+        Ok(self.is_there(env, store).await)
+    }
+
     /// Whether the storage, which may have been rolled back or damaged, still has all volumes. A volume that cannot be
     /// checked counts as missing.
     async fn is_there(&self, env: &Env, store: &dyn ObjectStore) -> bool {
@@ -168,7 +200,7 @@ impl Written {
             }
         }
         // Each check also reads and hashes one volume, in rotation.
-        let Some((name, len)) = self.volumes.get(self.seen.1 % self.volumes.len().max(1)) else { return false };
+        let Some((name, len)) = self.volumes.get(self.checks.count % self.volumes.len().max(1)) else { return false };
         let path = format!("{VOLUMES}/{name}");
         let len = usize::try_from(*len).unwrap_or(usize::MAX);
         for _ in 0..CHECK_ATTEMPTS_MAX {
@@ -203,53 +235,40 @@ pub async fn write(
 ) -> Result<Written, Failed> {
     let storage = content.records.winner(&Subject::Storage(*storage)).map(|record| *record.hash());
     let now = env.clock.monotonic();
-    let mut seen = before.map_or((now, 0), |before| before.seen);
-    let mut going_on =
+    let mut checks = before.map_or(Checks::none(now), |before| before.checks);
+    let mut base =
         before.filter(|before| before.ledger.is_some() && !before.ends(now) && before.fits(content, storage));
-    if let Some(before) = going_on {
-        // A rolled-back storage lacks the newest volume.
-        let mut is_there = match before.volumes.last() {
-            Some((name, len)) => has(env, store, VOLUMES, name, *len).await.ok_or_else(|| NO_ANSWER.to_owned())?,
-            None => false,
-        };
-        if is_there && now.saturating_sub(seen.0) >= CHECK_INTERVAL {
-            seen = (now, seen.1 + 1);
-            is_there = before.is_there(env, store).await;
-        }
-        going_on = is_there.then_some(before);
+    if let Some(chain) = base {
+        let is_intact = chain.is_intact(env, store, now, &mut checks).await?;
+        base = is_intact.then_some(chain);
     }
-    if going_on.is_some() {
+    if base.is_some() {
         probe::sometimes("a backup of the ledger writes what has changed");
     }
-    let mut volumes = going_on.map(|before| before.volumes.clone()).unwrap_or_default();
+
+    let mut volumes = base.map(|before| before.volumes.clone()).unwrap_or_default();
     let known = volumes.len();
-    if let Err(why) = put_changes(env, store, content, going_on, &mut volumes).await {
-        // Delete the new volumes: no head references them, so cleanup would never find them.
-        let in_vain = volumes.split_off(known);
-        let bytes = in_vain.iter().map(|(_, len)| len).sum();
-        let removed = in_vain.into_iter().map(|(name, _)| async move {
-            let _ = store.delete(&format!("{VOLUMES}/{name}")).await;
-        });
-        let _ = tokio::time::timeout(TIMEOUT, futures_util::future::join_all(removed)).await;
-        return Err(Failed { why, bytes });
+    if let Err(why) = put_changes(env, store, content, base, &mut volumes).await {
+        // No head references the new volumes, so cleanup would never find them.
+        delete_volumes(store, &volumes[known..]).await;
+        return Err(Failed { why, bytes: total_len(&volumes[known..]) });
     }
+    let new_volumes = &volumes[known..];
+    let bytes = total_len(new_volumes);
+
     let head = Head { volumes: volumes.iter().map(|(name, _)| *name).collect(), ..content.head.clone() };
-    // Keep the volumes if this fails, because the head may have been stored anyway.
     let sealed = Bytes::from(head.seal(&content.author));
-    let bytes = volumes.iter().skip(known).map(|(_, len)| len).sum();
+    // Keep the volumes if this fails, because the head may have been stored anyway.
     let head = put(env, store, HEADS, &head, &sealed).await.map_err(|why| Failed { why, bytes })?;
-    // Verify that the objects exist: a storage may acknowledge an upload and lose it.
-    let mut is_kept = has(env, store, HEADS, &head, sealed.len() as u64).await == Some(true);
-    for (name, len) in volumes.iter().skip(known) {
-        is_kept = is_kept && has(env, store, VOLUMES, name, *len).await == Some(true);
-    }
-    if !is_kept {
+
+    if !has_backup(env, store, &head, sealed.len() as u64, new_volumes).await {
         let why = "it accepted a ledger backup, but parts of it could not be found afterwards: the storage loses \
                    objects, or was too busy to respond";
         return Err(Failed { why: why.to_owned().into(), bytes });
     }
+
     // The secrets in earlier volumes remain part of the backup.
-    let mut secrets = going_on.map(|before| before.secrets.clone()).unwrap_or_default();
+    let mut secrets = base.map(|before| before.secrets.clone()).unwrap_or_default();
     secrets.extend(content.secrets.iter().map(|(id, secret)| (*id, secret.hash(id))));
     Ok(Written {
         ledger: Some(content.ledger.clone()),
@@ -257,14 +276,49 @@ pub async fn write(
         keyset: content.head.keyset.hash(),
         records: lasting(&content.records).map(|record| *record.hash()).collect(),
         secrets,
-        began: going_on.map_or(now, |before| before.began),
-        whole: going_on.map_or((volumes.len(), bytes), |before| before.whole),
-        small: going_on.map_or_else(small, |before| before.small),
+        began: base.map_or(now, |before| before.began),
+        whole: base.map_or((volumes.len(), bytes), |before| before.whole),
+        small: base.map_or_else(small, |before| before.small),
         volumes,
-        seen: if going_on.is_some() { seen } else { (now, 0) },
+        checks: if base.is_some() { checks } else { Checks::none(now) },
         head,
         bytes,
     })
+}
+
+fn total_len(volumes: &[(ObjectName, u64)]) -> u64 {
+    volumes.iter().map(|(_, len)| len).sum()
+}
+
+/// Tries to delete the volumes of a backup that has failed.
+async fn delete_volumes(store: &dyn ObjectStore, volumes: &[(ObjectName, u64)]) {
+    let mut deletions = Vec::new();
+    for (name, _) in volumes {
+        let path = format!("{VOLUMES}/{name}");
+        deletions.push(async move {
+            let _ = store.delete(&path).await;
+        });
+    }
+    let _ = tokio::time::timeout(TIMEOUT, futures_util::future::join_all(deletions)).await;
+}
+
+/// Whether a backup's head and new volumes exist. A storage may acknowledge an upload and lose it.
+async fn has_backup(
+    env: &Env,
+    store: &dyn ObjectStore,
+    head: &ObjectName,
+    head_len: u64,
+    volumes: &[(ObjectName, u64)],
+) -> bool {
+    if has(env, store, HEADS, head, head_len).await != Some(true) {
+        return false;
+    }
+    for (name, len) in volumes {
+        if has(env, store, VOLUMES, name, *len).await != Some(true) {
+            return false;
+        }
+    }
+    true
 }
 
 fn small() -> u64 {

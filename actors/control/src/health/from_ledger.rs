@@ -1,0 +1,54 @@
+//! The health checks of a client's keys and stored data, which the ledger answers without a report from the client.
+
+use protocol::replicated::{ForgottenBy, HealthIssue, IssueKind, Severity};
+
+use super::Case;
+use crate::{Ledger, quota};
+
+/// The time after which a missing recovery kit needs attention.
+const KIT_SECS: u64 = 24 * 3600;
+/// The time for which admins are warned that an owner has forgotten snapshots.
+const OWNER_ALERT_SECS: u64 = 24 * 3600;
+
+impl Case<'_> {
+    pub(super) fn without_kit(&self, ledger: &Ledger) -> Option<HealthIssue> {
+        let custody = ledger.custody(&self.enrollment.client);
+        if custody.is_some_and(|custody| custody.kit_kept || custody.escrow.is_some()) {
+            return None;
+        }
+        let severity = if self.joined.plus_secs(KIT_SECS) < self.now { Severity::Warning } else { Severity::Info };
+        let text = "The client has no recovery kit. If the machine is lost, nobody can decrypt its backups.";
+        let advice = "On the machine, run `nuthatch key export`, then `nuthatch key check`.";
+        Some(self.health_issue(IssueKind::NoKit, severity, text, advice))
+    }
+
+    pub(super) fn cloned(&self, ledger: &Ledger) -> Option<HealthIssue> {
+        if ledger.machines(&self.enrollment.client).is_empty() {
+            return None;
+        }
+        let text = "Several machines are using this client's keys, so their snapshots are mixed.";
+        let advice = "Run `nuthatch separate` on one of them.";
+        Some(self.health_issue(IssueKind::Copied, Severity::Warning, text, advice))
+    }
+
+    pub(super) fn over_quota(&self, ledger: &Ledger) -> Option<HealthIssue> {
+        let values = &self.terms.values;
+        let exceeded = quota::exceeded(ledger, self.enrollment, values.quota, values.domain_quota)?;
+        let text = format!("{exceeded} New backups are refused.");
+        Some(self.health_issue(IssueKind::Quota, Severity::Critical, &text, quota::ADVICE))
+    }
+
+    pub(super) fn forgotten_by_owner(&self, ledger: &Ledger) -> Option<HealthIssue> {
+        let forgotten = ledger.forgotten(&self.enrollment.client);
+        let by_owner = forgotten.filter(|it| it.by == ForgottenBy::Owner && it.purged.is_none());
+        let recent = by_owner.filter(|it| ledger.corrected(it.at).plus_secs(OWNER_ALERT_SECS) > self.now).count();
+        if recent == 0 {
+            return None;
+        }
+        let text = format!(
+            "The machine's owner has forgotten {recent} of its snapshots. They can be undeleted for seven days."
+        );
+        let advice = "`nuthatch snapshot retention CLIENT` lists them; `nuthatch snapshot undelete` brings one back.";
+        Some(self.health_issue(IssueKind::Forgotten, Severity::Warning, &text, advice))
+    }
+}
