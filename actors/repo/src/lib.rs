@@ -29,6 +29,7 @@ mod progress;
 mod region;
 mod restore;
 mod spelling;
+mod sqlite_names;
 mod verify;
 pub mod view;
 

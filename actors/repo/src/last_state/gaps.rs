@@ -18,14 +18,11 @@ use super::{
     lookup::{Found, Lookup, omissions},
     losses, sources,
 };
-use crate::{error::RepoError, paths, region::Region, view::snapshot::Snapshot};
-
-/// The suffixes of the files that belong to a SQLite database, and that corrupt another version of it.
-const JOURNALS: [&str; 3] = ["-wal", "-journal", "-shm"];
+use crate::{error::RepoError, paths, region::Region, sqlite_names, view::snapshot::Snapshot};
 
 /// The paths that the journals of a database would have.
 pub fn journals(database: &Path) -> [PathBuf; 3] {
-    JOURNALS.map(|suffix| {
+    sqlite_names::ALL.map(|suffix| {
         let mut name = database.file_name().unwrap_or_default().to_os_string();
         name.push(suffix);
         database.with_file_name(name)
@@ -116,14 +113,14 @@ impl Gaps {
     /// Adds a path that has no entry. A database and its journals are a gap together or not at all.
     async fn add_absent(&mut self, lookup: &mut Lookup<'_>, path: PathBuf) -> Result<(), RepoError> {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let stem = JOURNALS.iter().find_map(|suffix| name.strip_suffix(suffix));
+        let stem = sqlite_names::ALL.iter().find_map(|suffix| name.strip_suffix(suffix));
         let database = stem.map_or_else(|| path.clone(), |stem| path.with_file_name(stem));
         if lookup.find(&database).await?.is_file() {
             return Ok(());
         }
         for journal in journals(&database) {
             // A stored `diary-journal` may be a document, but a WAL is useless without its database.
-            let is_useless = !journal.to_string_lossy().ends_with("-journal");
+            let is_useless = !journal.to_string_lossy().ends_with(sqlite_names::ROLLBACK_JOURNAL);
             let found = lookup.find(&journal).await?;
             if matches!(found, Found::Absent { .. }) || found.is_file() && is_useless {
                 self.absent.push(journal);

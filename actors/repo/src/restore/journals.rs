@@ -18,10 +18,10 @@ use super::{RestoreJob, RestoreOutcome, compare, destination::Destination, steps
 use crate::{
     context::Context,
     progress::Progress,
+    sqlite_names::{JOURNALS, WAL},
     view::{View, snapshot::Snapshot},
 };
 
-const SUFFIXES: [&str; 2] = ["-wal", "-journal"];
 const DATABASE_MAGIC: &[u8] = b"SQLite format 3\0";
 /// The starts of a WAL in both byte orders, and of a rollback journal. Encrypted databases have them too.
 const JOURNAL_MAGICS: [&[u8]; 3] = [b"\x37\x7f\x06\x82", b"\x37\x7f\x06\x83", b"\xd9\xd5\x05\xf9\x20\xa1\x63\xd7"];
@@ -137,7 +137,7 @@ fn list(file: &Destination) -> BTreeMap<PathBuf, Vec<PathBuf>> {
 /// The path of the database, if `journal` has the name of a journal.
 pub fn database_of(journal: &Path) -> Option<PathBuf> {
     let name = journal.file_name()?.as_bytes();
-    let database = SUFFIXES.iter().find_map(|suffix| name.strip_suffix(suffix.as_bytes()))?;
+    let database = JOURNALS.iter().find_map(|suffix| name.strip_suffix(suffix.as_bytes()))?;
     (!database.is_empty()).then(|| journal.with_file_name(OsStr::from_bytes(database)))
 }
 
@@ -164,7 +164,7 @@ pub fn is_database(file: &Destination) -> bool {
         has_journal_magic(&beside(file, path.into()))
     };
     starts_with(file, DATABASE_MAGIC)
-        || file.stat().is_ok_and(|found| found.is_some()) && SUFFIXES.iter().any(has_journal)
+        || file.stat().is_ok_and(|found| found.is_some()) && JOURNALS.iter().any(has_journal)
 }
 
 fn has_journal_magic(file: &Destination) -> bool {
@@ -186,7 +186,7 @@ fn is_active(journal: &Destination, found: &Metadata, database: &Destination) ->
 /// Warns if the snapshot has a WAL with transactions beside the single file that is restored.
 pub async fn warn_of_omitted_wal(view: &View, snapshot: &Snapshot, file: &Path, progress: &Progress) {
     let mut wal = file.to_path_buf().into_os_string();
-    wal.push("-wal");
+    wal.push(WAL);
     let wal = PathBuf::from(wal);
     let stored = view.lookup(snapshot, &wal).await;
     if stored.is_ok_and(|entry| matches!(entry.what, What::File { len, .. } if len > WAL_HEADER_BYTES)) {

@@ -19,12 +19,10 @@ use super::{
     read_file::{Change, Open},
     sqlite::{Role, is_same_version},
 };
-use crate::paths;
-
-const WAL: &[u8] = b"-wal";
-const ROLLBACK_JOURNAL: &[u8] = b"-journal";
-const WAL_INDEX: &[u8] = b"-shm";
-const SUFFIXES: [&[u8]; 2] = [ROLLBACK_JOURNAL, WAL];
+use crate::{
+    paths,
+    sqlite_names::{JOURNALS, ROLLBACK_JOURNAL, WAL, WAL_INDEX},
+};
 
 /// The length of a WAL's header. That of a rollback journal is shorter.
 const HEADER_BYTES: usize = 32;
@@ -80,24 +78,24 @@ pub(super) struct Pinned {
     pub is_left_out: bool,
 }
 
-fn with_suffix(name: &Blob, suffix: &[u8]) -> Blob {
-    Blob([&name.0[..], suffix].concat())
+fn with_suffix(name: &Blob, suffix: &str) -> Blob {
+    Blob([&name.0[..], suffix.as_bytes()].concat())
 }
 
-fn has_suffix(name: &[u8], suffix: &[u8]) -> bool {
-    name.len().checked_sub(suffix.len()).is_some_and(|at| name[at..].eq_ignore_ascii_case(suffix))
+fn has_suffix(name: &[u8], suffix: &str) -> bool {
+    name.len().checked_sub(suffix.len()).is_some_and(|at| name[at..].eq_ignore_ascii_case(suffix.as_bytes()))
 }
 
 /// Whether a name ends as that of a journal does, in any case.
 pub(super) fn is_journal_name(name: &[u8]) -> bool {
-    SUFFIXES.iter().any(|suffix| has_suffix(name, suffix))
+    JOURNALS.iter().any(|suffix| has_suffix(name, suffix))
 }
 
 impl Scanner {
     /// Whether the listing of the current directory has a journal for this name.
     pub(super) fn lists_journal(&self, name: &Blob) -> bool {
         let Some(frame) = self.stack.last() else { return false };
-        SUFFIXES.iter().any(|suffix| {
+        JOURNALS.map(str::as_bytes).iter().any(|suffix| {
             frame.waiting.lists(&name.0, suffix)
                 || self.system.ignores_case() && frame.waiting.spelling_of(&name.0, suffix).is_some()
         })
@@ -111,8 +109,10 @@ impl Scanner {
 
     /// Whether a name is the `-shm` file of a database. SQLite rebuilds that from the WAL, so its content is irrelevant.
     pub(super) fn is_wal_index(&self, name: &Blob) -> bool {
-        let Some((frame, stem)) = self.stack.last().zip(name.0.strip_suffix(WAL_INDEX)) else { return false };
-        frame.waiting.lists(stem, b"") && frame.journals.contains_key(&Blob([stem, WAL].concat()))
+        let Some((frame, stem)) = self.stack.last().zip(name.0.strip_suffix(WAL_INDEX.as_bytes())) else {
+            return false;
+        };
+        frame.waiting.lists(stem, b"") && frame.journals.contains_key(&Blob([stem, WAL.as_bytes()].concat()))
     }
 
     /// The current header of a database's WAL, if it has a valid one that the backup selects.
@@ -127,7 +127,7 @@ impl Scanner {
     /// database is reused from the parent, an idle journal is not copied, because it will probably be reused too.
     pub(super) fn pin_journals(&mut self, database: &Path, database_name: &Blob, is_reused: bool) -> Pinned {
         let mut pinned = Pinned::default();
-        for name in SUFFIXES.map(|suffix| self.journal_name(database_name, suffix)) {
+        for name in JOURNALS.map(|suffix| self.journal_name(database_name, suffix)) {
             if name < *database_name {
                 // The walk has passed it.
                 pinned.is_incomplete |= self.has_content(&name);
@@ -250,16 +250,16 @@ impl Scanner {
     }
 
     /// The name of a journal. SQLite spells it as the program spelled the database, which may be in another case.
-    fn journal_name(&self, database: &Blob, suffix: &[u8]) -> Blob {
+    fn journal_name(&self, database: &Blob, suffix: &str) -> Blob {
         let name = with_suffix(database, suffix);
         let frame = self.stack.last().filter(|frame| self.system.ignores_case() && !frame.waiting.lists(&name.0, b""));
-        frame.and_then(|frame| frame.waiting.spelling_of(&database.0, suffix)).cloned().unwrap_or(name)
+        frame.and_then(|frame| frame.waiting.spelling_of(&database.0, suffix.as_bytes())).cloned().unwrap_or(name)
     }
 
     /// Warns of each journal of a database that has content and that the backup leaves out.
     pub(super) fn warn_of_excluded_journals(&self, database: &Path, name: &Blob) {
         let Some((frame, here)) = self.stack.last().zip(self.here().ok()) else { return };
-        for name in SUFFIXES.map(|suffix| self.journal_name(name, suffix)) {
+        for name in JOURNALS.map(|suffix| self.journal_name(name, suffix)) {
             let is_left_out = !frame.journals.contains_key(&name)
                 && (self.is_journal_excluded(&*here, &name)
                     || self.cached_len(&name).is_some_and(|len| self.is_journal_too_large(&name, len)))
