@@ -60,7 +60,9 @@ pub use progress::{Access, Progress, Tally};
 pub use region::Region;
 pub use restore::{
     ACCOUNTS, CloudOnlyItems, DataDirGuard, DeletionOutcome, DeletionPlan, Left, Listing, Overwrite, RestoreAction,
-    RestoreJob, RestoreOptions, RestoreOutcome, Selection, StaleJournal, plan_deletion, restore,
+    RestoreJob, RestoreOptions, RestoreOutcome, Selection, StaleJournal,
+    hard_links::{Links as HardLinks, Relation as LinkRelation},
+    plan_deletion, restore,
 };
 pub use spelling::{on_disk_spelling, starts_with_ignoring_case};
 pub use tokio_util::sync::CancellationToken;

@@ -21,6 +21,7 @@ pub mod os;
 pub mod passphrase;
 mod process_group;
 pub mod proxy;
+mod retry;
 mod secrets;
 pub mod shadow_copy;
 pub mod text;

@@ -7,13 +7,12 @@ use protocol::path::PathBuf;
 use semver::Version;
 
 use super::{
-    exclusions, spelling, systems,
+    exclusions,
+    rollout::Rollout,
+    spelling, systems,
     values::{self as parse, Bandwidth, Battery, FileErrors, FsSnapshot, Overdue},
 };
-use crate::{
-    schedule::{self, Schedule, Window},
-    upgrade::Rollout,
-};
+use crate::schedule::{self, Schedule, Window};
 
 /// The layers in which a field may be set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

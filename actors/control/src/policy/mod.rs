@@ -10,6 +10,7 @@ mod exclusions;
 mod fields;
 mod resolved;
 mod review;
+mod rollout;
 mod spelling;
 mod systems;
 #[cfg(test)]
@@ -34,6 +35,7 @@ pub use self::{
     fields::{FIELDS, Field, Scope, Values},
     resolved::{Item, Layers, Origin, Resolved, Unheeded},
     review::{Requirement, abbreviate, normalize, normalize_path, requirements, warnings},
+    rollout::Rollout,
     systems::{shown_value, windows_pattern},
     values::{Bandwidth, Battery, FileErrors, FsSnapshot, Overdue, action, percent},
 };

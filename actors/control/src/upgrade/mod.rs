@@ -18,7 +18,7 @@ use protocol::{
 use semver::Version;
 use serde::{Deserialize, Serialize};
 
-use crate::policy::{Values, percent};
+use crate::policy::Values;
 
 /// The longest pause between two attempts.
 const PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -27,32 +27,6 @@ const PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
 const UNDO_SECS: u64 = 30 * 24 * 3600;
 /// The number of consecutive starts without a clean shutdown after which a new program is rolled back.
 pub const STARTS_MAX: u8 = 3;
-
-/// A target version for a percentage of the machines.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Rollout {
-    /// The target version.
-    pub version: Version,
-    percent: u8,
-}
-
-impl Rollout {
-    /// `1.2.0 10%`, `1.2.0` for all, or `none`.
-    pub fn parse(text: &str) -> Result<Option<Self>, String> {
-        let (version, share) = text.split_once(' ').unwrap_or((text, "100%"));
-        match version.parse() {
-            Ok(version) => Ok(Some(Self { version, percent: percent(share)? })),
-            Err(_) if text == "none" => Ok(None),
-            Err(_) => Err("write a version like 1.2.0, a version and a percentage like 1.2.0 10%, or none".into()),
-        }
-    }
-
-    /// Whether the rollout selects a machine. Machines are selected in the same order for every version and percentage.
-    pub fn includes(&self, client: &ClientId) -> bool {
-        let [low, high, ..] = Hash::of(&client.0).0;
-        u16::from_le_bytes([low, high]) % 100 < u16::from(self.percent)
-    }
-}
 
 impl Values {
     /// The version that a machine is to have.

@@ -1,4 +1,5 @@
 use super::*;
+use crate::policy::Rollout;
 
 const HOUR: u64 = 3600;
 const RETRY: Duration = Duration::from_secs(HOUR);

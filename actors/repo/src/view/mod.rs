@@ -24,7 +24,6 @@ use self::{
     snapshot::Snapshot,
     trees::{DirectoryStream, TreeReader},
 };
-pub use crate::restore::hard_links::{Links as HardLinks, Relation as LinkRelation};
 use crate::{
     context::Context,
     error::{Kind, RepoError},

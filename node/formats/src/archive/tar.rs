@@ -11,7 +11,7 @@ use protocol::{
     path::{OsStrExt as _, Path},
     time::FileTime,
 };
-use repo::view::{HardLinks, LinkRelation};
+use repo::{HardLinks, LinkRelation};
 use tar::{EntryType, Header};
 
 use super::{Added, Encoder};

@@ -47,6 +47,9 @@ use self::{descriptors::Descriptors, directory::HostDirectory};
 
 /// The source of a `nuthatch mount` in the mount table.
 pub const SNAPSHOT_MOUNT_SOURCE: &str = "nuthatch";
+/// The start of the names of the workspaces of file system snapshots, and of the directories that hold Btrfs snapshots.
+#[cfg(target_os = "linux")]
+pub const DIRECTORY_PREFIX: &str = ".nuthatch-snapshots-";
 
 /// All file systems that this process sees.
 #[derive(Debug)]

@@ -10,8 +10,7 @@ use std::{
 
 use rustix::fs::{AtFlags, StatxFlags};
 
-use super::{SNAPSHOT_MOUNT_SOURCE, stat};
-use crate::fs_snapshot::DIRECTORY_PREFIX;
+use super::{DIRECTORY_PREFIX, SNAPSHOT_MOUNT_SOURCE, stat};
 
 /// Whether `name` in a directory is on such a file system. An empty name means the directory itself.
 ///

@@ -3,8 +3,6 @@
 #[cfg(target_os = "linux")]
 mod linux;
 
-use std::{io, time::Duration};
-
 #[cfg(not(target_os = "linux"))]
 use ::env::{
     Disk,
@@ -12,10 +10,7 @@ use ::env::{
 };
 
 #[cfg(target_os = "linux")]
-pub use self::linux::{DIRECTORY_PREFIX, remove_all, take};
-
-/// The longest interval between two polls.
-const POLL_MAX: Duration = Duration::from_millis(250);
+pub use self::linux::{remove_all, take};
 
 /// Makes a shadow copy of every drive in the scope that can have one.
 #[cfg(windows)]
@@ -42,17 +37,4 @@ fn unsupported(reason: String) -> Snapshots {
 #[cfg(not(target_os = "linux"))]
 pub fn remove_all(_: &dyn Disk) -> Vec<String> {
     Vec::new()
-}
-
-/// Repeats an attempt at growing intervals until it succeeds or the time is up.
-#[expect(clippy::disallowed_methods, reason = "this is the machine itself, and the caller may block")]
-pub fn retry<T>(timeout: Duration, mut attempt: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-    let started = std::time::Instant::now();
-    loop {
-        match attempt() {
-            Err(_) if started.elapsed() < timeout => {}
-            done => return done,
-        }
-        std::thread::sleep((started.elapsed() / 4).clamp(Duration::from_millis(1), POLL_MAX));
-    }
 }

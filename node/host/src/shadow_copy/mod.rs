@@ -25,7 +25,7 @@ use ::env::{
 use protocol::path::{OsStrExt as _, Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
-use crate::fs_snapshot::retry;
+use crate::retry::retry;
 
 /// The name of this kind of snapshot in a manifest.
 pub const METHOD: &str = "vss";

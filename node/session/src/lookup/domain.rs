@@ -1,33 +1,15 @@
-//! Lookup and creation of domains, shared by several commands.
+//! Lookup of domains, shared by several commands.
 
 use protocol::{
-    crypto::aead::Cipher,
-    record::{Domain, Payload, Record, Trust},
+    record::{Domain, Payload, Record},
     token::Welcome,
     wire::ClientStatus,
 };
 
 use super::choose;
-use crate::{error::CliError, session::OperatorSession, storage, storage::storages};
+use crate::{error::CliError, session::OperatorSession};
 
 impl OperatorSession {
-    /// Makes a domain on a storage.
-    pub async fn create_domain(
-        &self,
-        name: &str,
-        storage: &str,
-        trust: Trust,
-        cipher: Cipher,
-    ) -> Result<Domain, CliError> {
-        let _guard = self.home.lock()?;
-        let known = storages(self).await?;
-        let storage = storage::among(&known, storage)?;
-        if domains(self).await?.iter().any(|domain| domain.name == name) {
-            return Err(CliError::invalid(format!("the domain {name:?} already exists: choose another name")));
-        }
-        Ok(self.operator.add_domain(name, storage, trust, &self.operator.make_secrets(cipher)).await?)
-    }
-
     /// The domain of this name or id.
     pub async fn domain(&self, name: &str) -> Result<Domain, CliError> {
         among(&domains(self).await?, name).cloned()

@@ -4,6 +4,7 @@ pub mod args;
 mod aws;
 mod credential;
 pub mod location;
+mod new_domain;
 mod new_storage;
 pub mod probe;
 pub mod pruning;

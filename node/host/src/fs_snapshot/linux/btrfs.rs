@@ -33,6 +33,7 @@ use super::{
     Candidate, Job, READ_ONLY, failed, mount_table, programs::command, read_kernel_file, with_sources,
     workspace::Workspace,
 };
+use crate::files::DIRECTORY_PREFIX;
 
 /// The kernel's list of mounted Btrfs file systems, by UUID.
 const SYSFS: &str = "/sys/fs/btrfs";
@@ -119,7 +120,7 @@ fn swap_files() -> BTreeMap<u64, PathBuf> {
 
 /// Keeps one of the machine's own mounts of a file system busy, if it has any.
 pub fn keep_busy(uuid: &str) -> Option<File> {
-    let is_workspace = |name: &OsStr| name.as_bytes().starts_with(super::DIRECTORY_PREFIX.as_bytes());
+    let is_workspace = |name: &OsStr| name.as_bytes().starts_with(DIRECTORY_PREFIX.as_bytes());
     let mounts = mount_table::read().ok()?;
     let mut own = mounts.values().filter(|mount| mount.file_system == "btrfs" && !mount.point.iter().any(is_workspace));
     own.find(|mount| uuid_of(&mount.source).is_ok_and(|found| found == uuid))?.keep_busy().ok()
@@ -158,7 +159,7 @@ fn list(workspace: &Workspace, top: &Path) -> io::Result<BTreeSet<PathBuf>> {
     let output = workspace.run(command("btrfs").args(["subvolume", "list"]).arg(top))?;
     // A line is `ID 257 gen 9 top level 5 path NAME`. A name can contain a newline, so each path is verified.
     let names = output.split(|byte| *byte == b'\n').filter_map(|line| line.splitn(9, |byte| *byte == b' ').nth(8));
-    let names = names.filter(|name| !name.starts_with(super::DIRECTORY_PREFIX.as_bytes()));
+    let names = names.filter(|name| !name.starts_with(DIRECTORY_PREFIX.as_bytes()));
     let is_subvolume = |path: &PathBuf| {
         open_below(top, path).and_then(|opened| opened.metadata()).is_ok_and(|found| found.ino() == SUBVOLUME_INODE)
     };

@@ -33,12 +33,12 @@ use ::env::{
     fs_snapshot::{Scope, SnapshotGuard, Snapshots, Volume, containing},
 };
 
+pub use self::journal::remove_all;
 use self::{
     journal::Journal,
     mount_table::{Mount, MountTable},
     workspace::Workspace,
 };
-pub use self::{journal::remove_all, workspace::DIRECTORY_PREFIX};
 
 /// The state of each mount point and subvolume.
 type Volumes = BTreeMap<PathBuf, Volume>;

@@ -10,7 +10,7 @@ use std::{
 
 use rustix::fs::{MemfdFlags, memfd_create};
 
-pub use crate::fs_snapshot::retry;
+pub use crate::retry::retry;
 
 /// The time limit of one program. A snapshot first flushes all dirty pages, which can take minutes.
 const TIMEOUT: Duration = Duration::from_secs(300);

@@ -18,10 +18,8 @@ use std::{
 use rustix::fs::FlockOperation;
 
 use super::programs::{self, command};
-use crate::private_dir;
+use crate::{files::DIRECTORY_PREFIX, private_dir};
 
-/// The start of the names of workspaces, and of the directories that hold Btrfs snapshots.
-pub const DIRECTORY_PREFIX: &str = ".nuthatch-snapshots-";
 const LOCK: &str = "lock";
 /// The time for the threads of a cancelled backup, or the children of a killed one, to end.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,0 +1,28 @@
+//! Creates a domain on a storage.
+
+use protocol::{
+    crypto::aead::Cipher,
+    record::{Domain, Trust},
+};
+
+use super::{among, storages};
+use crate::{error::CliError, lookup::domain::domains, session::OperatorSession};
+
+impl OperatorSession {
+    /// Makes a domain on a storage.
+    pub async fn create_domain(
+        &self,
+        name: &str,
+        storage: &str,
+        trust: Trust,
+        cipher: Cipher,
+    ) -> Result<Domain, CliError> {
+        let _guard = self.home.lock()?;
+        let known = storages(self).await?;
+        let storage = among(&known, storage)?;
+        if domains(self).await?.iter().any(|domain| domain.name == name) {
+            return Err(CliError::invalid(format!("the domain {name:?} already exists: choose another name")));
+        }
+        Ok(self.operator.add_domain(name, storage, trust, &self.operator.make_secrets(cipher)).await?)
+    }
+}
