@@ -35,7 +35,7 @@ fuzz_target!(|data: &[u8]| {
             let outcomes = ledger.apply(index, &entry);
             assert_eq!(outcomes.len(), entry.commands.len(), "every command has its outcome");
             rest = after;
-            index = index + 1;
+            index += 1;
         }
         let mut again = Ledger::new(cluster, root, 0);
         ledger.parts().for_each(|(key, part)| again.put_part(&key, &part).expect("what was written is read"));

@@ -134,7 +134,7 @@ impl Operator {
         let mut listed = 0;
         while let Ok(page) = self.ask(node, wire::ListClients { after }).await {
             after = page.items.last().map(|last| last.enrollment.client);
-            listed = listed + page.items.len();
+            listed += page.items.len();
             connected.extend(page.items.iter().filter(|it| it.connected).map(|it| it.enrollment.client));
             if !page.more || after.is_none() || listed >= count {
                 break;

@@ -81,14 +81,14 @@ pub fn measure(context: Option<Context>, page: &mut Page) {
             );
         }
     }
-    cluster_issues(&context.health.cluster_issues.read(), page);
+    cluster_issues(&context.health.issues.read(), page);
     health::storages::describe(&context).iter().for_each(|state| storage(state, page));
     usage(&context, page);
     clients(&context, page);
 }
 
-fn cluster_issues(cluster_issues: &Watchlist, page: &mut Page) {
-    for condition in cluster_issues.current() {
+fn cluster_issues(watchlist: &Watchlist, page: &mut Page) {
+    for condition in watchlist.current() {
         let issue = &condition.issue;
         let labels = [("about", &*condition.about), ("kind", issue.kind.name()), ("severity", issue.severity.name())];
         page.gauge(
@@ -244,11 +244,10 @@ mod tests {
             text: String::new(),
             advice: String::new(),
         });
-        let cluster_issues: ClusterIssues =
-            issues.iter().map(|issue| ClusterIssue::of("main", issue.clone())).collect();
+        let found: ClusterIssues = issues.iter().map(|issue| ClusterIssue::of("main", issue.clone())).collect();
         let metrics = Metrics::default();
         let mut watchlist = Watchlist::default();
-        watchlist.update(&cluster_issues, "home", Duration::ZERO);
+        watchlist.update(&found, "home", Duration::ZERO);
         metrics.set("test", move |page| {
             cluster_issues(&watchlist, page);
             client_issues([("client", "1"), ("name", "a")], &issues, page);

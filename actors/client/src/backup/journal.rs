@@ -98,9 +98,10 @@ impl Journal {
             for row in table.range::<&[u8; KEY_LEN]>(&from..=&to)?.rev() {
                 let (key, value) = row?;
                 let pack = pack(key.value(), value.value());
-                match left.contains(&pack.pack.name.lease) {
-                    true if packs.len() < limits::LEFT_PACKS_MAX => packs.push(pack),
-                    _ => stale.push(*key.value()),
+                if left.contains(&pack.pack.name.lease) && packs.len() < limits::LEFT_PACKS_MAX {
+                    packs.push(pack);
+                } else {
+                    stale.push(*key.value());
                 }
             }
             for key in &stale {

@@ -96,7 +96,7 @@ impl Run<'_> {
                     );
                     checkpoint = None;
                     last = None;
-                    pruned = pruned + 1;
+                    pruned += 1;
                     self.progress.walk_again();
                     parts.begin_anew();
                     continue;

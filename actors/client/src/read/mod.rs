@@ -212,7 +212,7 @@ pub trait Reader: Send + Sync {
                 if repeats > 0 {
                     tracing::info!("the index was replaced during the verification, which therefore starts again");
                     segments = current;
-                    repeats = repeats - 1;
+                    repeats -= 1;
                     continue;
                 }
                 // Every file is intact, unless the report has more damages than it lists. The orchestrators still

@@ -136,8 +136,8 @@ impl Reuse {
             let published = self.published.get(name);
             published.map_or(self.pruning.is_pruned(), |published| published.scope.is_none_or(|scope| scope == *client))
         };
-        let entry = self.suspects.view(client, uses);
-        View { epoch, index, own, shared: shared.collect(), left: left.to_vec(), entry, more: Default::default() }
+        let suspects = self.suspects.view(client, uses);
+        View { epoch, index, own, shared: shared.collect(), left: left.to_vec(), suspects, more: Default::default() }
     }
 
     /// Exports the state as items for a rebuild.

@@ -196,7 +196,7 @@ impl Keep {
                 }
                 let key = Some(period(self.local(snapshot.at)));
                 if key != previous {
-                    left = left - 1;
+                    left -= 1;
                     previous = key;
                     if reason != Reason::LastDay || position >= self.last as usize {
                         keep(*index, reason);

@@ -185,8 +185,8 @@ impl Run<'_> {
             });
             let mut deletes = deletes.buffer_unordered(DELETES_IN_FLIGHT);
             while let Some(len) = deletes.next().await.transpose()? {
-                ending.objects = ending.objects + 1;
-                ending.bytes = ending.bytes + len;
+                ending.objects += 1;
+                ending.bytes += len;
                 self.activity.advance(1);
             }
         }

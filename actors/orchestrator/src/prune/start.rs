@@ -9,7 +9,7 @@ use protocol::{
     replicated::{PruneOptions, PruneStep},
 };
 
-use super::{Ending, Run, census, check_deletion, disposition::Selection, repack::Copies, strays};
+use super::{Ending, Run, census, check_deletion, mark::Selection, repack::Copies, strays};
 use crate::retention;
 
 /// The problem of a run that frees nothing because the storage refuses its copies.
@@ -38,8 +38,8 @@ impl Run<'_> {
         // Also while a run is blocked, people see current figures.
         census.record(context, store, 0, &plan).await?;
         complete?;
-        let dead = census.disposition.select(plan.dead, Selection::Nothing).await?;
-        let sources = census.disposition.select(plan.sources, Selection::Useful).await?;
+        let dead = census.mark.select(plan.dead, Selection::Nothing).await?;
+        let sources = census.mark.select(plan.sources, Selection::Useful).await?;
         drop(census);
         let Copies { sources, bytes: copied, is_full, .. } = self.repack(sources).await?;
         let packs: Vec<ObjectName> = dead.iter().map(|pack| pack.row.name).chain(sources).collect();

@@ -30,7 +30,7 @@ impl Data {
             let (now, rest) = bytes.split_at(bytes.len().min(BLOCK as usize - at));
             let block = self.blocks.entry(offset / BLOCK).or_insert_with(|| vec![0; BLOCK as usize]);
             block[at..at + now.len()].copy_from_slice(now);
-            offset = offset + now.len() as u64;
+            offset += now.len() as u64;
             bytes = rest;
         }
     }

@@ -26,9 +26,11 @@ impl StopSignals {
     pub fn listen() -> io::Result<Self> {
         #[cfg(unix)]
         let interrupt = signal(SignalKind::interrupt())?;
+        #[cfg(unix)]
         let terminate = signal(SignalKind::terminate())?;
         #[cfg(windows)]
         let interrupt = ctrl_c()?;
+        #[cfg(windows)]
         let terminate = ctrl_break()?;
         Ok(Self { interrupt, terminate })
     }

@@ -107,7 +107,7 @@ impl Inode {
             let mut all = 0;
             while let Some(data) = self.data_after(at) {
                 at = data.end;
-                all = all + data.end - data.start;
+                all += data.end - data.start;
             }
             all
         };

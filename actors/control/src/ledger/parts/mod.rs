@@ -350,8 +350,8 @@ impl Reuse {
         parts.extend(encoded(gathered(own), |number| key(OfReuse::Own(number))));
         let published = self.published.iter().map(|published| (of_object(published.0), published));
         parts.extend(encoded(gathered(published), |number| key(OfReuse::Published(number))));
-        let entry = self.suspects.all().map(|entry| (of_object(&entry.suspect.key.name), entry));
-        parts.extend(encoded(gathered(entry), |number| key(OfReuse::Suspect(number))));
+        let suspects = self.suspects.all().map(|entry| (of_object(&entry.suspect.key.name), entry));
+        parts.extend(encoded(gathered(suspects), |number| key(OfReuse::Suspect(number))));
         let lost = self.lost.iter().map(|lost| (lost.0.0[0], lost));
         parts.extend(encoded(gathered(lost), |number| key(OfReuse::Lost(number))));
         let Pruning { state, retired, spared, condemned, replaced, in_use, ignored } = &self.pruning;

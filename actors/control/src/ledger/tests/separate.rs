@@ -32,7 +32,7 @@ impl Markers {
     fn draw(&mut self) -> MarkerId {
         let carry = self.1 == u8::MAX;
         let low = self.1.wrapping_add(1);
-        self.0 = self.0 + u8::from(carry);
+        self.0 += u8::from(carry);
         self.1 = low;
         let mut marker = [0; 16];
         marker[0] = self.0;

@@ -172,7 +172,7 @@ impl Driver<'_> {
                 Err(error) if matches!(error.code, "invalid" | "corrupt" | "not_found") => {
                     self.output.status(&format!("failed: {error}"));
                     item.state = State::Failed(error);
-                    failures = failures + 1;
+                    failures += 1;
                     if failures == FAILURES_IN_A_ROW_MAX && index + 1 < count && !self.args.keep_going {
                         let message = format!("the import stopped after {failures} failures in a row");
                         stop = Some(CliError::invalid(message).hint("Use --keep-going to try the others."));
