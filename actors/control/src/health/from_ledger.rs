@@ -28,7 +28,7 @@ impl Case<'_> {
         }
         let text = "Several machines are using this client's keys, so their snapshots are mixed.";
         let advice = "Run `nuthatch separate` on one of them.";
-        Some(self.health_issue(IssueKind::Copied, Severity::Warning, text, advice))
+        Some(self.health_issue(IssueKind::Cloned, Severity::Warning, text, advice))
     }
 
     pub(super) fn over_quota(&self, ledger: &Ledger) -> Option<HealthIssue> {
