@@ -58,7 +58,7 @@ pub async fn work(me: Player<Script>) -> anyhow::Result<()> {
     let below = format!("{TARGET}{SOURCE}");
     let relative_path =
         |problem: &Problem| Path::new(&problem.path).strip_prefix(&below).unwrap_or(Path::new("")).to_owned();
-    me.script().relative_path = Some(problems.named.iter().map(relative_path).collect());
+    me.script().reported = Some(problems.named.iter().map(relative_path).collect());
     Ok(())
 }
 
