@@ -1,12 +1,36 @@
 //! The measured extents of snapshots, from which retention derives its holds. Level 7.
 
+use std::borrow::Cow;
+
 use protocol::{
     failure::Failure,
     ids::{ClientId, RepositoryId},
     replicated::{Disposition, Extent, SnapshotRecord},
 };
 
-use super::Ledger;
+use super::{Ledger, lease::Chain};
+
+/// The extension in which the record of a forgotten snapshot carries its extent through a rebuild. The extent stays in
+/// the record, so that orchestrators which do not know the extension have the same ledger.
+const CARRIED_EXTENT: u32 = 70;
+
+impl Chain {
+    /// A snapshot's record for a rebuild. A forgotten snapshot may never be measured again, and may be the only
+    /// evidence of the loss for which an earlier one is held.
+    pub(super) fn exported(&self, snapshot: &SnapshotRecord) -> SnapshotRecord {
+        let sequence = snapshot.commit.sequence;
+        let mut record = snapshot.clone();
+        if let Some(extent) = self.extents.get(&sequence).filter(|_| self.forgotten(sequence).is_some()) {
+            record.more.set(CARRIED_EXTENT, extent);
+        }
+        record
+    }
+
+    fn extent(&self, snapshot: &SnapshotRecord) -> Option<Cow<'_, Extent>> {
+        let carried = || snapshot.more.read("snapshot", CARRIED_EXTENT).ok().flatten().map(Cow::Owned);
+        self.extents.get(&snapshot.commit.sequence).map(Cow::Borrowed).or_else(carried)
+    }
+}
 
 impl Ledger {
     /// The first measurement of a snapshot stays, so that a later one cannot end a hold.
@@ -29,10 +53,10 @@ impl Ledger {
     pub fn extents(
         &self,
         client: &ClientId,
-    ) -> impl Iterator<Item = (&SnapshotRecord, Option<Disposition>, Option<&Extent>)> {
+    ) -> impl Iterator<Item = (&SnapshotRecord, Option<Disposition>, Option<Cow<'_, Extent>>)> {
         self.chains(client).flat_map(|chain| {
             let backups = chain.snapshots.iter().filter(|(_, it)| it.commit.complete && it.imported().is_none());
-            backups.map(|(sequence, it)| (it, chain.dispositions.get(sequence).copied(), chain.extents.get(sequence)))
+            backups.map(|(sequence, it)| (it, chain.dispositions.get(sequence).copied(), chain.extent(it)))
         })
     }
 }

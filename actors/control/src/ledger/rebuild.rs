@@ -98,6 +98,11 @@ impl Ledger {
         self.end_import(was_importing)
     }
 
+    /// Fails if an import of these items into this empty ledger would.
+    pub fn check_import(mut self, items: &[Item]) -> Result<(), Failure> {
+        items.iter().try_for_each(|item| self.put(item))
+    }
+
     fn take(&mut self, item: &Item) -> Result<(), Failure> {
         let full = || Failure::invalid("the import has more ledger items than the rebuild charter lists");
         if self.import.as_ref().is_none_or(|import| import.place >= import.charter.items) {
@@ -204,7 +209,8 @@ impl Ledger {
                     sequence: *sequence,
                     disposition: *disposition,
                 });
-                chain.snapshots.values().cloned().map(Item::Snapshot).chain(dispositions).chain(left)
+                let snapshots = chain.snapshots.values().map(|snapshot| Item::Snapshot(chain.exported(snapshot)));
+                snapshots.chain(dispositions).chain(left)
             });
             let tenures = client.tenures.iter().map(|tenure| Item::Tenure(*id, tenure.clone()));
             let custody = client.custody.map(|custody| Item::Custody(*id, custody));

@@ -4,6 +4,7 @@
 //! only the client can see, however small the disk is. Holds are derived from the ledger, and only ever keep more.
 
 use std::{
+    borrow::Cow,
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
 };
@@ -37,7 +38,7 @@ pub struct Holds {
 /// A snapshot whose extent is known.
 struct Measured<'a> {
     record: &'a SnapshotRecord,
-    extent: &'a Extent,
+    extent: Cow<'a, Extent>,
     /// False if a person has forgotten it, or it was purged.
     is_judged: bool,
     /// False if a person has forgotten it, or it is damaged. Its size then does not show that lost data is back.

@@ -130,6 +130,17 @@ fn a_forgotten_snapshot_does_not_show_that_the_data_is_back() {
 }
 
 #[test]
+fn a_rebuild_keeps_the_extent_of_the_expired_snapshot_that_caused_a_hold() {
+    let mut machine = Machine::new();
+    assert_eq!(machine.back_up([100, 33, 58].map(megabytes)), [1, 3]);
+    let items: Vec<_> = machine.ledger.items().collect();
+    machine.ledger = super::rebuild::again(&items);
+    let extents = machine.ledger.extents(&client(0)).map(|(_, _, extent)| extent.map(|it| it.into_owned()));
+    // The leader measures the other two again.
+    assert_eq!(extents.collect::<Vec<_>>(), [None, Some(megabytes(33)), None]);
+}
+
+#[test]
 fn many_small_files_are_held_and_a_tiny_series_is_not() {
     let sized = |chunks, bytes| Extent { size: TreeSize { chunks, bytes }, ..Extent::default() };
     assert_eq!(Machine::new().back_up([sized(1000, 9 << 20), sized(8, 8 << 20)]), [1, 2]);
