@@ -10,7 +10,7 @@ pub mod clocks;
 pub mod cluster_health;
 pub mod commits;
 pub mod copies;
-mod damage;
+pub mod damage;
 pub mod escrow;
 pub mod health;
 pub mod index;

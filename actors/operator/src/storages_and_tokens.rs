@@ -70,6 +70,9 @@ impl Operator {
         if expect != Expect::Nothing {
             self.keep_copies(&mut storage).await?;
         }
+        if expect == Expect::ItselfOrNothing {
+            control::damage::refill::begin(&mut storage, self.env.clock.now())?;
+        }
         let id = storage.secret();
         let credential = self.commit_to(codec::encode(credential));
         storage.credential = credential.hash(&id);
@@ -225,8 +228,9 @@ async fn write_marker_once(
         Err(StoreError::NotFound { .. }) if expect == Expect::Itself && !holds_backup(store, cluster).await? => {
             return Err(Failure::invalid(format!(
                 "{bucket}/{prefix} contains nothing of the storage {name:?}, not even its marker: check that its \
-                 disk is mounted and that the location is right. If its data is permanently lost, add --start-over, \
-                 or --refill if it has a copy"
+                 disk is mounted and that the location is right. {} If it has a copy, add --refill. Only if the \
+                 data is lost everywhere, add --start-over",
+                control::damage::Rescue::Copies(Vec::new())
             )));
         }
         Err(StoreError::NotFound { .. }) => {

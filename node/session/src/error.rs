@@ -4,6 +4,7 @@
 
 use std::{error::Error, fmt, io, path::Path, process::ExitCode};
 
+use control::damage::Rescue;
 use env::store::StoreError;
 use protocol::failure::{Code, Failure};
 use repo::{Kind, RepoError};
@@ -155,7 +156,7 @@ fn hint_of(code: &str) -> Option<String> {
                 .into(),
         ),
         "busy" => Some("Add --wait to wait for it, or --take-over to stop it and continue its work.".into()),
-        "corrupt" => Some("Run `nuthatch verify --read-data` to list the affected files.".into()),
+        "corrupt" => Some(format!("{} Run `nuthatch verify --read-data` to list the affected files.", Rescue::AnyCopy)),
         _ => None,
     }
 }

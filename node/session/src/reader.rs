@@ -383,6 +383,9 @@ impl ChainGaps {
                 if count == 1 { "is" } else { "are" },
             ));
         }
+        if !self.damaged.is_empty() || !self.missing.is_empty() {
+            output.note(&control::damage::Rescue::OtherLocation.to_string());
+        }
     }
 
     /// The count and the sequence numbers of the missing snapshots, if there are any.

@@ -183,11 +183,7 @@ impl Client {
     /// Records and reports objects that seem missing or damaged. Those that the orchestrators confirm become suspect,
     /// so that no backup reuses them.
     pub(super) async fn report(&self, repository: RepositoryId, found: &[ObjectKey], timeout: Duration) {
-        let own = found.iter().copied().filter(|key| match key.place {
-            ObjectPrefix::Pack(_) | ObjectPrefix::Index(_) => true,
-            // Skip objects that this machine stored under a former client identity.
-            ObjectPrefix::Snapshot(client) => client == self.enrollment.client,
-        });
+        let own = found.iter().copied().filter(|key| self.may_report(key));
         let now = self.env.clock.now();
         // Save first, because reporting can be slow and may be cancelled.
         let unconfirmed = Unconfirmed::change(&self.env, repository, |unconfirmed| unconfirmed.add(own, now)).await;
@@ -195,6 +191,33 @@ impl Client {
             // Do not keep the user waiting for the findings of earlier jobs.
             let timeout = if found.is_empty() { BRIEF_TIMEOUT } else { timeout };
             let _ = tokio::time::timeout(timeout, self.send_reports(repository)).await;
+        }
+    }
+
+    fn may_report(&self, key: &ObjectKey) -> bool {
+        match key.place {
+            ObjectPrefix::Pack(_) | ObjectPrefix::Index(_) => true,
+            // Skip objects that this machine stored under a former client identity.
+            ObjectPrefix::Snapshot(client) => client == self.enrollment.client,
+        }
+    }
+
+    /// Reports objects that seem missing or damaged in a copy. They are not recorded, because backups use the primary.
+    /// One report is enough: the leader answers it with a run that covers the whole copy.
+    pub(super) async fn report_of_copy(
+        &self,
+        repository: RepositoryId,
+        found: &[ObjectKey],
+        cancel: &CancellationToken,
+    ) {
+        let own = found.iter().copied().filter(|key| self.may_report(key));
+        let objects: Vec<ObjectKey> = own.take(limits::REPORT_OBJECTS_MAX).collect();
+        if objects.is_empty() {
+            return;
+        }
+        let call = tokio::time::timeout(REPORT_TIMEOUT, self.link.call_to_scrub(wire::Report { repository, objects }));
+        if let Some(Ok(Err(failure))) = cancel.run_until_cancelled(call).await {
+            tracing::warn!(%failure, "cannot report the damage in the copy to the orchestrators");
         }
     }
 

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use actors_net::Link;
 use async_trait::async_trait;
+use control::damage::Rescue;
 use env::Clock;
 use protocol::{
     failure::Failure,
@@ -80,6 +81,10 @@ pub trait Reader: Send + Sync {
     }
     /// Reports objects that seem lost or damaged, if this reader uses orchestrators.
     async fn report(&self, _: RepositoryId, _: &[ObjectKey], _: &CancellationToken) {}
+    /// The places that may still have the data that the last job could not read.
+    fn rescue(&self) -> Rescue {
+        Rescue::AnyCopy
+    }
     /// Closes the reader's connections.
     async fn close(self: Box<Self>) -> Result<(), Failure>;
     /// Detects clones of this client, if the reader can. `host` is this machine's name.
@@ -108,7 +113,12 @@ pub trait Reader: Send + Sync {
     /// Reads a snapshot's metadata.
     async fn show(&mut self, snapshot: &SnapshotRecord) -> Result<Snapshot, RepoError> {
         let context = self.reading(snapshot).await?;
-        repo::show(&context, snapshot.commit.object).await
+        let shown = repo::show(&context, snapshot.commit.object).await;
+        if shown.as_ref().is_err_and(|error| matches!(error.kind, repo::Kind::NotFound | repo::Kind::Corrupt)) {
+            context.damaged.add(copies::commit_key(snapshot));
+        }
+        report_found(self, snapshot, &context).await;
+        shown
     }
 
     /// Reads the metadata of several snapshots.
@@ -134,7 +144,10 @@ pub trait Reader: Send + Sync {
     ) -> Result<(), RepoError> {
         let context = self.reading(snapshot).await?;
         let segments = self.segments(snapshot).await?;
-        repo::ls(&context, ListJob { snapshot: snapshot.commit.object, segments, path, recursive }, visit).await
+        let job = ListJob { snapshot: snapshot.commit.object, segments, path, recursive };
+        let done = repo::ls(&context, job, visit).await;
+        report_found(self, snapshot, &context).await;
+        done
     }
 
     /// Restores.
@@ -172,7 +185,9 @@ pub trait Reader: Send + Sync {
         let context = self.reading(if before.commit.lease > after.commit.lease { before } else { after }).await?;
         let segments = self.segments(after).await?;
         let job = DiffJob { before: before.commit.object, after: after.commit.object, segments, path };
-        repo::diff(&context, job, visit).await
+        let done = repo::diff(&context, job, visit).await;
+        report_found(self, after, &context).await;
+        done
     }
 
     /// Verifies snapshots of one client: their structure, and as much data as `read` says.
@@ -228,6 +243,14 @@ pub trait Reader: Send + Sync {
     }
 }
 
+/// Reports the damage that a short job has found, if there is any.
+async fn report_found<R: Reader + ?Sized>(reader: &R, snapshot: &SnapshotRecord, context: &Context) {
+    let found = context.damaged.found();
+    if !found.is_empty() {
+        reader.report(snapshot.repository, &found, &CancellationToken::new()).await;
+    }
+}
+
 /// Reads through orchestrators, which list snapshots and segments and issue tickets.
 #[async_trait]
 impl Reader for Client {
@@ -268,7 +291,13 @@ impl Reader for Client {
     async fn report(&self, repository: RepositoryId, found: &[ObjectKey], cancel: &CancellationToken) {
         if self.has_read_primary() {
             self.report_with_retries(repository, found, cancel).await;
+        } else if self.reads_copy() {
+            self.report_of_copy(repository, found, cancel).await;
         }
+    }
+
+    fn rescue(&self) -> Rescue {
+        self.known_rescue()
     }
 
     async fn close(self: Box<Self>) -> Result<(), Failure> {

@@ -4,6 +4,7 @@ use std::{ops::Range, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use control::damage::Rescue;
 use env::Clock;
 use protocol::names::ObjectKey;
 use repo::{CancellationToken, Context, Kind, Objects, Progress, RepoError, RestoreJob, RestoreOutcome};
@@ -14,6 +15,7 @@ use super::{Reader, RestoreRequest};
 pub(crate) struct PreparedRestore {
     context: Context,
     job: RestoreJob,
+    rescue: Rescue,
 }
 
 impl PreparedRestore {
@@ -34,21 +36,27 @@ impl PreparedRestore {
             downloads: request.limits.transfers,
             cancel,
         };
-        Ok(Self { context, job })
+        Ok(Self { context, job, rescue: reader.rescue() })
     }
 
     /// Returns the outcome, and the objects that were found missing or damaged.
     pub async fn run(self, progress: Arc<Progress>) -> (Result<RestoreOutcome, RepoError>, Vec<ObjectKey>) {
-        let Self { mut context, job } = self;
+        let Self { mut context, job, rescue } = self;
         let objects = context.objects.clone();
         let clock = context.clock.clone();
         context.objects = Arc::new(RetryingObjects { objects, clock, progress: progress.clone() });
         let distrust = context.damaged.clone();
         let cancel = job.cancel.clone();
         let done = tokio::select! {
-            done = repo::restore(context, job, progress) => done,
+            done = repo::restore(context, job, progress.clone()) => done,
             () = cancel.cancelled() => Err(RepoError::cancelled()),
         };
+        if done.as_ref().is_ok_and(|outcome| outcome.has_damage) {
+            progress.warn(format!(
+                "Some stored data is missing or damaged. {rescue} Then restore again. Otherwise another snapshot may \
+                 have the files."
+            ));
+        }
         (done, distrust.found())
     }
 }

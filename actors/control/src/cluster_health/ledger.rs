@@ -3,6 +3,7 @@
 use protocol::replicated::IssueKind;
 
 use super::{Answers, ClusterIssues, ClusterView, Wording, storages::CHECK_STORAGE};
+use crate::damage::Rescue;
 
 /// Checks the ledger backup, which is all that remains if every orchestrator is lost.
 pub(super) fn backup(answers: &Answers, wording: &Wording, issues: &mut ClusterIssues) {
@@ -60,16 +61,20 @@ pub(super) fn counters(view: &ClusterView<'_>, wording: &Wording, issues: &mut C
     }
     let suspect = view.highest(|status| status.suspect_objects);
     if suspect > 0 {
+        let copies = view.storages().into_iter().flat_map(|storage| storage.copies);
+        let rescue = Rescue::Copies(copies.map(|(name, _)| name).collect());
         issues.warn(
             IssueKind::ObjectsDamaged,
             format!(
-                "{} {} missing or damaged in the storage. New backups do not rely on such objects, and each client's \
-                 next backup uploads the data again if its files still have it.",
+                "{} {} missing or damaged in the storage. New backups do not rely on such objects.",
                 counted(suspect, "object"),
                 if suspect == 1 { "is" } else { "are" }
             ),
-            "Run `nuthatch verify` on a client to list the affected files of older snapshots. Check the storage: \
-             objects that reappear are used again automatically.",
+            format!(
+                "{rescue} Otherwise each machine's next backup uploads the data that it still has, and `nuthatch \
+                 verify` there lists the files that are lost. This warning ends when every snapshot is whole or \
+                 forgotten, and `nuthatch storage prune` has deleted the damaged objects."
+            ),
         );
     }
 }

@@ -53,7 +53,8 @@ pub fn is_late(copy: &LocationStatus, now: UnixMillis) -> bool {
 
 /// The repairs in a location, if the last one is recent enough to be reported.
 pub fn recent_repairs(location: &LocationStatus, now: UnixMillis) -> Option<CopyRepairs> {
-    location.state.repairs.filter(|repairs| now < repairs.at.plus_secs(limits::REPAIRS_RECENT_SECS))
+    let repairs = location.state.repairs.filter(|it| !crate::damage::refill::has_replaced(&location.settings, it));
+    repairs.filter(|repairs| now < repairs.at.plus_secs(limits::REPAIRS_RECENT_SECS))
 }
 
 /// A client's newest complete and undamaged snapshot that some copy has.

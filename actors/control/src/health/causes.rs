@@ -1,6 +1,18 @@
 //! Descriptions and advice for the cause codes that clients report.
 
+use std::sync::LazyLock;
+
 use protocol::replicated::Cause;
+
+use crate::damage::Rescue;
+
+static DAMAGED: LazyLock<String> = LazyLock::new(|| {
+    format!(
+        "{} Otherwise run `nuthatch order back-up client:CLIENT` to upload the data again. Then run `nuthatch order \
+         verify client:CLIENT` to check it.",
+        Rescue::AnyCopy
+    )
+});
 
 const DIAGNOSE: &str =
     "For details, run `nuthatch order diagnose CLIENT`, or `nuthatch schedule status` on the machine.";
@@ -17,11 +29,7 @@ pub fn words(cause: Cause) -> (&'static str, &'static str) {
             "`nuthatch order diagnose CLIENT` shows the reason. The client may have reached its quota, or the storage \
              may refuse uploads, which `nuthatch cluster status` and `nuthatch storage check` test.",
         ),
-        Cause::DAMAGED => (
-            "stored data is damaged or missing",
-            "Run `nuthatch order back-up client:CLIENT` to upload the data again, then `nuthatch order verify \
-             client:CLIENT` to check it.",
-        ),
+        Cause::DAMAGED => ("stored data is damaged or missing", DAMAGED.as_str()),
         Cause::SOURCE_MISSING => (
             "a source path in the policy does not exist",
             "Mount the path, or change `sources`. `nuthatch policy explain CLIENT` lists the sources.",

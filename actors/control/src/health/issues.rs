@@ -7,7 +7,7 @@ use protocol::{
     time::UnixMillis,
 };
 
-use crate::units::duration_text;
+use crate::{damage::Rescue, units::duration_text};
 
 fn health_issue(kind: IssueKind, severity: Severity, text: String, advice: String) -> HealthIssue {
     HealthIssue { kind, severity, text, advice }
@@ -91,13 +91,16 @@ pub fn prune_stopped(storage: &str, problem: &str) -> HealthIssue {
 
 /// An orchestrator's own integrity check has found that data was deleted, or expired, that should have stayed.
 pub fn integrity_check_failed(problem: &str) -> HealthIssue {
-    let advice = "Run `nuthatch storage prune --disable` now. The storage keeps deleted objects for 14 days: see \"Undoing a \
-                  prune\" in docs/retention.md.";
+    let advice = format!(
+        "Run `nuthatch storage prune --disable` now. {} They stay for 14 days: see \"Undoing a prune\" in \
+         docs/retention.md.",
+        Rescue::AnyCopy
+    );
     health_issue(
         IssueKind::Integrity,
         Severity::Critical,
         format!("An orchestrator's audit has found that {problem}."),
-        advice.into(),
+        advice,
     )
 }
 

@@ -31,6 +31,7 @@ pub use self::{
 };
 use crate::{
     Ledger, RecordSet, copies,
+    damage::Rescue,
     ledger::Protection,
     policy::{self, FsSnapshot, Layers, Selection, Values},
     quota,
@@ -105,7 +106,7 @@ impl Judge {
 
         let mut issues = Vec::new();
         issues.extend(case.late().or_else(|| case.unscheduled()));
-        issues.extend(case.damaged());
+        issues.extend(case.damaged(&self.observed));
         issues.extend(case.outdated());
         issues.extend(case.manual());
         issues.extend(case.reported());
@@ -349,16 +350,21 @@ impl Case<'_> {
         )
     }
 
-    fn damaged(&self) -> Option<HealthIssue> {
+    fn damaged(&self, observed: &Observed) -> Option<HealthIssue> {
         let (severity, which) = match self.protection {
             Protection { lacking: 0, .. } => return None,
             Protection { is_behind: true, .. } => (Severity::Critical, "The newest snapshot"),
             _ => (Severity::Warning, "An earlier snapshot"),
         };
         let text =
-            format!("{which} cannot be fully restored, because the storage has lost or archived some of its data.");
-        let advice = "Run `nuthatch order back-up client:CLIENT` to upload again the data that the machine still has.";
-        Some(self.health_issue(IssueKind::Damaged, severity, &text, advice))
+            format!("{which} cannot be fully restored, because some of its data is missing, damaged or archived.");
+        let copies = observed.copies.iter().flat_map(|storage| &storage.copies);
+        let rescue = Rescue::Copies(copies.map(|copy| copy.name.clone()).collect());
+        let advice = "Otherwise run `nuthatch order back-up client:CLIENT` to upload again the data that the machine \
+                      still has. Restore what you need from the snapshots that stay damaged, and give them up with \
+                      `nuthatch snapshot forget --client CLIENT --now ID`.";
+        let issue = self.health_issue(IssueKind::Damaged, severity, &text, advice);
+        Some(HealthIssue { advice: format!("{rescue} {}", issue.advice), ..issue })
     }
 
     fn held(&self, holds: &Holds) -> Option<HealthIssue> {

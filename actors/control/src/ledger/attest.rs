@@ -14,7 +14,8 @@ use protocol::{
     format::keys::KeeperKey,
     ids::{ClientId, DomainId, RepositoryId, SnapshotId},
     limits,
-    replicated::{Attest, ClientAttest, IncompleteSnapshot, SnapshotRecord, cluster_version},
+    names::ObjectPrefix,
+    replicated::{Attest, ClientAttest, IncompleteSnapshot, SnapshotRecord, Suspect, cluster_version},
     time::UnixMillis,
 };
 use serde::{Deserialize, Serialize};
@@ -218,6 +219,34 @@ impl Ledger {
     pub fn lacking_snapshots(&self, client: &ClientId) -> BTreeSet<SnapshotId> {
         let Some(holder) = self.clients.get(client) else { return BTreeSet::new() };
         holder.chains.keys().flat_map(|repository| self.lacking(holder, repository)).map(|it| it.snapshot).collect()
+    }
+
+    /// The number of a domain's suspect objects that need attention.
+    ///
+    /// An object that is gone for good stays suspect, so that no backup relies on it. It stops counting once every
+    /// snapshot is known to be whole or was given up. A damaged pack counts until a prune has deleted it.
+    pub fn unresolved_suspects(&self, repository: &RepositoryId, domain: &DomainId) -> u64 {
+        let Some(reuse) = self.reuse(repository, domain).filter(|reuse| reuse.suspects().next().is_some()) else {
+            return 0;
+        };
+        let epoch = reuse.suspects.newest_shared();
+        let mut members = self.clients.values().filter(|client| client.enrollment.domain == *domain);
+        let is_resolved = reuse.has_room()
+            && reuse.lost.is_empty()
+            && !reuse.needs_reindex()
+            && members.all(|member| self.is_whole(member, repository, epoch));
+        let is_damaged_pack = |it: &Suspect| !it.is_missing && matches!(it.key.place, ObjectPrefix::Pack(_));
+        reuse.suspects().filter(|suspect| !is_resolved || is_damaged_pack(suspect)).count() as u64
+    }
+
+    /// Whether a client's snapshots are known to need no object that was suspect in this epoch.
+    fn is_whole(&self, holder: &Client, repository: &RepositoryId, epoch: u64) -> bool {
+        let Some(chain) = holder.chains.get(repository) else { return true };
+        let attest = holder.keeping.attests.get(repository).filter(|attest| attest.epoch >= epoch);
+        let first = attestable(chain).next().map_or(0, |snapshot| snapshot.commit.sequence);
+        let attested = first..=attest.map_or(0, |attest| attest.through);
+        self.lacking(holder, repository).is_empty()
+            && chain.visible().all(|snapshot| snapshot.epoch >= epoch || attested.contains(&snapshot.commit.sequence))
     }
 
     /// Summarizes the snapshots that a client could restore.

@@ -181,7 +181,10 @@ impl Task {
     }
 
     pub(super) async fn record_repairs(&self, target: &LocationStore, objects: u64) -> Result<(), Failure> {
-        if objects == 0 {
+        let now = self.context.now();
+        let is_refill = target.is_primary
+            && control::damage::refill::is_running(&self.storage, &self.context.log.ledger().read(), now);
+        if objects == 0 || is_refill {
             return Ok(());
         }
         tracing::warn!(location = target.name(), objects, "repaired missing or damaged objects from another location");

@@ -92,11 +92,12 @@ async fn reach(context: &Context, repository: &RepositoryId) -> Result<(), Strin
     let store = context.secrets.verified_store(repository).map_err(|failure| failure.message)?;
     store.request_expiry_check();
     match tokio::time::timeout(STORAGE_TIMEOUT, store.marker()).await {
-        Ok(Ok(Marker::Missing)) => {
-            Err("its marker is missing: check that its disk is mounted and that the bucket is right. If its data is \
-                 permanently lost, run `nuthatch storage add` with --start-over, or with --refill if it has a copy"
-                .into())
-        }
+        Ok(Ok(Marker::Missing)) => Err(format!(
+            "its marker is missing: check that its disk is mounted and that the bucket is right. {} To fill an \
+                 empty disk from a copy, run `nuthatch storage add` with --refill. Only if the data is lost \
+                 everywhere, use --start-over",
+            control::damage::Rescue::Copies(Vec::new())
+        )),
         Ok(Ok(marker)) => marker.objection().map_or(Ok(()), Err),
         Ok(Err(error)) => Err(error.to_string()),
         Err(_) => Err("the request timed out".into()),
@@ -174,7 +175,7 @@ pub fn status(context: &Context) -> wire::NodeStatus {
         time_ahead: now.and_then(|now| ledger.misdated(now)),
         tokens_overused: ledger.refused_redemptions().filter(|(token, _)| !records.token_revoked(token)).count() as u64,
         segments_waiting: stored().map(|(_, reuse)| reuse.own().len() as u64).sum(),
-        suspect_objects: stored().map(|(_, reuse)| reuse.suspects().count() as u64).sum(),
+        suspect_objects: stored().map(|((repository, domain), _)| ledger.unresolved_suspects(repository, domain)).sum(),
         voters: log.voters,
         more: Default::default(),
     }

@@ -8,6 +8,7 @@ use std::ops::Range;
 use async_trait::async_trait;
 use bytes::Bytes;
 use control::{
+    damage::Rescue,
     ledger::{MarkInput, MemberRoots, Root},
     prune::{Indexed, Plan, Repacking},
 };
@@ -18,7 +19,7 @@ use protocol::{
     ids::{ClientId, SnapshotId},
     limits,
     names::{ObjectKey, ObjectName, ObjectPrefix},
-    replicated::{ClientUsage, Command, Measurement, PruneOptions, Usage},
+    replicated::{ClientUsage, Command, Measurement, PruneOptions, Suspect, Usage},
 };
 
 use super::{
@@ -58,6 +59,26 @@ pub struct Census {
 impl PackSource for DomainStore {
     async fn read_range(&self, pack: ObjectName, range: Range<u64>) -> Result<Option<Bytes>, Failure> {
         with_retries(&self.env, || self.part(self.pack(pack), range.clone())).await
+    }
+
+    async fn report_corrupt(&self, pack: ObjectName) {
+        let key = self.pack(pack);
+        if self.suspects_since(&key).is_some() {
+            return;
+        }
+        // A pack that has vanished may have been pruned. The comparison with the index decides about those.
+        if let Ok(Some((suspect, _))) = self.judge(key).await
+            && !suspect.is_missing
+        {
+            report(self, suspect).await;
+        }
+    }
+}
+
+/// Makes an object suspect, so that the leader repairs it from a copy. The mark goes on even if that fails.
+async fn report(store: &DomainStore, suspect: Suspect) {
+    if let Err(failure) = store.mark_suspect(&[suspect]).await {
+        tracing::warn!(%failure, key = %suspect.key, "cannot record damage");
     }
 }
 
@@ -122,11 +143,12 @@ pub async fn take(
         }
     }
     usage.blocked = (!broken.is_empty()).then(|| {
+        let rescue = context.records.set().read().storage(&store.repository).map(Rescue::of).unwrap_or_default();
         format!(
             "the directories of {} cannot be read, so it is unknown which data they need. Check that the storage has \
-             the right disk and all its objects. If the client has not backed up since its keys changed, one backup may be \
-             enough. Only if the objects are lost for good, restore what is left of these snapshots, and then give them \
-             up with `nuthatch snapshot forget --client NAME --now ID`",
+             the right disk and all its objects. {rescue} If the client has not backed up since its keys changed, one \
+             backup may be enough. Only if the objects are lost for good, restore what is left of these snapshots, and \
+             then give them up with `nuthatch snapshot forget --client NAME --now ID`",
             named(&broken)
         )
     });
@@ -236,7 +258,15 @@ async fn walk_member(
 /// None if the commit is lost or damaged.
 async fn tree(store: &DomainStore, member: &MemberRoots, root: Root) -> Result<Option<Tree>, Failure> {
     let key = ObjectPrefix::Snapshot(member.client).object(root.object);
-    let Read::Sound(bytes) = with_retries(&store.env, || store.read(key)).await? else { return Ok(None) };
+    let bytes = match with_retries(&store.env, || store.read(key)).await? {
+        Read::Sound(bytes) => bytes,
+        Read::Bad { suspect, .. } => {
+            if !root.is_forgotten && store.suspects_since(&key).is_none() {
+                report(store, suspect).await;
+            }
+            return Ok(None);
+        }
+    };
     let body = CommitObject::open(&bytes, &member.commit_keys).ok();
     Ok(body.map(|body| Tree { nodes: [body.nodes, body.held].concat(), is_kept: !root.is_forgotten }))
 }

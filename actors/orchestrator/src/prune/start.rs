@@ -10,7 +10,7 @@ use protocol::{
 };
 
 use super::{Ending, Run, census, check_deletion, mark::Selection, repack::Copies, strays};
-use crate::retention;
+use crate::{damage::inventory, retention};
 
 /// The problem of a run that frees nothing because the storage refuses its copies.
 const NO_SPACE: &str = "the storage is too full to repack, and no pack can be deleted without that. Free a little space \
@@ -32,6 +32,11 @@ impl Run<'_> {
         self.abandon(commits.collect(), census::abandonable(context, store, options)).await?;
 
         let census = census::take(context, store, None, self.activity).await?;
+        if !census.missing_data.is_empty()
+            && let Err(failure) = Box::pin(inventory::check_all(context, store.repository, store.domain)).await
+        {
+            tracing::warn!(%failure, "cannot check the storage for the objects that snapshots lack");
+        }
         let complete = census.check_complete();
         let has_stale_segments = census.segments.1 > 0;
         let plan = census.plan(store, options).await?;

@@ -66,8 +66,9 @@ pub fn check_known(context: &Context, strays: &StrayCommits, options: PruneOptio
     Err(Failure::invalid(format!(
         "the storage holds {} commit(s) that the orchestrators do not know, such as {first}. If a backup was interrupted \
          at its very end, pruning continues once that backup has been repeated, or after {} days. If an orchestrator was \
-         restored from an old disk, or the cluster was rebuilt, they may be successful backups: restore what matters with \
-         --from-storage first. `nuthatch storage prune --ignore-unknown` deletes their data",
+         restored from an old disk, or the cluster was rebuilt, they may be successful backups, and even the newest: \
+         restore what matters with --from-storage first. Only then run `nuthatch storage prune --ignore-unknown`, \
+         which deletes their data, also from the copies",
         strays.unknown.len(),
         limits::ABANDON_SECS / 86_400
     )))

@@ -25,7 +25,9 @@ use tokio::sync::{Semaphore, oneshot};
 use crate::{
     consensus::unexpected,
     context::Context,
-    damage::{client_reports::Charged, inventory, inventory::Compared, prefetch::Prefetcher, scrub::Verdict},
+    damage::{
+        client_reports::Charged, in_copies, inventory, inventory::Compared, prefetch::Prefetcher, scrub::Verdict,
+    },
     index::store::DomainStore,
     requests::{Busy, Caller, check_repository, checked, not_here_yet},
 };
@@ -39,6 +41,8 @@ pub struct ReportScrubs {
     turns: Arc<Semaphore>,
     /// The clients with a report in progress.
     clients: Busy,
+    /// The clients for whose report the copies are being checked.
+    checking_copies: Busy,
     /// The suspect objects for whose existence there is only one client's claim.
     charged: Arc<Mutex<Charged>>,
     /// Objects with a scheduled recheck.
@@ -56,7 +60,7 @@ impl Default for ReportScrubs {
     fn default() -> Self {
         let turns = Arc::new(Semaphore::new(AT_ONCE));
         let (clients, charged, unsettled, checks, prefetcher, tasks) = Default::default();
-        Self { turns, clients, charged, unsettled, checks, prefetcher, tasks }
+        Self { turns, clients, checking_copies: Busy::default(), charged, unsettled, checks, prefetcher, tasks }
     }
 }
 
@@ -136,6 +140,7 @@ pub async fn report(
     let turns = scrubs.turns.clone();
     let charged = scrubs.charged.clone();
     let checks = scrubs.checks.clone();
+    let checking_copies = scrubs.checking_copies.clone();
     let scrub =
         ReportScrub { context: context.clone(), client, place, turns, charged, waiting: scrubs.unsettled.clone() };
     let (answer, answered) = oneshot::channel();
@@ -143,6 +148,7 @@ pub async fn report(
         let mut found = scrub.at(&call.objects).await;
         drop(turn);
         let unsettled = found.as_mut().map(|found| std::mem::take(&mut found.unsettled)).unwrap_or_default();
+        let sound = found.as_mut().map(|found| std::mem::take(&mut found.sound)).unwrap_or_default();
         let decided = scrub.mark_suspect(found).await;
         let more_missing = decided.as_ref().is_ok_and(|(_, more_missing)| *more_missing);
         let _ = answer.send(decided.map(|(bad, _)| bad));
@@ -151,6 +157,12 @@ pub async fn report(
         }
         if scrub.again(unsettled).await {
             checks.compare(&scrub.context, place).await;
+        }
+        if !sound.is_empty()
+            && let Ok(_turn) = checking_copies.begin(client)
+            && let Ok(primary) = DomainStore::open(&scrub.context, place.0, place.1)
+        {
+            Box::pin(in_copies::request_repairs(&scrub.context, &primary, &client, &sound)).await;
         }
     });
     answered.await.map_err(|_| Failure::retry("this orchestrator is shutting down"))?
@@ -173,6 +185,8 @@ struct Found {
     suspects: Vec<Suspect>,
     /// Objects that were already suspect.
     known: Vec<ObjectKey>,
+    /// Objects that the primary has intact.
+    sound: Vec<ObjectKey>,
     /// Objects to recheck, with their delays.
     unsettled: BTreeMap<ObjectKey, Duration>,
 }
@@ -192,7 +206,8 @@ impl ReportScrub {
             let _turn = self.turns.acquire().await.map_err(|_| Failure::retry("this orchestrator is shutting down"))?;
             match store.scrub(*key).await {
                 Verdict::Sound => {
-                    tracing::info!(%key, client = client.short(), "an object that was reported as damaged is intact")
+                    tracing::info!(%key, client = client.short(), "an object that was reported as damaged is intact");
+                    found.sound.push(*key);
                 }
                 Verdict::Bad { suspect, reason } => {
                     tracing::warn!(%key, reason, client = client.short(), "an object is suspect");

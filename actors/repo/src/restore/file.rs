@@ -88,6 +88,8 @@ pub struct Writing {
     written: u64,
     /// The number of bytes that could not be restored. `reason` holds the first error.
     lost: u64,
+    /// Whether stored data of the file could not be read.
+    has_damage: bool,
     reason: Option<String>,
 }
 
@@ -108,6 +110,7 @@ impl Writing {
             failed: None,
             written: 0,
             lost: 0,
+            has_damage: false,
             reason: None,
         }
     }
@@ -166,6 +169,7 @@ impl PartWriter {
         }
         if let Some(error) = &placed.part.damaged {
             writing.lost = writing.lost.max(1);
+            writing.has_damage = true;
             writing.reason.get_or_insert_with(|| error.full_message());
         }
         if placed.part.last && writing.failed.is_none() {
@@ -253,7 +257,10 @@ impl PartWriter {
                 Err(error) if write_failures::is_final(&error) => return writing.give_up(&error, plain.len() as u64),
                 Err(error) => error.to_string(),
             },
-            Some(Err(error)) => error.full_message(),
+            Some(Err(error)) => {
+                writing.has_damage = true;
+                error.full_message()
+            }
             None => "a chunk was not fetched".into(),
         };
         writing.lost += piece.len();
@@ -407,6 +414,7 @@ impl PartWriter {
 
     /// Keeps a partly restored file under another name, or discards it if the destination existed before.
     fn damaged(&mut self, placed: &PlannedPart, writing: &Writing, reason: &str) {
+        self.outcome.has_damage |= writing.has_damage;
         let at = match &writing.temporary {
             Some(temporary) => temporary,
             None if writing.is_new => &placed.destination,

@@ -213,6 +213,8 @@ pub struct RestoreOutcome {
     pub stale_journals: Vec<StaleJournal>,
     /// The number of problems caused by a full disk or an exceeded quota.
     pub no_room: u64,
+    /// Whether some of the problems are due to stored data that could not be read.
+    pub has_damage: bool,
     /// The number of items that the backup could not read, or stored while they changed.
     pub never_saved: u64,
     /// The items that the backup left out because they were cloud-only.
@@ -257,6 +259,7 @@ impl RestoreOutcome {
 
     fn merge(&mut self, more: Self) {
         self.no_room += more.no_room;
+        self.has_damage |= more.has_damage;
         self.stale_journals.extend(more.stale_journals);
         self.never_saved += more.never_saved;
         self.cloud_only.merge(more.cloud_only);

@@ -167,6 +167,7 @@ impl WaveReader {
             }
             Event::Damaged(path, error) => {
                 let reason = format!("part of it cannot be read from the snapshot: {}", error.full_message());
+                filling.walked.outcome.has_damage = true;
                 filling.walked.outcome.problems.add(&path, reason);
             }
             Event::Other(path, entry) => {

@@ -3,6 +3,7 @@
 mod add;
 mod check;
 pub mod copy;
+mod damage;
 mod free;
 mod list;
 mod policy;

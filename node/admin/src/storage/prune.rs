@@ -168,15 +168,18 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     OperatorSession::with(&args.home, async |session| {
         let before = named(session, args.name.as_deref()).await?;
         if args.dry_run {
-            return usage::show(session, before, Some(options), output).await;
+            return usage::show(session, before, Some(options), output).await.map(|()| Exit::Success);
         }
         if args.enable || args.disable {
-            return schedule(session, &args, &before, options, output).await;
+            return schedule(session, &args, &before, options, output).await.map(|()| Exit::Success);
         }
-        report(&before, &run_once(session, before.repository, options, output).await?, options, output)
+        let damage = super::damage::DamageWatch::begin(session, before.repository).await?;
+        report(&before, &run_once(session, before.repository, options, output).await?, options, output)?;
+        let Some(found) = damage.found(session).await? else { return Ok(Exit::Success) };
+        output.note(&format!("Warning: The prune has finished, but {found}"));
+        Ok(Exit::FileErrors)
     })
-    .await?;
-    Ok(Exit::Success)
+    .await
 }
 
 /// Starts a run, and follows it until it has ended, keeps failing or waits for its day to pass.

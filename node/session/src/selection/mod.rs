@@ -115,10 +115,11 @@ pub fn unreadable(error: RepoError) -> CliError {
     if !matches!(error.kind, Kind::NotFound | Kind::Corrupt) {
         return error.into();
     }
-    CliError::from(error).hint(
-        "Check that the storage's disk is mounted and is not an older copy. Older snapshots may be intact: find one \
+    CliError::from(error).hint(format!(
+        "Check that the storage's disk is mounted and is not an older copy. {} Older snapshots may be intact: find one \
          with `nuthatch snapshot list`, and restore it by its id.",
-    )
+        control::damage::Rescue::AnyCopy
+    ))
 }
 
 impl From<NoMatch> for CliError {

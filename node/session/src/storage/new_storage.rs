@@ -166,8 +166,9 @@ async fn refuse_if_alive(session: &OperatorSession, storage: &Storage) -> Result
         "the storage {:?} is still readable, so it does not need to start over",
         storage.name
     ))
-    .hint(
-        "If some data is lost, back up again; `nuthatch verify` on a client reports what is missing. To move the \
-             storage, add the new location with `nuthatch storage copy add`, and promote it.",
-    ))
+    .hint(format!(
+        "If some data is missing, `nuthatch verify` on a client lists it. {} Otherwise back up again. To move the \
+         storage, add the new location with `nuthatch storage copy add`, and promote it.",
+        control::damage::Rescue::of(storage)
+    )))
 }

@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use actors_client::JobLimits;
-use control::snapshots::{NoMatch, SnapshotRef, partition_current};
+use control::{
+    damage::Rescue,
+    snapshots::{NoMatch, SnapshotRef, partition_current},
+};
 use node_host::{human, text::safe_path};
 use node_session::{
     error::{CliError, Exit},
@@ -171,7 +174,7 @@ async fn verify(session: &mut ReaderSession, args: &Args, output: Output) -> Res
     if args.sample.is_some() {
         note_sample(&found, output);
     }
-    note_findings(&found, &skipped, output);
+    note_findings(&found, &skipped, &session.reader.rescue(), output);
     Ok(if found.is_sound() { Exit::Success } else { Exit::Failed })
 }
 
@@ -183,7 +186,7 @@ fn note_sample(found: &VerifyReport, output: Output) {
     }
 }
 
-fn note_findings(found: &VerifyReport, skipped: &[SnapshotRecord], output: Output) {
+fn note_findings(found: &VerifyReport, skipped: &[SnapshotRecord], rescue: &Rescue, output: Output) {
     for damage in found.damages.iter().take(DAMAGES_PRINTED_MAX) {
         output.note(&format!("{}: {}", damage.object, damage.reason));
         damage.files.iter().for_each(|file| output.note(&format!("  needed by {}", safe_path(file))));
@@ -197,19 +200,21 @@ fn note_findings(found: &VerifyReport, skipped: &[SnapshotRecord], output: Outpu
         ));
     }
     let Some(worst) = found.damages.iter().map(|damage| damage.cost).max() else { return };
-    output.note(match worst {
-        Cost::Snapshot => {
-            "\nA snapshot whose commit is damaged cannot be restored. This does not affect other snapshots: restore \
-             from one of them, and back up again."
-        }
-        Cost::Files => {
-            "\nThe files listed above cannot be restored completely from these snapshots. Keep the originals and back \
-             up again, which uploads the damaged data again."
-        }
+    let (effect, last_resort) = match worst {
+        Cost::Snapshot => (
+            "A snapshot whose commit is damaged cannot be restored from this location. Other snapshots are not \
+             affected.",
+            "restore from another snapshot, and back up again",
+        ),
+        Cost::Files => (
+            "The files listed above cannot be restored completely from this location. Keep the originals.",
+            "back up again, which uploads the damaged data again",
+        ),
         Cost::Nothing => {
-            "\nAll checked files can still be restored. Find out what is damaging the storage, and back up again."
+            ("All checked files can still be restored. Find out what is damaging the storage.", "back up again")
         }
-    });
+    };
+    output.note(&format!("\n{effect}\n{rescue}\nIf the damage remains, {last_resort}."));
 }
 
 fn verdict(found: &VerifyReport) -> String {

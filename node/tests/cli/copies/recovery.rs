@@ -33,6 +33,7 @@ fn an_emptied_primary_is_read_around_and_refilled() {
     sites.fleet.add_storage("main", &["--start-over", "--yes"]).fails(1, "invalid", &["--refill"]);
     sites.fleet.add_storage("main", &["--refill"]).well();
     sites.copy("run far").well();
+    assert_eq!(sites.copy("list").well()["primaries"][0]["repaired"], 0, "the new disk is not blamed");
     sites.far.kill();
     sites.assert_restores(1, "");
 }

@@ -3,6 +3,7 @@
 //! The cases of one test share a cluster, and each has a machine of its own.
 
 mod advice;
+mod damage;
 mod machines;
 mod storages;
 

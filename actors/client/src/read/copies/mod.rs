@@ -12,6 +12,7 @@ use std::{
 };
 
 use actors_net::shared::Shared;
+use control::damage::Rescue;
 use protocol::{
     failure::{Code, Failure},
     ids::RepositoryId,
@@ -151,12 +152,25 @@ impl Client {
         storage.map(Storage::copies).unwrap_or_default()
     }
 
+    /// Whether the user has named a copy to read from.
+    pub(super) fn reads_copy(&self) -> bool {
+        self.copies.only.is_some()
+    }
+
+    /// The other locations of the storage from which the last context was built.
+    pub(super) fn known_rescue(&self) -> Rescue {
+        match &self.copies.only {
+            Some(copy) => Rescue::Primary(copy.storage.name.clone()),
+            None => self.last_store.read().as_ref().map(|(storage, _)| Rescue::of(storage)).unwrap_or_default(),
+        }
+    }
+
     /// Whether the objects that a job found missing are missing from the primary, rather than from a copy.
     pub(super) fn has_read_primary(&self) -> bool {
         self.copies.only.is_none() && !self.copies.outage.is_recent(self.env.clock.monotonic())
     }
 }
 
-fn commit_key(snapshot: &SnapshotRecord) -> ObjectKey {
+pub(super) fn commit_key(snapshot: &SnapshotRecord) -> ObjectKey {
     ObjectPrefix::Snapshot(snapshot.client).object(snapshot.commit.object)
 }

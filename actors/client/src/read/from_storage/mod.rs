@@ -260,6 +260,10 @@ impl Reader for StorageReader {
         Ok(Segments::default().reading(Arc::new(listing)))
     }
 
+    fn rescue(&self) -> control::damage::Rescue {
+        control::damage::Rescue::OtherLocation
+    }
+
     async fn close(self: Box<Self>) -> Result<(), Failure> {
         Ok(())
     }

@@ -90,6 +90,26 @@ fn snapshots_are_attested_once_and_again_when_suspects_change() {
 }
 
 #[test]
+fn a_missing_object_needs_attention_until_no_snapshot_lacks_it() {
+    let mut ledger = ready();
+    keep(&mut ledger).unwrap();
+    let snapshot = commit(&mut ledger);
+    attest(&mut ledger, 1, 0, &[], false).unwrap();
+    let unresolved = |ledger: &Ledger| ledger.unresolved_suspects(&repository(1), &DOMAIN);
+    let lease = ledger.snapshots(&client(0))[0].commit.lease;
+    let objects = vec![missing(object(lease, 8)), Suspect { is_missing: false, ..missing(object(lease, 9)) }];
+    apply(&mut ledger, 1, Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects }).unwrap();
+    assert_eq!(unresolved(&ledger), 2, "the snapshot has not been checked since");
+    attest(&mut ledger, 1, 1, &[snapshot], false).unwrap();
+    assert_eq!(unresolved(&ledger), 2);
+
+    attest(&mut ledger, 1, 1, &[], false).unwrap();
+    assert_eq!(unresolved(&ledger), 1, "the damaged pack is still stored");
+    commit(&mut ledger);
+    assert_eq!(unresolved(&ledger), 1, "a later backup cannot have used either");
+}
+
+#[test]
 fn snapshot_is_lacking_while_its_commit_is_lost() {
     let mut ledger = ready();
     keep(&mut ledger).unwrap();

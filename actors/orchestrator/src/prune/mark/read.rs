@@ -1,6 +1,9 @@
 //! Ranged reads of the tables and chunks of packs.
 
-use std::{collections::BTreeMap, ops::Range};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -34,6 +37,9 @@ const TAIL_LEN_GUESS: u64 = 2 << 10;
 pub trait PackSource: Sync {
     /// A range of a pack. None if the pack is missing or cannot be read; an error if that is not known yet.
     async fn read_range(&self, pack: ObjectName, range: Range<u64>) -> Result<Option<Bytes>, Failure>;
+
+    /// Called for a pack that has returned wrong bytes.
+    async fn report_corrupt(&self, _pack: ObjectName) {}
 }
 
 /// One copy of a chunk.
@@ -73,7 +79,12 @@ pub async fn download_table(
         end = source.read_range(name, len.saturating_sub(tail_len.into())..len).await?.unwrap_or_default();
         opened = pack::open_end(index, &end, len);
     }
-    let Some(table) = opened.ok().and_then(|opened| table_of((name, len), &end, opened)) else { return Ok(None) };
+    let Some(table) = opened.ok().and_then(|opened| table_of((name, len), &end, opened)) else {
+        if !end.is_empty() {
+            source.report_corrupt(name).await;
+        }
+        return Ok(None);
+    };
     let tail = end.slice(end.len() - table.pack.tail.len as usize..);
     Ok(Some((table, tail)))
 }
@@ -107,6 +118,7 @@ pub async fn read_chunks_across(
     mut wanted: BTreeMap<ChunkId, Vec<Home>>,
     visit: &mut Visitor<'_>,
 ) -> Result<Vec<ChunkId>, Failure> {
+    let mut corrupt = BTreeSet::new();
     for attempt in 0.. {
         let homes = wanted.iter().filter_map(|(id, homes)| Some((*homes.get(attempt)?, *id)));
         let mut homes: Vec<_> = homes.filter(|(home, _)| home.len > 0).collect();
@@ -127,10 +139,15 @@ pub async fn read_chunks_across(
                 if let Some(sealed) = bytes.get(at..at + home.len as usize).filter(|it| chunk::id_of(it) == id) {
                     wanted.remove(&id);
                     visit(&id, sealed)?;
+                } else if !bytes.is_empty() {
+                    corrupt.insert(home.pack.name);
                 }
             }
             tokio::task::yield_now().await;
         }
+    }
+    for pack in corrupt {
+        source.report_corrupt(pack).await;
     }
     Ok(wanted.into_keys().collect())
 }

@@ -116,9 +116,12 @@ async fn promote(session: &OperatorSession, args: &Args, output: Output) -> Resu
     });
     if !report.not_copied.is_empty() {
         output.note(&format!(
-            "Warning: The new primary may lack {}. If {old:?} does not return, back up again and give those up with \
+            "Warning: The new primary may lack {}. {} Otherwise back up again, and give those snapshots up with \
              `nuthatch snapshot forget --now`.",
-            describe(&report.not_copied)
+            describe(&report.not_copied),
+            control::damage::Rescue::Copies(
+                storage.locations().into_iter().filter(|it| it.slot != copy.slot).map(|it| it.storage.name).collect()
+            )
         ));
     }
     output.note(sheet::OUTDATED);

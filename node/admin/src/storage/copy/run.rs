@@ -21,6 +21,7 @@ use serde::Serialize;
 #[cfg(target_os = "linux")]
 use super::disk_service::DiskService;
 use super::list::{StateJson, progress_text};
+use crate::storage::damage::DamageWatch;
 
 /// The interval between two lines about the same phase.
 const REPEAT: Duration = Duration::from_secs(10);
@@ -65,6 +66,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
                 .hint("`nuthatch storage copy list` lists the copies."));
         }
         let before = session.operator.location_state(storage.repository, location.slot).await?;
+        let damage = if args.read { Some(DamageWatch::begin(session, storage.repository).await?) } else { None };
         #[cfg(target_os = "linux")]
         let mut service = DiskService::find(&args.home.path()?, &location);
         #[cfg(target_os = "linux")]
@@ -86,7 +88,8 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
             let deleted = amount(sweep.objects, sweep.bytes);
             lines.push(format!("Checked {checked}, and deleted {deleted} of pruned data."));
         }
-        if args.read {
+        if let Some(damage) = damage {
+            damage.remaining(session).await?.map_or(Ok(()), Err)?;
             let total = |state: &LocationState| state.repairs.map_or(0, |repairs| repairs.total);
             let repaired = human::counted(total(&state).saturating_sub(total(&before)), "object");
             lines.push(format!("Read all objects of {name:?}, and repaired {repaired}."));
@@ -129,8 +132,12 @@ pub(super) async fn follow(
     })?;
     let Some(round) = state.round.filter(|round| round.damaged > 0) else { return Ok(state) };
     let damaged = human::counted(round.damaged, "damaged object");
-    Err(CliError::new("corrupt", format!("{name:?} has received everything except {damaged} of the primary"))
-        .hint("`nuthatch cluster status` names the affected machines. Their next backup stores the data again."))
+    Err(CliError::new("corrupt", format!("{name:?} has received everything except {damaged} of the primary")).hint(
+        format!(
+            "{} Otherwise the next backup of the machines that `nuthatch cluster status` names stores the data again.",
+            control::damage::Rescue::AnyCopy
+        ),
+    ))
 }
 
 /// Describes a copy after a complete round.

@@ -129,6 +129,7 @@ async fn list(args: &ReadArgs, latest: Option<u32>, output: Output) -> Result<Ex
         Ok((clones, snapshots::list(&mut *session.reader, &records, &uncommitted, &filter).await?))
     }
     .await;
+    let rescue = session.reader.rescue();
     let (clones, mut listed) = session.close(listed).await?;
     let warnings = shrinkage_warnings(&listed, args);
     if let Some(latest) = latest {
@@ -147,7 +148,7 @@ async fn list(args: &ReadArgs, latest: Option<u32>, output: Output) -> Result<Ex
     let report = Report { snapshots: listed.iter().map(item).collect(), missing, damaged, machines };
     output.result(report, || text(&listed, args));
     warnings.iter().for_each(|warning| output.note(warning));
-    Ok(note_damage(&listed, output))
+    Ok(note_damage(&listed, &rescue, output))
 }
 
 /// One warning for each snapshot with data that the newest one of a series lacks.
@@ -243,7 +244,7 @@ fn row(listed: &ListedSnapshot) -> Vec<String> {
 }
 
 /// Reports the snapshots that are unreadable or have missing data, and returns the exit code.
-fn note_damage(listed: &[ListedSnapshot], output: Output) -> Exit {
+fn note_damage(listed: &[ListedSnapshot], rescue: &control::damage::Rescue, output: Output) -> Exit {
     let mut exit = Exit::Success;
     for ListedSnapshot { record, contents, .. } in listed {
         if let Err(error) = contents {
@@ -254,9 +255,9 @@ fn note_damage(listed: &[ListedSnapshot], output: Output) -> Exit {
     let incomplete = listed.iter().filter(|it| it.data.missing_chunks() > 0).count();
     if incomplete > 0 {
         output.note(&format!(
-            "{} cannot be restored completely, because the storage has lost or archived some data. Back up again to \
-             upload the data that is still on this machine, which also repairs older snapshots. `nuthatch verify` \
-             lists the affected files.",
+            "{} cannot be restored completely, because some data is missing, damaged or archived. {rescue} Otherwise \
+             back up again to upload the data that is still on this machine, which also repairs older snapshots. \
+             `nuthatch verify` lists the affected files.",
             human::counted(incomplete as u64, "snapshot")
         ));
         exit = Exit::FileErrors;

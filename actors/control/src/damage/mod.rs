@@ -3,6 +3,9 @@
 //! Invariant: a suspect is identified by its prefix as well as its name. Clients choose object names, so a report about
 //! one object must not affect another of the same name.
 
+pub mod refill;
+mod rescue;
+
 use std::collections::BTreeMap;
 
 use protocol::{
@@ -13,9 +16,11 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
+pub use self::rescue::Rescue;
+
 /// The state of one suspect object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SuspectEntry {
+pub(crate) struct SuspectEntry {
     pub suspect: Suspect,
     /// The epoch in which it became suspect.
     pub epoch: u64,
@@ -26,7 +31,7 @@ pub struct SuspectEntry {
 
 /// The suspect objects of one domain in one repository.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct SuspectSet {
+pub(crate) struct SuspectSet {
     packs: BTreeMap<ObjectName, SuspectEntry>,
     segments: BTreeMap<ObjectName, SuspectEntry>,
     /// Commits, by the only client that reads them.

@@ -1,0 +1,88 @@
+//! The advice with which every message about missing or damaged data begins.
+//!
+//! Invariant: it names only steps that destroy nothing. A message says "lost", "back up again" or "forget" only after
+//! it.
+
+use std::fmt;
+
+use protocol::record::Storage;
+
+const DELETED: &str = "Deleted objects may still be in the built-in storage's trash (`nuthatch node restore-trash`) or \
+                       among a bucket's old versions (`nuthatch storage undelete`).";
+
+/// The places that may still have data which a location has lost. It displays as whole sentences.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Rescue {
+    /// The primary has lost the data, and its copies are not known here.
+    #[default]
+    AnyCopy,
+    /// The primary has lost the data, and has the copies with these names.
+    Copies(Vec<String>),
+    /// The copy with this name has lost the data.
+    Primary(String),
+    /// A location that is read without orchestrators has lost the data.
+    OtherLocation,
+}
+
+impl Rescue {
+    /// For data that the primary of this storage has lost.
+    pub fn of(storage: &Storage) -> Self {
+        Self::Copies(storage.copies().into_iter().map(|copy| copy.storage.name).collect())
+    }
+}
+
+impl fmt::Display for Rescue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::AnyCopy => write!(
+                f,
+                "A copy of the storage may still have the data: `nuthatch storage copy list` names the copies, and \
+                 `nuthatch storage copy run NAME` repairs the storage from one. "
+            )?,
+            Self::Copies(names) => {
+                for name in names {
+                    let word = argument(name);
+                    write!(
+                        f,
+                        "The copy {name:?} may still have the data: connect it, and run `nuthatch storage copy run \
+                         {word}`. "
+                    )?;
+                }
+            }
+            Self::Primary(copy) => {
+                let word = argument(copy);
+                write!(
+                    f,
+                    "The primary may still have the data: leave out --from-copy to read it there. `nuthatch storage \
+                     copy run {word} --read` repairs the copy {copy:?}. "
+                )?;
+            }
+            Self::OtherLocation => write!(
+                f,
+                "Another location of the storage may still have the data: give its address or disk to --from-storage. \
+                 If the cluster is running, `nuthatch storage copy run NAME --read` repairs this location. "
+            )?,
+        }
+        f.write_str(DELETED)
+    }
+}
+
+/// A name as an argument of a command, or a placeholder if a shell would need it quoted.
+fn argument(name: &str) -> &str {
+    let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
+    if is_plain && !name.starts_with('-') { name } else { "NAME" }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_copy_is_named_before_the_trash_and_no_name_reaches_a_shell_unquoted() {
+        let text = Rescue::Copies(vec!["usb".into(), "a; b".into()]).to_string();
+        let positions = ["copy run usb`", "\"a; b\"", "copy run NAME`", "restore-trash", "undelete"]
+            .map(|words| text.find(words).unwrap_or_else(|| panic!("{words} is not in {text}")));
+        assert!(positions.is_sorted(), "{text}");
+        assert_eq!(Rescue::Copies(Vec::new()).to_string(), DELETED);
+    }
+}

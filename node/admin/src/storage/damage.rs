@@ -1,0 +1,73 @@
+//! Finds out whether a run that the leader made for a command has left damage that no copy could repair.
+
+use std::time::Duration;
+
+use control::damage::Rescue;
+use node_host::human;
+use node_session::{error::CliError, session::OperatorSession, storage::storages};
+use protocol::ids::RepositoryId;
+
+/// The time that the leader gets to repair the objects from a copy, in polls.
+const POLLS: u32 = 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The number of suspect objects before a run.
+pub struct DamageWatch {
+    repository: RepositoryId,
+    before: u64,
+}
+
+impl DamageWatch {
+    /// Counts the objects that are suspect already.
+    pub async fn begin(session: &OperatorSession, repository: RepositoryId) -> Result<Self, CliError> {
+        Ok(Self { repository, before: count_suspects(session).await? })
+    }
+
+    /// Returns an error that describes the damage which the run has added.
+    pub async fn found(&self, session: &OperatorSession) -> Result<Option<CliError>, CliError> {
+        self.await_repair(session, false).await
+    }
+
+    /// The same for a run that has read every object. It has also met the known damage that snapshots suffer from.
+    pub async fn remaining(&self, session: &OperatorSession) -> Result<Option<CliError>, CliError> {
+        self.await_repair(session, true).await
+    }
+
+    async fn await_repair(&self, session: &OperatorSession, counts_known: bool) -> Result<Option<CliError>, CliError> {
+        let mut count = self.count(session, counts_known).await?;
+        if count == 0 {
+            return Ok(None);
+        }
+        let storage = storages(session).await?.into_iter().find(|storage| storage.repository == self.repository);
+        let has_copies = storage.as_ref().is_some_and(|storage| !storage.copies().is_empty());
+        for _ in 0..if has_copies { POLLS } else { 0 } {
+            session.env().clock.sleep(POLL_INTERVAL).await;
+            count = self.count(session, counts_known).await?;
+            if count == 0 {
+                return Ok(None);
+            }
+        }
+
+        let rescue = storage.as_ref().map(Rescue::of).unwrap_or_default();
+        let objects = human::counted(count, "missing or damaged object");
+        let error = CliError::new("corrupt", format!("the storage has {objects} that could not be repaired"));
+        Ok(Some(error.hint(format!("{rescue} `nuthatch status` names the affected machines."))))
+    }
+
+    async fn count(&self, session: &OperatorSession, counts_known: bool) -> Result<u64, CliError> {
+        let now = count_suspects(session).await?;
+        if counts_known && now > 0 {
+            let affected = session.operator.clients_missing_data().await?;
+            if affected.iter().any(|client| client.repository == self.repository) {
+                return Ok(now);
+            }
+        }
+        Ok(now.saturating_sub(self.before))
+    }
+}
+
+async fn count_suspects(session: &OperatorSession) -> Result<u64, CliError> {
+    let roster = session.operator.roster().await?;
+    let newest = roster.statuses().map(|(_, status)| status).max_by_key(|status| status.applied);
+    Ok(newest.map_or(0, |status| status.suspect_objects))
+}

@@ -1,0 +1,95 @@
+//! The cures for missing and damaged objects.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use super::{advice::Issue, cluster, enroll};
+use crate::{
+    agent::eventually,
+    fleet::{Fleet, Node, put, stay},
+    rebuild::files_below,
+    retention::admin,
+    shared::{objects, plant, published},
+};
+
+#[test]
+fn damage_is_repaired_from_the_advised_copy_and_in_the_copy() {
+    let fleet = cluster();
+    enroll(&fleet, "laptop", &["schedule=manual"]);
+    back_up(&fleet, 1);
+    let config = fleet.path("far.toml");
+    let storage = "[storage]\nlisten = \"127.0.0.1:0\"\n";
+    put(&config, &format!("data_dir = {:?}\nroles = [\"storage\"]\n{storage}", fleet.path("far")));
+    let mut far = Node::start(&config, &["serving "]);
+    stay(&config, far.said[0].trim_start_matches("http://"));
+    let credential = fleet.file("far/objects/access/credentials");
+    let location = format!("{}/nuthatch/copy --credentials-file {credential}", far.said[0]);
+    admin(&fleet, &format!("storage copy add far --endpoint {location}")).well();
+    admin(&fleet, "storage copy run far").well();
+
+    far.kill();
+    rot(&largest(objects(&fleet, "/pack/")));
+    let restored = fleet.client("laptop", &["restore", "latest", &fleet.file("partial")]);
+    assert!(restored.code != 0 && restored.stdout.contains("storage copy run far"), "{restored:?}");
+    admin(&fleet, "storage copy run main --read").fails(1, "corrupt", &["storage copy run far"]);
+    let snapshot = Issue::of_machine(&fleet, "laptop", "damaged");
+    assert!(snapshot.advice("cannot be fully restored").text.starts_with("The copy \"far\""));
+    let objects = Issue::of_cluster(&fleet, "objects_damaged");
+    let advice = objects.advice("missing or damaged");
+    advice.says("connect it");
+    let _far = Node::start(&config, &["serving "]);
+    advice.command("storage copy run").run();
+    objects.assert_clears();
+    snapshot.assert_clears();
+
+    // Only the client's report can make the leader read the copy.
+    let pack = largest(files_below(&fleet.path("far/objects/buckets")));
+    let intact = fs::read(&pack).unwrap();
+    rot(&pack);
+    let verified = fleet.client("laptop", &["verify", "--read-data", "--from-copy", "far"]);
+    assert!(verified.code == 1 && verified.stdout.contains("The primary may still have"), "{verified:?}");
+    eventually(|| fs::read(&pack).is_ok_and(|bytes| bytes == intact), |is_repaired| *is_repaired);
+}
+
+#[test]
+fn damage_that_a_prune_finds_is_reported_until_the_snapshot_is_given_up() {
+    let fleet = cluster();
+    enroll(&fleet, "laptop", &["schedule=manual"]);
+    let lost = back_up(&fleet, 1);
+    let pack = largest(objects(&fleet, "/pack/"));
+    back_up(&fleet, 2);
+    fs::remove_file(pack).unwrap();
+
+    let pruned = admin(&fleet, "storage prune --now");
+    assert!(pruned.code != 0 && format!("{pruned:?}").contains("restore-trash"), "{pruned:?}");
+    let objects = Issue::of_cluster(&fleet, "objects_damaged");
+    objects.advice("missing or damaged").says("every snapshot is whole or forgotten");
+    let snapshot = Issue::of_machine(&fleet, "laptop", "damaged");
+    let advice = snapshot.advice("An earlier snapshot");
+    advice.command("snapshot forget").filling("ID", &lost).adding(&["--yes"]).run();
+
+    snapshot.assert_clears();
+    objects.assert_clears();
+    admin(&fleet, "storage prune --now").well();
+}
+
+/// Backs up files that depend on `seed`, and returns the snapshot's id.
+fn back_up(fleet: &Fleet, seed: u64) -> String {
+    plant(&fleet.path("laptop-files"), 1, seed);
+    let made = fleet.client("laptop", &["backup"]).well();
+    published(fleet);
+    made["snapshot"].as_str().unwrap().to_owned()
+}
+
+fn largest(files: Vec<PathBuf>) -> PathBuf {
+    files.into_iter().max_by_key(|path| fs::metadata(path).map_or(0, |found| found.len())).unwrap()
+}
+
+fn rot(path: &Path) {
+    let mut bytes = fs::read(path).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    fs::write(path, bytes).unwrap();
+}
