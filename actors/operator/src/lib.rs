@@ -40,7 +40,7 @@ use protocol::{
     time::UnixMillis,
     wire::{self, Call},
 };
-pub use rebuild::{Rebuilt, Remains, Without, is_local, survivor};
+pub use rebuild::{OtherLocation, Rebuilt, Remains, Without, is_local, survivor};
 pub use roster::{Changed, Roster};
 pub use storages_and_tokens::{Expect, NewToken, refuse_foreign, write_marker};
 

@@ -107,6 +107,9 @@ pub async fn read(
         ));
     }
     let wrote = keyset.1.orchestrators.iter().find(|node| node.key == author);
+    let locations = records.storages().flat_map(|storage| storage.locations());
+    let slots = locations.map(|location| (location.storage.repository, location.slot));
+    let location_states = slots.map(|key| (key, ledger.location_state(&key.0, key.1))).collect();
     let remains = Remains {
         at: head.at,
         backup,
@@ -124,6 +127,10 @@ pub async fn read(
         promoted: None,
         absent: Vec::new(),
         is_unmarked: false,
+        was_rolled_back: false,
+        others: Vec::new(),
+        left_out: Vec::new(),
+        location_states,
         level: head.level,
         records,
         secrets,

@@ -44,7 +44,8 @@ pub async fn adjust(
     Ok(absent)
 }
 
-async fn names(store: &dyn ObjectStore, directory: &str) -> Result<BTreeSet<ObjectName>, Failure> {
+/// The names of the objects below a directory.
+pub(super) async fn names(store: &dyn ObjectStore, directory: &str) -> Result<BTreeSet<ObjectName>, Failure> {
     Ok(store.list(directory).await.map_err(unusable)?.iter().filter_map(|(path, _)| named(path)).collect())
 }
 

@@ -110,7 +110,7 @@ pub(super) fn named(all: &[Storage], text: &str) -> Result<RepositoryId, Failure
     let found: Vec<RepositoryId> = all.iter().filter(is_meant).map(|storage| storage.repository).collect();
     match found[..] {
         [one] => Ok(one),
-        [] => Err(Failure::not_found(format!("the ledger backup has no storage named {text:?}"))),
+        [] => Err(Failure::not_found(format!("the ledger backup has no storage or copy named {text:?}"))),
         _ => {
             let ids: Vec<String> = found.iter().map(ToString::to_string).collect();
             Err(Failure::invalid(format!("{text:?} matches {} storages: give an id ({})", ids.len(), ids.join(", "))))

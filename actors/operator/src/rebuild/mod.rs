@@ -8,32 +8,37 @@ mod lagging;
 mod location;
 mod new_cluster;
 mod objects;
+mod other_locations;
 mod promotion;
 mod pruned;
+mod rollback;
 mod roots;
 mod search;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use actors_net::Trust;
-use control::RecordSet;
+use control::{Ledger, RecordSet};
 use env::{Env, ObjectStore};
 use protocol::{
     codec,
     crypto::sign::Signer,
     failure::{Code, Failure},
+    ids::RepositoryId,
     names::ObjectName,
-    record::{Committed, Keyset, Location, SecretId, Storage, StorageCredential, StorageFlag},
-    replicated::{SnapshotRecord, cluster_version, ledger::Item},
+    record::{Committed, Keyset, Location, SecretId, Slot, Storage, StorageCredential, StorageFlag},
+    replicated::{LocationState, SnapshotRecord, cluster_version, ledger::Item},
     time::UnixMillis,
 };
 
 use self::{
     location::Found,
     objects::{named, unusable},
+    other_locations::Survey,
+    rollback::Backups,
     search::Search,
 };
-pub use self::{location::is_local, new_cluster::survivor};
+pub use self::{location::is_local, new_cluster::survivor, other_locations::OtherLocation};
 use super::{Roster, storages_and_tokens::marked};
 
 /// The most incarnations accepted beyond a backup's. Without a limit, write access to the storage would be enough to
@@ -81,6 +86,14 @@ pub struct Remains {
     pub absent: Vec<SnapshotRecord>,
     /// Whether its marker is lost, or cannot be read.
     pub is_unmarked: bool,
+    /// Whether the storage also has the backups of a history that a rollback of the orchestrators abandoned.
+    pub was_rolled_back: bool,
+    /// The other locations of the storage that was read, except those that are left out.
+    pub others: Vec<OtherLocation>,
+    /// The locations of that storage that are left out. They leave the cluster.
+    pub left_out: Vec<Location>,
+    /// The state of each location in the backup.
+    location_states: BTreeMap<(RepositoryId, Slot), LocationState>,
     /// The lost log's cluster version.
     level: u8,
     records: RecordSet,
@@ -91,7 +104,7 @@ pub struct Remains {
 /// Storages and backups to exclude from a rebuild.
 #[derive(Debug, Clone, Default)]
 pub struct Without {
-    /// Names of storages that are lost.
+    /// Names of storages that are lost, and of other locations of the storage that is read.
     pub storages: Vec<String>,
     /// Names of the ledger's backups.
     pub backups: Vec<ObjectName>,
@@ -152,8 +165,17 @@ impl Remains {
                 alike.ok_or_else(|| unread.err().unwrap_or_else(unknown))?.repository
             }
         };
-        let left_out: Vec<_> =
-            without.storages.iter().map(|name| location::named(&all, name)).collect::<Result<_, _>>()?;
+        let backups = Backups { store: &*store, repository, heads: &heads };
+        if let Some(later) = Box::pin(backups.after_rollback(env, &remains, (&known.cluster(), root), without)).await? {
+            remains.replace_backup(later);
+            remains.was_rolled_back = true;
+        }
+        let mut survey = Survey::new(env, repository, (storage, credential), without);
+        Box::pin(survey.take_newest_backup(&mut remains, root, known)).await?;
+        let all = remains.storages();
+        let locations = survey.left_out(&remains)?;
+        let names = without.storages.iter().filter(|name| locations.iter().all(|it| it.storage.name != **name));
+        let left_out: Vec<_> = names.map(|name| location::named(&all, name)).collect::<Result<_, _>>()?;
         let is_left_out = |other: &Storage| left_out.contains(&other.repository);
         // The given storage may have been offline or rolled back. Others may hold a newer backup, with later
         // revocations and storage addresses.
@@ -167,9 +189,7 @@ impl Remains {
             match search.await {
                 Ok(search) => {
                     if let Some(newer) = search.found.filter(|found| found.age() > remains.age()) {
-                        let incarnation = remains.incarnation.max(newer.incarnation);
-                        let is_unmarked = remains.is_unmarked;
-                        remains = Self { incarnation, is_unmarked, ..newer };
+                        remains.replace_backup(newer);
                         skipped = search.skipped;
                     }
                 }
@@ -205,6 +225,8 @@ impl Remains {
             let adjusted = pruned::adjust(&*store, other.repository, &domains, &mut remains.items).await;
             adjusted.map_err(|failure| lost_too(&other, &failure))?;
         }
+        remains.left_out = survey.left_out(&remains)?;
+        remains.others = Box::pin(survey.compare(&remains)).await?;
         if remains.items.iter().any(Item::is_about_retention) {
             remains.level = remains.level.max(cluster_version::RETENTION);
         }
@@ -216,6 +238,17 @@ impl Remains {
             .checked_add(1)
             .ok_or_else(|| Failure::internal("this ledger has been rebuilt too many times"))?;
         Ok(remains)
+    }
+
+    /// Continues with another backup, and keeps what was learned about the storage.
+    fn replace_backup(&mut self, newer: Self) {
+        let incarnation = self.incarnation.max(newer.incarnation);
+        *self = Self { incarnation, is_unmarked: self.is_unmarked, was_rolled_back: self.was_rolled_back, ..newer };
+    }
+
+    /// Imports the recovered state into a ledger in memory, as the new orchestrators would.
+    pub fn rehearse(&self, known: &Trust) -> Result<(), Failure> {
+        Ledger::new(known.cluster(), known.root, self.incarnation).check_import(&self.items)
     }
 
     /// A sort key that is greater for newer backups.
@@ -302,11 +335,15 @@ impl Remains {
 /// The error for a storage that cannot be read, with the advice to exclude it.
 fn lost_too(other: &Storage, failure: &Failure) -> Failure {
     let name = &other.name;
+    let copies = other.copies().into_iter().map(|copy| {
+        format!(". Its copy {:?} may still have its data, and can be promoted after the rebuild", copy.storage.name)
+    });
+    let copies: String = copies.collect();
     Failure::new(
         failure.code,
         format!(
-            "{name}: {failure}; if the storage {name:?} is also lost, add --without {name}. Snapshots stored there \
-             after the ledger backup was written will then be missing from the ledger"
+            "{name}: {failure}{copies}; if the storage {name:?} is also lost, add --without {name}. Snapshots stored \
+             there after the ledger backup was written will then be missing from the ledger"
         ),
     )
 }

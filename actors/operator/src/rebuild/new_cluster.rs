@@ -151,6 +151,11 @@ impl Remains {
         let now = |known: &Storage| changed.filter(|changed| changed.repository == known.repository).cloned();
         for known in self.storages() {
             let mut storage = now(&known).unwrap_or(known);
+            for copy in storage.copies() {
+                if self.left_out.iter().any(|location| location.secret() == copy.secret()) {
+                    storage.remove_copy(copy.slot)?;
+                }
+            }
             let mut payloads = Vec::new();
             for copy in storage.copies() {
                 if let Some(secret) = self.secrets.get(&copy.secret()) {

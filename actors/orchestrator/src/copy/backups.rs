@@ -51,8 +51,10 @@ pub async fn check_owner(context: &Context, store: &VerifiedStore) -> Result<Vec
         let bytes = store.get(&format!("{HEADS}/{name}"), limits::OBJECT_BYTES_MAX).await;
         if Head::open(&bytes.map_err(|error| unanswered(&error))?, &cluster).is_ok() {
             return Err(Failure::superseded(
-                "a cluster that was rebuilt from this one has taken over the copy, so nothing is written to it. Shut \
-                 down these old orchestrators, or remove the copy from them",
+                "a cluster that was rebuilt from this one has taken over the copy, so nothing is written to it. If \
+                 that cluster replaces this one, shut down these old orchestrators. If it was only a rehearsal, stop \
+                 it, run `nuthatch storage copy remove`, and add the copy again in an empty directory or prefix. \
+                 `nuthatch cluster rebuild --rehearse` leaves a copy untouched",
             ));
         }
     }

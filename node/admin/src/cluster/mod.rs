@@ -35,7 +35,7 @@ pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
         Command::Init(args) => Box::pin(init::run(args, output)).await?,
         Command::Status(args) => return Box::pin(status::run(args, output)).await,
         Command::Reconnect(args) => reconnect::run(args, output).await?,
-        Command::Rebuild(args) => Box::pin(rebuild::run(*args, output)).await?,
+        Command::Rebuild(args) => return Box::pin(rebuild::run(*args, output)).await,
         Command::SetPublic(args) => Box::pin(set_public::run(args, output)).await?,
         Command::SetTime(args) => set_time::run(args, output).await?,
         Command::RotateRoot(args) => rotate_root::run(args, output).await?,

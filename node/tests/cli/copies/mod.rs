@@ -2,6 +2,7 @@
 
 mod commands;
 mod promotion;
+mod rebuilds;
 mod recovery;
 mod upkeep;
 

@@ -17,7 +17,7 @@ use std::{
 
 use protocol::{format::commit::CommitFacts, ids::SnapshotId, replicated::SnapshotRecord};
 
-pub use self::order::Dates;
+pub use self::order::{Dates, sorted};
 
 /// A client's commits, ordered and classified.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

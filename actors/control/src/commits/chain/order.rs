@@ -39,7 +39,7 @@ impl Dates {
 }
 
 /// Sorts commits, oldest first.
-pub(super) fn sorted(mut commits: Vec<SnapshotRecord>, dates: &Dates) -> Vec<SnapshotRecord> {
+pub fn sorted(mut commits: Vec<SnapshotRecord>, dates: &Dates) -> Vec<SnapshotRecord> {
     commits.sort_by_key(|commit| commit.commit.lease);
     let times = dates.of(&commits);
     let repeated = repeated_numbers(&commits);

@@ -9,11 +9,12 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use actors_net::unreadable::UNREAD_MIN;
+use control::commits::chain::{self, Dates};
 use env::{Clock, ObjectStore};
 use futures_util::future::join_all;
 use protocol::{
     failure::{Code, Failure},
-    format::commit::{CommitBody, CommitFacts, CommitObject},
+    format::commit::{CommitBody, CommitObject},
     ids::{ClientId, LeaseId, PublicKey, RepositoryId, SnapshotId},
     names::{ObjectKey, ObjectName, ObjectPrefix},
     replicated::{Enrollment, SnapshotRecord, ledger::Item},
@@ -49,6 +50,11 @@ pub struct Roots {
 }
 
 impl Roots {
+    /// The recovered snapshots and their segments.
+    pub fn items(&self) -> &[Item] {
+        &self.items
+    }
+
     /// Adds what was found to what the backup holds.
     pub fn add_to(self, items: &mut Vec<Item>) {
         // A commit adopts the uncommitted leases before it, but only those of its own repository.
@@ -60,15 +66,6 @@ impl Roots {
     }
 }
 
-/// The end of a client's chain.
-#[derive(Default)]
-struct Tip {
-    lease: Option<LeaseId>,
-    sequence: u64,
-    id: Option<SnapshotId>,
-    at: UnixMillis,
-}
-
 /// Scans the clients' commits. Names with an incarnation above `last` are ignored.
 pub async fn find(
     store: &dyn ObjectStore,
@@ -77,8 +74,9 @@ pub async fn find(
     clock: &dyn Clock,
     last: u32,
 ) -> Result<Roots, Failure> {
-    let (mut clients, mut tips, mut known): (BTreeMap<ClientId, &Enrollment>, BTreeMap<_, Tip>, BTreeSet<_>) =
-        Default::default();
+    let mut clients: BTreeMap<ClientId, &Enrollment> = BTreeMap::new();
+    let mut tips: BTreeMap<ClientId, &SnapshotRecord> = BTreeMap::new();
+    let mut known = BTreeSet::new();
     let mut left: BTreeMap<ClientId, Vec<LeaseId>> = BTreeMap::new();
     let mut earlier: BTreeMap<ClientId, Vec<PublicKey>> = BTreeMap::new();
     for item in items {
@@ -87,9 +85,7 @@ pub async fn find(
             Item::Client { enrollment, .. } => _ = clients.insert(enrollment.client, enrollment),
             Item::Snapshot(snapshot) if snapshot.repository == repository => {
                 known.insert(ObjectPrefix::Snapshot(snapshot.client).object(snapshot.commit.object));
-                let CommitFacts { lease, sequence, .. } = snapshot.commit;
-                let tip = Tip { lease: Some(lease), sequence, id: Some(snapshot.id), at: snapshot.at };
-                tips.insert(snapshot.client, tip);
+                tips.insert(snapshot.client, snapshot);
             }
             Item::Left { client, repository: at, lease } if *at == repository => {
                 left.entry(*client).or_default().push(*lease);
@@ -98,9 +94,7 @@ pub async fn find(
         }
     }
     let mut roots = Roots::default();
-    let mut candidates: BTreeMap<ClientId, Vec<CommitFacts>> = BTreeMap::new();
-    let mut made: BTreeMap<ObjectName, UnixMillis> = BTreeMap::new();
-    let mut imported: BTreeMap<ObjectName, UnixMillis> = BTreeMap::new();
+    let mut candidates: BTreeMap<ClientId, Vec<SnapshotRecord>> = BTreeMap::new();
     let mut later: Vec<(String, ObjectName, &Enrollment)> = Vec::new();
     for (path, _) in store.list("client").await.map_err(unusable)? {
         let Some(key) = path.parse::<ObjectKey>().ok().filter(|key| key.name.lease.incarnation <= last) else {
@@ -152,9 +146,17 @@ pub async fn find(
                 // The ledger enforces the same rule.
                 let is_own = body.segments.iter().all(|segment| segment.lease == name.lease);
                 if (body.client, body.repository, body.domain, body.lease) == its && is_own {
-                    made.insert(*name, body.at);
-                    imported.extend(body.imported().map(|original| (*name, original)));
-                    candidates.entry(enrollment.client).or_default().push(body.facts(*name));
+                    let found = SnapshotRecord {
+                        id: SnapshotId(name.hash.0),
+                        client: enrollment.client,
+                        repository,
+                        at: body.at,
+                        epoch: 0,
+                        commit: body.facts(*name),
+                        adopted: Vec::new(),
+                        more: Default::default(),
+                    };
+                    candidates.entry(enrollment.client).or_default().push(found.with_imported(body.imported()));
                 }
             }
         }
@@ -170,22 +172,17 @@ pub async fn find(
     }
     roots.damaged.extend(later.into_iter().map(|(path, ..)| path));
     for (client, commits) in candidates {
-        let tip = tips.remove(&client).unwrap_or_default();
+        let tip = tips.remove(&client);
         let Some(domain) = clients.get(&client).map(|enrollment| enrollment.domain) else { continue };
-        let mut latest = tip.at;
-        for commit in after(&tip, commits) {
-            let own = commit.segments.iter().map(|name| Item::Own { repository, domain, client, name: *name });
+        let mut latest = tip.map(|tip| tip.at).unwrap_or_default();
+        for found in after(tip, commits, clock.now()) {
+            let own = found.commit.segments.iter().map(|name| Item::Own { repository, domain, client, name: *name });
             let own: Vec<Item> = own.collect();
             // Uncommitted leases that ended after the backup are unknown.
             let adopted = left.remove(&client).unwrap_or_default();
-            let id = SnapshotId(commit.object.hash.0);
             // The client's clock may have been wrong.
-            let at = made.get(&commit.object).map_or(latest, |made| latest.max(*made)).min(clock.now());
-            latest = at;
-            let original = imported.get(&commit.object).copied();
-            let found =
-                SnapshotRecord { id, client, repository, at, epoch: 0, commit, adopted, more: Default::default() };
-            roots.items.push(Item::Snapshot(found.with_imported(original)));
+            latest = latest.max(found.at).min(clock.now());
+            roots.items.push(Item::Snapshot(SnapshotRecord { at: latest, adopted, ..found }));
             roots.items.extend(own);
             roots.snapshots += 1;
             roots.gained.insert((client, repository));
@@ -194,26 +191,33 @@ pub async fn find(
     Ok(roots)
 }
 
-/// The commits that come after this one, in their order. Some between may be lost.
-fn after(tip: &Tip, mut commits: Vec<CommitFacts>) -> Vec<CommitFacts> {
-    commits.sort_unstable_by_key(|commit| std::cmp::Reverse(commit.lease));
-    let mut chain: Vec<CommitFacts> = Vec::new();
-    for commit in commits {
+/// The commits that come after the last snapshot in the backup, in their order. Some between may be lost.
+fn after(tip: Option<&SnapshotRecord>, mut commits: Vec<SnapshotRecord>, now: UnixMillis) -> Vec<SnapshotRecord> {
+    let tip_id = tip.map(|tip| tip.id);
+    let tip_sequence = tip.map_or(0, |tip| tip.commit.sequence);
+    commits.retain(|found| tip.is_none_or(|tip| tip.commit.lease != found.commit.lease));
+    commits.extend(tip.cloned());
+    // A rolled-back ledger grants leases again, so they alone give no order. The cluster's time in a commit is
+    // encrypted.
+    let sorted = chain::sorted(commits, &Dates { now, ..Dates::default() });
+
+    let mut chain: Vec<SnapshotRecord> = Vec::new();
+    for found in sorted.into_iter().rev().take_while(|found| Some(found.id) != tip_id) {
+        let commit = &found.commit;
         // A client's leases do not overlap. If a later commit builds on an earlier snapshot, the commits in between
         // were never accepted, or only by a ledger that was lost.
-        let is_before = chain.last().is_none_or(|next| match next.sequence.checked_sub(commit.sequence) {
+        let is_before = chain.last().is_none_or(|next| match next.commit.sequence.checked_sub(commit.sequence) {
             None | Some(0) => false,
-            Some(1) => next.previous == Some(SnapshotId(commit.object.hash.0)),
+            Some(1) => next.commit.previous == Some(found.id),
             Some(_) => true,
         });
-        let is_after = Some(commit.lease) > tip.lease
-            && match commit.sequence.checked_sub(tip.sequence) {
-                None | Some(0) => false,
-                Some(1) => commit.previous == tip.id,
-                Some(gap) => gap <= GAP_MAX,
-            };
+        let is_after = match commit.sequence.checked_sub(tip_sequence) {
+            None | Some(0) => false,
+            Some(1) => commit.previous == tip_id,
+            Some(gap) => gap <= GAP_MAX,
+        };
         if is_before && is_after {
-            chain.push(commit);
+            chain.push(found);
         }
     }
     chain.reverse();

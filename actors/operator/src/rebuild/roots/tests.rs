@@ -12,7 +12,10 @@ use env::store::StoreError;
 use protocol::{
     codec::blob::Blob,
     crypto::sign::Signer,
-    format::{commit::CommitBody, kit::Kit},
+    format::{
+        commit::{CommitBody, CommitFacts},
+        kit::Kit,
+    },
     ids::{DomainId, EncryptionKey, LeaseId, LineageId, PublicKey, Sha256, TokenId},
     names::MARKER,
     replicated::ClientKeys,
@@ -234,40 +237,63 @@ async fn commits_after_a_lost_one_are_recovered() {
     assert_eq!(sequences.collect::<Vec<_>>(), [(1, MADE + 1), (3, MADE + 3)], "as they were dated before");
 }
 
+/// A commit whose id consists of the byte `hash`, and which follows that of `previous`. It is dated by its id.
+fn commit(incarnation: u32, index: u64, sequence: u64, previous: u8, hash: u8) -> SnapshotRecord {
+    let lease = LeaseId { incarnation, index };
+    let commit = CommitFacts {
+        lease,
+        object: ObjectName { lease, hash: Sha256([hash; 32]) },
+        sequence,
+        previous: Some(SnapshotId([previous; 32])),
+        lineage: LineageId([3; 16]),
+        complete: true,
+        segments: Vec::new(),
+        bytes_stored: 0,
+    };
+    SnapshotRecord {
+        id: SnapshotId([hash; 32]),
+        client: ClientId([1; 16]),
+        repository: REPOSITORY,
+        at: UnixMillis(hash.into()),
+        epoch: 0,
+        commit,
+        adopted: Vec::new(),
+        more: Default::default(),
+    }
+}
+
+/// The ids of the commits that a rebuild adds to a backup that ends with `tip`.
+fn recovered(tip: &SnapshotRecord, commits: &[&SnapshotRecord]) -> Vec<u8> {
+    let commits = commits.iter().copied().cloned().collect();
+    after(Some(tip), commits, UnixMillis(100)).iter().map(|found| found.id.0[0]).collect()
+}
+
 #[test]
 fn newer_incarnation_wins_over_conflicting_commits() {
-    let id = |hash: u8| SnapshotId([hash; 32]);
-    let commit = |incarnation, index, sequence, previous, hash| {
-        let lease = LeaseId { incarnation, index };
-        CommitFacts {
-            lease,
-            object: ObjectName { lease, hash: Sha256([hash; 32]) },
-            sequence,
-            previous: Some(id(previous)),
-            lineage: LineageId([3; 16]),
-            complete: true,
-            segments: Vec::new(),
-            bytes_stored: 0,
-        }
-    };
-    let tip = Tip { lease: Some(LeaseId { incarnation: 1, index: 4 }), sequence: 4, id: Some(id(4)), ..Tip::default() };
+    let tip = commit(1, 4, 4, 3, 4);
     // The first rebuild could not read 5 and 6, and the client went on from 4.
     let fifth = commit(1, 5, 5, 4, 5);
     let sixth = commit(1, 6, 6, 5, 6);
     let new_fifth = commit(2, 1, 5, 4, 15);
     let new_sixth = commit(2, 2, 6, 15, 16);
-    let found = |commits: &[&CommitFacts]| {
-        after(&tip, commits.iter().copied().cloned().collect())
-            .iter()
-            .map(|one| one.object.hash.0[0])
-            .collect::<Vec<_>>()
-    };
-    assert_eq!(found(&[&fifth, &sixth]), [5, 6]);
-    assert_eq!(found(&[&fifth, &sixth, &new_fifth]), [15]);
-    assert_eq!(found(&[&new_sixth, &sixth, &fifth, &new_fifth]), [15, 16]);
-    assert_eq!(found(&[&sixth]), [6], "the fifth is lost");
-    let newer = Tip { lease: Some(new_fifth.lease), sequence: 5, id: Some(id(15)), ..Tip::default() };
-    assert!(after(&newer, vec![sixth]).is_empty(), "it is older than the newest");
+    assert_eq!(recovered(&tip, &[&fifth, &sixth]), [5, 6]);
+    assert_eq!(recovered(&tip, &[&fifth, &sixth, &new_fifth]), [15]);
+    assert_eq!(recovered(&tip, &[&new_sixth, &sixth, &fifth, &new_fifth]), [15, 16]);
+    assert_eq!(recovered(&tip, &[&sixth]), [6], "the fifth is lost");
+    assert!(recovered(&new_fifth, &[&sixth]).is_empty(), "it is older than the newest");
+}
+
+#[test]
+fn history_after_a_rollback_wins_although_its_leases_are_lower() {
+    let tip = commit(1, 10, 1, 0, 1);
+    let abandoned = [commit(1, 50, 2, 1, 2), commit(1, 60, 3, 2, 3), commit(1, 70, 4, 3, 4)];
+    let [second, third, fourth] = &abandoned;
+    let current = commit(1, 20, 2, 1, 12);
+    assert_eq!(recovered(&tip, &[second, third, fourth, &current]), [12]);
+    assert!(recovered(&current, &[second, third, fourth]).is_empty(), "the fourth does not follow a gap");
+
+    let clock_set_back = SnapshotRecord { at: UnixMillis(0), ..third.clone() };
+    assert_eq!(recovered(&tip, &[second, &clock_set_back]), [2, 3]);
 }
 
 #[tokio::test]

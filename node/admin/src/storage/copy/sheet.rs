@@ -21,7 +21,12 @@ pub async fn text(session: &OperatorSession) -> Result<String, CliError> {
          Keep it with root.json, away from the server. Print it again when a copy is\n\
          added, promoted or removed.\n\n\
          If the server is lost, start a new orchestrator with an empty data directory,\n\
-         which prints its CODE. Then run the first command below whose location is left.\n\
+         which prints its CODE. Connect every location that is left, and run the command\n\
+         of the newest one. It compares them, and stops if another has newer backups.\n\
+         Of several disks, use the one that was updated last. Each command first shows\n\
+         a preview with the date of its location; --yes then rebuilds the cluster.\n\
+         To practice, replace --orchestrator and its value with --rehearse, which\n\
+         changes nothing. A real rebuild takes the copies away from the old server.\n\
          Machines look for the orchestrators at {}.\n",
         keyset.name,
         human::time(session.env().clock.now()),

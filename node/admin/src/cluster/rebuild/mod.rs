@@ -1,5 +1,8 @@
 //! The `cluster rebuild` command.
 
+mod advice;
+mod other_locations;
+
 use std::path::PathBuf;
 
 use actors_net::Trust;
@@ -7,7 +10,7 @@ use actors_operator::{Candidate, Remains, Without};
 use env::Env;
 use node_host::{human, text};
 use node_session::{
-    error::CliError,
+    error::{CliError, Exit},
     home::Home,
     keys::root,
     lookup::{choose, choose::Preview},
@@ -28,11 +31,12 @@ use serde::Serialize;
 /// Clients continue if they find them at the old addresses. Unused tokens become invalid.
 ///
 /// If the address is that of a copy, the copy becomes the primary and the old primary is dropped. Snapshots that had not
-/// been copied are forgotten.
+/// been copied are forgotten. The command compares the storage's other locations, and stops if one has newer snapshots.
 ///
 /// Give a new credential for the storage and disable the old one, because it is on the disks of the lost orchestrators.
 ///
-/// Without --yes this only shows a preview. If it is interrupted, run it again to resume.
+/// Without --yes this only shows a preview. If it is interrupted, run it again to resume. Exit code 3 if some
+/// snapshots cannot be read.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Preview<Report<'_>>>("\
 Example:
@@ -43,7 +47,7 @@ Example:
     --orchestrator c=10.0.0.3:7300#nn4t-yq6s-2bga-5ejz"))]
 pub struct Args {
     /// A node to adopt as an orchestrator. Can be repeated.
-    #[arg(long = "orchestrator", value_name = "[NAME=]HOST:PORT#CODE", required = true)]
+    #[arg(long = "orchestrator", value_name = "[NAME=]HOST:PORT#CODE", required_unless_present = "rehearse")]
     #[arg(value_parser = value_parsers::candidate)]
     orchestrators: Vec<Candidate>,
     #[command(flatten)]
@@ -51,12 +55,17 @@ pub struct Args {
     /// A copy of root.json. Use this to recreate the operator's directory if that is lost too.
     #[arg(long, value_name = "FILE")]
     root_key: Option<PathBuf>,
-    /// Leave out another storage that is also lost. Can be repeated.
+    /// Leave out another storage that is also lost, or another location of this storage, which then leaves the cluster
+    /// and keeps its objects. Can be repeated.
     #[arg(long, value_name = "NAME")]
     without: Vec<String>,
     /// Ignore the ledger backup with this name. Can be repeated.
     #[arg(long, value_name = "NAME", value_parser = ledger_backup)]
     skip_backup: Vec<ObjectName>,
+    /// Only test that the cluster could be rebuilt from this location. This needs no new orchestrator, works while the
+    /// cluster runs, and writes nothing to the storage.
+    #[arg(long, conflicts_with_all = ["orchestrators", "yes"])]
+    rehearse: bool,
     #[command(flatten)]
     change: RootChangeArgs,
 }
@@ -85,6 +94,7 @@ struct Plan<'a> {
     succeeded: &'a [String],
     damaged: &'a [String],
     skipped: &'a [String],
+    not_compared: Vec<&'a str>,
 }
 
 impl<'a> Plan<'a> {
@@ -106,6 +116,7 @@ impl<'a> Plan<'a> {
             succeeded: &remains.succeeded,
             damaged: &remains.damaged,
             skipped: &remains.skipped,
+            not_compared: other_locations::unreachable(remains).map(|it| it.location.storage.name.as_str()).collect(),
         }
     }
 }
@@ -119,7 +130,7 @@ struct Report<'a> {
     voters: usize,
 }
 
-pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
+pub(super) async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let path = args.change.home.path()?;
     let real = operator_env(&path).await?;
     let done = rebuild(&real, &args, output).await;
@@ -127,7 +138,7 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
     done
 }
 
-async fn rebuild(real: &RealEnv, args: &Args, output: Output) -> Result<(), CliError> {
+async fn rebuild(real: &RealEnv, args: &Args, output: Output) -> Result<Exit, CliError> {
     let env = real.env();
     let home = Home::of(real.env());
     let _guard = home.lock()?;
@@ -144,16 +155,23 @@ async fn rebuild(real: &RealEnv, args: &Args, output: Output) -> Result<(), CliE
     };
     let (admin_seed, cluster) = home.admin()?;
     let trust = cluster.trust()?;
-    check_lost(env, *admin_seed, &trust).await?;
+    if !args.rehearse {
+        check_lost(env, *admin_seed, &trust).await?;
+    }
     let without = Without { storages: args.without.clone(), backups: args.skip_backup.clone() };
     let remains = Remains::read(env, &storage, &credential, &root, &without, &trust).await?;
+    let exit = if remains.damaged.is_empty() { Exit::Success } else { Exit::FileErrors };
+    if args.rehearse {
+        return rehearse(&remains, &trust, output).map(|()| exit);
+    }
     if trust.addresses.is_empty() {
         check_lost(env, *admin_seed, &Trust { addresses: remains.addresses(), ..trust.clone() }).await?;
     }
+    other_locations::refuse_stale(&remains)?;
     let plan = Plan::of(&remains, trust.keyset_floor);
     if !choose::decided(output, args.change.yes, &would(&remains, args), &plan) {
-        advise(&remains, trust.keyset_floor, output);
-        return Ok(());
+        advice::next_steps(&remains, trust.keyset_floor, output);
+        return Ok(exit);
     }
     let keys = (*admin_seed, home.admin_name()?);
     let rebuilt = remains
@@ -174,7 +192,25 @@ async fn rebuild(real: &RealEnv, args: &Args, output: Output) -> Result<(), CliE
             human::counted(remains.snapshots() as u64, "snapshot"),
         )
     });
-    advise(&remains, trust.keyset_floor, output);
+    advice::next_steps(&remains, trust.keyset_floor, output);
+    Ok(exit)
+}
+
+/// Imports the recovered state into a ledger in memory, and says what a rebuild would have.
+fn rehearse(remains: &Remains, trust: &Trust, output: Output) -> Result<(), CliError> {
+    remains.rehearse(trust)?;
+    let plan = Plan::of(remains, trust.keyset_floor);
+    output.result(Report { acted: false, plan, keyset: remains.keyset.0, voters: 0 }, || {
+        format!(
+            "The cluster {:?} can be rebuilt from this location as of {}, with {} and {}. Nothing was changed.\n\
+             To test the data too, run `nuthatch verify --read-data` with --from-storage and a recovery kit.",
+            remains.keyset.1.name,
+            human::time(remains.at),
+            human::counted(remains.clients() as u64, "client"),
+            human::counted(remains.snapshots() as u64, "snapshot"),
+        )
+    });
+    advice::findings(remains, output);
     Ok(())
 }
 
@@ -184,7 +220,7 @@ async fn check_lost(env: &Env, admin_seed: [u8; 32], trust: &Trust) -> Result<()
         "Replace lost orchestrators with `nuthatch orchestrator add NAME=HOST:PORT#CODE --replace NAME`; if you are \
          not an admin, run `nuthatch admin recover` first. If the remaining orchestrators can never regain a quorum, \
          stop them and try again. If an interrupted rebuild started this one, the rebuild has finished: run `nuthatch \
-         cluster status`.",
+         cluster status`. To practice a rebuild, use --rehearse in place of --orchestrator.",
     ))
 }
 
@@ -216,6 +252,12 @@ fn would(remains: &Remains, args: &Args) -> Vec<String> {
         let name = &storage.name;
         would.push(format!("make the copy {copy:?} the primary of the storage {name:?}, and drop the old primary"));
     }
+    if remains.promoted.is_some() {
+        would.push("take the copies away from the old orchestrators for good; --rehearse is for practice".into());
+    }
+    for location in &remains.left_out {
+        would.push(format!("remove {:?} from the cluster, and leave its objects as they are", location.storage.name));
+    }
     if !remains.absent.is_empty() {
         would.push(format!(
             "forget {} that this location lacks",
@@ -231,80 +273,4 @@ fn would(remains: &Remains, args: &Args) -> Vec<String> {
 
 fn location(storage: &Storage) -> String {
     format!("{}/{}/{}", storage.endpoint, storage.bucket, storage.prefix)
-}
-
-/// Prints what the operator must check or do after a rebuild.
-fn advise(remains: &Remains, known_keyset: u64, output: Output) {
-    let note = |note: &str| output.note(&format!("Note: {}", text::safe(note)));
-    let number = remains.keyset.0;
-    if number < known_keyset {
-        note(&format!(
-            "The ledger backup has keyset {number}, but this machine knows keyset {known_keyset}. Run `nuthatch admin \
-             list` to check that no removed admin is back."
-        ));
-    }
-    note(&format!(
-        "Clients that were revoked after {} are valid again, so revoke them again. Never restart the lost \
-         orchestrators, because they would form a second cluster. Disable the storage credential that they had.",
-        human::time(remains.at)
-    ));
-    if let Some(moved) = &remains.moved {
-        note(&format!(
-            "The storage {} has moved, and all machines now use {}. If that is another provider, run `nuthatch \
-             storage add` with --adopt to detect the upload headers that it needs.",
-            moved.name,
-            location(moved)
-        ));
-    }
-    if let Some(oldest) = remains.absent.iter().map(|snapshot| snapshot.at).min() {
-        note(&format!(
-            "This location lacks {}, the oldest from {}. Back up the remaining machines soon.",
-            human::counted(remains.absent.len() as u64, "snapshot"),
-            human::time(oldest)
-        ));
-    }
-    if remains.promoted.is_some() {
-        note(
-            "After a rebuild from a copy, add a new one with `nuthatch storage copy add`, turn pruning on with \
-             `nuthatch storage prune --enable`, and print the recovery kits again.",
-        );
-    }
-    if remains.is_unmarked {
-        note(
-            "The storage's marker is missing or damaged, so the storage counts as unavailable. Run `nuthatch storage \
-             add --adopt` to write it again, or to see what prevents that.",
-        );
-    }
-    for skipped in &remains.skipped {
-        note(&format!("A newer ledger backup cannot be used: {skipped}"));
-    }
-    if !remains.unknown.is_empty() {
-        note(&format!(
-            "{} enrolled after the ledger backup and must enroll again with a new data directory: {}. Keep the old \
-             directory, because it has the keys of the existing snapshots.",
-            human::counted(remains.unknown.len() as u64, "client"),
-            remains.unknown.join(", ")
-        ));
-    }
-    if !remains.succeeded.is_empty() {
-        note(&format!(
-            "These clients got new keys after the ledger backup and now have their old keys again: {}. Run `nuthatch \
-             recover` on each machine that had the new keys, then back it up. Snapshots made with the new keys can \
-             only be read by id, with `nuthatch restore --from-storage`.",
-            remains.succeeded.join(", ")
-        ));
-    }
-    if !remains.damaged.is_empty() {
-        note(&format!(
-            "Up to {} made after the ledger backup cannot be read from the storage: {}",
-            human::counted(remains.damaged.len() as u64, "snapshot"),
-            remains.damaged.join(", ")
-        ));
-    }
-    if remains.same_credential {
-        note(
-            "The lost orchestrators had this credential too. Create a new one at the storage, set it with `nuthatch \
-             storage add --adopt`, and disable the old one.",
-        );
-    }
 }

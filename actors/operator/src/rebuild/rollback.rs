@@ -1,0 +1,113 @@
+//! Finds the current history's ledger backup after the orchestrators were rolled back to an image.
+//!
+//! Backups are named after their position in the log. A rolled-back log repeats positions, so the backup with the last
+//! name may belong to the abandoned history.
+//!
+//! Invariant: a later date alone never overrules the names, because clocks can be wrong. The later backup must also
+//! lead to a snapshot or a client that the other does not, which no earlier state of the same history can.
+
+use std::collections::BTreeSet;
+
+use env::{Env, ObjectStore};
+use futures_util::future::join_all;
+use protocol::{
+    crypto::sign::Signer,
+    failure::{Code, Failure},
+    format::ledger::Head,
+    ids::{ClientId, ClusterId, RepositoryId, SnapshotId},
+    limits,
+    names::ObjectName,
+    replicated::ledger::Item,
+    time::UnixMillis,
+};
+
+use super::{INCARNATIONS_LATER_MAX, Remains, Without, backup, objects::named, roots};
+
+/// The most heads whose dates are read. They pile up in a storage that refuses deletions.
+const HEADS_READ_MAX: usize = 256;
+const READS_AT_ONCE: usize = 16;
+/// The most backups that are read in full, in case the latest ones are damaged.
+const BACKUPS_READ_MAX: usize = 4;
+/// The time by which this machine's clock may be behind. A rescue system often has the wrong time zone.
+const CLOCK_TOLERANCE_SECS: u64 = 86_400;
+
+/// The ledger backups of one location.
+pub struct Backups<'a> {
+    pub store: &'a dyn ObjectStore,
+    pub repository: RepositoryId,
+    /// The listing of their heads.
+    pub heads: &'a [(String, u64)],
+}
+
+/// Something that a rebuild recovers, and that never leaves a ledger.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Recovered {
+    Client(ClientId),
+    Snapshot(SnapshotId),
+}
+
+impl Backups<'_> {
+    /// The newest backup of a history that has replaced the one of `last`, which has the last name.
+    pub async fn after_rollback(
+        &self,
+        env: &Env,
+        last: &Remains,
+        (cluster, root): (&ClusterId, &Signer),
+        without: &Without,
+    ) -> Result<Option<Remains>, Failure> {
+        let nobody = BTreeSet::new();
+        let mut spoilt = BTreeSet::new();
+        for path in self.dated_later(env, last, cluster, without).await.into_iter().take(BACKUPS_READ_MAX) {
+            let floor = last.keyset.0;
+            match backup::read(self.store, path, &*env.clock, (cluster, root), floor, &nobody, &mut spoilt).await {
+                Ok(Some((_, later))) => {
+                    let is_fork = !self.recovered(env, &later).await?.is_subset(&self.recovered(env, last).await?);
+                    return Ok(is_fork.then_some(later));
+                }
+                Err(failure) if failure.code == Code::Retry => return Err(failure),
+                Ok(None) | Err(_) => {}
+            }
+        }
+        Ok(None)
+    }
+
+    /// The heads that have an earlier name than `last` and a later date, the latest first.
+    async fn dated_later(&self, env: &Env, last: &Remains, cluster: &ClusterId, without: &Without) -> Vec<&str> {
+        let is_candidate = |name: ObjectName| {
+            name.lease.incarnation == last.backup.lease.incarnation
+                && name.lease < last.backup.lease
+                && !without.backups.contains(&name)
+        };
+        let paths = self.heads.iter().rev().map(|(path, _)| path.as_str());
+        let paths: Vec<&str> =
+            paths.filter(|path| named(path).is_some_and(is_candidate)).take(HEADS_READ_MAX).collect();
+        let horizon = env.clock.now().plus_secs(CLOCK_TOLERANCE_SECS);
+
+        let mut later = Vec::new();
+        for some in paths.chunks(READS_AT_ONCE) {
+            let dates = join_all(some.iter().map(|path| self.date(path, cluster))).await;
+            for (path, date) in some.iter().zip(dates) {
+                later.extend(date.filter(|date| *date > last.at && *date <= horizon).map(|date| (date, *path)));
+            }
+        }
+        later.sort_unstable();
+        later.into_iter().rev().map(|(_, path)| path).collect()
+    }
+
+    async fn date(&self, path: &str, cluster: &ClusterId) -> Option<UnixMillis> {
+        let bytes = self.store.get(path, limits::OBJECT_BYTES_MAX).await.ok()?;
+        Head::open(&bytes, cluster).ok().map(|(_, head)| head.at)
+    }
+
+    /// The clients and snapshots that a rebuild from this backup would have.
+    async fn recovered(&self, env: &Env, remains: &Remains) -> Result<BTreeSet<Recovered>, Failure> {
+        let last = remains.incarnation.saturating_add(INCARNATIONS_LATER_MAX);
+        let roots = roots::find(self.store, self.repository, &remains.items, &*env.clock, last).await?;
+        let recovered = remains.items.iter().chain(roots.items()).filter_map(|item| match item {
+            Item::Client { enrollment, .. } => Some(Recovered::Client(enrollment.client)),
+            Item::Snapshot(snapshot) => Some(Recovered::Snapshot(snapshot.id)),
+            _ => None,
+        });
+        Ok(recovered.collect())
+    }
+}

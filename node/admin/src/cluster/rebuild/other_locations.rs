@@ -1,0 +1,60 @@
+//! What `cluster rebuild` says about the storage's other locations.
+//!
+//! Invariant: a rebuild goes ahead without snapshots that another location is known to have only if --without names
+//! that location. It then leaves the cluster, so that no prune deletes those snapshots there.
+
+use actors_operator::{OtherLocation, Remains};
+use node_host::{human, text::word};
+use node_session::{error::CliError, storage::recovery};
+
+/// Fails if another location has snapshots that the rebuilt cluster would lack.
+pub(super) fn refuse_stale(remains: &Remains) -> Result<(), CliError> {
+    let newer = remains.others.iter().filter(|other| other.newer > 0);
+    // A copy is preferred, because the old primary may be in an attacker's hands.
+    let Some(newest) = newer.max_by_key(|other| (!other.was_primary, other.newer)) else { return Ok(()) };
+    let name = &newest.location.storage.name;
+    let options = recovery::options("--endpoint", &newest.location.storage).join(" ");
+
+    let (message, first_step) = match &newest.unreachable {
+        Some(reason) => {
+            (format!("{}, and it cannot be read now: {reason}", describe(newest)), "Connect it, and rebuild")
+        }
+        None if newest.was_primary => (describe(newest), "Unless an attacker may control it, rebuild"),
+        None => (describe(newest), "Rebuild"),
+    };
+    Err(CliError::invalid(format!("nothing was rebuilt, because {message}")).hint(format!(
+        "{first_step} from it: repeat this command with {options} --credentials-file CREDENTIAL. A built-in storage \
+         has the files for these options in its directory `access`. To go on without those snapshots, add --without \
+         {}. {name:?} then leaves the cluster with all its objects, which --from-storage can read.",
+        word(name)
+    )))
+}
+
+fn describe(other: &OtherLocation) -> String {
+    let role = if other.was_primary { "the old primary" } else { "the copy" };
+    let snapshots = human::counted(other.newer as u64, "snapshot");
+    format!("{role} {:?} has {snapshots} that the given location lacks", other.location.storage.name)
+}
+
+/// The copies that could not be compared and may be newer. None is newer than a primary.
+pub(super) fn unreachable(remains: &Remains) -> impl Iterator<Item = &OtherLocation> {
+    let is_from_copy = remains.promoted.is_some();
+    remains.others.iter().filter(move |other| is_from_copy && !other.was_primary && other.unreachable.is_some())
+}
+
+/// The warnings about locations that are newer, or may be.
+pub(super) fn warnings(remains: &Remains) -> Vec<String> {
+    let newer = remains.others.iter().filter(|other| other.newer > 0);
+    let mut warnings: Vec<String> =
+        newer.map(|other| format!("A real rebuild would stop, because {}.", describe(other))).collect();
+    for other in unreachable(remains).filter(|other| other.newer == 0) {
+        warnings.push(format!(
+            "The copy {:?} cannot be read, so it was not compared: {}. If it still exists and was updated after {}, \
+             rebuild from it instead. Otherwise only --from-storage can read its newer snapshots.",
+            other.location.storage.name,
+            other.unreachable.as_deref().unwrap_or_default(),
+            human::time(remains.at)
+        ));
+    }
+    warnings
+}
