@@ -23,7 +23,7 @@ use protocol::{
 };
 use rustix::fs::{Mode, OFlags};
 
-use super::{reserve::Reserve, temp_file::TempFile, trash::Trash};
+use super::{reserve::Reserve, served_disk::ServedDisk, temp_file::TempFile, trash::Trash};
 use crate::client::is_bucket;
 
 /// The directory of the buckets.
@@ -121,6 +121,8 @@ pub struct Directory {
     drafts_made: AtomicU64,
     /// The free space that backups may not use.
     pub reserve: Reserve,
+    /// The disk that it was opened on.
+    pub disk: ServedDisk,
     // Opening the directory removes all temporary files, so access must be exclusive.
     _lock: FileLock,
 }
@@ -145,7 +147,8 @@ impl Directory {
                 next = next.max(number.map_or(0, |number| number.saturating_add(1)));
             }
         }
-        Ok(Self { buckets, drafts, drafts_made: AtomicU64::new(next), reserve: Reserve::of(path), _lock: lock })
+        let disk = ServedDisk::of(path);
+        Ok(Self { buckets, drafts, drafts_made: AtomicU64::new(next), reserve: Reserve::of(path), disk, _lock: lock })
     }
 
     /// Makes a bucket; false if it exists.

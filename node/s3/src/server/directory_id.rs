@@ -12,7 +12,7 @@ use ::env::{Disk, Rng};
 use data_encoding::HEXLOWER;
 use node_host::DataDir;
 
-const FILE: &str = "id";
+pub(super) const FILE: &str = "id";
 const REMEMBERED: &str = "storage-id";
 
 /// Checks a directory before anything in it is used or made.

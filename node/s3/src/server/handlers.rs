@@ -90,11 +90,19 @@ impl Handlers {
     ) -> S3Result<T> {
         let directory = self.directory.clone();
         let bucket = bucket.to_string();
-        run_blocking(threads, move || match work(&directory, &bucket) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound && !directory.has_bucket(&bucket) => {
-                Err(s3_error!(NoSuchBucket, "there is no bucket {bucket}"))
+        run_blocking(threads, move || {
+            if directory.disk.is_swapped() {
+                return Err(s3_error!(
+                    ServiceUnavailable,
+                    "another disk is mounted in place of this storage's own: mount the right one"
+                ));
             }
-            done => done.map_err(failure),
+            match work(&directory, &bucket) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound && !directory.has_bucket(&bucket) => {
+                    Err(s3_error!(NoSuchBucket, "there is no bucket {bucket}"))
+                }
+                done => done.map_err(failure),
+            }
         })
         .await
     }

@@ -17,6 +17,7 @@ mod handlers;
 mod listener;
 mod reading;
 mod reserve;
+mod served_disk;
 mod temp_file;
 mod tls;
 pub mod trash;

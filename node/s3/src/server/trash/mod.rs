@@ -27,7 +27,10 @@ use tokio::sync::watch;
 
 use self::layout::{TRASH, batches, entry_path, if_found};
 pub use self::local::{RestoreStats, TrashStats, empty, holds, is_storage, restore};
-use super::directory::{Key, parent};
+use super::{
+    directory::{Key, parent},
+    served_disk::ServedDisk,
+};
 pub use crate::client::built_in::RETENTION_DAYS;
 
 /// The deletes of this period share a directory, the batch, and expire together.
@@ -60,6 +63,8 @@ pub struct Trash {
     opened_at: Duration,
     /// Held from choosing an unused name until the rename, so that no entry replaces another.
     naming: Mutex<()>,
+    /// The disk whose running time this is. The trash of another disk has a clock of its own.
+    disk: ServedDisk,
 }
 
 impl fmt::Debug for Trash {
@@ -79,7 +84,14 @@ impl Trash {
         // A batch is named after a time that the clock has reached, even if that time was never saved.
         let newest = batches(&path)?.last().map(|(start_secs, _)| *start_secs);
         let opened_secs = saved.max(newest).unwrap_or(0);
-        Ok(Self { path, opened_secs, opened_at: clock.monotonic(), clock, naming: Mutex::new(()) })
+        Ok(Self {
+            path,
+            opened_secs,
+            opened_at: clock.monotonic(),
+            clock,
+            naming: Mutex::new(()),
+            disk: ServedDisk::of(root),
+        })
     }
 
     fn running_secs(&self) -> u64 {
@@ -115,7 +127,7 @@ impl Trash {
 
     /// Saves the running time, unless nothing in the trash is ageing.
     fn save_clock(&self) -> io::Result<()> {
-        if batches(&self.path)?.is_empty() {
+        if self.disk.is_swapped() || batches(&self.path)?.is_empty() {
             return Ok(());
         }
         // This comes first, so that a crash in between cannot make an absence count twice.
@@ -127,6 +139,9 @@ impl Trash {
 
     /// Removes each batch whose youngest possible entry has been kept long enough.
     fn expire(&self) -> io::Result<()> {
+        if self.disk.is_swapped() {
+            return Ok(());
+        }
         let now_secs = self.running_secs();
         let mut result = Ok(());
         for (start_secs, batch) in batches(&self.path)? {

@@ -167,3 +167,20 @@ fn a_removable_disk_counts_seven_days_of_each_absence() {
     storage.crash();
     assert_eq!(storage.run_for(0), 0);
 }
+
+#[test]
+fn the_trash_of_a_disk_that_was_swapped_in_is_left_alone() {
+    let storage = Storage::new();
+    let id = storage.root.path().join("id");
+    fs::write(&id, "first").unwrap();
+    let trash = Trash::open(storage.root.path(), storage.clock.clone()).unwrap();
+    storage.put_and_delete("a", "deleted");
+    let trash = Trash { opened_secs: 30 * DAY_SECS, ..trash };
+    for (disk, batches_left) in [("second", 1), ("first", 0)] {
+        fs::write(&id, disk).unwrap();
+        trash.save_clock().unwrap();
+        trash.expire().unwrap();
+        assert_eq!(trash.path.join(CLOCK).exists(), disk == "first");
+        assert_eq!(batches(&trash.path).unwrap().len(), batches_left);
+    }
+}

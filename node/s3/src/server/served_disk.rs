@@ -1,0 +1,32 @@
+//! Notices that another storage's disk was mounted at the directory while it is being served.
+//!
+//! Disks that rotate may share a mount point, and they hold the same repository, so its marker cannot tell them apart.
+//!
+//! Invariant: no request is answered from a directory whose id differs from the one that it had at the start.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use super::directory_id::FILE;
+
+/// The identity of the directory at the time when the storage started.
+#[derive(Debug)]
+pub struct ServedDisk {
+    file: PathBuf,
+    id: Option<Vec<u8>>,
+}
+
+impl ServedDisk {
+    /// Reads the id of the storage directory `root`.
+    pub fn of(root: &Path) -> Self {
+        let file = root.join(FILE);
+        Self { id: fs::read(&file).ok(), file }
+    }
+
+    /// Whether the directory now has another id. An empty mount point has none, and the missing marker reveals it.
+    pub fn is_swapped(&self) -> bool {
+        self.id.as_ref().is_some_and(|id| fs::read(&self.file).is_ok_and(|found| found != *id))
+    }
+}
