@@ -29,7 +29,7 @@ pub fn describe_storages(
         let reading = readings.get(&repository).copied().unwrap_or_default();
         let history = ledger.usage_history(&repository, now);
         let stated = records.storage(&repository).and_then(|storage| storage.capacity());
-        let copied = |copy: &LocationStatus| (copy.name.clone(), copy.state.round.map(|round| round.began));
+        let copied = |copy: &LocationStatus| (copy.name.clone(), copies::complete_as_of(&copy.state));
         let mut storage = StorageHealth {
             repository,
             name: locations.name.clone(),

@@ -2,6 +2,7 @@
 //!
 //! `docs/design/copies.md` gives the reasons for the rules.
 
+mod delay;
 mod deletions;
 mod listing;
 mod schedule;
@@ -13,12 +14,13 @@ use protocol::{
     ids::ClientId,
     limits,
     record::{Location, Storage, StorageFlag},
-    replicated::{CopyPhase, CopyRepairs, ForgottenBy, SnapshotRecord},
+    replicated::{CopyPhase, CopyRepairs, CopyRound, ForgottenBy, LocationState, SnapshotRecord},
     time::UnixMillis,
     wire::{LocationStatus, StorageCopies},
 };
 
 pub use self::{
+    delay::RetainingCopy,
     deletions::Deletions,
     listing::{Difference, Directory, Listing, Object, Stages},
     schedule::{Due, Facts, PREFIXES, is_just_promoted},
@@ -45,6 +47,22 @@ pub fn age_secs(copy: &LocationStatus, now: UnixMillis) -> Option<u64> {
     copy.state.round.map(|round| now.since(round.began) / 1000)
 }
 
+/// The time before which a copy has every backup. A copy that holds nothing has none.
+pub fn complete_as_of(state: &LocationState) -> Option<UnixMillis> {
+    state.round.filter(|round| round.stored > 0).map(|round| round.began)
+}
+
+/// Whether a round has left all the data of a snapshot in its copy.
+///
+/// A round that had to omit needed objects vouches only for the snapshots that were made after the last loss. The others
+/// may have become complete in the primary since, because a later backup has stored their data again.
+fn has_copied(round: &CopyRound, ledger: &Ledger, snapshot: &SnapshotRecord) -> bool {
+    let domain = ledger.enrollment(&snapshot.client).map(|enrollment| enrollment.domain);
+    let reuse = domain.and_then(|domain| ledger.reuse(&snapshot.repository, &domain));
+    let is_after_losses = reuse.is_some_and(|reuse| snapshot.epoch >= reuse.epoch());
+    ledger.corrected(snapshot.at) < round.began && (round.damaged == 0 || is_after_losses)
+}
+
 /// Whether a copy is older than its settings allow. Until its first round is complete, it ages from when it was added.
 pub fn is_late(copy: &LocationStatus, now: UnixMillis) -> bool {
     let fresh_at = copy.state.round.map_or(copy.since, |round| round.began.max(copy.since));
@@ -57,7 +75,7 @@ pub fn recent_repairs(location: &LocationStatus, now: UnixMillis) -> Option<Copy
     repairs.filter(|repairs| now < repairs.at.plus_secs(limits::REPAIRS_RECENT_SECS))
 }
 
-/// A client's newest complete and undamaged snapshot that some copy has.
+/// A client's newest complete and undamaged snapshot that some copy has whole (I25).
 pub fn newest_copied<'a>(
     storages: &[StorageCopies],
     ledger: &'a Ledger,
@@ -65,15 +83,16 @@ pub fn newest_copied<'a>(
 ) -> Option<&'a SnapshotRecord> {
     let mut candidates = Vec::new();
     for storage in storages {
-        let Some(began) = storage.copies.iter().filter_map(|copy| Some(copy.state.round?.began)).max() else {
+        let rounds: Vec<CopyRound> = storage.copies.iter().filter_map(|copy| copy.state.round).collect();
+        if rounds.is_empty() {
             continue;
-        };
+        }
         let damaged = ledger.lacking_snapshots(client);
         for snapshot in ledger.history_in(client, &storage.repository) {
             // A snapshot may expire before its successor is copied. One that a person forgot may have been damaged.
             let forgotten = ledger.disposition_of(snapshot).and_then(|disposition| disposition.forgotten().copied());
             let is_kept = forgotten.is_none_or(|it| it.purged.is_none() && matches!(it.by, ForgottenBy::Policy(_)));
-            let is_copied = ledger.corrected(snapshot.at) < began;
+            let is_copied = rounds.iter().any(|round| has_copied(round, ledger, snapshot));
             if is_copied && is_kept && snapshot.commit.complete && !damaged.contains(&snapshot.id) {
                 candidates.push(snapshot);
                 // Whatever was committed before the newest backup was also taken before it.

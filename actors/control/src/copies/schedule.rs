@@ -28,7 +28,9 @@ pub struct Facts {
     pub is_primary: bool,
     /// Whether the primary has gained a commit since the last round began.
     pub has_changed: bool,
-    /// Whether a repair waits for a round, or the primary has regained an object that the last round had to omit.
+    /// Whether a machine's first backup has ended since then. The copy has nothing of that machine yet.
+    pub has_first_backup: bool,
+    /// Whether a repair waits for a round, or the primary has regained data that the last round had to omit.
     pub is_urgent: bool,
     /// The duration of the listing in this leader's last round. A leader without one begins with a round, because its
     /// predecessor may have died in the middle of a repair.
@@ -64,7 +66,7 @@ pub fn is_just_promoted(primary: &Location, now: UnixMillis) -> bool {
 fn is_round_due(location: &Location, state: &LocationState, facts: Facts) -> bool {
     let (Some(round), Some(listing)) = (state.round, facts.listing) else { return true };
     let pause = match facts {
-        Facts { is_urgent: true, .. } => URGENT_PAUSE_SECS,
+        Facts { is_urgent: true, .. } | Facts { has_first_backup: true, .. } => URGENT_PAUSE_SECS,
         Facts { has_changed: true, .. } => limits::COPY_ROUND_PAUSE_SECS,
         _ => limits::COPY_ROUND_INTERVAL_SECS,
     };

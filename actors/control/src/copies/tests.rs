@@ -8,8 +8,8 @@ use protocol::{
     names::ObjectPrefix,
     record::{LocationSettings, SecretId, Subject},
     replicated::{
-        Applied, Command, CopyProgress, CopyRequest, CopyRound, CopyScrub, CopyStep, LocationState, Outcome, Suspect,
-        cluster_version,
+        Applied, Command, CopyProgress, CopyRequest, CopyRound, CopyScrub, CopyStep, CopySweep, LocationState, Outcome,
+        Suspect, cluster_version,
     },
 };
 
@@ -193,6 +193,70 @@ fn newest_copied_snapshot_is_complete_undamaged_and_older_than_the_round() {
     apply(&mut ledger, 9000, Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects }).unwrap();
     assert_eq!(newest(&ledger), Some(commits[0]));
     assert_eq!([4, 5].map(|secs| is_late(&copy_status(&ledger), at(2 * DAY + secs))), [false, true]);
+}
+
+#[test]
+fn incomplete_round_vouches_only_for_snapshots_from_after_the_loss() {
+    let mut ledger = ledger();
+    let commit = |ledger: &mut Ledger, secs: u64| {
+        let commit = commit_of(&grant(ledger, 0, 1), true);
+        apply(ledger, secs * 1000, Command::Commit { client: client(0), commit: commit.clone() }).unwrap();
+        commit.object
+    };
+    let claim = claim(&mut ledger);
+    let newest_after = |ledger: &mut Ledger, secs, damaged| {
+        step(ledger, secs, claim, CopyStep::Round(CopyRound { began: at(secs), damaged, ..Default::default() }))
+            .unwrap();
+        let primary = copy_status(&empty());
+        let copies = vec![copy_status(ledger)];
+        let storages = [StorageCopies { repository: repository(1), name: "main".into(), primary, copies }];
+        newest_copied(&storages, ledger, &client(0)).map(|snapshot| snapshot.commit.object)
+    };
+    let before_loss = commit(&mut ledger, 1);
+    let objects = vec![Suspect { key: pack(1).key().unwrap(), is_missing: false }];
+    apply(&mut ledger, 2000, Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects }).unwrap();
+    assert_eq!(newest_after(&mut ledger, 3, 0), Some(before_loss));
+    assert_eq!(newest_after(&mut ledger, 4, 1), None);
+    let after_loss = commit(&mut ledger, 5);
+    assert_eq!(newest_after(&mut ledger, 6, 1), Some(after_loss));
+}
+
+#[test]
+fn copy_of_nothing_is_not_complete_and_gets_the_first_backup_within_a_minute() {
+    let state =
+        |stored| LocationState { round: Some(CopyRound { stored, ..Default::default() }), ..Default::default() };
+    assert_eq!([0, 1].map(|stored| complete_as_of(&state(stored))), [None, Some(at(0))]);
+
+    let mut ledger = ledger();
+    for (secs, complete, expected) in [(1, false, None), (2, true, Some(at(2))), (3, true, Some(at(2)))] {
+        let commit = commit_of(&grant(&mut ledger, 0, 1), complete);
+        apply(&mut ledger, secs * 1000, Command::Commit { client: client(0), commit }).unwrap();
+        assert_eq!(ledger.last_first_backup(&repository(1)), expected);
+    }
+    let copy = with_copy().copies().remove(0);
+    let facts = Facts { has_changed: true, has_first_backup: true, listing: Some(Duration::ZERO), ..Facts::default() };
+    assert_eq!([59, 60].map(|secs| Due::of(&copy, &state(0), Facts { now: at(secs), ..facts }).round), [false, true]);
+}
+
+#[test]
+fn purged_snapshot_stays_in_a_copy_for_its_delay_and_on_a_disk_until_its_sweep() {
+    let bucket = Location { since: at(DAY), ..with_copy().copies().remove(0) };
+    let disk = Location { settings: LocationSettings::removable(), ..bucket.clone() };
+    let retaining = |copy, purged_day: u64, day: u64| RetainingCopy::of(copy, at(purged_day * DAY), at(day * DAY));
+    let expected = RetainingCopy { name: "b2".into(), until: at(16 * DAY) };
+    assert_eq!(retaining(&bucket, 2, 15).as_ref(), Some(&expected));
+    assert_eq!(retaining(&bucket, 2, 16), None);
+    assert_eq!(retaining(&disk, 2, 16).as_ref(), Some(&expected));
+    assert_eq!(retaining(&bucket, 0, 2), None, "the copy was added after the prune");
+
+    let round = Some(CopyRound { began: at(DAY), ..CopyRound::default() });
+    let swept = |day: u64| LocationState {
+        round,
+        sweep: Some(CopySweep { at: at(day * DAY), objects: 1, ..CopySweep::default() }),
+        ..LocationState::default()
+    };
+    assert_eq!([15, 16].map(|day| expected.is_refuted_by(&swept(day), at(0))), [false, true]);
+    assert!(expected.is_refuted_by(&swept(15), at(DAY)), "no round has begun since the commit");
 }
 
 #[test]

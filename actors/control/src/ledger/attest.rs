@@ -335,6 +335,8 @@ impl Ledger {
         if let Some((_, older)) = again.split_first_mut().filter(|(_, older)| !older.is_empty()) {
             older.rotate_left((self.applied.unwrap_or_default() % older.len() as u64) as usize);
         }
+        // No returned data completes a snapshot without its commit, so those must not use up the checks.
+        again.sort_by_key(|snapshot| reuse.is_suspect(&ObjectPrefix::Snapshot(*client).object(snapshot.commit.object)));
         again.truncate(AT_ONCE);
         let mut whole = attestable(chain).rev().filter(|one| !is_new(one) && !lacking.contains(&one.id));
         let base = whole.next().cloned();

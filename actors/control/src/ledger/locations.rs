@@ -163,6 +163,13 @@ impl Ledger {
         newest.map(|snapshot| snapshot.at).max().map(|at| self.corrected(at))
     }
 
+    /// The corrected time at which a client last committed its first complete snapshot in a repository.
+    pub fn last_first_backup(&self, repository: &RepositoryId) -> Option<UnixMillis> {
+        let chains = self.clients.values().filter_map(|client| client.chains.get(repository));
+        let first = chains.filter_map(|chain| chain.snapshots.values().find(|snapshot| snapshot.commit.complete));
+        first.map(|snapshot| snapshot.at).max().map(|at| self.corrected(at))
+    }
+
     /// The progress of pruning in a repository, as far as it invalidates a listing.
     pub fn prune_generation(&self, repository: &RepositoryId) -> PruneGeneration {
         let domains = self.reuse.iter().filter(|((stored_in, _), _)| stored_in == repository);

@@ -4,13 +4,16 @@
 //! (I21, I22). Nothing is remembered about objects, so any step can be interrupted and repeated by another leader.
 //! `docs/design/copies.md` gives the reasons.
 
+mod backdate;
 pub mod backups;
 mod concurrent;
 mod deletions;
 mod mark;
 mod progress;
+mod pruned_suspects;
 mod repair;
 mod round;
+mod salvage;
 mod scrub;
 mod store;
 mod sweep;
@@ -19,7 +22,7 @@ mod transfer;
 use std::collections::BTreeSet;
 
 use actors_net::shared::Shared;
-use control::copies::Due;
+use control::{copies::Due, ledger::KnownDamage};
 use env::{ObjectStore as _, store::Deletion};
 use protocol::{
     failure::Failure,
@@ -55,6 +58,10 @@ pub struct Task {
 pub struct Memory {
     /// Its last complete round.
     pub round: Option<LastRound>,
+    /// The suspect objects that the copy lacks. Before this leader's first round, any of them may be among those.
+    pub omitted: Vec<ObjectKey>,
+    /// The damage that the copy's packs could not repair. Searching them again would be as expensive as a sweep.
+    pub unsalvaged: Option<KnownDamage>,
     /// The number of sweeps in a row that a failed request has stopped.
     failed_sweeps: u32,
     /// The objects and bytes that the current run has deleted. It sweeps a full copy both before and after its round.
@@ -99,6 +106,12 @@ impl Task {
         let ledger = self.context.log.ledger().read();
         let copies = self.storage.copies().into_iter();
         copies.filter_map(|copy| Some(ledger.location_state(&self.repository(), copy.slot).round?.ended)).max()
+    }
+
+    /// The damage in the primary.
+    pub fn known_damage(&self) -> KnownDamage {
+        let records = self.context.records.set().read();
+        self.context.log.ledger().read().known_damage(&self.repository(), |client| records.client_revoked(client))
     }
 
     /// Commits one step to the log.

@@ -41,7 +41,7 @@ impl Task {
 
     /// The suspect segments of pruned domains. When one returns to use, the index is rebuilt from the packs for the last
     /// time, so a round must bring back the lost packs first.
-    pub fn segments_awaiting_round(&self) -> BTreeSet<ObjectKey> {
+    pub(super) fn segments_awaiting_round(&self) -> BTreeSet<ObjectKey> {
         let suspects = self.suspects();
         let ledger = self.context.log.ledger().read();
         let is_pruned = |domain| ledger.reuse(&self.repository(), &domain).is_some_and(|it| it.pruning().is_pruned());

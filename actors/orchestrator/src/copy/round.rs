@@ -6,8 +6,8 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use control::{
-    copies::{Difference, Listing, Object, Stages, is_just_promoted},
-    ledger::PruneGeneration,
+    copies::{Difference, Directory, Listing, Object, Stages, is_just_promoted},
+    ledger::{KnownDamage, PruneGeneration},
 };
 use protocol::{
     failure::Failure,
@@ -18,29 +18,35 @@ use protocol::{
 };
 
 use super::{Memory, Task, concurrent, transfer::Sent};
+use crate::index::{store::DomainStore, unindexed};
 
-/// The number of listings in one round. Each attempt keeps what it has copied, so the later ones are short.
+/// The number of interruptions that end a round. Each attempt keeps what it has copied, so the later ones are short.
 const ATTEMPTS_MAX: u32 = 8;
 /// The pause before another attempt, in which a prune can end or a stale listing can catch up.
 const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
+/// The number of further passes in a round. Finding damage, returning lost objects, indexing them, fetching pruned packs
+/// and copying the results may each take one.
+const REPAIR_PASSES_MAX: u32 = 5;
+/// The time for which one round waits for attestation in all. It covers the pause after a failed attestation.
+const ATTESTATION_TIMEOUT: Duration = Duration::from_secs(90);
+const ATTESTATION_POLL: Duration = Duration::from_millis(500);
 
 /// The facts about a complete round that decide when the next one is due.
 #[derive(Debug)]
 pub struct LastRound {
     /// The duration of its listing.
     pub listing: Duration,
-    /// The suspect objects that the copy lacks. If the primary regains one, its snapshots would wrongly count as copied.
-    pub omitted: Vec<ObjectKey>,
-    /// The suspect segments that it tried to repair.
-    pub segments: BTreeSet<ObjectKey>,
+    /// The damage that it tried to repair.
+    pub damage: KnownDamage,
 }
 
 /// The state of the ledger before a listing.
 struct Start {
     at: UnixMillis,
     generation: PruneGeneration,
+    /// The objects that the primary must have. Packs are added after the listing.
     required: BTreeSet<ObjectKey>,
-    segments: BTreeSet<ObjectKey>,
+    damage: KnownDamage,
 }
 
 impl Task {
@@ -49,35 +55,52 @@ impl Task {
         let clock = &self.context.env.clock;
         let mut sent = Sent::default();
         let mut returned = Sent::default();
-        for attempt in 0..ATTEMPTS_MAX {
-            if attempt > 0 {
-                clock.sleep(ATTEMPT_PAUSE * attempt).await;
-            }
-            let start = self.start().await?;
+        let mut interruptions = 0;
+        let mut repair_passes = 0;
+        let mut attestation_budget = ATTESTATION_TIMEOUT;
+        while interruptions < ATTEMPTS_MAX {
+            let mut start = self.start().await?;
             let began = clock.monotonic();
             let listings =
                 async { tokio::try_join!(self.own.check_owner(), self.primary.list_all(), self.list_copy()) };
             let (heads, primary, copy) = Box::pin(listings).await?;
             let listing = clock.monotonic().saturating_sub(began);
             self.request_backup(&heads);
+
+            let packs = Box::pin(self.required_packs(&start, &copy)).await?;
+            start.required.extend(packs);
             let unlisted = self.check_required(&start.required, &[&primary, &copy]).await?;
             // A loss may mean that the disk was swapped between the listings of the commits and the data.
-            if unlisted.present > 0 || unlisted.missing > 0 && attempt == 0 {
+            if unlisted.present > 0 || unlisted.missing > 0 && interruptions == 0 {
+                self.pause_after_interruption(&mut interruptions).await;
                 continue;
             }
-            let mut omitted: Vec<ObjectKey> = self.suspects().into_keys().collect();
-            omitted.retain(|key| !copy.contains(&Object::from(*key)));
+
+            let is_in_copy = |key: &ObjectKey| copy.contains(&Object::from(*key));
+            let (repairable, mut omitted): (Vec<_>, Vec<_>) = self.suspects().into_keys().partition(is_in_copy);
             let stored = copy.bytes();
             let sent_before = sent.bytes;
             let Difference { only_primary, only_copy, unequal } = Difference::between(primary, copy);
             // A primary that is full must not keep new snapshots from the copy.
-            let sent_back = Box::pin(self.send_back(&start, only_copy, &mut returned)).await;
+            let repaired = Box::pin(self.repair_primary(&start, only_copy, repairable, &mut returned, memory)).await;
             concurrent::select(&unequal, self.own.bytes_in_flight(), |object, _| self.repair_both(object)).await?;
             if !Box::pin(self.send_forward(&start, only_primary, &mut sent)).await? {
+                self.pause_after_interruption(&mut interruptions).await;
                 continue;
             }
+
+            // A disk may be unplugged next, so newly found damage is repaired now, and the results of repairs are copied.
+            if let Ok(has_repaired) = repaired {
+                let damage = self.await_attestation(&mut attestation_budget).await;
+                if (has_repaired || damage != start.damage) && repair_passes < REPAIR_PASSES_MAX {
+                    repair_passes += 1;
+                    continue;
+                }
+            }
             self.await_backup().await?;
-            let Sent { objects, bytes, damaged, suspects } = sent;
+
+            let damaged = self.count_damaged(&start, &sent);
+            let Sent { objects, bytes, suspects, .. } = sent;
             omitted.extend(suspects);
             let returned = returned.objects;
             let stored = stored.saturating_add(bytes - sent_before);
@@ -85,10 +108,16 @@ impl Task {
                 CopyRound { began: start.at, ended: self.context.now(), objects, bytes, returned, damaged, stored };
             self.step(CopyStep::Round(round)).await?;
             tracing::info!(copy = self.own.name(), objects, bytes, returned, damaged, "copy round finished");
-            memory.round = Some(LastRound { listing, omitted, segments: start.segments });
-            return sent_back;
+            memory.round = Some(LastRound { listing, damage: start.damage });
+            memory.omitted = omitted;
+            return repaired.map(drop);
         }
         Err(Failure::retry("prunes or incomplete listings kept interrupting the round; it will be tried again"))
+    }
+
+    async fn pause_after_interruption(&self, interruptions: &mut u32) {
+        *interruptions += 1;
+        self.context.env.clock.sleep(ATTEMPT_PAUSE * *interruptions).await;
     }
 
     async fn start(&self) -> Result<Start, Failure> {
@@ -96,15 +125,94 @@ impl Task {
         self.progress.begin_listing();
         self.step(self.progress.report()).await?;
         self.check_claim().await?;
-        let segments = self.segments_awaiting_round();
+        let damage = self.known_damage();
         let ledger = self.context.log.ledger().read();
         let repository = self.repository();
         Ok(Start {
             at: ledger.cluster_time(),
             generation: ledger.prune_generation(&repository),
             required: ledger.required_objects(&repository),
-            segments,
+            damage,
         })
+    }
+
+    /// The packs that are named by the published segments which the copy lacks. A pack that the primary has lost before
+    /// its first round is in neither listing, and its snapshots must not count as copied (I25).
+    ///
+    /// For a disk it reads all published segments, because the disk may be gone when the daily comparison finds a loss.
+    async fn required_packs(&self, start: &Start, copy: &Listing) -> Result<Vec<ObjectKey>, Failure> {
+        let is_read = |key: ObjectKey| {
+            let is_usable = start.required.contains(&key) && !start.damage.suspects.contains(&key);
+            is_usable && (self.own.location.settings.is_removable || !copy.contains(&key.into()))
+        };
+        let mut required = Vec::new();
+        for domain in self.domains() {
+            let store = DomainStore::open(&self.context, self.repository(), domain)?;
+            let published = store.published(|_| true).into_iter().map(|(name, _)| name);
+            let segments = published.filter(|name| is_read(store.segment(*name))).collect();
+            let packs = unindexed::named_packs(&store, segments).await?;
+            required.extend(packs.into_iter().map(|name| store.pack(name)));
+        }
+        Ok(required)
+    }
+
+    /// Repairs the primary with everything that the copy has. Returns whether another pass may repair or copy more.
+    async fn repair_primary(
+        &self,
+        start: &Start,
+        only_copy: Listing,
+        repairable: Vec<ObjectKey>,
+        returned: &mut Sent,
+        memory: &mut Memory,
+    ) -> Result<bool, Failure> {
+        let returned_before = returned.objects;
+        self.send_back(start, only_copy, returned).await?;
+        // The return of one of these segments rebuilds the index from the packs, so they come last.
+        let waiting = self.segments_awaiting_round();
+        let others = repairable.iter().copied().filter(|key| !waiting.contains(key)).collect();
+        for keys in [others, waiting.iter().copied().collect()] {
+            self.repair_suspects_from(std::slice::from_ref(&self.own), keys).await?;
+        }
+
+        let suspects = self.suspects();
+        if returned.objects > returned_before || repairable.iter().any(|key| !suspects.contains_key(key)) {
+            memory.unsalvaged = None;
+            self.index_returned(&start.damage).await?;
+            // A search of the pruned packs is expensive, so attestation first shows whether these objects are enough.
+            return Ok(!start.damage.incomplete.is_empty());
+        }
+        if memory.unsalvaged.as_ref() == Some(&start.damage) {
+            return Ok(false);
+        }
+        let is_indexed = self.index_returned(&start.damage).await?;
+        let is_salvaged = self.salvage(&start.damage, returned).await?;
+        memory.unsalvaged = Some(start.damage.clone());
+        Ok(is_indexed || is_salvaged)
+    }
+
+    /// Waits until attestation has checked the effect of losses and repairs, and takes the time from `budget`.
+    async fn await_attestation(&self, budget: &mut Duration) -> KnownDamage {
+        loop {
+            let damage = self.known_damage();
+            if !damage.is_unchecked || budget.is_zero() {
+                return damage;
+            }
+            self.context.env.clock.sleep(ATTESTATION_POLL).await;
+            *budget = budget.saturating_sub(ATTESTATION_POLL);
+        }
+    }
+
+    /// The number of objects that the copy may need, and that the primary could not provide. Packs and segments do not
+    /// count if every snapshot is known to be complete without them.
+    fn count_damaged(&self, start: &Start, sent: &Sent) -> u64 {
+        let is_data = |key: &ObjectKey| Object::from(*key).prunable_in().is_some();
+        let known: BTreeSet<ObjectKey> = start.damage.suspects.iter().copied().filter(is_data).collect();
+        let new = self.suspects().into_keys().filter(|key| is_data(key) && !known.contains(key)).count();
+        if start.damage.is_harmless() && new == 0 {
+            sent.damaged - sent.damaged_data
+        } else {
+            sent.damaged.max((known.len() + new) as u64)
+        }
     }
 
     async fn list_copy(&self) -> Result<Listing, Failure> {
@@ -119,6 +227,7 @@ impl Task {
     /// Sends the copy what it lacks. Returns false if the round must start again.
     async fn send_forward(&self, start: &Start, objects: Listing, sent: &mut Sent) -> Result<bool, Failure> {
         sent.damaged = 0;
+        sent.damaged_data = 0;
         sent.suspects.clear();
         if objects.is_empty() {
             return Ok(true);
@@ -134,10 +243,10 @@ impl Task {
             return Ok(false);
         }
         let [unpurged, purged @ ..] = commits;
-        let damaged_data = sent.damaged;
+        let damaged_before = sent.damaged;
         self.transfer(direction, [unpurged], &start.generation, was_lost, sent).await?;
         // A prune record must not hide a snapshot whose successor could not be copied.
-        if sent.damaged == damaged_data {
+        if sent.damaged == damaged_before {
             self.transfer(direction, purged, &start.generation, was_lost, sent).await?;
         }
         Ok(true)
@@ -147,8 +256,11 @@ impl Task {
     async fn send_back(&self, start: &Start, mut objects: Listing, returned: &mut Sent) -> Result<(), Failure> {
         let domains: BTreeSet<DomainId> = objects.iter().filter_map(|(object, _)| object.prunable_in()).collect();
         for domain in domains {
+            // A pack that was indexed again after its return is needed, whatever an old deletion record says.
+            let is_required = |object: &Object| object.key().is_some_and(|key| start.required.contains(&key));
+            let indexed = objects.extract(|object| object.directory == Directory::Pack(domain) && is_required(object));
             let lost = self.deletions(domain, &mut objects).await?.unrecorded;
-            lost.iter().for_each(|(object, len)| objects.insert(object, len));
+            lost.iter().chain(indexed.iter()).for_each(|(object, len)| objects.insert(object, len));
         }
         self.progress.begin(CopyPhase::Copying, objects.count(), objects.bytes());
         // The last writes to a former primary are no sign of a failing disk.
@@ -157,7 +269,7 @@ impl Task {
         for stages in [data, commits] {
             self.transfer((&self.own, &self.primary), stages, &start.generation, |_| is_loss, returned).await?;
         }
-        self.repair_suspects_from(std::slice::from_ref(&self.own), start.segments.iter().copied().collect()).await
+        Ok(())
     }
 
     /// The last complete round between this copy and the current primary.

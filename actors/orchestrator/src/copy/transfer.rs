@@ -21,6 +21,8 @@ pub struct Sent {
     pub bytes: u64,
     /// The number of objects that are damaged in the source.
     pub damaged: u64,
+    /// The number of packs and segments among them.
+    pub damaged_data: u64,
     /// Those of them that are suspect.
     pub suspects: Vec<ObjectKey>,
 }
@@ -49,7 +51,10 @@ impl Task {
             target.check_marker().await?;
             sent.objects += stage.count();
             sent.bytes += stage.bytes();
-            sent.damaged += skipped.iter().filter(|(object, _)| !self.may_be_pruned(*object)).count() as u64;
+            for (object, _) in skipped.iter().filter(|(object, _)| !self.may_be_pruned(*object)) {
+                sent.damaged += 1;
+                sent.damaged_data += u64::from(object.prunable_in().is_some());
+            }
             let repaired = stage.iter().filter(|(object, _)| was_lost(*object)).count() as u64;
             self.record_repairs(target, repaired).await?;
         }

@@ -3,7 +3,7 @@
 //! One segment of each run is in memory at a time, and the one that is being
 //! written: 25 MiB each at the very most.
 
-use std::vec;
+use std::{collections::BTreeSet, vec};
 
 use protocol::{failure::Failure, ids::ClientId, names::ObjectName, replicated::Suspect};
 
@@ -17,6 +17,16 @@ const ROWS_PER_TURN: usize = 4096;
 
 /// Merges these runs, and publishes what comes out in their place.
 pub async fn merge(publisher: &Publisher, scope: Option<ClientId>, runs: Vec<Vec<ObjectName>>) -> Result<(), Failure> {
+    merge_without(publisher, scope, runs, &BTreeSet::new()).await
+}
+
+/// The same, without the rows of these packs.
+pub async fn merge_without(
+    publisher: &Publisher,
+    scope: Option<ClientId>,
+    runs: Vec<Vec<ObjectName>>,
+    packs: &BTreeSet<ObjectName>,
+) -> Result<(), Failure> {
     probe::sometimes("index segments are merged");
     let covers = runs.concat();
     let mut cursors = Vec::with_capacity(runs.len());
@@ -30,7 +40,7 @@ pub async fn merge(publisher: &Publisher, scope: Option<ClientId>, runs: Vec<Vec
         && let Some(least) =
             cursors.iter_mut().filter(|cursor| cursor.location.is_some()).min_by_key(|cursor| cursor.location)
     {
-        if let Some(location) = least.location {
+        if let Some(location) = least.location.filter(|location| !packs.contains(&location.pack.name)) {
             writer.push(location).await?;
         }
         least.advance(publisher, &mut lost).await?;

@@ -17,6 +17,7 @@ mod run_writer;
 mod share_packs;
 pub mod store;
 mod tables;
+pub mod unindexed;
 
 use std::{
     collections::BTreeMap,

@@ -55,7 +55,7 @@ pub async fn reindex(context: &Context, publisher: &Publisher) -> Result<(), Fai
 /// Stores a pack that has returned after its deletion under a new name. Its repacked copy may be lost with the disk on
 /// which the run worked, and its own name is never published again, because a late delete could still remove it.
 /// Returns None if the pack is damaged or the storage is full; then the next prune repacks what is needed of it.
-async fn copy_returned(publisher: &Publisher, name: ObjectName) -> Result<Option<ObjectName>, Failure> {
+pub(super) async fn copy_returned(publisher: &Publisher, name: ObjectName) -> Result<Option<ObjectName>, Failure> {
     let Read::Sound(bytes) = with_retries(&publisher.env, || publisher.read(publisher.pack(name))).await? else {
         return Ok(None);
     };

@@ -126,6 +126,9 @@ impl Work {
         }
         let mut whole_again = 0;
         let mut lack = 0;
+        // A copy may return the data of old snapshots only, so no snapshot stands for the others.
+        let has_copies =
+            self.context.records.set().read().storage(repository).is_some_and(|it| !it.copies().is_empty());
         for snapshot in &again {
             let (missing, _) = self.missing(&store, &finder, snapshot, &whole).await?;
             found.lacking.retain(|lacking| lacking.snapshot != snapshot.id);
@@ -137,7 +140,7 @@ impl Work {
                 }
             }
             // The others probably miss the same chunks. They are rechecked when more is published.
-            if whole_again == 0 && lack == AGAIN_IN_VAIN {
+            if whole_again == 0 && lack == AGAIN_IN_VAIN && !has_copies {
                 break;
             }
         }

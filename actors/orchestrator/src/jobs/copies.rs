@@ -19,7 +19,7 @@ use tokio::task::AbortHandle;
 
 use crate::{
     context::Context,
-    copy::{Memory, Task},
+    copy::{LastRound, Memory, Task},
     rounds,
 };
 
@@ -114,8 +114,10 @@ async fn maintain(context: Context, storage: Storage, slot: Slot) {
 async fn run_when_due(task: &Task) -> Result<Infallible, Failure> {
     let clock = &task.context.env.clock;
     let mut memory = Memory::default();
+    memory.omitted.extend(task.suspects().into_keys());
     let mut backoff = Retry::default();
     loop {
+        task.backdate_round(&memory).await?;
         let state = task.state()?;
         let due = due(task, &state, &memory);
         let is_requested = state.requested > state.answered;
@@ -124,6 +126,10 @@ async fn run_when_due(task: &Task) -> Result<Infallible, Failure> {
         if !may_run {
             wait(&task.context).await;
             continue;
+        }
+        if is_requested || state.error.is_some() {
+            // Another disk may have returned the directories that lead to this copy's packs.
+            memory.unsalvaged = None;
         }
         let mut done = task.check_online().await.map_err(|offline| (offline, OFFLINE_PAUSE_MAX));
         if done.is_ok()
@@ -158,19 +164,27 @@ async fn run_when_due(task: &Task) -> Result<Infallible, Failure> {
 
 fn due(task: &Task, state: &LocationState, memory: &Memory) -> Due {
     let last_commit = task.context.log.ledger().read().last_commit(&task.repository());
+    let began = state.round.map(|round| round.began);
+    let has_changed = last_commit >= began;
     let last = memory.round.as_ref();
-    let suspects = task.suspects();
     let facts = Facts {
         now: task.context.now(),
         is_primary: task.own.is_primary,
-        has_changed: last_commit >= state.round.map(|round| round.began),
-        is_urgent: last.is_some_and(|round| {
-            let has_regained = round.omitted.iter().any(|key| !suspects.contains_key(key));
-            has_regained || !task.segments_awaiting_round().is_subset(&round.segments)
-        }),
+        has_changed,
+        has_first_backup: has_changed
+            && task.context.log.ledger().read().last_first_backup(&task.repository()) >= began,
+        is_urgent: last.is_some_and(|round| has_damage_changed(task, round, &memory.omitted)),
         listing: last.map(|round| round.listing),
     };
     Due::of(&task.own.location, state, facts)
+}
+
+/// Whether the primary has damage that a round did not try to repair, or has regained data that the round lacked.
+fn has_damage_changed(task: &Task, round: &LastRound, omitted: &[ObjectKey]) -> bool {
+    let suspects = task.suspects();
+    let has_new_suspects = suspects.keys().any(|key| !round.damage.suspects.contains(key));
+    let has_regained = omitted.iter().any(|key| !suspects.contains_key(key));
+    has_new_suspects || has_regained || !round.damage.is_harmless() && task.known_damage() != round.damage
 }
 
 /// Repairs each of the primary's objects as soon as it becomes suspect. The rest are tried again with growing pauses,
@@ -205,6 +219,13 @@ async fn repair_suspects(task: &Task) -> Infallible {
         if !keys.is_empty() {
             if let Err(failure) = task.repair_suspects(keys).await {
                 tracing::warn!(%failure, location = task.own.name(), "cannot repair suspect objects yet");
+            }
+            // A disk may have been unplugged after it returned its packs, and before its round could index them.
+            if let Err(failure) = Box::pin(task.index_returned(&task.known_damage())).await {
+                tracing::warn!(%failure, location = task.own.name(), "cannot index returned packs yet");
+            }
+            if let Err(failure) = Box::pin(task.clear_pruned_suspects()).await {
+                tracing::warn!(%failure, location = task.own.name(), "cannot check suspect objects for pruned ones");
             }
             backoff.fail(clock.monotonic(), PAUSE_MAX);
         }

@@ -68,7 +68,7 @@ fn a_restore_from_the_copy_finds_the_pruned_pack_that_a_sweep_has_kept() {
     sites.copy(&format!("add far --delay 0 --endpoint {}", sites.far_location())).well();
     sites.copy("run far").well();
 
-    // The prune moves the lasting files into a new pack, which the primary loses before a round can copy it.
+    // The prune moves the lasting files into a new pack, which both locations lose after a round has copied it.
     let before_prune = objects(&sites, "storage", "pack");
     for id in [unneeded, partly_needed] {
         admin(&sites.fleet, &format!("snapshot forget --client a {} --now --yes", id.as_str().unwrap())).well();
@@ -77,7 +77,10 @@ fn a_restore_from_the_copy_finds_the_pruned_pack_that_a_sweep_has_kept() {
     let mut repacked = objects(&sites, "storage", "pack");
     repacked.retain(|pack| !before_prune.contains(pack));
     assert!(!repacked.is_empty());
-    repacked.iter().for_each(|pack| fs::remove_file(pack).unwrap());
+    sites.copy("run far").well();
+    let mut lost = objects(&sites, "far", "pack");
+    lost.retain(|copied| repacked.iter().any(|pack| pack.file_name() == copied.file_name()));
+    repacked.iter().chain(&lost).for_each(|pack| fs::remove_file(pack).unwrap());
 
     let pruned = &packs("far") - &packs("storage");
     sites.copy("run far --prune").well();

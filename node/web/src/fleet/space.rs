@@ -96,6 +96,7 @@ impl CopyRow {
             (_, Some(_), _) if copy.settings.is_removable => Badge::new("neutral", "offline"),
             (_, Some(_), _) => Badge::new("warning", "retrying"),
             (.., Some(round)) if round.damaged > 0 => Badge::new("warning", "incomplete"),
+            (.., Some(round)) if round.stored == 0 => Badge::new("neutral", "empty"),
             (.., Some(_)) => Badge::new("good", "complete"),
             (.., None) => Badge::new("info", "starting"),
         };
@@ -114,7 +115,7 @@ impl CopyRow {
             name: shown(&copy.name),
             url: shown(&copy.url),
             badge,
-            age: Moment::or(state.round.map(|round| round.began), now, "never"),
+            age: Moment::or(copies::complete_as_of(state), now, "never"),
             size: state.round.map_or_else(|| "–".into(), |round| human::bytes(round.stored)),
             checked: Moment::or(state.sweep.as_ref().map(|sweep| sweep.at), now, "not yet"),
             remark,

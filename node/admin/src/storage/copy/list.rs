@@ -173,8 +173,10 @@ fn section(storage: &StorageCopies, location: &LocationStatus, now: UnixMillis) 
     let mut rows = vec![("Location", location.url.clone())];
     if !is_primary {
         let late = if is_late(location, now) { ", which is too old" } else { "" };
-        let copied =
-            state.round.map(|round| format!("{}, as of {}{late}", human::bytes(round.stored), ago(round.began)));
+        let copied = state.round.map(|round| match round.stored {
+            0 => format!("nothing, because there was no backup {}{late}", ago(round.began)),
+            stored => format!("{}, as of {}{late}", human::bytes(stored), ago(round.began)),
+        });
         rows.push(("Copied", copied.unwrap_or_else(|| "the first round has not finished".into())));
         let checked = state.sweep.as_ref().map(|sweep| match &sweep.problem {
             Some(problem) => format!("failed {}: {problem}", ago(sweep.at)),

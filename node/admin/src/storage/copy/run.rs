@@ -143,6 +143,9 @@ pub(super) async fn follow(
 /// Describes a copy after a complete round.
 pub(super) fn round_text(name: &str, state: &LocationState) -> String {
     let round = state.round.unwrap_or_default();
+    if round.stored == 0 {
+        return format!("The copy {name:?} is ready, and is empty because there is no backup yet.");
+    }
     let mut text = format!("The copy {name:?} is up to date, and holds {}.", human::bytes(round.stored));
     if round.returned > 0 {
         text += &format!(" It returned {} that the primary lacked.", human::counted(round.returned, "object"));

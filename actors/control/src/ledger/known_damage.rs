@@ -1,0 +1,76 @@
+//! The damage in one repository as far as the ledger knows it, for the rounds that repair and copy it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use protocol::{
+    ids::{ClientId, DomainId, RepositoryId, SnapshotId},
+    names::ObjectKey,
+    replicated::Attest,
+};
+
+use super::{Client, Ledger, Reuse};
+
+/// The suspect objects of a repository, and their effect on its snapshots.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct KnownDamage {
+    /// The suspect objects.
+    pub suspects: BTreeSet<ObjectKey>,
+    /// The snapshots of each domain that lack data. Those that have lost their commit are left out, because no other
+    /// data can make them complete.
+    pub incomplete: BTreeMap<DomainId, BTreeSet<SnapshotId>>,
+    /// Whether attestation has yet to check the effect of a loss or a repair, so that `incomplete` may be wrong.
+    pub is_unchecked: bool,
+}
+
+impl KnownDamage {
+    /// Whether every snapshot that has a commit is known to be complete without the suspect objects.
+    pub fn is_harmless(&self) -> bool {
+        self.incomplete.is_empty() && !self.is_unchecked
+    }
+}
+
+impl Ledger {
+    /// The damage in a repository. The snapshots of a revoked client are not attested again, so nothing waits for that.
+    pub fn known_damage(&self, repository: &RepositoryId, is_revoked: impl Fn(&ClientId) -> bool) -> KnownDamage {
+        let mut damage = KnownDamage::default();
+        let mut newest_losses = BTreeMap::new();
+        for ((_, domain), reuse) in self.reuse.iter().filter(|((stored_in, _), _)| stored_in == repository) {
+            damage.suspects.extend(reuse.suspects().map(|suspect| suspect.key));
+            newest_losses.insert(*domain, reuse.suspects.newest_shared());
+        }
+        let attests = self.attests(None, None).filter(|result| result.repository == *repository);
+        let mut attests: BTreeMap<ClientId, Attest> = attests.map(|result| (result.client, result.attest)).collect();
+        for (id, client) in &self.clients {
+            let domain = client.enrollment.domain;
+            let Some((reuse, newest_loss)) = self.reuse(repository, &domain).zip(newest_losses.get(&domain)) else {
+                continue;
+            };
+            let attest = attests.remove(id).unwrap_or_default();
+            let incomplete = incomplete_snapshots(client, reuse, &attest);
+            let awaits_recheck = attest.again && !incomplete.is_empty();
+            let is_attested = !is_revoked(id) && !self.keepers(id).is_empty();
+            if is_attested && (awaits_recheck || has_unattested_before(client, repository, &attest, *newest_loss)) {
+                damage.is_unchecked = true;
+            }
+            if !incomplete.is_empty() {
+                damage.incomplete.entry(domain).or_default().extend(incomplete);
+            }
+        }
+        damage
+    }
+}
+
+fn incomplete_snapshots(client: &Client, reuse: &Reuse, attest: &Attest) -> BTreeSet<SnapshotId> {
+    let mut incomplete: BTreeSet<SnapshotId> = attest.lacking.iter().map(|lacking| lacking.snapshot).collect();
+    for commit in reuse.suspects.commits_of(&client.enrollment.client) {
+        incomplete.remove(&SnapshotId(commit.hash.0));
+    }
+    incomplete
+}
+
+/// Whether a snapshot from before the suspect epoch `epoch` has no valid result of attestation.
+fn has_unattested_before(client: &Client, repository: &RepositoryId, attest: &Attest, epoch: u64) -> bool {
+    let Some(chain) = client.chains.get(repository) else { return false };
+    let mut unattested = chain.visible().rev().take_while(|snapshot| snapshot.commit.sequence > attest.through);
+    unattested.any(|snapshot| snapshot.epoch < epoch)
+}

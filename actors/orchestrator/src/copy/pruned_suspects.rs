@@ -1,0 +1,64 @@
+//! Ends the suspicion of packs that the primary lacks because a prune has deleted them (I16).
+//!
+//! A promoted copy still holds pruned packs, and one of them may become suspect there. If the former primary is promoted
+//! again, no prune ever lists that pack, so nothing else would end its report.
+//!
+//! Invariant: a pack stops being suspect only when no snapshot needs it and no backup can reuse it (I12).
+
+use std::collections::BTreeSet;
+
+use control::copies::{Directory, Listing, Object};
+use protocol::{
+    failure::Failure,
+    ids::DomainId,
+    names::{ObjectKey, ObjectName},
+};
+
+use super::{Task, concurrent};
+use crate::index::{store::DomainStore, unindexed};
+
+impl Task {
+    /// Takes the suspect packs that a deletion record names, and that the primary lacks, out of the index and the
+    /// suspect set.
+    pub async fn clear_pruned_suspects(&self) -> Result<(), Failure> {
+        let repository = self.repository();
+        for domain in self.domains() {
+            let unneeded = self.unneeded_suspects(domain);
+            let packs = self.deleted_among(domain, &unneeded).await?;
+            if packs.is_empty() {
+                continue;
+            }
+            Box::pin(unindexed::remove_packs(&self.context, repository, domain, &packs)).await?;
+            // A snapshot may have been undeleted meanwhile, or a segment may have turned out to be damaged.
+            let unneeded = self.unneeded_suspects(domain);
+            let cleared = unneeded.iter().filter(|(pack, _)| packs.contains(&pack.name));
+            let cleared: Vec<ObjectKey> = cleared.filter_map(|(pack, _)| pack.key()).collect();
+            DomainStore::open(&self.context, repository, domain)?.clear_suspect(&cleared).await?;
+        }
+        Ok(())
+    }
+
+    /// The suspect packs of a pruned domain, if it is certain that no snapshot or running backup needs them.
+    fn unneeded_suspects(&self, domain: DomainId) -> Listing {
+        let damage = self.known_damage();
+        let repository = self.repository();
+        let ledger = self.context.log.ledger().read();
+        let Some(reuse) = ledger.reuse(&repository, &domain) else { return Listing::default() };
+        let is_between_prunes = reuse.pruning().is_pruned() && reuse.pruning().batch().is_none();
+        let may_be_needed = damage.is_unchecked || damage.incomplete.contains_key(&domain);
+        let may_be_reused = ledger.domain_leases(&repository, &domain).any(|lease| lease.epoch < reuse.epoch());
+        if !is_between_prunes || may_be_needed || may_be_reused || reuse.needs_reindex() {
+            return Listing::default();
+        }
+        let suspects = damage.suspects.into_iter().map(Object::from);
+        suspects.filter(|object| object.directory == Directory::Pack(domain)).map(|pack| (pack, 0)).collect()
+    }
+
+    /// The packs among these that the primary lacks, and that a deletion record names.
+    async fn deleted_among(&self, domain: DomainId, packs: &Listing) -> Result<BTreeSet<ObjectName>, Failure> {
+        let is_missing = |pack, _| async move { Ok(self.primary.head(pack).await?.is_none()) };
+        let missing = concurrent::select(packs, u64::MAX, is_missing).await?;
+        let lost = self.deletions(domain, &mut missing.clone()).await?.unrecorded;
+        Ok(missing.iter().filter(|(pack, _)| !lost.contains(pack)).map(|(pack, _)| pack.name).collect())
+    }
+}
