@@ -110,6 +110,11 @@ pub trait Reader: Send + Sync {
         Ok(Vec::new())
     }
 
+    /// The copies that `--from-copy` could read a purged snapshot from. Empty without orchestrators.
+    async fn copies(&mut self) -> Vec<protocol::record::Location> {
+        Vec::new()
+    }
+
     /// Reads a snapshot's metadata.
     async fn show(&mut self, snapshot: &SnapshotRecord) -> Result<Snapshot, RepoError> {
         let context = self.reading(snapshot).await?;
@@ -318,7 +323,12 @@ impl Reader for Client {
 
     async fn forgotten(&self) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, Failure> {
         let all = actors_net::listings::review(&self.link, self.enrollment.client, None).await?.snapshots.items;
-        Ok(all.into_iter().filter_map(|it| Some((it.record, Some(*it.disposition?.forgotten()?)))).collect())
+        let forgotten = all.into_iter().filter_map(|it| Some((it.record, Some(*it.disposition?.forgotten()?))));
+        self.reveal_purged(forgotten.collect()).await
+    }
+
+    async fn copies(&mut self) -> Vec<protocol::record::Location> {
+        self.other_copies().await
     }
 
     async fn attests(&self) -> Vec<ClientAttest> {

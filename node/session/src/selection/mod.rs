@@ -1,6 +1,7 @@
 //! Command-line parsing of snapshot addresses, and the wording for the outcome of `actors_client::snapshots::select`.
 
 mod filter;
+pub mod purged;
 pub mod shrinkage;
 
 use actors_client::{
@@ -57,7 +58,11 @@ pub async fn resolve(
         clones::warn(reader).await;
     }
     let mut notify = |notice| report(notice, output);
-    snapshots::select(reader, &all, uncommitted, address, filter, &mut notify).await.map_err(|error| match error {
+    let selected = snapshots::select(reader, &all, uncommitted, address, filter, &mut notify).await;
+    if let Err(SelectError::NoMatch(NoMatch::Purged { id, at })) = selected {
+        return Err(purged::error(reader, id, at).await);
+    }
+    selected.map_err(|error| match error {
         SelectError::NoMatch(NoMatch::PathNotFound(path)) if !filter.is_empty() => CliError::not_found(format!(
             "{} is not in any complete snapshot that matches the options",
             safe_path(&path)

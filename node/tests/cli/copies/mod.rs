@@ -1,6 +1,7 @@
 //! Copies of a storage, with a second built-in storage as the copy.
 
 mod commands;
+mod lagging;
 mod promotion;
 mod rebuilds;
 mod recovery;

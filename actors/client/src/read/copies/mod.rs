@@ -4,6 +4,7 @@
 
 mod index;
 mod objects;
+mod purged;
 
 use std::{
     collections::BTreeSet,
@@ -66,8 +67,7 @@ pub(crate) struct CopyReads {
 impl Client {
     /// Makes all later reads use this copy alone. Snapshots that it lacks are no longer listed.
     pub async fn read_from_copy(&mut self, name: &str) -> Result<(), Failure> {
-        let configuration = self.configure_for(Need::Storage).await?;
-        let copies: Vec<Location> = configuration.records.storages().flat_map(Storage::copies).collect();
+        let copies = self.storage_copies().await?;
         let Some(copy) = copies.iter().find(|copy| copy.storage.name == name) else {
             let names: Vec<&str> = copies.iter().map(|copy| copy.storage.name.as_str()).collect();
             return Err(Failure::not_found(if names.is_empty() {
@@ -85,6 +85,16 @@ impl Client {
         let Some(copy) = &self.copies.only else { return Ok(()) };
         let name = &copy.storage.name;
         let count = snapshots.len();
+        self.retain_in(copy, snapshots).await?;
+        if snapshots.len() < count && self.copies.is_lag_logged.set(()).is_ok() {
+            tracing::warn!("the copy {name:?} has only {} of this machine's {count} snapshots", snapshots.len());
+        }
+        Ok(())
+    }
+
+    /// Keeps the snapshots whose commits a copy has.
+    async fn retain_in(&self, copy: &Location, snapshots: &mut Vec<SnapshotRecord>) -> Result<(), Failure> {
+        let name = &copy.storage.name;
         let unreadable = |error: RepoError| {
             Failure::new(Code::Unavailable, format!("the copy {name:?} cannot be read: {}", error.full_message()))
         };
@@ -94,9 +104,6 @@ impl Client {
         let absent = repo::not_found(&objects, &commits).await.map_err(unreadable)?;
         let absent: BTreeSet<ObjectKey> = absent.into_iter().map(|object| object.key).collect();
         snapshots.retain(|snapshot| !absent.contains(&commit_key(snapshot)));
-        if snapshots.len() < count && self.copies.is_lag_logged.set(()).is_ok() {
-            tracing::warn!("the copy {name:?} has only {} of this machine's {count} snapshots", snapshots.len());
-        }
         Ok(())
     }
 

@@ -3,6 +3,7 @@
 use node_host::human;
 use node_session::{
     error::{CliError, Exit},
+    selection::purged,
     session::OperatorSession,
     terminal::{json_help, output::Output},
 };
@@ -51,6 +52,10 @@ pub async fn run(args: Args, action: DispositionAction, output: Output) -> Resul
             }
             if action == DispositionAction::Unpin && *disposition != Some(Disposition::Pinned) {
                 return Err(CliError::invalid(format!("snapshot {} is not pinned", record.id.short())));
+            }
+            let purge = disposition.and_then(|it| it.forgotten().copied()).filter(|it| it.purged.is_some());
+            if let Some(purge) = purge {
+                return Err(purged::refusal(session, record, purge.at).await);
             }
             ids.extend((!ids.contains(&record.id)).then_some(record.id));
         }

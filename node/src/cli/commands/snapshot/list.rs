@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use actors_client::{snapshots, snapshots::ListedSnapshot};
-use control::snapshots::DataState;
+use control::{copies::RetainingCopy, snapshots::DataState};
 use node_host::human;
 use node_session::{
     error::{CliError, Exit},
     keys::clones,
     reader::ReadArgs,
-    selection::shrinkage,
+    selection::{purged, shrinkage},
     terminal::{json_help, output::Output},
 };
 use protocol::replicated::{Forgotten, Machine, SnapshotRecord};
@@ -267,10 +267,16 @@ fn note_damage(listed: &[ListedSnapshot], rescue: &control::damage::Rescue, outp
 
 async fn list_forgotten(args: &ReadArgs, output: Output) -> Result<Exit, CliError> {
     let mut session = args.open(output).await?;
+    let now = session.env().clock.now();
+    let copies = session.reader.copies().await;
+    let retaining = |details: &Forgotten| {
+        let retaining = copies.iter().filter_map(|copy| RetainingCopy::of(copy, details.at, now));
+        retaining.filter(|copy| details.purged.is_some() && now < copy.until).max_by_key(|copy| copy.until)
+    };
     let forgotten = async {
         let mut forgotten = session.reader.forgotten().await?;
-        // The ledger remembers every purged snapshot for ever, and nothing can be done about those.
-        forgotten.retain(|(_, details)| details.is_none_or(|it| it.purged.is_none()));
+        // The ledger remembers every purged snapshot for ever, and only a copy's delay keeps one readable.
+        forgotten.retain(|(_, details)| details.is_none_or(|it| it.purged.is_none() || retaining(&it).is_some()));
         let records = forgotten.iter().map(|(record, _)| record.clone()).collect();
         let matching: BTreeSet<_> = session.narrow(records).await?.iter().map(|record| record.id).collect();
         forgotten.retain(|(record, _)| matching.contains(&record.id));
@@ -280,8 +286,8 @@ async fn list_forgotten(args: &ReadArgs, output: Output) -> Result<Exit, CliErro
     let forgotten = session.close(forgotten).await?;
     let item = |(record, details): &(SnapshotRecord, Option<Forgotten>)| ForgottenItem {
         record: RecordInfo::new(record),
-        purged: details.is_none(),
-        grace_ends_ms: details.map(|it| it.grace_ends().0),
+        purged: details.is_none_or(|it| it.purged.is_some()),
+        grace_ends_ms: details.filter(|it| it.purged.is_none()).map(|it| it.grace_ends().0),
     };
     output.result(ForgottenReport { snapshots: forgotten.iter().map(item).collect() }, || {
         if forgotten.is_empty() {
@@ -290,7 +296,10 @@ async fn list_forgotten(args: &ReadArgs, output: Output) -> Result<Exit, CliErro
         }
         let mut rows = vec![["ID", "TIME", "STORED", "STATE"].map(String::from).to_vec()];
         rows.extend(forgotten.iter().map(|(record, details)| {
-            let state = details.as_ref().map_or_else(|| "purged; its data may be gone".into(), forgotten_text);
+            let mut state = details.as_ref().map_or_else(|| "purged; its data may be gone".into(), forgotten_text);
+            if let Some(copy) = details.as_ref().and_then(retaining) {
+                state += &format!("; if it was copied, {}", purged::retention_text(&copy, now));
+            }
             vec![record.id.short(), human::time(record.taken_at()), human::bytes(record.commit.bytes_stored), state]
         }));
         human::columns(&rows, &[2])

@@ -1,0 +1,43 @@
+//! Purged snapshots, whose data a copy keeps for its delay.
+
+use std::collections::BTreeSet;
+
+use protocol::{
+    failure::Failure,
+    ids::SnapshotId,
+    record::{Location, Storage},
+    replicated::{Forgotten, SnapshotRecord},
+};
+
+use crate::{Client, Need};
+
+impl Client {
+    /// The copies of this client's storages.
+    pub(in crate::read) async fn storage_copies(&mut self) -> Result<Vec<Location>, Failure> {
+        let configuration = self.configure_for(Need::Storage).await?;
+        Ok(configuration.records.storages().flat_map(Storage::copies).collect())
+    }
+
+    /// Makes the purged snapshots whose commits the named copy has readable by id, as they are directly from a storage.
+    pub(in crate::read) async fn reveal_purged(
+        &self,
+        mut forgotten: Vec<(SnapshotRecord, Option<Forgotten>)>,
+    ) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, Failure> {
+        let Some(copy) = &self.copies.only else { return Ok(forgotten) };
+        let purged = forgotten.iter().filter(|(_, details)| details.is_some_and(|details| details.purged.is_some()));
+        let mut purged: Vec<SnapshotRecord> = purged.map(|(snapshot, _)| snapshot.clone()).collect();
+        self.retain_in(copy, &mut purged).await?;
+        let readable: BTreeSet<SnapshotId> = purged.iter().map(|snapshot| snapshot.id).collect();
+        for (_, details) in forgotten.iter_mut().filter(|(snapshot, _)| readable.contains(&snapshot.id)) {
+            *details = None;
+        }
+        Ok(forgotten)
+    }
+
+    /// The copies that the user could name to read a purged snapshot. A named copy has already been searched.
+    pub(in crate::read) async fn other_copies(&mut self) -> Vec<Location> {
+        let mut copies = self.storage_copies().await.unwrap_or_default();
+        copies.retain(|copy| self.copies.only.as_deref() != Some(copy));
+        copies
+    }
+}

@@ -1,0 +1,64 @@
+//! The errors for purged snapshots, which name the copies that still keep their data.
+
+use actors_client::Reader;
+use control::{copies::RetainingCopy, snapshots::NoMatch};
+use env::Clock as _;
+use node_host::{SystemClock, human, text::word};
+use protocol::{failure::Failure, ids::SnapshotId, replicated::SnapshotRecord, time::UnixMillis};
+
+use crate::{error::CliError, session::OperatorSession};
+
+/// `the copy "far" keeps its data until at least 2026-01-15 10:00`.
+pub fn retention_text(copy: &RetainingCopy, now: UnixMillis) -> String {
+    if now < copy.until {
+        format!("the copy {:?} keeps its data until at least {}", copy.name, human::time(copy.until))
+    } else {
+        format!("the copy {:?} keeps its data until its first sweep after {}", copy.name, human::time(copy.until))
+    }
+}
+
+/// The error for reading a snapshot that was purged `at`.
+pub(super) async fn error(reader: &mut dyn Reader, id: SnapshotId, at: UnixMillis) -> CliError {
+    let now = SystemClock::new().now();
+    let copies: Vec<_> = reader.copies().await.iter().filter_map(|copy| RetainingCopy::of(copy, at, now)).collect();
+    with_advice(NoMatch::Purged { id, at }.into(), id, &copies, now)
+}
+
+/// The error for undeleting or pinning a snapshot that was purged `at`.
+pub async fn refusal(session: &OperatorSession, snapshot: &SnapshotRecord, at: UnixMillis) -> CliError {
+    let now = session.env().clock.now();
+    let copies = retaining_copies(session, snapshot, at, now).await.unwrap_or_default();
+    let id = snapshot.id;
+    let error = CliError::invalid(format!("snapshot {} was purged, and cannot be undeleted", id.short()));
+    with_advice(error, id, &copies, now)
+}
+
+async fn retaining_copies(
+    session: &OperatorSession,
+    snapshot: &SnapshotRecord,
+    at: UnixMillis,
+    now: UnixMillis,
+) -> Result<Vec<RetainingCopy>, Failure> {
+    let mut found = Vec::new();
+    for copy in session.operator.storage(snapshot.repository).await?.copies() {
+        let state = session.operator.location_state(snapshot.repository, copy.slot).await?;
+        found.extend(RetainingCopy::of(&copy, at, now).filter(|copy| !copy.is_refuted_by(&state, snapshot.at)));
+    }
+    Ok(found)
+}
+
+fn with_advice(error: CliError, id: SnapshotId, copies: &[RetainingCopy], now: UnixMillis) -> CliError {
+    if copies.is_empty() {
+        return error;
+    }
+    let advice = |copy: &RetainingCopy| {
+        format!(
+            "If a round copied the snapshot, {}. On the snapshot's machine, `nuthatch restore {} TARGET --from-copy {}` \
+             restores it.",
+            retention_text(copy, now),
+            id.short(),
+            word(&copy.name)
+        )
+    };
+    error.hint(copies.iter().map(advice).collect::<Vec<_>>().join(" "))
+}
