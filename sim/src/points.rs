@@ -26,6 +26,7 @@ pub const POINTS: &[&str] = &[
     "cluster: a failover in mid-backup",
     "copies: a damaged object is deleted, and another location has it intact",
     "copies: a sweep deletes an object",
+    "copy-disks: a snapshot is restored from a damaged primary and a disk",
     "copy-rounds: a full disk is swept without a complete round",
     "fleet: a change of the policies is refused for want of a majority",
     "hostile: a client joins while all orchestrators are besieged",

@@ -82,6 +82,8 @@ pub const ALL: &[&Scenario] = &[
     &copies::random::SCENARIO,
     &copies::rounds::SCENARIO,
     &copies::recovery::SCENARIO,
+    &copies::lag::SCENARIO,
+    &copies::disks::SCENARIO,
 ];
 
 /// Negative controls, which must fail to show that the checks work.

@@ -45,8 +45,9 @@ impl Locations {
     pub(super) fn refusal(&self, request: &Request, access_key: &str) -> Option<(u16, &'static str)> {
         let (root, _) = split_address(&request.target)?;
         let own_key = self.access_keys.get(root)?;
-        if own_key != access_key && self.access_keys.values().any(|other| other == access_key) {
-            return Some((403, "InvalidAccessKeyId"));
+        if own_key != access_key {
+            // A check reads with a key that no location has, as from a disk that was carried to another machine.
+            return self.access_keys.values().any(|other| other == access_key).then_some((403, "InvalidAccessKeyId"));
         }
         match self.outages.get(root)? {
             Outage::Offline => Some((503, "ServiceUnavailable")),

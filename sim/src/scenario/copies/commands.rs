@@ -12,7 +12,7 @@ use protocol::{
     wire::{self, LocationStatus},
 };
 
-use super::{Director, Site, USB};
+use super::{Director, SECOND_USB, Site, USB};
 use crate::scenario::{
     pruning::directed::{admin::Admin, director::ADMIN},
     stage::{admin::is_idle, comeback, founding},
@@ -28,9 +28,11 @@ const RETRY_PAUSES_SECS: [u64; 6] = [1, 4, 15, 60, 60, 60];
 /// The passes over all copies after which they must agree. An object needs two to get from one copy to another, and
 /// its return may cause new index segments.
 const PASSES_MAX: u32 = 5;
+/// The time that the leader gets to examine the suspect objects, in seconds.
+const SUSPECTS_CHECK_SECS: u64 = 20;
 
 /// Returns a location's entry in `storage copy list`.
-async fn status(admin: &Admin, site: Site) -> anyhow::Result<LocationStatus> {
+pub(super) async fn status(admin: &Admin, site: Site) -> anyhow::Result<LocationStatus> {
     loop {
         let storage = admin.me.decide(|| admin.operator.copies()).await?.pop().context("there is no storage")?;
         let name = site.storage(storage.repository).name;
@@ -47,7 +49,8 @@ impl Director<'_> {
     pub(super) fn add_copy(&mut self, site: Site) -> anyhow::Result<()> {
         let copy = site.storage(self.domain.repository);
         let credential = site.credential();
-        let settings = if site == USB { LocationSettings::removable() } else { LocationSettings::default() };
+        let is_disk = [USB, SECOND_USB].contains(&site);
+        let settings = if is_disk { LocationSettings::removable() } else { LocationSettings::default() };
         self.admin("storage copy add", move |it| async move {
             it.me.decide(|| Box::pin(it.operator.add_copy(copy.clone(), &credential, settings.clone()))).await?;
             Ok(())
@@ -212,6 +215,11 @@ impl Director<'_> {
         sites.iter().for_each(|site| self.set_outage(*site, None));
         self.converge(sites)?;
         self.await_pruning(is_idle)?;
+        if self.count_suspects()? > 0 {
+            // After a round, the leader examines the suspect objects again.
+            sites[1..].iter().try_for_each(|site| self.try_run(*site, ROUND).map(drop))?;
+            self.pass(SUSPECTS_CHECK_SECS)?;
+        }
         self.members.clone().into_iter().try_for_each(|member| self.verify(member))?;
         self.converge(sites)?;
         self.restore_from_each(sites)

@@ -1,10 +1,13 @@
-//! Scenarios for the copies of a storage: a random one, and the accidents for which the design has a rule.
+//! Scenarios for the copies of a storage: two random ones, and the accidents for which the design has a rule.
 //!
 //! They use the `Director` of the pruning scenarios, and `stage::needs` checks every write and delete (I21, I22). Each
 //! play ends the run itself, because the epilogue of the other scenarios assumes a single location.
 
+mod checks;
 mod commands;
+pub mod disks;
 mod faults;
+pub mod lag;
 pub mod random;
 pub mod recovery;
 pub mod rounds;
@@ -31,8 +34,9 @@ struct Site(&'static str);
 /// The first primary.
 const MAIN: Site = Site("storage");
 const OFFSITE: Site = Site("offsite");
-/// A removable disk.
+/// The removable disks.
 const USB: Site = Site("usb");
+const SECOND_USB: Site = Site("drawer");
 
 impl Site {
     fn storage(self, repository: RepositoryId) -> Storage {
@@ -65,7 +69,7 @@ fn cluster_size(world: &World) -> u32 {
 
 /// Founds a cluster with one client and no copy yet.
 fn found<'w>(world: &'w mut World, scenario: &Scenario, size: u32) -> anyhow::Result<(Director<'w>, Member)> {
-    for site in [MAIN, OFFSITE, USB] {
+    for site in [MAIN, OFFSITE, USB, SECOND_USB] {
         let credential = site.credential();
         world.store().allow(&credential, true);
         world.store().disk(|disk| disk.locations.access_keys.insert(site.root(), credential.access_key.clone()));

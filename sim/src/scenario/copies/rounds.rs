@@ -118,7 +118,8 @@ fn repacked_pack_rots(director: &mut Director<'_>, member: Member) -> anyhow::Re
     repacked.keys().try_for_each(|path| director.harm(MAIN, path, harm))?;
     director.set_outage(OFFSITE, None);
     director.skip_days(15)?;
-    // The run may report the damage.
+    // A full primary cannot take the old pack back, so the run fails, and only its sweep can save the file.
+    director.set_outage(MAIN, Some(Outage::Full));
     director.try_run(OFFSITE, SWEEP)?;
     director.restore_from_each(&[OFFSITE])
 }

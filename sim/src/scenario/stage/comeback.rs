@@ -233,7 +233,17 @@ pub async fn restore_one(
     reader: &mut impl Reader,
     snapshot: &SnapshotRecord,
 ) -> anyhow::Result<String> {
-    let target = PathBuf::from(format!("/restored/{}", snapshot.id));
+    restore_to(env, info, reader, snapshot, format!("/restored/{}", snapshot.id).into()).await
+}
+
+/// The same, below this directory.
+pub async fn restore_to(
+    env: &Env,
+    info: &BootInfo,
+    reader: &mut impl Reader,
+    snapshot: &SnapshotRecord,
+    target: PathBuf,
+) -> anyhow::Result<String> {
     let root = PathBuf::from(format!("{}{SOURCE}", target.display()));
     let request = RestoreRequest {
         snapshot: snapshot.clone(),

@@ -11,6 +11,7 @@
 
 mod keys;
 pub(in crate::scenario) mod locations;
+pub(in crate::scenario) mod whole;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
