@@ -1,23 +1,31 @@
-//! The disk space that backups may not use, because pruning must write a little before it frees anything.
+//! The bytes and inodes that backups may not use, because pruning must write a little before it frees anything.
 //!
 //! The decision depends on the object's key alone. That is sufficient because a client gets tickets only for
 //! packs, commits and index segments under its own lease, which is never a claim.
 
 use std::{
-    io,
+    fs, io,
     path::{Path, PathBuf},
     sync::atomic::{AtomicU64, Ordering::Relaxed},
 };
 
 use ::env::disk::DiskSpace;
 use protocol::names::{ObjectKey, ObjectPrefix};
+use rustix::{
+    fs::{Mode, OFlags},
+    io::Errno,
+};
 
 use super::directory::Key;
 
 /// The largest reserve. Half of it holds a rewritten index of ten million chunks.
 const RESERVE_BYTES_MAX: u64 = 1 << 30;
+/// The largest reserve of inodes. Each object takes one, also while it is in the trash.
+const RESERVE_INODES_MAX: u64 = 1024;
 /// A small file system reserves one part in this many.
 const RESERVE_DIVISOR: u64 = 20;
+/// The file that tests whether a file system really has no inode left.
+const INODE_TEST: &str = "inode-test";
 
 /// The reserve of one storage directory. All its functions block.
 #[derive(Debug)]
@@ -35,9 +43,14 @@ impl Reserve {
 
     /// Fails with `StorageFull` if `len` more bytes would reach into a part of the reserve that `key` may not use.
     pub fn admit(&self, key: &Key, len: u64) -> io::Result<()> {
-        if !self.fits(len, usable_by(key.as_str())) {
+        let usable = usable_by(key.as_str());
+        if !self.fits(len, usable) {
             self.refused_bytes.store(len, Relaxed);
             return Err(io::ErrorKind::StorageFull.into());
+        }
+        // The refused upload would fit now. It may be this one, which then takes that space.
+        if usable == Usable::Nothing && len >= self.refused_bytes.load(Relaxed) {
+            self.refused_bytes.store(0, Relaxed);
         }
         Ok(())
     }
@@ -67,13 +80,30 @@ impl Reserve {
     fn fits(&self, len: u64, usable: Usable) -> bool {
         let Ok(space) = rustix::fs::statvfs(&self.directory) else { return true };
         let bytes = |blocks: u64| blocks.saturating_mul(space.f_frsize);
-        let reserve = reserve_bytes(bytes(space.f_blocks));
-        let kept_free = match usable {
-            Usable::Nothing => reserve,
-            Usable::Half => reserve / 2,
-            Usable::All => return true,
+        let kept_free = |reserve: u64| if usable == Usable::Half { reserve / 2 } else { reserve };
+        if usable == Usable::All {
+            return true;
+        }
+
+        let bytes_needed = kept_free(reserve_bytes(bytes(space.f_blocks))).saturating_add(len);
+        let has_bytes = space.f_blocks == 0 || bytes(space.f_bavail) >= bytes_needed;
+        let has_inodes = match (space.f_files, space.f_favail) {
+            // Btrfs and FAT have no fixed number of inodes.
+            (0, _) => true,
+            // Some network and FUSE file systems always report this.
+            (_, 0) => self.can_create_file(),
+            (total, free) => free > kept_free(RESERVE_INODES_MAX.min(total / RESERVE_DIVISOR)),
         };
-        space.f_blocks == 0 || bytes(space.f_bavail) >= kept_free.saturating_add(len)
+        has_bytes && has_inodes
+    }
+
+    fn can_create_file(&self) -> bool {
+        let path = self.directory.join(INODE_TEST);
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let created = rustix::fs::open(&path, flags, Mode::RUSR | Mode::WUSR).map(drop);
+        // A concurrent test may have removed it.
+        let _ = fs::remove_file(&path);
+        created != Err(Errno::NOSPC)
     }
 }
 
