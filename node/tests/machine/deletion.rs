@@ -8,7 +8,8 @@ use env::{
 };
 use futures_util::{StreamExt as _, stream};
 use node_s3::client::{UndeleteError, UndeleteStats, Verdict};
-use protocol::{record::StorageCredential, time::UnixMillis};
+use protocol::{names::MARKER, record::StorageCredential, time::UnixMillis};
+use serde_json::Value;
 use tempfile::TempDir;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -141,12 +142,34 @@ async fn set_versioning(other: &Other, status: &str) {
     other.set("versioning", document).await;
 }
 
-/// The bucket policy that the manual gives, for this bucket and the user `S3_MINTER_ID`.
-fn documented_policy(other: &Other) -> String {
+/// One of the JSON documents with which the manual sets up a bucket.
+fn documented(index: usize) -> String {
     let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/storage.md")).unwrap();
     let (_, section) = manual.split_once("## Delayed deletion").unwrap();
-    let policy = section.split_once("```json\n").unwrap().1.split_once("```").unwrap().0;
-    policy
+    let block = section.split("```json\n").nth(index + 1).unwrap();
+    block.split_once("```").unwrap().0.to_owned()
+}
+
+/// Converts a JSON value of the AWS tools to the XML that they send.
+fn xml(value: &Value) -> String {
+    match value {
+        Value::Object(fields) => {
+            fields.iter().map(|(name, value)| format!("<{name}>{}</{name}>", xml(value))).collect()
+        }
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
+    }
+}
+
+/// The lifecycle configuration that the manual gives.
+fn documented_lifecycle() -> String {
+    let document: Value = serde_json::from_str(&documented(1)).unwrap();
+    format!("<LifecycleConfiguration><Rule>{}</Rule></LifecycleConfiguration>", xml(&document["Rules"][0]))
+}
+
+/// The bucket policy that the manual gives, for this bucket and the user `S3_MINTER_ID`.
+fn documented_policy(other: &Other) -> String {
+    documented(0)
         .replace("user/nuthatch", &format!("user/{}", variable("S3_MINTER_ID")))
         .replace(":::backups", &format!(":::{}", other.storage.bucket))
 }
@@ -167,6 +190,8 @@ async fn verdict_follows_versioning_and_permissions() {
     assert!(is_immediate(limited.deletion().await, "If versioning is off"));
 
     set_versioning(&other, "Enabled").await;
+    // A versioned bucket without this rule gets a warning.
+    other.set("lifecycle", documented_lifecycle()).await;
     assert_eq!(limited.deletion().await, Ok(Deletion::Delayed));
     assert!(is_immediate(owner.deletion().await, "may delete old versions"));
     let findings = storages().probe(&other.storage, &minter(), [7; 16]).await.unwrap();
@@ -179,6 +204,22 @@ async fn verdict_follows_versioning_and_permissions() {
     other.set("policy", documented_policy(&other).replace(", \"s3:DeleteObject\"", "")).await;
     let verdict = limited.deletion().await;
     assert!(matches!(verdict, Ok(Deletion::Refused(_))), "{verdict:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Ceph RGW"]
+async fn documented_lifecycle_rule_is_good() {
+    let other = Other::open().await;
+    set_versioning(&other, "Enabled").await;
+    other.set("policy", documented_policy(&other)).await;
+    other.set("lifecycle", documented_lifecycle()).await;
+
+    let limited = storages().store(&other.storage, &minter()).unwrap();
+    limited.put_new(MARKER, "x".into()).await.unwrap();
+    assert_eq!(limited.expiry().await, Ok(None));
+    let findings = storages().probe(&other.storage, &minter(), [7; 16]).await.unwrap();
+    let lifecycle = findings.iter().find(|finding| finding.check == "lifecycle").unwrap();
+    assert!(lifecycle.verdict == Verdict::Good && lifecycle.found.contains("after 14 days"), "{lifecycle:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

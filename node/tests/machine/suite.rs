@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use conformance::Subject;
 use env::{Clock as _, ObjectStore, Rng, Storages as _, store::StoreError};
-use hyper::Method;
+use hyper::{Method, header::HeaderName};
+use md5::{Digest as _, Md5};
 use node_host::{OsRandom, SystemClock, ThreadPool};
 use node_s3::client::S3Storages;
 use protocol::{
@@ -89,7 +90,11 @@ impl Other {
     pub async fn set(&self, name: &str, document: String) {
         let request = self.s3.objects().presign(Method::PUT, &self.storage.bucket, "").query_param(name, "");
         let http = reqx::prelude::Client::builder(&self.storage.endpoint).build().unwrap();
-        http.put(request.build().unwrap().url.to_string()).body(document).send_response().await.unwrap();
+        // Servers demand this header for lifecycle rules.
+        let md5 = data_encoding::BASE64.encode(&Md5::digest(&document));
+        let request = http.put(request.build().unwrap().url.to_string());
+        let request = request.header(HeaderName::from_static("content-md5"), md5.parse().unwrap());
+        request.body(document).send_response().await.unwrap();
     }
 
     /// The same, at an address behind which there is TLS.

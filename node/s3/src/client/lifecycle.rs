@@ -1,7 +1,7 @@
 //! A bucket's lifecycle rules, as far as they delete objects of the repository.
 //!
 //! The credential may not be allowed to read the rules. The header `x-amz-expiration` needs no permission, but shows
-//! only the rules that delete live objects.
+//! only the rules that delete live objects. Ceph also sends it for a rule that deletes only old versions.
 
 use ::env::store::StoreError;
 use hyper::Method;
@@ -19,6 +19,9 @@ use crate::client::built_in::RETENTION_DAYS;
 /// The header with which a storage announces that it will delete an object.
 pub const EXPIRATION_HEADER: &str = "x-amz-expiration";
 const CHECK: &str = "lifecycle";
+/// Follows the description of a rule that is known from the header alone.
+const UNCONFIRMED: &str = " Ceph also announces this for a rule that expires only old versions. Allow the credential \
+    s3:GetLifecycleConfiguration, so that the rule itself is read.";
 
 /// The enabled rules that can match objects of the repository.
 #[derive(Default, Deserialize)]
@@ -119,6 +122,13 @@ impl Rules {
         })
     }
 
+    /// Whether an expiration header names a rule that expires old versions and no live objects.
+    fn is_about_old_versions(&self, header: &str) -> bool {
+        let id = header.split_once("rule-id=\"").and_then(|(_, rest)| rest.strip_suffix('"'));
+        let mut named = self.rules.iter().filter(|rule| Some(rule.id.as_str()) == id);
+        self.live_expiry().is_none() && named.any(|rule| rule.noncurrent_version_expiration.noncurrent_days.is_some())
+    }
+
     /// The shortest time in days for which old versions are kept, and a description of its rule.
     fn undo_period(&self) -> Option<(u64, String)> {
         let period = |rule: &Rule| {
@@ -138,7 +148,11 @@ impl Rules {
 
 /// See `ObjectStore::expiry`.
 pub async fn expiry(store: &S3ObjectStore) -> Result<Option<String>, StoreError> {
-    let rules = Rules::read(store).await;
+    let mut rules = Rules::read(store).await;
+    if rules.is_err() {
+        // Without the rules, the header decides, and it is not always right.
+        rules = Rules::read(store).await;
+    }
     match expiry_under(store, rules.as_ref().ok().and_then(Option::as_ref)).await? {
         None => rules.map(|_| None),
         found => Ok(found),
@@ -155,8 +169,11 @@ async fn expiry_under(store: &S3ObjectStore, rules: Option<&Rules>) -> Result<Op
     for path in [Some(MARKER), seen.as_deref()].into_iter().flatten() {
         let response = store.ask(path, Method::HEAD, &store.line.place.key(path)?, &[], 0).await?;
         if let Some(value) = response.headers().get(EXPIRATION_HEADER) {
-            let value = clean(&String::from_utf8_lossy(value.as_bytes()));
-            return Ok(Some(format!("A lifecycle rule deletes live objects ({value}).")));
+            let value = String::from_utf8_lossy(value.as_bytes());
+            if !rules.is_some_and(|rules| rules.is_about_old_versions(&value)) {
+                let caveat = if rules.is_none() { UNCONFIRMED } else { "" };
+                return Ok(Some(format!("A lifecycle rule deletes live objects ({}).{caveat}", clean(&value))));
+            }
         }
         if is_transient(response.status().as_u16()) {
             store.well(path, response).await?;

@@ -1,7 +1,7 @@
 //! Storage providers that differ from the built-in storage, imitated by one proxy.
 
 mod archive_pruning;
-mod proxy;
+pub mod proxy;
 
 use std::time::Duration;
 
@@ -134,6 +134,15 @@ fn an_announced_expiry_is_critical_until_the_rule_is_removed() {
     eventually(is_critical, |is| *is);
     proxy.set(&[]);
     eventually(is_critical, |is| !is);
+}
+
+#[test]
+fn an_expiry_that_is_announced_for_old_versions_is_harmless() {
+    let (fleet, proxy) = start(&[Quirk::Expiration, Quirk::OldVersionsRule]);
+    assert_eq!(verdict(&add(&fleet, &proxy, &[]).well(), "lifecycle"), "good");
+    proxy.set(&[Quirk::Expiration]);
+    let unconfirmed = add(&fleet, &proxy, &["--adopt"]).well();
+    assert!(unconfirmed["warnings"].to_string().contains("s3:GetLifecycleConfiguration"), "{unconfirmed}");
 }
 
 #[test]

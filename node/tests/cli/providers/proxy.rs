@@ -32,7 +32,16 @@ pub enum Quirk {
     CopySource,
     /// A lifecycle rule that the credential cannot read expires packs and test objects, but not the marker.
     Expiration,
+    /// The rules can be read, and the one that `Expiration` announces expires only old versions, as on Ceph. The marker
+    /// has the header too.
+    OldVersionsRule,
+    /// A bucket without versioning deletes at once.
+    NoTrash,
 }
+
+const OLD_VERSIONS_RULE: &str = "<LifecycleConfiguration><Rule><ID>old-backups</ID><Status>Enabled</Status>\
+    <NoncurrentVersionExpiration><NoncurrentDays>14</NoncurrentDays></NoncurrentVersionExpiration></Rule>\
+    </LifecycleConfiguration>";
 
 #[derive(Default)]
 struct State {
@@ -167,6 +176,8 @@ fn refusal(state: &Mutex<State>, request: &Request) -> Option<Vec<u8>> {
         Quirk::Region if signature.contains("us-east-1") => {
             request.answer(400, "", "<Error><Code>AuthorizationHeaderMalformed</Code><Region>garage</Region></Error>")
         }
+        Quirk::OldVersionsRule if request.target.contains("lifecycle") => request.answer(200, "", OLD_VERSIONS_RULE),
+        Quirk::NoTrash if request.method == "DELETE" && path.contains("/probe/") => request.answer(204, "", ""),
         Quirk::CopySource if has("x-amz-copy-source") => {
             state.copies.push(path.clone());
             request.answer(200, "", "")
@@ -202,7 +213,7 @@ fn forward(state: &Mutex<State>, behind: &str, mut request: Request) -> Option<V
         );
     }
     let mut more = if archived.contains(&path) { "x-amz-storage-class: GLACIER\r\n" } else { "" }.to_owned();
-    if has(Quirk::Expiration) && (path.contains("/pack/") || path.contains("/probe/")) {
+    if has(Quirk::Expiration) && (path.contains("/pack/") || path.contains("/probe/") || has(Quirk::OldVersionsRule)) {
         more += "x-amz-expiration: expiry-date=\"Fri, 01 Jan 2100 00:00:00 GMT\", rule-id=\"old-backups\"\r\n";
     }
     more += if has(Quirk::BodyLimit) { "server: nginx\r\n" } else { "" };
