@@ -139,7 +139,7 @@ fn explain(error: UndeleteError, name: &str) -> CliError {
         .hint("On the storage's machine, run: nuthatch node restore-trash --config FILE --since TIME"),
         UndeleteError::NotVersioned => {
             CliError::invalid(format!("the bucket of {name:?} is not versioned, so deleted objects cannot be restored"))
-                .hint("Turn on bucket versioning to be able to undo future deletes.")
+                .hint("If the provider has bucket versioning, turn it on to be able to undo future deletes.")
         }
         UndeleteError::NoMarkers => {
             CliError::invalid(format!("the bucket of {name:?} keeps deleted objects without delete markers"))

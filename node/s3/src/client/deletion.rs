@@ -19,6 +19,7 @@ use super::{
     lifecycle::Rules,
     object_store::S3ObjectStore,
     probe::bucket::setting,
+    region,
     response::{element, failure_in, is_transient},
 };
 
@@ -30,7 +31,11 @@ const BODY: &[u8] = b"Nuthatch tests whether this storage delays deletion.\n";
 const MAY_NOT_DELETE: &str = "The storage's credential may not delete objects. \
     Turn on bucket versioning and allow it s3:DeleteObject, but not s3:DeleteObjectVersion.";
 const NOT_VERSIONED: &str = "The storage does not keep deleted objects. Turn on bucket versioning, with a lifecycle \
-    rule that expires old versions after at least 14 days, or upgrade the built-in storage if you use that.";
+    rule that expires old versions after at least 14 days, or upgrade the built-in storage if you use that. If the \
+    provider has no versioning, keep another copy in a bucket that has, or on a disk that you unplug.";
+/// The same for a provider at which versioning cannot be turned on.
+pub const R2_HAS_NO_VERSIONING: &str = "Cloudflare R2 has no versioning, so a delete there cannot be undone, and pruning \
+    needs --irreversible. Keep another copy in a versioned bucket, or on a disk that you unplug.";
 const NO_MARKERS: &str = "The bucket is versioned, but makes no delete markers, as at Google Cloud Storage. Nothing shows \
     that old versions are out of the credential's reach, and only the provider's tools can restore them. Protect them \
     for at least 14 days, for example with the provider's soft delete.";
@@ -87,6 +92,9 @@ pub async fn probe(store: &S3ObjectStore, path: &str) -> Result<Deletion, StoreE
 
 /// Explains a delete that left no marker.
 async fn why_no_marker(store: &S3ObjectStore) -> Result<&'static str, StoreError> {
+    if region::is_r2(&store.line.place.endpoint) {
+        return Ok(R2_HAS_NO_VERSIONING);
+    }
     Ok(match setting(store, "versioning").await? {
         (200, _, document) if element(&document, "Status").as_deref() == Some("Enabled") => NO_MARKERS,
         (status, ..) if status == 403 || is_transient(status) => VERSIONING_UNKNOWN,

@@ -43,6 +43,11 @@ pub fn is_aws(storage: &Storage) -> bool {
     storage.endpoint.ends_with(&format!(".{}", Partition::of(&storage.region).domain))
 }
 
+/// Whether an endpoint is one of Cloudflare R2's.
+pub fn is_r2(endpoint: &str) -> bool {
+    endpoint.ends_with(".r2.cloudflarestorage.com")
+}
+
 /// The region in the name of a known provider's endpoint.
 pub fn of_endpoint(endpoint: &str) -> Option<&str> {
     match endpoint.strip_prefix("https://")?.split_once('.')? {
@@ -110,6 +115,12 @@ mod tests {
         for other in ["https://s3.amazonaws.com", "https://s3.home.example.org", "https://s3.example.org"] {
             assert_eq!(of_endpoint(other), None, "{other}");
         }
+    }
+
+    #[test]
+    fn r2_is_recognized_in_every_jurisdiction() {
+        assert!(is_r2("https://0a1b.r2.cloudflarestorage.com") && is_r2("https://0a1b.eu.r2.cloudflarestorage.com"));
+        assert!(!is_r2("https://r2.example.org"));
     }
 
     #[test]

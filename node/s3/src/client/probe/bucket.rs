@@ -9,8 +9,9 @@ use protocol::limits::{PUT_TICKET_SECS, STORE_ERROR_BYTES_MAX, STORE_LIST_BYTES_
 use super::{Probe, ProbeResult};
 use crate::client::{
     body::{body_of, error_of},
-    built_in,
+    built_in, deletion,
     object_store::S3ObjectStore,
+    region,
     response::{element, is_transient},
 };
 
@@ -51,6 +52,9 @@ pub async fn settings(probe: &Probe<'_>) -> Result<Settings, StoreError> {
             "Pruning frees space only when a lifecycle rule expires old versions. Keep them for at least 14 days, so \
              that a delete can be undone. Some servers ignore If-None-Match here.",
         ),
+        _ if region::is_r2(&probe.store.line.place.endpoint) => {
+            ProbeResult::note("versioning", "The storage has no versioning.", deletion::R2_HAS_NO_VERSIONING)
+        }
         (200, false) => ProbeResult::note(
             "versioning",
             "Off: deleted and overwritten objects are lost.",
