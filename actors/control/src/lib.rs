@@ -5,6 +5,7 @@
 //! and every run replays.
 
 pub mod access;
+pub mod advice;
 pub mod alerts;
 pub mod clocks;
 pub mod cluster_health;

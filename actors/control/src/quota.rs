@@ -2,32 +2,69 @@
 //!
 //! Invariant: a quota only refuses new backups. Restoring, forgetting and pruning always work.
 
-use protocol::replicated::Enrollment;
+use protocol::{record::Selector, replicated::Enrollment};
 
 use crate::{
-    Ledger,
+    Ledger, RecordSet,
+    advice::{client_word, size_argument, word},
+    policy::Selection,
     units::{Rounding, rounded_size},
 };
 
-/// The advice that goes with an exceeded quota.
-pub const ADVICE: &str = "An admin can raise the quota with `nuthatch policy set`, or forget snapshots with `nuthatch \
-                          snapshot forget` and then run `nuthatch storage usage` to measure again.";
+/// A quota that a client has reached.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Exceeded {
+    /// The sentence that names the quota.
+    pub text: String,
+    /// The sentences that say how to go on.
+    pub advice: String,
+}
 
 /// Whether a policy field is a quota.
 pub fn is_field(name: &str) -> bool {
     matches!(name, "quota" | "domain_quota")
 }
 
-/// The sentence that says which quota a client has reached, if any.
-pub fn exceeded(ledger: &Ledger, client: &Enrollment, own: Option<u64>, domain: Option<u64>) -> Option<String> {
+/// The quota that a client has reached, if any. `own` and `domain` are the limits of its policy.
+pub fn exceeded(
+    (records, ledger): (&RecordSet, &Ledger),
+    client: &Enrollment,
+    own: Option<u64>,
+    domain: Option<u64>,
+) -> Option<Exceeded> {
     let over = |who: &str, field: &str, limit: u64, used: u64| {
-        (used >= limit).then(|| format!("{who} stores {}, and its {field} is {}.", size(used), size(limit)))
+        (used >= limit).then(|| Exceeded {
+            text: format!("{who} stores {}, and its {field} is {}.", size(used), size(limit)),
+            advice: advice(records, client, field, used),
+        })
     };
     own.and_then(|limit| over("This client", "quota", limit, ledger.bytes_of_client(&client.client))).or_else(|| {
         domain.and_then(|limit| {
             over("This client's domain", "domain_quota", limit, ledger.bytes_of_domain(&client.domain))
         })
     })
+}
+
+fn advice(records: &RecordSet, client: &Enrollment, field: &str, used: u64) -> String {
+    let name = client_word(records.client_name(client), &client.client);
+    let selection = Selection::of(records, client).ok();
+    let mut policies = selection.iter().flat_map(|selection| selection.policies.iter().rev());
+    let origin = policies.find(|(.., layer)| layer.settings.contains_key(field)).map(|(selector, ..)| selector);
+    // The new value must go into a policy that no other one overrides.
+    let policy = match (origin, records.domain(&client.domain)) {
+        _ if field == "quota" => format!("client:{name}"),
+        (Some(Selector::Tag(tag)), _) => word(&format!("tag:{tag}")),
+        (Some(Selector::Client(_)), _) | (_, None) => format!("client:{name}"),
+        (_, Some(domain)) => word(&format!("domain:{}", domain.name)),
+    };
+    let limit = size_argument(used.saturating_mul(2));
+    let storage = selection.as_ref().and_then(|selection| selection.storage(records).ok());
+    let storage = storage.map_or_else(|| "STORAGE".into(), |storage| word(&storage.name));
+    format!(
+        "An admin can raise the quota, for example with `nuthatch policy set {policy} {field}={limit}`. To store less \
+         instead, list the snapshots with `nuthatch snapshot retention {name}`, forget some with `nuthatch snapshot \
+         forget --client {name} SNAPSHOT --yes`, and measure again with `nuthatch storage usage {storage}`."
+    )
 }
 
 /// A size for messages, in decimal units.

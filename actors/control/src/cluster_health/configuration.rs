@@ -8,6 +8,7 @@ use protocol::{
 };
 
 use super::ClusterIssues;
+use crate::advice::{check_storage, location_options};
 
 /// The most names that are reported, and the most ids for each.
 const LISTED_MAX: usize = 5;
@@ -16,6 +17,7 @@ impl ClusterIssues {
     /// Checks the storages and domains. This is separate from the other checks, because their records may be
     /// unavailable when the cluster is unwell.
     pub fn check_configuration(&mut self, storages: &[Storage], domains: &[Domain]) {
+        self.add_addresses(storages);
         if storages.is_empty() {
             let text = "The cluster has no storage for backups.";
             self.warn(IssueKind::NoStorage, text, "Add one with `nuthatch storage add`.");
@@ -32,6 +34,20 @@ impl ClusterIssues {
             let advice =
                 "Apply the policy from `nuthatch storage policy`, then run `nuthatch storage add` again with --adopt.";
             self.warn(IssueKind::Configuration, text, advice).about(&storage.name);
+        }
+    }
+
+    /// Puts the address of a storage that fails into the advised command. Only its record has the address.
+    fn add_addresses(&mut self, storages: &[Storage]) {
+        for issue in self.iter_mut() {
+            let failing = match issue.kind {
+                IssueKind::StorageUnreachable => storages.iter().find(|storage| storage.name == issue.about),
+                IssueKind::LedgerBackup if storages.len() == 1 => storages.first(),
+                _ => None,
+            };
+            if let Some(storage) = failing {
+                issue.next_step = check_storage(&storage.name, &location_options(storage));
+            }
         }
     }
 }

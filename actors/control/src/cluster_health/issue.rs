@@ -92,6 +92,10 @@ impl ClusterIssues {
         self.0.iter()
     }
 
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut ClusterIssue> {
+        self.0.iter_mut()
+    }
+
     /// The issues that stop some or all backups.
     pub fn problems(&self) -> impl Iterator<Item = &ClusterIssue> {
         self.0.iter().filter(|issue| issue.severity == Severity::Critical)

@@ -2,8 +2,8 @@
 
 use protocol::replicated::IssueKind;
 
-use super::{Answers, ClusterIssues, ClusterView, Wording, storages::CHECK_STORAGE};
-use crate::damage::Rescue;
+use super::{Answers, ClusterIssues, ClusterView, Wording};
+use crate::{advice, damage::Rescue};
 
 /// Checks the ledger backup, which is all that remains if every orchestrator is lost.
 pub(super) fn backup(answers: &Answers, wording: &Wording, issues: &mut ClusterIssues) {
@@ -27,7 +27,7 @@ pub(super) fn backup(answers: &Answers, wording: &Wording, issues: &mut ClusterI
                 "The ledger could not be backed up to every storage, or its backup lacks a secret ({error}). {last} \
                  Client backups may be failing too. Losing all orchestrators now would lose the changes since then."
             ),
-            CHECK_STORAGE,
+            advice::check_storage("NAME", advice::UNKNOWN_LOCATION),
         );
     }
 }

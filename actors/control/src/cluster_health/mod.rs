@@ -7,6 +7,7 @@ mod configuration;
 mod consensus;
 mod issue;
 mod ledger;
+mod locations;
 mod orchestrators;
 pub mod quorum;
 pub mod space;
@@ -33,6 +34,7 @@ use protocol::{
 pub use self::{
     configuration::{shared_domain_names, shared_names, shared_storage_names},
     issue::{ClusterIssue, ClusterIssues, Verdict},
+    locations::Findings,
     storage_state::describe_storages,
     watchlist::Watchlist,
 };
@@ -118,8 +120,6 @@ pub struct Wording {
     pub counted: fn(u64, &str) -> String,
     /// Quotes a name as one word of a shell command.
     pub shell_word: fn(&str) -> String,
-    /// The advice for a full storage, without a final period.
-    pub how_to_free_space: &'static str,
 }
 
 impl Wording {
@@ -130,7 +130,6 @@ impl Wording {
         bytes: |bytes| format!("{bytes} B"),
         counted: |number, noun| format!("{number} {noun}{}", if number == 1 { "" } else { "s" }),
         shell_word: |name| name.to_owned(),
-        how_to_free_space: "Free space on it",
     };
 
     /// UTC and rounded sizes, for alerts.
@@ -148,7 +147,7 @@ pub fn check(view: &ClusterView<'_>, answers: &Answers, now: UnixMillis, wording
     consensus::connectivity(view, &mut issues);
     ledger::counters(view, wording, &mut issues);
     orchestrators::reported(view, &mut issues);
-    storages::state(view, answers, wording, &mut issues);
+    storages::state(view, answers, &mut issues);
     ledger::backup(answers, wording, &mut issues);
     orchestrators::disks(view, answers, wording, &mut issues);
     storages::reachability(view, answers, &mut issues);

@@ -1,52 +1,93 @@
-//! Describes a storage from the ledger and its last reading: its space, its prune runs and its copies.
+//! Describes a storage from the ledger and the last answers of its locations: its space, its prune runs and its copies.
 
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use protocol::{
     ids::RepositoryId,
+    record::Slot,
     replicated::{HealthIssue, IssueKind, Severity},
     time::UnixMillis,
     wire::{LocationStatus, StorageCopies, StorageHealth},
 };
 
-use super::space::{self, Reading};
-use crate::{Ledger, RecordSet, copies, health::issues, units::duration_text};
+use super::{
+    locations::{Findings, LocationCase},
+    space,
+};
+use crate::{
+    Ledger, RecordSet,
+    advice::{UNKNOWN_LOCATION, word},
+    copies,
+    health::issues,
+    units::duration_text,
+};
 
 /// The number of stopped prune runs that are reported for a storage. They usually have one cause.
 const PRUNES_MAX: usize = 8;
-/// The time after which a failing copy raises an alert. It outlasts a short outage, and leaves time to undelete a bucket
-/// that was emptied.
+/// The time after which a failing copy raises an alert. It outlasts a short outage.
 const COPY_FAILURE_GRACE_SECS: u64 = 3600;
 
 /// The state of every storage, the most troubled first.
 pub fn describe_storages(
     (records, ledger): (&RecordSet, &Ledger),
-    readings: &BTreeMap<RepositoryId, Reading>,
+    findings: &BTreeMap<(RepositoryId, Slot), Findings>,
     now: UnixMillis,
 ) -> Vec<StorageHealth> {
-    let describe = |locations: StorageCopies| {
-        let repository = locations.repository;
-        let reading = readings.get(&repository).copied().unwrap_or_default();
-        let history = ledger.usage_history(&repository, now);
-        let stated = records.storage(&repository).and_then(|storage| storage.capacity());
-        let copied = |copy: &LocationStatus| (copy.name.clone(), copies::complete_as_of(&copy.state));
-        let mut storage = StorageHealth {
-            repository,
-            name: locations.name.clone(),
-            stored: history.last().map_or(0, |sample| sample.stored),
-            space: space::of(reading, stated, &history),
-            is_full: reading.is_full,
-            copies: locations.copies.iter().map(copied).collect(),
-            issues: stopped_prunes((records, ledger), &locations),
-            more: Default::default(),
-        };
-        let shortage = space::issue(&storage).map(|issue| (locations.name.clone(), issue));
-        storage.issues.extend(shortage.into_iter().chain(copy_issues(&locations, now)));
-        storage
-    };
-    let mut storages: Vec<StorageHealth> = copies::status(records, ledger).into_iter().map(describe).collect();
+    let all = copies::status(records, ledger);
+    let mut storages: Vec<StorageHealth> =
+        all.iter().map(|it| describe((records, ledger), it, findings, now)).collect();
     storages.sort_by_key(|it| Reverse((it.is_full, it.issues.iter().map(|(_, issue)| issue.severity).max())));
     storages
+}
+
+fn describe(
+    (records, ledger): (&RecordSet, &Ledger),
+    locations: &StorageCopies,
+    findings: &BTreeMap<(RepositoryId, Slot), Findings>,
+    now: UnixMillis,
+) -> StorageHealth {
+    let repository = locations.repository;
+    let record = records.storage(&repository);
+    let history = ledger.usage_history(&repository, now);
+    let stored = history.last().map_or(0, |sample| sample.stored);
+    let growth = space::growth_per_day(&history, &ledger.first_backup_bytes(&repository));
+    let mut storage = StorageHealth {
+        repository,
+        name: locations.name.clone(),
+        stored,
+        space: None,
+        is_full: false,
+        copies: Vec::new(),
+        issues: stopped_prunes((records, ledger), locations),
+        more: Default::default(),
+    };
+
+    for status in std::iter::once(&locations.primary).chain(&locations.copies) {
+        let Some(location) = &record.and_then(|record| record.location(status.slot)) else { continue };
+        let findings = &findings.get(&(repository, status.slot)).cloned().unwrap_or_default();
+        let is_primary = status.slot == locations.primary.slot;
+        let stated = record.and_then(|record| record.capacity()).filter(|_| is_primary);
+        let space = space::of(findings.reading, stated, stored, growth);
+        let state = &status.state;
+        if is_primary {
+            storage.space = space;
+            storage.is_full = findings.reading.is_full;
+        } else {
+            let round = state.round.filter(|_| !findings.has_lost_round(state));
+            storage.copies.push((status.name.clone(), round.map(|round| round.began)));
+        }
+        let case = LocationCase { storage: &locations.name, location, is_primary, state, findings, space, stored };
+        storage.issues.extend(case.issues());
+    }
+
+    for (about, issue) in copy_issues(locations, now) {
+        // The issue of an emptied copy already explains why its rounds fail.
+        let is_explained = storage.issues.iter().any(|(known, found)| *known == about && found.kind == issue.kind);
+        if !is_explained {
+            storage.issues.push((about, issue));
+        }
+    }
+    storage
 }
 
 fn stopped_prunes((records, ledger): (&RecordSet, &Ledger), storage: &StorageCopies) -> Vec<(String, HealthIssue)> {
@@ -72,16 +113,19 @@ fn copy_issues(storage: &StorageCopies, now: UnixMillis) -> Vec<(String, HealthI
     let about = |location: &LocationStatus| format!("{name}/{}", location.name);
     if storage.copies.is_empty() {
         let text = format!("The storage {name} has no second copy. If it is lost, all backups in it are lost.");
-        add(name.clone(), IssueKind::NoCopy, Severity::Info, text, "Add one with `nuthatch storage copy add`.");
+        let command = format!("nuthatch storage copy add NAME --storage {}", word(name));
+        let advice = format!("Add a disk with `{command} --dir DIR`, or a bucket with `{command} {UNKNOWN_LOCATION}`.");
+        add(name.clone(), IssueKind::NoCopy, Severity::Info, text, &advice);
     }
     for copy in &storage.copies {
+        let run = format!("nuthatch storage copy run {}", word(&copy.name));
         if copies::is_late(copy, now) {
             let advice = if copy.settings.is_removable {
-                "Plug its disk in, and run `nuthatch storage copy run NAME`."
+                format!("Plug its disk in, and run `{run}`.")
             } else {
-                "`nuthatch storage copy list` shows its state, and `nuthatch storage copy run NAME` tries again."
+                format!("`nuthatch storage copy list` shows its state, and `{run}` tries again.")
             };
-            add(about(copy), IssueKind::CopyLate, Severity::Warning, late_text(name, copy), advice);
+            add(about(copy), IssueKind::CopyLate, Severity::Warning, late_text(name, copy), &advice);
         }
         // A disk is expected to be offline.
         if let Some(error) = copy.state.error.as_ref().filter(|_| !copy.settings.is_removable) {
@@ -90,14 +134,14 @@ fn copy_issues(storage: &StorageCopies, now: UnixMillis) -> Vec<(String, HealthI
             let message = error.message.trim_end_matches('.');
             let text =
                 format!("The copy {} of the storage {name} has been failing since {since}: {message}.", copy.name);
-            let advice = "Once the cause is fixed, `nuthatch storage copy run NAME` tries again.";
+            let advice = &format!("Once the cause is fixed, `{run}` tries again.");
             let severity = if is_lasting { Severity::Warning } else { Severity::Info };
             add(about(copy), IssueKind::CopyFailing, severity, text, advice);
         }
         if let Some(problem) = copy.state.sweep.as_ref().and_then(|sweep| sweep.problem.as_ref()) {
             let problem = problem.trim_end_matches('.');
             let text = format!("The copy {} of the storage {name} has failed its check: {problem}.", copy.name);
-            let advice = "Once the cause is fixed, `nuthatch storage copy run NAME --prune` checks it again.";
+            let advice = &format!("Once the cause is fixed, `{run} --prune` checks it again.");
             add(about(copy), IssueKind::CopyDamaged, Severity::Warning, text, advice);
         }
     }

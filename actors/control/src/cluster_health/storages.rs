@@ -4,14 +4,11 @@ use std::collections::BTreeMap;
 
 use protocol::replicated::IssueKind;
 
-use super::{Answers, ClusterIssues, ClusterView, Wording};
-
-/// The next step for a storage that fails.
-pub(super) const CHECK_STORAGE: &str =
-    "Check the storage, or renew its credential with `nuthatch storage add --adopt`.";
+use super::{Answers, ClusterIssues, ClusterView};
+use crate::advice;
 
 /// Reports the storages that are full, and the issues that an orchestrator has found for each storage.
-pub(super) fn state(view: &ClusterView<'_>, answers: &Answers, wording: &Wording, issues: &mut ClusterIssues) {
+pub(super) fn state(view: &ClusterView<'_>, answers: &Answers, issues: &mut ClusterIssues) {
     let storages = view.storages();
     // The leader's list is fresher, and also has the buckets that refuse the ledger's backups.
     let full: Vec<String> = match answers.ledger_backup() {
@@ -20,7 +17,7 @@ pub(super) fn state(view: &ClusterView<'_>, answers: &Answers, wording: &Wording
     };
     for name in &full {
         let text = format!("The storage {name} is full and accepts no backups.");
-        issues.problem(IssueKind::StorageFull, text, format!("{}.", wording.how_to_free_space)).about(name);
+        issues.problem(IssueKind::StorageFull, text, advice::free_space(name)).about(name);
     }
     for (about, issue) in storages.into_iter().flat_map(|storage| storage.issues) {
         if !(matches!(issue.kind, IssueKind::StorageLow | IssueKind::StorageFull) && full.contains(&about)) {
@@ -46,7 +43,7 @@ pub(super) fn reachability(view: &ClusterView<'_>, answers: &Answers, issues: &m
                     format!(
                         "No orchestrator reaches the storage {storage} ({error}). Backups to it cannot be committed."
                     ),
-                    CHECK_STORAGE,
+                    advice::check_storage(storage, advice::UNKNOWN_LOCATION),
                 )
                 .about(storage);
         } else {

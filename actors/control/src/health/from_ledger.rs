@@ -3,7 +3,7 @@
 use protocol::replicated::{ForgottenBy, HealthIssue, IssueKind, Severity};
 
 use super::Case;
-use crate::{Ledger, quota};
+use crate::{Ledger, RecordSet, quota};
 
 /// The time after which a missing recovery kit needs attention.
 const KIT_SECS: u64 = 24 * 3600;
@@ -31,11 +31,11 @@ impl Case<'_> {
         Some(self.health_issue(IssueKind::Cloned, Severity::Warning, text, advice))
     }
 
-    pub(super) fn over_quota(&self, ledger: &Ledger) -> Option<HealthIssue> {
+    pub(super) fn over_quota(&self, records: &RecordSet, ledger: &Ledger) -> Option<HealthIssue> {
         let values = &self.terms.values;
-        let exceeded = quota::exceeded(ledger, self.enrollment, values.quota, values.domain_quota)?;
-        let text = format!("{exceeded} New backups are refused.");
-        Some(self.health_issue(IssueKind::Quota, Severity::Critical, &text, quota::ADVICE))
+        let exceeded = quota::exceeded((records, ledger), self.enrollment, values.quota, values.domain_quota)?;
+        let text = format!("{} New backups are refused.", exceeded.text);
+        Some(HealthIssue { kind: IssueKind::Quota, severity: Severity::Critical, text, advice: exceeded.advice })
     }
 
     pub(super) fn forgotten_by_owner(&self, ledger: &Ledger) -> Option<HealthIssue> {

@@ -7,7 +7,11 @@ use protocol::{
     time::UnixMillis,
 };
 
-use crate::{damage::Rescue, units::duration_text};
+use crate::{
+    advice::{undelete, word},
+    damage::Rescue,
+    units::duration_text,
+};
 
 fn health_issue(kind: IssueKind, severity: Severity, text: String, advice: String) -> HealthIssue {
     HealthIssue { kind, severity, text, advice }
@@ -80,13 +84,10 @@ pub fn unreached(target: &str) -> HealthIssue {
 
 /// A prune run in this storage has stopped early.
 pub fn prune_stopped(storage: &str, problem: &str) -> HealthIssue {
-    let advice = "No space is freed until that is fixed. `nuthatch storage prune` tries again.";
-    health_issue(
-        IssueKind::Prune,
-        Severity::Warning,
-        format!("Pruning of {storage:?} has stopped: {problem}"),
-        advice.into(),
-    )
+    let text = format!("Pruning of {storage:?} has stopped: {problem}");
+    let advice =
+        format!("No space is freed until that is fixed. `nuthatch storage prune {}` tries again.", word(storage));
+    health_issue(IssueKind::Prune, Severity::Warning, text, advice)
 }
 
 /// An orchestrator's own integrity check has found that data was deleted, or expired, that should have stayed.
@@ -107,9 +108,11 @@ pub fn integrity_check_failed(problem: &str) -> HealthIssue {
 /// A lifecycle rule deletes live objects in this storage. `rule` is a sentence that describes it.
 pub fn expiring(storage: &str, rule: &str) -> HealthIssue {
     let text = format!("The storage {storage:?} is set to destroy backups. {rule}");
-    let advice = "Remove that expiration from the bucket: even the newest snapshots reuse old objects. On a versioned \
-                  bucket, `nuthatch storage undelete` brings back the objects that have expired.";
-    health_issue(IssueKind::Lifecycle, Severity::Critical, text, advice.into())
+    let advice = format!(
+        "Remove that expiration from the bucket: even the newest snapshots reuse old objects. {}",
+        undelete(storage)
+    );
+    health_issue(IssueKind::Lifecycle, Severity::Critical, text, advice)
 }
 
 /// A storage refuses to read this object, because it is in an archive class.

@@ -30,7 +30,9 @@ pub use self::{
     observed::{Observed, StorageState, is_of_storage},
 };
 use crate::{
-    Ledger, RecordSet, copies,
+    Ledger, RecordSet,
+    advice::client_word,
+    copies,
     damage::Rescue,
     ledger::Protection,
     policy::{self, FsSnapshot, Layers, Selection, Values},
@@ -115,7 +117,7 @@ impl Judge {
         }
         issues.extend(case.without_kit(ledger));
         issues.extend(case.cloned(ledger));
-        issues.extend(case.over_quota(ledger));
+        issues.extend(case.over_quota(records, ledger));
         issues.extend(case.forgotten_by_owner(ledger));
         if let Some(obstacle) = self.obstacle(&case, records, &selection) {
             // It replaces what the client has reported of the same kind.
@@ -247,11 +249,7 @@ pub fn is_manual(health: &Health) -> bool {
 
 impl Case<'_> {
     fn health_issue(&self, kind: IssueKind, severity: Severity, text: &str, advice: &str) -> HealthIssue {
-        let name = self.name;
-        // The client chooses its own name, which appears in commands that people copy.
-        let is_plain =
-            name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte)) && !name.starts_with('-');
-        let name = if is_plain { name.to_owned() } else { self.enrollment.client.short() };
+        let name = client_word(self.name, &self.enrollment.client);
         HealthIssue { kind, severity, text: text.into(), advice: advice.replace("CLIENT", &name) }
     }
 

@@ -9,7 +9,8 @@ use protocol::{
     wire::{RunningBackup, StorageCopies},
 };
 
-use super::{Case, words};
+use super::Case;
+use crate::advice::free_space;
 
 /// An orchestrator's recent observations.
 #[derive(Debug, Default)]
@@ -42,18 +43,18 @@ impl Case<'_> {
     /// The issue of a client whose storage accepts no backups.
     pub(super) fn blocked(&self, storage: &Storage, state: Option<StorageState>) -> Option<HealthIssue> {
         let (kind, why, advice) = match state {
-            Some(StorageState::Full) => (IssueKind::StorageFull, "is full", words(Cause::STORAGE_FULL).1),
+            Some(StorageState::Full) => (IssueKind::StorageFull, "is full", free_space(&storage.name)),
             Some(StorageState::Unreachable) => {
-                (IssueKind::StorageUnreachable, "is unreachable", "For the cause, run `nuthatch status`.")
+                (IssueKind::StorageUnreachable, "is unreachable", "For the cause, run `nuthatch status`.".into())
             }
             // A bucket shows that it is full only to those who upload. One client's word counts for that client alone.
             None if self.waits_for() == Some(Cause::STORAGE_FULL) => {
-                (IssueKind::Failing, "has no space for its uploads", words(Cause::STORAGE_FULL).1)
+                (IssueKind::Failing, "has no space for its uploads", free_space(&storage.name))
             }
             Some(StorageState::HasSpace) | None => return None,
         };
         let text = format!("The machine is not protected, because its storage {} {why}.", storage.name);
-        Some(self.health_issue(kind, Severity::Critical, &text, advice))
+        Some(HealthIssue { kind, severity: Severity::Critical, text, advice })
     }
 
     /// The reason why the running backup waits.

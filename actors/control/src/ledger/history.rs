@@ -76,6 +76,21 @@ impl Ledger {
         }
     }
 
+    /// The bytes that machines stored in a repository up to the end of their first own backup, for each day.
+    pub fn first_backup_bytes(&self, repository: &RepositoryId) -> BTreeMap<u32, u64> {
+        let mut days = BTreeMap::<u32, u64>::new();
+        for chain in self.clients.values().filter_map(|client| client.chains.get(repository)) {
+            for snapshot in chain.snapshots.values() {
+                let bytes = days.entry(self.corrected(snapshot.at).day()).or_default();
+                *bytes = bytes.saturating_add(snapshot.commit.bytes_stored);
+                if snapshot.commit.complete && snapshot.imported().is_none() {
+                    break;
+                }
+            }
+        }
+        days
+    }
+
     /// The space that all domains used in a repository on each day up to `now`, oldest first.
     pub fn usage_history(&self, repository: &RepositoryId, now: UnixMillis) -> Vec<UsageSample> {
         let domains = || self.usage_days.iter().filter(|((it, _), _)| it == repository).map(|(_, days)| days);

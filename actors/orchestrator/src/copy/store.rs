@@ -119,7 +119,8 @@ impl LocationStore {
             Marker::Missing => "does not hold the repository's marker",
             Marker::Foreign(_) => "holds another repository",
         };
-        let advice = "check that the right disk is mounted, and that the bucket has not been emptied";
+        let advice = "check that the right disk is mounted, and that the bucket has not been emptied. If it has, \
+                      `nuthatch storage undelete` may bring its objects back: see `nuthatch status`";
         Err(Failure::new(Code::Unavailable, format!("{} {holds}: {advice}", self.name())))
     }
 

@@ -12,7 +12,7 @@ use control::{
     copies,
     health::{Judge, Observed},
 };
-use protocol::ids::RepositoryId;
+use protocol::{ids::RepositoryId, record::Slot};
 
 use super::context::Context;
 
@@ -23,7 +23,7 @@ pub struct Observations {
     pub issues: Shared<Watchlist>,
     /// Whether this node led a quorum in that round, and found no time on which most clocks agree.
     pub clocks_disagree: Shared<bool>,
-    probes: Shared<BTreeMap<RepositoryId, storages::Probe>>,
+    probes: Shared<BTreeMap<(RepositoryId, Slot), storages::Probe>>,
     backups: Shared<progress::Backups>,
 }
 
@@ -47,6 +47,7 @@ pub fn observed(context: &Context) -> Observed {
 pub fn judge(context: &Context) -> Judge {
     let mut copies = copies::status(&context.records.set().read(), &context.log.ledger().read());
     copies.retain(|storage| !storage.copies.is_empty());
+    storages::withdraw_lost_rounds(context, &mut copies);
     let mut judge = Judge::default();
     judge.observe(Observed { copies, ..observed(context) });
     judge

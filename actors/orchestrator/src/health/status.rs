@@ -2,16 +2,12 @@
 
 use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 
-use control::{Ledger, Standing, health::issues};
+use control::{Ledger, Standing, advice, health::issues};
 use env::run_blocking;
 use futures_util::{StreamExt as _, stream};
-use protocol::{
-    ids::{ClientId, RepositoryId},
-    record::Storage,
-    wire,
-};
+use protocol::{ids::ClientId, record::Storage, wire};
 
-use super::storages;
+use super::storages::{self, Scope};
 use crate::{context::Context, marker_check::Marker};
 
 /// The timeout for a request to a storage. It is shorter than the caller's.
@@ -58,9 +54,10 @@ pub async fn diagnostics_for(context: &Context, caller: &Standing) -> wire::Node
         return last;
     }
     context.backups_asked.store(true, Ordering::Relaxed);
+    storages::stores(context).iter().for_each(|store| store.request_expiry_check());
     let all: Vec<Storage> = context.records.set().read().storages().cloned().collect();
     let checks = all.into_iter().map(|storage| async move {
-        let why = reach(context, &storage.repository).await.err()?;
+        let why = reach(context, &storage).await.err()?;
         Some(wire::Unreachable { storage: storage.name, why })
     });
     let checks = stream::iter(checks).buffered(storages::AT_ONCE).collect::<Vec<_>>();
@@ -84,24 +81,31 @@ pub async fn last_diagnostics(context: &Context) -> wire::NodeDiagnostics {
 
 /// Without an answer in time, the last one stands.
 async fn refresh_space(context: &Context) {
-    let _ = tokio::time::timeout(STORAGE_TIMEOUT, storages::refresh(context, true)).await;
+    let _ = tokio::time::timeout(STORAGE_TIMEOUT, storages::refresh(context, Scope::Online)).await;
 }
 
 /// Reads a storage's marker. The error is a message for the user.
-async fn reach(context: &Context, repository: &RepositoryId) -> Result<(), String> {
-    let store = context.secrets.verified_store(repository).map_err(|failure| failure.message)?;
-    store.request_expiry_check();
+async fn reach(context: &Context, storage: &Storage) -> Result<(), String> {
+    let store = context.secrets.verified_store(&storage.repository).map_err(|failure| failure.message)?;
     match tokio::time::timeout(STORAGE_TIMEOUT, store.marker()).await {
-        Ok(Ok(Marker::Missing)) => Err(format!(
-            "its marker is missing: check that its disk is mounted and that the bucket is right. {} To fill an \
-                 empty disk from a copy, run `nuthatch storage add` with --refill. Only if the data is lost \
-                 everywhere, use --start-over",
-            control::damage::Rescue::Copies(Vec::new())
-        )),
+        Ok(Ok(Marker::Missing)) => Err(marker_missing(storage)),
         Ok(Ok(marker)) => marker.objection().map_or(Ok(()), Err),
         Ok(Err(error)) => Err(error.to_string()),
         Err(_) => Err("the request timed out".into()),
     }
+}
+
+/// Explains a primary without its marker, and names the ways back with the least destructive first.
+fn marker_missing(storage: &Storage) -> String {
+    let last_resort = if storage.copies().is_empty() { "--start-over" } else { "--refill" };
+    format!(
+        "its marker is missing: check that its disk is mounted and that the bucket is right. {} {} If its data is \
+         permanently lost, run `nuthatch storage add {} {last_resort} {}`",
+        advice::undelete(&storage.name),
+        advice::RESTORE_TRASH,
+        advice::word(&storage.name),
+        advice::location_options(storage)
+    )
 }
 
 /// The ledger backup's status, if this node leads. Until it has written a backup, the log's record is used.

@@ -1,128 +1,242 @@
-//! Asks each storage for its free space, which also shows whether it is reachable, and keeps the last answers.
+//! Asks every location of each storage for its free space, which also shows whether it is reachable and still holds the
+//! repository, and keeps the last answers.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use control::{
-    cluster_health::{describe_storages, space::Reading},
+    cluster_health::{Findings, describe_storages, space::Reading},
     health::StorageState,
 };
+use env::ObjectStore as _;
 use futures_util::{StreamExt as _, stream};
 use protocol::{
+    failure::Failure,
+    format::ledger::HEADS,
     ids::RepositoryId,
+    record::Slot,
     replicated::IssueKind,
-    wire::{StorageHealth, Unreachable},
+    wire::{StorageCopies, StorageHealth, Unreachable},
 };
 
-use crate::context::Context;
+use crate::{
+    context::Context,
+    marker_check::{Marker, VerifiedStore},
+};
 
 /// The time between two requests to a bucket that answers, because providers charge for them.
 const BUCKET_INTERVAL: Duration = Duration::from_secs(300);
+/// The shortest time between two requests to a copy, which may be unplugged for weeks.
+const COPY_INTERVAL: Duration = Duration::from_secs(60);
 /// A busy disk must not look like an outage.
 const TIMEOUT: Duration = Duration::from_secs(15);
 /// Machines count as unprotected once their storage has been unreachable for longer than a restart takes.
 const OUTAGE: Duration = Duration::from_secs(30);
-/// The number of storages that are asked concurrently.
+/// The number of locations that are asked concurrently.
 pub(super) const AT_ONCE: usize = 16;
 
-/// The state of one storage. Times are by the monotonic clock.
+/// The state of one location. Times are by the monotonic clock.
 #[derive(Clone, Default)]
 pub(super) struct Probe {
-    /// The last answer, which stands during an outage.
-    reading: Reading,
+    /// The last answer, which stands during an outage. The lifecycle rule is kept with the store instead.
+    findings: Findings,
     /// The start of the current outage, and the latest error.
     outage: Option<(Duration, String)>,
-    due: Duration,
+    asked_at: Option<Duration>,
 }
 
-/// The repository, the name and the state of each storage.
-fn probes(context: &Context) -> Vec<(RepositoryId, String, Probe)> {
-    let mut known = context.health.probes.read().clone();
-    let records = context.records.set().read();
-    records
-        .storages()
-        .map(|it| (it.repository, it.name.clone(), known.remove(&it.repository).unwrap_or_default()))
-        .collect()
+/// The locations that `refresh` asks.
+#[derive(Clone, Copy)]
+pub enum Scope {
+    /// The primaries that are due.
+    Primaries,
+    /// The copies that are due.
+    Copies,
+    /// All primaries, and the copies that answered last time. A person must not wait for an unplugged disk.
+    Online,
+    /// One location.
+    Location(RepositoryId, Slot),
 }
 
-/// Asks the storages that are due, or with `is_forced` all of them.
-pub async fn refresh(context: &Context, is_forced: bool) {
-    let now = context.env.clock.monotonic();
-    let mut due = Vec::new();
-    for (repository, _, known) in probes(context) {
-        if is_forced || known.due <= now {
-            due.push(repository);
+/// A location, with its state.
+struct Watched {
+    repository: RepositoryId,
+    slot: Slot,
+    /// The name of its storage.
+    storage: String,
+    is_primary: bool,
+    is_removable: bool,
+    probe: Probe,
+}
+
+impl Watched {
+    fn store(&self, context: &Context) -> Result<Arc<VerifiedStore>, Failure> {
+        context.secrets.location_store(&self.repository, (!self.is_primary).then_some(self.slot))
+    }
+
+    fn is_in(&self, scope: Scope, now: Duration) -> bool {
+        match scope {
+            Scope::Primaries => self.is_primary && self.is_due(now),
+            Scope::Copies => !self.is_primary && self.is_due(now),
+            Scope::Online => self.is_primary || self.probe.outage.is_none(),
+            Scope::Location(repository, slot) => self.repository == repository && self.slot == slot,
         }
     }
-    stream::iter(due).for_each_concurrent(AT_ONCE, |repository| update(context, repository)).await;
+
+    fn is_due(&self, now: Duration) -> bool {
+        let reading = self.probe.findings.reading;
+        let is_built_in = reading.disk.is_some() || reading.is_full;
+        let interval = if !is_built_in && self.probe.outage.is_none() {
+            BUCKET_INTERVAL
+        } else if self.is_primary {
+            Duration::ZERO
+        } else {
+            COPY_INTERVAL
+        };
+        self.probe.asked_at.is_none_or(|at| at + interval <= now)
+    }
 }
 
-async fn update(context: &Context, repository: RepositoryId) {
-    let answer = ask(context, &repository).await;
+/// Every location of every storage.
+fn locations(context: &Context) -> Vec<Watched> {
+    let mut probes = context.health.probes.read().clone();
+    let mut watched = Vec::new();
+    for storage in context.records.set().read().storages() {
+        let primary = storage.primary().slot;
+        watched.extend(storage.locations().into_iter().map(|location| Watched {
+            repository: storage.repository,
+            slot: location.slot,
+            storage: storage.name.clone(),
+            is_primary: location.slot == primary,
+            is_removable: location.settings.is_removable,
+            probe: probes.remove(&(storage.repository, location.slot)).unwrap_or_default(),
+        }));
+    }
+    watched
+}
+
+fn primaries(context: &Context) -> impl Iterator<Item = Watched> + use<> {
+    locations(context).into_iter().filter(|location| location.is_primary)
+}
+
+/// The stores of all locations whose credential this orchestrator has.
+pub fn stores(context: &Context) -> Vec<Arc<VerifiedStore>> {
+    locations(context).iter().filter_map(|location| location.store(context).ok()).collect()
+}
+
+/// Asks these locations. The caller must hold no lock.
+pub async fn refresh(context: &Context, scope: Scope) {
+    let now = context.env.clock.monotonic();
+    let mut due = locations(context);
+    due.retain(|location| location.is_in(scope, now));
+    stream::iter(due).for_each_concurrent(AT_ONCE, |location| update(context, location)).await;
+}
+
+async fn update(context: &Context, location: Watched) {
+    // The state is read first, so that a round that ends during the request is not taken for lost.
+    let state = context.log.ledger().read().location_state(&location.repository, location.slot);
+    let answer = ask(context, &location).await;
+    let is_emptied = answer.is_err() && !location.is_primary && is_emptied(context, &location).await;
     let now = context.env.clock.monotonic();
     context.health.probes.write(|probes| {
-        let known = probes.entry(repository).or_default();
+        let probe = probes.entry((location.repository, location.slot)).or_default();
+        probe.asked_at = Some(now);
         match answer {
             Ok(reading) => {
-                let is_built_in = reading.disk.is_some() || reading.is_full;
-                *known = Probe { reading, outage: None, due: if is_built_in { now } else { now + BUCKET_INTERVAL } };
+                probe.outage = None;
+                probe.findings.reading = reading;
+                probe.findings.is_emptied = false;
+                // The marker is the first object of a copy that is filled again, and shows nothing about the others.
+                if state.error.is_none() && state.progress.is_none() {
+                    probe.findings.lost_round = None;
+                }
             }
             Err(why) => {
-                let since = known.outage.as_ref().map_or(now, |(since, _)| *since);
-                known.outage = Some((since, why));
-                known.due = now;
+                let since = probe.outage.as_ref().map_or(now, |(since, _)| *since);
+                probe.outage = Some((since, why));
             }
+        }
+        if is_emptied {
+            probe.findings.is_emptied = true;
+            probe.findings.lost_round = state.round.map(|round| round.ended);
         }
     });
 }
 
-async fn ask(context: &Context, repository: &RepositoryId) -> Result<Reading, String> {
-    let store = context.secrets.store(repository).map_err(|failure| failure.message)?;
+async fn ask(context: &Context, location: &Watched) -> Result<Reading, String> {
+    let store = location.store(context).map_err(|failure| failure.message)?;
     let answer = tokio::time::timeout(TIMEOUT, store.space()).await.map_err(|_| "the request timed out")?;
     let space = answer.map_err(|error| error.to_string())?;
     Ok(Reading { disk: space.disk.map(|disk| (disk.total, disk.free)), is_full: space.is_full })
 }
 
-/// The names of the storages that say they are full.
-pub(super) fn full(context: &Context) -> Vec<String> {
-    probes(context).into_iter().filter(|(.., known)| known.reading.is_full).map(|(_, name, _)| name).collect()
+/// Whether a copy whose request has failed is known to lack the repository.
+async fn is_emptied(context: &Context, copy: &Watched) -> bool {
+    let Ok(store) = copy.store(context) else { return false };
+    match store.last_marker() {
+        Marker::Ours => false,
+        _ if !copy.is_removable => true,
+        // Another disk is plugged in.
+        Marker::Foreign(_) => false,
+        // A disk that was unmounted while it was served lacks its bucket too, so it cannot be listed.
+        Marker::Missing => matches!(tokio::time::timeout(TIMEOUT, store.unchecked().list(HEADS)).await, Ok(Ok(_))),
+    }
 }
 
-/// The storages that did not answer the last request.
+/// The names of the storages whose primary says that it is full.
+pub(super) fn full(context: &Context) -> Vec<String> {
+    primaries(context).filter(|it| it.probe.findings.reading.is_full).map(|it| it.storage).collect()
+}
+
+/// The storages whose primary did not answer the last request.
 pub(super) fn unreachable(context: &Context) -> Vec<Unreachable> {
-    let all = probes(context).into_iter();
-    all.filter_map(|(_, storage, known)| Some(Unreachable { storage, why: known.outage?.1 })).collect()
+    primaries(context).filter_map(|it| Some(Unreachable { storage: it.storage, why: it.probe.outage?.1 })).collect()
 }
 
 /// Whether each storage accepts backups, as far as that is known.
 pub(super) fn states(context: &Context) -> BTreeMap<RepositoryId, StorageState> {
-    let all = probes(context);
+    let all = primaries(context);
     let now = context.env.clock.monotonic();
     let issues = context.health.issues.read();
-    let state = |(repository, name, known): (RepositoryId, String, Probe)| {
-        let is_down = known.outage.is_some_and(|(since, _)| since + OUTAGE <= now);
-        let state = if is_down && issues.has(&IssueKind::StorageUnreachable, &name) {
+    let state = |primary: Watched| {
+        let reading = primary.probe.findings.reading;
+        let is_down = primary.probe.outage.is_some_and(|(since, _)| since + OUTAGE <= now);
+        let state = if is_down && issues.has(&IssueKind::StorageUnreachable, &primary.storage) {
             StorageState::Unreachable
-        } else if known.reading.is_full {
+        } else if reading.is_full {
             StorageState::Full
-        } else if known.reading.disk.is_some() {
+        } else if reading.disk.is_some() {
             StorageState::HasSpace
         } else {
-            issues.has(&IssueKind::StorageFull, &name).then_some(StorageState::Full)?
+            issues.has(&IssueKind::StorageFull, &primary.storage).then_some(StorageState::Full)?
         };
-        Some((repository, state))
+        Some((primary.repository, state))
     };
-    all.into_iter().filter_map(state).collect()
+    all.filter_map(state).collect()
+}
+
+/// Removes the last round of each emptied copy, so that no snapshot counts as copied because of it.
+pub(super) fn withdraw_lost_rounds(context: &Context, storages: &mut [StorageCopies]) {
+    let probes = context.health.probes.read();
+    for storage in storages {
+        for copy in &mut storage.copies {
+            let probe = probes.get(&(storage.repository, copy.slot));
+            if probe.is_some_and(|probe| probe.findings.has_lost_round(&copy.state)) {
+                copy.state.round = None;
+            }
+        }
+    }
 }
 
 /// The space, the copies and the issues of each storage. The caller must hold no lock.
 pub fn describe(context: &Context) -> Vec<StorageHealth> {
-    let readings = probes(context).into_iter().map(|(repository, _, known)| (repository, known.reading)).collect();
-    let now = context.now();
-    let mut storages =
-        describe_storages((&*context.records.set().read(), &*context.log.ledger().read()), &readings, now);
-    for storage in &mut storages {
-        let store = context.secrets.verified_store(&storage.repository);
-        storage.issues.extend(store.ok().and_then(|store| store.expiry_issue()));
+    let mut findings = BTreeMap::new();
+    for location in locations(context) {
+        let expiry = location.store(context).ok().and_then(|store| store.expiry_rule());
+        // A copy that was promoted is judged as a primary.
+        let is_emptied = location.probe.findings.is_emptied && !location.is_primary;
+        findings
+            .insert((location.repository, location.slot), Findings { expiry, is_emptied, ..location.probe.findings });
     }
-    storages
+    let now = context.now();
+    describe_storages((&*context.records.set().read(), &*context.log.ledger().read()), &findings, now)
 }

@@ -20,6 +20,7 @@ use tokio::task::AbortHandle;
 use crate::{
     context::Context,
     copy::{LastRound, Memory, Task},
+    health::storages::{self, Scope},
     rounds,
 };
 
@@ -156,6 +157,9 @@ async fn run_when_due(task: &Task) -> Result<Infallible, Failure> {
             tracing::warn!(location = task.own.name(), error, "copying or scrubbing failed");
         }
         if is_news || is_requested || task.state()?.progress.is_some() {
+            // A disk may be served only until its run has ended.
+            Box::pin(storages::refresh(&task.context, Scope::Location(task.repository(), task.own.location.slot)))
+                .await;
             task.step(CopyStep::Finish { request: state.requested, error }).await?;
             task.context.log.sync().await?;
         }

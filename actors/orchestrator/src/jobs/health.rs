@@ -12,7 +12,10 @@ use protocol::{
 
 use crate::{
     context::Context,
-    health::{progress, status, storages},
+    health::{
+        progress, status,
+        storages::{self, Scope},
+    },
     rounds,
 };
 
@@ -24,7 +27,15 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the job.
 pub async fn run(context: Context) {
-    tokio::join!(Box::pin(check_regularly(&context)), share_progress(&context));
+    tokio::join!(Box::pin(check_regularly(&context)), Box::pin(watch_copies(&context)), share_progress(&context));
+}
+
+/// Copies have a loop of their own, so that one that does not answer delays no check of a primary.
+async fn watch_copies(context: &Context) {
+    loop {
+        storages::refresh(context, Scope::Copies).await;
+        rounds::wait(&*context.env.clock, INTERVAL).await;
+    }
 }
 
 async fn share_progress(context: &Context) {
@@ -35,10 +46,10 @@ async fn share_progress(context: &Context) {
 }
 
 async fn check_regularly(context: &Context) {
-    storages::refresh(context, false).await;
+    storages::refresh(context, Scope::Primaries).await;
     loop {
         rounds::wait(&*context.env.clock, INTERVAL).await;
-        storages::refresh(context, false).await;
+        storages::refresh(context, Scope::Primaries).await;
         let log = &context.log;
         let clocks_disagree = log.leads() && log.time().is_none() && log.sync().await.is_ok() && log.time().is_none();
         context.health.clocks_disagree.write(|known| *known = clocks_disagree);
@@ -73,7 +84,7 @@ async fn check(context: &Context) {
     }
     let view = ClusterView::new(&record, keyset, &nodes, own.voters.iter().copied().collect());
     let answers = Answers { inspections, supported_versions, examinations };
-    let wording = Wording { how_to_free_space: env::store::HOW_TO_FREE_SPACE, ..Wording::ALERT };
+    let wording = Wording::ALERT;
     // This node's clock is among those in the view, so it needs no check as the caller's.
     let mut issues = cluster_health::check(&view, &answers, time::reference_clock(&view, own.clock), &wording);
     {

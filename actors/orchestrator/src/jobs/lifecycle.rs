@@ -1,4 +1,4 @@
-//! Watches each storage for a lifecycle rule that deletes live objects, which its owner can add at any time.
+//! Watches each primary and copy for a lifecycle rule that deletes live objects, which its owner can add at any time.
 //!
 //! The results are kept with the stores, so a storage is checked again as soon as its record changes.
 
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use crate::context::Context;
+use crate::{context::Context, health::storages};
 
 /// The pause between two looks for a storage whose check is due.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -14,7 +14,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// The loop of the job.
 pub async fn run(context: Context) {
     loop {
-        let stores = context.secrets.stores();
+        let stores = storages::stores(&context);
         join_all(stores.iter().map(|store| store.check_expiry())).await;
         context.env.clock.sleep(INTERVAL).await;
     }

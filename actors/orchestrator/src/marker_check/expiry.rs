@@ -49,6 +49,11 @@ impl VerifiedStore {
         self.expiry_state().is_known
     }
 
+    /// The description of the rule that the last check found.
+    pub fn expiry_rule(&self) -> Option<String> {
+        self.expiry_state().rule.clone()
+    }
+
     /// The storage's name and the health issue, if the last check found a rule.
     pub fn expiry_issue(&self) -> Option<(String, HealthIssue)> {
         self.expiry_state().rule.as_ref().map(|rule| (self.name.clone(), issues::expiring(&self.name, rule)))

@@ -118,6 +118,11 @@ impl VerifiedStore {
         Ok(found)
     }
 
+    /// The result of the last reading of the marker that had one.
+    pub fn last_marker(&self) -> Marker {
+        *self.last()
+    }
+
     /// Fails with `Unavailable`, which makes clients wait, unless the marker is ours.
     pub fn require(&self, marker: Marker) -> Result<(), Failure> {
         let Some(why) = marker.objection() else { return Ok(()) };
@@ -306,7 +311,10 @@ impl ObjectStore for VerifiedStore {
         let space = self.store.space().await;
         let last = *self.last();
         // The space of a disk with another repository, or with none, says nothing about this storage.
-        if last != Marker::Ours || matches!(space, Err(StoreError::NotFound { .. })) {
+        let is_in_question = last != Marker::Ours || matches!(space, Err(StoreError::NotFound { .. }));
+        // A file system whose disk has failed still answers `stat` from memory. Only a read shows the failure.
+        let is_disk = space.as_ref().is_ok_and(|space| space.disk.is_some());
+        if is_in_question || is_disk {
             self.marked().await?;
         }
         space

@@ -51,9 +51,9 @@ fn check_quota(context: &Context, client: &ClientId) -> Result<(), Failure> {
     let selection = Selection::of(&records, enrollment)?;
     let own = selection.only("quota").quota;
     let domain = selection.only("domain_quota").domain_quota;
-    match quota::exceeded(&ledger, enrollment, own, domain) {
-        Some(text) => {
-            Err(Failure::denied(format!("the backup is refused. {text} {}", quota::ADVICE.trim_end_matches('.'))))
+    match quota::exceeded((&*records, &*ledger), enrollment, own, domain) {
+        Some(quota::Exceeded { text, advice }) => {
+            Err(Failure::denied(format!("the backup is refused. {text} {}", advice.trim_end_matches('.'))))
         }
         None => Ok(()),
     }

@@ -55,6 +55,5 @@ fn wording() -> Wording {
         bytes: human::bytes,
         counted: human::counted,
         shell_word: |name| text::word(name).into_owned(),
-        how_to_free_space: env::store::HOW_TO_FREE_SPACE,
     }
 }

@@ -39,7 +39,7 @@ Examples:
 Each check has the verdict good, note, warning or bad. The exit code is 1 if
 any is bad, which means that the storage should not be used."))]
 pub struct Args {
-    /// The storage. Default: the only one.
+    /// The storage or the copy. Default: the only storage.
     #[arg(value_parser = label)]
     name: Option<String>,
     #[command(flatten)]
@@ -60,7 +60,11 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let credential = read_credential(&args.credential)?;
     let session = OperatorSession::open(&args.home.path()?).await?;
     let checked = async {
-        let storage = chosen(&storages(&session).await?, args.name.as_deref())?;
+        let known = storages(&session).await?;
+        let storage = match args.name.as_deref().and_then(|name| super::copy::among(&known, name)) {
+            Some((storage, copy)) if copy.slot != storage.primary().slot => copy.storage,
+            _ => chosen(&known, args.name.as_deref())?,
+        };
         actors_operator::refuse_foreign(session.env(), &storage, &credential).await?;
         let findings = probe(session.env(), &storage, &credential).await?;
         Ok((storage, findings))

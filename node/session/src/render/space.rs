@@ -57,7 +57,7 @@ pub fn line(storage: &StorageHealth) -> String {
 pub fn copy_lines(storage: &StorageHealth, now: UnixMillis) -> Vec<String> {
     let line = |(name, complete): &(String, Option<UnixMillis>)| match complete {
         Some(at) => format!("  The copy {} has all backups until {} ago.", safe(name), human::roughly(now.since(*at))),
-        None => format!("  The copy {} is not complete yet.", safe(name)),
+        None => format!("  The copy {} is not complete.", safe(name)),
     };
     storage.copies.iter().map(line).collect()
 }

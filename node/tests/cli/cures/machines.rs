@@ -114,12 +114,35 @@ fn held_after_an_intended_deletion(fleet: &Fleet) {
 fn quota_that_is_too_low(fleet: &Fleet) {
     enroll(fleet, "large", &[]);
     plant(&fleet.path("large-files"), 1, 2);
-    fleet.client("large", &["backup"]).well();
+    let first = fleet.client("large", &["backup"]).well()["snapshot"].clone();
     fleet.set("client:large", &["quota=500kB"]);
     let quota = Issue::of_machine(fleet, "large", "quota");
 
     let advice = quota.advice("its quota is");
-    advice.says("raise the quota").command("policy set").adding(&["client:large", "quota=1GB"]).run();
+    advice.says("raise the quota").command("policy set").run();
+    quota.assert_clears();
+
+    // The tag's policy overrides that of the domain.
+    fleet.set("client:large", &["tags+=big"]);
+    for policy in ["domain:laptops", "tag:big"] {
+        fleet.set(policy, &["domain_quota=500kB"]);
+        quota.advice("its domain_quota is").command("policy set").run();
+        quota.assert_clears();
+    }
+
+    let large = fleet.client("large", &["backup"]).well()["snapshot"].clone();
+    fs::remove_dir_all(fleet.path("large-files")).unwrap();
+    put(&fleet.path("large-files/note"), "small");
+    fleet.client("large", &["backup"]).well();
+    fleet.set("client:large", &["quota=500kB"]);
+    let advice = quota.advice("its quota is");
+    let listed = advice.command("snapshot retention").run();
+    for id in [first, large] {
+        let id = &id.as_str().unwrap()[..8];
+        listed.says(id);
+        advice.command("snapshot forget").filling("SNAPSHOT", id).run();
+    }
+    advice.command("storage usage").run();
     quota.assert_clears();
     fleet.client("large", &["backup"]).well();
 }

@@ -4,6 +4,7 @@
 
 mod advice;
 mod damage;
+mod locations;
 mod machines;
 mod storages;
 

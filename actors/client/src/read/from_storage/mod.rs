@@ -294,7 +294,9 @@ async fn nothing(objects: &StoredObjects, storage: &Storage, lacks: &str) -> Rep
             Kind::NotFound,
             format!(
                 "{place} holds no repository: use --prefix to name the part of the bucket that contains `client` and \
-                 `domain`. If the prefix is right, the storage currently appears empty"
+                 `domain`. If the prefix is right, the storage currently appears empty. If its objects were deleted, \
+                 `nuthatch storage undelete` brings them back on a versioned bucket, and `nuthatch node restore-trash` \
+                 on the built-in storage"
             ),
         ),
         Err(error) => error,

@@ -68,6 +68,16 @@ fn usage_follows_commits_and_measurements() {
 }
 
 #[test]
+fn a_first_backup_ends_with_the_first_complete_snapshot() {
+    let mut ledger = enrolled(1);
+    raise(&mut ledger);
+    for (day, complete) in [(100, false), (100, false), (101, true), (101, true), (102, false)] {
+        back_up(&mut ledger, day, complete);
+    }
+    assert_eq!(ledger.first_backup_bytes(&repository(1)), [(100, 2000), (101, 1000)].into());
+}
+
+#[test]
 fn older_cluster_versions_keep_no_history() {
     let mut ledger = enrolled(1);
     raise_to(&mut ledger, 5);

@@ -1,0 +1,246 @@
+//! The health checks that every location of a storage gets, whether it is the primary or a copy.
+//!
+//! Invariant: an issue of a copy is at most a warning, because backups do not depend on a copy.
+
+use protocol::{
+    record::Location,
+    replicated::{DeleteProtection, HealthIssue, IssueKind, LocationState, Severity},
+    time::UnixMillis,
+    wire::StorageSpace,
+};
+
+use super::space::{self, Reading};
+use crate::{
+    advice::{self, word},
+    health::issues,
+    quota::size,
+};
+
+/// The last answers of a location to an orchestrator. They stand while the location is offline.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Findings {
+    /// Its space.
+    pub reading: Reading,
+    /// The description of a lifecycle rule that deletes its live objects.
+    pub expiry: Option<String>,
+    /// Whether it is a copy that answers, but no longer holds the repository.
+    pub is_emptied: bool,
+    /// The end of the last round before the copy was emptied, until the copy has been filled or restored.
+    pub lost_round: Option<UnixMillis>,
+}
+
+impl Findings {
+    /// Whether the objects that the copy's last complete round left there are gone.
+    pub fn has_lost_round(&self, state: &LocationState) -> bool {
+        state.round.is_some_and(|round| Some(round.ended) == self.lost_round)
+    }
+}
+
+/// The inputs of one location's checks.
+pub(super) struct LocationCase<'a> {
+    /// The name of the storage.
+    pub storage: &'a str,
+    pub location: &'a Location,
+    pub is_primary: bool,
+    pub state: &'a LocationState,
+    pub findings: &'a Findings,
+    pub space: Option<StorageSpace>,
+    /// The size of the repository.
+    pub stored: u64,
+}
+
+impl LocationCase<'_> {
+    /// The location's issues, each with the name under which it is alerted.
+    pub fn issues(&self) -> Vec<(String, HealthIssue)> {
+        let about = if self.is_primary { self.storage.to_owned() } else { format!("{}/{}", self.storage, self.name()) };
+        let found = [self.emptied(), self.full().or_else(|| self.shortage()), self.expiry(), self.deletion()];
+        found.into_iter().flatten().map(|issue| (about.clone(), issue)).collect()
+    }
+
+    fn name(&self) -> &str {
+        &self.location.storage.name
+    }
+
+    /// The subject of a sentence about the location.
+    fn subject(&self) -> String {
+        if self.is_primary {
+            format!("The storage {}", self.storage)
+        } else {
+            format!("The copy {} of the storage {}", self.name(), self.storage)
+        }
+    }
+
+    /// The command that runs a round to this copy, in backticks.
+    fn run_command(&self, flags: &str) -> String {
+        format!("`nuthatch storage copy run {}{flags}`", word(self.name()))
+    }
+
+    /// A primary without its marker is reported as unreachable.
+    fn emptied(&self) -> Option<HealthIssue> {
+        if !self.findings.is_emptied {
+            return None;
+        }
+        let text = format!("{} no longer holds the repository, so nothing can be restored from it.", self.subject());
+        let mut steps = vec!["Check that the right disk is mounted.".to_owned()];
+        let is_disk = self.location.settings.is_removable;
+        if is_disk || self.findings.reading.disk.is_some() {
+            steps.push(advice::RESTORE_TRASH.into());
+        } else {
+            steps.push(advice::undelete(self.name()));
+        }
+        if !is_disk {
+            steps.push(format!(
+                "If they are gone for good, `nuthatch storage copy add {} --adopt {}` accepts the empty copy.",
+                word(self.name()),
+                advice::location_options(&self.location.storage)
+            ));
+        }
+        steps.push(format!("Then run {}.", self.run_command("")));
+        Some(HealthIssue { kind: IssueKind::CopyFailing, severity: Severity::Warning, text, advice: steps.join(" ") })
+    }
+
+    /// A full primary is reported from the leader's fresher list, which also has the buckets that refuse uploads.
+    fn full(&self) -> Option<HealthIssue> {
+        if self.is_primary || !self.findings.reading.is_full {
+            return None;
+        }
+        let text = format!("{} is full and receives no new backups.", self.subject());
+        let advice = format!(
+            "Run {} to delete what the primary no longer keeps. If that is not enough, enlarge its disk or remove other \
+             files from it, and run that command again.",
+            self.run_command(" --prune")
+        );
+        Some(HealthIssue { kind: IssueKind::StorageFull, severity: Severity::Warning, text, advice })
+    }
+
+    /// The issue of a location that is short of space but still accepts uploads.
+    fn shortage(&self) -> Option<HealthIssue> {
+        let space = self.space.filter(|_| !self.findings.reading.is_full)?;
+        let severity = space::shortage(&space, self.stored)?;
+        let subject = self.subject();
+        let capacity = size(space.capacity);
+        let (kind, text) = if severity == Severity::Critical {
+            (IssueKind::StorageFull, format!("{subject} has reached its stated capacity of {capacity}."))
+        } else {
+            let forecast = space::forecast(&space).map(|it| format!(" At its recent growth, it is {it}."));
+            let forecast = forecast.unwrap_or_default();
+            let free = size(space.free);
+            (
+                IssueKind::StorageLow,
+                format!("{subject} is running out of space: {free} of {capacity} are free.{forecast}"),
+            )
+        };
+        Some(HealthIssue { kind, severity, text, advice: self.space_advice(&space) })
+    }
+
+    fn space_advice(&self, space: &StorageSpace) -> String {
+        if !self.is_primary {
+            return format!(
+                "Enlarge its disk, remove other files from it, or keep fewer snapshots. {} then measures it again.",
+                self.run_command("")
+            );
+        }
+        let storage = word(self.storage);
+        let enlarge = if space.is_stated {
+            let capacity = advice::size_argument(space::ample_capacity(space, self.stored));
+            format!("Raise it, for example with `nuthatch storage usage {storage} --capacity {capacity}`")
+        } else {
+            "Enlarge the disk".to_owned()
+        };
+        format!("{enlarge}, keep fewer snapshots, or run `nuthatch storage free {storage}` to see what can go today.")
+    }
+
+    fn expiry(&self) -> Option<HealthIssue> {
+        let rule = self.findings.expiry.as_ref()?;
+        if self.is_primary {
+            return Some(issues::expiring(self.storage, rule));
+        }
+        let text = format!("{} is set to destroy its backups. {rule}", self.subject());
+        let advice = format!(
+            "Remove that expiration from the bucket: even the newest snapshots reuse old objects. Then run {} to send \
+             the expired objects again.",
+            self.run_command("")
+        );
+        Some(HealthIssue { kind: IssueKind::Lifecycle, severity: Severity::Warning, text, advice })
+    }
+
+    /// A primary is tested by each prune run, which then stops. For a copy this is only a note, because some providers
+    /// cannot delay deletion, and such a copy still protects against fire and rot.
+    fn deletion(&self) -> Option<HealthIssue> {
+        let protection = self.state.protection.as_ref().filter(|_| !self.is_primary)?;
+        let DeleteProtection::Immediate(why) = protection else { return None };
+        let text = format!("{} deletes without delay, so ransomware on the server could destroy it.", self.subject());
+        let advice = format!("{why} After a change, {} tests it again.", self.run_command(" --prune"));
+        Some(HealthIssue { kind: IssueKind::Configuration, severity: Severity::Info, text, advice })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::{
+        ids::RepositoryId,
+        record::{LocationSettings, Storage},
+        replicated::CopyRound,
+    };
+
+    use super::*;
+
+    /// The issues of a location that holds 900 bytes.
+    fn issues(is_primary: bool, findings: &Findings, state: &LocationState) -> Vec<(String, HealthIssue)> {
+        let storage = Storage {
+            repository: RepositoryId([1; 16]),
+            name: "off site".into(),
+            endpoint: "https://s3.example.org".into(),
+            region: "north".into(),
+            bucket: "backups".into(),
+            prefix: "home".into(),
+            virtual_host: false,
+            authorities: Vec::new(),
+            credential: Default::default(),
+            more: Default::default(),
+        };
+        let location = &Location { slot: 1, storage, settings: LocationSettings::default(), since: UnixMillis(0) };
+        let space = space::of(findings.reading, None, 900, None);
+        LocationCase { storage: "main", location, is_primary, state, findings, space, stored: 900 }.issues()
+    }
+
+    #[test]
+    fn a_copy_gets_the_checks_of_a_primary_as_warnings() {
+        let reading = Reading { disk: Some((1000, 100)), is_full: false };
+        let findings = Findings { reading, expiry: Some("A rule.".into()), ..Findings::default() };
+        let summary = |is_primary| -> Vec<String> {
+            let found = issues(is_primary, &findings, &LocationState::default());
+            found.iter().map(|(about, issue)| format!("{about} {} {}", issue.kind, issue.severity.name())).collect()
+        };
+        assert_eq!(summary(true), ["main storage_low warning", "main lifecycle critical"]);
+        assert_eq!(summary(false), ["main/off site storage_low warning", "main/off site lifecycle warning"]);
+    }
+
+    #[test]
+    fn a_full_copy_has_one_warning_that_names_its_cure() {
+        let findings = Findings { reading: Reading { disk: Some((1000, 10)), is_full: true }, ..Findings::default() };
+        let [(_, issue)] = &issues(false, &findings, &LocationState::default())[..] else { panic!("not one issue") };
+        assert_eq!((&issue.kind, issue.severity), (&IssueKind::StorageFull, Severity::Warning));
+        assert!(issue.advice.contains("`nuthatch storage copy run 'off site' --prune`"), "{issue:?}");
+    }
+
+    #[test]
+    fn an_emptied_bucket_is_undeleted_before_it_is_filled_again() {
+        let findings = Findings { is_emptied: true, ..Findings::default() };
+        let advice = issues(false, &findings, &LocationState::default()).remove(0).1.advice;
+        let undelete = advice.find("storage undelete 'off site' --since").unwrap();
+        let adopt = advice.find("--adopt --endpoint https://s3.example.org/backups/home --region north").unwrap();
+        assert!(undelete < adopt, "{advice}");
+    }
+
+    #[test]
+    fn a_later_round_replaces_the_lost_one() {
+        let findings = Findings { lost_round: Some(UnixMillis(5)), ..Findings::default() };
+        let after_round = |ended| LocationState {
+            round: Some(CopyRound { ended: UnixMillis(ended), ..CopyRound::default() }),
+            ..LocationState::default()
+        };
+        assert!(findings.has_lost_round(&after_round(5)));
+        assert!(!findings.has_lost_round(&after_round(6)));
+    }
+}
