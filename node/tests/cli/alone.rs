@@ -1,6 +1,6 @@
 //! Tests of restoring without orchestrators, from the storage, a read credential and a copy of the client's keys.
 
-use std::{fs, os::unix::fs::MetadataExt as _, path::Path, process::Command};
+use std::{fs, os::unix::fs::MetadataExt as _, path::Path};
 
 use rustix::process::Signal;
 use serde_json::json;
@@ -8,6 +8,7 @@ use serde_json::json;
 use super::{
     fleet::{Done, Fleet, nuthatch, put, run},
     shared::{number, objects, plant, published, two_clients},
+    trees::{assert_same_content, restored_path},
 };
 
 /// The directory that has nothing but a copy of a client's keys.
@@ -33,9 +34,8 @@ fn restores(fleet: &Fleet, source: &Path, target: &str) {
     let target = fleet.path(target);
     let done = read(fleet, "fleet", &["restore", "latest", target.to_str().unwrap()]).well();
     assert_eq!(done["problems"], 0, "{done}");
-    let below = target.join(source.strip_prefix("/").unwrap());
-    let same = Command::new("diff").args(["-r", "--no-dereference"]).arg(source).arg(&below).output().unwrap();
-    assert!(same.status.success(), "{same:?}");
+    let below = restored_path(source, &target);
+    assert_same_content(source, &below);
     let of = |root: &Path, name: &str| fs::symlink_metadata(root.join(name)).unwrap();
     for name in ["f0", "own", "other name", "link"] {
         let before = of(source, name);

@@ -1,15 +1,13 @@
 //! Tests of cloned clients: both machines are warned, and one command separates them.
 
-use std::{fs, path::Path, process::Command};
+use std::fs;
 
 use serde_json::{Value, json};
 
-use super::fleet::{Done, Fleet, put};
-
-fn copy(from: &Path, to: &Path) {
-    let copied = Command::new("cp").arg("-a").arg(from).arg(to).status().unwrap();
-    assert!(copied.success());
-}
+use super::{
+    fleet::{Done, Fleet, put},
+    trees::copy_tree,
+};
 
 /// Backs up a machine's own files.
 fn back_up(fleet: &Fleet, name: &str, text: &str) -> Done {
@@ -39,7 +37,7 @@ fn a_cloned_machine_is_noticed_and_becomes_a_client_of_its_own() {
     let fleet = Fleet::ready();
     fleet.enroll("one", &fleet.token(&[])).well();
     let first = back_up(&fleet, "one", "before the clone\n").well();
-    copy(&fleet.path("one"), &fleet.path("two"));
+    copy_tree(&fleet.path("one"), &fleet.path("two"));
 
     // The clone's first contact is indistinguishable from a restored disk.
     assert!(!back_up(&fleet, "one", "one's\n").stderr.contains("nuthatch separate"));
@@ -103,7 +101,7 @@ fn a_data_directory_that_was_put_back_goes_on_with_one_notice() {
     let fleet = Fleet::ready();
     fleet.enroll("one", &fleet.token(&[])).well();
     back_up(&fleet, "one", "old\n");
-    copy(&fleet.path("one"), &fleet.path("aside"));
+    copy_tree(&fleet.path("one"), &fleet.path("aside"));
     back_up(&fleet, "one", "newer\n");
     // Its disk is lost.
     fs::remove_dir_all(fleet.path("one")).unwrap();

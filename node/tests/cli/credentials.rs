@@ -33,6 +33,7 @@ use super::{
     fleet::{Done, Fleet, nuthatch, put, run},
     kits::keep,
     recovery::recover,
+    trees::{files_below, noise},
 };
 
 /// The length of the secret prefix to search for. Leaking half a key is already a failure.
@@ -153,7 +154,7 @@ fn memory(process: u32) -> Vec<Vec<u8>> {
 }
 
 fn files(fleet: &Fleet, directory: &str) -> Vec<Vec<u8>> {
-    super::rebuild::files_below(&fleet.path(directory))
+    files_below(&fleet.path(directory))
         .iter()
         .filter_map(|path| fs::read(path).ok())
         .map(|bytes| dense(&bytes))
@@ -171,8 +172,7 @@ async fn orchestrators_and_storage_hold_no_key_to_a_backup() {
     let token = token(fleet, clients);
     let mut wanted = Wanted::default();
     for machine in (0..clients).map(|number| format!("machine number {number:04}")) {
-        let mut content = vec![0; 20_000];
-        blake3::Hasher::new().update(machine.as_bytes()).finalize_xof().fill(&mut content);
+        let content = noise(&machine, 20_000);
         let name = format!("{machine}/{}", blake3::hash(&content).to_hex());
         fs::create_dir_all(fleet.path(&format!("source/{machine}"))).unwrap();
         fs::write(fleet.path(&format!("source/{name}")), &content).unwrap();

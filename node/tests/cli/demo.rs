@@ -2,7 +2,10 @@
 
 use std::os::unix::fs::symlink;
 
-use super::fleet::{Fleet, nuthatch, put, run};
+use super::{
+    fleet::{Fleet, nuthatch, put, run},
+    trees::files_below,
+};
 
 #[test]
 fn the_demo_of_a_small_tree_does_all_that_it_says_and_leaves_nothing() {
@@ -54,11 +57,8 @@ fn the_demo_uses_an_s3_that_is_there_and_leaves_it_as_it_was() {
     assert_eq!((&said["identical"], &said["orchestrator_killed"]), (&true.into(), &true.into()), "{said}");
     demo("no-such-bucket").fails(1, "denied", &["no-such-bucket", "NoSuchBucket", "Create that bucket"]);
     assert!(std::fs::read_dir(&scratch).unwrap().next().is_none(), "the demo left files behind");
-    let mut left = vec![fleet.path("storage/objects/buckets/bucket")];
-    while let Some(path) = left.pop() {
-        assert!(path.is_dir(), "the demo left an object: {}", path.display());
-        left.extend(std::fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
-    }
+    let left = files_below(&fleet.path("storage/objects/buckets/bucket"));
+    assert!(left.is_empty(), "the demo left objects: {left:?}");
     let done = run(nuthatch().args(["demo", "--json", "--s3", "https://s3.example.org", "--bucket", "b"]));
     done.fails(2, "usage", &["credential", "--access-key-file"]);
 }

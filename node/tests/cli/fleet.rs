@@ -10,6 +10,8 @@ use serde_json::Value;
 use tempfile::TempDir;
 use testkit::Process;
 
+use super::trees::{assert_same_content, restored_path};
+
 /// The usual paths of libfaketime.
 pub const FAKETIME: [&str; 2] =
     ["/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1", "/usr/lib/faketime/libfaketimeMT.so.1"];
@@ -224,9 +226,7 @@ impl Fleet {
     /// Fails unless a restore below `target` has brought this path back as it is.
     #[track_caller]
     pub fn assert_restored(&self, path: &str, target: &str) {
-        let below = self.path(target).join(self.path(path).strip_prefix("/").unwrap());
-        let same = Command::new("diff").arg("-r").arg(self.path(path)).arg(below).output().unwrap();
-        assert!(same.status.success(), "{same:?}");
+        assert_same_content(&self.path(path), &restored_path(&self.path(path), &self.path(target)));
     }
 
     pub fn init(&self, code: &str) -> Done {

@@ -14,7 +14,10 @@ use protocol::ids::Sha256;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::fleet::{Done, Fleet, Node, nuthatch, put, run};
+use super::{
+    fleet::{Done, Fleet, Node, nuthatch, put, run},
+    trees::paths_below,
+};
 
 /// The directory that the samples' snapshots hold.
 const SOURCE: &str = "srv/source";
@@ -78,7 +81,7 @@ impl Sample {
 
     /// The stored objects whose path contains `part`, the smallest first.
     fn objects(&self, part: &str) -> Vec<PathBuf> {
-        let mut objects = below(&self.dir.path().join("storage/objects/buckets"));
+        let mut objects = paths_below(&self.dir.path().join("storage/objects/buckets"));
         objects.retain(|path| path.is_file() && path.to_str().unwrap().contains(part));
         objects.sort_by_key(|path| path.metadata().unwrap().len());
         objects
@@ -89,7 +92,7 @@ impl Sample {
     fn assert_restored(&self, number: usize, target: &Path) {
         let root = target.join(SOURCE);
         let expected = self.snapshots[number]["files"].as_object().unwrap();
-        let paths = below(&root);
+        let paths = paths_below(&root);
         assert_eq!(paths.len(), expected.len());
         for path in paths {
             let mut expected =
@@ -104,18 +107,6 @@ impl Sample {
         assert_eq!(metadata("small").ino(), metadata("deep/hard link").ino());
         assert!(metadata("sparse").blocks() * 512 < metadata("sparse").len() / 2, "the holes were filled");
     }
-}
-
-/// All paths below a directory.
-fn below(root: &Path) -> Vec<PathBuf> {
-    let mut paths = Vec::new();
-    for entry in fs::read_dir(root).unwrap().map(Result::unwrap) {
-        if entry.file_type().unwrap().is_dir() {
-            paths.extend(below(&entry.path()));
-        }
-        paths.push(entry.path());
-    }
-    paths
 }
 
 fn describe(path: &Path) -> Value {

@@ -7,6 +7,7 @@ use super::{
     fleet::{Fleet, put, run},
     retention::admin,
     shared::{plant, two_clients},
+    trees::put_noise,
 };
 
 /// A fleet whose policy keeps one snapshot of these sources.
@@ -53,12 +54,9 @@ fn a_mistaken_exclusion_is_held_until_an_admin_releases_it() {
 fn a_loss_is_held_if_it_halves_only_the_chunks_or_only_the_bytes() {
     let fleet = fleet(&["source"]);
     plant(&fleet.path("source/large"), 8, 1);
-    fs::create_dir(fleet.path("source/small")).unwrap();
     for number in 0..400_u32 {
         // The file is too long to be stored inline, so it has a chunk of its own.
-        let mut bytes = [0; 1500];
-        blake3::Hasher::new().update(&number.to_le_bytes()).finalize_xof().fill(&mut bytes);
-        fs::write(fleet.path(&format!("source/small/{number}")), bytes).unwrap();
+        put_noise(&fleet.path(&format!("source/small/{number}")), number.to_le_bytes(), 1500);
     }
     back_up(&fleet);
     // A snapshot is also kept until it is measured, which may take longer than a preview waits.

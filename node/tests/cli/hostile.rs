@@ -7,7 +7,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::fleet::{Fleet, put};
+use super::{
+    fleet::{Fleet, put},
+    trees::files_below,
+};
 
 /// A small file system of its own, mounted on a directory until it is dropped.
 pub struct SmallDisk(PathBuf);
@@ -91,7 +94,7 @@ fn damaged_keys_are_named_and_not_replaced() {
 #[test]
 fn a_damaged_cache_costs_time_only() {
     let (fleet, source) = backed_up();
-    let mut files = super::main_job::files_below(&fleet.path("c/cache"));
+    let mut files = files_below(&fleet.path("c/cache"));
     files.retain(|file| fs::metadata(file).unwrap().len() > 0);
     assert!(!files.is_empty(), "the client keeps no cache");
     for round in 0..2 {
@@ -120,7 +123,7 @@ fn a_target_without_room_keeps_what_fits_and_says_so() {
     assert_eq!(done.code, 3, "{done:?}");
     let said = done.json().to_string();
     assert!(said.contains("large") && said.contains("No space left"), "{said}");
-    let small = super::main_job::files_below(&target).into_iter().find(|path| path.ends_with("source/small"));
+    let small = files_below(&target).into_iter().find(|path| path.ends_with("source/small"));
     assert_eq!(fs::read_to_string(small.unwrap()).unwrap(), "small\n");
 }
 

@@ -4,7 +4,7 @@ use std::{
     fs,
     io::{BufRead as _, BufReader, Read as _, Write as _},
     path::Path,
-    process::{Child, ChildStderr, Command, Stdio},
+    process::{Child, ChildStderr, Stdio},
     time::Duration,
 };
 
@@ -14,7 +14,7 @@ use super::{
     agent::polls_every,
     cluster::Cluster,
     fleet::{Fleet, put},
-    main_job::files_below,
+    trees::{assert_identical, assert_same_content, files_below, noise, put_noise, restored_path},
 };
 
 const MIB: usize = 1 << 20;
@@ -34,7 +34,7 @@ fn killed_backup_resumes() {
         let fleet = Fleet::ready();
         fleet.enroll("c", &fleet.token(&[])).well();
         let source = fleet.path("source");
-        (0..8).for_each(|number| noise(&source.join(format!("f{number}")), number, 16 * MIB));
+        (0..8).for_each(|number| put_noise(&source.join(format!("f{number}")), [number], 16 * MIB));
         let mut child = start(&fleet, "c", &source, &[]);
         wait_for(|| packs(&fleet) >= 5 || ended(&mut child));
         child.kill().unwrap();
@@ -55,7 +55,7 @@ fn a_storage_that_is_killed_and_comes_back_only_delays() {
     let mut fleet = Fleet::ready();
     fleet.enroll("c", &fleet.token(&[])).well();
     let source = fleet.path("source");
-    (0..4).for_each(|number| noise(&source.join(format!("f{number}")), number, 16 * MIB));
+    (0..4).for_each(|number| put_noise(&source.join(format!("f{number}")), [number], 16 * MIB));
     let mut child = start(&fleet, "c", &source, &[]);
     wait_for(|| packs(&fleet) >= 1 || ended(&mut child));
     fleet.restart_storage();
@@ -102,7 +102,7 @@ fn a_second_backup_is_refused_waits_or_takes_over() {
     let fleet = Fleet::ready();
     fleet.enroll("c", &fleet.token(&[])).well();
     let source = fleet.path("source");
-    (0..2).for_each(|number| noise(&source.join(format!("f{number}")), number, 16 * MIB));
+    (0..2).for_each(|number| put_noise(&source.join(format!("f{number}")), [number], 16 * MIB));
     let path = source.to_str().unwrap();
     // A storage that hangs makes a backup last.
     fleet.storage.signal(Signal::STOP);
@@ -156,7 +156,7 @@ fn backup_in_parts_is_reported_as_one() {
     let fleet = Fleet::ready();
     fleet.enroll("c", &fleet.token(&[])).well();
     let source = fleet.path("source");
-    (0..30).for_each(|number| noise(&source.join(format!("f{number:02}")), number, MIB));
+    (0..30).for_each(|number| put_noise(&source.join(format!("f{number:02}")), [number], MIB));
     let path = source.to_str().unwrap();
     let made = fleet.client("c", &["snapshot", "create", path, "--part-size", "9MiB"]).well();
     assert_eq!((&made["files"], &made["files_unchanged"], &made["problems"]), (&30.into(), &0.into(), &0.into()));
@@ -183,7 +183,7 @@ fn a_file_and_a_stream_may_be_longer_than_a_part() {
     let fleet = Fleet::ready();
     fleet.enroll("c", &fleet.token(&[])).well();
     let source = fleet.path("source");
-    noise(&source.join("huge"), 1, 30 * MIB);
+    put_noise(&source.join("huge"), "huge", 30 * MIB);
     put(&source.join("small"), "small\n");
     let parts = |made: &serde_json::Value| {
         let list = fleet.client("c", &["snapshot", "list"]).well();
@@ -206,7 +206,7 @@ fn a_file_and_a_stream_may_be_longer_than_a_part() {
     assert!(parts(&made) >= before + 3);
     let target = fleet.path("dumped");
     fleet.client("c", &["restore", "latest", target.to_str().unwrap()]).well();
-    assert!(same(&source.join("huge"), &target.join("dump")));
+    assert_same_content(&source.join("huge"), &target.join("dump"));
 }
 
 /// Ten random moments of a real tree: `cargo test --release -p node --test cli ten_random -- --ignored`.
@@ -249,14 +249,7 @@ fn ten_random_moments() {
     let target = fleet.path("target");
     let restored = fleet.client("c", &["restore", "latest", target.to_str().unwrap()]);
     assert!(restored.code == 0 || restored.code == 3, "{restored:?}");
-    let from = format!("{}/", source.display());
-    let to = format!("{}{}/", target.display(), source.display());
-    let rsync = Command::new("rsync")
-        .args(["-aHAXn", "--checksum", "--delete", "--itemize-changes", &from, &to])
-        .output()
-        .unwrap();
-    let differs = String::from_utf8_lossy(&rsync.stdout);
-    assert!(rsync.status.success() && differs.is_empty(), "{differs}");
+    assert_identical(&source, &restored_path(&source, &target));
 }
 
 /// Starts a backup.
@@ -269,7 +262,6 @@ fn start(fleet: &Fleet, client: &str, source: &Path, more: &[&str]) -> Child {
 /// A backup of what comes through a pipe.
 struct Piped {
     child: Child,
-    noise: Noise,
     written: Vec<u8>,
 }
 
@@ -277,7 +269,7 @@ impl Piped {
     fn start(fleet: &Fleet) -> Self {
         let mut command = fleet.client_command("c", &["snapshot", "create", "--stdin", "--stdin-filename", "noise"]);
         let child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-        Self { child, noise: Noise::of(1), written: Vec::new() }
+        Self { child, written: Vec::new() }
     }
 
     /// Feeds it until so many more packs are stored.
@@ -285,7 +277,7 @@ impl Piped {
         let wanted = packs(fleet) + more;
         let mut pipe = self.child.stdin.take().unwrap();
         while packs(fleet) < wanted {
-            let block = self.noise.block();
+            let block = noise(self.written.len().to_le_bytes(), MIB);
             pipe.write_all(&block).unwrap();
             self.written.extend(block);
         }
@@ -325,9 +317,6 @@ fn has(bytes: &[u8], wanted: &[u8]) -> bool {
 /// Packs of contents that are stored.
 fn packs(fleet: &Fleet) -> u64 {
     let objects = fleet.path("storage/objects");
-    if !objects.exists() {
-        return 0;
-    }
     let large = |path: &std::path::PathBuf| fs::metadata(path).is_ok_and(|found| found.len() >= PACK - (1 << 20));
     files_below(&objects).iter().filter(|path| path.to_string_lossy().contains("/pack/") && large(path)).count() as u64
 }
@@ -343,47 +332,5 @@ fn bytes_below(path: &Path) -> u64 {
 fn restores_as_it_was(fleet: &Fleet, client: &str, source: &Path) {
     let target = fleet.path("restored");
     fleet.client(client, &["restore", "latest", target.to_str().unwrap()]).well();
-    let restored = target.join(source.strip_prefix("/").unwrap());
-    for path in files_below(source) {
-        let name = path.strip_prefix(source).unwrap();
-        assert!(same(&path, &restored.join(name)), "{} is not what it was", name.display());
-    }
-    assert_eq!(files_below(source).len(), files_below(&restored).len());
-}
-
-fn same(one: &Path, other: &Path) -> bool {
-    let read = |path| {
-        let mut bytes = Vec::new();
-        fs::File::open(path).and_then(|mut file| file.read_to_end(&mut bytes)).map(|_| bytes).ok()
-    };
-    read(one).is_some_and(|bytes| read(other).is_some_and(|other| bytes == other))
-}
-
-/// A file that does not compress, other for every seed.
-fn noise(path: &Path, seed: u64, len: usize) {
-    put(path, "");
-    let mut file = fs::File::options().write(true).open(path).unwrap();
-    let mut noise = Noise::of(seed);
-    (0..len / MIB).for_each(|_| file.write_all(&noise.block()).unwrap());
-}
-
-/// Bytes that do not compress.
-struct Noise(u64);
-
-impl Noise {
-    fn of(seed: u64) -> Self {
-        Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
-    }
-
-    /// The next MiB.
-    fn block(&mut self) -> Vec<u8> {
-        let mut block = vec![0; MIB];
-        for word in block.chunks_exact_mut(8) {
-            self.0 ^= self.0 << 13;
-            self.0 ^= self.0 >> 7;
-            self.0 ^= self.0 << 17;
-            word.copy_from_slice(&self.0.to_le_bytes());
-        }
-        block
-    }
+    assert_same_content(source, &restored_path(source, &target));
 }

@@ -18,6 +18,7 @@ use super::{
     kits::words,
     recovery::recover,
     shared::plant,
+    trees::{files_below, paths_below, restored_path},
 };
 
 /// The client `a`, whose files are in `source`.
@@ -48,16 +49,9 @@ impl Desk {
     }
 
     fn recovered(&self) -> Tree {
-        let root = self.fleet.path("back").join(self.source("").strip_prefix("/").unwrap());
-        let mut tree = Tree::new();
-        let mut waiting = vec![root.clone()];
-        while let Some(directory) = waiting.pop() {
-            for path in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
-                tree.insert(path.strip_prefix(&root).unwrap().into(), fs::read_to_string(&path).ok());
-                waiting.extend(path.is_dir().then_some(path));
-            }
-        }
-        tree
+        let root = restored_path(&self.source(""), &self.fleet.path("back"));
+        let entry = |path: &PathBuf| (path.strip_prefix(&root).unwrap().into(), fs::read_to_string(path).ok());
+        paths_below(&root).iter().map(entry).collect()
     }
 }
 
@@ -233,14 +227,8 @@ fn lost_newest_snapshot_is_named_and_its_predecessor_restored() {
     }
     let listed = desk.fleet.client("a", &["snapshot", "list"]).well();
     let newest = listed["snapshots"][1]["id"].as_str().unwrap();
-    let mut waiting = vec![desk.fleet.path("storage")];
-    while let Some(path) = waiting.pop() {
-        if path.is_dir() {
-            waiting.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
-        } else if path.to_str().unwrap().contains(newest) {
-            fs::remove_file(path).unwrap();
-        }
-    }
+    let objects = files_below(&desk.fleet.path("storage")).into_iter();
+    objects.filter(|path| path.to_str().unwrap().contains(newest)).for_each(|path| fs::remove_file(path).unwrap());
     let done = recover(&desk.fleet, "new", &words(&desk.fleet, "a"), &["--to", &desk.fleet.file("back"), "--yes"]);
     assert!(done.code == 3 && done.stdout.contains(&format!("Warning: snapshot {}", &newest[..8])), "{done:?}");
     assert_eq!(desk.recovered()[Path::new("home/letter")].as_deref(), Some("old"));

@@ -79,6 +79,7 @@ mod spellings;
 mod storage;
 mod threats;
 mod trash;
+mod trees;
 mod twins;
 mod undelete;
 mod upgrades;

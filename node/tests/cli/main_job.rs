@@ -10,7 +10,10 @@ use std::{
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::fleet::{Fleet, put};
+use super::{
+    fleet::{Fleet, put},
+    trees::files_below,
+};
 
 #[test]
 fn backup_is_encrypted_and_restores_identically() {
@@ -124,15 +127,6 @@ fn nodes_stop_cleanly_and_an_agent_is_seen() {
         assert_eq!(node.wait(), Some(0));
     }
     drop(dir);
-}
-
-pub fn files_below(path: &Path) -> Vec<std::path::PathBuf> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(path).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() { found.extend(files_below(&path)) } else { found.push(path) }
-    }
-    found
 }
 
 fn any_file_has(path: &Path, words: &[&str]) -> bool {

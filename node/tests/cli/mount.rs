@@ -24,9 +24,11 @@ use super::{
     fleet::{Fleet, nuthatch, put, run},
     kits,
     shared::objects,
+    trees::{assert_identical, assert_same_content_except, noise},
 };
 
 const MIB: u64 = 1 << 20;
+const LARGE_BYTES: usize = (5 << 20) + 1;
 /// An entry holds 64 pieces, so a file with more extents than this has a chunk list.
 const SPARSE_EXTENTS: u64 = 40;
 
@@ -72,12 +74,6 @@ impl Drop for Mounted {
     }
 }
 
-fn noise(seed: &str, len: u64) -> Vec<u8> {
-    let mut bytes = vec![0; len as usize];
-    blake3::Hasher::new().update(seed.as_bytes()).finalize_xof().fill(&mut bytes);
-    bytes
-}
-
 fn enrolled() -> Fleet {
     let fleet = Fleet::ready();
     fleet.enroll("a", &fleet.token(&[])).well();
@@ -93,11 +89,11 @@ fn plant(source: &Path) {
     put(&at(&format!("{0}/{0}ü", "long".repeat(40))), "a long name");
     // More than one page of a listing.
     (0..1100).for_each(|number| put(&at(&format!("many/{number}")), &format!("{number} ").repeat(number % 300)));
-    fs::write(at("large"), noise("large", 5 * MIB + 1)).unwrap();
+    fs::write(at("large"), noise("large", LARGE_BYTES)).unwrap();
     let sparse = fs::File::create(at("sparse")).unwrap();
     sparse.set_len((SPARSE_EXTENTS + 1) * MIB).unwrap();
     for extent in 1..=SPARSE_EXTENTS {
-        sparse.write_all_at(&noise(&extent.to_string(), 4096), extent * MIB).unwrap();
+        sparse.write_all_at(&noise(extent.to_string(), 4096), extent * MIB).unwrap();
     }
     fs::hard_link(at("docs/note"), at("same-note")).unwrap();
     symlink("docs/note", at("link")).unwrap();
@@ -117,23 +113,6 @@ fn plant_as_root(source: &Path) {
     assert_eq!(run(Command::new("setfacl").args(["-m", "u:1234:rx,d:g:4321:r"]).arg(at("docs"))).code, 0);
 }
 
-#[track_caller]
-fn assert_same_content(source: &Path, copy: &Path) {
-    let mut diff = Command::new("diff");
-    let diff = run(diff.args(["-r", "--no-dereference", "-x", "pipe", "-x", "null"]).arg(source).arg(copy));
-    assert_eq!(diff.code, 0, "{diff:?}");
-}
-
-/// Compares content, owners, modes, times to the nanosecond, hard links, ACLs and extended attributes.
-#[track_caller]
-fn assert_same(source: &Path, copy: &Path) {
-    assert_same_content(source, copy);
-    let mut rsync = Command::new("rsync");
-    rsync.args(["-aHAXn", "--itemize-changes", "--delete", "--modify-window=-1"]);
-    let rsync = run(rsync.arg(source.join("")).arg(copy));
-    assert_eq!((rsync.code, &*rsync.stdout), (0, ""), "{rsync:?}");
-}
-
 fn dump(fleet: &Fleet, path: &str, options: &[&str]) -> Command {
     let mut command = fleet.client_command("a", &["dump", &format!("latest:{}", fleet.file(path))]);
     command.args(options);
@@ -151,7 +130,7 @@ fn a_mount_shows_snapshots_as_they_were_stored() {
     let mounted = Mounted::start(fleet.client_command("a", &["mount"]), fleet.path("home-dir/mount"));
     let first = fs::read_link(mounted.point.join("latest")).unwrap();
     let copy = mounted.path(first.to_str().unwrap(), &source);
-    assert_same(&source, &copy);
+    assert_identical(&source, &copy);
 
     let note = copy.join("docs/note").metadata().unwrap();
     let same = copy.join("same-note").metadata().unwrap();
@@ -182,7 +161,7 @@ fn a_mount_shows_snapshots_as_they_were_stored() {
     by_kit.args(["--secret-key-file", &fleet.file("secret")]);
     let mounted = Mounted::start(by_kit, fleet.path("by-kit"));
     let large = fs::read(mounted.path(first.to_str().unwrap(), &source.join("large"))).unwrap();
-    assert!(large == noise("large", 5 * MIB + 1));
+    assert!(large == noise("large", LARGE_BYTES));
     assert_eq!(mounted.stop(Signal::TERM), Some(0));
 }
 
@@ -203,7 +182,7 @@ fn tar_archive_of_a_dump_has_every_attribute() {
     let fleet = enrolled();
     plant_as_root(&fleet.path("source"));
     fleet.back_up("a").well();
-    assert_same(&fleet.path("source"), &extract_dump(&fleet));
+    assert_identical(&fleet.path("source"), &extract_dump(&fleet));
 }
 
 #[test]
@@ -213,9 +192,9 @@ fn dump_writes_files_and_archives() {
     plant(&source);
     fleet.back_up("a").well();
     let large = dump(&fleet, "source/large", &[]).output().unwrap();
-    assert!(large.status.success() && large.stdout == noise("large", 5 * MIB + 1));
+    assert!(large.status.success() && large.stdout == noise("large", LARGE_BYTES));
 
-    assert_same_content(&source, &extract_dump(&fleet));
+    assert_same_content_except(&source, &extract_dump(&fleet), &["pipe"]);
 
     // Zip cannot hold the pipe.
     let zipped = run(&mut dump(&fleet, "source", &["--json", "--target", &fleet.file("out.zip")]));
@@ -256,7 +235,7 @@ fn dump_writes_files_and_archives() {
 
 /// Damages one chunk of the backup of `source/file`, and checks that archives fail. Returns the file's content.
 fn damage_and_dump(fleet: &Fleet) -> Vec<u8> {
-    let content = noise("file", 15 * MIB);
+    let content = noise("file", 15 << 20);
     put(&fleet.path("source/other"), "other");
     fs::write(fleet.path("source/file"), &content).unwrap();
     fleet.back_up("a").well();

@@ -3,13 +3,13 @@
 use std::{
     fs,
     path::{Path, PathBuf},
-    process::Command,
 };
 
 use super::{
     agent::polls,
     fleet::{Done, Fleet, Node, nuthatch, put, run},
     shared::{objects, until},
+    trees::{assert_same_content, copy_tree},
 };
 
 /// Two clients of one domain, which have files in common and files of their own. The second
@@ -98,8 +98,7 @@ impl Outage {
     }
 
     fn copy(&self, disk: &str) {
-        let copied = Command::new("cp").arg("-a").arg(self.prefix()).arg(self.fleet.path(disk)).status().unwrap();
-        assert!(copied.success());
+        copy_tree(&self.prefix(), &self.fleet.path(disk));
     }
 
     /// Restores a snapshot as another machine would: nothing is cached there.
@@ -123,22 +122,15 @@ impl Outage {
     fn restores_as(&self, client: &str, snapshot: &str, source: &Path) {
         let (done, target) = self.restore(client, snapshot);
         assert_eq!(done.code, 0, "{done:?}");
-        same(source, &target);
+        assert_same_content(source, &target);
     }
 
     /// A copy of what a client has now.
     fn remember(&self, client: &str) -> PathBuf {
         let copy = self.fleet.path(&format!("{client} before"));
-        let copied = Command::new("cp").arg("-a").arg(self.source(client)).arg(&copy).status().unwrap();
-        assert!(copied.success());
+        copy_tree(&self.source(client), &copy);
         copy
     }
-}
-
-#[track_caller]
-fn same(source: &Path, target: &Path) {
-    let differs = Command::new("diff").arg("-r").args([source, target]).output().unwrap();
-    assert!(differs.status.success(), "{}", String::from_utf8_lossy(&differs.stdout));
 }
 
 #[test]
@@ -334,8 +326,7 @@ fn clients_follow_a_storage_to_its_new_address() {
     let mut outage = Outage::new();
     outage.fleet.relocate_storage();
     // A copy is not to take its place.
-    let copied = Command::new("cp").arg("-a").arg(outage.prefix()).arg(outage.prefix().with_file_name("copy")).status();
-    assert!(copied.unwrap().success());
+    copy_tree(&outage.prefix(), &outage.prefix().with_file_name("copy"));
     let offsite = outage.fleet.add_storage("offsite", &["--adopt", "--prefix", "copy"]);
     offsite.fails(1, "invalid", &["main", "a copy of it"]);
 

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::{
     cluster::Cluster,
     fleet::{Done, Fleet, nuthatch, put, run},
+    trees::{copy_tree, files_below},
 };
 
 pub const NAMES: [&str; 3] = ["one", "two", "three"];
@@ -114,11 +115,6 @@ fn heads(cluster: &Cluster) -> Vec<PathBuf> {
 
 fn is_in(path: &Path, place: &str) -> bool {
     path.parent().is_some_and(|parent| parent.ends_with(place))
-}
-
-pub fn files_below(dir: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    entries.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
 }
 
 /// Writes over an object: storages lose and damage what they hold.
@@ -271,7 +267,7 @@ fn rebuild_works_from_any_storage() {
     }
     // A copy is enough to begin from, and does not take the place of the original.
     let copy = |prefix: &str| cluster.fleet.path("storage/objects/buckets/bucket").join(prefix);
-    assert!(Command::new("cp").arg("-a").args([copy("other"), copy("copy")]).status().unwrap().success());
+    copy_tree(&copy("other"), &copy("copy"));
     let rebuilt = run(&mut from_storage(&cluster, "copy", &named, &["--yes"])).well();
     assert_eq!(rebuilt["moved"], Value::Null);
     cluster.wait_well();
@@ -301,7 +297,7 @@ fn rebuild_uses_the_newest_ledger_backup_of_all_storages() {
     let place = |prefix: &str| cluster.fleet.path("storage/objects/buckets/bucket").join(prefix).join("cluster");
     let now = place("fleet");
     let then = cluster.fleet.path("then");
-    assert!(Command::new("cp").arg("-a").args([&now, &then]).status().unwrap().success());
+    copy_tree(&now, &then);
     cluster.fleet.enroll("d", &cluster.fleet.token(&[])).well();
     cluster.wait_status(|status| status["backup"]["clients"] == 3);
     let named = lose_all_and_put_back(&mut cluster, &now, &then);
@@ -328,7 +324,7 @@ fn a_storage_that_has_moved_since_the_backup_is_found_where_it_is() {
     cluster.wait_status(|status| status["backup"]["clients"] == 2);
     let now = buckets.join("bucket/fleet/cluster");
     let then = cluster.fleet.path("then");
-    assert!(Command::new("cp").arg("-a").args([&now, &then]).status().unwrap().success());
+    copy_tree(&now, &then);
 
     std::fs::rename(buckets.join("attic/second"), buckets.join("bucket/second")).unwrap();
     std::fs::remove_dir_all(buckets.join("attic")).unwrap();

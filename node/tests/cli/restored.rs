@@ -6,14 +6,16 @@ use std::{
         ffi::OsStrExt as _,
         fs::{FileExt as _, FileTypeExt as _, MetadataExt as _, PermissionsExt as _, symlink},
     },
-    path::{Path, PathBuf},
-    process::Command,
+    path::Path,
 };
 
 use rustix::fs::{CWD, FileType, IFlags, Mode, XattrFlags};
 use serde_json::Value;
 
-use super::fleet::{Fleet, put};
+use super::{
+    fleet::{Fleet, put},
+    trees::{assert_identical, files_below},
+};
 
 fn meta(path: &Path) -> fs::Metadata {
     fs::symlink_metadata(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
@@ -21,18 +23,6 @@ fn meta(path: &Path) -> fs::Metadata {
 
 fn new_file(path: &Path) -> fs::File {
     fs::OpenOptions::new().create(true).truncate(true).write(true).open(path).unwrap()
-}
-
-/// The differences that rsync finds between two trees.
-fn rsync(from: &Path, to: &Path) -> String {
-    let from = format!("{}/", from.display());
-    let done = Command::new("rsync")
-        .args(["-aHAXSn", "--specials", "--devices", "--checksum", "--delete", "--itemize-changes", &from])
-        .arg(to)
-        .output()
-        .expect("rsync is installed");
-    assert!(done.status.success(), "{done:?}");
-    String::from_utf8_lossy(&done.stdout).into_owned()
 }
 
 #[test]
@@ -53,7 +43,7 @@ fn root_gets_devices_and_owners_back_and_rsync_finds_no_difference() {
     restore_every_kind(&fleet, |source, target| {
         assert_eq!(meta(&target.join("null")).rdev(), device);
         assert_eq!(meta(&target.join("plain")).uid(), 12345);
-        assert_eq!(rsync(source, target), "");
+        assert_identical(source, target);
     });
 }
 
@@ -298,7 +288,7 @@ fn unreadable_backup_data_is_a_failure() {
     let source = fleet.path("source");
     put(&source.join("one"), &"one\n".repeat(10_000));
     fleet.client("c", &["snapshot", "create", source.to_str().unwrap()]).well();
-    let objects: Vec<PathBuf> = below(&fleet.path("storage/objects"));
+    let objects = files_below(&fleet.path("storage/objects"));
     let sample = fleet.client("c", &["verify", "--read-data", "--sample", "1/20"]).well();
     assert_eq!((&sample["packs_read"], sample["pack_list"].as_array().unwrap().len()), (&1.into(), 1), "{sample}");
     for wrong in ["0%", "5", "1/0"] {
@@ -313,13 +303,4 @@ fn unreadable_backup_data_is_a_failure() {
     done.fails(1, "corrupt", &["none of the requested files"]);
     let report = fleet.client("c", &["verify"]);
     report.fails(1, "corrupt", &["found"]);
-}
-
-fn below(path: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(path).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() { found.extend(below(&path)) } else { found.push(path) }
-    }
-    found
 }

@@ -1,18 +1,12 @@
 //! An orchestrator whose data directory was put back to an earlier state does not vote.
 
-use std::process::Command;
-
 use serde_json::json;
 
 use super::{
     cluster::Cluster,
     fleet::{nuthatch, put, run},
+    trees::copy_tree,
 };
-
-fn copy(from: &std::path::Path, to: &std::path::Path) {
-    let copied = Command::new("cp").arg("-a").arg(from).arg(to).status().unwrap();
-    assert!(copied.success());
-}
 
 /// Waits until all nodes have applied the committed entries. Before that, a stopped node's copy may still hold
 /// everything that the node has acknowledged.
@@ -30,7 +24,7 @@ fn a_restored_data_directory_is_not_voted_with() {
     let aside = cluster.fleet.path("aside");
     // While it runs, as a careless backup would.
     cluster.stop("one");
-    copy(&one, &aside);
+    copy_tree(&one, &aside);
     cluster.again("one");
     let token = cluster.fleet.token(&[]);
     cluster.fleet.enroll("c", &token).well();
@@ -38,7 +32,7 @@ fn a_restored_data_directory_is_not_voted_with() {
 
     cluster.stop("one");
     std::fs::remove_dir_all(&one).unwrap();
-    copy(&aside, &one);
+    copy_tree(&aside, &one);
     cluster.again("one");
     let said = cluster.status_warning("one", "restored from an older copy");
     for word in ["--replace one", "orchestrator add", "node vouch"] {
@@ -76,7 +70,7 @@ fn a_data_directory_that_was_only_moved_is_vouched_for() {
     let two = cluster.fleet.path("two");
     let moved = cluster.fleet.path("moved");
     cluster.stop("two");
-    copy(&two, &moved);
+    copy_tree(&two, &moved);
     std::fs::remove_dir_all(&two).unwrap();
     std::fs::rename(&moved, &two).unwrap();
     cluster.again("two");
@@ -112,14 +106,14 @@ fn changed_file_attributes_do_not_stop_an_orchestrator_from_voting() {
     let two = cluster.fleet.path("two");
     let aside = cluster.fleet.path("aside");
     cluster.stop("two");
-    copy(&two, &aside);
+    copy_tree(&two, &aside);
     cluster.again("two");
     cluster.wait_well();
     cluster.fleet.token(&[]);
     cluster.fleet.enroll("d", &cluster.fleet.token(&[])).well();
     in_step(&cluster);
     cluster.stop("two");
-    copy(&aside.join("."), &two);
+    copy_tree(&aside.join("."), &two);
     cluster.again("two");
     cluster.status_warning("two", "was rolled back to an earlier state");
 }

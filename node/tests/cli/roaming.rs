@@ -11,6 +11,7 @@ use super::{
     agent::eventually,
     fleet::{Done, Node, nuthatch, put, run},
     shared::plant,
+    trees::assert_same_content,
 };
 
 /// Runs a command line in the directory of a server and its client.
@@ -72,9 +73,7 @@ fn one_forwarded_tcp_port_serves_clients_and_obeys_admin_listen() {
     command("enroll --token-file token --name a").well();
     command("snapshot create").well();
     command(&format!("restore latest:{} back", source.display())).well();
-    assert!(
-        std::process::Command::new("diff").arg("-r").arg(&source).arg(site.join("back")).status().unwrap().success()
-    );
+    assert_same_content(&source, &site.join("back"));
     assert_eq!(command("schedule status").well()["route"]["transport"], "websocket");
     eventually(|| command("client show a").well(), |shown| shown["route"]["transport"] == "websocket");
 

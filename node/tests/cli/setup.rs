@@ -13,6 +13,7 @@ use tempfile::TempDir;
 use super::{
     fleet::{Done, Node, nuthatch, put, run},
     shared::{number, plant},
+    trees::assert_same_content,
 };
 
 /// A directory that stands for a server and one client.
@@ -74,8 +75,7 @@ impl Site {
     #[track_caller]
     fn assert_restores(&self, target: &str, options: &str) {
         self.run(format!("restore latest:{} {target} {options}", self.path("source").display()).trim()).well();
-        let same = Command::new("diff").arg("-r").arg(self.path("source")).arg(self.path(target)).output().unwrap();
-        assert!(same.status.success(), "{same:?}");
+        assert_same_content(&self.path("source"), &self.path(target));
     }
 
     /// Backs up twice, prunes the first snapshot, and restores with the orchestrator and with the kit.

@@ -2,13 +2,14 @@
 
 use std::{
     fs,
-    io::Write as _,
     path::{Path, PathBuf},
 };
 
+pub use super::trees::plant;
 use super::{
     agent::polls,
     fleet::{Done, Fleet, put},
+    trees::{assert_same_content, files_below, restored_path},
 };
 
 /// Two clients of one domain.
@@ -16,16 +17,6 @@ pub fn two_clients(fleet: &Fleet) {
     let token = fleet.token(&["--uses", "2"]);
     fleet.enroll("a", &token).well();
     fleet.enroll("b", &token).well();
-}
-
-/// Files that do not compress, `mebibytes` in all.
-pub fn plant(root: &Path, mebibytes: u64, seed: u64) {
-    fs::create_dir_all(root).unwrap();
-    for number in 0..4 {
-        let mut bytes = vec![0; (mebibytes << 20) as usize / 4];
-        blake3::Hasher::new().update(&[seed as u8, number]).finalize_xof().fill(&mut bytes);
-        fs::File::create(root.join(format!("f{number}"))).unwrap().write_all(&bytes).unwrap();
-    }
 }
 
 /// Asks for the cluster's status until it says so.
@@ -42,16 +33,8 @@ pub fn published(fleet: &Fleet) {
 }
 
 pub fn objects(fleet: &Fleet, kind: &str) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    let mut waiting = vec![fleet.path("storage/objects")];
-    while let Some(path) = waiting.pop() {
-        match fs::read_dir(&path) {
-            Ok(entries) => waiting.extend(entries.map(|entry| entry.unwrap().path())),
-            Err(_) => found.push(path),
-        }
-    }
+    let mut found = files_below(&fleet.path("storage/objects"));
     found.retain(|path| path.to_string_lossy().contains(kind));
-    found.sort();
     found
 }
 
@@ -62,11 +45,7 @@ pub fn number(done: &serde_json::Value, field: &str) -> u64 {
 fn restored(fleet: &Fleet, client: &str, source: &Path, target: &str) {
     let target = fleet.path(target);
     fleet.client(client, &["restore", "latest", target.to_str().unwrap()]).well();
-    let below = target.join(source.strip_prefix("/").unwrap());
-    for entry in fs::read_dir(source).unwrap() {
-        let path = entry.unwrap().path();
-        assert_eq!(fs::read(&path).unwrap(), fs::read(below.join(path.file_name().unwrap())).unwrap(), "{path:?}");
-    }
+    assert_same_content(source, &restored_path(source, &target));
 }
 
 #[test]

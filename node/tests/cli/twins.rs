@@ -1,12 +1,11 @@
 //! An orchestrator's data directory is copied, and both the original and the copy run.
 
-use std::process::Command;
-
 use serde_json::{Value, json};
 
 use super::{
     cluster::Cluster,
     fleet::{nuthatch, put, run},
+    trees::copy_tree,
 };
 
 const ALL: [&str; 3] = ["one", "two", "three"];
@@ -20,7 +19,7 @@ fn stopped_and_cloned() -> Cluster {
     ALL.iter().for_each(|name| cluster.stop(name));
     let data = cluster.fleet.path("twin");
     let config = cluster.fleet.path("twin.toml");
-    assert!(Command::new("cp").arg("-a").arg(cluster.fleet.path("one")).arg(&data).status().unwrap().success());
+    copy_tree(&cluster.fleet.path("one"), &data);
     put(&config, &format!("data_dir = {data:?}\nroles = [\"orchestrator\"]\nlisten = \"127.0.0.1:0\"\n"));
     run(nuthatch().args(["node", "vouch", "--json", "--config"]).arg(&config)).well();
     cluster

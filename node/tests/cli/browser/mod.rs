@@ -21,6 +21,7 @@ use self::chromium::Browser;
 use super::{
     agent::eventually,
     fleet::{nuthatch, run},
+    trees::noise,
 };
 
 const HOSTILE_NAME: &str = r#""><img src=x onerror=alert(1)> hostile.html"#;
@@ -68,8 +69,7 @@ fn an_operator_runs_the_fleet_and_restores_a_file_in_a_browser() {
 
     // Two versions of a file that has many chunks, and a name that is not UTF-8.
     let report = demo.file(OsStr::from_bytes(b"report-\xe9.bin"));
-    let mut old_version = vec![0; 5 << 20];
-    blake3::Hasher::new().finalize_xof().fill(&mut old_version);
+    let old_version = noise("", 5 << 20);
     fs::write(&report, &old_version).unwrap();
     fs::write(demo.file(HOSTILE_NAME), HOSTILE_CONTENT).unwrap();
     order_a_backup(browser, &demo);

@@ -7,10 +7,7 @@ mod rebuilds;
 mod recovery;
 mod upkeep;
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
+use std::fs;
 
 use serde_json::Value;
 
@@ -18,6 +15,7 @@ use super::{
     fleet::{Done, Fleet, Node, put, stay},
     retention::admin,
     shared::{plant, published},
+    trees::files_below as files,
 };
 
 /// A cluster with the client `a`, and a second storage that is not a copy yet.
@@ -78,13 +76,4 @@ impl Sites {
         fleet.assert_restored("source", "target");
         done
     }
-}
-
-/// All files below a directory, in order.
-fn files(directory: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(directory).into_iter().flatten().map(|entry| entry.unwrap().path());
-    let mut found: Vec<PathBuf> =
-        entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect();
-    found.sort();
-    found
 }

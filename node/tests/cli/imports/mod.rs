@@ -19,7 +19,10 @@ use std::{
 use rustix::fs::{CWD, FileType, FlockOperation, Mode, XattrFlags};
 use serde_json::{Value, json};
 
-use super::fleet::{Done, Fleet, put, run};
+use super::{
+    fleet::{Done, Fleet, put, run},
+    trees::{noise, paths_below},
+};
 
 const DAY_MS: u64 = 86_400_000;
 /// 2020-03-01 12:00:00 UTC.
@@ -29,12 +32,6 @@ fn enrolled() -> Fleet {
     let fleet = Fleet::ready();
     fleet.enroll("c", &fleet.token(&[])).well();
     fleet
-}
-
-fn noise(seed: u64, len: usize) -> Vec<u8> {
-    let mut bytes = vec![0; len];
-    blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut bytes);
-    bytes
 }
 
 #[track_caller]
@@ -50,7 +47,7 @@ fn make_source(source: &Path) {
     put(&source.join("empty"), "");
     put(&source.join("n".repeat(150)), "a long name");
     put(&source.join(OsStr::from_bytes(b"odd\xff\nname")), "an odd name");
-    fs::write(source.join("large"), noise(0, 2 << 20)).unwrap();
+    fs::write(source.join("large"), noise("large", 2 << 20)).unwrap();
     fs::hard_link(source.join("large"), source.join("sub/hard")).unwrap();
     symlink("t".repeat(150), source.join("sub/link")).unwrap();
     rustix::fs::mknodat(CWD, source.join("pipe"), FileType::Fifo, Mode::RUSR, 0).unwrap();
@@ -79,17 +76,13 @@ type Tree = BTreeMap<PathBuf, Seen>;
 
 fn tree(root: &Path) -> Tree {
     let mut tree = Tree::new();
-    let mut waiting = vec![root.to_owned()];
-    while let Some(path) = waiting.pop() {
+    for path in paths_below(root).into_iter().chain([root.to_owned()]) {
         let stat = fs::symlink_metadata(&path).unwrap();
         let content = match FileType::from_raw_mode(stat.mode()) {
             FileType::RegularFile => fs::read(&path).unwrap(),
             FileType::Symlink => fs::read_link(&path).unwrap().as_os_str().as_bytes().to_vec(),
             _ => Vec::new(),
         };
-        if stat.is_dir() {
-            waiting.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
-        }
         let xattr = |name: &str| {
             let mut value = [0_u8; 256];
             let len = rustix::fs::lgetxattr(&path, name, &mut value[..]).ok()?;
@@ -134,7 +127,7 @@ fn archives_of_gnu_tar_restore_identically_and_deduplicate() {
     make_source(source.as_ref());
     // More runs of data than a GNU header and its first extension have room for.
     let sparse = File::create(fleet.path("source/sparse")).unwrap();
-    (1..=runs).for_each(|run| sparse.write_all_at(&noise(run, 4096), run << 17).unwrap());
+    (1..=runs).for_each(|run| sparse.write_all_at(&noise(run.to_string(), 4096), run << 17).unwrap());
     sparse.set_len((runs + 2) << 17).unwrap();
     for format in ["--sparse-version=1.0", "--sparse-version=0.1", "--sparse-version=0.0", "--format=gnu"] {
         let is_pax = format != "--format=gnu";
@@ -232,7 +225,7 @@ fn import_history(
     let count: u64 = std::env::var("NUTHATCH_TEST_IMPORT_SNAPSHOTS").map_or(3, |count| count.parse().unwrap());
     make_source(&fleet.path("source"));
     for day in 0..count {
-        fs::write(fleet.path(&format!("source/sub/day{day}")), noise(1 + day, 100_000)).unwrap();
+        fs::write(fleet.path(&format!("source/sub/day{day}")), noise(format!("day {day}"), 100_000)).unwrap();
         put(&fleet.path("source/changing"), &day.to_string());
         let _ = fs::remove_file(fleet.path(&format!("source/sub/day{}", day.wrapping_sub(2))));
         back_up(day, &format!("2020-03-{:02} 12:00:00", 1 + day));

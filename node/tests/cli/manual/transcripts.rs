@@ -15,7 +15,10 @@ use std::{
 use tempfile::TempDir;
 
 use super::{markdown_files, read, root};
-use crate::fleet::{Node, put};
+use crate::{
+    fleet::{Node, put},
+    trees::{assert_same_content, restored_path},
+};
 
 /// The pages with transcripts. Each continues with the cluster that the previous one leaves.
 const PAGES: [&str; 10] = [
@@ -254,7 +257,6 @@ fn transcripts_work_as_printed() {
     assert_eq!(read(&walk.home("laptop").join("one-file/chapter")), "laptop says something\n");
     let files = walk.home("desk").join("ada");
     for target in ["spare/recovered", "spare/again", "friend/read", "friend/shared"] {
-        let below = walk.dir.path().join(target).join(files.strip_prefix("/").unwrap());
-        assert!(Command::new("diff").arg("-r").arg(&files).arg(below).status().unwrap().success(), "{target}");
+        assert_same_content(&files, &restored_path(&files, &walk.dir.path().join(target)));
     }
 }

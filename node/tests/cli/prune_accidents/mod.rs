@@ -6,7 +6,7 @@ mod table_cache;
 use std::{fs, path::Path};
 
 use self::server::{REPOSITORY, Server};
-use super::shared::number;
+use super::{shared::number, trees::copy_tree};
 
 const PRUNE: &str = "storage prune --now --max-unused 0";
 
@@ -56,7 +56,7 @@ fn purged_snapshots_are_recorded_again_after_the_storage_was_put_back() {
     let mut server = Server::new();
     let kept = server.make_half_used_pack(1);
     server.stop();
-    server.tool("cp", &format!("-a {REPOSITORY} earlier"));
+    copy_tree(&server.path(REPOSITORY), &server.path("earlier"));
     server.start();
     server.run(PRUNE).well();
     server.stop();

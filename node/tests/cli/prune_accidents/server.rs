@@ -8,6 +8,7 @@ use crate::{
     fleet::{Done, Node, nuthatch, put, run},
     hostile::SmallDisk,
     shared::plant,
+    trees::{assert_same_content, files_below},
 };
 
 pub const REPOSITORY: &str = "disk/nuthatch/buckets/nuthatch/repository";
@@ -103,18 +104,14 @@ impl Server {
 
     /// The files of the repository.
     pub fn objects(&self) -> Vec<PathBuf> {
-        run(Command::new("find").arg(self.path(REPOSITORY)).args(["-type", "f"]))
-            .stdout
-            .lines()
-            .map(PathBuf::from)
-            .collect()
+        files_below(&self.path(REPOSITORY))
     }
 
     /// Fails unless this snapshot restores as `source` is now.
     #[track_caller]
     pub fn assert_restores(&self, id: &str) {
         self.run(&format!("restore {id}:{} back", self.path("source").display())).well();
-        self.tool("diff", "-r source back");
+        assert_same_content(&self.path("source"), &self.path("back"));
         fs::remove_dir_all(self.path("back")).unwrap();
     }
 }

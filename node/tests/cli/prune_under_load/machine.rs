@@ -9,19 +9,16 @@ use std::{
 };
 
 use super::site::Site;
-use crate::fleet::{Done, nuthatch, put, run};
+use crate::{
+    fleet::{Done, nuthatch, put, run},
+    trees::noise,
+};
 
 /// The length of every file. None compresses.
 pub const FILE_BYTES: usize = 256 << 10;
 
 /// The name of each file, and the seed of its content.
 pub type Files = BTreeMap<String, String>;
-
-fn content(seed: &str) -> Vec<u8> {
-    let mut bytes = vec![0; FILE_BYTES];
-    blake3::Hasher::new().update(seed.as_bytes()).finalize_xof().fill(&mut bytes);
-    bytes
-}
 
 pub struct Machine {
     pub name: &'static str,
@@ -65,7 +62,7 @@ impl Machine {
     }
 
     pub fn write(&mut self, file: &str, seed: &str) {
-        fs::write(self.source().join(file), content(seed)).unwrap();
+        fs::write(self.source().join(file), noise(seed, FILE_BYTES)).unwrap();
         self.files.insert(file.into(), seed.into());
     }
 
@@ -102,7 +99,11 @@ impl Machine {
         let restored = target.join(self.source().strip_prefix("/").unwrap());
         assert_eq!(fs::read_dir(&restored).unwrap().count(), files.len());
         for (file, seed) in files {
-            assert!(fs::read(restored.join(file)).unwrap() == content(seed), "{file} of {} differs", self.name);
+            assert!(
+                fs::read(restored.join(file)).unwrap() == noise(seed, FILE_BYTES),
+                "{file} of {} differs",
+                self.name
+            );
         }
         fs::remove_dir_all(target).unwrap();
     }
