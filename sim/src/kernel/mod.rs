@@ -103,6 +103,11 @@ impl Kernel {
         lock(&self.state)
     }
 
+    /// The run's seed.
+    pub fn seed(&self) -> u64 {
+        self.seed
+    }
+
     /// Derives a random stream from the run's seed.
     pub fn stream(&self, purpose: &str, number: u64) -> Stream {
         Stream::new(self.seed, purpose, number)

@@ -247,6 +247,11 @@ impl World {
         self.kernel.stream(&format!("scenario {purpose}"), 0)
     }
 
+    /// The run's seed.
+    pub fn seed(&self) -> u64 {
+        self.kernel.seed()
+    }
+
     /// The machines' names, in the order they were added.
     pub fn names(&self) -> Vec<String> {
         let name = |node| self.kernel.machine(node, |machine| machine.name.clone()).unwrap_or_default();

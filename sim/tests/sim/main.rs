@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests fail by panic")]
 
 mod conformance;
+mod directed;
 mod peers;
 mod planted;
 mod probes;

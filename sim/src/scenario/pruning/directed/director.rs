@@ -144,10 +144,15 @@ impl<'w> Director<'w> {
     }
 
     /// Plays so many different episodes, in an order that the seed selects.
+    ///
+    /// Consecutive seeds begin with consecutive episodes. `sim/tests` relies on that and on the notes to play them all.
     pub fn play(&mut self, member: Member, episodes: &[(&str, Episode)], count: usize) -> anyhow::Result<()> {
+        episodes.iter().for_each(|(name, _)| self.stage.world.note(format_args!("episode on offer: {name}")));
         let mut left = episodes.to_vec();
-        for _ in 0..count.min(left.len()) {
-            let (name, episode) = left.swap_remove(self.stream.below(left.len() as u64) as usize);
+        for turn in 0..count.min(left.len()) {
+            let choices = left.len() as u64;
+            let chosen = if turn == 0 { self.stage.world.seed() % choices } else { self.stream.below(choices) };
+            let (name, episode) = left.swap_remove(chosen as usize);
             self.stage.world.note(format_args!("episode: {name}"));
             episode(self, member).with_context(|| format!("in the episode {name:?}"))?;
         }

@@ -1,0 +1,72 @@
+//! Plays every accident of the directed scenarios with a fixed seed.
+//!
+//! A scenario's trace lists its episodes, and consecutive seeds begin with consecutive ones (`Director::play`). A new
+//! episode therefore gets a seed without a change here.
+
+use std::collections::BTreeSet;
+
+/// This seed and the twenty after it give the scenarios with copies one orchestrator, which every accident supports.
+const FIRST_SEED: usize = 12;
+
+/// The names of the episodes in one run's trace.
+struct Episodes {
+    offered: Vec<String>,
+    played: Vec<String>,
+}
+
+/// Runs a seed, and fails unless all its checks pass.
+fn replay(scenario: &str, seed: usize) -> Episodes {
+    let output = crate::run(&["replay", &seed.to_string(), "--scenario", scenario, "--trace", "-"]);
+    let summary = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{summary}Replay it: cargo run -p sim -- replay {seed} --scenario {scenario}");
+    let trace = String::from_utf8_lossy(&output.stdout);
+    let notes = |prefix: &str| {
+        let rests = trace.split(prefix).skip(1);
+        rests.filter_map(|rest| rest.lines().next()).map(str::to_owned).collect()
+    };
+    Episodes { offered: notes(" episode on offer: "), played: notes(" episode: ") }
+}
+
+/// Runs the seed of each episode, unless an earlier seed has played that episode too.
+fn play_every_episode(scenario: &str) {
+    let first = replay(scenario, FIRST_SEED);
+    assert!(!first.offered.is_empty(), "the trace of {scenario} lists no episodes");
+    let mut played = BTreeSet::from_iter(first.played);
+    for seed in (FIRST_SEED..).take(first.offered.len()) {
+        let wanted = &first.offered[seed % first.offered.len()];
+        if !played.contains(wanted) {
+            let run = replay(scenario, seed);
+            assert_eq!(run.offered, first.offered, "seed {seed} has other episodes: choose another FIRST_SEED");
+            played.extend(run.played);
+        }
+        assert!(played.contains(wanted), "seed {seed} of {scenario} no longer plays {wanted:?}");
+    }
+}
+
+#[test]
+fn every_accident_of_copy_rounds_passes() {
+    play_every_episode("copy-rounds");
+}
+
+#[test]
+fn every_accident_of_copy_recovery_passes() {
+    play_every_episode("copy-recovery");
+}
+
+#[test]
+fn every_episode_of_prune_races_passes() {
+    play_every_episode("prune-races");
+}
+
+#[test]
+fn every_episode_of_repack_passes() {
+    play_every_episode("repack");
+}
+
+/// Every seed of these scenarios plays their whole story.
+#[test]
+fn retention_a_rebuild_and_a_hostile_prune_pass() {
+    for scenario in ["retention", "prune-rebuilds", "prune-hostile"] {
+        replay(scenario, FIRST_SEED);
+    }
+}
