@@ -119,6 +119,40 @@ fn every_route_needs_a_session_that_survives_restarts_until_it_is_revoked() {
     assert!(service.admits(&service.log_in("another-password")));
 }
 
+#[test]
+fn the_login_checks_its_origin_size_and_return_path_and_counts_only_wrong_passwords() {
+    let fleet = Fleet::ready();
+    init(&fleet, &["--password-file", &password_file(&fleet, PASSWORD)]).well();
+    let service = Service::start(&fleet);
+    let form = format!("password={PASSWORD}");
+    let foreign = [("host", "fleet.test"), ("origin", "https://other.test")];
+    send(&service.socket, "POST /login", &foreign, &form).is(403, &["another web site"]);
+    service.send("POST /login", "", &format!("{form}&next=/{}", "a".repeat(16 << 10))).is(400, &["too long"]);
+    // After the origin, the first two would change the host.
+    for next in [".other.test", "@other.test", "/%0d%0aset-cookie:a=b"] {
+        let reply = service.send("POST /login", "", &format!("{form}&next={next}")).is(303, &[]);
+        assert_eq!(reply.header("location"), format!("{URL}/"));
+    }
+    // That is more than the attempts that need no delay.
+    for _ in 0..6 {
+        assert!(service.log_in(PASSWORD).starts_with("__Host-nuthatch-443="));
+    }
+}
+
+#[test]
+fn without_a_proxy_a_forwarded_address_does_not_avoid_the_delay() {
+    let fleet = Fleet::ready();
+    let url = "http://localhost:8600";
+    let files = ["--dir", &fleet.file("web"), "--password-file", &password_file(&fleet, PASSWORD)];
+    fleet.operator(&[&["web", "init", url, "--listen", "127.0.0.1:0"][..], &files].concat()).well();
+    let service = Service::start(&fleet);
+    let statuses = [1, 2, 3, 4, 5, 6].map(|number| {
+        let headers = [("host", "localhost:8600"), ("origin", url), ("x-forwarded-for", &format!("192.0.2.{number}"))];
+        send(&service.socket, "POST /login", &headers, "password=wrong").status
+    });
+    assert_eq!(statuses, [401, 401, 401, 401, 401, 429]);
+}
+
 /// Moves the dates of the stored sessions into the past, as if so many days had passed.
 fn age_sessions(fleet: &Fleet, days: u64) {
     let path = fleet.path("web/login.json");
