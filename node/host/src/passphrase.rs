@@ -16,6 +16,7 @@ use crate::text_file;
 const MEMORY_KIB: u32 = 64 << 10;
 const PASSES: u32 = 3;
 const LANES: u32 = 4;
+const MEMORY_KIB_WEAK: u32 = 64;
 /// Limits on a file's parameters, so that a damaged file cannot exhaust the machine.
 const MEMORY_KIB_MAX: u32 = 4 << 20;
 const PASSES_MAX: u32 = 64;
@@ -85,12 +86,13 @@ pub struct Kdf {
 }
 
 impl Kdf {
-    /// The default parameters with a random salt.
+    /// The default parameters with a random salt. Tests make hundreds of keys, so a debug build can use less memory.
     pub fn new(rng: &dyn Rng) -> Self {
         let salt: [u8; 16] = rng.array();
+        let is_weak = cfg!(debug_assertions) && std::env::var_os("NUTHATCH_TEST_WEAK_KDF").is_some();
         Self {
             name: "argon2id".into(),
-            memory_kib: MEMORY_KIB,
+            memory_kib: if is_weak { MEMORY_KIB_WEAK } else { MEMORY_KIB },
             passes: PASSES,
             lanes: LANES,
             salt: HEXLOWER.encode(&salt),

@@ -2,7 +2,10 @@
 
 use serde_json::{Value, json};
 
-use super::fleet::{Done, Fleet, nuthatch, put, run};
+use super::{
+    agent::polls,
+    fleet::{Done, Fleet, nuthatch, put, run},
+};
 
 #[test]
 fn an_admin_leaves_and_what_it_signed_stays() {
@@ -62,7 +65,7 @@ fn an_admin_leaves_and_what_it_signed_stays() {
     // All of it is in the audit trail, with what was replaced since, and who did it.
     let said = |entry: &Value| [&entry["who"], &entry["act"]].map(|part| part.as_str().unwrap().to_owned()).join(" ");
     let trail = || fleet.operator(&["audit"]).well()["entries"].as_array().unwrap().clone();
-    let has = |wanted: &str| (0..100).any(|_| trail().iter().any(|entry| said(entry) == wanted));
+    let has = |wanted: &str| polls().any(|()| trail().iter().any(|entry| said(entry) == wanted));
     for act in ["domain made", "index key given", "token made", "client revoked"] {
         assert!(has(&format!("bob {act}")), "{act}: {:?}", trail());
     }

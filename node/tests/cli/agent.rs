@@ -3,6 +3,7 @@
 
 use std::{
     fs,
+    iter::{once, repeat, successors},
     os::unix::fs::PermissionsExt as _,
     time::{Duration, Instant},
 };
@@ -13,23 +14,34 @@ use super::fleet::{Fleet, Node, nuthatch, put};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Yields at short intervals until the timeout. A fixed number of attempts would end too early on a quick machine.
+/// The first and the longest pause of `polls`.
+const PAUSE_FIRST: Duration = Duration::from_millis(200);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// Yields until the timeout. A fixed number of attempts would end too early on a quick machine.
+///
+/// Most attempts start a process, so the pauses grow, and a long wait leaves the processor to other tests.
 pub fn polls() -> impl Iterator<Item = ()> {
-    polls_every(Duration::from_millis(200), TIMEOUT)
+    let pauses = successors(Some(PAUSE_FIRST), |pause| Some(pause.mul_f32(1.25).min(PAUSE_MAX)));
+    polls_after(pauses, TIMEOUT)
+}
+
+/// Yields at a fixed interval until the timeout.
+pub fn polls_every(pause: Duration, timeout: Duration) -> impl Iterator<Item = ()> {
+    polls_after(repeat(pause), timeout)
 }
 
 /// Yields at once, and then after each pause until the timeout. This is the only polling loop of these tests.
-pub fn polls_every(pause: Duration, timeout: Duration) -> impl Iterator<Item = ()> {
+fn polls_after(pauses: impl Iterator<Item = Duration>, timeout: Duration) -> impl Iterator<Item = ()> {
     let give_up = Instant::now() + timeout;
-    let pauses = std::iter::repeat_with(move || std::thread::sleep(pause));
-    std::iter::once(()).chain(pauses.take_while(move |()| Instant::now() < give_up))
+    once(()).chain(pauses.map(std::thread::sleep).take_while(move |()| Instant::now() < give_up))
 }
 
 /// Polls `look` until its result satisfies `is_so`, and returns that result.
 #[track_caller]
 pub fn eventually<T: std::fmt::Debug>(mut poll: impl FnMut() -> T, is_so: impl Fn(&T) -> bool) -> T {
     let mut last = None;
-    for () in polls_every(Duration::from_millis(250), TIMEOUT) {
+    for () in polls() {
         let seen = poll();
         if is_so(&seen) {
             return seen;

@@ -16,8 +16,13 @@ pub struct Cluster {
 impl Cluster {
     /// Three orchestrators, a storage and a domain.
     pub fn of_three() -> Self {
+        Self::of(&["one", "two", "three"])
+    }
+
+    /// The same with these orchestrators.
+    pub fn of(names: &[&str]) -> Self {
         let mut cluster = Self { fleet: Fleet::waiting(), nodes: Vec::new() };
-        let named: Vec<String> = ["one", "two", "three"].map(|name| cluster.start(name)).to_vec();
+        let named: Vec<String> = names.iter().map(|name| cluster.start(name)).collect();
         let mut args = vec!["cluster", "init", "--name", "test", "--passphrase-file"];
         let passphrase = cluster.passphrase();
         args.push(&passphrase);
@@ -42,6 +47,11 @@ impl Cluster {
         let named = format!("{name}={}#{}", node.said[0], node.said[1]);
         self.nodes.push((name.to_owned(), node));
         named
+    }
+
+    /// The names of the running nodes.
+    pub fn names(&self) -> Vec<String> {
+        self.nodes.iter().map(|(name, _)| name.clone()).collect()
     }
 
     pub fn node(&self, name: &str) -> &Node {
@@ -188,9 +198,8 @@ fn orchestrators_come_and_go_and_nothing_is_lost() {
     assert_eq!(cluster.voters(), ["four", "five"]);
     let log = cluster.fleet.path("three.log");
     let heard = || std::fs::read_to_string(&log).unwrap().contains("this orchestrator was removed from the cluster");
-    while !heard() {
-        assert_eq!(cluster.voters(), ["four", "five"]);
-    }
+    assert!(polls().any(|()| heard()), "the removed orchestrator does not learn of its removal");
+    assert_eq!(cluster.voters(), ["four", "five"]);
     let target = cluster.fleet.path("target");
     let id = first["snapshot"].as_str().unwrap();
     cluster.fleet.client("c", &["restore", id, target.to_str().unwrap()]).well();

@@ -39,6 +39,8 @@ use super::{
 /// The length of the secret prefix to search for. Leaking half a key is already a failure.
 const PIECE: usize = 16;
 const PAGE: usize = 4096;
+/// The bits of an entry in `/proc/PID/pagemap` that mark a page with content.
+const PRESENT_OR_SWAPPED: u64 = 0b11 << 62;
 
 /// A storage, as whoever has its credential sees it.
 struct Bucket {
@@ -137,18 +139,26 @@ fn dense(bytes: &[u8]) -> Vec<u8> {
     bytes.chunks(PAGE).filter(|page| **page != [0; PAGE]).collect::<Vec<_>>().concat()
 }
 
-/// The writable memory of a process.
+/// The writable memory of a process. The allocator reserves a gigabyte, so pages that were never used are left out.
 fn memory(process: u32) -> Vec<Vec<u8>> {
-    let maps = fs::read_to_string(format!("/proc/{process}/maps"));
-    let memory = fs::File::open(format!("/proc/{process}/mem"));
-    let maps = maps.unwrap();
-    let memory = memory.unwrap();
+    let maps = fs::read_to_string(format!("/proc/{process}/maps")).unwrap();
+    let [memory, pagemap] = ["mem", "pagemap"].map(|name| fs::File::open(format!("/proc/{process}/{name}")).unwrap());
+    let page = rustix::param::page_size();
     let read = |line: &str| {
         let (from, to) = line.split_once(" rw")?.0.split_once('-')?;
-        let [from, to] = [from, to].map(|address| u64::from_str_radix(address, 16).unwrap());
-        let mut bytes = vec![0; (to - from) as usize];
-        // The region may have been unmapped meanwhile.
-        memory.read_exact_at(&mut bytes, from).ok().map(|()| dense(&bytes))
+        let [from, to] = [from, to].map(|address| usize::from_str_radix(address, 16).unwrap());
+        let mut entries = vec![0; (to - from) / page * 8];
+        pagemap.read_exact_at(&mut entries, (from / page * 8) as u64).unwrap();
+        let mut used = Vec::new();
+        let mut bytes = vec![0; page];
+        for (address, entry) in (from..to).step_by(page).zip(entries.as_chunks().0) {
+            let is_used = u64::from_ne_bytes(*entry) & PRESENT_OR_SWAPPED != 0;
+            // The page may have been unmapped meanwhile.
+            if is_used && memory.read_exact_at(&mut bytes, address as u64).is_ok() {
+                used.extend_from_slice(&bytes);
+            }
+        }
+        Some(dense(&used))
     };
     maps.lines().filter_map(read).collect()
 }

@@ -74,7 +74,7 @@ pub fn nuthatch() -> Command {
     ] {
         command.env_remove(name);
     }
-    command.stdin(Stdio::null());
+    command.env("NUTHATCH_TEST_WEAK_KDF", "1").stdin(Stdio::null());
     command
 }
 

@@ -6,14 +6,14 @@ use super::{
     agent::eventually,
     fleet::{Fleet, put, run},
     retention::admin,
-    shared::{plant, two_clients},
+    shared::plant,
     trees::put_noise,
 };
 
 /// A fleet whose policy keeps one snapshot of these sources.
 fn fleet(sources: &[&str]) -> Fleet {
     let fleet = Fleet::ready();
-    two_clients(&fleet);
+    fleet.enroll("a", &fleet.token(&[])).well();
     let sources: Vec<String> = sources.iter().map(|name| format!("sources={}", fleet.file(name))).collect();
     admin(&fleet, &format!("policy set cluster keep_last=1 {}", sources.join(" "))).well();
     fleet

@@ -86,13 +86,13 @@ fn a_revoked_client_is_cut_off_and_hears_why() {
         ),
     );
     let resident = Node::start(&config, &["client "]);
-    while !fleet.operator(&["client", "show", "lost"]).well()["connected"].as_bool().unwrap() {}
+    fleet.shown_once("lost", |shown| shown["connected"] == true);
 
     assert_eq!(fleet.operator(&["client", "revoke", "lost"]).well()["acted"], false);
     assert_eq!(fleet.operator(&["client", "show", "lost"]).well()["revoked"], false);
     let revoked = fleet.operator(&["client", "revoke", &resident.said[0][..10], "--yes", "--reason", "lost"]).well();
     assert_eq!((&revoked["acted"], &revoked["name"]), (&json!(true), &json!("lost")));
-    while fleet.operator(&["client", "show", "lost"]).well()["connected"].as_bool().unwrap() {}
+    fleet.shown_once("lost", |shown| shown["connected"] == false);
     fleet.client("lost", &["snapshot", "list"]).fails(1, "denied", &["was revoked", "new token"]);
     fleet.client("lost", &["restore", "latest", "/tmp/never"]).fails(1, "denied", &["was revoked"]);
     fleet.client("keeps", &["snapshot", "create", source.to_str().unwrap()]).well();

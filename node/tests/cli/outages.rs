@@ -8,7 +8,7 @@ use std::{
 use super::{
     agent::polls,
     fleet::{Done, Fleet, Node, nuthatch, put, run},
-    shared::{objects, until},
+    shared::{objects, published, until},
     trees::{assert_same_content, copy_tree},
 };
 
@@ -64,19 +64,13 @@ impl Outage {
 
     /// Backs up until unchanged files are reused without reading. Recently written files are always read again.
     fn settled(&self, client: &str) {
-        let settled = (0..100).any(|_| self.back_up(client)["files_unchanged"].as_u64() >= Some(80));
+        let settled = polls().any(|()| self.back_up(client)["files_unchanged"].as_u64() >= Some(80));
         assert!(settled, "unchanged files are not taken over");
         self.published();
     }
 
     fn published(&self) {
-        let all_said = |status: serde_json::Value| {
-            status["orchestrators"]
-                .as_array()
-                .is_some_and(|nodes| nodes.iter().all(|node| node["segments_waiting"] == 0))
-        };
-        let is = polls().any(|()| all_said(self.fleet.operator(&["cluster", "status"]).json()));
-        assert!(is, "publishing did not come about");
+        published(&self.fleet);
     }
 
     fn prefix(&self) -> PathBuf {

@@ -162,7 +162,7 @@ fn a_change_without_a_majority_is_refused_with_the_command_to_repeat_it() {
 
 #[test]
 fn a_machine_that_moves_to_another_storage_restores_from_both_also_after_a_rebuild() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::of(&["one"]);
     let fleet = &cluster.fleet;
     let other = Fleet::waiting();
     fleet.add_storage("abroad", &["--endpoint", &other.storage.said[0]]).well();

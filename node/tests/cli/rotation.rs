@@ -90,9 +90,9 @@ fn replaced_root_key_grants_no_access() {
 
 /// Destroys all orchestrators, and rebuilds the cluster with the root key.
 pub fn burn_and_rebuild(cluster: &mut Cluster) {
-    let names = ["one", "two", "three"];
+    let names = cluster.names();
     names.iter().for_each(|name| cluster.lose(name));
-    let named = names.map(|name| cluster.again(name));
+    let named: Vec<String> = names.iter().map(|name| cluster.again(name)).collect();
     let fleet = &cluster.fleet;
     let access = fleet.file("access");
     let secret = fleet.file("secret");

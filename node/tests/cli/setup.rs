@@ -11,6 +11,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::{
+    agent::polls,
     fleet::{Done, Node, nuthatch, put, run},
     shared::{number, plant},
     trees::assert_same_content,
@@ -83,7 +84,7 @@ impl Site {
         let old = self.run("snapshot create").well()["snapshot"].as_str().unwrap().to_owned();
         plant(&self.path("source"), 1, 2);
         self.run("snapshot create").well();
-        assert!((0..1000).any(|_| self.run("cluster status").json()["orchestrators"][0]["segments_waiting"] == 0));
+        assert!(polls().any(|()| self.run("cluster status").json()["orchestrators"][0]["segments_waiting"] == 0));
         self.run(&format!("snapshot forget --client a {old} --now --yes")).well();
         assert!(number(&self.run(prune).well(), "bytes_freed") > 1 << 19);
         self.assert_restores("back", "");
@@ -100,7 +101,7 @@ fn setup_and_enroll_are_enough_for_a_scheduled_backup() {
     let agent =
         site.command("enroll --token-file token --name a --run").stdout(Stdio::null()).stderr(Stdio::null()).spawn();
     let _agent = Running(agent.unwrap());
-    assert!((0..2000).any(|_| site.run("client list").well()["clients"][0]["health"] == "good"));
+    assert!(polls().any(|()| site.run("client list").well()["clients"][0]["health"] == "good"));
     site.assert_restores("back", "");
     let again = run(site.setup("--dir disk").arg("--json")).well();
     assert_eq!((&again["token"], &again["pruning"]), (&Value::Null, &Value::Bool(true)), "{again}");

@@ -6,7 +6,7 @@ mod table_cache;
 use std::{fs, path::Path};
 
 use self::server::{REPOSITORY, Server};
-use super::{shared::number, trees::copy_tree};
+use super::{agent::polls, shared::number, trees::copy_tree};
 
 const PRUNE: &str = "storage prune --now --max-unused 0";
 
@@ -33,7 +33,7 @@ fn prune_without_each_kind(is_after_fence: bool) {
         missing.iter().for_each(|(_, object)| fs::remove_file(object).unwrap());
         let pruned = server.run(PRUNE);
         assert_eq!(pruned.code != 0, must_stop, "without any {kind}: {pruned:?}");
-        assert!((0..2000).any(|_| server.run("storage usage --cached").well()["domains"][0]["running"] == false));
+        assert!(polls().any(|()| server.run("storage usage --cached").well()["domains"][0]["running"] == false));
         missing.iter().for_each(|(bytes, object)| fs::write(object, bytes).unwrap());
         server.assert_restores(&kept);
         server.run(PRUNE).well();

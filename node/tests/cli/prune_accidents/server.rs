@@ -5,6 +5,7 @@ use std::{fs, path::PathBuf, process::Command};
 use tempfile::TempDir;
 
 use crate::{
+    agent::polls,
     fleet::{Done, Node, nuthatch, put, run},
     hostile::SmallDisk,
     shared::plant,
@@ -82,13 +83,13 @@ impl Server {
     /// Waits for a ledger backup that has everything up to now. A second client serves as the sign.
     pub fn back_up_ledger(&self) {
         self.run("enroll --token-file token --name b --no-start --data-dir b").well();
-        assert!((0..2000).any(|_| self.run("cluster status").json()["backup"]["clients"] == 2));
+        assert!(polls().any(|()| self.run("cluster status").json()["backup"]["clients"] == 2));
     }
 
     /// Backs up `source`, waits until its index is published, and returns the snapshot's id.
     pub fn back_up(&self) -> String {
         let id = self.run("snapshot create source --retry-for 30s").well()["snapshot"].as_str().unwrap().to_owned();
-        assert!((0..2000).any(|_| self.run("cluster status").json()["orchestrators"][0]["segments_waiting"] == 0));
+        assert!(polls().any(|()| self.run("cluster status").json()["orchestrators"][0]["segments_waiting"] == 0));
         id
     }
 
