@@ -11,7 +11,7 @@ use protocol::{
         TokenId,
     },
     names::{ObjectName, ObjectPrefix},
-    record::{Admin, Keyset, Orchestrator, Payload, Record, Revocation, SignedRecord, TokenTerms, Version},
+    record::{Admin, Keyset, Orchestrator, Payload, Record, Revocation, SignedRecord, Storage, TokenTerms, Version},
     replicated::{Applied, ClientKeys, Command, Entry, Lease, Outcome, Redemption, Suspect},
     time::UnixMillis,
 };
@@ -38,6 +38,22 @@ pub fn cluster() -> ClusterId {
 
 pub fn repository(number: u8) -> RepositoryId {
     RepositoryId([number; 16])
+}
+
+/// A storage of the first repository, without copies.
+pub fn storage_named(name: &str) -> Storage {
+    Storage {
+        repository: repository(1),
+        name: name.into(),
+        endpoint: "https://s3.example.org".into(),
+        region: "here".into(),
+        bucket: name.into(),
+        prefix: String::new(),
+        virtual_host: false,
+        authorities: Vec::new(),
+        credential: Default::default(),
+        more: Default::default(),
+    }
 }
 
 /// A record with the counter `number` under the first keyset. For a keyset, `number` is its own number.

@@ -12,6 +12,8 @@ mod orchestrators;
 pub mod quorum;
 pub mod space;
 mod storage_state;
+#[cfg(test)]
+mod storage_tests;
 mod storages;
 #[cfg(test)]
 mod tests;

@@ -96,7 +96,7 @@ fn well() -> Roster {
     Roster { record, keyset, nodes }
 }
 
-fn change(change: impl Fn(usize, &mut NodeStatus)) -> ClusterIssues {
+pub(super) fn change(change: impl Fn(usize, &mut NodeStatus)) -> ClusterIssues {
     let mut roster = well();
     for (place, (_, status)) in roster.nodes.iter_mut().enumerate() {
         change(place, status.as_mut().unwrap());

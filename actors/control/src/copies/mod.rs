@@ -7,6 +7,8 @@ mod deletions;
 mod listing;
 mod schedule;
 #[cfg(test)]
+mod sweep_tests;
+#[cfg(test)]
 mod tests;
 
 use protocol::{

@@ -183,6 +183,15 @@ fn a_blank_replacement_disk_does_not_end_the_hold() {
     assert_eq!((machine.back_up([mounted(99)]), machine.is_reported()), (vec![4], false));
 }
 
+#[test]
+fn a_release_directly_after_the_loss_of_a_large_disk_ends_its_hold() {
+    let mounted = Extent { size: megabytes(100).size, ..disks(&[7], &[]) };
+    let mut machine = Machine::new();
+    assert_eq!(machine.back_up([mounted, megabytes(80)]), [1, 2]);
+    machine.release();
+    assert_eq!((machine.back_up([]), machine.is_reported()), (vec![2], false));
+}
+
 /// A snapshot of this size that says that the default exclusions explain what it lacks.
 fn corrected(size: u64) -> Extent {
     Extent { size: megabytes(size).size, ..disks(&[Coverage::CORRECTED_DEFAULTS], &[]) }

@@ -3,6 +3,7 @@ mod audit;
 mod cluster_version;
 mod continuity;
 mod events;
+mod expiry;
 mod fleet;
 mod history;
 mod holds;
@@ -15,6 +16,7 @@ mod separate;
 mod sharing;
 mod strays;
 mod time;
+mod verdicts;
 
 use protocol::{
     codec,
