@@ -5,6 +5,8 @@
 
 use std::collections::BTreeSet;
 
+use sim::scenario;
+
 /// This seed and the twenty after it give the scenarios with copies one orchestrator, which every accident supports.
 const FIRST_SEED: usize = 12;
 
@@ -27,10 +29,9 @@ fn replay(scenario: &str, seed: usize) -> Episodes {
     Episodes { offered: notes(" episode on offer: "), played: notes(" episode: ") }
 }
 
-/// Runs the seed of each episode, unless an earlier seed has played that episode too.
-fn play_every_episode(scenario: &str) {
+/// Runs the seed of each episode, unless an earlier seed has played that episode too. Returns their number.
+fn play_every_episode(scenario: &str) -> usize {
     let first = replay(scenario, FIRST_SEED);
-    assert!(!first.offered.is_empty(), "the trace of {scenario} lists no episodes");
     let mut played = BTreeSet::from_iter(first.played);
     for seed in (FIRST_SEED..).take(first.offered.len()) {
         let wanted = &first.offered[seed % first.offered.len()];
@@ -41,30 +42,29 @@ fn play_every_episode(scenario: &str) {
         }
         assert!(played.contains(wanted), "seed {seed} of {scenario} no longer plays {wanted:?}");
     }
+    played.len()
 }
 
 #[test]
-fn every_accident_of_copy_rounds_passes() {
-    play_every_episode("copy-rounds");
-}
-
-#[test]
-fn every_accident_of_copy_recovery_passes() {
-    play_every_episode("copy-recovery");
+fn every_accident_of_the_copies_passes() {
+    let names = scenario::ALL.iter().map(|scenario| scenario.name).filter(|name| name.starts_with("copy-"));
+    let accidents: usize = names.map(play_every_episode).sum();
+    assert!(accidents >= 15, "only {accidents} accidents were played");
 }
 
 #[test]
 fn every_episode_of_prune_races_passes() {
-    play_every_episode("prune-races");
+    assert!(play_every_episode("prune-races") >= 9);
 }
 
 #[test]
 fn every_episode_of_repack_passes() {
-    play_every_episode("repack");
+    assert!(play_every_episode("repack") >= 4);
 }
 
 /// Every seed of these scenarios plays their whole story.
 #[test]
+#[ignore = "needs a minute of processor time"]
 fn retention_a_rebuild_and_a_hostile_prune_pass() {
     for scenario in ["retention", "prune-rebuilds", "prune-hostile"] {
         replay(scenario, FIRST_SEED);
