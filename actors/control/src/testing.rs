@@ -51,7 +51,7 @@ pub fn storage_named(name: &str) -> Storage {
         prefix: String::new(),
         virtual_host: false,
         authorities: Vec::new(),
-        credential: Default::default(),
+        credential: protocol::ids::Hash::of(name.as_bytes()),
         more: Default::default(),
     }
 }
