@@ -74,7 +74,7 @@ fn describe(
             storage.is_full = findings.reading.is_full;
         } else {
             let round = state.round.filter(|_| !findings.has_lost_round(state));
-            storage.copies.push((status.name.clone(), round.map(|round| round.began)));
+            storage.copies.push((status.name.clone(), round.and(copies::complete_as_of(state))));
         }
         let case = LocationCase { storage: &locations.name, location, is_primary, state, findings, space, stored };
         storage.issues.extend(case.issues());
