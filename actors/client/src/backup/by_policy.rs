@@ -64,9 +64,9 @@ impl Client {
         cancel: CancellationToken,
     ) -> Result<PolicyRun, RepoError> {
         let _turn = self.take_turn(&request, &progress, &cancel).await?;
-        let configuration = self.configure_with_retries(&request.retry_policy, &progress, &cancel).await?;
+        let mut configuration = self.configure_with_retries(&request.retry_policy, &progress, &cancel).await?;
         let env = self.env.clone();
-        let values = configuration.followed.with(&request.overrides).resolve().values();
+        let mut values = configuration.followed.with(&request.overrides).resolve().values();
         let is_plain = request.overrides.is_empty() && request.rules == repo::Rules::default();
         let mut finished = Finished::at(env.clock.now());
         env.host.set_nice(values.nice);
@@ -97,6 +97,11 @@ impl Client {
             if !must_restart {
                 break made;
             }
+            configuration = match self.configure_with_retries(&request.retry_policy, &progress, &cancel).await {
+                Ok(current) => current,
+                Err(error) => break Err(failed(error)),
+            };
+            values = configuration.followed.with(&request.overrides).resolve().values();
         };
         match &made {
             Ok(outcome) => {

@@ -30,6 +30,8 @@ pub(super) struct FsSnapshots {
     losses: u32,
     /// Whether this attempt has lost an optional snapshot.
     is_lost: bool,
+    /// Whether this attempt was given up for a newer policy. Only an admin can cause that, so it needs no limit.
+    pub is_outdated: bool,
     /// The policy whose `before` hooks have run, and may have paused a database.
     pub paused_by: Option<Box<Values>>,
     /// The hooks that are still pending, if the `after` hooks ran as soon as the snapshots were taken.
@@ -122,10 +124,11 @@ impl FsSnapshots {
         RepoError::invalid(loss)
     }
 
-    /// Removes the attempt's snapshots. Returns whether the backup must start again, because it has lost one.
+    /// Removes the attempt's snapshots. Returns whether the backup must start again, because it has lost one or its
+    /// policy is outdated.
     pub async fn end_attempt(&mut self, env: &Env, progress: &Progress) -> bool {
-        let must_restart = self.is_lost;
-        *self = Self { losses: self.losses + u32::from(must_restart), ..Self::default() };
+        let must_restart = self.is_lost || self.is_outdated;
+        *self = Self { losses: self.losses + u32::from(self.is_lost), ..Self::default() };
         if must_restart {
             // The removal at the end repeats any warning of this one.
             remove(env, &Progress::default()).await;

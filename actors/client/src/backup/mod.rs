@@ -12,6 +12,7 @@ pub(super) mod fs_snapshot;
 mod journal;
 pub(super) mod lock;
 mod parts;
+mod policy_change;
 pub(super) mod request;
 pub(super) mod running;
 mod stall;

@@ -171,6 +171,8 @@ impl Client {
             self.link.require_cluster_version(&*env.clock, cluster_version::HISTORY, "an import").await?;
         }
         let mut moves = 0;
+        // A backup by policy already has its sources and rules from this one.
+        let mut first_policy = self.followed();
         loop {
             let configuration = self.configure_with_retries(&retry_policy, &progress, &cancel).await?;
             if self.welcome.generation() < configuration.domain.generation {
@@ -179,6 +181,7 @@ impl Client {
                      an admin to run `nuthatch domain deliver`"
                 );
             }
+            let followed = first_policy.get_or_insert_with(|| configuration.followed.clone()).clone();
             let journal = Journal::open(&env, configuration.storage.repository).await;
             let (request, throttle) = self.under_policy(&configuration, request.clone()).await?;
             let mode = configuration.followed.with(&request.overrides).resolve().values().fs_snapshot;
@@ -200,6 +203,7 @@ impl Client {
                 distrust,
                 cancel,
             };
+            let mut is_outdated = false;
             let done = tokio::select! {
                 // Boxed because the future holds a whole checkpoint.
                 done = Box::pin(run.whole()) => done,
@@ -209,8 +213,17 @@ impl Client {
                 () = run.until_moved() => {
                     Err(RepoError::new(Kind::Retry, "the storage has moved: run the command again"))
                 }
+                () = Box::pin(run.until_outdated(&followed)), if run.request.stream.is_none() => {
+                    is_outdated = true;
+                    Err(RepoError::new(Kind::Retry, "the policy has changed while the backup waited for space"))
+                }
             };
             run.journal.flush().await;
+            if is_outdated {
+                tracing::warn!("the backup starts again, because its policy has changed while it waited for space");
+                snapshots.is_outdated = true;
+                return done;
+            }
             let is_hindered =
                 done.as_ref().is_err_and(|error| !matches!(error.kind, Kind::Cancelled | Kind::Superseded));
             if is_hindered && can_begin_anew && run.has_moved().await {
