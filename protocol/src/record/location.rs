@@ -77,10 +77,28 @@ impl Default for LocationSettings {
 }
 
 impl LocationSettings {
+    /// The extension with the time at which a waiver ends.
+    const WAIVER: u32 = 8;
+
     /// The defaults for a removable disk.
     pub fn removable() -> Self {
         let read_every_secs = Some(limits::COPY_READ_EVERY_SECS);
         Self { max_age_secs: 14 * DAY_SECS, read_every_secs, is_removable: true, ..Self::default() }
+    }
+
+    /// Whether an admin lets the copy give up everything that the primary has pruned, without any delay.
+    pub fn has_waiver(&self, now: UnixMillis) -> bool {
+        let until: Option<UnixMillis> = self.more.read("location", Self::WAIVER).ok().flatten();
+        until.is_some_and(|until| now < until)
+    }
+
+    /// The same settings with a waiver that ends at this time, or without one.
+    pub fn with_waiver(mut self, until: Option<UnixMillis>) -> Self {
+        match until {
+            Some(until) => self.more.set(Self::WAIVER, &until),
+            None => self.more.remove(Self::WAIVER),
+        }
+        self
     }
 }
 

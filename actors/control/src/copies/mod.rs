@@ -4,6 +4,7 @@
 
 mod delay;
 mod deletions;
+pub mod full;
 mod listing;
 mod schedule;
 #[cfg(test)]

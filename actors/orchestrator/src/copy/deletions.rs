@@ -17,8 +17,8 @@ use super::{Task, store::Content};
 impl Task {
     /// Takes a domain's packs and segments out of `only_copy`, and sorts them by their deletion records.
     pub(super) async fn deletions(&self, domain: DomainId, only_copy: &mut Listing) -> Result<Deletions, Failure> {
-        let mut deletions =
-            Deletions::new(domain, only_copy, self.own.location.settings.delay_secs, self.context.now());
+        let delay_secs = control::copies::full::delay_secs(&self.own.location.settings, self.context.now());
+        let mut deletions = Deletions::new(domain, only_copy, delay_secs, self.context.now());
         if deletions.unrecorded.is_empty() {
             return Ok(deletions);
         }

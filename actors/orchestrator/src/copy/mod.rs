@@ -18,6 +18,7 @@ mod scrub;
 mod store;
 mod sweep;
 mod transfer;
+mod waiver;
 
 use std::collections::BTreeSet;
 

@@ -96,10 +96,7 @@ impl LocationStore {
         let name = self.name();
         match error {
             StoreError::Unclear { .. } => Failure::retry(format!("{name}: {error}")),
-            StoreError::Full { .. } if !self.is_primary => Failure::invalid(format!(
-                "{name} is full. Enlarge it, or run `nuthatch storage copy run {name} --prune` to delete the pruned \
-                 objects whose delay has passed"
-            )),
+            StoreError::Full { .. } if !self.is_primary => Failure::invalid(control::copies::full::message(name)),
             _ => Failure::invalid(format!("{name}: {error}")),
         }
     }

@@ -23,6 +23,7 @@ impl Task {
     pub(super) async fn sweep(&self, request: CopyRequest, memory: &mut Memory) -> Result<(), Failure> {
         self.progress.begin_listing();
         self.check_current().await?;
+        Box::pin(self.apply_waiver(request)).await?;
         let (objects, bytes) = memory.deleted;
         let mut sweep = CopySweep { at: self.context.now(), objects, bytes, ..CopySweep::default() };
         let (primary, copy) = tokio::try_join!(self.primary.list_all(), self.own.list_all())?;

@@ -1,0 +1,39 @@
+//! The error of a copy that has no space left, and the delay that `storage copy free` waives.
+
+use protocol::{record::LocationSettings, time::UnixMillis};
+
+/// The error of a run in which this copy has refused an object for lack of space.
+pub fn message(name: &str) -> String {
+    format!("{name} is full. `nuthatch storage copy free {name}` shows how to make space in it")
+}
+
+/// Whether this is that error. The ledger keeps only its text, which may come from an older leader.
+pub fn is_message(name: &str, error: &str) -> bool {
+    error.starts_with(&format!("{name} is full. "))
+}
+
+/// The time for which a copy keeps pruned objects at present.
+pub fn delay_secs(settings: &LocationSettings, now: UnixMillis) -> u64 {
+    if settings.has_waiver(now) { 0 } else { settings.delay_secs }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_copy_that_is_named_counts_as_full() {
+        assert!(is_message("usb", &message("usb")));
+        assert!(!is_message("usb", &message("usb2")));
+        assert!(!is_message("usb", "main: the storage is full. Enlarge the disk"));
+    }
+
+    #[test]
+    fn a_waiver_ends_by_itself_or_when_it_is_withdrawn() {
+        let settings = LocationSettings::removable();
+        let waived = settings.clone().with_waiver(Some(UnixMillis(1000)));
+        assert_eq!(delay_secs(&waived, UnixMillis(999)), 0);
+        assert_eq!(delay_secs(&waived, UnixMillis(1000)), settings.delay_secs);
+        assert_eq!(waived.with_waiver(None), settings);
+    }
+}
