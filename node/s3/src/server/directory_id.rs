@@ -10,7 +10,9 @@ use std::{io, path::Path};
 
 use ::env::{Disk, Rng};
 use data_encoding::HEXLOWER;
-use node_host::DataDir;
+use node_host::{DataDir, text::word};
+
+use super::{Access, trash};
 
 pub(super) const FILE: &str = "id";
 const REMEMBERED: &str = "storage-id";
@@ -27,20 +29,29 @@ pub fn recognise(path: &Path, disk: &dyn Disk, rng: &dyn Rng) -> io::Result<()> 
             DataDir::open(path)?.replace(FILE, &id)?;
             disk.replace(REMEMBERED, &id)
         }
-        (there, Some(_)) => {
-            let what =
-                if there.is_some() { "belongs to another storage than the one" } else { "is empty, or not the one" };
-            Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                format!(
-                    "{} {what} that this node served before: is its disk mounted? To begin a new storage there, remove \
-                     {}/{REMEMBERED} first",
-                    path.display(),
-                    disk.location()
-                ),
-            ))
-        }
+        (there, Some(_)) => Err(io::Error::new(io::ErrorKind::InvalidData, refusal(path, disk, there.is_some()))),
     }
+}
+
+fn refusal(path: &Path, disk: &dyn Disk, is_other_storage: bool) -> String {
+    let shown = path.display();
+    if is_other_storage && trash::is_removable(path) {
+        // Forgetting the id would serve this disk at the address of the other one.
+        return format!(
+            "{shown} is another copy than the one that this node serves: mount the right disk. `nuthatch storage copy \
+             run NAME` says which disk this is"
+        );
+    }
+    let what = if is_other_storage { "belongs to another storage than the one" } else { "is empty, or not the one" };
+    let access = Access::of(path);
+    format!(
+        "{shown} {what} that this node served before: is its disk mounted? If that disk is lost, remove \
+         {}/{REMEMBERED} and start the node again. A primary is then filled from its copies with `nuthatch storage add \
+         NAME --refill --endpoint URL --ca-file {} --credentials-file {}`",
+        disk.location(),
+        word(&access.ca_file().to_string_lossy()),
+        word(&access.credentials_file().to_string_lossy())
+    )
 }
 
 fn absent(read: io::Result<Vec<u8>>) -> io::Result<Option<Vec<u8>>> {

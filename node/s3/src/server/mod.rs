@@ -10,6 +10,7 @@
 
 mod access;
 mod admission;
+mod capacity;
 mod connections;
 mod directory;
 mod directory_id;
@@ -32,7 +33,7 @@ use tokio::{net::TcpListener, sync::watch, task::JoinSet, time::timeout};
 
 #[cfg(fuzzing)]
 pub use self::admission::check as check_request;
-pub use self::{access::Access, directory_id::recognise, tls::TlsFiles};
+pub use self::{access::Access, capacity::capacity, directory_id::recognise, tls::TlsFiles};
 use self::{directory::Directory, listener::Listener, trash::Trash};
 
 /// The time that running requests get to finish at shutdown.

@@ -107,7 +107,7 @@ impl Reserve {
     }
 }
 
-fn reserve_bytes(file_system_bytes: u64) -> u64 {
+pub(super) fn reserve_bytes(file_system_bytes: u64) -> u64 {
     RESERVE_BYTES_MAX.min(file_system_bytes / RESERVE_DIVISOR)
 }
 

@@ -3,7 +3,7 @@
 //! Every step is one atomic file operation, so the storage may be running, and an interrupted command can be repeated.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs,
     io::{self, Read as _},
     path::Path,
@@ -25,6 +25,9 @@ use crate::{
     server::directory::{BUCKETS, Key, parent},
 };
 
+/// The directories at the top of a repository.
+const TOP_LEVEL: [&str; 3] = ["client", "cluster", "domain"];
+
 /// A number of objects and their total size.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TrashStats {
@@ -38,6 +41,12 @@ impl TrashStats {
     fn add(&mut self, entry: &Entry) {
         self.objects += 1;
         self.bytes += entry.len;
+    }
+}
+
+impl std::iter::Sum for TrashStats {
+    fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
+        all.fold(Self::default(), |sum, it| Self { objects: sum.objects + it.objects, bytes: sum.bytes + it.bytes })
     }
 }
 
@@ -69,21 +78,42 @@ pub fn holds(root: &Path, storage: &Storage) -> io::Result<bool> {
 
 /// Removes every object from the trash of the storage directory `root`. With `dry_run` it only counts them.
 pub fn empty(root: &Path, dry_run: bool) -> io::Result<TrashStats> {
-    let mut stats = TrashStats::default();
+    Ok(empty_locations(root, None, dry_run)?.into_values().sum())
+}
+
+/// The same for the objects of `only` one location, which is written as `BUCKET/PREFIX`, or else for those of all.
+/// Several clusters may share a storage. Returns the figures of each location.
+pub fn empty_locations(root: &Path, only: Option<&str>, dry_run: bool) -> io::Result<BTreeMap<String, TrashStats>> {
+    let mut stats = BTreeMap::<String, TrashStats>::new();
     for (_, batch) in batches(&root.join(TRASH))? {
         for_each_entry(&batch, &mut |entry| {
+            let location = location_of(&entry);
+            if only.is_some_and(|only| only.trim_matches('/') != location) {
+                return Ok(());
+            }
             if dry_run || if_found(fs::remove_file(&entry.file))?.is_some() {
-                stats.add(&entry);
+                stats.entry(location).or_default().add(&entry);
             }
             Ok(())
         })?;
         if !dry_run {
             if_found(sync_dir(&batch))?;
-            // This fails if the storage has just added to the batch. The directory then expires as usual.
+            // This fails if the batch still has entries. The directory then expires as usual.
             let _ = fs::remove_dir(&batch);
         }
     }
     Ok(stats)
+}
+
+/// The bucket and the prefix of the repository that an entry belonged to. A prefix may contain the name of a top-level
+/// directory, but the rest of an object's path never does.
+fn location_of(entry: &Entry) -> String {
+    let mut segments: Vec<&str> = entry.key.as_str().split('/').collect();
+    let is_marker = segments.pop() == Some(MARKER);
+    let top_level = segments.iter().rposition(|segment| TOP_LEVEL.contains(segment));
+    segments.truncate(top_level.filter(|_| !is_marker).unwrap_or(segments.len()));
+    segments.insert(0, &entry.bucket);
+    segments.join("/")
 }
 
 /// Moves back the objects that were deleted at or after `since`, except probe objects. With `dry_run` it only counts

@@ -26,7 +26,7 @@ use node_host::{DataDir, private_dir, sync_dir};
 use tokio::sync::watch;
 
 use self::layout::{TRASH, batches, entry_path, if_found};
-pub use self::local::{RestoreStats, TrashStats, empty, holds, is_storage, restore};
+pub use self::local::{RestoreStats, TrashStats, empty, empty_locations, holds, is_storage, restore};
 use super::{
     directory::{Key, parent},
     served_disk::ServedDisk,
@@ -51,6 +51,11 @@ const TRIES_MAX: usize = 4;
 /// Marks the storage directory `root` as one on a removable disk.
 pub fn mark_removable(root: &Path) -> io::Result<()> {
     DataDir::open(root)?.replace(REMOVABLE, b"")
+}
+
+/// Whether the storage directory `root` has that mark.
+pub(super) fn is_removable(root: &Path) -> bool {
+    root.join(REMOVABLE).exists()
 }
 
 /// The trash of a running storage. All its functions block, except the asynchronous one.
@@ -78,7 +83,7 @@ impl Trash {
     pub(super) fn open(root: &Path, clock: Arc<dyn Clock>) -> io::Result<Self> {
         let path = root.join(TRASH);
         let read = |name: &str| fs::read_to_string(path.join(name)).ok()?.trim().parse::<u64>().ok();
-        let last_seen = read(LAST_SEEN).filter(|_| root.join(REMOVABLE).exists());
+        let last_seen = read(LAST_SEEN).filter(|_| is_removable(root));
         let absence = last_seen.map_or(0, |last| (clock.now().0 / 1000).saturating_sub(last).min(ABSENCE_SECS_MAX));
         let saved = read(CLOCK).map(|secs| secs.saturating_add(absence));
         // A batch is named after a time that the clock has reached, even if that time was never saved.

@@ -154,6 +154,21 @@ fn deleting_continues_after_the_trash_is_emptied() {
 }
 
 #[test]
+fn emptying_one_location_spares_the_others() {
+    let storage = Storage::new();
+    for prefix in ["", "ours/", "ours/copy/", "ours2/", "domain/"] {
+        for path in ["nuthatch", "domain/1/pack/2", "client/3/snapshot/4", "cluster/ledger/5"] {
+            storage.put_and_delete(&format!("{prefix}{path}"), "1");
+        }
+    }
+    let emptied = |only| empty_locations(storage.root.path(), only, false).unwrap().into_iter().collect::<Vec<_>>();
+    let whole = |location: &str| (location.to_owned(), TrashStats { objects: 4, bytes: 4 });
+    assert_eq!(emptied(Some("bucket/ours")), [whole("bucket/ours")]);
+    assert_eq!(emptied(Some("bucket/")), [whole("bucket")]);
+    assert_eq!(emptied(None), ["bucket/domain", "bucket/ours/copy", "bucket/ours2"].map(whole));
+}
+
+#[test]
 fn a_removable_disk_counts_seven_days_of_each_absence() {
     let mut storage = Storage::new();
     mark_removable(storage.root.path()).unwrap();

@@ -38,6 +38,9 @@ pub struct EmptyArgs {
     /// The storage node's configuration, in TOML.
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
+    /// Remove only the objects of the repository at this location. Default: those of all repositories.
+    #[arg(long, value_name = "BUCKET/PREFIX")]
+    only: Option<String>,
     /// Empty the trash instead of showing a preview.
     #[arg(long)]
     yes: bool,
@@ -69,6 +72,15 @@ struct EmptyReport {
     acted: bool,
     objects: u64,
     bytes: u64,
+    locations: Vec<LocationReport>,
+}
+
+/// The share of one repository.
+#[derive(Serialize, JsonSchema)]
+struct LocationReport {
+    location: String,
+    objects: u64,
+    bytes: u64,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -83,19 +95,29 @@ struct RestoreReport {
 /// `node empty-trash`.
 pub fn empty(args: &EmptyArgs, output: Output) -> Result<(), CliError> {
     let directory = enter_storage(&args.config)?;
-    let TrashStats { objects, bytes } =
-        trash::empty(Path::new("."), !args.yes).map_err(|error| failed("empty the trash in", &directory, &error))?;
-    let report = EmptyReport { acted: args.yes, objects, bytes };
-    let amount = amount(objects, bytes);
+    let emptied = trash::empty_locations(Path::new("."), args.only.as_deref(), !args.yes)
+        .map_err(|error| failed("empty the trash in", &directory, &error))?;
+    let TrashStats { objects, bytes } = emptied.values().copied().sum();
+    let locations = emptied
+        .into_iter()
+        .map(|(location, TrashStats { objects, bytes })| LocationReport { location, objects, bytes })
+        .collect();
+    let report = EmptyReport { acted: args.yes, objects, bytes, locations };
+    let describe = |it: &LocationReport| {
+        format!(
+            "permanently remove {} of {} from the trash, so that no earlier prune there can be undone",
+            amount(it.objects, it.bytes),
+            it.location
+        )
+    };
+    let would: Vec<String> = report.locations.iter().map(describe).collect();
     if objects == 0 {
-        output.result(report, || "The trash is empty.".into());
-    } else if choose::decided(
-        output,
-        args.yes,
-        &[format!("permanently remove {amount} from the trash, so that no earlier prune can be undone")],
-        &report,
-    ) {
-        output.result(report, || format!("Removed {amount} from the trash."));
+        output.result(report, || match &args.only {
+            Some(only) => format!("The trash has no objects of {only:?}."),
+            None => "The trash is empty.".into(),
+        });
+    } else if choose::decided(output, args.yes, &would, &report) {
+        output.result(report, || format!("Removed {} from the trash.", amount(objects, bytes)));
     }
     Ok(())
 }
