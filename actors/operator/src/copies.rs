@@ -77,6 +77,9 @@ impl Operator {
         let earlier = storage.copies().into_iter().find(|known| known.storage.name == copy.name);
         let is_known = earlier.as_ref().is_some_and(|earlier| earlier.storage.is_at(&copy));
         let is_marked = copy_checks::check_contents(&self.env, &copy, credential, is_known).await?;
+        // Each disk has a CA of its own, so a new CA at the same address may be an older disk.
+        let is_other_disk = |it: &Location| it.settings.is_removable && it.storage.authorities != copy.authorities;
+        let is_marked = is_marked && !earlier.as_ref().is_some_and(is_other_disk);
         let mut location = Location { slot: storage.next_slot(), storage: copy, settings, since: self.env.clock.now() };
         match earlier {
             Some(earlier) if is_known && is_marked => (location.slot, location.since) = (earlier.slot, earlier.since),

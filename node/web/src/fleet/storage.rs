@@ -146,12 +146,19 @@ fn figures(storage: &StoragePruning, current: Option<u64>) -> Vec<(&'static str,
     let share = human::percent(saved.unwrap_or(0), referenced.max(1));
     let [snapshots, due] = [sum(|it| it.snapshots), sum(|it| it.snapshots_due)]
         .map(|count| human::counted(count.unwrap_or(0), "snapshot"));
-    vec![
+    let mut figures = vec![
         figure("Stored", current.or(sum(|it| it.stored)), "Compressed and encrypted".into()),
         figure("Needed", live, format!("By {snapshots} when last measured")),
         figure("Saved by deduplication", saved, format!("{share} of {}", human::bytes(referenced))),
         figure("A prune would free", sum(|it| it.freeable), format!("{due} to purge")),
-    ]
+    ];
+    let held = [
+        ("Unfinished backups", sum(|it| it.pending), "Uploaded by backups that run, wait or were interrupted"),
+        ("Forgotten snapshots", sum(|it| it.forgotten), "Kept while they can be undeleted"),
+    ];
+    let held = held.into_iter().filter(|(_, bytes, _)| *bytes > Some(0));
+    figures.extend(held.map(|(label, bytes, caption)| figure(label, bytes, caption.into())));
+    figures
 }
 
 fn measure_command(page: &Page, storage: &StoragePruning) -> CommandLine {

@@ -63,11 +63,12 @@ pub struct Args {
     endpoint: Option<String>,
     /// The mount point of the disk. The copy goes into its subdirectory `nuthatch-copy`.
     #[arg(long, value_name = "DIR", conflicts_with_all = [
-        "endpoint", "adopt", "bucket", "prefix", "region", "allow_http", "virtual_host", "ca_file", "access_key_file",
+        "endpoint", "bucket", "prefix", "region", "allow_http", "virtual_host", "ca_file", "access_key_file",
         "credentials_file", "profile", "admin_credentials_file",
     ])]
     dir: Option<PathBuf>,
-    /// Update the credential, CA or address of an existing copy, or fill it again after it was emptied.
+    /// Update the credential, CA or address of an existing copy, or fill it again after it was emptied. With --dir,
+    /// the disk that is mounted there becomes that copy.
     #[arg(long)]
     adopt: bool,
     #[command(flatten)]
@@ -199,9 +200,12 @@ impl NewCopy {
             Target::Bucket(bucket) => *bucket,
             #[cfg(target_os = "linux")]
             Target::Disk(disk) => {
-                disk.check_contents(&storage)?;
-                let service = DiskService::install(session, home, &disk, &known).await?;
-                return Box::pin(self.add_disk(session, &storage, service, output)).await;
+                disk.check_contents(&storage, &self.name)?;
+                let old_service = earlier.as_ref().and_then(|earlier| DiskService::find(home, earlier));
+                let service = Box::pin(DiskService::prepare(session, home, &disk, &known, old_service)).await?;
+                let settings = earlier.map(|earlier| earlier.settings).filter(|settings| settings.is_removable);
+                let settings = settings.unwrap_or_else(LocationSettings::removable);
+                return Box::pin(self.add_disk(session, &storage, service, settings, output)).await;
             }
         };
         let mut others = known.iter().flat_map(Storage::locations).filter(|other| other.storage.name != self.name);
@@ -231,7 +235,7 @@ impl NewCopy {
             Some((storage, location)) if self.adopt => return Ok((storage, Some(location))),
             Some(_) => {
                 return Err(CliError::invalid(format!("a copy named {name:?} already exists"))
-                    .hint("Choose another name, or add --adopt to update its credential or address."));
+                    .hint("Choose another name, or add --adopt to update that copy or to fill it again."));
             }
             None if self.adopt => return Err(super::unknown(name).hint("To add a new copy, leave out --adopt.")),
             None => {}
@@ -260,24 +264,27 @@ impl NewCopy {
         session: &OperatorSession,
         storage: &Storage,
         mut service: DiskService,
+        settings: LocationSettings,
         output: Output,
     ) -> Result<Added, CliError> {
         let added = async {
             service.start(session).await?;
-            self.test_and_submit(session, storage, service.access(&self.name)?, LocationSettings::removable(), output)
-                .await
+            self.test_and_submit(session, storage, service.access(&self.name)?, settings, output).await
         };
         let added = Box::pin(added).await;
         let mut added = match added {
             Ok(added) => added,
             Err(error) => {
-                service.uninstall(output).await;
+                service.roll_back(output).await;
                 return Err(error);
             }
         };
+        service.confirm(output).await;
         if service.is_child() {
             let again = format!("`nuthatch storage copy run {}`", word(&self.name));
-            output.status(&format!("Added the copy {:?}. If you interrupt this round, {again} resumes it.", self.name));
+            let verb = if self.adopt { "Updated" } else { "Added" };
+            output
+                .status(&format!("{verb} the copy {:?}. If you interrupt this round, {again} resumes it.", self.name));
             let state = super::run::follow(session, &added.location, CopyRequest::default(), output).await;
             service.stop().await;
             let state = state.map_err(|error| error.hint(format!("The copy was added. Run {again} to fill it.")))?;

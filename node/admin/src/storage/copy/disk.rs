@@ -15,7 +15,7 @@ use node_session::{
 };
 use protocol::{format::marker, limits, names::MARKER, record::Storage};
 
-use super::DiskArgs;
+use super::{DiskArgs, disk_identity::adopt_command};
 
 /// The copy's directory on the disk.
 const SUBDIRECTORY: &str = "nuthatch-copy";
@@ -62,8 +62,8 @@ impl Disk {
             .hint("One failure would take both. Choose another disk, or add --any-dir."))
     }
 
-    /// Fails if the disk holds another repository, or is a location of this storage already.
-    pub(super) fn check_contents(&self, storage: &Storage) -> Result<(), CliError> {
+    /// Fails if the disk holds another repository, or is a location of this storage with another name than `name`.
+    pub(super) fn check_contents(&self, storage: &Storage, name: &str) -> Result<(), CliError> {
         let shown = self.directory.display();
         let file = self.directory.join(format!("buckets/{BUCKET}/{PREFIX}/{MARKER}="));
         let found = text_file::read_bytes(&file, limits::MARKER_BYTES_MAX as u64).ok();
@@ -72,12 +72,19 @@ impl Disk {
                 .hint("Choose another disk, or delete that directory if you no longer need those backups."));
         }
         let ca = read_authorities(&Access::of(&self.directory).ca_file()).ok();
-        match storage.locations().iter().find(|location| Some(&location.storage.authorities) == ca.as_ref()) {
-            Some(same) => Err(CliError::invalid(format!("{shown} is already in use as {:?}", same.storage.name))
-                .hint("To serve it from another machine or mount point, remove that copy first. Its data is kept.")),
-            None => Ok(()),
-        }
+        let mut others = storage.locations().into_iter().filter(|location| location.storage.name != name);
+        let Some(same) = others.find(|location| Some(&location.storage.authorities) == ca.as_ref()) else {
+            return Ok(());
+        };
+        let adopt = adopt_command(&same.storage.name, self.directory.parent().unwrap_or(&self.mount_point));
+        Err(CliError::invalid(format!("{shown} is already in use as {:?}", same.storage.name))
+            .hint(format!("Mount another disk. If that copy has moved to this machine or mount point, run {adopt}.")))
     }
+}
+
+/// Whether a file system other than the root's is mounted at this path.
+pub(super) fn is_mount_point(path: &Path) -> bool {
+    device(path).is_some() && path.parent().is_some_and(|parent| device(parent) != device(path))
 }
 
 fn device(path: &Path) -> Option<u64> {

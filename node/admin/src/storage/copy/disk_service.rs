@@ -30,6 +30,9 @@ use super::disk::{BUCKET, Disk, PREFIX};
 const PORTS: std::ops::Range<u16> = 9301..9400;
 const SYSTEM_CONFIGS: &str = "/etc/nuthatch";
 const HEADING: &str = "# Written by `nuthatch storage copy add`.\n";
+/// The file in the data directory by which the storage recognizes its disk, and its name while another disk is adopted.
+const DISK_ID: &str = "storage-id";
+const FORMER_DISK_ID: &str = "storage-id.former";
 /// The checks of whether a service listens yet, and the pause between them.
 const START_POLLS: u32 = 300;
 const START_PAUSE: Duration = Duration::from_millis(100);
@@ -41,13 +44,22 @@ pub struct DiskService {
     role: StorageRole,
     /// The process, if this command has started it.
     child: Option<Process>,
+    predecessor: Predecessor,
+}
+
+/// The service that a copy had before this command. It stays usable until the cluster has accepted the disk.
+enum Predecessor {
+    None,
+    /// The same configuration, which may have served another disk.
+    Itself,
+    Other(Box<DiskService>),
 }
 
 impl DiskService {
     fn load(config: PathBuf) -> Result<Self, CliError> {
         let Settings { data_dir, storage, .. } = Settings::load(&config)?;
         let role = storage.ok_or_else(|| CliError::invalid(format!("{} has no [storage]", config.display())))?;
-        Ok(Self { config, data_dir, role, child: None })
+        Ok(Self { config, data_dir, role, child: None, predecessor: Predecessor::None })
     }
 
     /// Finds the service of a copy, if this machine has it. `home` is the operator's directory.
@@ -60,13 +72,81 @@ impl DiskService {
             .find(|it| it.endpoint() == copy.storage.endpoint)
     }
 
-    /// Creates the disk's directory and writes the configuration.
-    pub async fn install(
+    /// Prepares a service for the disk. It reuses the `earlier` one if it can, so that the copy keeps its port. The
+    /// caller ends with `confirm` or `roll_back`.
+    pub async fn prepare(
         session: &OperatorSession,
         home: &Path,
         disk: &Disk,
         known: &[Storage],
+        earlier: Option<Self>,
     ) -> Result<Self, CliError> {
+        let Some(earlier) = earlier else { return Self::install(session, home, disk, known).await };
+        earlier.require_stopped().await?;
+        if !earlier.suits(disk) {
+            let service = Self::install(session, home, disk, known).await?;
+            return Ok(Self { predecessor: Predecessor::Other(Box::new(earlier)), ..service });
+        }
+        create_directory(disk)?;
+        earlier.enable(disk).await?;
+        let id = earlier.data_dir.join(DISK_ID);
+        match fs::rename(&id, earlier.data_dir.join(FORMER_DISK_ID)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(CliError::file("rename", &id, &error)),
+            _ => Ok(Self { predecessor: Predecessor::Itself, ..earlier }),
+        }
+    }
+
+    /// Removes what is left of the copy's earlier service.
+    pub async fn confirm(&mut self, output: Output) {
+        match std::mem::replace(&mut self.predecessor, Predecessor::None) {
+            Predecessor::None => {}
+            // Nothing reads this file, so it may stay.
+            Predecessor::Itself => _ = fs::remove_file(self.data_dir.join(FORMER_DISK_ID)),
+            Predecessor::Other(earlier) => earlier.uninstall(output).await,
+        }
+    }
+
+    /// Undoes `prepare`, so that the copy's earlier disk can be served again.
+    pub async fn roll_back(mut self, output: Output) {
+        if !matches!(self.predecessor, Predecessor::Itself) {
+            return self.uninstall(output).await;
+        }
+        self.stop().await;
+        if let Err(error) = self.require_stopped().await {
+            output.note(&format!("Note: {error}"));
+        }
+        let id = self.data_dir.join(DISK_ID);
+        let restored = fs::rename(self.data_dir.join(FORMER_DISK_ID), &id);
+        if let Some(error) = restored.err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
+            output.note(&format!("Note: {} could not be restored: {error}", id.display()));
+        }
+    }
+
+    /// Whether the configuration agrees with the disk's directory and options.
+    fn suits(&self, disk: &Disk) -> bool {
+        let options = &disk.options;
+        let has_address = options.address.as_ref().is_none_or(|address| self.role.names.first() == Some(address));
+        let has_port = options.port.is_none_or(|port| port == 0 || port == self.role.listen.port());
+        let is_unwanted_unit = options.no_service && self.unit().is_some();
+        self.role.dir == disk.directory && has_address && has_port && !is_unwanted_unit
+    }
+
+    /// Stops the unit, and fails if another process serves the disk.
+    async fn require_stopped(&self) -> Result<(), CliError> {
+        if let Some(unit) = self.unit() {
+            systemd::run("systemctl", &["stop", &unit]).await?;
+            // A unit that has refused another disk may have used up its starts. The command fails if it has not.
+            let _ = systemd::run("systemctl", &["reset-failed", &unit]).await;
+        }
+        if self.is_listening() {
+            return Err(CliError::new("busy", "the disk's storage is still running")
+                .hint(format!("Stop the node that uses {}, and run this command again.", self.config.display())));
+        }
+        Ok(())
+    }
+
+    /// Creates the disk's directory and writes the configuration.
+    async fn install(session: &OperatorSession, home: &Path, disk: &Disk, known: &[Storage]) -> Result<Self, CliError> {
         let is_service = !disk.options.no_service && systemd::has_units(&["nuthatch-copy@.service"]).await;
         if is_service {
             systemd::check_mountable(&disk.directory)?;
@@ -81,8 +161,7 @@ impl DiskService {
         } else {
             config.with_extension("")
         };
-        let created = node_host::private_dir(&disk.directory).and_then(|()| trash::mark_removable(&disk.directory));
-        created.map_err(|error| CliError::file("write to", &disk.directory, &error))?;
+        create_directory(disk)?;
         // TOML reads the strings of JSON.
         let quoted = |path: &Path| serde_json::Value::from(&*path.to_string_lossy());
         let text = format!(
@@ -93,12 +172,26 @@ impl DiskService {
         );
         systemd::write_config(&config, &text)?;
         let service = Self::load(config)?;
-        if let Some(unit) = service.unit() {
-            systemd::write_config(&drop_in_path(&unit), &drop_in(disk, systemd::storage_user(&disk.directory).await))?;
-            systemd::run("systemctl", &["daemon-reload"]).await?;
-            systemd::run("systemctl", &["enable", &unit]).await?;
-        }
+        service.enable(disk).await?;
         Ok(service)
+    }
+
+    /// Ties the unit, if there is one, to the disk's mount and to the owner of its directory.
+    async fn enable(&self, disk: &Disk) -> Result<(), CliError> {
+        let Some(unit) = self.unit() else { return Ok(()) };
+        systemd::write_config(&drop_in_path(&unit), &drop_in(disk, systemd::storage_user(&disk.directory).await))?;
+        systemd::run("systemctl", &["daemon-reload"]).await?;
+        systemd::run("systemctl", &["enable", &unit]).await
+    }
+
+    /// The configuration file.
+    pub fn config(&self) -> &Path {
+        &self.config
+    }
+
+    /// The directory that it serves.
+    pub fn directory(&self) -> &Path {
+        &self.role.dir
     }
 
     fn unit(&self) -> Option<String> {
@@ -167,7 +260,7 @@ impl DiskService {
     pub async fn uninstall(mut self, output: Output) {
         self.stop().await;
         // The data directory remembers the disk, and would make the next copy on this port refuse another.
-        let mut files = vec![self.data_dir.join("storage-id"), self.config.clone()];
+        let mut files = vec![self.data_dir.join(DISK_ID), self.config.clone()];
         if let Some(unit) = self.unit() {
             if let Err(error) = systemd::run("systemctl", &["disable", "--now", &unit]).await {
                 return output.note(&format!("Note: The disk's service is still installed: {error}"));
@@ -180,6 +273,11 @@ impl DiskService {
             }
         }
     }
+}
+
+fn create_directory(disk: &Disk) -> Result<(), CliError> {
+    let created = node_host::private_dir(&disk.directory).and_then(|()| trash::mark_removable(&disk.directory));
+    created.map_err(|error| CliError::file("write to", &disk.directory, &error))
 }
 
 fn config_path(directory: &Path, port: u16) -> PathBuf {

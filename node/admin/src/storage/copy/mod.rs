@@ -4,8 +4,12 @@ mod add;
 #[cfg(target_os = "linux")]
 mod disk;
 #[cfg(target_os = "linux")]
+mod disk_identity;
+#[cfg(target_os = "linux")]
 mod disk_service;
+mod free;
 mod list;
+mod local_disk;
 mod promote;
 mod remove;
 mod run;
@@ -31,6 +35,7 @@ pub enum Command {
     List(list::Args),
     #[command(alias = "sync")]
     Run(run::Args),
+    Free(free::Args),
     Promote(promote::Args),
     #[command(alias = "rm")]
     Remove(remove::Args),
@@ -43,6 +48,7 @@ pub async fn run(command: Command, output: Output) -> Result<(), CliError> {
         Command::Set(args) => Box::pin(set::run(args, output)).await,
         Command::List(args) => Box::pin(list::run(args, output)).await,
         Command::Run(args) => Box::pin(run::run(args, output)).await,
+        Command::Free(args) => Box::pin(free::run(args, output)).await,
         Command::Promote(args) => Box::pin(promote::run(args, output)).await,
         Command::Remove(args) => Box::pin(remove::run(args, output)).await,
     }

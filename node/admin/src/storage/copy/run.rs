@@ -18,9 +18,10 @@ use protocol::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-#[cfg(target_os = "linux")]
-use super::disk_service::DiskService;
-use super::list::{StateJson, progress_text};
+use super::{
+    list::{StateJson, progress_text},
+    local_disk::LocalDisk,
+};
 use crate::storage::damage::DamageWatch;
 
 /// The interval between two lines about the same phase.
@@ -67,18 +68,9 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         }
         let before = session.operator.location_state(storage.repository, location.slot).await?;
         let damage = if args.read { Some(DamageWatch::begin(session, storage.repository).await?) } else { None };
-        #[cfg(target_os = "linux")]
-        let mut service = DiskService::find(&args.home.path()?, &location);
-        #[cfg(target_os = "linux")]
-        if let Some(service) = &mut service {
-            service.start(session).await?;
-        }
-        let state = follow(session, &location, CopyRequest { prune: args.prune, read: args.read }, output).await;
-        #[cfg(target_os = "linux")]
-        if let Some(service) = &mut service {
-            service.stop().await;
-        }
-        let state = state?;
+        let mut disk = LocalDisk::find(session, &args.home.path()?, &location).await?;
+        let request = CopyRequest { prune: args.prune, read: args.read };
+        let state = disk.serve(session, Box::pin(follow(session, &location, request, output))).await?;
         let mut lines = Vec::from_iter((!is_primary).then(|| round_text(name, &state)));
         if let Some(sweep) = state.sweep.as_ref().filter(|_| args.prune) {
             if let Some(problem) = &sweep.problem {

@@ -1,12 +1,14 @@
 //! `storage free`, which purges, prunes and empties the trash in one go.
 
+mod account;
 mod survey;
-mod trash;
+pub(super) mod trash;
+mod unfinished;
 
 use std::path::PathBuf;
 
 use control::prune::freeing::{Step, last_step};
-use node_host::human;
+use node_host::{human, text::word};
 use node_session::{
     error::{CliError, Exit},
     options::args::HomeArgs,
@@ -16,7 +18,8 @@ use node_session::{
     terminal::{json_help, output::Output},
 };
 use protocol::{
-    record::StorageFlag,
+    ids::RepositoryId,
+    record::{Storage, StorageFlag},
     replicated::{DispositionAction, IssueKind, PruneOptions, Usage},
     wire::{StorageHealth, StoragePruning},
 };
@@ -24,15 +27,19 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use self::{
-    survey::{Largest, NAMED_MAX, Purge},
-    trash::Trash,
+    account::Account,
+    survey::{Largest, NAMED_MAX, Purge, Survey},
+    trash::{Contents, Trash},
+    unfinished::Unfinished,
 };
-use super::{prune, usage};
+use super::{copy, prune, usage};
 
 /// The share of unused data that stays. Freeing the last of it would copy nearly every pack.
 const MAX_UNUSED_PERCENT: u8 = 2;
 /// The limit on prune runs. On a full disk, each can repack only into the space that those before it have freed.
-const RUNS_MAX: usize = 50;
+pub(super) const RUNS_MAX: usize = 50;
+/// Unfinished backups are named if they hold one part in this many of the space that snapshots need.
+const UNFINISHED_DIVISOR: u64 = 100;
 const TRASH_ELSEWHERE: &str = "The storage's trash was not found on this machine, and deleted objects keep their space \
     while they are in it. For a built-in storage, add --config FILE, or run `nuthatch node empty-trash --config FILE` on \
     its machine. For a versioned bucket, remove the old versions at the provider.";
@@ -40,7 +47,7 @@ const TRASH_ELSEWHERE: &str = "The storage's trash was not found on this machine
 /// Free space today, by giving up the waiting periods before deletion.
 ///
 /// There are three steps: empty the built-in storage's trash, prune at once, and purge the snapshots that were forgotten
-/// or have expired. The preview shows what each would free and what could no longer be undone. Steps that free little
+/// or have expired. The preview shows what uses the space, what each step would free and what could no longer be undone. Steps that free little
 /// are left out, and no snapshot that retention keeps is touched. Backups that wait for space continue by themselves.
 ///
 /// Run this on the built-in storage's machine, as root or as the storage's user. With --yes, the exit code is 1 if
@@ -81,6 +88,9 @@ struct Report {
     /// Whether deleted objects still take their space.
     trash_remains: bool,
     space: Option<SpaceJson>,
+    /// The shares of the used space, after the steps if they were taken.
+    bytes_used: Account,
+    unfinished: Vec<Unfinished>,
     largest: Largest,
 }
 
@@ -98,8 +108,8 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
 }
 
 async fn free(session: &OperatorSession, args: &Args, output: Output) -> Result<Exit, CliError> {
-    let storage = storage::chosen(&storage::storages(session).await?, args.name.as_deref())?;
-    let trash = Trash::find(&storage, args.config.as_deref(), &args.home.path()?)?;
+    let storage = choose(&storage::storages(session).await?, args.name.as_deref())?;
+    let trash = Trash::find(&storage.primary(), args.config.as_deref(), &args.home.path()?)?;
     let options = PruneOptions {
         now: true,
         irreversible: args.irreversible,
@@ -109,20 +119,12 @@ async fn free(session: &OperatorSession, args: &Args, output: Output) -> Result<
     if storage.has(StorageFlag::Archive) {
         return Err(CliError::invalid("a storage with --allow-archive cannot be pruned, so no space can be freed"));
     }
-    check_trash_is_unneeded(session, trash.is_some() && !args.irreversible).await?;
-    let measured = usage::measure(session, storage.repository, options, output).await?;
-    // If data is missing, the trash may hold its only copy.
-    if let Some(why) = measured.domains.iter().find_map(|domain| domain.usage.as_ref()?.blocked.as_ref()) {
-        return Err(CliError::invalid(format!("no space can be freed safely, because a prune would stop: {why}"))
-            .hint("Nothing was changed. See \"If a prune stops\" in docs/retention.md."));
-    }
-    let (purges, largest) = survey::survey(session, storage.repository).await?;
-    let in_trash = match &trash {
-        Some(trash) => trash.size().await?,
-        None => 0,
-    };
+    let minds_damage = trash.is_some() && !args.irreversible;
+    let mut measured = measure_safely(session, storage.repository, options, minds_damage, output).await?;
+    let Survey { purges, parts, largest } = survey::survey(session, storage.repository).await?;
+    let mut in_trash = contents(trash.as_ref()).await?;
     let estimates = [
-        (Step::EmptyTrash, in_trash),
+        (Step::EmptyTrash, in_trash.own),
         (Step::Prune, total(&measured, |usage| usage.freeable)),
         (Step::Purge, total(&measured, |usage| usage.forgotten)),
     ];
@@ -142,7 +144,10 @@ async fn free(session: &OperatorSession, args: &Args, output: Output) -> Result<
         bytes_freed += trash.empty().await?;
     }
     if last >= Some(Step::Prune) {
-        bytes_freed += prune_fully(session, measured, options, trash.as_ref(), output).await?;
+        bytes_freed += prune_fully(session, &mut measured, options, trash.as_ref(), output).await?;
+    }
+    if last.is_some() {
+        in_trash = contents(trash.as_ref()).await?;
     }
 
     let state = usage::current_space(session, storage.repository).await?;
@@ -150,13 +155,68 @@ async fn free(session: &OperatorSession, args: &Args, output: Output) -> Result<
     let trash_remains = trash.is_none() && !args.irreversible;
     let ok = is_enough && !trash_remains || !args.yes;
     let space = state.as_ref().map(SpaceJson::of);
-    let report =
-        Report { ok, storage: storage.name, acted: last.is_some(), steps, bytes_freed, trash_remains, space, largest };
+    let report = Report {
+        ok,
+        storage: storage.name,
+        acted: last.is_some(),
+        steps,
+        bytes_freed,
+        trash_remains,
+        space,
+        bytes_used: Account::new(&measured, &in_trash, state.as_ref()),
+        unfinished: unfinished::find(session, storage.repository, &parts).await?,
+        largest,
+    };
     output.result(&report, || text(&report, state.as_ref()));
+    if let Some(trash) = trash.filter(|_| in_trash.foreign > 0) {
+        output.note(&foreign_trash_note(&trash, &in_trash));
+    }
     if trash_remains {
         output.note(TRASH_ELSEWHERE);
     }
     Ok(if ok { Exit::Success } else { Exit::Failed })
+}
+
+fn choose(known: &[Storage], name: Option<&str>) -> Result<Storage, CliError> {
+    storage::chosen(known, name).map_err(|error| match name.filter(|name| copy::among(known, name).is_some()) {
+        Some(name) => error.hint(format!("For a copy, run `nuthatch storage copy free {}`.", word(name))),
+        None => error,
+    })
+}
+
+async fn contents(trash: Option<&Trash>) -> Result<Contents, CliError> {
+    match trash {
+        Some(trash) => trash.contents().await,
+        None => Ok(Contents::default()),
+    }
+}
+
+fn foreign_trash_note(trash: &Trash, contents: &Contents) -> String {
+    let named: Vec<&str> = contents.foreign_locations.iter().take(NAMED_MAX).map(String::as_str).collect();
+    format!(
+        "Note: The trash also holds {} of other repositories ({}), which this command leaves alone. If their owners \
+         agree, `nuthatch node empty-trash --config {}` removes them.",
+        human::bytes(contents.foreign),
+        named.join(", "),
+        word(&trash.config().to_string_lossy())
+    )
+}
+
+/// Measures a storage. Fails if deleted data may be needed again, because a trash or a copy may hold its last instance.
+pub(super) async fn measure_safely(
+    session: &OperatorSession,
+    repository: RepositoryId,
+    options: PruneOptions,
+    minds_damage: bool,
+    output: Output,
+) -> Result<StoragePruning, CliError> {
+    check_trash_is_unneeded(session, minds_damage).await?;
+    let measured = usage::measure(session, repository, options, output).await?;
+    if let Some(why) = measured.domains.iter().find_map(|domain| domain.usage.as_ref()?.blocked.as_ref()) {
+        return Err(CliError::invalid(format!("no space can be freed safely, because a prune would stop: {why}"))
+            .hint("Nothing was changed. See \"If a prune stops\" in docs/retention.md."));
+    }
+    Ok(measured)
 }
 
 /// The trash is the only way to undo a wrongful deletion, so it must stay while an orchestrator reports one.
@@ -173,33 +233,34 @@ async fn check_trash_is_unneeded(session: &OperatorSession, minds_damage: bool) 
     Ok(())
 }
 
-fn total(storage: &StoragePruning, figure: impl Fn(&Usage) -> u64) -> u64 {
+pub(super) fn total(storage: &StoragePruning, figure: impl Fn(&Usage) -> u64) -> u64 {
     storage.domains.iter().filter_map(|domain| domain.usage.as_ref()).map(figure).fold(0, u64::saturating_add)
 }
 
-/// Prunes and empties the trash in turn, for as long as that helps. Returns the bytes that were freed.
+/// Prunes and empties the trash in turn, for as long as that helps. Updates `state`, and returns the bytes that were
+/// freed.
 async fn prune_fully(
     session: &OperatorSession,
-    mut before: StoragePruning,
+    state: &mut StoragePruning,
     options: PruneOptions,
     trash: Option<&Trash>,
     output: Output,
 ) -> Result<u64, CliError> {
     let mut freed = 0;
     for _ in 0..RUNS_MAX {
-        let after = prune::run_once(session, before.repository, options, output).await?;
-        let done = prune::work_between(&before, &after);
+        let after = prune::run_once(session, state.repository, options, output).await?;
+        let done = prune::work_between(state, &after);
+        *state = after;
         freed += done.bytes_freed();
         let Some(trash) = trash.filter(|_| done.objects > 0) else {
-            return prune::check_finished(&after, freed).map(|()| freed);
+            return prune::check_finished(state, freed).map(|()| freed);
         };
         trash.empty().await?;
-        let left = [(Step::Prune, total(&after, |usage| usage.freeable))];
-        let is_finished = prune::check_finished(&after, freed).is_ok();
-        if is_finished && last_step(&left, total(&after, |usage| usage.stored), None).is_none() {
+        let left = [(Step::Prune, total(state, |usage| usage.freeable))];
+        let is_finished = prune::check_finished(state, freed).is_ok();
+        if is_finished && last_step(&left, total(state, |usage| usage.stored), None).is_none() {
             break;
         }
-        before = after;
     }
     Ok(freed)
 }
@@ -231,6 +292,7 @@ fn describe(step: Step, bytes: u64, purges: &[Purge]) -> StepReport {
 
 fn text(report: &Report, state: Option<&StorageHealth>) -> String {
     let mut lines: Vec<String> = state.map(space::line).into_iter().collect();
+    lines.extend(report.bytes_used.text());
     if report.acted && report.trash_remains {
         lines.insert(0, format!("Deleted {}, but that space is not free yet.", human::bytes(report.bytes_freed)));
     } else if report.acted {
@@ -238,10 +300,10 @@ fn text(report: &Report, state: Option<&StorageHealth>) -> String {
         lines.push(if report.ok {
             "Backups that wait for space continue by themselves.".into()
         } else {
-            format!("That is not enough yet. {}", report.largest.text())
+            format!("That is not enough yet. {}", advice(report))
         });
     } else if report.steps.is_empty() {
-        lines.push(format!("No step would free a useful amount of space. {}", report.largest.text()));
+        lines.push(format!("No step would free a useful amount of space. {}", advice(report)));
     } else {
         let mut rows = Vec::new();
         for step in &report.steps {
@@ -253,4 +315,25 @@ fn text(report: &Report, state: Option<&StorageHealth>) -> String {
         lines.push(format!("This would free about {total}:\n{table}Nothing was changed. Add --yes to do it."));
     }
     lines.join("\n")
+}
+
+/// The ways to free more than the steps do. Snapshots come last, and only if they hold more than unfinished backups.
+fn advice(report: &Report) -> String {
+    let in_parts = report.unfinished.iter().map(|backup| backup.bytes_in_parts).fold(0, u64::saturating_add);
+    let in_snapshots = report.bytes_used.kept.saturating_sub(in_parts);
+    let in_unfinished = report.bytes_used.unfinished.saturating_add(in_parts);
+    let mut paragraphs = Vec::new();
+    if in_unfinished > in_snapshots / UNFINISHED_DIVISOR {
+        paragraphs.extend(report.unfinished.iter().map(|backup| backup.advice(&report.storage)));
+    }
+    if report.bytes_used.other > in_snapshots.max(in_unfinished) {
+        paragraphs
+            .push("Other files take more of the disk than the backups do. Move them elsewhere if you can.".into());
+    }
+    if in_snapshots >= in_unfinished {
+        paragraphs.push(report.largest.text());
+    } else if report.unfinished.is_empty() {
+        paragraphs.push("A backup has just ended, and its uploads are still held. Run this command again.".into());
+    }
+    paragraphs.join("\n\n")
 }

@@ -25,6 +25,20 @@ pub struct Purge {
     pub leaves_nothing: bool,
 }
 
+/// The partial snapshots that a client has made since its last complete one.
+pub struct Parts {
+    pub client: ClientId,
+    pub snapshots: Vec<SnapshotId>,
+    pub bytes: u64,
+}
+
+/// The findings about the snapshots in a repository.
+pub struct Survey {
+    pub purges: Vec<Purge>,
+    pub parts: Vec<Parts>,
+    pub largest: Largest,
+}
+
 /// The users of the most space.
 #[derive(Default, Serialize, JsonSchema)]
 pub struct Largest {
@@ -48,16 +62,26 @@ struct LargeSnapshot {
 }
 
 /// Reviews the snapshots of every client that the last measurement has found in a repository.
-pub async fn survey(session: &OperatorSession, repository: RepositoryId) -> Result<(Vec<Purge>, Largest), CliError> {
+pub async fn survey(session: &OperatorSession, repository: RepositoryId) -> Result<Survey, CliError> {
     let mut clients = session.operator.usage(repository).await?;
     clients.sort_by_key(|client| Reverse(client.usage.own.saturating_add(client.usage.shared)));
     let mut purges = Vec::new();
+    let mut parts = Vec::new();
     let mut largest = Largest::default();
     for user in clients {
         let mut review = session.operator.review_snapshots(user.client, None).await?;
         let mut all = std::mem::take(&mut review.snapshots.items);
         all.retain(|it| it.record.repository == repository);
         let kept = all.iter().filter(|it| it.disposition.is_none_or(|disposition| disposition.forgotten().is_none()));
+        let complete = all.iter().filter(|it| it.record.commit.complete).map(|it| it.record.commit.sequence).max();
+        let partial: Vec<_> = kept.clone().filter(|it| Some(it.record.commit.sequence) > complete).collect();
+        if !partial.is_empty() {
+            parts.push(Parts {
+                client: user.client,
+                snapshots: partial.iter().map(|it| it.record.id).collect(),
+                bytes: partial.iter().map(|it| it.record.commit.bytes_stored).fold(0, u64::saturating_add),
+            });
+        }
         largest.snapshots.extend(kept.map(|it| LargeSnapshot {
             id: it.record.id.to_string(),
             client_name: user.name.clone(),
@@ -77,7 +101,7 @@ pub async fn survey(session: &OperatorSession, repository: RepositoryId) -> Resu
         }
     }
     largest.clients.truncate(NAMED_MAX);
-    Ok((purges, largest))
+    Ok(Survey { purges, parts, largest })
 }
 
 impl Largest {

@@ -1,4 +1,6 @@
 //! Finds and empties the trash of a built-in storage on this machine.
+//!
+//! Invariant: it removes only the objects of one location. The storage may also hold another cluster's repository.
 
 use std::{
     io,
@@ -6,9 +8,9 @@ use std::{
 };
 
 #[cfg(target_os = "linux")]
-use node_s3::server::trash;
+use node_s3::server::{capacity, trash};
 use node_session::{error::CliError, settings::Settings};
-use protocol::record::Storage;
+use protocol::record::{Location, Storage};
 use serde_json::Value;
 
 /// The files that `setup` writes: without systemd in the operator's directory, and otherwise for the service.
@@ -18,14 +20,29 @@ const SERVICE_CONFIG: &str = "/etc/nuthatch/storage.toml";
 /// The trash of the storage that a configuration file describes.
 pub struct Trash {
     config: PathBuf,
+    /// The bucket and the prefix of the repository.
+    location: String,
+}
+
+/// The bytes in a trash.
+#[derive(Default)]
+pub struct Contents {
+    /// Those of this location.
+    pub own: u64,
+    /// Those of all others.
+    pub foreign: u64,
+    /// The buckets and prefixes of the others.
+    pub foreign_locations: Vec<String>,
 }
 
 impl Trash {
-    /// Finds the configuration whose directory holds this storage. None if the storage is elsewhere.
-    pub fn find(storage: &Storage, given: Option<&Path>, home: &Path) -> Result<Option<Self>, CliError> {
+    /// Finds the configuration whose directory holds this location. None if the storage is elsewhere.
+    pub fn find(wanted: &Location, given: Option<&Path>, home: &Path) -> Result<Option<Self>, CliError> {
+        let storage = &wanted.storage;
+        let location = format!("{}/{}", storage.bucket, storage.prefix).trim_matches('/').to_owned();
         if let Some(config) = given {
             return if serves(Settings::load(config)?, storage)? {
-                Ok(Some(Self { config: config.into() }))
+                Ok(Some(Self { config: config.into(), location }))
             } else {
                 Err(CliError::invalid(format!("{} does not serve the storage {:?}", config.display(), storage.name))
                     .hint("Give the configuration of that built-in storage, and check that its disk is mounted."))
@@ -33,35 +50,57 @@ impl Trash {
         }
         for config in [home.join(HOME_CONFIG), SERVICE_CONFIG.into()] {
             let Ok(settings) = Settings::load(&config) else { continue };
-            // After a promotion, the directory holds a copy of the same repository, whose trash must stay.
-            if storage.primary().slot == 0 && serves(settings, storage)? {
-                return Ok(Some(Self { config }));
+            // `setup` has made the first location. The others hold the same repository, but have their own trash.
+            if wanted.slot == 0 && serves(settings, storage)? {
+                return Ok(Some(Self { config, location }));
             }
         }
         Ok(None)
     }
 
-    /// The bytes in the trash.
-    pub async fn size(&self) -> Result<u64, CliError> {
-        self.run(&[]).await
+    /// The storage's configuration file.
+    pub fn config(&self) -> &Path {
+        &self.config
     }
 
-    /// Empties the trash, and returns the bytes that it held.
+    /// The most backup data that the storage's disk can hold beside its other files, if that is known.
+    pub fn capacity(&self) -> Result<Option<u64>, CliError> {
+        capacity_of(Settings::load(&self.config)?)
+    }
+
+    /// Measures the trash.
+    pub async fn contents(&self) -> Result<Contents, CliError> {
+        let mut contents = Contents::default();
+        for share in self.run(&[]).await?["locations"].as_array().into_iter().flatten() {
+            let location = share["location"].as_str().unwrap_or_default();
+            let bytes = share["bytes"].as_u64().unwrap_or(0);
+            if location == self.location {
+                contents.own = bytes;
+            } else {
+                contents.foreign += bytes;
+                contents.foreign_locations.push(location.into());
+            }
+        }
+        Ok(contents)
+    }
+
+    /// Removes the objects of this location, and returns their size.
     pub async fn empty(&self) -> Result<u64, CliError> {
-        self.run(&["--yes"]).await
+        Ok(self.run(&["--only", &self.location, "--yes"]).await?["bytes"].as_u64().unwrap_or(0))
     }
 
     /// `node empty-trash` gives up root's rights for good, so it runs in a process of its own.
-    async fn run(&self, flags: &[&str]) -> Result<u64, CliError> {
+    async fn run(&self, flags: &[&str]) -> Result<Value, CliError> {
         let failed = |error: io::Error| CliError::file("run", Path::new("nuthatch"), &error);
         let mut command = tokio::process::Command::new(std::env::current_exe().map_err(failed)?);
         command.args(["node", "empty-trash", "--json", "--config"]).arg(&self.config).args(flags);
         let done = command.output().await.map_err(failed)?;
         let answer: Value = serde_json::from_slice(&done.stdout).unwrap_or_default();
-        answer["bytes"].as_u64().filter(|_| done.status.success()).ok_or_else(|| {
-            CliError::new("internal", answer["message"].as_str().unwrap_or("the trash could not be emptied"))
-                .hint("Run this as root or as the storage's user. It is safe to repeat the command.")
-        })
+        if done.status.success() && answer["bytes"].is_u64() {
+            return Ok(answer);
+        }
+        Err(CliError::new("internal", answer["message"].as_str().unwrap_or("the trash could not be emptied"))
+            .hint("Run this as root or as the storage's user. It is safe to repeat the command."))
     }
 }
 
@@ -75,4 +114,15 @@ fn serves(settings: Settings, storage: &Storage) -> Result<bool, CliError> {
     let Some(role) = settings.storage else { return Ok(false) };
     trash::holds(&role.dir, storage)
         .map_err(|error| CliError::file("read", &role.dir, &error).hint("Run this as root or as the storage's user."))
+}
+
+#[cfg(not(target_os = "linux"))]
+fn capacity_of(_: Settings) -> Result<Option<u64>, CliError> {
+    Ok(None)
+}
+
+#[cfg(target_os = "linux")]
+fn capacity_of(settings: Settings) -> Result<Option<u64>, CliError> {
+    let Some(role) = settings.storage else { return Ok(None) };
+    capacity(&role.dir).map_err(|error| CliError::file("measure", &role.dir, &error))
 }

@@ -1,0 +1,63 @@
+//! Recognizes the disk at a copy's mount point. Each disk has a CA of its own, which the storage's record lists.
+
+use std::path::Path;
+
+use node_host::text::word;
+use node_s3::server::{Access, trash};
+use node_session::{error::CliError, storage::read_authorities};
+use protocol::record::{Location, Storage};
+
+use super::disk::is_mount_point;
+
+/// Fails unless `directory` is on the disk of this copy. `known` has all storages of the cluster.
+///
+/// A user who may not read the directory gets no verdict. The storage then checks its disk when it starts.
+pub(super) fn check(directory: &Path, copy: &Location, known: &[Storage]) -> Result<(), CliError> {
+    let name = &copy.storage.name;
+    let mount_point = directory.parent().unwrap_or(directory);
+    let shown = mount_point.display();
+    let run = run_command(name);
+    let adopt = adopt_command(name, mount_point);
+    let mount_right_disk = format!("Mount the disk of {name:?} there, and run {run}.");
+
+    let ca_file = Access::of(directory).ca_file();
+    if matches!(ca_file.try_exists(), Ok(false)) {
+        return Err(if is_mount_point(mount_point) || directory.exists() {
+            CliError::not_found(format!("the disk at {shown} holds no copy")).hint(format!(
+                "If it is the wrong disk, mount the right one and run {run}. If it was formatted, or replaces that \
+                 disk, fill it with {adopt}."
+            ))
+        } else {
+            CliError::not_found(format!("the disk of {name:?} is not mounted at {shown}")).hint(format!(
+                "Mount it there, and run {run}. If it is lost, mount an empty disk there and run {adopt}."
+            ))
+        });
+    }
+    let Ok(authorities) = read_authorities(&ca_file) else { return Ok(()) };
+    if authorities == copy.storage.authorities {
+        return Ok(());
+    }
+
+    let mut locations = known.iter().flat_map(Storage::locations);
+    if let Some(found) = locations.find(|location| location.storage.authorities == authorities) {
+        let other = &found.storage.name;
+        return Err(CliError::invalid(format!("the disk at {shown} is the copy {other:?}, not {name:?}"))
+            .hint(format!("{mount_right_disk} To update this disk instead, run {}.", run_command(other))));
+    }
+    Err(if trash::holds(directory, &copy.storage).unwrap_or(false) {
+        CliError::invalid(format!("the disk at {shown} is a former copy, not {name:?}"))
+            .hint(format!("{mount_right_disk} To use this disk in its place, run {adopt}."))
+    } else {
+        CliError::invalid(format!("the disk at {shown} holds other backups than the copy {name:?}"))
+            .hint(mount_right_disk)
+    })
+}
+
+fn run_command(name: &str) -> String {
+    format!("`nuthatch storage copy run {}`", word(name))
+}
+
+/// The command that makes the disk at this mount point the copy `name`, and fills it.
+pub(super) fn adopt_command(name: &str, mount_point: &Path) -> String {
+    format!("`nuthatch storage copy add {} --dir {} --adopt`", word(name), word(&mount_point.to_string_lossy()))
+}

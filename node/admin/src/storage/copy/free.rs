@@ -1,0 +1,219 @@
+//! `storage copy free`, which brings a full copy back to what the primary keeps.
+
+use std::path::PathBuf;
+
+use control::copies::full;
+use node_host::{human, text::word};
+use node_session::{
+    error::CliError,
+    lookup::choose::{self, Preview},
+    options::args::HomeArgs,
+    session::OperatorSession,
+    terminal::{json_help, output::Output},
+};
+use protocol::{
+    record::Location,
+    replicated::{CopyRequest, LocationState, PruneOptions},
+    time::UnixMillis,
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{
+    local_disk::LocalDisk,
+    run::{follow, round_text},
+};
+use crate::storage::free::{RUNS_MAX, measure_safely, total, trash::Trash};
+
+/// The time after which the waiver of an interrupted command ends. Each run renews it.
+const WAIVER_SECS: u64 = 86_400;
+/// The second step is left out if the first completes the copy, and frees one part in this many of the repository.
+const ENOUGH_DIVISOR: u64 = 100;
+const TRASH_ELSEWHERE: &str = "Deleted objects may still take their space. For a built-in storage, add --config FILE, \
+    or run `nuthatch node empty-trash --config FILE` on its machine. For a versioned bucket, remove the old versions at \
+    the provider.";
+
+/// Make space in a copy, and bring it up to date.
+///
+/// The first step empties the copy's trash, and deletes the pruned data whose delay has passed. If that is not enough,
+/// the second step deletes everything that the primary has pruned. The copy never gives up a snapshot that the primary
+/// still has. Without --yes, this only shows what would happen.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Preview<Report>>("\
+Example:
+  nuthatch storage copy free usb --yes"))]
+pub struct Args {
+    /// The name of the copy.
+    name: String,
+    /// The configuration file of the built-in storage that holds the copy. A disk of this machine needs none.
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Go on although the primary is missing objects that the copy's pruned data or its trash may hold.
+    #[arg(long)]
+    irreversible: bool,
+    /// Take the steps instead of showing a preview.
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    acted: bool,
+    name: String,
+    /// The size of the repository in the primary.
+    bytes_needed: u64,
+    /// The most that the copy's disk can hold, if that is known.
+    bytes_capacity: Option<u64>,
+    bytes_freed: u64,
+}
+
+pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
+    OperatorSession::with(&args.home, async |session| Box::pin(free(session, &args, output)).await).await
+}
+
+async fn free(session: &OperatorSession, args: &Args, output: Output) -> Result<(), CliError> {
+    let name = &args.name;
+    let (storage, copy) = super::named(session, name).await?;
+    let free_primary = format!("`nuthatch storage free {}`", word(&storage.name));
+    if copy.slot == storage.primary().slot {
+        return Err(CliError::invalid(format!("{name:?} is the primary")).hint(format!("Run {free_primary}.")));
+    }
+    let home = args.home.path()?;
+    let mut disk = LocalDisk::find(session, &home, &copy).await?;
+    let trash = Trash::find(&copy, args.config.as_deref().or(disk.config()), &home)?;
+    let options = PruneOptions::default();
+    let measured = measure_safely(session, storage.repository, options, !args.irreversible, output).await?;
+    let needed = total(&measured, |usage| usage.stored);
+    let capacity = trash.as_ref().map(Trash::capacity).transpose()?.flatten();
+
+    // A copy that cannot become complete keeps the snapshots that it has.
+    let too_small = capacity.filter(|capacity| *capacity < needed).map(|capacity| {
+        let sizes =
+            format!("the primary keeps {}, and the disk can hold {}", human::bytes(needed), human::bytes(capacity));
+        let enlarge = match disk.adopt_command(name) {
+            Some(adopt) => format!("mount a larger disk and run {adopt}"),
+            None => "enlarge the disk".into(),
+        };
+        CliError::invalid(format!("the copy {name:?} is too small: {sizes}"))
+            .hint(format!("Remove other files from the disk, keep less with {free_primary}, or {enlarge}."))
+    });
+    let mut report =
+        Report { acted: true, name: name.clone(), bytes_needed: needed, bytes_capacity: capacity, bytes_freed: 0 };
+    let would = describe_steps(name, trash.as_ref(), too_small.is_none().then_some(needed)).await?;
+    if !choose::decided(output, args.yes, &would, &report) {
+        too_small.iter().for_each(|error| output.note(&format!("Warning: This will not be enough, because {error}")));
+        if trash.is_none() {
+            output.note(&format!("Note: {TRASH_ELSEWHERE}"));
+        }
+        return Ok(());
+    }
+
+    let mut freeing = Freeing { session, copy: &copy, trash: trash.as_ref(), output, freed: 0 };
+    let steps = freeing.take_steps(needed / ENOUGH_DIVISOR, too_small.is_none());
+    let Some(state) = disk.serve(session, Box::pin(steps)).await? else {
+        return Err(too_small.unwrap_or_else(|| still_full(name, &disk, trash.is_some())));
+    };
+    report.bytes_freed = freeing.freed;
+    output.result(report, || {
+        let verb = if trash.is_some() { "Freed" } else { "Deleted" };
+        let unmount = if copy.settings.is_removable { "\nYou can unmount the disk." } else { "" };
+        format!("{verb} {}.\n{}{unmount}", human::bytes(freeing.freed), round_text(name, &state))
+    });
+    Ok(())
+}
+
+/// The preview. `needed` is None if the second step is ruled out.
+async fn describe_steps(name: &str, trash: Option<&Trash>, needed: Option<u64>) -> Result<Vec<String>, CliError> {
+    let mut would = vec![format!("delete the pruned data whose delay has passed from {name:?}")];
+    if let Some(trash) = trash {
+        let size = human::bytes(trash.contents().await?.own);
+        would.push(format!("empty its trash, which holds {size}, so that no deletion there can be undone"));
+    }
+    would.extend(needed.map(|needed| {
+        format!(
+            "if that is not enough, give up the snapshots and the data that the primary has pruned, without any delay; \
+             a machine may then have no snapshot in the copy until it holds the primary's {}",
+            human::bytes(needed)
+        )
+    }));
+    would.push("bring the copy up to date".into());
+    Ok(would)
+}
+
+fn still_full(name: &str, disk: &LocalDisk, has_trash: bool) -> CliError {
+    let hint = match disk.adopt_command(name) {
+        Some(adopt) => format!("Remove other files from the disk, or format it and fill it again with {adopt}."),
+        None if has_trash => "Remove other files from its disk, or enlarge it. Then run this command again.".into(),
+        None => format!("{TRASH_ELSEWHERE} Or enlarge the copy. Then run this command again."),
+    };
+    CliError::invalid(format!("the copy {name:?} is still full")).hint(hint)
+}
+
+/// The work on a copy whose storage is running.
+struct Freeing<'a> {
+    session: &'a OperatorSession,
+    copy: &'a Location,
+    trash: Option<&'a Trash>,
+    output: Output,
+    /// The bytes that have left the trash or, without one, that were deleted.
+    freed: u64,
+}
+
+impl Freeing<'_> {
+    /// Returns the state of the complete copy, or None if it is still full.
+    async fn take_steps(&mut self, enough: u64, may_waive: bool) -> Result<Option<LocationState>, CliError> {
+        if let Some(trash) = self.trash {
+            self.freed += trash.empty().await?;
+        }
+        let state = self.sweep_until_complete(false).await?;
+        let is_done = state.is_some() && self.freed > enough;
+        let awaits_trash = state.is_none() && self.trash.is_none() && self.freed > 0;
+        if is_done || awaits_trash || !may_waive {
+            return Ok(state);
+        }
+        let state = self.sweep_until_complete(true).await;
+        let withdrawn = self.set_waiver(None).await;
+        let state = state?;
+        withdrawn.map(|()| state)
+    }
+
+    /// Sweeps and empties the trash in turn. Each round brings repacked data, after which more old packs can go.
+    async fn sweep_until_complete(&mut self, needs_waiver: bool) -> Result<Option<LocationState>, CliError> {
+        for _ in 0..RUNS_MAX {
+            if needs_waiver {
+                self.set_waiver(Some(self.session.env().clock.now().plus_secs(WAIVER_SECS))).await?;
+            }
+            let before = self.state().await?.sweep;
+            let ran = follow(self.session, self.copy, CopyRequest { prune: true, read: false }, self.output).await;
+            let after = self.state().await?;
+            let is_full = after.answer.is_some_and(|error| full::is_message(&self.copy.storage.name, &error));
+            let complete = if is_full { ran.ok() } else { Some(ran?) };
+
+            let deleted = after.sweep.filter(|sweep| Some(sweep) != before.as_ref()).map_or(0, |sweep| sweep.bytes);
+            self.freed += match self.trash {
+                Some(trash) => trash.empty().await?,
+                None => deleted,
+            };
+            if complete.is_some() || deleted == 0 {
+                return Ok(complete);
+            }
+        }
+        Ok(None)
+    }
+
+    async fn state(&self) -> Result<LocationState, CliError> {
+        Ok(self.session.operator.location_state(self.copy.storage.repository, self.copy.slot).await?)
+    }
+
+    async fn set_waiver(&self, until: Option<UnixMillis>) -> Result<(), CliError> {
+        let _guard = self.session.home.lock()?;
+        let (storage, current) = super::named(self.session, &self.copy.storage.name).await?;
+        Ok(self
+            .session
+            .operator
+            .set_copy(storage.repository, self.copy.slot, current.settings.with_waiver(until))
+            .await?)
+    }
+}

@@ -1,0 +1,81 @@
+//! Accounts for every byte that a storage uses.
+
+use node_host::human;
+use protocol::wire::{StorageHealth, StoragePruning};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{total, trash::Contents};
+
+/// The shares of the used space, in bytes. No byte is in two of them.
+#[derive(Serialize, JsonSchema)]
+pub struct Account {
+    /// The data of the snapshots that retention keeps.
+    pub kept: u64,
+    /// The uploads of backups that are running or waiting.
+    pub unfinished: u64,
+    forgotten: u64,
+    prunable: u64,
+    unused: u64,
+    unreadable: u64,
+    /// Index segments, pack tables, and second instances of needed chunks.
+    overhead: u64,
+    trash: u64,
+    /// The objects of other repositories in the same trash.
+    foreign_trash: u64,
+    /// Everything else on the disk. A full disk also counts the rest that no upload fits into.
+    pub other: u64,
+}
+
+impl Account {
+    pub fn new(measured: &StoragePruning, trash: &Contents, state: Option<&StorageHealth>) -> Self {
+        let stored = total(measured, |usage| usage.stored);
+        let disk = state.and_then(|state| state.space).filter(|space| !space.is_stated);
+        let used = disk.map_or(0, |space| space.capacity.saturating_sub(space.free));
+        let mut account = Self {
+            kept: total(measured, |usage| usage.live),
+            unfinished: total(measured, |usage| usage.pending),
+            forgotten: total(measured, |usage| usage.forgotten),
+            prunable: total(measured, |usage| usage.freeable),
+            unused: total(measured, |usage| usage.unused),
+            unreadable: total(measured, |usage| usage.unreadable),
+            overhead: 0,
+            trash: 0,
+            foreign_trash: 0,
+            other: 0,
+        };
+        account.overhead = stored.saturating_sub(account.sum());
+        account.trash = trash.own;
+        account.foreign_trash = trash.foreign;
+        account.other = used.saturating_sub(account.sum());
+        account
+    }
+
+    fn shares(&self) -> [(u64, &'static str); 10] {
+        [
+            (self.kept, "Snapshots that retention keeps"),
+            (self.unfinished, "Uploads of running or waiting backups"),
+            (self.forgotten, "Forgotten or expired snapshots"),
+            (self.prunable, "Data that a prune would delete"),
+            (self.unused, "Unused data in packs that are mostly needed"),
+            (self.unreadable, "Packs that cannot be read"),
+            (self.overhead, "The index and other overhead"),
+            (self.trash, "The trash"),
+            (self.foreign_trash, "The trash of other repositories"),
+            (self.other, "Everything else on the disk"),
+        ]
+    }
+
+    fn sum(&self) -> u64 {
+        self.shares().iter().map(|(bytes, _)| *bytes).fold(0, u64::saturating_add)
+    }
+
+    /// A table of the shares, largest first. None if nothing is used.
+    pub fn text(&self) -> Option<String> {
+        let mut shares = self.shares();
+        shares.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
+        let used = shares.into_iter().filter(|(bytes, _)| *bytes > 0);
+        let rows: Vec<_> = used.map(|(bytes, what)| vec![String::new(), human::bytes(bytes), what.into()]).collect();
+        (!rows.is_empty()).then(|| format!("{} are in use:\n{}", human::bytes(self.sum()), human::columns(&rows, &[1])))
+    }
+}
