@@ -260,6 +260,16 @@ fn an_admin_previews_and_saves_a_policy_and_manages_tokens() {
 }
 
 #[test]
+#[ignore = "needs root"]
+fn the_storage_page_shows_the_share_of_unfinished_backups() {
+    let (fleet, _disk) = crate::trash::fleet_on_small_disk();
+    crate::shared::plant(&fleet.path("source"), 52, 1);
+    assert_eq!(fleet.client("c", &["backup", "--retry-for", "1s", &fleet.file("source")]).code, 1);
+    fleet.operator(&["storage", "usage"]).well();
+    Web::start(&fleet, "home").get("/storage").is(200, &["Unfinished backups"]);
+}
+
+#[test]
 fn an_admin_diagnoses_tags_and_revokes_a_failing_machine() {
     let fleet = Fleet::ready().with_source(&["schedule=manual"]);
     fleet.set("cluster", &[&format!("sources={}", fleet.file("unplugged"))]);

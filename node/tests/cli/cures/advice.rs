@@ -70,6 +70,14 @@ pub struct Advice<'a> {
 }
 
 impl<'a> Advice<'a> {
+    /// The output of an operator's command, which must end with this exit code.
+    #[track_caller]
+    pub fn printed(fleet: &'a Fleet, args: &[&str], exit: i32) -> Self {
+        let done = run(nuthatch().args(args).env("NUTHATCH_HOME", fleet.path("home")));
+        assert_eq!(done.code, exit, "{done:?}");
+        Self { fleet, text: done.stdout + &done.stderr }
+    }
+
     /// Asserts that the text has these words. A test calls this before each step that it takes by hand.
     #[track_caller]
     pub fn says(&self, words: &str) -> &Self {

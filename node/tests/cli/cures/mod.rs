@@ -5,7 +5,10 @@
 mod advice;
 mod damage;
 mod locations;
+mod disks;
+mod half_year;
 mod machines;
+mod space;
 mod storages;
 
 use super::fleet::{Fleet, put};
