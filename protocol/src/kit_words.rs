@@ -2,13 +2,19 @@
 //!
 //! The words come from BIP 39's English list, in which the first four letters are unique. They encode a 5-bit checksum
 //! and 20 bytes: the kit's seed, and a prefix of the client's id that shortens the search in a storage.
+//!
+//! A **recovery key** is an escrow key in the same words. Its private half is the opener of the seed's kit, and a
+//! prefix of its public half takes the place of the client's id.
 
 use std::{fmt, str::FromStr};
 
 use bip39::{Language, Mnemonic};
 use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 
-use crate::{format::kit::Kit, ids::ClientId};
+use crate::{
+    format::{escrow::EscrowKey, kit::Kit},
+    ids::ClientId,
+};
 
 /// The number of words in a kit.
 pub const WORDS: usize = 15;
@@ -70,6 +76,19 @@ impl KitWords {
         let words = Self { seed, client: beginning };
         seed.zeroize();
         Some(words)
+    }
+
+    /// The words of the recovery key with this seed.
+    pub fn recovery_key(seed: [u8; SEED_LEN]) -> Self {
+        let mut client = [0; BEGINNING_LEN];
+        client.copy_from_slice(&Kit::new(seed).opener().public().0[..BEGINNING_LEN]);
+        Self { seed, client }
+    }
+
+    /// The public half of the escrow key, if these words are a recovery key and not a client's kit.
+    pub fn escrow_key(&self) -> Option<EscrowKey> {
+        let public = self.kit().opener().public();
+        public.0.starts_with(&self.client).then_some(EscrowKey(public))
     }
 
     /// The secret.
@@ -203,6 +222,14 @@ mod tests {
         );
         assert_eq!(typed(&words).unwrap().kit(), Kit::new(*b"a seed of a kit!"));
         assert_eq!(typed(&words).unwrap().client(), "c1c1c1c1");
+    }
+
+    #[test]
+    fn a_recovery_key_is_distinguished_from_a_kit_with_the_same_seed() {
+        let key = KitWords::recovery_key([7; 16]);
+        let typed = typed(&key.words().join(" ")).unwrap();
+        assert_eq!(typed.escrow_key(), Some(EscrowKey(Kit::new([7; 16]).opener().public())));
+        assert_eq!(kit([7; 16]).escrow_key(), None);
     }
 
     #[test]

@@ -16,6 +16,7 @@ pub mod limits;
 pub mod names;
 pub mod path;
 pub mod record;
+pub mod recovery_token;
 pub mod release;
 pub mod replicated;
 pub mod share;

@@ -38,7 +38,12 @@ pub use self::{
         request::{BackupRequest, RetryPolicy},
         running::LocalBackup,
     },
-    identity::{enroll::enroll, profile::Profile, recovery::Recovery},
+    identity::{
+        enroll::enroll,
+        profile::Profile,
+        recovery::Recovery,
+        recovery_token::{OpenedRing, TokenClient},
+    },
     read::{
         Reader, RestoreRequest,
         from_storage::{RingOpener, StorageReader},

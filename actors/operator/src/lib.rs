@@ -17,6 +17,7 @@ mod policies;
 mod public_address;
 mod rebuild;
 mod records;
+mod recovery_tokens;
 mod removal;
 mod retention;
 mod root;
@@ -41,6 +42,7 @@ use protocol::{
     wire::{self, Call},
 };
 pub use rebuild::{OtherLocation, Rebuilt, Remains, Without, is_local, survivor};
+pub use recovery_tokens::NewRecoveryToken;
 pub use roster::{Changed, Roster};
 pub use storages_and_tokens::{Expect, NewToken, refuse_foreign, write_marker};
 

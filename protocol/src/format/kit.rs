@@ -28,7 +28,7 @@ const KEY_CERTIFICATE: &str = "client key certificate";
 const RING: &str = "key ring";
 /// The critical certificate extension that lists the client's earlier commit keys.
 const EARLIER: u32 = 1;
-/// The certificate extension with the previous kit's signature for a new kit.
+/// The certificate extension in which the previous kit, or a recovery token, signs a new kit.
 const HANDED_OVER: u32 = 2;
 
 /// The secret of a recovery kit.
@@ -202,15 +202,20 @@ impl Kit {
     /// Issues the certificate that follows `last`, listing the earlier commit keys. `next` may be this kit or a new
     /// one.
     pub fn authorize_next(&self, last: &KeyCertificate, commit: PublicKey, next: &Self) -> Signed {
-        let mut more = Extensions::default();
-        more.set(EARLIER, &last.commit_keys());
-        let number = last.number.saturating_add(1);
-        let mut authority = KeyCertificate { number, commit, kit: next.keys(), more, ..*last };
-        if next != self {
-            let signature = self.signer().sign(sign::NEXT_KIT, &authority.handover());
-            authority.more.set(HANDED_OVER, &signature);
+        if next == self {
+            self.sign(sign::KEY_CERTIFICATE, &last.next(commit, self.keys()))
+        } else {
+            next.take_over(last, commit, &self.signer())
         }
-        next.sign(sign::KEY_CERTIFICATE, &authority)
+    }
+
+    /// Issues the certificate that follows `last` as a new kit. `from` signs the handover: it is the key of the
+    /// previous kit, or of a recovery token.
+    pub fn take_over(&self, last: &KeyCertificate, commit: PublicKey, from: &Signer) -> Signed {
+        let mut authority = last.next(commit, self.keys());
+        let signature = from.sign(sign::NEXT_KIT, &authority.handover());
+        authority.more.set(HANDED_OVER, &signature);
+        self.sign(sign::KEY_CERTIFICATE, &authority)
     }
 
     /// The ring key of a client's first key certificate.
@@ -245,10 +250,20 @@ impl KeyCertificate {
 
     /// Whether a kit has signed it, or has handed over to the one that has.
     pub fn follows(&self, kit: &KitKeys) -> bool {
-        let is_its =
-            |signature| sign::verify(KEY_CERTIFICATE, sign::NEXT_KIT, &kit.signing, &self.handover(), &signature);
-        self.kit == *kit
-            || self.more.read(KEY_CERTIFICATE, HANDED_OVER).ok().flatten().is_some_and(|it| is_its(it).is_ok())
+        self.kit == *kit || self.is_handed_over_by(&kit.signing)
+    }
+
+    /// Whether this key has signed the handover to the certificate's kit.
+    pub fn is_handed_over_by(&self, key: &PublicKey) -> bool {
+        let verify = |signature| sign::verify(KEY_CERTIFICATE, sign::NEXT_KIT, key, &self.handover(), &signature);
+        self.more.read(KEY_CERTIFICATE, HANDED_OVER).ok().flatten().is_some_and(|signature| verify(signature).is_ok())
+    }
+
+    /// The certificate that follows this one, without a handover.
+    fn next(&self, commit: PublicKey, kit: KitKeys) -> Self {
+        let mut more = Extensions::default();
+        more.set(EARLIER, &self.commit_keys());
+        Self { number: self.number.saturating_add(1), commit, kit, more, ..*self }
     }
 
     fn handover(&self) -> Vec<u8> {

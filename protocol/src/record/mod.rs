@@ -47,7 +47,7 @@ pub use self::{
     storage::{Storage, StorageCredential, StorageFlag},
     subject::{Authors, Subject, SubjectId},
     target::{Channel, Matcher, Target},
-    token::TokenTerms,
+    token::{RecoveryTerms, Revoked, TokenTerms},
 };
 use crate::{
     codec::{self, DecodeError, blob::Blob, extensions::Extensions},

@@ -200,7 +200,7 @@ impl Payload {
             }
             Self::Domain(domain) => domain.more.understood("domain", &[]),
             Self::Storage(storage) => storage.more.understood("storage", &[]),
-            Self::Token(terms) => terms.more.understood("token", &[]),
+            Self::Token(terms) => terms.understood(),
             Self::MemberSecrets(secrets) => secrets.more.understood("secrets", &[]),
             Self::AdminSecrets(secrets) => secrets.more.understood("secrets", &[]),
             Self::ClientName(named) => named.more.understood("client name", &[]),

@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    codec::extensions::Extensions,
-    ids::{DomainId, TokenId},
+    codec::{DecodeError, extensions::Extensions},
+    ids::{ClientId, DomainId, TokenId},
     time::UnixMillis,
 };
 
@@ -27,4 +27,49 @@ pub struct TokenTerms {
     pub welcome: Vec<u8>,
     /// Extension fields.
     pub more: Extensions,
+}
+
+/// The additional terms of a recovery token (`crate::recovery_token`), which enrolls nobody. Cluster version 9.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecoveryTerms {
+    /// The client whose backups it is for.
+    pub client: ClientId,
+    /// The number of the client's current key certificate. The token ends with that certificate.
+    pub certificate: u64,
+    /// Whether it may replace the client's keys. Otherwise it only admits a reader.
+    pub may_replace: bool,
+    /// The client's revocation when the token was created. A further revocation ends the token.
+    pub revoked: Revoked,
+}
+
+/// The extent of a client's revocation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Revoked {
+    /// The client is not revoked.
+    No,
+    /// Its current keys are revoked.
+    Keys,
+    /// It is revoked permanently.
+    Client,
+}
+
+impl TokenTerms {
+    /// The critical extension that has `RecoveryTerms`.
+    const RECOVERY: u32 = 1;
+
+    /// Makes these the terms of a recovery token.
+    pub fn set_recovery(&mut self, recovery: &RecoveryTerms) {
+        self.more.set(Self::RECOVERY, recovery);
+    }
+
+    /// The additional terms, if this is a recovery token.
+    pub fn recovery(&self) -> Option<RecoveryTerms> {
+        self.more.read("token", Self::RECOVERY).ok().flatten()
+    }
+
+    /// Refuses critical extensions that are unknown or malformed.
+    pub(super) fn understood(&self) -> Result<(), DecodeError> {
+        self.more.read::<RecoveryTerms>("token", Self::RECOVERY)?;
+        self.more.understood("token", &[Self::RECOVERY])
+    }
 }

@@ -64,7 +64,7 @@ pub enum Act {
         /// Its new name.
         name: String,
     },
-    /// A recovery kit has given its client new keys.
+    /// A recovery kit or a recovery token has given its client new keys.
     Succeeded {
         /// The client.
         client: ClientId,

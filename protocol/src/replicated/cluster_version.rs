@@ -14,6 +14,7 @@
 //!   which backups failed and the space used on each day.
 //! - Level 7: `RecordExtent`, from which retention derives its holds. A leap of the clock postpones grace periods.
 //! - Level 8: `RequestCopy`, `ClaimLocation`, `Copy`. A storage can have copies, and prunes store deletion records.
+//! - Level 9: `ReplaceKeysByToken`, and the terms of recovery tokens.
 
 use std::fmt;
 
@@ -41,6 +42,8 @@ pub const HISTORY: u8 = 6;
 pub const HOLDS: u8 = 7;
 /// The level from which a storage can have copies.
 pub const COPIES: u8 = 8;
+/// The level from which there are recovery tokens.
+pub const RECOVERY: u8 = 9;
 
 /// The inclusive range of cluster versions that a program supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,7 +56,7 @@ pub struct ClusterVersions {
 
 impl ClusterVersions {
     /// Those of this program.
-    pub const OWN: Self = Self { first: FIRST, last: COPIES };
+    pub const OWN: Self = Self { first: FIRST, last: RECOVERY };
 
     /// Whether this level is one of them.
     pub const fn speaks(&self, level: u8) -> bool {

@@ -334,6 +334,13 @@ pub enum Command {
         /// The report.
         step: CopyStep,
     },
+    /// Replaces a client's keys and recovery kit with an admin's approval. Cluster version 9.
+    ReplaceKeysByToken {
+        /// The terms of a recovery token, signed by an admin.
+        terms: SignedRecord,
+        /// A `Succession`, signed by the token's key.
+        succession: Signed,
+    },
 }
 
 impl Command {
@@ -368,6 +375,7 @@ impl Command {
             | Self::RecordUsage { .. }
             | Self::Reindexed { .. } => cluster_version::RETENTION,
             Self::RequestCopy { .. } | Self::ClaimLocation { .. } | Self::Copy { .. } => cluster_version::COPIES,
+            Self::ReplaceKeysByToken { .. } => cluster_version::RECOVERY,
             Self::RecordExtent { .. } => cluster_version::HOLDS,
             Self::CommitImport { .. } => cluster_version::HISTORY,
             Self::ImportItems { items, .. } if items.iter().any(Item::is_imported_snapshot) => cluster_version::HISTORY,

@@ -62,7 +62,7 @@ pub struct Tenure {
     pub ring: Option<WrappedRing>,
 }
 
-/// A request to replace a client's keys, signed by its recovery kit.
+/// A request to replace a client's keys, signed by its recovery kit or by a recovery token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Succession {
     /// The cluster for which it is meant.
@@ -77,10 +77,15 @@ pub struct Succession {
     pub more: Extensions,
 }
 
-/// A proof that the caller has a client's recovery kit, signed by that kit.
+impl Succession {
+    /// The critical, empty extension of a succession that a recovery token has signed.
+    pub const BY_TOKEN: u32 = 1;
+}
+
+/// A proof that the caller has a client's recovery kit or a recovery token, signed by that kit or token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KitProof {
-    /// The prefix of the client's id.
+    /// The prefix of the client's id. It is zero for a token, whose terms name the client.
     pub client: [u8; 4],
     /// Keying material of the TLS session over which it was sent.
     pub exporter: [u8; 32],

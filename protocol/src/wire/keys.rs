@@ -2,14 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::ClientStatus;
+use super::{ClientStatus, Page};
 use crate::{
     codec::extensions::Extensions,
     crypto::sign::Signed,
     format::kit::WrappedRing,
     ids::ClientId,
-    record::SignedRecord,
-    replicated::{Machine, Share},
+    record::{SignedRecord, TokenTerms},
+    replicated::{Machine, Share, Tenure},
 };
 
 /// Deposits a key ring with the orchestrators.
@@ -43,10 +43,30 @@ pub struct Predecessor {
     pub more: Extensions,
 }
 
+/// Asks for the client of a recovery token.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FindByToken {
+    /// A `replicated::KitProof`, signed by the token's key.
+    pub proof: Signed,
+    /// Only tenures with a higher key certificate number are returned.
+    pub after: u64,
+}
+
+/// The client of a recovery token.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Recoverable {
+    /// The client, with its current key ring.
+    pub client: Predecessor,
+    /// The token's terms.
+    pub terms: TokenTerms,
+    /// The client's key history, oldest first.
+    pub tenures: Page<Tenure>,
+}
+
 /// Gives a client the caller's keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplaceKeys {
-    /// A `replicated::Succession`, signed by the client's recovery kit.
+    /// A `replicated::Succession`, signed by the client's recovery kit or by a recovery token.
     pub succession: Signed,
 }
 

@@ -258,6 +258,8 @@ calls! {
     ListCopySegments => CopySegments(Page<ObjectName>),
     /// The progress of running backups. From a client, or between orchestrators.
     ReportProgress => ProgressReported(()),
+    /// The client of a recovery token. From anyone who has that.
+    FindByToken => FoundByToken(Box<Recoverable>),
 }
 
 /// One page of a list. Its last item is the cursor for the next page.

@@ -151,7 +151,7 @@ impl Configuration {
     }
 
     /// The domain's newest generation, capped at the last that the keyset allows.
-    fn generation(&self) -> u32 {
+    pub fn generation(&self) -> u32 {
         self.domain.generation.min(keys::last_generation(self.records.keyset().map_or(0, |(number, _)| number)))
     }
 

@@ -5,4 +5,5 @@ pub mod enroll;
 pub mod kit;
 pub mod profile;
 pub(super) mod recovery;
+pub(super) mod recovery_token;
 mod separate;

@@ -1,8 +1,9 @@
-//! Client recovery and key rotation: a machine uses the recovery kit to take over a client's identity with new keys.
+//! Client recovery and key rotation: a machine takes over a client's identity with new keys, which the recovery kit or
+//! a recovery token signs.
 //!
 //! Invariant: an orchestrator's answer is trusted only after the kit has decrypted a key ring whose key certificate the
-//! kit itself signed; that certificate names the root key. The new keys are saved before they are used, and decrypt
-//! everything that the old ones did.
+//! kit itself signed; that certificate names the root key. `recovery_token` has the rule for tokens. The new keys are
+//! saved before they are used, and decrypt everything that the old ones did.
 
 use std::time::Duration;
 
@@ -12,23 +13,43 @@ use env::Env;
 use protocol::{
     crypto::sign,
     failure::{Code, Failure},
-    format::kit::{KeyCertificate, Ring},
+    format::{
+        escrow::EscrowKey,
+        kit::{KeyCertificate, Ring},
+    },
+    ids::PublicKey,
     kit_words::KitWords,
+    recovery_token::RecoveryToken,
     replicated::{Enrollment, KitProof},
     wire,
 };
 
-use super::{clone_detection::Memory, profile::MachineKeys};
-use crate::{Profile, REDEEM_TIMEOUT, REMEDY, backup::lock, configuration::Configuration};
+use super::{
+    clone_detection::Memory,
+    profile::MachineKeys,
+    recovery_token::{OpenedRing, TokenClient},
+};
+use crate::{Profile, REDEEM_TIMEOUT, REMEDY, RingOpener, backup::lock, configuration::Configuration};
 
 /// The time allowed for finding an orchestrator, over all addresses and retries.
 const TIMEOUT: Duration = Duration::from_secs(15);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// A client that was found by its recovery kit and can be taken over. Nothing has been changed yet.
+/// The secret that signs a client's new keys.
+enum Approver {
+    Kit(KitWords),
+    Token {
+        token: RecoveryToken,
+        /// The recovery key whose words were entered on this machine, which thereby consents to it.
+        escrow: Option<EscrowKey>,
+    },
+}
+
+/// A client that was found by its recovery kit or a recovery token, and can be taken over. Nothing has been changed
+/// yet.
 pub struct Recovery {
-    words: KitWords,
+    approver: Approver,
     /// The orchestrators' information about the client.
     pub found: wire::Predecessor,
     trust: Trust,
@@ -40,7 +61,7 @@ pub struct Recovery {
 impl Recovery {
     /// Looks up a kit's client, at these addresses and at those in the local profile.
     pub async fn find(env: &Env, words: &KitWords, addresses: &[String]) -> Result<Self, Failure> {
-        let known = Self::local_profile(env, words)?.map(|profile| profile.trust());
+        let known = Self::local_profile(env, &words.beginning())?.map(|profile| profile.trust());
         let all = addresses.iter().chain(known.iter().flat_map(|known| &known.addresses));
         let all: Vec<String> = all.flat_map(|address| addresses::each(address)).map(str::to_owned).collect();
         let identity = Identity::of_client(env.rng.array(), env.rng.array());
@@ -66,13 +87,68 @@ impl Recovery {
         found
     }
 
-    /// The local profile, if it belongs to the kit's client. Fails if another client is enrolled here.
-    fn local_profile(env: &Env, words: &KitWords) -> Result<Option<Profile>, Failure> {
+    /// Prepares a new kit for the client that is enrolled on this machine.
+    pub async fn of_this_machine(env: &Env, token: &RecoveryToken) -> Result<Self, Failure> {
+        let (profile, ..) = Profile::enrolled(&*env.disk)?;
+        if profile.trust().root != token.0.root {
+            return Err(Failure::denied(
+                "this token belongs to another cluster: ask an admin of this machine's cluster",
+            ));
+        }
+        let client = Self::find_by_token(env, token).await?;
+        let opened = client.open_own(&profile)?;
+        Ok(Self::approved(client, opened, None))
+    }
+
+    /// Looks up the client of a recovery token. Fails if the token is read-only, or another client is enrolled here.
+    pub async fn find_by_token(env: &Env, token: &RecoveryToken) -> Result<TokenClient, Failure> {
+        let client = TokenClient::find(env, token).await?;
+        if !client.recovery.may_replace {
+            return Err(Failure::denied(format!(
+                "this token only allows reading the snapshots of {:?}: ask an admin for one that was created without \
+                 --read-only",
+                client.name()
+            )));
+        }
+        Self::local_profile(env, &client.recovery.client.0)?;
+        Ok(client)
+    }
+
+    /// Prepares the replacement of a token's client with keys that decrypt its current ring.
+    pub fn with_keys(client: TokenClient, opener: &RingOpener) -> Result<Self, Failure> {
+        let opened = client.open(opener)?;
+        if opened.certificate.number != client.recovery.certificate {
+            return Err(Failure::denied(format!(
+                "{:?} has got new keys that these do not decrypt, so they can only read its older snapshots. If it \
+                 still uses escrow, get its keys from escrow again; otherwise use its current recovery kit",
+                client.name()
+            )));
+        }
+        let escrow = match opener {
+            RingOpener::Kit(words) => words.escrow_key(),
+            // A file does not prove which escrow key has decrypted it.
+            RingOpener::Escrow(_) => None,
+        };
+        Ok(Self::approved(client, opened, escrow))
+    }
+
+    fn approved(client: TokenClient, opened: OpenedRing, escrow: Option<EscrowKey>) -> Self {
+        Self {
+            approver: Approver::Token { token: client.token, escrow },
+            found: client.found,
+            trust: client.trust,
+            authority: opened.certificate,
+            ring: opened.ring,
+        }
+    }
+
+    /// The local profile, if its client's id starts with `prefix`. Fails if another client is enrolled here.
+    fn local_profile(env: &Env, prefix: &[u8]) -> Result<Option<Profile>, Failure> {
         let Some(profile) = Profile::load(&*env.disk)? else { return Ok(None) };
         match (&profile.enrollment, &profile.welcome) {
-            _ if profile.client().0.starts_with(&words.beginning()) => Ok(Some(profile)),
+            _ if profile.client().0.starts_with(prefix) => Ok(Some(profile)),
             (Some(enrollment), Some(_)) => Err(Failure::invalid(format!(
-                "{} holds the keys of {:?}, but this recovery kit belongs to another client: use another data \
+                "{} holds the keys of {:?}, but this kit or token belongs to another client: use another data \
                  directory",
                 env.disk.location(),
                 enrollment.name
@@ -108,7 +184,7 @@ impl Recovery {
         let mut secrets = ring.welcome();
         configuration.add_generations(authority.client, &kit.opener(), &mut secrets);
         ring.add_welcome(&secrets);
-        Ok(Self { words: words.clone(), found, trust, authority, ring })
+        Ok(Self { approver: Approver::Kit(words.clone()), found, trust, authority, ring })
     }
 
     /// Whether this machine has the client's current keys.
@@ -118,18 +194,26 @@ impl Recovery {
 
     /// Whether this machine has replaced this kit by a new one.
     pub fn has_replaced(env: &Env, words: &KitWords) -> bool {
+        Self::has_new_kit_from(env, words.kit().keys().signing)
+    }
+
+    /// Whether this machine has got its current keys with this token.
+    pub fn has_used(env: &Env, token: &RecoveryToken) -> bool {
+        Self::has_new_kit_from(env, token.0.signer().public())
+    }
+
+    fn has_new_kit_from(env: &Env, signer: PublicKey) -> bool {
         let by = |profile: &Profile| profile.present().succession().map(|signed| signed.author);
-        let has =
-            |profile: &Profile| profile.present().has_new_kit() && by(profile) == Some(words.kit().keys().signing);
+        let has = |profile: &Profile| profile.present().has_new_kit() && by(profile) == Some(signer);
         Profile::enrolled(&*env.disk).is_ok_and(|(profile, ..)| has(&profile))
     }
 
-    /// Gives the client new keys on this machine, and with `new_kit` a new recovery kit. `me` names the holder of the
-    /// backup lock.
+    /// Gives the client new keys on this machine, and with `new_kit` a new recovery kit. A token always brings a new
+    /// kit. `me` names the holder of the backup lock.
     pub async fn replace_keys(&self, env: &Env, new_kit: bool, me: &str) -> Result<Enrollment, Failure> {
         let _locks = (take_backup_lock(env, me)?, Profile::lock_soon(env).await?);
         let mut ring = self.ring.clone();
-        let known = Self::local_profile(env, &self.words)?;
+        let known = Self::local_profile(env, &self.authority.client.0)?;
         if let Some(profile) = &known {
             // Local secrets take precedence over the deposited ring, because backups were encrypted with them.
             let ring_to_save = ring.clone();
@@ -141,14 +225,23 @@ impl Recovery {
             ring.add(&ring_to_save);
         }
         let secrets = ring.welcome();
-        let mut next = MachineKeys::next(&*env.rng, &self.words.kit(), &self.authority, ring, new_kit)?;
-        // Keep a kit that the user has not confirmed yet: this may be its only copy.
-        if !new_kit && known.as_ref().is_some_and(|profile| profile.present().kit().as_ref() == Some(&self.words)) {
-            next.set_kit(Some(self.words.kit()));
-        }
+        let next = match &self.approver {
+            Approver::Token { token, .. } => MachineKeys::next_by_token(&*env.rng, token, &self.authority, ring)?,
+            Approver::Kit(words) => {
+                let mut next = MachineKeys::next(&*env.rng, &words.kit(), &self.authority, ring, new_kit)?;
+                // Keep a kit that the user has not confirmed yet: this may be its only copy.
+                if !new_kit && known.as_ref().is_some_and(|profile| profile.present().kit().as_ref() == Some(words)) {
+                    next.set_kit(Some(words.kit()));
+                }
+                next
+            }
+        };
         // Start without consent to escrow: a thief may have given the old machine's consent.
         let new = || Profile::of(next.clone(), self.found.status.enrollment.token, self.trust.clone());
         let mut profile = known.unwrap_or_else(new);
+        if let Approver::Token { escrow: Some(key), .. } = self.approver {
+            profile.consent.escrow = Some(key);
+        }
         profile.welcome = Some(secrets);
         profile.learn(self.trust.clone());
         profile.prepare(Some(next), &*env.disk)?;
@@ -164,7 +257,7 @@ impl Recovery {
         let _locks = (take_backup_lock(env, me)?, Profile::lock_soon(env).await?);
         let Some(profile) = Profile::load(&*env.disk)? else { return Ok(None) };
         match finish(env, profile).await {
-            Err(failure) if matches!(failure.code, Code::Superseded | Code::Denied) => Ok(None),
+            Err(failure) if matches!(failure.code, Code::Superseded | Code::Denied | Code::NotFound) => Ok(None),
             done => done,
         }
     }

@@ -1,6 +1,10 @@
-//! Decides when a token's enrollment secret is no longer needed.
+//! Decides when a token's enrollment secret is no longer needed, and when a revocation ends a recovery token.
 
-use protocol::{ids::TokenId, record::TokenTerms};
+use protocol::{
+    failure::Failure,
+    ids::TokenId,
+    record::{RecoveryTerms, Revoked, TokenTerms},
+};
 
 use crate::{Ledger, RecordSet};
 
@@ -8,6 +12,28 @@ use crate::{Ledger, RecordSet};
 pub fn is_over(records: &RecordSet, ledger: &Ledger, token: &TokenId) -> bool {
     let all_welcomed = |terms: &TokenTerms| ledger.welcomed(token) >= terms.uses;
     records.token_revoked(token) || records.token(token).is_some_and(all_welcomed)
+}
+
+/// Refuses a recovery token that was revoked, or whose client was revoked after its creation. The thief of a machine
+/// could otherwise undo the revocation with a token that lies on its disk.
+pub fn check_revocations(records: &RecordSet, token: &TokenId, recovery: &RecoveryTerms) -> Result<(), Failure> {
+    let name = token.short();
+    if records.token_revoked(token) {
+        return Err(Failure::denied(format!("token {name} was revoked: ask an admin for a new one")));
+    }
+    let revoked = if records.client_revoked(&recovery.client) {
+        Revoked::Client
+    } else if records.keys_revoked(&recovery.client, recovery.certificate) {
+        Revoked::Keys
+    } else {
+        Revoked::No
+    };
+    if revoked > recovery.revoked {
+        return Err(Failure::denied(format!(
+            "the client of token {name} was revoked after the token was created: ask an admin for a new one"
+        )));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -28,7 +28,7 @@ impl Ledger {
         let whole = whole.into_iter().filter(|(is_so, _)| *is_so).map(|(_, what)| what.to_owned());
         let of_clients = earlier.clients.iter().filter_map(|(id, was)| {
             let what = self.clients.get(id).map_or(Some("is missing"), |now| {
-                now.contradiction(was, earlier.cluster_version())
+                now.contradiction(was, earlier.cluster_version(), &|next| self.has_approved(earlier, next))
                     .or_else(|| self.disposition_contradiction(earlier, now, was))
             })?;
             Some(format!("the client {:?} {what}", was.enrollment.name))
@@ -37,8 +37,11 @@ impl Ledger {
     }
 }
 
+/// Decides whether a recovery token has approved a key certificate.
+type IsApproved<'a> = &'a dyn Fn(&KeyCertificate) -> bool;
+
 impl Client {
-    fn contradiction(&self, was: &Self, level: u8) -> Option<&'static str> {
+    fn contradiction(&self, was: &Self, level: u8, is_approved: IsApproved<'_>) -> Option<&'static str> {
         let now = &self.enrollment;
         let then = &was.enrollment;
         let terms = |it: &Enrollment| {
@@ -51,8 +54,8 @@ impl Client {
             Some("has different snapshots")
         } else if !self.has_tenures_of(was) {
             Some("has different key rings")
-        } else if level >= cluster_version::FLEET && !self.has_keys_after(was) {
-            Some("has keys that its recovery kit has not signed")
+        } else if level >= cluster_version::FLEET && !self.has_keys_after(was, is_approved) {
+            Some("has keys that neither its recovery kit nor a recovery token has signed")
         } else {
             None
         }
@@ -73,18 +76,21 @@ impl Client {
         let keys = |it: &Tenure| (it.number, it.keys, it.kit);
         let ring = |it: &Tenure| it.ring.as_ref().map(|sealed| (sealed.authority.hash(), Hash::of(&sealed.ring.0)));
         let is_same = |now, then| keys(now) == keys(then) && (then.ring.is_none() || ring(now) == ring(then));
-        was.tenures.iter().all(|then| self.tenures.iter().any(|now| is_same(now, then)))
+        let has_approvals = was.approvals.iter().all(|(number, terms)| self.approvals.get(number) == Some(terms));
+        has_approvals && was.tenures.iter().all(|then| self.tenures.iter().any(|now| is_same(now, then)))
     }
 
-    /// Whether every key replacement since `was` is certified by the recovery kit that was current before it.
-    fn has_keys_after(&self, was: &Self) -> bool {
+    /// Whether every key replacement since `was` is certified by the recovery kit that was current before it, or
+    /// approved by an admin.
+    fn has_keys_after(&self, was: &Self, is_approved: IsApproved<'_>) -> bool {
         let Enrollment { client, authority: mut number, mut keys, mut kit, .. } = was.enrollment;
         let mut signed: Vec<PublicKey> = was.commit_keys().collect();
         for tenure in self.tenures.iter().filter(|tenure| tenure.number > was.enrollment.authority) {
             let authority = tenure.ring.as_ref().and_then(|ring| KeyCertificate::open(&ring.authority).ok());
             let is_next =
                 |it: &KeyCertificate| (it.client, it.number, it.commit) == (client, number + 1, tenure.keys.commit);
-            let Some(authority) = authority.filter(|it| is_next(it) && it.follows(&kit)) else { return false };
+            let is_certified = |it: &KeyCertificate| it.follows(&kit) || is_approved(it);
+            let Some(authority) = authority.filter(|it| is_next(it) && is_certified(it)) else { return false };
             number = authority.number;
             keys = tenure.keys;
             kit = authority.kit;

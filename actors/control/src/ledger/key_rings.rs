@@ -1,8 +1,9 @@
 //! A client's key history: the key rings that it deposits, and the machines that replace it.
 //!
-//! Invariant: only a client's recovery kit can replace its keys, with consecutively numbered key certificates. Old keys
-//! then serve only to verify old signatures. A compromised machine can add to its deposits but not overwrite them: the
-//! first ring of each certificate is kept, and so is the first box for an escrow key.
+//! Invariant: only a client's recovery kit or an admin's recovery token can replace its keys, with consecutively
+//! numbered key certificates. Old keys then serve only to verify old signatures. A compromised machine can add to its
+//! deposits but not overwrite them: the first ring of each certificate is kept, and so is the first box for an escrow
+//! key.
 
 use std::sync::Arc;
 
@@ -15,6 +16,7 @@ use protocol::{
     format::kit::{KeyCertificate, WrappedRing},
     ids::{ClientId, ClusterId, PublicKey},
     limits,
+    record::SignedRecord,
     replicated::{Custody, Deposition, Enrollment, KitProof, Succession, Tenure, audit::Act, cluster_version},
 };
 
@@ -23,12 +25,12 @@ use super::{Client, Ledger, refused};
 /// The size limit of a box that wraps one key, with headroom for future algorithms.
 const BOX_BYTES_MAX: usize = 2048;
 
-/// Decodes a succession and its key certificate. The caller must check that the client's kit signed it.
-fn read_succession(signed: &Signed) -> Result<(Succession, KeyCertificate), Failure> {
+/// Decodes a succession and its key certificate. The caller must check who signed it.
+fn read_succession(signed: &Signed, known: &[u32]) -> Result<(Succession, KeyCertificate), Failure> {
     const WHAT: &str = "succession";
     check_len(WHAT, signed)?;
     let succession: Succession = signed.open(WHAT, sign::SUCCESSION).map_err(refused)?;
-    succession.more.understood(WHAT, &[]).map_err(refused)?;
+    succession.more.understood(WHAT, known).map_err(refused)?;
     let authority = KeyCertificate::open(&succession.ring.authority).map_err(refused)?;
     let named = (ClusterId::of_root(&authority.root), authority.client, authority.commit);
     if named == (succession.cluster, succession.client, succession.keys.commit) {
@@ -36,6 +38,19 @@ fn read_succession(signed: &Signed) -> Result<(Succession, KeyCertificate), Fail
     } else {
         Err(Failure::denied("the recovery kit's key certificate does not match this client and its new keys"))
     }
+}
+
+/// Checks that the client's current recovery kit has signed a succession, and has certified a new kit in it.
+fn check_kit(signed: &Signed, authority: &KeyCertificate, enrollment: &Enrollment, level: u8) -> Result<(), Failure> {
+    if signed.author != enrollment.kit.signing {
+        return Err(Failure::denied("the key replacement is not signed by this client's current recovery kit"));
+    }
+    if level >= cluster_version::FLEET && !authority.follows(&enrollment.kit) {
+        return Err(Failure::denied(
+            "the current recovery kit has not certified the new one: upgrade nuthatch on this machine",
+        ));
+    }
+    Ok(())
 }
 
 fn check_len(what: &str, signed: &Signed) -> Result<(), Failure> {
@@ -118,21 +133,24 @@ impl Ledger {
     }
 
     /// Validates a succession without applying it. Also returns its key certificate and the current enrollment.
-    pub fn check_succession(&self, signed: &Signed) -> Result<(Succession, KeyCertificate, &Enrollment), Failure> {
-        let (succession, authority) = read_succession(signed)?;
+    ///
+    /// `approval` holds the terms of the recovery token that has signed it in place of the kit.
+    pub fn check_succession(
+        &self,
+        signed: &Signed,
+        approval: Option<&SignedRecord>,
+    ) -> Result<(Succession, KeyCertificate, &Enrollment), Failure> {
+        let known: &[u32] = if approval.is_some() { &[Succession::BY_TOKEN] } else { &[] };
+        let (succession, authority) = read_succession(signed, known)?;
         let enrollment = self.enrollment(&succession.client).filter(|_| succession.cluster == self.cluster);
         let enrollment =
             enrollment.ok_or_else(|| Failure::denied("the key replacement is not for a client of this cluster"))?;
         if (enrollment.keys, enrollment.authority) == (succession.keys, authority.number) {
             return Ok((succession, authority, enrollment));
         }
-        if signed.author != enrollment.kit.signing {
-            return Err(Failure::denied("the key replacement is not signed by this client's current recovery kit"));
-        }
-        if self.cluster_version() >= cluster_version::FLEET && !authority.follows(&enrollment.kit) {
-            return Err(Failure::denied(
-                "the current recovery kit has not certified the new one: upgrade nuthatch on this machine",
-            ));
+        match approval {
+            Some(terms) => self.check_approval(terms, &signed.author, enrollment, &authority)?,
+            None => check_kit(signed, &authority, enrollment, self.cluster_version())?,
         }
         if authority.number != enrollment.authority + 1 {
             return Err(Failure::superseded(
@@ -152,9 +170,13 @@ impl Ledger {
         Ok((succession, authority, enrollment))
     }
 
-    /// Gives a client the keys that its recovery kit names.
-    pub(super) fn replace_keys(&mut self, signed: &Signed) -> Result<Enrollment, Failure> {
-        let (Succession { client, keys, ring, .. }, authority, enrollment) = self.check_succession(signed)?;
+    /// Gives a client the keys that its recovery kit or a recovery token names.
+    pub(super) fn replace_keys(
+        &mut self,
+        signed: &Signed,
+        approval: Option<&SignedRecord>,
+    ) -> Result<Enrollment, Failure> {
+        let (Succession { client, keys, ring, .. }, authority, enrollment) = self.check_succession(signed, approval)?;
         if enrollment.keys == keys {
             return Ok(enrollment.clone());
         }
@@ -166,6 +188,7 @@ impl Ledger {
         holder.enrollment.kit = authority.kit;
         holder.enrollment.authority = authority.number;
         holder.tenure().ring = Some(ring);
+        holder.approvals.extend(approval.map(|terms| (authority.number, terms.clone())));
         // Assume no escrow until the new machine reports its own custody state.
         holder.custody =
             holder.custody.map(|known| Custody { kit_kept: known.kit_kept && !new_kit, escrow: None, ..known });

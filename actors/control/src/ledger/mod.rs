@@ -33,6 +33,7 @@ mod prune_orders;
 mod pruning;
 mod publish;
 mod rebuild;
+mod recovery_tokens;
 mod redeem;
 mod roots;
 mod rotation;
@@ -66,7 +67,7 @@ use protocol::{
     failure::Failure,
     ids::{ClientId, ClusterId, DomainId, LeaseId, PublicKey, RepositoryId, TokenId},
     limits,
-    record::{Keyset, Slot},
+    record::{Keyset, SignedRecord, Slot},
     replicated::{Applied, Command, Custody, Enrollment, Entry, LocationState, Outcome, SnapshotRecord, Tenure},
     time::UnixMillis,
 };
@@ -135,6 +136,8 @@ struct Client {
     keeping: Keeping,
     /// Its key history, with the current keys last. Empty until it has deposited a key ring.
     tenures: Vec<Tenure>,
+    /// The signed terms of the recovery tokens that replaced its keys, by the number of the new key certificate.
+    approvals: BTreeMap<u64, SignedRecord>,
     /// The parties that can decrypt its backups.
     custody: Option<Custody>,
     shares: Shares,
@@ -159,6 +162,7 @@ impl Client {
             machines,
             keeping,
             tenures,
+            approvals: BTreeMap::new(),
             custody,
             shares,
             reported,
@@ -293,7 +297,10 @@ impl Ledger {
                 self.attest(client, repository, attest).map(|()| Applied::Attested)
             }
             Command::DepositKeyRing { deposition } => self.deposit(deposition).map(|()| Applied::Deposited),
-            Command::ReplaceKeys { succession } => self.replace_keys(succession).map(Applied::KeysReplaced),
+            Command::ReplaceKeys { succession } => self.replace_keys(succession, None).map(Applied::KeysReplaced),
+            Command::ReplaceKeysByToken { terms, succession } => {
+                self.replace_keys(succession, Some(terms)).map(Applied::KeysReplaced)
+            }
             Command::RotateSecrets { secrets } => self.rotate(secrets).map(Applied::Rotated),
             Command::UpdateShare { offer } => self.update_share(offer).map(|()| Applied::ShareUpdated),
             Command::AmendPolicies { after, index } => self.amend(*after, index).map(|()| Applied::Noted),

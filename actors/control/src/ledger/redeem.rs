@@ -111,7 +111,7 @@ impl Ledger {
         let decided = self.cluster_time();
         let name = redemption.token.short();
         if terms.expires <= decided {
-            return Err(self.expired(&name, terms.expires));
+            return Err(self.expired(&name, terms.expires, decided));
         }
         let Some(token) = self.tokens.get_mut(&redemption.token) else {
             return Err(Failure::internal(format!("the terms of token {name} were not stored: this is a bug")));
@@ -159,10 +159,10 @@ impl Ledger {
     }
 
     /// The error for an expired token. It states both times, since either may be wrong.
-    fn expired(&self, name: &str, expires: UnixMillis) -> Failure {
+    pub(super) fn expired(&self, name: &str, expires: UnixMillis, now: UnixMillis) -> Failure {
         let is_clock_fault = expires > self.time.clock() && self.time.is_ahead();
         let expires = expires.utc();
-        let decided = self.cluster_time().utc();
+        let decided = now.utc();
         if is_clock_fault {
             return Failure::denied(format!(
                 "token {name} is valid until {expires}, but the cluster's time is {decided} because a clock was once \
@@ -206,6 +206,9 @@ impl Ledger {
         }
         if terms.token != *token {
             return Err(Failure::invalid("these are the terms of another token"));
+        }
+        if terms.recovery().is_some() {
+            return Err(Failure::denied("a recovery token cannot enroll a machine: use it with `nuthatch recover`"));
         }
         if !(1..=limits::TOKEN_USES_MAX).contains(&terms.uses) {
             return Err(Failure::invalid(format!(

@@ -115,7 +115,7 @@ pub async fn list_tokens(context: &Context, call: &wire::ListTokens) -> Result<w
         name: terms.name.clone(),
         domain: terms.domain,
         uses: terms.uses,
-        redeemed: ledger.redeemed(&terms.token),
+        redeemed: ledger.uses_of(terms),
         expires: terms.expires,
         revoked: records.token_revoked(&terms.token),
         refused: refused.get(&terms.token).map(|refusals| wire::TokenRefusals {

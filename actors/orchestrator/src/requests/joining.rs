@@ -5,7 +5,7 @@ use protocol::{
     failure::{Code, Failure},
     ids::TokenId,
     limits,
-    record::Subject,
+    record::{SignedRecord, Subject},
     replicated::{Applied, Command, Enrollment},
     wire,
 };
@@ -25,33 +25,11 @@ pub async fn redeem(context: &Context, caller: &Caller<'_>, call: wire::Redeem) 
     if redemption.keys.tls != caller.incoming.caller {
         return Err(Failure::denied("the enrollment request names a different TLS key than the connection uses"));
     }
-    let subject = Subject::Token(redemption.token);
-    let known = || context.records.set().read().winner(&subject).map(|record| record.signed().clone());
-    let terms =
-        match known() {
-            Some(terms) => terms,
-            None => {
-                let all_answered = fetch(context, &subject).await;
-                known().ok_or_else(|| if all_answered {
-Failure::not_found("this cluster does not know the token")
-} else {
-// The token's record may have reached only one orchestrator.
-Failure::retry(
-                    "no reachable orchestrator knows the token, but an offline one may: try again when all of them \
-                     are running",
-                )
-})?
-            }
-        };
+    let terms = token_terms(context, redemption.token).await?;
     if context.records.set().read().token_revoked(&redemption.token) {
         return Err(Failure::denied("the token was revoked: ask an admin for a new one"));
     }
-    // The terms' author must be an admin of the keyset that the log has admitted.
-    match context.log.admit_newest(context.records.set()).await {
-        Err(failure) if failure.code == Code::Retry => return Err(failure),
-        // After a partition, the local keyset may differ from the log's. The log's wins.
-        _ => {}
-    }
+    admit_authors(context).await?;
     match context.log.propose(Command::RedeemToken { terms, redemption: call.redemption }).await? {
         Applied::Redeemed(mut enrollment) => {
             if context.records.set().read().shares_name(&context.log.ledger().read(), &enrollment) {
@@ -60,6 +38,36 @@ Failure::retry(
             Ok(enrollment)
         }
         other => Err(unexpected(&other)),
+    }
+}
+
+/// The signed terms of a token. They are fetched from the other orchestrators if they have not arrived here.
+pub async fn token_terms(context: &Context, token: TokenId) -> Result<SignedRecord, Failure> {
+    let subject = Subject::Token(token);
+    let known = || context.records.set().read().winner(&subject).map(|record| record.signed().clone());
+    if let Some(terms) = known() {
+        return Ok(terms);
+    }
+    let all_answered = fetch(context, &subject).await;
+    known().ok_or_else(|| {
+        if all_answered {
+            Failure::not_found("this cluster does not know the token")
+        } else {
+            // The token's record may have reached only one orchestrator.
+            Failure::retry(
+                "no reachable orchestrator knows the token, but an offline one may: try again when all of them are \
+                 running",
+            )
+        }
+    })
+}
+
+/// Admits the newest keyset to the log, because the author of a token's terms must be an admin there.
+pub async fn admit_authors(context: &Context) -> Result<(), Failure> {
+    match context.log.admit_newest(context.records.set()).await {
+        Err(failure) if failure.code == Code::Retry => Err(failure),
+        // After a partition, the local keyset may differ from the log's. The log's wins.
+        _ => Ok(()),
     }
 }
 

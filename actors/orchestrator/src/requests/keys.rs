@@ -1,12 +1,13 @@
 //! Handlers for key management: key ring deposits, client recovery, domain secret rotation and shares.
 
+use control::{Ledger, RecordSet};
 use protocol::{
-    crypto::sign,
+    crypto::sign::{self, Signed},
     failure::Failure,
     format::escrow::EscrowKey,
     ids::ClientId,
     record::{SecretId, SignedRecord, Subject},
-    replicated::{Applied, Command, Enrollment, KitProof, Tenure},
+    replicated::{Applied, Command, Enrollment, KitProof, Succession, Tenure},
     wire,
 };
 
@@ -14,7 +15,7 @@ use crate::{
     configurations,
     consensus::unexpected,
     context::Context,
-    requests::{Caller, client_status, domain_of, not_here_yet, propose_when_supported},
+    requests::{Caller, client_status, domain_of, not_here_yet, propose_when_supported, recovery_tokens},
 };
 
 /// Keeps the caller's key ring.
@@ -50,29 +51,44 @@ pub async fn find_client(
     caller: &Caller<'_>,
     call: &wire::FindClient,
 ) -> Result<wire::Predecessor, Failure> {
-    let proof: KitProof = call.proof.open("proof of a recovery kit", sign::KIT_PROOF)?;
-    if proof.exporter != caller.incoming.exporter(wire::KIT_EXPORTER)? {
-        return Err(Failure::denied("the proof was signed for another connection"));
-    }
+    let proof = open_proof(caller, &call.proof)?;
     context.log.sync().await?;
     let records = context.records.set().read();
     let ledger = context.log.ledger().read();
     let enrollment = ledger.client_of_kit(&call.proof.author, &proof)?;
-    let Enrollment { client, name, domain, .. } = enrollment;
-    if records.client_revoked(client) {
-        return Err(ended(name));
+    if records.client_revoked(&enrollment.client) {
+        return Err(ended(&enrollment.name));
     }
+    predecessor(&records, &ledger, enrollment)
+}
+
+/// Verifies that the author of a proof has signed it for the caller's connection.
+pub fn open_proof(caller: &Caller<'_>, signed: &Signed) -> Result<KitProof, Failure> {
+    let proof: KitProof = signed.open("proof of a recovery kit", sign::KIT_PROOF)?;
+    if proof.exporter != caller.incoming.exporter(wire::KIT_EXPORTER)? {
+        return Err(Failure::denied("the proof was signed for another connection"));
+    }
+    Ok(proof)
+}
+
+/// Collects the data needed to recover a client.
+pub fn predecessor(
+    records: &RecordSet,
+    ledger: &Ledger,
+    enrollment: &Enrollment,
+) -> Result<wire::Predecessor, Failure> {
+    let Enrollment { client, name, domain, .. } = enrollment;
     let ring = ledger.ring(client).cloned().ok_or_else(|| {
         Failure::invalid(format!(
             "{name:?} never deposited its key ring with the orchestrators, because it ran an older nuthatch; \
              {WITHOUT}"
         ))
     })?;
-    let mut to_send = configurations::configuration(domain, &records).ok_or_else(not_here_yet)?;
+    let mut to_send = configurations::configuration(domain, records).ok_or_else(not_here_yet)?;
     to_send.extend(records.winner(&Subject::MemberSecrets(*client)).map(|record| record.signed().clone()));
     let copies = ledger.copies(client).filter(|copy| !records.client_revoked(&copy.client));
     Ok(wire::Predecessor {
-        status: client_status(&records, &ledger, enrollment, false),
+        status: client_status(records, ledger, enrollment, false),
         ring,
         records: to_send,
         machine: ledger.last_machine(client).cloned(),
@@ -89,22 +105,38 @@ pub async fn replace_keys(
 ) -> Result<Enrollment, Failure> {
     // The caller is unauthenticated, so validate the request before proposing it.
     context.log.sync().await?;
-    let (keys, enrollment) = {
-        let ledger = context.log.ledger().read();
-        let (succession, _, enrollment) = ledger.check_succession(&call.succession)?;
-        (succession.keys, enrollment.clone())
-    };
-    if keys.tls != caller.incoming.caller {
+    let signed = call.succession;
+    let succession: Succession = signed.open("succession", sign::SUCCESSION)?;
+    if succession.keys.tls != caller.incoming.caller {
         return Err(Failure::denied("the key change request names a different TLS key than the connection uses"));
     }
-    if context.records.set().read().client_revoked(&enrollment.client) {
-        return Err(ended(&enrollment.name));
-    }
-    if keys == enrollment.keys {
-        probe::sometimes("a machine takes a client's place again, with the same keys");
-        return Ok(enrollment);
-    }
-    match propose_when_supported(context, Command::ReplaceKeys { succession: call.succession }).await? {
+    let approval = match succession.more.get(Succession::BY_TOKEN) {
+        Some(_) => recovery_tokens::check(context, &signed.author).await.map(|token| Some(token.signed)),
+        None => Ok(None),
+    };
+    let terms = {
+        let records = context.records.set().read();
+        let ledger = context.log.ledger().read();
+        let enrollment = ledger.enrollment(&succession.client);
+        let is_applied = enrollment.is_some_and(|enrollment| enrollment.keys == succession.keys);
+        let check_revocation = |enrollment: &Enrollment| {
+            if records.client_revoked(&enrollment.client) { Err(ended(&enrollment.name)) } else { Ok(()) }
+        };
+        // A repeated request succeeds although the first one has spent its token.
+        if let Some(enrollment) = enrollment.filter(|_| is_applied) {
+            probe::sometimes("a machine takes a client's place again, with the same keys");
+            return check_revocation(enrollment).map(|()| enrollment.clone());
+        }
+        let terms = approval?;
+        let (_, _, enrollment) = ledger.check_succession(&signed, terms.as_ref())?;
+        check_revocation(enrollment)?;
+        terms
+    };
+    let command = match terms {
+        Some(terms) => Command::ReplaceKeysByToken { terms, succession: signed },
+        None => Command::ReplaceKeys { succession: signed },
+    };
+    match propose_when_supported(context, command).await? {
         Applied::KeysReplaced(enrollment) => Ok(enrollment),
         other => Err(unexpected(&other)),
     }

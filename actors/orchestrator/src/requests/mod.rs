@@ -13,6 +13,7 @@ mod joining;
 mod keys;
 mod leases;
 mod peers;
+mod recovery_tokens;
 mod retention;
 mod snapshots;
 mod tickets;
@@ -117,6 +118,9 @@ impl Requests {
             Request::DepositKeyRing(call) => keys::deposit(context, &caller, call).await.map(Reply::Deposited),
             Request::FindClient(call) => {
                 keys::find_client(context, &caller, &call).await.map(Box::new).map(Reply::FoundClient)
+            }
+            Request::FindByToken(call) => {
+                recovery_tokens::find(context, &caller, &call).await.map(Box::new).map(Reply::FoundByToken)
             }
             Request::ReplaceKeys(call) => keys::replace_keys(context, &caller, call).await.map(Reply::KeysReplaced),
             Request::ListTenures(call) => keys::list_tenures(context, &call).await.map(Reply::Tenures),

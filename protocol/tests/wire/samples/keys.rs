@@ -31,7 +31,7 @@ fn escrow_key() -> EscrowKey {
     EscrowKey(sealing().public())
 }
 
-fn ring() -> WrappedRing {
+pub fn ring() -> WrappedRing {
     let authority = authority(&keys());
     let escrow = vec![escrow_key().seal(&authority, &kit().first_ring_key(), &mut fill).unwrap()];
     WrappedRing { authority, ring: Blob(vec![0xa1; 3]), escrow }
@@ -41,7 +41,7 @@ fn custody() -> Custody {
     Custody { kit_kept: true, escrow: Some(escrow_key()), ownership: Ownership::Company, generation: 2 }
 }
 
-fn tenure() -> Tenure {
+pub fn tenure() -> Tenure {
     Tenure { number: 2, keys: keys(), kit: kit().keys(), ring: Some(ring()) }
 }
 

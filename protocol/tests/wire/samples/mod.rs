@@ -6,6 +6,7 @@ mod health;
 mod history;
 mod holds;
 mod keys;
+mod recovery;
 mod retention;
 
 use protocol::{
@@ -275,6 +276,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         history::commands(),
         holds::commands(),
         copies::commands(),
+        recovery::commands(),
     ]
     .concat()
 }
@@ -694,8 +696,17 @@ pub fn calls() -> Vec<(Request, Reply)> {
             }),
         ),
     ];
-    [first, keys::calls(), fleet::calls(), retention::calls(), history::calls(), copies::calls(), health::calls()]
-        .concat()
+    [
+        first,
+        keys::calls(),
+        fleet::calls(),
+        retention::calls(),
+        history::calls(),
+        copies::calls(),
+        health::calls(),
+        recovery::calls(),
+    ]
+    .concat()
 }
 
 pub fn envelope(request: Request) -> Envelope {
@@ -730,9 +741,16 @@ pub fn all() -> Vec<(String, Vec<u8>)> {
     for (name, outcome) in outcomes() {
         add("outcome", name, codec::encode(&outcome));
     }
-    for (name, bytes) in
-        [keys::others(), fleet::others(), retention::others(), history::others(), copies::others(), health::others()]
-            .concat()
+    for (name, bytes) in [
+        keys::others(),
+        fleet::others(),
+        retention::others(),
+        history::others(),
+        copies::others(),
+        health::others(),
+        recovery::others(),
+    ]
+    .concat()
     {
         add("keys", name, bytes);
     }

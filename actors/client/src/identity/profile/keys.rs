@@ -3,6 +3,7 @@
 use actors_net::identity::Identity;
 use env::Rng;
 use protocol::{
+    codec,
     crypto::{
         encryption::DecryptionKey,
         sign::{self, Signed, Signer},
@@ -11,6 +12,7 @@ use protocol::{
     format::kit::{KeyCertificate, Kit, OwnSecret, Ring, RingKey, WrappedRing},
     ids::{ClientId, ClusterId, PublicKey},
     kit_words::KitWords,
+    recovery_token::RecoveryToken,
     replicated::{ClientKeys, Succession},
 };
 use repo::Author;
@@ -72,41 +74,71 @@ impl MachineKeys {
 
     /// Generates successors to the keys in `last`, signed by `kit`. They decrypt everything that `ring` does. With
     /// `new_kit`, the old kit cannot decrypt later backups.
-    pub fn next(
-        rng: &dyn Rng,
-        kit: &Kit,
-        last: &KeyCertificate,
-        mut ring: Ring,
-        new_kit: bool,
-    ) -> Result<Self, Failure> {
+    pub fn next(rng: &dyn Rng, kit: &Kit, last: &KeyCertificate, ring: Ring, new_kit: bool) -> Result<Self, Failure> {
         let seeds = Seeds::new(rng);
         let new_kit = new_kit.then(|| Kit::new(rng.array()));
-        let keys = seeds.public();
         let next_kit = new_kit.as_ref().unwrap_or(kit);
-        let signed = kit.authorize_next(last, keys.commit, next_kit);
+        let certificate = kit.authorize_next(last, seeds.public().commit, next_kit);
+        let mut keys = Self::succeeding(rng, seeds, certificate, next_kit, ring, |succession| {
+            kit.sign(sign::SUCCESSION, &succession)
+        })?;
+        keys.kit = new_kit;
+        Ok(keys)
+    }
+
+    /// Like `next` with a new kit, but signed by a recovery token.
+    pub fn next_by_token(
+        rng: &dyn Rng,
+        token: &RecoveryToken,
+        last: &KeyCertificate,
+        ring: Ring,
+    ) -> Result<Self, Failure> {
+        let seeds = Seeds::new(rng);
+        let kit = Kit::new(rng.array());
+        let signer = token.0.signer();
+        let certificate = kit.take_over(last, seeds.public().commit, &signer);
+        let mut keys = Self::succeeding(rng, seeds, certificate, &kit, ring, |mut succession| {
+            succession.more.set(Succession::BY_TOKEN, &());
+            Signed::new(&signer, sign::SUCCESSION, codec::encode(&succession))
+        })?;
+        keys.kit = Some(kit);
+        Ok(keys)
+    }
+
+    /// Completes the keys of a new key certificate with a new secret and their succession.
+    fn succeeding(
+        rng: &dyn Rng,
+        seeds: Seeds,
+        signed: Signed,
+        next_kit: &Kit,
+        mut ring: Ring,
+        sign_succession: impl FnOnce(Succession) -> Signed,
+    ) -> Result<Self, Failure> {
         let authority = KeyCertificate::open(&signed)?;
         let ring_key = next_kit
             .ring_key(&authority)
             .ok_or_else(|| Failure::internal("the recovery kit does not match the key certificate that it signed"))?;
         // Leave a random gap to avoid reusing a number: a rebuilt ledger may lack the last succession.
         let highest = ring.own.iter().map(|own| own.number).max().unwrap_or(1);
-        let number = highest.saturating_add(1 + u32::from(u8::from_le_bytes(rng.array())));
+        let number = highest.checked_add(1 + u32::from(u8::from_le_bytes(rng.array())));
+        let number =
+            number.ok_or_else(|| Failure::corrupt("the client's key ring has a secret with a forged number"))?;
         ring.own.push(OwnSecret { number, secret: rng.array() });
         let succession = Succession {
-            cluster: ClusterId::of_root(&last.root),
-            client: last.client,
-            keys,
+            cluster: ClusterId::of_root(&authority.root),
+            client: authority.client,
+            keys: seeds.public(),
             ring: WrappedRing::new(signed.clone(), &authority, &ring_key, &ring),
             more: Default::default(),
         };
-        let succession = Some(kit.sign(sign::SUCCESSION, &succession));
+        let succession = Some(sign_succession(succession));
         Ok(Self {
-            client: last.client,
+            client: authority.client,
             seeds,
             own: ring.own.clone(),
             authority: signed,
             ring_key,
-            kit: new_kit,
+            kit: None,
             succession,
         })
     }
@@ -139,7 +171,7 @@ impl MachineKeys {
         Author { signer: Signer::from_seed(&self.seeds.commit), own, authority, ring_key }
     }
 
-    /// The kit-signed succession that introduces these keys. `None` for a client's first keys.
+    /// The signed succession that introduces these keys. `None` for a client's first keys.
     pub fn succession(&self) -> Option<&Signed> {
         self.succession.as_ref()
     }

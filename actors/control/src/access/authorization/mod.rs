@@ -90,9 +90,9 @@ impl Standing {
                  --from-storage`",
             ),
             Self::Replaced => Some(
-                "this machine's keys were replaced using the client's recovery kit. If `nuthatch key rotate` was \
-                 interrupted here, run it again. If another machine has wrongly replaced this one, run `nuthatch \
-                 recover --new-kit`",
+                "this machine's keys were replaced using the client's recovery kit or a recovery token. If `nuthatch \
+                 key rotate` was interrupted here, run it again. If another machine has wrongly replaced this one, run \
+                 `nuthatch recover --new-kit`",
             ),
             _ => None,
         }
@@ -143,6 +143,7 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
         Request::FindClient(_) | Request::ReplaceKeys(_) => {
             (matches!(standing, Unauthenticated | Client(_)), "holders of a recovery kit")
         }
+        Request::FindByToken(_) => (matches!(standing, Unauthenticated | Client(_)), "holders of a recovery token"),
         Request::Configure(_)
         | Request::MintGets(_)
         | Request::MintCopyGets(_)

@@ -164,6 +164,7 @@ fn table() -> Vec<(Request, &'static str)> {
         (protocol::wire::MintCopyGets { slot: 1, gets: MintGets { repository, objects: Vec::new() } }.into(), "CG"),
         (protocol::wire::ListCopySegments { repository, slot: 1, after: None }.into(), "CG"),
         (ReportProgress { backups: vec![] }.into(), "OC"),
+        (protocol::wire::FindByToken { proof: signed.head.clone(), after: 0 }.into(), "CS"),
     ]
 }
 

@@ -108,6 +108,8 @@ pub enum OfClient {
     FailedDays,
     /// Extents of its snapshots in a repository, grouped by `sequence / EXTENTS_PER_PART`. Level 7.
     Extents(RepositoryId, u64),
+    /// The terms of the recovery token that introduced the key certificate with this number. Level 9.
+    Approval(u64),
 }
 
 /// The parts of a domain's deduplication state. Objects are sharded by the first byte of their SHA-256, and lost leases
@@ -220,6 +222,9 @@ impl Ledger {
             }
             PartKey::Client(id, OfClient::Keeping) => self.client_mut(&id)?.keeping = read(bytes)?,
             PartKey::Client(id, OfClient::Tenure(_)) => self.put_tenure(&id, read(bytes)?).ok_or_else(no_client)?,
+            PartKey::Client(id, OfClient::Approval(number)) => {
+                self.client_mut(&id)?.approvals.insert(number, read(bytes)?);
+            }
             PartKey::Client(id, OfClient::Custody) => self.client_mut(&id)?.custody = Some(read(bytes)?),
             PartKey::Client(id, OfClient::Shares) => self.put_shares(&id, read(bytes)?).ok_or_else(no_client)?,
             PartKey::Client(id, OfClient::Reported) => self.client_mut(&id)?.reported = Some(read(bytes)?),
@@ -297,6 +302,7 @@ impl Client {
             chains,
             keeping,
             tenures,
+            approvals,
             custody,
             shares,
             reported,
@@ -311,6 +317,7 @@ impl Client {
         }
         let part = |of: OfClient, bytes| (PartKey::Client(id, of), bytes);
         parts.extend(tenures.iter().map(|tenure| part(OfClient::Tenure(tenure.number), codec::encode(tenure))));
+        parts.extend(approvals.iter().map(|(number, terms)| part(OfClient::Approval(*number), codec::encode(terms))));
         parts.extend(custody.iter().map(|custody| part(OfClient::Custody, codec::encode(custody))));
         parts.extend((*shares != Shares::default()).then(|| part(OfClient::Shares, codec::encode(shares))));
         parts.extend(reported.iter().map(|reported| part(OfClient::Reported, codec::encode(reported))));
