@@ -40,6 +40,7 @@ pub use self::{
     },
     identity::{
         enroll::enroll,
+        kit::UsedStorages,
         profile::Profile,
         recovery::Recovery,
         recovery_token::{OpenedRing, TokenClient},

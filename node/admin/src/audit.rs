@@ -191,7 +191,8 @@ impl<'a> Entry<'a> {
             }
             Act::Succeeded { client, name, new_kit } => {
                 let about = format!("{name} ({}){}", client.short(), if *new_kit { ", and a new kit" } else { "" });
-                Self { entry, who: "a recovery kit".into(), act: "new keys", about, verified: None }
+                let who = if *new_kit { "a recovery kit or token" } else { "a recovery kit" };
+                Self { entry, who: who.into(), act: "new keys", about, verified: None }
             }
             Act::DispositionChanged { by, client, name, action, snapshots } => {
                 let act = match action {
@@ -309,12 +310,12 @@ fn described(record: &Record, first: bool) -> (&'static str, String) {
         ),
         Payload::Secret(_) | Payload::AdminSecrets(_) | Payload::MemberSecrets(_) => subject_only(&record.subject()),
         Payload::Token(terms) => {
-            let what = format!(
-                "{} ({}), for {}",
-                terms.name,
-                terms.token.short(),
-                human::counted(terms.uses.into(), "client")
-            );
+            let purpose = match terms.recovery() {
+                Some(recovery) if recovery.may_replace => format!("to replace the keys of {}", recovery.client.short()),
+                Some(recovery) => format!("to read the snapshots of {}", recovery.client.short()),
+                None => format!("for {}", human::counted(terms.uses.into(), "client")),
+            };
+            let what = format!("{} ({}), {purpose}", terms.name, terms.token.short());
             (if first { "token made" } else { "token changed" }, what)
         }
         Payload::TokenRevocation(ended) => ("token revoked", format!("{}{}", ended.id.short(), because(&ended.reason))),

@@ -196,4 +196,4 @@ fn forged(what: &str) -> Failure {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -13,9 +13,9 @@ use protocol::{
 
 use super::*;
 
-const OURS: DomainId = DomainId([1; 16]);
+pub(crate) const OURS: DomainId = DomainId([1; 16]);
 
-fn root() -> Signer {
+pub(crate) fn root() -> Signer {
     Signer::from_seed(&[1; 32])
 }
 
@@ -46,7 +46,7 @@ fn domain(id: DomainId) -> Payload {
     })
 }
 
-fn records() -> RecordSet {
+pub(crate) fn records() -> RecordSet {
     let mut set = RecordSet::new(ClusterId::of_root(&root().public()), root().public());
     let admins = vec![Admin::new("ann", admin().public())];
     add(

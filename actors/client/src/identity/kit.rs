@@ -10,13 +10,22 @@ use protocol::{
     crypto::sign::{self, Signed},
     failure::Failure,
     format::escrow::EscrowKey,
+    ids::RepositoryId,
     kit_words::KitWords,
     record::Storage,
     replicated::{Custody, Deposition},
     wire,
 };
 
-use crate::{Client, Profile, configuration::Configuration};
+use crate::{Client, Profile, Reader as _, configuration::Configuration};
+
+/// The storages of a client's snapshots.
+pub struct UsedStorages {
+    /// The repository of its next backup.
+    pub current: RepositoryId,
+    /// The storages that hold at least one of its snapshots.
+    pub with_snapshots: Vec<Storage>,
+}
 
 /// Checks that this is the machine's current kit. The error says whose kit it is instead.
 pub fn recognize(profile: &Profile, words: &KitWords) -> Result<(), Failure> {
@@ -55,6 +64,15 @@ impl Client {
     /// The storage that the client currently backs up to.
     pub async fn storage(&mut self) -> Result<Storage, Failure> {
         Ok(self.configure().await?.storage)
+    }
+
+    /// The storages that hold the client's snapshots.
+    pub async fn used_storages(&mut self) -> Result<UsedStorages, Failure> {
+        let configuration = self.configure().await?;
+        let snapshots = self.snapshots().await?;
+        let is_used = |storage: &&Storage| snapshots.iter().any(|snapshot| snapshot.repository == storage.repository);
+        let with_snapshots = configuration.records.storages().filter(is_used).cloned().collect();
+        Ok(UsedStorages { current: configuration.storage.repository, with_snapshots })
     }
 
     /// The escrow key that the root key has set for the client's domain.

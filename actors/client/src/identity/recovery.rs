@@ -187,6 +187,11 @@ impl Recovery {
         Ok(Self { approver: Approver::Kit(words.clone()), found, trust, authority, ring })
     }
 
+    /// Whether this machine will consent to a recovery key, because its words were entered here.
+    pub fn keeps_escrow(&self) -> bool {
+        matches!(self.approver, Approver::Token { escrow: Some(_), .. })
+    }
+
     /// Whether this machine has the client's current keys.
     pub fn is_done(&self, env: &Env) -> bool {
         Profile::enrolled(&*env.disk).is_ok_and(|(profile, ..)| profile.keys().commit == self.authority.commit)

@@ -156,7 +156,12 @@ fn what(record: &Record) -> String {
         Payload::Storage(storage) => {
             format!("storage {} at {}", text::safe(&storage.name), text::safe(&storage.endpoint))
         }
-        Payload::Token(terms) => format!("token {}, for {} clients", text::safe(&terms.name), terms.uses),
+        Payload::Token(terms) => match terms.recovery() {
+            Some(recovery) => {
+                format!("recovery token {}, for client {}", text::safe(&terms.name), recovery.client.short())
+            }
+            None => format!("token {}, for {} clients", text::safe(&terms.name), terms.uses),
+        },
         Payload::ClientName(named) => format!("the name {} of a client", text::safe(&named.name)),
         Payload::Silence(silence) => format!("the silence of the alerts about client {}", silence.client.short()),
         Payload::AcceptedImports(it) => format!("retention for the imported snapshots of client {}", it.client.short()),

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use node_session::{
     error::CliError,
+    keys::retired,
     lookup::{choose, choose::Preview},
     options::args::RootChangeArgs,
     session::{OperatorSession, again},
@@ -53,10 +54,11 @@ async fn rotate(session: &OperatorSession, args: &Args, output: Output) -> Resul
     let _guard = session.home.lock()?;
     let release_key = session.operator.keyset().await?.1.release_key();
     let trust = session.operator.trust();
+    let copies = retired::lagging_copies(&retired::copy_names(session).await?);
     let mut would = vec![
         format!("replace the root key {}; machines that learn of the new key reject it", trust.newest_root().short()),
-        "encrypt ledger backups and domain secrets for the new key, which makes copies of the old root.json useless"
-            .into(),
+        "encrypt later ledger backups and the domain secrets for the new key".into(),
+        format!("leave ledger backups that only the old root.json opens in {copies}"),
         "lock out machines whose version is too old for root key rotation, until they are upgraded".into(),
     ];
     would.extend(
@@ -78,11 +80,12 @@ async fn rotate(session: &OperatorSession, args: &Args, output: Output) -> Resul
     output.result(Report { acted: true, plan, root: next.public().to_string(), keyset }, || {
         format!(
             "The root key is now {} (keyset {keyset}).\n\
-             It is in {}. Replace your copy of root.json now, and keep the new passphrase.",
+             It is in {}. Make a copy of the new root.json now, and keep its passphrase.",
             next.public().short(),
             session.home.place()
         )
     });
+    output.note(&format!("Keep your copy of the old root.json too. Only it opens the ledger backups in {copies}."));
     output.note(
         "If the old key may have been stolen, run `nuthatch domain rotate` for each domain and give each storage a \
          new credential. The old key decrypts earlier ledger backups, which contain both.",

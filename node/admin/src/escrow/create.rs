@@ -2,7 +2,7 @@
 //!
 //! Invariant: the whole key is never on a disk, unless it was made as one part.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use blahaj::Sharks;
 use clap::value_parser;
@@ -10,8 +10,9 @@ use env::Rng;
 use node_host::{OsRandom, human, text};
 use node_session::{
     error::CliError,
+    keys::kit::RecoveryKey,
     terminal::{
-        json_help,
+        input, json_help,
         output::{Output, write_new},
     },
 };
@@ -27,10 +28,14 @@ use zeroize::Zeroizing;
 ///
 /// Prints the public key, and splits the private key into parts, with one file for each key holder. Fewer than the
 /// needed number of parts reveal nothing about the key. This command does not need a cluster.
+///
+/// With --words, it creates a recovery key instead: one escrow key in fifteen words, which suits a family. On a
+/// terminal it shows the words and asks you to type them. It stores them nowhere.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Report>("\
-Example:
-  nuthatch escrow create --parts 3 --needed 2 --output escrow"))]
+Examples:
+  nuthatch escrow create --parts 3 --needed 2 --output escrow
+  nuthatch escrow create --words"))]
 pub struct Args {
     /// The number of parts to create.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = value_parser!(u8).range(1..))]
@@ -39,8 +44,14 @@ pub struct Args {
     #[arg(long, value_name = "N", value_parser = value_parser!(u8).range(1..))]
     needed: Option<u8>,
     /// The directory for the parts.
-    #[arg(long, value_name = "DIR")]
-    output: PathBuf,
+    #[arg(long, value_name = "DIR", required_unless_present = "words")]
+    output: Option<PathBuf>,
+    /// Create a recovery key of fifteen words instead of parts.
+    #[arg(long, conflicts_with_all = ["parts", "needed", "output"])]
+    words: bool,
+    /// Write the words to a printable HTML page instead of showing them.
+    #[arg(long, value_name = "FILE", requires = "words", conflicts_with = "output")]
+    page: Option<PathBuf>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -48,19 +59,47 @@ struct Report {
     key: String,
     parts: Vec<PathBuf>,
     needed: u8,
+    /// The words of a recovery key, unless they are in a page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    words: Option<Vec<&'static str>>,
 }
 
 pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
+    match &args.output {
+        Some(directory) => in_parts(args, directory, output),
+        None => in_words(args.page.as_deref(), output),
+    }
+}
+
+fn in_words(page: Option<&Path>, output: Output) -> Result<(), CliError> {
+    let key = RecoveryKey::generate();
+    let public = key.public.to_string();
+    let mut text = public.clone();
+    if let Some(path) = page {
+        write_new(path, &Zeroizing::new(key.page()?))?;
+        output.note(&format!("Wrote {}. Print it, and then delete the file.", text::safe_path(path)));
+    } else if input::can_ask(output) {
+        key.confirm()?;
+    } else {
+        text = format!("{}\n\n{public}", key.text());
+    }
+    let words = page.is_none().then(|| key.words.words());
+    output.result(Report { key: public.clone(), parts: Vec::new(), needed: 1, words }, || text);
+    output.note(&format!("Next, on the machine with the root key: nuthatch escrow set DOMAIN {public}"));
+    Ok(())
+}
+
+fn in_parts(args: &Args, directory: &Path, output: Output) -> Result<(), CliError> {
     let count = args.parts;
     let needed = args.needed.unwrap_or(args.parts / 2 + 1);
     if needed > count {
         return Err(CliError::usage(format!("--needed {needed} is more than --parts {count}")));
     }
-    let paths: Vec<_> = (1..=count).map(|number| args.output.join(format!("part-{number}"))).collect();
+    let paths: Vec<_> = (1..=count).map(|number| directory.join(format!("part-{number}"))).collect();
     if let Some(there) = paths.iter().find(|path| path.exists()) {
         return Err(CliError::invalid(format!("{} already exists: choose a new directory", text::safe_path(there))));
     }
-    std::fs::create_dir_all(&args.output).map_err(|error| CliError::file("create", &args.output, &error))?;
+    std::fs::create_dir_all(directory).map_err(|error| CliError::file("create", directory, &error))?;
     let seed = Zeroizing::new((&OsRandom as &dyn Rng).array::<32>());
     let key = EscrowKey(DecryptionKey::from_seed(&seed).public());
     for ((path, share), number) in paths.iter().zip(Sharks(needed).dealer(&*seed)).zip(1..) {
@@ -71,12 +110,12 @@ pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
         );
         write_new(path, &Zeroizing::new(format!("{about}\n\n{}\n\nPublic key:\n\n{key}\n", *part)))?;
     }
-    output.result(Report { key: key.to_string(), parts: paths, needed }, || key.to_string());
+    output.result(Report { key: key.to_string(), parts: paths, needed, words: None }, || key.to_string());
     output.note(&format!(
         "That is the public key. The private key is in {}, in {}; using it takes {needed}. Store the parts separately, \
          and never on a machine that is online.\n\
          Next, on the machine with the root key: nuthatch escrow set DOMAIN KEY",
-        text::safe_path(&args.output),
+        text::safe_path(directory),
         human::counted(count.into(), "part"),
     ));
     Ok(())

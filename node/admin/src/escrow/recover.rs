@@ -4,10 +4,12 @@
 
 use std::path::{Path, PathBuf};
 
+use actors_client::RingOpener;
 use blahaj::{Share, Sharks};
 use node_host::{text, text_file};
 use node_session::{
     error::CliError,
+    keys::kit,
     lookup::choose,
     terminal::{
         input, json_help,
@@ -28,8 +30,8 @@ use zeroize::Zeroizing;
 
 /// Decrypt a client's escrowed keys on the offline machine.
 ///
-/// Writes a file that `restore --kit-file` accepts instead of the client's recovery kit. The file decrypts the backups
-/// of this one client, and reveals nothing about the escrow key.
+/// Writes a file that `restore --kit-file` accepts instead of the client's recovery kit, and so does `recover` with a
+/// recovery token. The file decrypts the backups of this one client, and reveals nothing about the escrow key.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Report<'_>>("\
 Example:
@@ -39,7 +41,8 @@ In JSON, `closed` counts the client's key rings that could not be decrypted."))]
 pub struct Args {
     /// The file that `escrow request` wrote.
     request: PathBuf,
-    /// A file with one part of the escrow key. Repeat this for each needed part.
+    /// A file with one part of the escrow key. Repeat this for each needed part. For a recovery key, give `-` and
+    /// type its words.
     #[arg(long = "part", value_name = "FILE", required = true)]
     parts: Vec<PathBuf>,
     /// The client's name or id, if the request covers several clients.
@@ -77,7 +80,10 @@ pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
             |one| one.client.to_string(),
         )?,
     };
-    let secret = join(&args.parts)?;
+    let secret = match &args.parts[..] {
+        [only] if only == Path::new("-") => typed_key(only)?,
+        parts => join(parts)?,
+    };
     let name = text::safe(&client.name);
     let opened: Vec<_> = client.rings.iter().filter_map(|ring| OpenRing::of(ring.clone(), &secret)).collect();
     if opened.is_empty() {
@@ -96,14 +102,16 @@ pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
     let about =
         format!("This file decrypts the backups of {name}, client {}: nuthatch restore --kit-file", client.client);
     write_new(&args.output, &Zeroizing::new(format!("{about}\n\n{}\n", words.join("\n\n"))))?;
+    let id = client.client.short();
     let closed = client.rings.len() - rings.len();
     let report = Report { name: &client.name, client: client.client.to_string(), output: &args.output, closed };
     output.result(report, || {
         format!(
-            "Wrote {}. Anyone who has it can decrypt the backups of {name} ({}).\n\
-             Next, on a machine that can reach the storage: nuthatch restore --kit-file FILE --from-storage",
+            "Wrote {}. Anyone who has it can decrypt the backups of {name} ({id}).\n\
+             To replace the machine, an admin runs `nuthatch token create --recover {id} --output token`.\n\
+             Then, on the replacement: nuthatch recover --token-file token --kit-file FILE --to DIRECTORY\n\
+             Without the cluster: nuthatch restore --kit-file FILE --from-storage",
             text::safe_path(&args.output),
-            client.client.short()
         )
     });
     if closed > 0 {
@@ -141,6 +149,14 @@ fn requested(path: &Path) -> Result<Vec<Requested>, CliError> {
             .hint("An admin can create one: nuthatch escrow request"))
     } else {
         Ok(all)
+    }
+}
+
+/// The private half of a recovery key, from the terminal or standard input.
+fn typed_key(path: &Path) -> Result<DecryptionKey, CliError> {
+    match kit::read_for_token(path)? {
+        RingOpener::Kit(words) if words.escrow_key().is_some() => Ok(words.kit().opener()),
+        _ => Err(CliError::invalid("this is not a recovery key: compare each word with your written copy")),
     }
 }
 

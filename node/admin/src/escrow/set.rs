@@ -3,6 +3,7 @@
 use node_host::{human, text};
 use node_session::{
     error::CliError,
+    keys::retired,
     lookup::choose,
     options::args::RootChangeArgs,
     session::OperatorSession,
@@ -15,8 +16,9 @@ use serde::Serialize;
 /// Set or remove a domain's escrow key.
 ///
 /// The domain's machines encrypt the keys to their backups for the escrow key. Company machines do so at once or with
-/// their next backup, and personal machines only after `escrow consent`. Machines that enroll later accept the key, and
-/// `enroll` says so. Escrow gives read access only: it cannot be used to act as a machine.
+/// their next backup, and personal machines only after `escrow consent`. On a machine that enrolls later, `enroll`
+/// asks on a terminal, and otherwise accepts the key with a notice. Escrow alone gives read access only; replacing a
+/// machine also takes an admin's recovery token.
 ///
 /// This needs the root key. Without --yes, the command only shows a preview.
 #[derive(Debug, clap::Args)]
@@ -67,7 +69,7 @@ async fn set(session: &OperatorSession, args: &Args, output: Output) -> Result<(
                 "request the same from {}, where the owner must run `nuthatch escrow consent`",
                 human::counted(personal, "personal machine")
             ),
-            "apply the key to every machine that enrolls later, with a notice at enrollment".into(),
+            "apply the key to every machine that enrolls later, unless its owner declines".into(),
         ],
         None => vec![
             format!("stop the machines in {name} from putting their keys in escrow"),
@@ -75,6 +77,8 @@ async fn set(session: &OperatorSession, args: &Args, output: Output) -> Result<(
                 .into(),
         ],
     };
+    let old = domain.escrow(&session.operator.trust().newest_root());
+    let copies = retired::copy_names(session).await?;
     let key = args.key.map(|key| key.to_string());
     let report = Report { acted: args.change.yes, domain: &domain.name, key, company, personal };
     if !choose::decided(output, args.change.yes, &would, &report) {
@@ -86,5 +90,12 @@ async fn set(session: &OperatorSession, args: &Args, output: Output) -> Result<(
         Some(_) => format!("Set the escrow key of {name}. `nuthatch client list` shows which machines use it."),
         None => format!("The domain {name} now has no escrow key."),
     });
+    if old.is_some() && args.key.is_some() && old != args.key {
+        output.note(&format!(
+            "Keep the old escrow key. Only it decrypts a machine that has not accepted the new one, such as a lost \
+             machine, and the escrowed keys in {}.",
+            retired::lagging_copies(&copies)
+        ));
+    }
     Ok(())
 }

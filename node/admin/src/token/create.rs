@@ -19,19 +19,30 @@ use node_session::{
         output::{Output, line, new_file},
     },
 };
-use protocol::{limits::TOKEN_USES_MAX, time::UnixMillis};
+use protocol::{
+    ids::{ClientId, TokenId},
+    limits::TOKEN_USES_MAX,
+    time::UnixMillis,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Create a token with which machines can enroll.
+use super::recovery;
+
+/// Create a token with which machines can enroll, or one that recovers a machine.
 ///
 /// The token is printed once, on standard output, and is not stored anywhere. Anyone who has it can enroll a machine
 /// until it is used up or expires, so treat it like a password. With --output, the JSON does not contain it.
+///
+/// With --recover, the token instead approves new keys and a new recovery kit for one machine whose kit is lost. It
+/// decrypts nothing, so it works only on that machine, or with keys from escrow. The command shows the machine's last
+/// contact, its clones and its revocation: check them before you hand the token over.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Report<'_>>("\
 Examples:
   nuthatch token create --domain laptops | ssh laptop nuthatch enroll
-  nuthatch token create --domain laptops --uses 20 --expires 7d --output token"))]
+  nuthatch token create --domain laptops --uses 20 --expires 7d --output token
+  nuthatch token create --recover laptop --output token"))]
 pub struct Args {
     /// The domain that the machines join. Default: the only domain.
     #[arg(long, value_name = "NAME")]
@@ -45,9 +56,15 @@ pub struct Args {
     /// A tag for the machines that enroll. Can be repeated.
     #[arg(long = "tag", value_name = "TAG", value_parser = value_parsers::label)]
     tags: Vec<String>,
-    /// The token's name in `nuthatch token list`.
-    #[arg(long, default_value = "token", value_parser = value_parsers::label)]
-    name: String,
+    /// Create a recovery token for the client with this name or id prefix.
+    #[arg(long, value_name = "CLIENT", conflicts_with_all = ["domain", "uses", "tags"])]
+    recover: Option<String>,
+    /// Let the recovery token only read the client's snapshots, and not replace its keys.
+    #[arg(long, requires = "recover", conflicts_with_all = ["domain", "uses", "tags"])]
+    read_only: bool,
+    /// The token's name in `nuthatch token list`. Default: token, recover-CLIENT or read-CLIENT.
+    #[arg(long, value_parser = value_parsers::label)]
+    name: Option<String>,
     /// Write the token to this new file, which only you can read, instead of standard output.
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
@@ -65,19 +82,40 @@ struct Report<'a> {
     output: Option<&'a Path>,
     #[serde(skip_serializing_if = "Option::is_none")]
     token: Option<&'a str>,
+    /// The client of a recovery token.
+    client: Option<String>,
+    read_only: bool,
+}
+
+/// A new token of either kind.
+pub(super) struct Created {
+    pub id: TokenId,
+    pub text: String,
+    pub name: String,
+    pub domain: String,
+    pub expires_ms: u64,
+    /// The client of a recovery token.
+    pub client: Option<ClientId>,
+    /// What the admin should know before handing it over.
+    pub notes: Vec<String>,
 }
 
 pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
     // Create the file first, so that no token is issued that cannot be saved.
     let file = args.output.as_deref().map(new_file).transpose()?;
-    let created = OperatorSession::with(&args.home, async |session| {
-        let names = async { Ok(domains(session).await?.into_iter().map(|domain| domain.name).collect()) };
-        let domain = choose::named_or_only(args.domain.as_deref(), names, "domain", "domain create NAME").await?;
-        let new =
-            NewToken { domain: &domain, uses: args.uses, lasts: args.expires, tags: &args.tags, name: &args.name };
-        Ok((new.make(session).await?, domain))
+    let created = OperatorSession::with(&args.home, async |session| match &args.recover {
+        Some(client) => {
+            let request = recovery::Request {
+                client,
+                is_read_only: args.read_only,
+                lasts: args.expires,
+                name: args.name.as_deref(),
+            };
+            recovery::create(session, request).await
+        }
+        None => for_enrollment(session, &args, output).await,
     });
-    let ((token, expires_ms), domain) = match (created.await, &args.output) {
+    let created = match (Box::pin(created).await, &args.output) {
         (Err(error), Some(path)) => {
             // The file was created above and is still empty.
             let _ = std::fs::remove_file(path);
@@ -85,29 +123,39 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
         }
         (created, _) => created?,
     };
-    let text = token.to_text();
     if let (Some(mut file), Some(path)) = (file, &args.output) {
-        let written = writeln!(file, "{text}").and_then(|()| file.sync_all());
+        let written = writeln!(file, "{}", created.text).and_then(|()| file.sync_all());
         written.map_err(|error| CliError::file("write", path, &error))?;
     }
     output.object(Report {
-        id: token.id().to_string(),
-        name: &args.name,
-        domain: &domain,
+        id: created.id.to_string(),
+        name: &created.name,
+        domain: &created.domain,
         uses: args.uses,
-        expires_ms,
+        expires_ms: created.expires_ms,
         output: args.output.as_deref(),
-        token: args.output.is_none().then_some(text.as_str()),
+        token: args.output.is_none().then_some(created.text.as_str()),
+        client: created.client.map(|client| client.to_string()),
+        read_only: args.read_only,
     });
-    if !output.is_json() {
-        if args.output.is_none() {
-            line(&text);
-        }
-        output.note(&format!(
-            "The token can enroll {} until {}. On the machine, run: nuthatch enroll",
-            human::counted(args.uses.into(), "machine"),
-            human::time(UnixMillis(expires_ms))
-        ));
+    if !output.is_json() && args.output.is_none() {
+        line(&created.text);
     }
+    created.notes.iter().for_each(|note| output.note(note));
     Ok(())
+}
+
+async fn for_enrollment(session: &OperatorSession, args: &Args, output: Output) -> Result<Created, CliError> {
+    let names = async { Ok(domains(session).await?.into_iter().map(|domain| domain.name).collect()) };
+    let domain = choose::named_or_only(args.domain.as_deref(), names, "domain", "domain create NAME").await?;
+    let name = args.name.as_deref().unwrap_or("token");
+    let new = NewToken { domain: &domain, uses: args.uses, lasts: args.expires, tags: &args.tags, name };
+    let (token, expires_ms) = new.make(session).await?;
+    let next = format!(
+        "The token can enroll {} until {}. On the machine, run: nuthatch enroll",
+        human::counted(args.uses.into(), "machine"),
+        human::time(UnixMillis(expires_ms))
+    );
+    let notes = if output.is_json() { Vec::new() } else { vec![next] };
+    Ok(Created { id: token.id(), text: token.to_text(), name: name.into(), domain, expires_ms, client: None, notes })
 }

@@ -1,6 +1,7 @@
-//! The `token` command: listing and revoking enrollment tokens.
+//! The `token` command: listing and revoking enrollment and recovery tokens.
 
 mod create;
+mod recovery;
 
 use node_host::human;
 use node_session::{
@@ -15,7 +16,7 @@ use protocol::{time::UnixMillis, wire::TokenStatus};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Create, list and revoke enrollment tokens.
+/// Create, list and revoke enrollment and recovery tokens.
 #[derive(Debug, clap::Subcommand)]
 #[allow(missing_docs, reason = "each variant's arguments carry its help")]
 pub enum Command {
@@ -37,7 +38,7 @@ pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
 /// List the tokens and how often each was used.
 ///
 /// A token's state is `good`, `spent` (no uses are left), `expired` or `revoked`. The column REFUSED counts the
-/// machines that tried to enroll with a spent token.
+/// machines that tried to enroll with a spent token. A recovery token is spent once its client has new keys.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Listing<'_>>("\
 Example:
@@ -124,7 +125,7 @@ async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Revoke a token, so that no more machines can enroll with it.
+/// Revoke a token, so that it can no longer be used.
 ///
 /// Machines that have already enrolled with it are not affected. Without --yes this only shows a preview.
 #[derive(Debug, clap::Args)]
@@ -171,7 +172,7 @@ async fn revoke(session: &OperatorSession, args: &RevokeArgs, output: Output) ->
     let report =
         Revoked { acted: true, name: &token.name, id: id(token), used: token.redeemed, left: left(token, now) };
     let would = [
-        format!("revoke {called}, which is {}, so that no more machines can enroll with it", state(token, now)),
+        format!("revoke {called}, which is {}, so that it can no longer be used", state(token, now)),
         format!("keep the {} that enrolled with it", human::counted(token.redeemed.into(), "machine")),
     ];
     if choose::decided(output, args.yes, &would, &report) {

@@ -30,17 +30,7 @@ impl NewToken<'_> {
     pub async fn make(&self, session: &OperatorSession) -> Result<(Token, u64), CliError> {
         let domain = session.domain(self.domain).await?;
         let secrets = session.secrets(&domain).await?;
-        let now = session.env().clock.now();
-        let expires = UnixMillis(now.0.saturating_add(u64::try_from(self.lasts.as_millis()).unwrap_or(u64::MAX)));
-        let time = session.operator.call(wire::Status {}).await?.decided;
-        if expires <= time {
-            return Err(CliError::invalid(format!(
-                "the token would already be expired: this machine's clock shows {}, but the cluster's time is {}",
-                human::time(now),
-                human::time(time)
-            ))
-            .hint("Run `nuthatch cluster status` to see which clock is wrong."));
-        }
+        let expires = expiry(session, self.lasts).await?;
         let new = actors_operator::NewToken {
             name: self.name.into(),
             uses: self.uses,
@@ -50,6 +40,22 @@ impl NewToken<'_> {
         };
         Ok((session.operator.add_token(new, &secrets).await?, expires.0))
     }
+}
+
+/// The time at which a new token with this lifetime expires. Fails if that has passed in the cluster.
+pub async fn expiry(session: &OperatorSession, lasts: Duration) -> Result<UnixMillis, CliError> {
+    let now = session.env().clock.now();
+    let expires = UnixMillis(now.0.saturating_add(u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX)));
+    let time = session.operator.call(wire::Status {}).await?.decided;
+    if expires <= time {
+        return Err(CliError::invalid(format!(
+            "the token would already be expired: this machine's clock shows {}, but the cluster's time is {}",
+            human::time(now),
+            human::time(time)
+        ))
+        .hint("Run `nuthatch cluster status` to see which clock is wrong."));
+    }
+    Ok(expires)
 }
 
 /// A token's name, and the start of its id.

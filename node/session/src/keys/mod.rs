@@ -4,4 +4,6 @@ pub mod clones;
 pub mod custody;
 pub mod kit;
 pub mod new_keys;
+pub mod recovery_token;
+pub mod retired;
 pub mod root;

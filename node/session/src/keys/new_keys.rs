@@ -4,11 +4,11 @@ use actors_client::Client;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::custody;
+use super::{custody, retired};
 use crate::terminal::output::Output;
 
-const NEW_KIT: &str = "This machine has a new recovery kit, which exists only on its disk. Keep the old kit too, until \
-    a backup has finished and `nuthatch verify` reports no errors. Save the new kit now: nuthatch key export";
+const NEW_KIT: &str =
+    "This machine has a new recovery kit, which exists only on its disk. Save it now: nuthatch key export";
 
 /// A client that has new keys, in JSON output.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -19,24 +19,47 @@ pub struct NewKeysReport {
     tags: Vec<String>,
     has_kit: bool,
     in_escrow: bool,
+    /// After a new kit: the storages and copies that only the old kit opens without the cluster.
+    old_kit_only: Vec<String>,
 }
 
 /// Uploads the new key ring, which puts it in escrow if the machine consents, and points out an unsaved recovery kit.
 pub async fn finish(client: &mut Client, output: Output) -> NewKeysReport {
     let custody = custody::deposit(client, output).await.unwrap_or_default();
-    let enrollment = client.enrollment();
-    let keys = client.profile().present();
-    if keys.has_new_kit() && !keys.is_kit_kept() {
+    let has_kit = client.profile().present().is_kit_kept();
+    let mut old_kit_only = Vec::new();
+    if client.profile().present().has_new_kit() && !has_kit {
+        old_kit_only = report_old_kit(client, output).await;
         output.note(NEW_KIT);
     }
+    let enrollment = client.enrollment();
     NewKeysReport {
         acted: true,
         name: enrollment.name.clone(),
         client: enrollment.client.to_string(),
         tags: enrollment.tags.clone(),
-        has_kit: keys.is_kit_kept(),
+        has_kit,
         in_escrow: custody.escrow.is_some(),
+        old_kit_only,
     }
+}
+
+/// Says which storages and copies still need the old kit, and returns their names.
+async fn report_old_kit(client: &mut Client, output: Output) -> Vec<String> {
+    let locations = match client.used_storages().await {
+        Ok(used) => retired::old_kit_only(&used),
+        Err(error) => {
+            output.note(&format!(
+                "Note: with --from-storage, only the old kit opens a storage or a copy until that has received a new \
+                 backup. They could not be listed: {error}"
+            ));
+            return Vec::new();
+        }
+    };
+    if !locations.is_empty() {
+        output.note(&retired::old_kit_note(&locations));
+    }
+    locations.into_iter().map(|location| location.name).collect()
 }
 
 /// The name under which this process takes the client's locks.

@@ -20,6 +20,7 @@ use node_session::{
 use protocol::{
     failure::Code,
     format::escrow::EscrowKey,
+    recovery_token,
     replicated::Ownership,
     token::{self, Token},
     wire,
@@ -36,6 +37,9 @@ use crate::service::{
 ///
 /// The token is read from a file or from standard input. It is not accepted as an argument, because other users of this
 /// machine could see it there. If enrollment is interrupted, run the command again with the same token.
+///
+/// If the domain has an escrow key or a recovery key, its holders can decrypt this machine's backups. On a terminal the
+/// command asks whether you accept that. Otherwise it accepts, unless you give --no-escrow.
 ///
 /// If the systemd unit nuthatch-client is installed, the command starts it. On Windows and macOS, it installs and
 /// starts the service if an administrator runs it. This agent then backs up the machine according to its policy.
@@ -57,6 +61,9 @@ pub struct Args {
     /// The owner of this machine. Default: personal.
     #[arg(long, value_enum, ignore_case = true)]
     owner: Option<Owner>,
+    /// Do not accept the domain's escrow key. Only the machine's own recovery kit can then recover it.
+    #[arg(long)]
+    no_escrow: bool,
     /// Do not start the agent.
     #[arg(long)]
     no_start: bool,
@@ -93,10 +100,20 @@ struct Outcome {
 
 /// Runs `enroll`.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+    if args.no_escrow && args.owner == Some(Owner::Company) {
+        return Err(CliError::usage("a company machine always uses its domain's escrow key")
+            .hint("Leave out --no-escrow or --owner company."));
+    }
     let text = match &args.token_file {
         Some(path) => input::read_word(token::TEXT, path)?,
         None => text_file::word(token::TEXT, &input::read_stdin("Token: ")?),
     };
+    if recovery_token::TEXT.find(&text).next().is_some() {
+        return Err(CliError::invalid("this is a recovery token, which cannot enroll a machine").hint(
+            "To replace a lost machine, run `nuthatch recover --token-file FILE`. If only its kit is lost, run \
+             `nuthatch key rotate --new-kit --token-file FILE` on it.",
+        ));
+    }
     let token: Token = text.parse().map_err(|error| CliError::invalid(format!("{error}")))?;
     let path = args.data.path()?;
     let name = args.name.clone().unwrap_or_else(host_name);
@@ -118,7 +135,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         let outcome = if is_repeat {
             confirm(&mut session.client, &token, &args, output).await?
         } else {
-            accept_escrow(&mut session.client, output).await?
+            accept_escrow(&mut session.client, &args, output).await?
         };
         let started = finish(&env, &session.client, &args, &path, &outcome, output).await?;
         if let Some(joined) = joined.filter(|joined| joined.is_name_in_use) {
@@ -140,9 +157,17 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     Ok(Exit::Success)
 }
 
-/// Pins the escrow key that the domain has when the machine enrolls.
-async fn accept_escrow(client: &mut Client, output: Output) -> Result<Outcome, CliError> {
-    let escrow = client.escrow_asked().await.map_err(again)?;
+/// Pins the escrow key that the domain has when the machine enrolls, unless the owner declines.
+async fn accept_escrow(client: &mut Client, args: &Args, output: Output) -> Result<Outcome, CliError> {
+    let asked = client.escrow_asked().await.map_err(again)?;
+    let is_asked = client.profile().consent.ownership == Ownership::Personal && input::can_ask(output);
+    let agrees = |key: &EscrowKey| {
+        input::agrees(&format!(
+            "This cluster has a recovery key or escrow key:\n  {key}\n\
+             Its holders could recover this machine without its kit, and could read all of its backups. Accept it?"
+        ))
+    };
+    let escrow = asked.filter(|key| !args.no_escrow && (!is_asked || agrees(key)));
     let consent = Consent { escrow, ..client.profile().consent };
     client.consent(consent).await?;
     custody::deposit(client, output).await;
@@ -178,6 +203,10 @@ async fn confirm(client: &mut Client, token: &Token, args: &Args, output: Output
     if args.owner.is_some_and(|owner| Ownership::from(owner) != consent.ownership) {
         ignored.push("--owner");
         output.note("Note: --owner was ignored. To change the owner, run `nuthatch recover --owner` with the kit.");
+    }
+    if args.no_escrow && escrow.is_some() {
+        ignored.push("--no-escrow");
+        output.note("Note: --no-escrow was ignored. To leave escrow, run `nuthatch escrow consent --withdraw`.");
     }
     Ok(Outcome { is_new: false, ignored, escrow })
 }

@@ -20,6 +20,9 @@ use serde::Serialize;
 /// Run this on one of the two. It gets new keys without a token and stays in the same domain. The other machine keeps
 /// the existing client with all snapshots, but this machine can still read those that it made. Without --yes, the
 /// command only shows a preview.
+///
+/// The new client does not inherit a policy or tags that an admin has set for the old one. Do not use this command for
+/// a lost recovery kit: `key rotate --new-kit --token-file` keeps the client.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<choose::Preview<Report>>("\
 Example:
@@ -62,6 +65,7 @@ async fn separate(client: &mut Client, args: &Args, output: Output) -> Result<()
     let would = [
         format!("make this machine a new client named {}, with new keys and without a token", text::safe(&name)),
         format!("leave {old_name} ({}) and all of its snapshots to the other machine", old.client.short()),
+        format!("stop following the policy and tags that an admin has set for {old_name} alone"),
         format!("keep read access to the {} that this machine made", human::counted(made, "snapshot")),
     ];
     let report = Report {
@@ -84,6 +88,11 @@ async fn separate(client: &mut Client, args: &Args, output: Output) -> Result<()
             enrollment.client.short()
         )
     });
+    output.note(&format!(
+        "The policy and tags that an admin has set for {old_name} alone no longer apply, so this machine may back up \
+         less. An admin can see them with `nuthatch policy get client:{}`.",
+        old.client.short()
+    ));
     output.note("It has new keys and a new recovery kit. Save the new kit, and keep the old one: nuthatch key export");
     output.note(&format!(
         "Both machines still have the old keys, which can read and write as {old_name}. If you do not trust the other \

@@ -69,6 +69,12 @@ impl StorageReader {
         credential: &StorageCredential,
         opener: &RingOpener,
     ) -> Result<Self, RepoError> {
+        if matches!(opener, RingOpener::Kit(words) if words.escrow_key().is_some()) {
+            return Err(RepoError::invalid(
+                "these words are a recovery key, which needs the cluster: if that is lost, rebuild it with root.json \
+                 first. Then get a token with `nuthatch token create --recover NAME`",
+            ));
+        }
         let mut this = Self::new(env, storage, credential)?;
         let listed = this.objects.list_beginning(&format!("client/{}", opener.client())).await?;
         let keys = listed.iter().filter_map(|(path, _)| path.parse::<ObjectKey>().ok());

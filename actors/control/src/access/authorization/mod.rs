@@ -112,7 +112,8 @@ impl Standing {
             Self::Guest(_) => "a share's",
             Self::Unauthenticated => {
                 "not known to this cluster. A client must be enrolled first; if it got new keys just before a rebuild, \
-                 run `nuthatch recover` again. An admin's key must be added as `nuthatch admin create` printed it"
+                 run `nuthatch recover` again, with a new token if it used one. An admin's key must be added as \
+                 `nuthatch admin create` printed it"
             }
         }
     }

@@ -11,6 +11,7 @@ mod imports;
 mod keys;
 mod pack_sources;
 mod rebuild;
+mod recovery_tokens;
 mod retention;
 mod separate;
 mod sharing;

@@ -19,17 +19,35 @@ use crate::{
     terminal::{input, output::say},
 };
 
+const KIT: &str = "recovery kit";
+const NEEDS_TOKEN: &str = "To replace a lost machine, ask an admin to run `nuthatch token create --recover NAME \
+    --output token`, and then run `nuthatch recover --token-file token`.";
+
 /// Reads the kits in a file, or with `-` from standard input. A machine that was another client before has several.
 pub fn read(path: &Path) -> Result<Vec<KitWords>, CliError> {
-    match text(path)? {
-        Some(text) => kits(&text),
-        None => Ok(vec![typed()?]),
+    let kits = match text(path)? {
+        Some(text) => kits(&text)?,
+        None => vec![typed(KIT)?],
+    };
+    if kits.first().is_some_and(|words| words.escrow_key().is_some()) {
+        return Err(CliError::invalid("these words are a recovery key, not a machine's recovery kit").hint(NEEDS_TOKEN));
     }
+    Ok(kits)
 }
 
 /// Like [`read`], but also accepts the output of `escrow recover`.
 pub fn read_openers(path: &Path) -> Result<Vec<RingOpener>, CliError> {
-    let Some(text) = text(path)? else { return Ok(vec![RingOpener::Kit(typed()?)]) };
+    openers(path, KIT)
+}
+
+/// Reads the keys that go with a recovery token: a recovery key, the output of `escrow recover`, or a kit.
+pub fn read_for_token(path: &Path) -> Result<RingOpener, CliError> {
+    Ok(openers(path, "recovery key")?.swap_remove(0))
+}
+
+/// `what` names the words that a terminal asks for.
+fn openers(path: &Path, what: &str) -> Result<Vec<RingOpener>, CliError> {
+    let Some(text) = text(path)? else { return Ok(vec![RingOpener::Kit(typed(what)?)]) };
     let rings: Result<Vec<_>, _> = text_file::words(ANSWER, &text).iter().map(|word| ANSWER.read(word)).collect();
     match rings.map_err(|error| CliError::invalid(error.to_string()))? {
         rings if rings.is_empty() => Ok(kits(&text)?.into_iter().map(RingOpener::Kit).collect()),
@@ -51,8 +69,10 @@ fn text(path: &Path) -> Result<Option<Zeroizing<String>>, CliError> {
 
 fn kits(text: &str) -> Result<Vec<KitWords>, CliError> {
     if ANSWER.find(text).next().is_some() {
-        return Err(CliError::invalid("this is a key file from escrow, not a recovery kit: it can only read backups")
-            .hint("Restore with it: nuthatch restore --kit-file FILE --from-storage"));
+        return Err(CliError::invalid(
+            "this is a key file from escrow, not a recovery kit: alone, it can only read backups",
+        )
+        .hint(format!("{NEEDS_TOKEN} Give this file again with --kit-file.")));
     }
     found(text).map_err(|error| match error {
         Some(error) => CliError::invalid(error.to_string()),
@@ -90,8 +110,8 @@ fn split(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Asks until there is a whole kit. Who mistypes a word has to repeat only that.
-fn typed() -> Result<KitWords, CliError> {
-    say(&format!("Type the {WORDS} words of the recovery kit, one or more per line. Four letters of each are enough."));
+pub(super) fn typed(what: &str) -> Result<KitWords, CliError> {
+    say(&format!("Type the {WORDS} words of the {what}, one or more per line. Four letters of each are enough."));
     let mut typed = Typed::default();
     loop {
         let missing = match typed.whole() {

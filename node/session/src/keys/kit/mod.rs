@@ -2,6 +2,7 @@
 
 mod input;
 mod page;
+mod recovery_key;
 mod sheet;
 
 use std::{path::Path, time::Duration};
@@ -11,8 +12,9 @@ use node_host::human;
 use protocol::kit_words::KitWords;
 
 pub use self::{
-    input::{is_stdin_on_disk_of, read, read_openers},
+    input::{is_stdin_on_disk_of, read, read_for_token, read_openers},
     page::page,
+    recovery_key::RecoveryKey,
     sheet::Sheet,
 };
 use crate::{
@@ -47,17 +49,27 @@ pub fn own_kit(profile: &Profile, file: Option<&Path>, output: Output) -> Result
     let file = match (file, profile.present().kit()) {
         (Some(file), _) => file,
         (None, Some(kit)) => return Ok(kit),
-        (None, None) if can_ask(output) && profile.present().is_kit_kept() => Path::new("-"),
+        (None, None) if can_ask(output) && profile.present().is_kit_kept() => {
+            output.note(&if_lost(profile));
+            Path::new("-")
+        }
         (None, None) => {
-            return Err(CliError::invalid("this machine's recovery kit is not on its disk").hint(
-                "Give your copy with --kit-file. If the kit is lost, `nuthatch separate` makes this machine a new \
-                 client with a new kit.",
-            ));
+            return Err(CliError::invalid("this machine's recovery kit is not on its disk")
+                .hint(format!("Give your copy with --kit-file. {}", if_lost(profile))));
         }
     };
     let words = read(file)?.swap_remove(0);
     kit::recognize(profile, &words)?;
     Ok(words)
+}
+
+/// The advice for a lost kit. It names the client by its id, because an admin may have renamed it.
+fn if_lost(profile: &Profile) -> String {
+    format!(
+        "If the kit is lost, ask an admin to run `nuthatch token create --recover {} --output token`, and then run \
+         `nuthatch key rotate --new-kit --token-file token` here.",
+        profile.client().short()
+    )
 }
 
 /// Lays out the words of a kit in numbered rows.

@@ -12,7 +12,7 @@ use super::sheet::{
 };
 use crate::error::CliError;
 
-const STYLE: &str = "\
+pub(super) const STYLE: &str = "\
 body { font: 12pt/1.5 sans-serif; max-width: 42em; margin: 2em auto; padding: 0 1em; color: #000; background: #fff }
 ol { display: grid; grid-template-columns: repeat(3, max-content); column-gap: 3.4em; font: 12pt/2.1 monospace;
   border: 1px solid #000; padding: .6em .5em .6em 2.8em; break-inside: avoid }
@@ -76,7 +76,7 @@ orchestrators get new addresses.</p>
 /// Renders the words of a kit and their QR code.
 ///
 /// Readers strip the tags, so the lines of `<ol>` and `</ol>` become the blank lines around the words.
-fn words(kit: &KitWords) -> Result<String, CliError> {
+pub(super) fn words(kit: &KitWords) -> Result<String, CliError> {
     let words: String = kit.words().iter().map(|word| format!("<li>{word}</li>\n")).collect();
     let text = Zeroizing::new(kit.words().join(" "));
     let code = QrCode::with_error_correction_level(text.as_bytes(), EcLevel::Q);

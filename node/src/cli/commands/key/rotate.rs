@@ -3,11 +3,13 @@
 use std::path::PathBuf;
 
 use actors_client::{Profile, Recovery};
+use env::Env;
 use node_session::{
     error::CliError,
     keys::{
         kit, new_keys,
         new_keys::{NewKeysReport, lock_holder},
+        recovery_token,
     },
     lookup::choose,
     options::args::DataArgs,
@@ -22,12 +24,16 @@ use serde::Serialize;
 /// This needs the recovery kit. The machine remains the same client. Later backups cannot be decrypted with a copy of
 /// the old keys, or with an escrow key to which the machine no longer consents.
 ///
+/// If the kit is lost, ask an admin for a recovery token, and give it with --new-kit and --token-file. The machine
+/// keeps its name, policy, tags and snapshots, and the new kit decrypts all of them.
+///
 /// The command shows a preview and asks for confirmation, unless you give --yes.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<choose::Preview<Report>>("\
 Examples:
   nuthatch key rotate
-  nuthatch key rotate --new-kit --kit-file kit --yes"))]
+  nuthatch key rotate --new-kit --kit-file kit --yes
+  nuthatch key rotate --new-kit --token-file token"))]
 pub struct Args {
     /// Read the kit from this file, or from standard input with `-`. Needed once `key check` has removed it here.
     #[arg(long, value_name = "FILE")]
@@ -35,6 +41,9 @@ pub struct Args {
     /// Also create a new recovery kit. Use this if someone else may have the current one.
     #[arg(long)]
     new_kit: bool,
+    /// Use the recovery token in this file instead of a lost kit, or read it from standard input with `-`.
+    #[arg(long, value_name = "FILE", requires = "new_kit", conflicts_with = "kit_file")]
+    token_file: Option<PathBuf>,
     /// Replace the keys without asking.
     #[arg(long)]
     yes: bool,
@@ -53,27 +62,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     let (real, client) = args.data.open().await?.into_parts();
     let env = real.env();
     client.close().await?;
-    let rotated = async {
-        let is_resumed = Recovery::resume(env, &lock_holder()).await.map_err(again)?.is_some();
-        let (profile, ..) = Profile::enrolled(&*env.disk)?;
-        if is_resumed && (profile.present().has_new_kit() || !args.new_kit) {
-            return Ok(true);
-        }
-        let words = kit::own_kit(&profile, args.kit_file.as_deref(), output)?;
-        let recovery = Recovery::find(env, &words, &[]).await?;
-        let mut would = vec![
-            "replace this machine's keys, so that copies of the old keys cannot decrypt later backups".to_owned(),
-            "end its shares".into(),
-        ];
-        if args.new_kit {
-            would.push("create a new recovery kit, so that the old kit cannot decrypt later backups".into());
-        }
-        if !choose::confirmed(output, args.yes, &would, Report::Preview { client: profile.client().to_string() }) {
-            return Ok(false);
-        }
-        recovery.replace_keys(env, args.new_kit, &lock_holder()).await.map_err(again).map(|_| true)
-    };
-    let rotated: Result<bool, CliError> = Box::pin(rotated).await;
+    let rotated = Box::pin(rotate(env, &args, output)).await;
     if !matches!(rotated, Ok(true)) {
         real.close().await;
         return rotated.map(drop);
@@ -83,5 +72,36 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         "This machine has new keys and remains the same client. If you keep a copy of its file `client`, replace it."
             .into()
     });
-    session.close(Ok(())).await
+    let offered = if args.new_kit { kit::offer(&mut session.client, output).await } else { Ok(()) };
+    session.close(offered).await
+}
+
+/// Previews the rotation and, if confirmed, replaces the keys. Returns whether the machine has new keys.
+async fn rotate(env: &Env, args: &Args, output: Output) -> Result<bool, CliError> {
+    let token = args.token_file.as_deref().map(recovery_token::read).transpose()?;
+    let is_resumed = Recovery::resume(env, &lock_holder()).await.map_err(again)?.is_some();
+    let (profile, ..) = Profile::enrolled(&*env.disk)?;
+    let keys = profile.present();
+    if is_resumed && (keys.has_new_kit() || !args.new_kit) {
+        return Ok(true);
+    }
+    let recovery = match &token {
+        // An earlier run may have been interrupted before it could point out the new kit.
+        Some(token) if Recovery::has_used(env, token) && !keys.is_kit_kept() => return Ok(true),
+        Some(token) => Recovery::of_this_machine(env, token).await?,
+        None => Recovery::find(env, &kit::own_kit(&profile, args.kit_file.as_deref(), output)?, &[]).await?,
+    };
+
+    let mut would = vec![
+        "replace this machine's keys, so that copies of the old keys cannot decrypt later backups".to_owned(),
+        "end its shares".into(),
+    ];
+    if args.new_kit {
+        would.push("create a new recovery kit, so that the old kit cannot decrypt later backups".into());
+    }
+    if !choose::confirmed(output, args.yes, &would, Report::Preview { client: profile.client().to_string() }) {
+        return Ok(false);
+    }
+    recovery.replace_keys(env, args.new_kit, &lock_holder()).await.map_err(again)?;
+    Ok(true)
 }

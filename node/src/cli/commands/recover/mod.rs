@@ -1,10 +1,11 @@
-//! `nuthatch recover`: takes over the client of a lost machine with its recovery kit, and restores its files.
+//! `nuthatch recover`: takes over the client of a lost machine with its kit or a token, and restores its files.
 
 mod destination;
 mod files;
 mod losses;
 mod plan;
 mod resume;
+mod secret;
 
 use actors_client::{Client, Recovery};
 use control::escrow::Consent;
@@ -17,7 +18,7 @@ use node_session::{
     error::{CliError, Exit},
     keys::{
         custody::Owner,
-        kit, new_keys,
+        new_keys,
         new_keys::{NewKeysReport, lock_holder},
     },
     lookup::choose,
@@ -28,7 +29,6 @@ use node_session::{
     terminal::{json_help, output::Output},
 };
 use protocol::{
-    kit_words::KitWords,
     path::{Path, PathBuf},
     replicated::Ownership,
 };
@@ -40,12 +40,16 @@ use self::{
     destination::Destination,
     files::{Files, RestoredSnapshot},
     plan::{Layer, Plan, PlannedSnapshot},
+    secret::Secret,
 };
 
-/// Replace a lost machine, using its recovery kit.
+/// Replace a lost machine, using its recovery kit or escrow.
 ///
 /// This machine takes over the lost machine's client, with its name, tags and snapshots, and the old keys stop working.
 /// You need no token and no admin, only the kit and the address of an orchestrator, which is printed on the kit's page.
+///
+/// Without the kit, give an admin's recovery token with --token-file. Then type the recovery key, or give the file from
+/// `escrow recover` with --kit-file. The machine gets a new recovery kit.
 ///
 /// With --to, the command also restores the machine's last state: each path from the newest snapshot that covered it.
 /// Files keep their absolute paths below that directory, and the paths given with --first are restored before the rest.
@@ -58,15 +62,20 @@ Examples:
   nuthatch recover --orchestrator one.example.org:7300 --to /srv/back
   nuthatch recover --orchestrator one.example.org:7300 --kit-file kit \\
     --to / --overwrite if-changed --first /home/ann/thesis --yes
+  nuthatch recover --token-file token --to /srv/back
 
 If no orchestrator is left: nuthatch restore --kit-file - --from-storage"))]
 pub struct Args {
     /// The address of an orchestrator. May be given several times.
     #[arg(long = "orchestrator", value_name = "HOST:PORT", value_parser = address_or_url)]
     orchestrators: Vec<String>,
-    /// Read the recovery kit from this file instead of the terminal or standard input.
+    /// Read the recovery kit, or with a token the keys from escrow, from this file instead of the terminal or standard
+    /// input.
     #[arg(long, value_name = "FILE", default_value = "-", hide_default_value = true)]
     kit_file: std::path::PathBuf,
+    /// Use the recovery token in this file, together with a recovery key or keys from escrow.
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<std::path::PathBuf>,
     /// Restore below this directory. It is created if it does not exist. With /, files return to their original
     /// locations, also on Windows.
     #[arg(long, value_name = "DEST")]
@@ -144,10 +153,11 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
     if let Some(target) = &target {
         args.exclude = patterns::expand(&args.exclude, &[target, Path::new("/")])?;
     }
-    let words = kit::read(&args.kit_file)?.swap_remove(0);
+    let secret = Secret::read(&args)?;
+    args.new_kit |= args.token_file.is_some();
     let real = client_env(&args.data.path()?).await?;
     let began = real.env().clock.monotonic();
-    let takeover = match take_over(real.env(), &args, &words, target.as_deref(), output).await {
+    let takeover = match Box::pin(take_over(real.env(), &args, &secret, target.as_deref(), output)).await {
         stopped @ (Ok(Takeover::Declined) | Err(_)) => {
             real.close().await;
             return stopped.map(|_| Exit::Success);
@@ -273,7 +283,7 @@ fn taken_over(client: &Client) -> String {
 async fn take_over(
     env: &Env,
     args: &Args,
-    words: &KitWords,
+    secret: &Secret,
     target: Option<&Path>,
     output: Output,
 ) -> Result<Takeover, CliError> {
@@ -281,13 +291,7 @@ async fn take_over(
         target::refuse_data_dir(env, &args.data, target).await?;
     }
     Recovery::resume(env, &lock_holder()).await.map_err(again)?;
-    if Recovery::has_replaced(env, words) {
-        return Ok(Takeover::DoneBefore);
-    }
-    let recovery = Recovery::find(env, words, &args.orchestrators).await?;
-    if recovery.is_done(env) && !args.new_kit {
-        return Ok(Takeover::DoneBefore);
-    }
+    let Some(recovery) = secret.find(env, args).await? else { return Ok(Takeover::DoneBefore) };
 
     let mut would = would(&recovery, args);
     // Snapshots can be read only with the new keys, so their paths are not known yet.
@@ -329,6 +333,7 @@ fn would(recovery: &Recovery, args: &Args) -> Vec<String> {
     would.extend(
         args.new_kit.then(|| "create a new recovery kit, so that the old kit cannot decrypt later backups".into()),
     );
+    would.extend(recovery.keeps_escrow().then(|| "let this recovery key decrypt its later backups too".into()));
     if args.owner.map(Ownership::from) == Some(Ownership::Company) {
         would.push(
             "mark this machine as the company's, which can then decrypt its backups by escrow and upgrade its program"
@@ -353,7 +358,8 @@ fn advise(recovery: &Recovery, args: &Args, output: Output) {
              this client. If that is possible, replace the kit: nuthatch key rotate --new-kit"
         ));
     }
-    if args.owner.is_none() && (custody.escrow.is_some() || custody.ownership == Ownership::Company) {
+    let loses_escrow = custody.escrow.is_some() && !recovery.keeps_escrow();
+    if args.owner.is_none() && (loses_escrow || custody.ownership == Ownership::Company) {
         output.note(
             "Note: the old machine belonged to the company or used escrow. This machine does not inherit that. To \
              enable it, run `nuthatch escrow consent`, or repeat this command with --owner company.",

@@ -18,6 +18,7 @@ use node_session::{
     terminal::{input, output::Output},
 };
 use protocol::{
+    format::escrow::EscrowKey,
     ids::RepositoryId,
     record::{Layer, Selector, Storage},
 };
@@ -39,6 +40,8 @@ pub struct Answers {
     pub passphrase: Option<Passphrase>,
     /// The cluster's first policy.
     pub policy: Layer,
+    /// The public half of the domain's recovery key.
+    pub recovery_key: Option<EscrowKey>,
 }
 
 /// Returns the state to go on with. It creates only the storage's directory.
@@ -58,7 +61,7 @@ pub async fn gather(args: &Args, home: &Path, output: Output) -> Result<(State, 
     let bucket = Box::pin(storage::choose(args, &mut state, output)).await?;
     let policy = first_policy(&state.choices.sources, state.directory.as_deref())?;
     let passphrase = if has_cluster { None } else { Some(root_passphrase(args, output).await?) };
-    Ok((state, Answers { bucket, passphrase, policy }))
+    Ok((state, Answers { bucket, passphrase, policy, recovery_key: None }))
 }
 
 async fn root_passphrase(args: &Args, output: Output) -> Result<Passphrase, CliError> {
@@ -81,6 +84,7 @@ fn choices(args: &Args, earlier: Option<&State>, has_cluster: bool) -> Result<Ch
         sources: if args.sources.is_empty() { &before.sources } else { &args.sources }.clone(),
         machines: args.machines.unwrap_or(before.machines),
         irreversible: args.irreversible || before.irreversible,
+        recovery_key: before.recovery_key,
     };
     let Some(earlier) = earlier else { return Ok(after) };
     let is_done = earlier.stage == Stage::Done;
@@ -150,11 +154,24 @@ async fn begin(args: &Args, home: &Path, earlier: Option<State>, output: Output)
         None => free_port(args.port.unwrap_or(PORT), "--port", super::tcp::bind_both)?,
     };
     let repository = RepositoryId((&OsRandom as &dyn Rng).array()).to_string();
+    let recovery_key = earlier.as_ref().and_then(|it| it.recovery_key.clone());
     let (directory, storage_port) = earlier.map_or((None, 0), |it| (it.directory, it.storage_port));
     let stage = Stage::Begun;
     let bucket = None;
     let choices = Choices::default();
-    Ok(State { stage, address, port, directory, bucket, storage_port, data_dir, is_service, repository, choices })
+    Ok(State {
+        stage,
+        address,
+        port,
+        directory,
+        bucket,
+        storage_port,
+        data_dir,
+        is_service,
+        repository,
+        recovery_key,
+        choices,
+    })
 }
 
 /// The address from the flag, from the terminal, or else the `known` one.

@@ -32,7 +32,7 @@ use protocol::{
 use super::{
     Args,
     answers::Answers,
-    copy,
+    copy, recovery_key,
     state::{Stage, State},
     storage::{STORAGE, location},
 };
@@ -102,6 +102,9 @@ pub async fn configure(
                 session.create_domain(&name, &storage.name, Trust::Trusting, Cipher::Aes256Gcm).await?;
             }
             set_policy(session, &answers.policy).await?;
+            if let Some(key) = answers.recovery_key {
+                recovery_key::set(session, args, &name, key, answers.passphrase.as_ref()).await?;
+            }
         }
         if is_first || args.irreversible {
             enable_pruning(session, &storage, state.choices.irreversible, output).await?;

@@ -7,6 +7,7 @@ mod answers;
 mod cluster;
 mod copy;
 mod prompt;
+mod recovery_key;
 mod server;
 mod state;
 mod storage;
@@ -19,6 +20,7 @@ use std::path::{Path, PathBuf};
 use node_host::{human, text::word};
 use node_session::{
     error::{CliError, Exit},
+    keys::kit::RecoveryKey,
     options::{
         args::{HomeArgs, RootKeyArgs},
         value_parsers::label,
@@ -76,6 +78,10 @@ pub struct Args {
     /// Prune even if the storage deletes at once, so that a mistake cannot be undone.
     #[arg(long)]
     irreversible: bool,
+    /// Create one recovery key of fifteen words, which recovers every machine that accepts it. It is shown once, and is
+    /// not stored. A terminal offers this.
+    #[arg(long)]
+    recovery_key: bool,
     #[command(flatten)]
     root: RootKeyArgs,
     /// The orchestrator's UDP port; 0 picks a free one. Default: 7300.
@@ -113,14 +119,17 @@ struct Report<'a> {
     token_uses: Option<u32>,
     token_expires_ms: Option<u64>,
     web: Option<&'a Prepared>,
+    recovery_key: Option<Vec<&'static str>>,
 }
 
 /// Runs `setup`.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let home = args.home.path()?;
-    let (mut state, answers) = answers::gather(&args, &home, output).await?;
+    let (mut state, mut answers) = answers::gather(&args, &home, output).await?;
     let copy = copy::ask(&args, &state, &home, output).await?;
     let page = web::ask(&args.web, &state, &home, output).await?;
+    let unshown = recovery_key::ask(&args, &mut state, output)?;
+    answers.recovery_key = recovery_key::public(&state, unshown.as_ref())?;
     let mut signals = StopSignals::listen()
         .map_err(|error| CliError::new("internal", format!("cannot listen for signals: {error}")))?;
     state.save(&home)?;
@@ -142,7 +151,14 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let page = Box::pin(web::configure(page, &home)).await;
     let page = page.inspect_err(|error| output.note(&format!("Warning: the fleet page is not ready: {error}")));
     let stays = server.is_child() && !args.no_run && !output.is_json();
-    report(&state, &outcome, page.as_ref().ok().and_then(Option::as_ref), (&home, &server, stays), output);
+    report(
+        &state,
+        &outcome,
+        unshown.as_ref(),
+        page.as_ref().ok().and_then(Option::as_ref),
+        (&home, &server, stays),
+        output,
+    );
     if !stays {
         server.stop().await;
         return Ok(if page.is_ok() { Exit::Success } else { Exit::Failed });
@@ -159,6 +175,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
 fn report(
     state: &State,
     outcome: &Outcome,
+    unshown: Option<&RecoveryKey>,
     page: Option<&Prepared>,
     (home, server, stays): (&Path, &Server, bool),
     output: Output,
@@ -177,6 +194,7 @@ fn report(
         token_uses: token.as_ref().map(|token| token.uses),
         token_expires_ms: token.as_ref().map(|token| token.expires_ms),
         web: page,
+        recovery_key: unshown.map(|key| key.words.words()),
     };
     output.result(report, || {
         let away = tcp::advice(&config);
@@ -198,10 +216,11 @@ fn report(
         parts.push(format!(
             "Keep these safe, away from this machine:\n\
              \x20 - {} and its passphrase, to rebuild the cluster;\n\
-             \x20 - each machine's recovery kit (`nuthatch key export`), without which a lost\n\
-             \x20   machine's backups cannot be decrypted.",
-            home.join("root.json").display()
+             \x20 - {}",
+            home.join("root.json").display(),
+            recovery_key::to_keep(state)
         ));
+        parts.extend(unshown.map(RecoveryKey::text));
         parts.push(web::text(page, state));
         parts.push(match token {
             Some(token) => format!(

@@ -36,11 +36,14 @@ pub struct Choices {
     pub machines: u32,
     /// Whether to prune a storage that deletes at once.
     pub irreversible: bool,
+    /// Whether the domain gets a recovery key.
+    #[serde(default)]
+    pub recovery_key: bool,
 }
 
 impl Default for Choices {
     fn default() -> Self {
-        Self { name: "home".into(), sources: Vec::new(), machines: 5, irreversible: false }
+        Self { name: "home".into(), sources: Vec::new(), machines: 5, irreversible: false, recovery_key: false }
     }
 }
 
@@ -65,6 +68,9 @@ pub struct State {
     pub is_service: bool,
     /// The repository's id. It is chosen early, so that a second run recognises the marker that the first wrote.
     pub repository: String,
+    /// The public half of the recovery key, once its words were typed back.
+    #[serde(default)]
+    pub recovery_key: Option<String>,
     /// The remaining choices.
     pub choices: Choices,
 }

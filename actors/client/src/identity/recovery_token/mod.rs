@@ -221,3 +221,6 @@ fn explain(failure: Failure) -> Failure {
         _ => failure,
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,187 @@
+use protocol::{
+    crypto::{aead::Cipher, sign::Signer},
+    format::{
+        keys::{Generation, IndexKeys},
+        kit::{Kit, OwnSecret},
+    },
+    ids::{ClientId, EncryptionKey, PublicKey, TokenId},
+    kit_words::KitWords,
+    record::Revoked,
+    replicated::{ClientKeys, Enrollment},
+    time::UnixMillis,
+    token::Welcome,
+};
+
+use super::*;
+use crate::{
+    Recovery,
+    configuration::tests::{OURS, records, root},
+};
+
+const CLIENT: ClientId = ClientId([4; 16]);
+/// The byte of the domain's first secret.
+const FIRST: u8 = 10;
+
+fn trust() -> Trust {
+    Trust::new(root().public(), 1, Vec::new())
+}
+
+fn configuration() -> Configuration {
+    let signed = records().iter().map(|record| record.signed().clone()).collect();
+    Configuration::read(signed, &trust(), &OURS).unwrap()
+}
+
+fn secrets(first: u8, count: u8) -> Welcome {
+    let generation =
+        |number: u8| Generation { number: number.into(), cipher: Cipher::Aes256Gcm, secret: [first + number; 32] };
+    Welcome {
+        generations: (0..count).map(generation).collect(),
+        index: IndexKeys::new([7; 32]),
+        more: Default::default(),
+    }
+}
+
+fn recovery_key() -> KitWords {
+    KitWords::recovery_key([8; 16])
+}
+
+fn opener() -> RingOpener {
+    RingOpener::Kit(recovery_key())
+}
+
+/// A tenure whose ring has these domain and client secrets, and is in escrow for the recovery key.
+fn tenure(number: u64, first_secret: u8, own: &[(u32, u8)]) -> Tenure {
+    let kit = Kit::new([5; 16]);
+    let commit = Signer::from_seed(&[number as u8; 32]).public();
+    let mut signed = kit.authorize(root().public(), CLIENT, commit);
+    for _ in 1..number {
+        signed = kit.authorize_next(&KeyCertificate::open(&signed).unwrap(), commit, &kit);
+    }
+    let certificate = KeyCertificate::open(&signed).unwrap();
+    let key = kit.ring_key(&certificate).unwrap();
+    let secrets = secrets(first_secret, 1);
+    let ring = Ring {
+        domain: configuration().domain,
+        generations: secrets.generations.clone(),
+        index: secrets.index.clone(),
+        own: own.iter().map(|&(number, byte)| OwnSecret { number, secret: [byte; 32] }).collect(),
+        more: Default::default(),
+    };
+    let mut ring = WrappedRing::new(signed, &certificate, &key, &ring);
+    let escrow_key = recovery_key().escrow_key().unwrap();
+    ring.escrow.push(escrow_key.seal(&ring.authority, &key, &mut |bytes| bytes.fill(1)).unwrap());
+    let keys = ClientKeys { tls: PublicKey([1; 32]), commit, sealing: EncryptionKey([2; 32]) };
+    Tenure { number, keys, kit: kit.keys(), ring: Some(ring) }
+}
+
+/// The orchestrator's answer for a token that was created after one rotation of the domain.
+fn found(tenures: Vec<Tenure>) -> TokenClient {
+    let last = tenures.last().unwrap().clone();
+    let token = RecoveryToken(trust().token([6; 32]));
+    let recovery = RecoveryTerms { client: CLIENT, certificate: last.number, may_replace: true, revoked: Revoked::No };
+    let mut terms = TokenTerms {
+        token: token.0.id(),
+        name: "recover-desk".into(),
+        uses: 1,
+        expires: UnixMillis(1),
+        domain: OURS,
+        tags: Vec::new(),
+        welcome: token.encrypt_welcome(&recovery, &OURS, &secrets(FIRST, 2)).unwrap(),
+        more: Default::default(),
+    };
+    terms.set_recovery(&recovery);
+    let enrollment = Enrollment {
+        client: CLIENT,
+        keys: last.keys,
+        kit: last.kit,
+        authority: last.number,
+        name: "desk".into(),
+        token: TokenId([0; 32]),
+        domain: OURS,
+        tags: Vec::new(),
+        at: UnixMillis(0),
+        former: None,
+        more: Default::default(),
+    };
+    let status = wire::ClientStatus {
+        enrollment,
+        revoked: false,
+        connected: false,
+        snapshots: 0,
+        newest: None,
+        lease: None,
+        machines: Vec::new(),
+        more: Default::default(),
+    };
+    let found = wire::Predecessor {
+        status,
+        ring: last.ring.unwrap(),
+        records: Vec::new(),
+        machine: None,
+        copies: Vec::new(),
+        more: Default::default(),
+    };
+    TokenClient { token, found, recovery, trust: trust(), terms, tenures, configuration: configuration() }
+}
+
+fn own_secrets(client: &TokenClient) -> Vec<(u32, u8)> {
+    client.open(&opener()).unwrap().ring.own.iter().map(|own| (own.number, own.secret[0])).collect()
+}
+
+#[track_caller]
+fn assert_refused<T>(result: Result<T, Failure>, words: &str) {
+    let failure = result.map(drop).unwrap_err();
+    assert!(failure.message.contains(words), "{failure}");
+}
+
+#[test]
+fn the_token_supplies_the_generations_that_the_ring_lacks() {
+    let mut client = found(vec![tenure(1, FIRST, &[(1, 20)])]);
+    assert!(client.open(&opener()).unwrap().ring.generations == secrets(FIRST, 2).generations);
+    client.configuration.domain.generation = 2;
+    assert_refused(client.open(&opener()), "rotated after this token");
+}
+
+#[test]
+fn a_ring_that_an_orchestrator_has_forged_is_never_used() {
+    assert_refused(found(vec![tenure(1, 99, &[(1, 66)])]).open(&opener()), "forged");
+
+    let forged_first = found(vec![tenure(1, 99, &[(1, 66)]), tenure(2, FIRST, &[(1, 20), (2, 21)])]);
+    assert_eq!(own_secrets(&forged_first), [(1, 20), (2, 21)]);
+
+    let forged_last = found(vec![tenure(1, FIRST, &[(1, 20)]), tenure(2, 99, &[(2, 66)])]);
+    assert_eq!(own_secrets(&forged_last), [(1, 20)]);
+    assert_refused(Recovery::with_keys(forged_last, &opener()), "only read its older snapshots");
+}
+
+#[test]
+fn altered_terms_do_not_open_the_welcome() {
+    let mut client = found(vec![tenure(1, FIRST, &[(1, 20)])]);
+    client.recovery.certificate = 2;
+    client.terms.set_recovery(&client.recovery);
+    assert_refused(client.open(&opener()), "forged");
+}
+
+#[test]
+fn a_later_ring_cannot_displace_an_earlier_secret() {
+    let client = found(vec![tenure(1, FIRST, &[(1, 20)]), tenure(2, FIRST, &[(1, 66), (2, 21)])]);
+    assert_eq!(own_secrets(&client), [(1, 20), (2, 21)]);
+}
+
+#[test]
+fn keys_of_an_earlier_certificate_read_but_do_not_replace() {
+    let mut withdrawn = tenure(2, FIRST, &[(1, 20), (2, 21)]);
+    withdrawn.ring.as_mut().unwrap().escrow.clear();
+    let client = found(vec![tenure(1, FIRST, &[(1, 20)]), withdrawn]);
+    assert_eq!(own_secrets(&client), [(1, 20)]);
+    assert_refused(Recovery::with_keys(client, &opener()), "only read its older snapshots");
+}
+
+#[test]
+fn only_typed_words_are_consent_to_escrow() {
+    let tenure = tenure(1, FIRST, &[(1, 20)]);
+    let from_file = OpenRing::of(tenure.ring.clone().unwrap(), &recovery_key().kit().opener()).unwrap().unwrap();
+    let keeps_escrow = |opener| Recovery::with_keys(found(vec![tenure.clone()]), &opener).unwrap().keeps_escrow();
+    assert!(keeps_escrow(opener()));
+    assert!(!keeps_escrow(RingOpener::Escrow(vec![from_file])));
+}

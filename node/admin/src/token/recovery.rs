@@ -1,0 +1,118 @@
+//! `token create --recover`: creates a recovery token, and shows what the admin should check before handing it over.
+
+use std::time::Duration;
+
+use actors_operator::NewRecoveryToken;
+use node_host::{human, text::safe};
+use node_session::{
+    create::tokens::expiry,
+    error::CliError,
+    lookup::{clients, domain::domains},
+    session::OperatorSession,
+};
+use protocol::wire::ClientStatus;
+
+use super::create::Created;
+
+/// The settings of a new recovery token.
+pub struct Request<'a> {
+    /// The client's name or id prefix.
+    pub client: &'a str,
+    pub is_read_only: bool,
+    pub lasts: Duration,
+    pub name: Option<&'a str>,
+}
+
+pub async fn create(session: &OperatorSession, request: Request<'_>) -> Result<Created, CliError> {
+    let all = session.operator.clients_anywhere().await?;
+    let client = clients::among(&all, request.client)?;
+    let enrollment = &client.enrollment;
+    let domain = domains(session).await?.into_iter().find(|domain| domain.id == enrollment.domain);
+    let domain = domain.ok_or_else(|| {
+        CliError::not_found(format!("the domain of {} has been removed", safe(&enrollment.name)))
+            .hint("Its recovery kit can still read its snapshots from the storage, with --from-storage.")
+    })?;
+    let secrets = session.secrets(&domain).await?;
+    let expires = expiry(session, request.lasts).await?;
+    let purpose = if request.is_read_only { "read" } else { "recover" };
+    let name = request.name.map_or_else(|| format!("{purpose}-{}", enrollment.name), str::to_owned);
+
+    let new = NewRecoveryToken { name: &name, client, may_replace: !request.is_read_only, expires };
+    let token = session.operator.add_recovery_token(new, &secrets).await?;
+
+    let mut notes = vec![last_contact(client)];
+    notes.extend(warnings(client, &all));
+    notes.push(instructions(client, request.is_read_only, &human::time(expires)));
+    Ok(Created {
+        id: token.0.id(),
+        text: token.to_text(),
+        name,
+        domain: domain.name,
+        expires_ms: expires.0,
+        client: Some(enrollment.client),
+        notes,
+    })
+}
+
+fn last_contact(client: &ClientStatus) -> String {
+    let reported = client.health().and_then(|health| health.report).map(|(at, _)| at);
+    let seen = client.machines.iter().map(|machine| machine.seen).chain(reported).chain(client.newest).max();
+    let contact = match seen {
+        _ if client.connected => "is connected now".to_owned(),
+        Some(at) => format!("was last seen at {}", human::time(at)),
+        None => "has not been seen since it enrolled".to_owned(),
+    };
+    format!("{} ({}) {contact}.", safe(&client.enrollment.name), client.enrollment.client.short())
+}
+
+/// The signs that the person who asks for the token may be a thief.
+fn warnings(client: &ClientStatus, all: &[ClientStatus]) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if client.is_ended() {
+        warnings.push("Note: it is revoked permanently.".to_owned());
+    } else if client.revoked {
+        warnings.push(
+            "Warning: its keys are revoked. Whoever has the old machine can undo that with a token that is not \
+             read-only."
+                .to_owned(),
+        );
+    }
+    if client.machines.len() > 1 {
+        let machines = client.machines.iter();
+        let machines =
+            machines.map(|machine| format!("{} (last seen {})", safe(&machine.host), human::time(machine.seen)));
+        warnings.push(format!("Warning: several machines use its keys: {}.", machines.collect::<Vec<_>>().join(", ")));
+    }
+    let is_clone = |other: &&ClientStatus| {
+        !other.revoked && other.enrollment.former.is_some_and(|former| former.client == client.enrollment.client)
+    };
+    warnings.extend(all.iter().filter(is_clone).map(|clone| {
+        let clone = &clone.enrollment;
+        format!(
+            "Warning: {} ({}) was cloned from it, and has a copy of its keys.",
+            safe(&clone.name),
+            clone.client.short()
+        )
+    }));
+    warnings
+}
+
+fn instructions(client: &ClientStatus, is_read_only: bool, expires: &str) -> String {
+    let name = safe(&client.enrollment.name);
+    if is_read_only {
+        return format!(
+            "Until {expires}, the token lets the holder of its keys read the snapshots of {name}. Give it to a \
+             reading command with --token-file, and the keys with --kit-file."
+        );
+    }
+    let replacement = if client.custody().is_some_and(|custody| custody.escrow.is_some()) {
+        "If the machine is lost, on its replacement: nuthatch recover --token-file FILE --to DIRECTORY"
+    } else {
+        "It does not use escrow, so the token cannot replace the machine itself."
+    };
+    format!(
+        "Until {expires}, the token can give {name} new keys once. Hand it only to the machine's owner.\n\
+         If only the kit is lost, on that machine: nuthatch key rotate --new-kit --token-file FILE\n\
+         {replacement}"
+    )
+}

@@ -1,0 +1,84 @@
+//! A new recovery key: an escrow key in fifteen words, which a family keeps instead of one kit for each machine.
+//!
+//! Invariant: the words are only shown. They reach a disk only in a page that the user has asked for.
+
+use env::Rng;
+use node_host::OsRandom;
+use protocol::{format::escrow::EscrowKey, kit_words::KitWords};
+use quick_xml::escape::escape;
+
+use super::{input::typed, page, rows};
+use crate::{error::CliError, terminal::output::say};
+
+const ABOUT: &str = "These words decrypt the backups of every machine that consents to this key.\n\
+    Keep them on paper, away from the machines. To recover a machine, type them\n\
+    only on its replacement, never on the server.";
+const ABOUT_TOKEN: &str = "If a machine is lost, run this on the server, with the machine's name:";
+const TOKEN: &str = "  nuthatch token create --recover NAME --output token";
+const ABOUT_RECOVER: &str = "Take that file to the new machine, do not enroll it, run this as root or\n\
+    administrator, and type the words:";
+const RECOVER: &str = "  nuthatch recover --token-file token --to DIRECTORY";
+const ABOUT_CLUSTER: &str = "The words need the cluster. If the server is lost too, first rebuild it with\n\
+    root.json and its passphrase, so keep those as well.";
+
+/// A recovery key that has just been generated.
+pub struct RecoveryKey {
+    /// Its words.
+    pub words: KitWords,
+    /// Its public half.
+    pub public: EscrowKey,
+}
+
+impl RecoveryKey {
+    /// Generates a key.
+    pub fn generate() -> Self {
+        let words = KitWords::recovery_key((&OsRandom as &dyn Rng).array());
+        Self { public: EscrowKey(words.kit().opener().public()), words }
+    }
+
+    /// Shows the words on the terminal, and asks for them until they are typed correctly.
+    pub fn confirm(&self) -> Result<(), CliError> {
+        say(&format!("{}\n\nWrite the words down, and then read them from your copy.", self.text()));
+        while typed("recovery key")? != self.words {
+            say("Those are not the words above. Compare your copy with them.");
+        }
+        Ok(())
+    }
+
+    /// The words and their instructions as plain text.
+    pub fn text(&self) -> String {
+        format!(
+            "Recovery key:\n\n{}\n{ABOUT}\n\n{ABOUT_TOKEN}\n\n{TOKEN}\n\n{ABOUT_RECOVER}\n\n{RECOVER}\n\n\
+             {ABOUT_CLUSTER}",
+            rows(&self.words.words())
+        )
+    }
+
+    /// The same as a printable HTML page, with a QR code.
+    pub fn page(&self) -> Result<String, CliError> {
+        Ok(format!(
+            "<!DOCTYPE html>
+<html lang=\"en\">
+<meta charset=\"utf-8\">
+<title>Nuthatch recovery key</title>
+<style>
+{}
+</style>
+<h1>Nuthatch recovery key</h1>
+<p><b>{ABOUT}</b></p>
+{}<p>{}</p>
+<pre>{TOKEN}</pre>
+<p>{ABOUT_RECOVER}</p>
+<pre>{RECOVER}</pre>
+<p>{ABOUT_CLUSTER}</p>
+<p>Its public key is not secret:</p>
+<pre>{}</pre>
+</html>
+",
+            page::STYLE,
+            page::words(&self.words)?,
+            escape(ABOUT_TOKEN),
+            self.public,
+        ))
+    }
+}

@@ -1,0 +1,26 @@
+//! Reads recovery tokens from files, pipes and the terminal.
+
+use std::path::Path;
+
+use node_host::text_file;
+use protocol::{
+    recovery_token::{self, RecoveryToken},
+    token,
+};
+
+use crate::{error::CliError, terminal::input};
+
+/// Reads a recovery token from a file, which may be a saved mail, or with `-` from standard input.
+pub fn read(path: &Path) -> Result<RecoveryToken, CliError> {
+    let text = if path == Path::new("-") {
+        input::read_stdin("Recovery token: ")?
+    } else {
+        input::warn_if_open(path);
+        input::read_file(path)?
+    };
+    if recovery_token::TEXT.find(&text).next().is_none() && token::TEXT.find(&text).next().is_some() {
+        return Err(CliError::invalid("this token only enrolls new machines")
+            .hint("Ask an admin for a recovery token: nuthatch token create --recover NAME"));
+    }
+    text_file::word(recovery_token::TEXT, &text).parse().map_err(|error| CliError::invalid(format!("{error}")))
+}

@@ -1,0 +1,88 @@
+//! The optional step that gives the domain one recovery key for all of its machines.
+//!
+//! Invariant: only the public half is saved, and only after the words were typed back. A run that resumes therefore
+//! sets the key that the user has written down, or else shows a new one.
+
+use node_host::passphrase::Passphrase;
+use node_session::{
+    error::CliError,
+    keys::kit::RecoveryKey,
+    session::OperatorSession,
+    terminal::{input, output::Output},
+};
+use protocol::format::escrow::EscrowKey;
+
+use super::{
+    Args,
+    state::{Stage, State},
+};
+
+const QUESTION: &str = "Create one recovery key of fifteen words for all machines? Otherwise you must keep a recovery \
+    kit for each. Whoever has the key can read the backups of the machines that accept it.";
+const CREATE: &str = "run `nuthatch escrow create --words`, and then the command that it prints";
+
+/// Creates the key if it is wanted. Returns it if no terminal has shown its words, so that the final report must.
+pub fn ask(args: &Args, state: &mut State, output: Output) -> Result<Option<RecoveryKey>, CliError> {
+    if state.stage == Stage::Done {
+        if args.recovery_key && !state.choices.recovery_key {
+            return Err(CliError::invalid("this server was set up without --recovery-key. Nothing was changed")
+                .hint(format!("To add one, {CREATE}.")));
+        }
+        if args.recovery_key {
+            output.note(&format!("Note: the recovery key is shown only once. If you do not have it, {CREATE}."));
+        }
+        return Ok(None);
+    }
+    if state.recovery_key.is_some() {
+        output.status("The recovery key that you have written down still applies.");
+        return Ok(None);
+    }
+    let can_ask = input::can_ask(output);
+    let is_offered = can_ask && args.root.passphrase_file.is_none();
+    let is_wanted = args.recovery_key || state.choices.recovery_key;
+    state.choices.recovery_key = is_wanted || is_offered && input::agrees(QUESTION);
+    if !state.choices.recovery_key {
+        return Ok(None);
+    }
+    let key = RecoveryKey::generate();
+    if !can_ask {
+        return Ok(Some(key));
+    }
+    key.confirm()?;
+    state.recovery_key = Some(key.public.to_string());
+    Ok(None)
+}
+
+/// The public half of the key that the domain gets. `unshown` is the result of `ask`.
+pub fn public(state: &State, unshown: Option<&RecoveryKey>) -> Result<Option<EscrowKey>, CliError> {
+    let confirmed = state.recovery_key.as_deref().map(str::parse).transpose();
+    let confirmed = confirmed.map_err(|error| CliError::invalid(format!("setup.json: {error}")))?;
+    Ok(confirmed.or(unshown.map(|key| key.public)))
+}
+
+/// Makes it the domain's escrow key. A run that resumes has no `passphrase` yet, and asks for it.
+pub async fn set(
+    session: &OperatorSession,
+    args: &Args,
+    domain: &str,
+    key: EscrowKey,
+    passphrase: Option<&Passphrase>,
+) -> Result<(), CliError> {
+    let root = match passphrase {
+        Some(passphrase) => session.home.open_root_key(passphrase)?,
+        None => args.root.unlock(session)?,
+    };
+    let domain = session.domain(domain).await?;
+    Ok(session.operator.set_escrow(&domain.id, Some(key), &root).await?)
+}
+
+/// The item about machines' keys in the list of things to keep.
+pub fn to_keep(state: &State) -> &'static str {
+    if state.choices.recovery_key {
+        "the recovery key, which recovers each machine that accepts it. A machine that\n    \
+         declines needs its own recovery kit (`nuthatch key export`)."
+    } else {
+        "each machine's recovery kit (`nuthatch key export`), without which a lost\n    \
+         machine's backups cannot be decrypted."
+    }
+}
