@@ -56,6 +56,7 @@ mod prune_accidents;
 mod prune_under_load;
 mod rebuild;
 mod recovery;
+mod recovery_tokens;
 mod removal;
 mod restic;
 mod restore_attributes;

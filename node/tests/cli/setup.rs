@@ -145,6 +145,35 @@ fn setup_continues_after_a_failure_and_refuses_what_it_did_not_begin() {
 }
 
 #[test]
+fn the_recovery_key_of_a_setup_replaces_a_machine_and_is_in_no_file_of_the_server() {
+    let site = Site::new();
+    let setup = || run(site.setup("--dir disk --recovery-key").arg("--json")).well();
+    let made = setup();
+    let words = super::recovery_tokens::joined(&made["recovery_key"]);
+    let _server = site.join(&made);
+    site.run("snapshot create").well();
+    assert_eq!(setup()["recovery_key"], Value::Null, "a repeated run keeps the key");
+
+    site.run("token create --recover a --output recovery-token").well();
+    put(&site.path("words"), &words);
+    let done = site.run("recover --token-file recovery-token --kit-file words --data-dir spare --yes").well();
+    assert!(done["name"] == "a" && done["in_escrow"] == true, "{done}");
+    site.assert_restores("back", "--data-dir spare");
+
+    let seed = words.parse::<protocol::kit_words::KitWords>().unwrap().kit().seed().unwrap();
+    let first_words: Vec<&str> = words.split(' ').take(4).collect();
+    let listed = run(Command::new("find").args([site.path("home"), site.path("disk")]).args(["-type", "f"])).stdout;
+    assert!(listed.contains("setup.json"), "{listed}");
+    // The server may have replaced a temporary file in the meantime.
+    for (path, bytes) in listed.lines().filter_map(|path| Some((path, std::fs::read(path).ok()?))) {
+        let text = String::from_utf8_lossy(&bytes);
+        let found: Vec<&str> = text.split(|c: char| !c.is_ascii_lowercase()).filter(|word| !word.is_empty()).collect();
+        assert!(!found.windows(4).any(|run| run == first_words), "{path} has the words");
+        assert!(!bytes.windows(seed.len()).any(|run| run == seed), "{path} has the seed");
+    }
+}
+
+#[test]
 #[ignore = "needs rclone"]
 fn an_off_site_copy_by_rclone_restores_with_only_the_kit() {
     let site = Site::new();

@@ -5,6 +5,7 @@ mod lagging;
 mod promotion;
 mod rebuilds;
 mod recovery;
+mod retired_keys;
 mod upkeep;
 
 use std::fs;
