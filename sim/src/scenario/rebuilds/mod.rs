@@ -4,6 +4,7 @@
 //!
 //! Checks: every acknowledged snapshot is listed, restores and verifies (I3). Leases and epochs belong to a new
 //! incarnation, clients continue unaided, the new ledger is backed up, and a revoked client stays revoked.
+//! One client replaces its kit with a recovery token at a drawn time, and again after the rebuild.
 
 mod roles;
 
@@ -12,13 +13,13 @@ use std::{collections::BTreeMap, time::Duration};
 use anyhow::Context;
 use protocol::{
     ids::{ClientId, SnapshotId},
-    record::Storage,
+    record::{Domain, Storage},
 };
 
 pub use self::roles::{backed_up, rebuild_until_done};
 use super::{
     Scenario,
-    stage::{ORCHESTRATORS, Stage, founding::Home, tree},
+    stage::{ORCHESTRATORS, Redacted, Stage, founding::Home, tree},
 };
 use crate::{
     kernel::{
@@ -66,6 +67,16 @@ enum Step {
     Checked,
 }
 
+/// The time of the first replacement by token.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum KitLost {
+    /// The ledger's backup has the new keys.
+    #[default]
+    BeforeBackup,
+    /// The loss of the cluster may interrupt the replacement, or take it back.
+    BeforeLoss,
+}
+
 /// The state that the machines and the checker share.
 #[derive(Debug, Default)]
 struct Script {
@@ -75,6 +86,11 @@ struct Script {
     /// The storage with the clients' data and the ledger's backups.
     storage: Option<Storage>,
     token: Option<String>,
+    /// The operator's first directory and the domain, with which recovery tokens are created.
+    founded: Redacted<Option<(Home, Domain)>>,
+    kit_lost: KitLost,
+    /// Whether the client that loses its kit is ready for the ledger's backup.
+    is_forgetful_ready: bool,
     /// The acknowledged snapshots of each enrolled client.
     acknowledged: BTreeMap<ClientId, Vec<SnapshotId>>,
     /// A client that was stolen, once it has joined.
@@ -111,6 +127,9 @@ fn play(world: &mut World) -> anyhow::Result<()> {
         tree::plant(&files, &mut stream)?;
     }
     stage.person("thief", roles::steal);
+    let forgetful = stage.person("forgetful", roles::lose_kit);
+    tree::plant_little(&stage.world.files(forgetful).context("a machine has files")?, "kept without a kit")?;
+    stage.script().kit_lost = if stream.chance(300_000) { KitLost::BeforeBackup } else { KitLost::BeforeLoss };
     stage.prune_in_background()?;
     stage.world.boot_all();
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use actors_client::{Client, Reader as _};
+use actors_client::{Client, Profile, Reader as _};
 use actors_net::Pace;
 use actors_operator::{Operator, Rebuilt, Remains, Without};
 use anyhow::{Context, bail, ensure};
@@ -13,14 +13,16 @@ use protocol::{
 };
 use repo::ReadData;
 
-use super::{CLIENTS, Script, Step};
+use super::{CLIENTS, KitLost, Script, Step};
 use crate::{
     history::{Outcome, What},
     points::sometimes,
     scenario::stage::{
         MayRetry, ORCHESTRATORS, Player,
         founding::{self, Home, agree, candidate, credential, found},
-        person, tree,
+        person,
+        recovery_token::Replacement,
+        tree,
     },
 };
 
@@ -42,7 +44,7 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
         script.home = Some(Home { trust: rebuilt.trust, ..home });
         script.step = Step::Rebuilt;
     }
-    me.until(|script| script.step == Step::Ending && script.ended == CLIENTS && script.stays_out).await;
+    me.until(|script| script.step == Step::Ending && script.ended == CLIENTS + 1 && script.stays_out).await;
     let operator = me.script().home.clone().context("rebuilt")?.operator(&me.env)?;
     agree(&me, &operator).await?;
     check(&me, &operator).await?;
@@ -54,7 +56,7 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
 /// Creates the cluster, revokes the stolen client, and waits until the ledger's backup covers all clients.
 async fn prepare(me: &Player<Script>) -> anyhow::Result<()> {
     let founded = found(&me.env).await?;
-    let token = founded.token(me, "all", CLIENTS + 1).await?;
+    let token = founded.token(me, "all", CLIENTS + 2).await?;
     let home = founded.home();
     let operator = &founded.operator;
     let records = me.retry(|| operator.records(Vec::new())).await?;
@@ -64,6 +66,8 @@ async fn prepare(me: &Player<Script>) -> anyhow::Result<()> {
     });
     let storage = storage.context("the storage was added")?;
     me.script().token = Some(token);
+    *me.script().founded = Some((home.clone(), founded.domain.clone()));
+    me.until(|script| script.is_forgetful_ready).await;
     me.until(|script| script.acknowledged.len() == CLIENTS as usize && script.snapshots() > 0).await;
     // A client that joins after the last backup of the ledger is lost with it.
     me.until(|_| !me.info.copies.is_invitation_open()).await;
@@ -149,6 +153,47 @@ pub async fn steal(me: Player<Script>) -> anyhow::Result<()> {
     }
     me.script().stays_out = true;
     Ok(client.close().await?)
+}
+
+/// A client that loses its recovery kit before the cluster is lost, and again afterwards.
+pub async fn lose_kit(me: Player<Script>) -> anyhow::Result<()> {
+    let token = me.wait_for_value(|script| script.token.clone()).await;
+    person::join(&me, &token, "forgetful").await?;
+    let mut client = person::open(&me).await?;
+    person::back_up_until(&me, &mut client, &mut (1..), |_, _| true).await?;
+    client.close().await?;
+
+    let kit_lost = me.script().kit_lost;
+    if kit_lost == KitLost::BeforeLoss {
+        me.script().is_forgetful_ready = true;
+        me.until(|script| script.step >= Step::Kept).await;
+    }
+    Box::pin(replace_kit(&me)).await?;
+    me.script().is_forgetful_ready = true;
+
+    me.until(|script| script.step >= Step::Rebuilt).await;
+    let number = Profile::enrolled(&*me.env.disk)?.1.authority;
+    Box::pin(replace_kit(&me)).await?;
+    if Profile::enrolled(&*me.env.disk)?.1.authority == number {
+        ensure!(kit_lost == KitLost::BeforeLoss, "I3: the ledger's backup lacks a replacement by token");
+        sometimes("rebuilds: a replacement by token is lost with the ledger");
+    }
+    let mut client = person::open(&me).await?;
+    person::back_up_until(&me, &mut client, &mut (2..), |_, _| true).await?;
+    ensure!(me.retry(|| client.snapshots()).await?.len() >= 2, "I3: a snapshot of the old keys is not listed");
+    read(&me, &mut client).await?;
+    client.close().await?;
+    me.script().ended += 1;
+    Ok(())
+}
+
+/// Gives this machine new keys and a new kit with a recovery token.
+async fn replace_kit(me: &Player<Script>) -> anyhow::Result<()> {
+    let (first_home, domain) = me.wait_for_value(|script| script.founded.0.clone()).await;
+    let before = Profile::enrolled(&*me.env.disk)?.1;
+    let home = || me.script().home.clone().unwrap_or_else(|| first_home.clone());
+    let replacement = Replacement { client: before.client, domain: &domain, escrow: None };
+    replacement.run(me, home, |enrollment| enrollment.keys != before.keys).await
 }
 
 /// A client: enrolls, backs up throughout, and then restores and verifies all its snapshots.

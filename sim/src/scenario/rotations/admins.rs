@@ -42,7 +42,7 @@ impl Keys {
     }
 }
 
-async fn known(me: &Player<Script>) -> (Home, Domain) {
+pub async fn known(me: &Player<Script>) -> (Home, Domain) {
     me.wait_for_value(|script| script.home.0.clone().zip(script.domain.0.clone())).await
 }
 

@@ -12,7 +12,10 @@ use control::escrow::Consent;
 use env::Env;
 use protocol::{
     codec::{self, blob::Blob},
-    crypto::sign::{self, Signed, Signer},
+    crypto::{
+        encryption::DecryptionKey,
+        sign::{self, Signed, Signer},
+    },
     failure::Code,
     format::kit::{KeyCertificate, Kit, Ring, WrappedRing},
     replicated::{Custody, Deposition, Ownership},
@@ -21,11 +24,12 @@ use protocol::{
 
 use super::{
     BETWEEN, LAST_DAY, OPERATOR, SECOND, Script, Step,
-    admins::{restore_all, share},
+    admins::{known, restore_all, share},
 };
 use crate::{
     env::cache::MemoryCache,
-    scenario::stage::{MayRetry as _, Player, founding::candidate, person, tree},
+    points::sometimes,
+    scenario::stage::{MayRetry as _, Player, founding::candidate, person, recovery_token::Replacement, tree},
 };
 
 /// The timeout of one call to one orchestrator.
@@ -166,13 +170,40 @@ pub async fn take_over(me: Player<Script>) -> anyhow::Result<()> {
             let mut client = person::open(&me).await?;
             back_up(&me, &mut client).await?;
             client.close().await?;
-            return succeed(&me, 3).await;
+            let loses_kit = me.script().loses_kit;
+            return if loses_kit { Box::pin(replace_kit(&me)).await } else { succeed(&me, 3).await };
         }
         hold(&me, 3).await?;
         me.after(Step::Held(4)).await;
         hold(&me, 5).await
     };
     Box::pin(me.today(work)).await
+}
+
+/// Obtains the third key certificate with a recovery token. Its new kit serves from then on.
+async fn replace_kit(me: &Player<Script>) -> anyhow::Result<()> {
+    let (home, domain) = known(me).await;
+    let client = Profile::enrolled(&*me.env.disk)?.1.client;
+    let replacement = Replacement { client, domain: &domain, escrow: None };
+    replacement.run(me, || home.clone(), |enrollment| enrollment.authority >= 3).await?;
+    let kit = Profile::enrolled(&*me.env.disk)?.0.present().kit().context("a token brings a new kit")?;
+    *me.script().kit = Some(kit);
+    sometimes("rotations: a lost kit is replaced with a token");
+    Ok(())
+}
+
+/// Loses this machine's keys, and takes the client back with the escrow key and a recovery token.
+async fn replace_through_escrow(me: &Player<Script>) -> anyhow::Result<()> {
+    me.once(Step::Wiped, async { Ok(me.env.disk.remove("client")?) }).await?;
+    let (home, domain) = known(me).await;
+    let client = me.script().clients[&me.info.node];
+    let [.., seed] = *me.script().seeds;
+    let replacement = Replacement { client, domain: &domain, escrow: Some(&DecryptionKey::from_seed(&seed)) };
+    replacement.run(me, || home.clone(), |enrollment| enrollment.authority >= 2).await?;
+    sometimes("rotations: a lost machine is replaced through escrow");
+    let mut client = Client::open(&me.env, Pace::Busy)?;
+    client.consent(Consent { ownership: Ownership::Company, escrow: None }).await?;
+    Ok(client.close().await?)
 }
 
 /// Obtains key certificate number `authority`, backs up, and restores every snapshot with an empty cache.
@@ -206,6 +237,10 @@ pub async fn be_away(me: Player<Script>) -> anyhow::Result<()> {
     let work = async |day| {
         if day == 0 {
             return Ok(Box::pin(join(&me, Ownership::Company)).await?.close().await?);
+        }
+        let loses_keys = me.script().loses_keys;
+        if loses_keys {
+            Box::pin(replace_through_escrow(&me)).await?;
         }
         let mut client = person::open(&me).await?;
         back_up_under_newest(&me, &mut client).await?;

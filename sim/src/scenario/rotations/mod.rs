@@ -6,6 +6,9 @@
 //! and root key (I1, I14). The thief and the revoked member get nothing (I4), and escrow decrypts no personal backup
 //! without consent. On the last day the laptop and the spare machine recover the client from each other. Every holder
 //! of the keys writes a snapshot, and restores those of all earlier holders.
+//!
+//! Two replacements by recovery token are drawn. The spare machine may lose the first day's kit, whose successor must
+//! then decrypt all snapshots. The offline client may lose its keys, and come back through escrow.
 
 mod admins;
 mod clients;
@@ -82,6 +85,8 @@ enum Step {
     Spoilt,
     /// The spare machine has recovered the laptop's client.
     Succeeded,
+    /// The offline client has lost its keys.
+    Wiped,
     /// The holder of this key certificate number has backed up, and restored all snapshots.
     Held(u64),
     Calm,
@@ -103,6 +108,10 @@ struct Script {
     /// The laptop's recovery kit and share.
     kit: Redacted<Option<KitWords>>,
     share: Redacted<Option<String>>,
+    /// Whether the spare machine replaces that kit with a recovery token.
+    loses_kit: bool,
+    /// Whether the offline client is replaced through escrow.
+    loses_keys: bool,
     clients: BTreeMap<Node, ClientId>,
     /// The secret generations whose creation was acknowledged.
     generations: BTreeSet<u32>,
@@ -184,6 +193,8 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     stage.world.store().allow(&admins::next_credential(), background::machine(stage.world).is_some());
     let mut stream = stage.world.stream("rotations");
     stage.script().seeds.iter_mut().for_each(|seed| stream.fill(seed));
+    stage.script().loses_kit = stream.chance(500_000);
+    stage.script().loses_keys = stream.chance(500_000);
     for (day, people) in DAYS.iter().enumerate() {
         stage.pass_until(morning(day))?;
         stage.script().day = day;

@@ -15,6 +15,7 @@ pub mod needs;
 pub mod person;
 mod player;
 pub mod published;
+pub mod recovery_token;
 pub mod tree;
 pub mod twin;
 pub mod verdicts;
