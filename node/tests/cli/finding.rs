@@ -115,3 +115,18 @@ fn files_are_found_and_come_back_with_the_printed_command() {
     let relative = from_storage(&fleet.path("source"), &["versions", "notes.txt"]);
     assert_eq!(relative["versions"][1]["snapshots"], versions[1]["snapshots"]);
 }
+
+#[test]
+fn snapshot_forget_takes_the_ids_that_versions_prints() {
+    let (fleet, all) = four_snapshots();
+    let notes = fleet.file("source/notes.txt");
+    let printed = run(&mut fleet.client_command("a", &["versions", &notes, "--ids"]));
+    let found: Vec<&str> = printed.stdout.lines().collect();
+    assert_eq!(printed.code, 0, "{printed:?}");
+    assert_eq!(found, [&all[0], &all[1], &all[3]]);
+
+    fleet.operator(&[&["snapshot", "forget", "--client", "a", "--now", "--yes"], &found[..]].concat()).well();
+    assert_eq!(ids(&fleet.client("a", &["snapshot", "list"])), all[2..3]);
+    let none = run(&mut fleet.client_command("a", &["versions", &notes, "--ids"]));
+    assert_eq!((none.code, none.stdout.as_str()), (1, ""), "{none:?}");
+}

@@ -1,5 +1,7 @@
 //! The `versions` command.
 
+use std::collections::BTreeSet;
+
 use actors_client::{
     snapshots,
     snapshots::{ListedSnapshot, SearchResults},
@@ -37,6 +39,7 @@ use super::{
 Examples:
   nuthatch versions /etc/nginx/nginx.conf
   nuthatch versions thesis.tex --since 2w
+  nuthatch versions /home/ada/secret.txt --ids
 
 In JSON, `snapshot` is the one to restore from, and `snapshots` lists all
 that have this version."))]
@@ -45,6 +48,9 @@ pub struct Args {
     /// The file or directory, which need not exist any more. A relative path starts at the current directory.
     #[arg(value_parser = paths::parser())]
     path: PathBuf,
+    /// Print only the ids of all snapshots that have the path, one per line, as `snapshot forget` takes them.
+    #[arg(long)]
+    ids: bool,
     #[command(flatten)]
     read: ReadArgs,
 }
@@ -74,11 +80,15 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         versions: versions.iter().map(|version| VersionInfo::new(&found, version)).collect(),
         searched: Searched::new(&found),
     };
-    output.result(result, || table(&found, versions));
-    output.status(&format!(
-        "To get a version back, give its snapshot:\n{}",
-        report::restore_commands(&found, &path, newest, &args.read)
-    ));
+    if args.ids {
+        output.result(result, || ids(&found, versions));
+    } else {
+        output.result(result, || table(&found, versions));
+        output.status(&format!(
+            "To get a version back, give its snapshot:\n{}",
+            report::restore_commands(&found, &path, newest, &args.read)
+        ));
+    }
     Ok(report::note_unreadable(&found, output))
 }
 
@@ -92,6 +102,13 @@ fn not_found(found: &SearchResults, path: &Path) -> CliError {
         format!("To search other directories for its name, run: nuthatch find -- {}", word(&name))
     };
     CliError::new(code, format!("{} was not found in {snapshots}", safe_path(path))).hint(hint)
+}
+
+/// The id of each snapshot that has any of the versions, oldest first.
+fn ids(found: &SearchResults, versions: &[Version]) -> String {
+    let positions: BTreeSet<usize> = versions.iter().flat_map(|version| version.snapshots.iter()).collect();
+    let snapshots = positions.into_iter().filter_map(|position| found.listing.get(position));
+    snapshots.map(|snapshot| snapshot.record.id.to_string()).collect::<Vec<_>>().join("\n")
 }
 
 fn table(found: &SearchResults, versions: &[Version]) -> String {
