@@ -316,6 +316,8 @@ pub const GENERATIONS_MAX: usize = 256;
 pub const KEY_CERTIFICATES_MAX: u64 = KEEPERS_MAX as u64;
 /// Largest key ring deposition or succession, in bytes: the largest possible key ring takes two thirds of it.
 pub const DEPOSITION_BYTES_MAX: usize = 32 << 10;
+/// The former identities in a key ring, in bytes. The largest ring must still fit into a deposition with them.
+pub const FORMER_IDENTITIES_BYTES_MAX: usize = 6 << 10;
 /// Escrow keys to which one key ring is sealed: the first, and the newest others.
 pub const ESCROWS_MAX: usize = 8;
 /// Shares of one client that have not expired: all of them are in one answer.

@@ -200,6 +200,26 @@ fn ring() -> Ring {
     Ring { domain, generations, index: index_keys(), own, more: Default::default() }
 }
 
+#[test]
+fn a_ring_keeps_the_former_identities_that_fit() {
+    let identity = |number: u8, secrets: u32| protocol::format::kit::FormerIdentity {
+        client: ClientId([number; 16]),
+        until: LeaseId { incarnation: 1, index: 7 },
+        commit_keys: vec![PublicKey([number; 32]); secrets as usize],
+        own: (1..=secrets).map(|number| OwnSecret { number, secret: SECRET }).collect(),
+    };
+    let mut first = ring();
+    first.add_former(Vec::new());
+    assert!(first == ring(), "the ring of a machine that never separated keeps its bytes");
+
+    first.add_former(vec![identity(1, 1)]);
+    let mut later = ring();
+    later.add_former(vec![identity(1, 2), identity(2, 64), identity(3, 64), identity(4, 1)]);
+    first.add(&later);
+    assert!(first.former() == [identity(1, 1), identity(2, 64), identity(4, 1)]);
+    first.more.understood("key ring", &[]).expect("released programs skip the extension");
+}
+
 fn sealed_ring() -> Vec<u8> {
     let authority = KIT.authorize(PublicKey([10; 32]), ClientId([3; 16]), Signer::from_seed(&[4; 32]).public());
     let authority = KeyCertificate::open(&authority).unwrap();

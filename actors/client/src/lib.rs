@@ -230,9 +230,15 @@ impl Client {
         let mut index = self.welcome.index.clone();
         index.add(more);
         let unknown = || RepoError::invalid(format!("this machine has no keys for client {}", whose.short()));
-        let author = self.profile.author(whose).ok_or_else(unknown)?;
         let domain = Domain { repository: *repository, ..configuration.domain.clone() };
-        Keys::new(domain, author, &self.welcome.generations, index)
+        let former = self.profile.former_identities();
+        if let Some(author) = self.profile.author(whose) {
+            return Keys::with_former(domain, author, &self.welcome.generations, index, former);
+        }
+        let inherited = former.iter().find(|former| former.client == *whose).ok_or_else(unknown)?;
+        let mut welcome = self.welcome.clone();
+        welcome.index = index;
+        Keys::of_former(domain, &welcome, inherited)
     }
 
     /// Fetches and verifies the configuration, and saves the orchestrators' addresses and keys.

@@ -10,7 +10,7 @@ use protocol::{
     format::{
         chunk::{ChunkKey, Under},
         keys::{self, Generation, IndexKeys, KeeperKey},
-        kit::{KeyCertificate, OwnSecret, Ring, RingKey, WrappedRing},
+        kit::{FormerIdentity, KeyCertificate, OwnSecret, Ring, RingKey, WrappedRing},
         node::NodeKeys,
     },
     ids::{ClientId, LineageId, PublicKey, RepositoryId},
@@ -19,6 +19,7 @@ use protocol::{
     path::PathBuf,
     record::{Domain, Trust},
     share::Excerpt,
+    token::Welcome,
 };
 use zeroize::{Zeroize, ZeroizeOnDrop};
 
@@ -115,13 +116,25 @@ impl Keys {
         generations: &[Generation],
         index: IndexKeys,
     ) -> Result<Self, RepoError> {
+        Self::with_former(domain, author, generations, index, Vec::new())
+    }
+
+    /// Like `new`, for a machine that has separated. The key ring in its commits then opens its earlier snapshots too.
+    pub fn with_former(
+        domain: Domain,
+        author: Author,
+        generations: &[Generation],
+        index: IndexKeys,
+        former: Vec<FormerIdentity>,
+    ) -> Result<Self, RepoError> {
         let Author { signer, own, authority: signed, ring_key } = author;
         let authority =
             KeyCertificate::open(&signed).map_err(|error| RepoError::decoding("the client's keys", error))?;
         if authority.commit != signer.public() {
             return Err(RepoError::internal("the client's key certificate is for different keys"));
         }
-        let ring = Ring { domain, generations: generations.to_vec(), index, own, more: Default::default() };
+        let mut ring = Ring { domain, generations: generations.to_vec(), index, own, more: Default::default() };
+        ring.add_former(former);
         let keys = Self::of_ring(&ring, authority.client, authority.commit_keys())?;
         Ok(Self { writing: Some((signer, WrappedRing::new(signed, &authority, &ring_key, &ring))), ..keys })
     }
@@ -132,6 +145,14 @@ impl Keys {
         let repository = domain.repository;
         let secrets = Secrets::new(own, generations, index.clone().sealing_for(domain.generation))?;
         Ok(Self { repository, domain: domain.clone(), client, commit_keys, writing: None, excerpt: None, secrets })
+    }
+
+    /// Derives read-only keys for a former identity, from the secrets of its domain.
+    pub fn of_former(domain: Domain, welcome: &Welcome, former: &FormerIdentity) -> Result<Self, RepoError> {
+        let generations = welcome.generations.clone();
+        let own = former.own.clone();
+        let ring = Ring { domain, generations, index: welcome.index.clone(), own, more: Default::default() };
+        Self::of_ring(&ring, former.client, former.commit_keys.clone())
     }
 
     /// The keys with which a guest reads a share. `secret` can be any secret of the guest.

@@ -234,7 +234,7 @@ async fn open_with_kit(
                 if remaining > 0 {
                     output.note(&format!(
                         "Note: these are the snapshots of client {}. The file has another recovery kit, for earlier \
-                         snapshots. To read those, put that kit in a separate file.",
+                         snapshots. If those are missing here, put that kit in a separate file.",
                         kit.client()
                     ));
                 }

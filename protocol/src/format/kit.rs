@@ -19,7 +19,8 @@ use crate::{
         siv,
     },
     format::keys::{self, Generation, IndexKeys},
-    ids::{ClientId, EncryptionKey, PublicKey},
+    ids::{ClientId, EncryptionKey, LeaseId, PublicKey},
+    limits,
     record::Domain,
     token::Welcome,
 };
@@ -30,6 +31,8 @@ const RING: &str = "key ring";
 const EARLIER: u32 = 1;
 /// The certificate extension in which the previous kit, or a recovery token, signs a new kit.
 const HANDED_OVER: u32 = 2;
+/// The ring extension that lists `FormerIdentity`s, the latest first.
+const FORMER: u32 = 2;
 
 /// The secret of a recovery kit.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Zeroize, ZeroizeOnDrop)]
@@ -76,6 +79,19 @@ pub struct Ring {
     pub more: Extensions,
 }
 
+/// The keys that read the snapshots which a machine made as another client, before it separated. They sign nothing.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FormerIdentity {
+    /// The former client.
+    pub client: ClientId,
+    /// Its snapshots from this lease on are another machine's.
+    pub until: LeaseId,
+    /// The keys that may have signed its commits.
+    pub commit_keys: Vec<PublicKey>,
+    /// Its own secrets.
+    pub own: Vec<OwnSecret>,
+}
+
 /// Wraps the key rings of one key certificate. The client has it too, since it already knows their contents.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Zeroize, ZeroizeOnDrop)]
 pub struct RingKey(pub [u8; 32]);
@@ -118,6 +134,30 @@ impl Ring {
     pub fn add(&mut self, later: &Self) {
         self.add_welcome(&later.welcome());
         self.add_own(&later.own);
+        self.add_former(later.former());
+    }
+
+    /// The client's former identities, the latest first.
+    pub fn former(&self) -> Vec<FormerIdentity> {
+        self.more.read(RING, FORMER).ok().flatten().unwrap_or_default()
+    }
+
+    /// Appends the missing former identities, as far as they fit into `limits::FORMER_IDENTITIES_BYTES_MAX`.
+    pub fn add_former(&mut self, others: Vec<FormerIdentity>) {
+        if others.is_empty() {
+            return;
+        }
+        let mut all = self.former();
+        for other in others {
+            if all.iter().any(|known| known.client == other.client) {
+                continue;
+            }
+            all.push(other);
+            if Zeroizing::new(codec::encode(&all)).len() > limits::FORMER_IDENTITIES_BYTES_MAX {
+                all.pop();
+            }
+        }
+        self.more.set(FORMER, &all);
     }
 
     /// Adds the missing secrets of the domain.

@@ -228,6 +228,7 @@ impl Recovery {
                 ring.index = welcome.index.clone();
             }
             ring.add(&ring_to_save);
+            ring.add_former(profile.former_identities());
         }
         let secrets = ring.welcome();
         let next = match &self.approver {

@@ -3,6 +3,7 @@
 //! Invariant: all readers run the same jobs, so a snapshot that restores with orchestrators also restores without.
 
 pub(super) mod copies;
+mod former;
 pub(super) mod from_storage;
 pub(super) mod guest;
 mod restore;
@@ -260,13 +261,12 @@ async fn report_found<R: Reader + ?Sized>(reader: &R, snapshot: &SnapshotRecord,
 #[async_trait]
 impl Reader for Client {
     async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
-        let page =
-            |last: Option<&SnapshotRecord>| wire::ListSnapshots { client: None, after: last.map(|last| last.id) };
-        let mut snapshots: Vec<SnapshotRecord> = self.link.list(page).await?;
+        let mut snapshots = list_snapshots(&self.link).await?;
         if self.enrollment.former.is_some() {
             // Of a former identity's snapshots, keep only those that this machine made.
             let memory = Memory::load(&self.env);
             snapshots.retain(|snapshot| snapshot.client == self.enrollment.client || memory.made(snapshot));
+            former::keep_decryptable(&mut snapshots, &self.enrollment.client, &self.profile.former_identities());
         }
         self.keep_copied(&mut snapshots).await?;
         Ok(snapshots)
@@ -335,6 +335,12 @@ impl Reader for Client {
         // An outdated orchestrator cannot answer, and the listing is useful without attestations.
         actors_net::listings::attests(&self.link, false).await.unwrap_or_default()
     }
+}
+
+/// Asks the orchestrators for the snapshots that the caller may read, oldest first.
+async fn list_snapshots(link: &Link) -> Result<Vec<SnapshotRecord>, Failure> {
+    let page = |last: Option<&SnapshotRecord>| wire::ListSnapshots { client: None, after: last.map(|last| last.id) };
+    link.list(page).await
 }
 
 /// Asks the orchestrators for a snapshot's index segments.

@@ -4,6 +4,7 @@
 //! if they have encrypted nothing (another token is tried before enrollment succeeds), or by keys that decrypt all that
 //! they did. A machine that becomes a separate client keeps its old keys to read its old snapshots.
 
+mod former;
 mod keys;
 mod previous;
 

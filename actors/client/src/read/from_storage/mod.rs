@@ -5,6 +5,7 @@
 //!
 //! Invariant: nothing is written, neither to the storage nor beside the keys (I8).
 
+mod former;
 mod index;
 mod objects;
 mod rings;
@@ -32,7 +33,7 @@ use protocol::{
 use repo::{Context, Keys, Kind, RepoError, Segments};
 
 pub use self::rings::RingOpener;
-use self::{index::Listing, objects::StoredObjects};
+use self::{index::Listing, objects::StoredObjects, rings::Opened};
 use super::record;
 use crate::{Profile, Reader, identity::clone_detection::Memory};
 
@@ -87,12 +88,13 @@ impl StorageReader {
         let mut failed = None;
         for (client, commits) in clients {
             match opener.keys(&this.objects, client, &commits).await {
-                Ok(all) => {
+                Ok(Opened { groups, merged }) => {
                     let mut found = Vec::new();
-                    for (keys, commits) in all {
+                    for (keys, commits) in groups {
                         found.extend(this.read(env, keys, &commits).await?);
                     }
                     this.chain = Chain::of(found, &this.dates);
+                    this.prepend_former(env, &merged.former(), &merged.domain, &merged.welcome()).await?;
                     return Ok(this.without_purged().await);
                 }
                 // Others may have ids that begin like this one's.
@@ -181,6 +183,8 @@ impl StorageReader {
             this.chain.undecided.extend(chain.undecided);
             this.chain.missing.extend(chain.missing);
         }
+        let domain = domain(&enrollment, storage.repository, welcome.generation());
+        this.prepend_former(env, &profile.inherited_identities(), &domain, &welcome).await?;
         match failed.filter(|_| this.contexts.is_empty()) {
             Some(error) => Err(error),
             None => Ok(this.without_purged().await),

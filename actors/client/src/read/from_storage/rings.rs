@@ -31,6 +31,14 @@ pub enum RingOpener {
     Escrow(Vec<OpenRing>),
 }
 
+/// The keys that the rings in a client's commits yield.
+pub(super) struct Opened {
+    /// Keys, and the commits that are read with them.
+    pub groups: Vec<(Keys, Vec<ObjectName>)>,
+    /// All secrets in one ring.
+    pub merged: Ring,
+}
+
 /// The key rings collected so far.
 #[derive(Default)]
 struct Gathered {
@@ -51,8 +59,8 @@ impl Gathered {
         }
     }
 
-    /// Keys, and the commits that are read with them. None if no ring has opened.
-    fn keys(mut self, client: ClientId) -> Option<Vec<(Keys, Vec<ObjectName>)>> {
+    /// None if no ring has opened.
+    fn keys(mut self, client: ClientId) -> Option<Opened> {
         let mut all = self.rings.first()?.0.clone();
         self.rings.iter().for_each(|(ring, _)| all.add(ring));
         self.rings.push((all.clone(), self.others));
@@ -60,7 +68,8 @@ impl Gathered {
             ring.add(&all);
             Some((Keys::of_ring(&ring, client, self.commit_keys.iter().copied().collect()).ok()?, commits))
         };
-        self.rings.into_iter().map(keys).collect()
+        let groups = self.rings.into_iter().map(keys).collect::<Option<_>>()?;
+        Some(Opened { groups, merged: all })
     }
 }
 
@@ -97,7 +106,7 @@ impl RingOpener {
         objects: &StoredObjects,
         client: ClientId,
         commits: &[ObjectName],
-    ) -> Result<Vec<(Keys, Vec<ObjectName>)>, RepoError> {
+    ) -> Result<Opened, RepoError> {
         let mut gathered = Gathered::default();
         let mut failed = None;
         self.opened()
