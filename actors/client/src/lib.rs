@@ -17,12 +17,12 @@ mod ticketed_objects;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use actors_net::{Endpoint, Link, Pace, any_port, link::Remedy, shared::Shared};
-use env::{Env, TicketedStore};
+use env::Env;
 use protocol::{
     failure::Failure,
     format::keys::IndexKeys,
     ids::{ClientId, Hash, RepositoryId},
-    record::{Domain, Orchestrator, SignedRecord, Storage, Subject, Version},
+    record::{Domain, Orchestrator, SignedRecord, Subject, Version},
     replicated::{Custody, Enrollment},
     token::Welcome,
     wire,
@@ -71,9 +71,6 @@ const REMEDY: Remedy = Remedy {
     read_saved: |disk| Profile::load(disk).ok()?.map(|profile| profile.trust()),
 };
 
-/// A storage's record, and the store that was opened from it.
-type OpenStore = (Storage, Arc<dyn TicketedStore>);
-
 /// A machine that is enrolled.
 pub struct Client {
     env: Env,
@@ -88,9 +85,7 @@ pub struct Client {
     followed: Option<Arc<Followed>>,
     /// The key ring custody that orchestrators last confirmed.
     deposited: Shared<Option<Custody>>,
-    /// The storage that was used last, so that the next job finds its connections open.
-    last_store: Shared<Option<OpenStore>>,
-    copies: read::copies::CopyReads,
+    locations: read::copies::Locations,
 }
 
 /// A job's resource limits.
@@ -124,6 +119,7 @@ impl Client {
         let trust = profile.trust();
         let endpoint = Endpoint::bind(env, &profile.identity(), any_port(&trust.addresses), false)?;
         let link = Link::new(env, endpoint, trust, pace, REMEDY);
+        let locations = read::copies::Locations::new(env, link.clone());
         Ok(Self {
             env: env.clone(),
             profile,
@@ -134,8 +130,7 @@ impl Client {
             verified: Verified::default(),
             followed: None,
             deposited: Shared::new(None),
-            last_store: Shared::new(None),
-            copies: Default::default(),
+            locations,
         })
     }
 
@@ -200,20 +195,9 @@ impl Client {
     ) -> Result<Context, RepoError> {
         let keys = self.keys_with(configuration, (whose, repository), &self.welcome.index)?;
         let storage = configuration.storage_of(repository)?;
-        let ticketed = self.store(storage)?;
+        let ticketed = self.locations.store(storage)?;
         let objects = TicketedObjects::new(&self.env, self.link.clone(), ticketed, storage.repository, writing);
         Ok(Context::new(&self.env, Arc::new(objects), Arc::new(keys)))
-    }
-
-    /// Opens a storage, or reuses the last one if its record is the same.
-    fn store(&self, storage: &Storage) -> Result<Arc<dyn TicketedStore>, RepoError> {
-        let last = self.last_store.read().clone();
-        if let Some((_, store)) = last.filter(|(last, _)| last == storage) {
-            return Ok(store);
-        }
-        let store = self.env.storages.ticketed(storage)?;
-        self.last_store.write(|last| *last = Some((storage.clone(), store.clone())));
-        Ok(store)
     }
 
     fn keys(&self, configuration: &Configuration, whose: &ClientId) -> Result<Keys, RepoError> {

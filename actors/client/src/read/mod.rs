@@ -268,7 +268,7 @@ impl Reader for Client {
             snapshots.retain(|snapshot| snapshot.client == self.enrollment.client || memory.made(snapshot));
             former::keep_decryptable(&mut snapshots, &self.enrollment.client, &self.profile.former_identities());
         }
-        self.keep_copied(&mut snapshots).await?;
+        self.locations.keep_copied(&mut snapshots).await?;
         Ok(snapshots)
     }
 
@@ -278,7 +278,7 @@ impl Reader for Client {
 
     /// The segments in the client's current view.
     async fn segments(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError> {
-        self.read_segments(snapshot, true).await
+        self.locations.segments(snapshot, true).await
     }
 
     async fn context_to_verify(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError> {
@@ -286,7 +286,7 @@ impl Reader for Client {
     }
 
     async fn segments_to_verify(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError> {
-        self.read_segments(snapshot, false).await
+        self.locations.segments(snapshot, false).await
     }
 
     fn damaged(&self, repository: RepositoryId) -> Vec<ObjectKey> {
@@ -294,15 +294,15 @@ impl Reader for Client {
     }
 
     async fn report(&self, repository: RepositoryId, found: &[ObjectKey], cancel: &CancellationToken) {
-        if self.has_read_primary() {
+        if self.locations.has_read_primary() {
             self.report_with_retries(repository, found, cancel).await;
-        } else if self.reads_copy() {
+        } else if self.locations.reads_copy() {
             self.report_of_copy(repository, found, cancel).await;
         }
     }
 
     fn rescue(&self) -> Rescue {
-        self.known_rescue()
+        self.locations.known_rescue()
     }
 
     async fn close(self: Box<Self>) -> Result<(), Failure> {
@@ -324,11 +324,12 @@ impl Reader for Client {
     async fn forgotten(&self) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, Failure> {
         let all = actors_net::listings::review(&self.link, self.enrollment.client, None).await?.snapshots.items;
         let forgotten = all.into_iter().filter_map(|it| Some((it.record, Some(*it.disposition?.forgotten()?))));
-        self.reveal_purged(forgotten.collect()).await
+        self.locations.reveal_purged(forgotten.collect()).await
     }
 
     async fn copies(&mut self) -> Vec<protocol::record::Location> {
-        self.other_copies().await
+        let Ok(configuration) = self.configure_for(crate::Need::Storage).await else { return Vec::new() };
+        self.locations.other_copies(&configuration)
     }
 
     async fn attests(&self) -> Vec<ClientAttest> {

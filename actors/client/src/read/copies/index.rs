@@ -22,8 +22,7 @@ use protocol::{
 };
 use repo::{FallbackIndex, RepoError};
 
-use super::Outage;
-use crate::Client;
+use super::{Locations, Outage};
 
 /// The time to wait for the listing of a copy that the reader may be able to do without, such as an unplugged disk.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(20);
@@ -44,19 +43,19 @@ pub struct CopyIndex {
 
 impl CopyIndex {
     pub fn new(
-        client: &Client,
+        locations: &Locations,
         snapshot: &SnapshotRecord,
         copies: &[Location],
         primary: Option<Arc<dyn FallbackIndex>>,
     ) -> Self {
         Self {
-            link: client.link.clone(),
-            clock: client.env.clock.clone(),
+            link: locations.link.clone(),
+            clock: locations.env.clock.clone(),
             repository: snapshot.repository,
             slots: copies.iter().map(|copy| copy.slot).collect(),
             first: snapshot.commit.segments.clone(),
             primary,
-            outage: client.copies.outage.clone(),
+            outage: locations.outage.clone(),
             is_listed: AtomicBool::new(false),
         }
     }

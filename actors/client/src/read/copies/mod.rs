@@ -12,8 +12,9 @@ use std::{
     time::Duration,
 };
 
-use actors_net::shared::Shared;
+use actors_net::{Link, shared::Shared};
 use control::damage::Rescue;
+use env::{Env, TicketedStore};
 use protocol::{
     failure::{Code, Failure},
     ids::RepositoryId,
@@ -21,10 +22,10 @@ use protocol::{
     record::{Location, Storage},
     replicated::SnapshotRecord,
 };
-use repo::{Context, ExpectedObject, RepoError, Segments};
+use repo::{Context, ExpectedObject, Keys, RepoError, Segments};
 
 use self::{index::CopyIndex, objects::FallbackObjects};
-use crate::{Client, Need, damage::FallbackIndex, ticketed_objects::TicketedObjects};
+use crate::{Client, Configuration, Need, damage::FallbackIndex, ticketed_objects::TicketedObjects};
 
 /// The time for which a location that did not answer is asked last, so that not every read waits for its timeout.
 const OUTAGE_MEMORY: Duration = Duration::from_secs(120);
@@ -51,9 +52,15 @@ impl Outage {
     }
 }
 
-/// The state that a client's read jobs share about copies.
-#[derive(Default)]
-pub(crate) struct CopyReads {
+/// A storage's record, and the store that was opened from it.
+type OpenStore = (Storage, Arc<dyn TicketedStore>);
+
+/// Access to storages and their copies by ticket, with the state that jobs share.
+pub(crate) struct Locations {
+    env: Env,
+    link: Link,
+    /// The storage that was used last, so that the next job finds its connections open.
+    last_store: Shared<Option<OpenStore>>,
     /// The only location to read from, if the user has named one.
     only: Option<Box<Location>>,
     /// The last outage of a primary that has copies.
@@ -67,7 +74,49 @@ pub(crate) struct CopyReads {
 impl Client {
     /// Makes all later reads use this copy alone. Snapshots that it lacks are no longer listed.
     pub async fn read_from_copy(&mut self, name: &str) -> Result<(), Failure> {
-        let copies = self.storage_copies().await?;
+        let configuration = self.configure_for(Need::Storage).await?;
+        self.locations.choose_copy(&configuration, name)
+    }
+
+    /// The context for reading a snapshot, as [`Locations::context`] builds it.
+    pub(super) async fn read_context(
+        &mut self,
+        snapshot: &SnapshotRecord,
+        falls_back: bool,
+    ) -> Result<Context, RepoError> {
+        let configuration = self.configure_for(Need::Storage).await?;
+        let keys = self.keys_with(&configuration, (&snapshot.client, &snapshot.repository), &self.welcome.index)?;
+        self.locations.context(&configuration, keys, snapshot, falls_back)
+    }
+}
+
+impl Locations {
+    pub(crate) fn new(env: &Env, link: Link) -> Self {
+        Self {
+            env: env.clone(),
+            link,
+            last_store: Shared::new(None),
+            only: None,
+            outage: Outage::default(),
+            is_lag_logged: OnceLock::new(),
+            fallback: Outage::default(),
+        }
+    }
+
+    /// Opens a storage, or reuses the last one if its record is the same.
+    pub(crate) fn store(&self, storage: &Storage) -> Result<Arc<dyn TicketedStore>, RepoError> {
+        let last = self.last_store.read().clone();
+        if let Some((_, store)) = last.filter(|(last, _)| last == storage) {
+            return Ok(store);
+        }
+        let store = self.env.storages.ticketed(storage)?;
+        self.last_store.write(|last| *last = Some((storage.clone(), store.clone())));
+        Ok(store)
+    }
+
+    /// Makes all later reads use this copy alone.
+    pub(super) fn choose_copy(&mut self, configuration: &Configuration, name: &str) -> Result<(), Failure> {
+        let copies: Vec<Location> = configuration.records.storages().flat_map(Storage::copies).collect();
         let Some(copy) = copies.iter().find(|copy| copy.storage.name == name) else {
             let names: Vec<&str> = copies.iter().map(|copy| copy.storage.name.as_str()).collect();
             return Err(Failure::not_found(if names.is_empty() {
@@ -76,17 +125,17 @@ impl Client {
                 format!("there is no copy {name:?}: the copies are {}", names.join(", "))
             }));
         };
-        self.copies.only = Some(Box::new(copy.clone()));
+        self.only = Some(Box::new(copy.clone()));
         Ok(())
     }
 
     /// Drops the snapshots that the named copy lacks. A round stores a commit after all the data that it needs.
     pub(super) async fn keep_copied(&self, snapshots: &mut Vec<SnapshotRecord>) -> Result<(), Failure> {
-        let Some(copy) = &self.copies.only else { return Ok(()) };
+        let Some(copy) = &self.only else { return Ok(()) };
         let name = &copy.storage.name;
         let count = snapshots.len();
         self.retain_in(copy, snapshots).await?;
-        if snapshots.len() < count && self.copies.is_lag_logged.set(()).is_ok() {
+        if snapshots.len() < count && self.is_lag_logged.set(()).is_ok() {
             tracing::warn!("the copy {name:?} has only {} of this machine's {count} snapshots", snapshots.len());
         }
         Ok(())
@@ -108,15 +157,18 @@ impl Client {
     }
 
     /// The context for reading a snapshot: from the named copy, or from the primary and, with `falls_back`, its copies.
-    pub(super) async fn read_context(
-        &mut self,
+    pub(super) fn context(
+        &self,
+        configuration: &Configuration,
+        keys: Keys,
         snapshot: &SnapshotRecord,
         falls_back: bool,
     ) -> Result<Context, RepoError> {
-        let configuration = self.configure_for(Need::Storage).await?;
-        let mut context = self.context(&configuration, (&snapshot.client, &snapshot.repository), None)?;
         let storage = configuration.storage_of(&snapshot.repository)?;
-        if let Some(copy) = &self.copies.only {
+        let primary =
+            TicketedObjects::new(&self.env, self.link.clone(), self.store(storage)?, storage.repository, None);
+        let mut context = Context::new(&self.env, Arc::new(primary), Arc::new(keys));
+        if let Some(copy) = &self.only {
             context.objects = Arc::new(TicketedObjects::of_copy(&self.env, self.link.clone(), copy)?);
         } else if falls_back && !storage.copies().is_empty() {
             let damaged = context.damaged.clone();
@@ -126,16 +178,12 @@ impl Client {
     }
 
     /// The index segments for such a context.
-    pub(super) async fn read_segments(
-        &self,
-        snapshot: &SnapshotRecord,
-        falls_back: bool,
-    ) -> Result<Segments, RepoError> {
+    pub(super) async fn segments(&self, snapshot: &SnapshotRecord, falls_back: bool) -> Result<Segments, RepoError> {
         let with_copies = |copies: &[Location], segments: Segments| {
             let index = CopyIndex::new(self, snapshot, copies, segments.fallback_index.clone());
             segments.reading(Arc::new(index))
         };
-        if let Some(copy) = self.copies.only.as_deref() {
+        if let Some(copy) = self.only.as_deref() {
             return Ok(with_copies(std::slice::from_ref(copy), Segments::default()));
         }
         let copies = if falls_back { self.known_copies(snapshot.repository) } else { Vec::new() };
@@ -147,7 +195,7 @@ impl Client {
             return Ok(with_copies(&copies, segments));
         }
         // Orchestrators give no view of a primary that has lost its marker. It may be back when a chunk is missing.
-        self.copies.outage.record(self.env.clock.monotonic());
+        self.outage.record(self.env.clock.monotonic());
         let later = FallbackIndex::without_view(self.link.clone(), self.env.clock.clone(), snapshot);
         Ok(with_copies(&copies, Segments::default().reading(Arc::new(later))))
     }
@@ -161,12 +209,12 @@ impl Client {
 
     /// Whether the user has named a copy to read from.
     pub(super) fn reads_copy(&self) -> bool {
-        self.copies.only.is_some()
+        self.only.is_some()
     }
 
     /// The other locations of the storage from which the last context was built.
     pub(super) fn known_rescue(&self) -> Rescue {
-        match &self.copies.only {
+        match &self.only {
             Some(copy) => Rescue::Primary(copy.storage.name.clone()),
             None => self.last_store.read().as_ref().map(|(storage, _)| Rescue::of(storage)).unwrap_or_default(),
         }
@@ -174,7 +222,7 @@ impl Client {
 
     /// Whether the objects that a job found missing are missing from the primary, rather than from a copy.
     pub(super) fn has_read_primary(&self) -> bool {
-        self.copies.only.is_none() && !self.copies.outage.is_recent(self.env.clock.monotonic())
+        self.only.is_none() && !self.outage.is_recent(self.env.clock.monotonic())
     }
 }
 

@@ -21,8 +21,8 @@ use protocol::{
 };
 use repo::{DamagedObjects, Kind, Objects, RepoError};
 
-use super::Outage;
-use crate::{Client, ticketed_objects::TicketedObjects};
+use super::{Locations, Outage};
+use crate::ticketed_objects::TicketedObjects;
 
 /// A copy, which is opened when it is first needed.
 struct Replica {
@@ -49,18 +49,18 @@ pub struct FallbackObjects {
 
 impl FallbackObjects {
     pub fn new(
-        client: &Client,
+        locations: &Locations,
         storage: &Storage,
         commit: ObjectKey,
         damaged: Arc<DamagedObjects>,
     ) -> Result<Self, RepoError> {
-        let env = client.env.clone();
-        let link = client.link.clone();
-        let primary = TicketedObjects::new(&env, link.clone(), client.store(storage)?, storage.repository, None);
+        let env = locations.env.clone();
+        let link = locations.link.clone();
+        let primary = TicketedObjects::new(&env, link.clone(), locations.store(storage)?, storage.repository, None);
         let replica = |location| Replica { location, objects: OnceLock::new(), outage: Outage::default() };
         let copies = storage.copies().into_iter().map(replica).collect();
-        let outage = client.copies.outage.clone();
-        let fallback = client.copies.fallback.clone();
+        let outage = locations.outage.clone();
+        let fallback = locations.fallback.clone();
         Ok(Self { env, link, primary, outage, fallback, copies, commit, damaged, intact: Shared::new(BTreeMap::new()) })
     }
 

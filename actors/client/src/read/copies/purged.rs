@@ -9,21 +9,16 @@ use protocol::{
     replicated::{Forgotten, SnapshotRecord},
 };
 
-use crate::{Client, Need};
+use super::Locations;
+use crate::Configuration;
 
-impl Client {
-    /// The copies of this client's storages.
-    pub(in crate::read) async fn storage_copies(&mut self) -> Result<Vec<Location>, Failure> {
-        let configuration = self.configure_for(Need::Storage).await?;
-        Ok(configuration.records.storages().flat_map(Storage::copies).collect())
-    }
-
+impl Locations {
     /// Makes the purged snapshots whose commits the named copy has readable by id, as they are directly from a storage.
     pub(in crate::read) async fn reveal_purged(
         &self,
         mut forgotten: Vec<(SnapshotRecord, Option<Forgotten>)>,
     ) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, Failure> {
-        let Some(copy) = &self.copies.only else { return Ok(forgotten) };
+        let Some(copy) = &self.only else { return Ok(forgotten) };
         let purged = forgotten.iter().filter(|(_, details)| details.is_some_and(|details| details.purged.is_some()));
         let mut purged: Vec<SnapshotRecord> = purged.map(|(snapshot, _)| snapshot.clone()).collect();
         self.retain_in(copy, &mut purged).await?;
@@ -35,9 +30,9 @@ impl Client {
     }
 
     /// The copies that the user could name to read a purged snapshot. A named copy has already been searched.
-    pub(in crate::read) async fn other_copies(&mut self) -> Vec<Location> {
-        let mut copies = self.storage_copies().await.unwrap_or_default();
-        copies.retain(|copy| self.copies.only.as_deref() != Some(copy));
+    pub(in crate::read) fn other_copies(&self, configuration: &Configuration) -> Vec<Location> {
+        let mut copies: Vec<Location> = configuration.records.storages().flat_map(Storage::copies).collect();
+        copies.retain(|copy| self.only.as_deref() != Some(copy));
         copies
     }
 }
