@@ -15,6 +15,7 @@ pub mod kit_words;
 pub mod limits;
 pub mod names;
 pub mod path;
+pub mod reader;
 pub mod record;
 pub mod recovery_token;
 pub mod release;

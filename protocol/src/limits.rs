@@ -320,6 +320,12 @@ pub const DEPOSITION_BYTES_MAX: usize = 32 << 10;
 pub const FORMER_IDENTITIES_BYTES_MAX: usize = 6 << 10;
 /// Escrow keys to which one key ring is sealed: the first, and the newest others.
 pub const ESCROWS_MAX: usize = 8;
+/// Readers of one client: one for its recovery kit, and the others for recovery tokens.
+pub const READERS_MAX: usize = 8;
+/// The lifetime of a reader's admission: long enough for a slow restore.
+pub const ADMISSION_SECS: u64 = 7 * 86_400;
+/// The age from which an admission can be renewed. Each renewal takes an entry of the audit trail.
+pub const ADMISSION_RENEWAL_SECS: u64 = 86_400;
 /// Shares of one client that have not expired: all of them are in one answer.
 pub const SHARES_MAX: usize = 32;
 /// One share, in bytes: some thousand, and room for a directory with many extended attributes.

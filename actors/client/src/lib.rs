@@ -49,6 +49,7 @@ pub use self::{
         Reader, RestoreRequest,
         from_storage::{RingOpener, StorageReader},
         guest::Guest,
+        kit_reader::KitReader,
         shares::{NewShare, OwnShare},
     },
 };

@@ -202,7 +202,7 @@ impl Ranks for Gate {
         let standing = self.open.read().as_ref().map(|open| open.requests.context.standing(key))?;
         Some(match standing {
             Standing::Orchestrator(_) | Standing::Admin(_) => Rank::Member,
-            Standing::Client(_) | Standing::Guest(_) | Standing::Person(_) => Rank::Client,
+            Standing::Client(_) | Standing::Guest(_) | Standing::Reader(_) | Standing::Person(_) => Rank::Client,
             Standing::Revoked => Rank::Refused,
             // A replaced key may stay connected, so that each call can return the reason for its refusal.
             Standing::Unauthenticated | Standing::Replaced => Rank::Unauthenticated,

@@ -368,6 +368,7 @@ fn subject_only(subject: &Subject) -> (&'static str, String) {
         Subject::Target(id) => ("target set", id.short()),
         Subject::Person(key) => ("role given", key.short()),
         Subject::Order(id) => ("order given", id.short()),
+        Subject::Reader(id) => ("snapshots read", id.short()),
         Subject::Unknown { kind, id } => {
             ("signed", format!("a record that only newer versions understand ({kind}: {id:?})"))
         }

@@ -13,7 +13,7 @@ pub(super) struct CommandLine {
     command: String,
     arguments: Vec<String>,
     options: Vec<String>,
-    location: Option<String>,
+    location: Vec<String>,
     /// Whether an argument starts with a hyphen, and so must follow `--`.
     needs_separator: bool,
     /// The commands that run before this one, each followed by `&&`.
@@ -38,14 +38,16 @@ impl CommandLine {
             command,
             arguments: Vec::new(),
             options: Vec::new(),
-            location: None,
+            location: Vec::new(),
             needs_separator: false,
             earlier: String::new(),
         }
     }
 
-    pub(super) fn located(self, flag: &str, directory: Option<&Path>) -> Self {
-        Self { location: directory.map(|directory| format!("{flag} {}", path_word(directory))), ..self }
+    /// Adds an option that says where the keys are. Such options come last.
+    pub(super) fn located(mut self, flag: &str, path: Option<&Path>) -> Self {
+        self.location.extend(path.map(|path| format!("{flag} {}", path_word(path))));
+        self
     }
 
     /// Adds a positional argument.

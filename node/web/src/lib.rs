@@ -21,6 +21,7 @@ use std::{
 use node_session::{
     error::{CliError, Exit},
     options::args::{DataArgs, HomeArgs},
+    reader::KitArgs,
     terminal::{json_help, output, output::Output, signals::StopSignals},
 };
 use schemars::JsonSchema;
@@ -37,12 +38,15 @@ pub use self::{
 /// The page shows the fleet if the operator's directory holds a cluster, and this machine's snapshots if it is
 /// enrolled. It is served on 127.0.0.1 until you press Ctrl-C, and can do what you can do on the command line.
 ///
+/// With --kit-file, it shows only the snapshots of the machine that the kit belongs to.
+///
 /// The printed link works once, within 15 minutes. Press Enter for another. To use the page from a different machine,
 /// choose a port and forward it with SSH. For a fleet page that is always there, see `nuthatch web init`.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Report>("\
 Examples:
   nuthatch web
+  nuthatch web --kit-file - --orchestrator nas.lan:7300
   ssh -t -L 8600:127.0.0.1:8600 backup-admin nuthatch web --port 8600"))]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct Args {
@@ -55,6 +59,8 @@ pub struct Args {
     home: HomeArgs,
     #[command(flatten)]
     data: DataArgs,
+    #[command(flatten)]
+    kit: KitArgs,
 }
 
 /// Printed at the start, and again for each line on standard input.
@@ -71,6 +77,18 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     if let Some(command) = args.command {
         return service::commands::run(command, output).await.map(|()| Exit::Success);
     }
+    let server = match args.kit.open(&args.data, output).await? {
+        Some(session) => Server::start_with_kit(args.port, session, &args.kit, &args.data).await?,
+        None => Server::start(options(&args)?).await?,
+    };
+    let mut signals = StopSignals::listen()
+        .map_err(|error| CliError::new("internal", format!("cannot listen for signals: {error}")))?;
+    serve(server, output, signals.next()).await?;
+    Ok(Exit::Success)
+}
+
+/// Finds the directories to show.
+fn options(args: &Args) -> Result<Options, CliError> {
     let home = args.home.path()?;
     let data_dir = args.data.path()?;
     let options = Options {
@@ -93,11 +111,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         ))
         .hint(format!("{sudo}Name other directories with --home or --data-dir.{demo}")));
     }
-    let server = Server::start(options).await?;
-    let mut signals = StopSignals::listen()
-        .map_err(|error| CliError::new("internal", format!("cannot listen for signals: {error}")))?;
-    serve(server, output, signals.next()).await?;
-    Ok(Exit::Success)
+    Ok(options)
 }
 
 /// Returns the directory if it has the file that marks it as in use.

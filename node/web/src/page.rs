@@ -4,7 +4,8 @@
 //! and returns [`render`] of that template.
 
 use std::{
-    path::PathBuf,
+    ffi::OsString,
+    path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError},
 };
 
@@ -43,6 +44,8 @@ pub(super) struct Site {
     pub(super) home: Option<PathBuf>,
     /// The data directory, if commands need `--data-dir`.
     pub(super) data_dir: Option<PathBuf>,
+    /// The options that name the keys, if the snapshots are another machine's.
+    pub(super) kit_options: Vec<(&'static str, OsString)>,
 }
 
 /// The state of one browser.
@@ -147,7 +150,14 @@ impl Page {
 
     /// Starts the command line of a client's command, such as `restore`.
     pub(super) fn client_command(&self, command: &str) -> CommandLine {
-        CommandLine::new(command).located("--data-dir", self.site.data_dir.as_deref())
+        let line = CommandLine::new(command).located("--data-dir", self.site.data_dir.as_deref());
+        let options = self.site.kit_options.iter();
+        options.fold(line, |line, (flag, value)| line.located(flag, Some(Path::new(value))))
+    }
+
+    /// Whether the snapshots are those of another machine, which cannot be backed up from here.
+    pub(super) fn is_read_by_kit(&self) -> bool {
+        !self.site.kit_options.is_empty()
     }
 
     /// Ends an action: redirects to `path`, which follows the prefix, and shows there what was done.

@@ -14,7 +14,12 @@ use axum::{
     response::Redirect,
     routing::{MethodRouter, get},
 };
-use node_session::{error::CliError, home, options::args::DataArgs};
+use node_session::{
+    error::CliError,
+    home,
+    options::args::DataArgs,
+    reader::{KitArgs, KitSession},
+};
 use tokio::net::TcpListener;
 
 use super::{
@@ -50,27 +55,16 @@ pub struct Server {
 impl Server {
     /// Opens the directories, which may ask for a passphrase, and starts to serve.
     pub async fn start(options: Options) -> Result<Self, CliError> {
-        let refuse = |error: std::io::Error| {
-            CliError::invalid(format!("cannot listen on 127.0.0.1:{}: {error}", options.port))
-                .hint("Choose another port with --port, or leave it out to get a free one.")
-        };
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, options.port)).await.map_err(refuse)?;
-        let port = listener.local_addr().map_err(refuse)?.port();
-
-        let mut pages = Router::new();
+        let (listener, port) = listen(options.port).await?;
         let mut fleet = None;
         let mut restore = None;
         if let Some(home) = &options.home {
             let mut state = Fleet::open(home, false).await?;
             state.sample.clone_from(&options.sample);
-            let state = Arc::new(state);
-            pages = pages.merge(fleet::router(state.clone()));
-            fleet = Some(state);
+            fleet = Some(Arc::new(state));
         }
         if let Some(data_dir) = &options.data_dir {
-            let state = Arc::new(restore::State::open(data_dir).await?);
-            pages = pages.merge(restore::router(state.clone()));
-            restore = Some(state);
+            restore = Some(Arc::new(restore::State::open(data_dir).await?));
         }
         let site = Site {
             base: format!("/{}", security::secret()),
@@ -84,6 +78,41 @@ impl Server {
             ),
             ..Site::default()
         };
+        Ok(Self::serve(listener, port, site, fleet, restore))
+    }
+
+    /// Starts to serve the snapshots that a recovery kit has opened.
+    pub(super) async fn start_with_kit(
+        port: u16,
+        session: KitSession,
+        kit: &KitArgs,
+        data: &DataArgs,
+    ) -> Result<Self, CliError> {
+        let (listener, port) = listen(port).await?;
+        let site = Site {
+            base: format!("/{}", security::secret()),
+            has_restore: true,
+            data_dir: unless_default(data.data_dir.as_deref(), "NUTHATCH_DATA_DIR", None),
+            kit_options: kit.options(),
+            ..Site::default()
+        };
+        Ok(Self::serve(listener, port, site, None, Some(Arc::new(restore::State::of_kit(session, data)))))
+    }
+
+    fn serve(
+        listener: TcpListener,
+        port: u16,
+        site: Site,
+        fleet: Option<Arc<Fleet>>,
+        restore: Option<Arc<restore::State>>,
+    ) -> Self {
+        let mut pages = Router::new();
+        if let Some(state) = &fleet {
+            pages = pages.merge(fleet::router(state.clone()));
+        }
+        if let Some(state) = &restore {
+            pages = pages.merge(restore::router(state.clone()));
+        }
         let gate = Arc::new(Gate::new(site));
         let app = application(gate.clone(), pages);
         let tasks = Tasks::new();
@@ -91,7 +120,7 @@ impl Server {
             // axum retries failed accepts, so this does not return.
             let _ = axum::serve(listener, app).await;
         });
-        Ok(Self { gate, port, fleet, restore, tasks })
+        Self { gate, port, fleet, restore, tasks }
     }
 
     /// Creates a one-time link.
@@ -121,6 +150,17 @@ impl Server {
             None => Ok(()),
         }
     }
+}
+
+/// Listens on loopback, and returns the port that was chosen.
+async fn listen(port: u16) -> Result<(TcpListener, u16), CliError> {
+    let refuse = |error: std::io::Error| {
+        CliError::invalid(format!("cannot listen on 127.0.0.1:{port}: {error}"))
+            .hint("Choose another port with --port, or leave it out to get a free one.")
+    };
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(refuse)?;
+    let port = listener.local_addr().map_err(refuse)?.port();
+    Ok((listener, port))
 }
 
 /// Returns the directory if a command would not find it without a flag.

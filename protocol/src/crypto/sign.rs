@@ -61,6 +61,8 @@ pub const RELEASE: Context = Context("nuthatch v2 release");
 pub const DISPOSITIONS: Context = Context("nuthatch v2 snapshot marks");
 /// An instruction about pruning, by an admin.
 pub const PRUNE: Context = Context("nuthatch v2 prune");
+/// The admission of a reader, by a recovery kit or a recovery token.
+pub const ADMISSION: Context = Context("nuthatch v2 admission");
 
 /// An Ed25519 key that signs. Its bytes are wiped when it is dropped.
 #[derive(Clone)]

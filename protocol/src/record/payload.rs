@@ -177,7 +177,7 @@ impl Payload {
             Subject::Target(_) => Self::Target(read(body)?),
             Subject::Person(_) => Self::Person(read(body)?),
             Subject::Order(_) => Self::Order(read(body)?),
-            Subject::Unknown { .. } => Self::Unknown(subject, Blob(body.to_vec())),
+            Subject::Reader(_) | Subject::Unknown { .. } => Self::Unknown(subject, Blob(body.to_vec())),
         };
         if payload.subject() != subject {
             return Err(DecodeError::Forged { what: WHAT, reason: "its body does not match its subject" });

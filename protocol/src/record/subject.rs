@@ -56,6 +56,8 @@ pub enum Subject {
     Address(NodeId),
     /// A one-time instruction to clients.
     Order(OrderId),
+    /// The admission of a reader of this client's snapshots. It occurs only in the audit trail.
+    Reader(ClientId),
     /// A record that only newer programs understand.
     Unknown {
         /// Its kind's number: none of those above.
@@ -135,6 +137,7 @@ impl Subject {
             Self::Secret(id) => (160, SubjectId::of(&id.to_bytes())),
             Self::Address(id) => (192, SubjectId::of(&id.0)),
             Self::Order(id) => (240, SubjectId::of(&id.0)),
+            Self::Reader(id) => (241, SubjectId::of(&id.0)),
             Self::Unknown { kind, id } => (*kind, *id),
         }
     }
@@ -189,6 +192,7 @@ impl TryFrom<(u32, Blob)> for Subject {
             },
             192 => Self::Address(NodeId(whole(&id)?)),
             240 => Self::Order(OrderId(whole(&id)?)),
+            241 => Self::Reader(ClientId(whole(&id)?)),
             _ => Self::Unknown { kind, id: SubjectId::new(&id).ok_or(WRONG)? },
         })
     }

@@ -14,7 +14,7 @@
 //!   which backups failed and the space used on each day.
 //! - Level 7: `RecordExtent`, from which retention derives its holds. A leap of the clock postpones grace periods.
 //! - Level 8: `RequestCopy`, `ClaimLocation`, `Copy`. A storage can have copies, and prunes store deletion records.
-//! - Level 9: `ReplaceKeysByToken`, and the terms of recovery tokens.
+//! - Level 9: `ReplaceKeysByToken`, `AdmitReader`, and the terms of recovery tokens.
 
 use std::fmt;
 

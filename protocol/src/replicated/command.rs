@@ -341,6 +341,13 @@ pub enum Command {
         /// A `Succession`, signed by the token's key.
         succession: Signed,
     },
+    /// Lets a TLS key read a client's snapshots. Cluster version 9.
+    AdmitReader {
+        /// A `reader::Admission`, signed by the client's recovery kit or by a recovery token.
+        admission: Signed,
+        /// The terms of that token, signed by an admin.
+        terms: Option<SignedRecord>,
+    },
 }
 
 impl Command {
@@ -375,7 +382,7 @@ impl Command {
             | Self::RecordUsage { .. }
             | Self::Reindexed { .. } => cluster_version::RETENTION,
             Self::RequestCopy { .. } | Self::ClaimLocation { .. } | Self::Copy { .. } => cluster_version::COPIES,
-            Self::ReplaceKeysByToken { .. } => cluster_version::RECOVERY,
+            Self::ReplaceKeysByToken { .. } | Self::AdmitReader { .. } => cluster_version::RECOVERY,
             Self::RecordExtent { .. } => cluster_version::HOLDS,
             Self::CommitImport { .. } => cluster_version::HISTORY,
             Self::ImportItems { items, .. } if items.iter().any(Item::is_imported_snapshot) => cluster_version::HISTORY,

@@ -78,6 +78,8 @@ kinds! {
     NoKit = "no_kit",
     /// Several machines use the keys of one client or orchestrator.
     Cloned = "copied",
+    /// Somebody has read a machine's backups with its recovery kit.
+    ReadByKit = "read_by_kit",
     /// A machine's owner has forgotten snapshots.
     Forgotten = "forgotten",
     /// A policy cannot be applied, or is not fully understood.

@@ -126,3 +126,10 @@ pub struct Shares {
     /// All its shares. A guest sees only its own.
     pub shares: Vec<Share>,
 }
+
+/// Asks to admit the caller's TLS key as a reader of a client's snapshots, or to renew that admission.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AdmitReader {
+    /// A `reader::Admission`, signed by the client's recovery kit or by a recovery token.
+    pub admission: Signed,
+}

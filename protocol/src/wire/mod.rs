@@ -260,6 +260,8 @@ calls! {
     ReportProgress => ProgressReported(()),
     /// The client of a recovery token. From anyone who has that.
     FindByToken => FoundByToken(Box<Recoverable>),
+    /// Lets the caller read a client's snapshots. From anyone who has its recovery kit or a recovery token.
+    AdmitReader => ReaderAdmitted(()),
 }
 
 /// One page of a list. Its last item is the cursor for the next page.

@@ -58,6 +58,7 @@ const SOURCES: &[(&str, &str)] = &[
     ("replicated/copy.rs", include_str!("../../src/replicated/copy.rs")),
     ("wire/copies.rs", include_str!("../../src/wire/copies.rs")),
     ("release.rs", include_str!("../../src/release.rs")),
+    ("reader.rs", include_str!("../../src/reader.rs")),
     ("share.rs", include_str!("../../src/share.rs")),
     ("control/ledger/parts/mod.rs", include_str!("../../../actors/control/src/ledger/parts/mod.rs")),
 ];
@@ -181,6 +182,7 @@ fn every_constant_stands_in_the_document() {
         sign::RELEASE.0.to_owned(),
         sign::DISPOSITIONS.0.to_owned(),
         sign::PRUNE.0.to_owned(),
+        sign::ADMISSION.0.to_owned(),
         String::from_utf8_lossy(wire::KIT_EXPORTER).into_owned(),
     ];
     for text in texts {
@@ -236,6 +238,9 @@ fn every_constant_stands_in_the_document() {
         ("MARKS_AT_ONCE", limits::MARKS_AT_ONCE),
         ("GRACE_SECS", limits::GRACE_SECS as usize),
         ("PRUNE_BATCH_MAX", limits::PRUNE_BATCH_MAX),
+        ("READERS_MAX", limits::READERS_MAX),
+        ("ADMISSION_SECS", limits::ADMISSION_SECS as usize),
+        ("ADMISSION_RENEWAL_SECS", limits::ADMISSION_RENEWAL_SECS as usize),
         ("SHARES_MAX", limits::SHARES_MAX),
         ("SHARE_BYTES_MAX", limits::SHARE_BYTES_MAX),
     ];

@@ -6,6 +6,7 @@ pub(super) mod copies;
 mod former;
 pub(super) mod from_storage;
 pub(super) mod guest;
+pub(super) mod kit_reader;
 mod restore;
 pub(super) mod shares;
 
@@ -18,7 +19,7 @@ use env::Clock;
 use protocol::{
     failure::Failure,
     format::tree::Entry,
-    ids::RepositoryId,
+    ids::{ClientId, RepositoryId},
     names::ObjectKey,
     path::{Path, PathBuf},
     replicated::{ClientAttest, Clones, Forgotten, SnapshotRecord},
@@ -322,9 +323,8 @@ impl Reader for Client {
     }
 
     async fn forgotten(&self) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, Failure> {
-        let all = actors_net::listings::review(&self.link, self.enrollment.client, None).await?.snapshots.items;
-        let forgotten = all.into_iter().filter_map(|it| Some((it.record, Some(*it.disposition?.forgotten()?))));
-        self.locations.reveal_purged(forgotten.collect()).await
+        let forgotten = list_forgotten(&self.link, self.enrollment.client).await?;
+        self.locations.reveal_purged(forgotten).await
     }
 
     async fn copies(&mut self) -> Vec<protocol::record::Location> {
@@ -342,6 +342,12 @@ impl Reader for Client {
 async fn list_snapshots(link: &Link) -> Result<Vec<SnapshotRecord>, Failure> {
     let page = |last: Option<&SnapshotRecord>| wire::ListSnapshots { client: None, after: last.map(|last| last.id) };
     link.list(page).await
+}
+
+/// Asks the orchestrators for a client's forgotten snapshots, oldest first.
+async fn list_forgotten(link: &Link, client: ClientId) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, Failure> {
+    let all = actors_net::listings::review(link, client, None).await?.snapshots.items;
+    Ok(all.into_iter().filter_map(|it| Some((it.record, Some(*it.disposition?.forgotten()?)))).collect())
 }
 
 /// Asks the orchestrators for a snapshot's index segments.

@@ -2,5 +2,6 @@
 
 pub mod authorization;
 pub mod rate_limit;
+pub mod readers;
 pub mod tickets;
 pub mod tokens;

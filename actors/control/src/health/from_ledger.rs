@@ -31,6 +31,15 @@ impl Case<'_> {
         Some(self.health_issue(IssueKind::Cloned, Severity::Warning, text, advice))
     }
 
+    pub(super) fn read_by_kit(&self, ledger: &Ledger) -> Option<HealthIssue> {
+        let at = ledger.read_by_kit(&self.enrollment.client, self.now)?;
+        let text = format!("Somebody began to read this machine's backups with its recovery kit at {}.", at.utc());
+        let advice = "If that was the owner, nothing needs doing, and this warning ends after a day. Otherwise replace \
+                      the kit: run `nuthatch key rotate --new-kit` on the machine, or `nuthatch recover --new-kit` on \
+                      its replacement.";
+        Some(self.health_issue(IssueKind::ReadByKit, Severity::Warning, &text, advice))
+    }
+
     pub(super) fn over_quota(&self, records: &RecordSet, ledger: &Ledger) -> Option<HealthIssue> {
         let values = &self.terms.values;
         let exceeded = quota::exceeded((records, ledger), self.enrollment, values.quota, values.domain_quota)?;

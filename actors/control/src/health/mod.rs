@@ -117,6 +117,7 @@ impl Judge {
         }
         issues.extend(case.without_kit(ledger));
         issues.extend(case.cloned(ledger));
+        issues.extend(case.read_by_kit(ledger));
         issues.extend(case.over_quota(records, ledger));
         issues.extend(case.forgotten_by_owner(ledger));
         if let Some(obstacle) = self.obstacle(&case, records, &selection) {

@@ -198,6 +198,7 @@ impl Ledger {
         closed.iter().for_each(|lease| _ = self.open.remove(lease));
         // A thief of the old machine may have created shares to keep access.
         self.end_shares(&client);
+        self.put_readers(&client, Default::default());
         self.later_keys.insert(keys.tls, client);
         self.key_changes += 1;
         self.record_act(Act::Succeeded { client, name: enrollment.name.clone(), new_kit });
@@ -212,9 +213,12 @@ impl Ledger {
         Some(())
     }
 
-    /// Whether this key belongs to an admin, an orchestrator or a guest, or has ever belonged to a client.
+    /// Whether this key belongs to an admin, an orchestrator, a guest or a reader, or has ever belonged to a client.
     pub(super) fn is_taken(&self, key: &PublicKey) -> bool {
-        self.has_role(key) || self.holder_of(key).is_some() || self.guests.contains_key(key)
+        self.has_role(key)
+            || self.holder_of(key).is_some()
+            || self.guests.contains_key(key)
+            || self.reader_keys.contains_key(key)
     }
 
     /// The client that has this TLS key, or has had it.

@@ -32,6 +32,7 @@ mod parts;
 mod prune_orders;
 mod pruning;
 mod publish;
+mod readers;
 mod rebuild;
 mod recovery_tokens;
 mod redeem;
@@ -75,6 +76,7 @@ use prune_orders::PruneOrders;
 pub use prune_orders::PruneTask;
 pub use pruning::{Batch, Phase, Pruning};
 pub use publish::{Published, Reuse};
+use readers::Readers;
 use rebuild::Import;
 use redeem::TokenUse;
 pub use redeem::{Refusals, check_name, read_redemption};
@@ -109,6 +111,8 @@ pub struct Ledger {
     later_keys: BTreeMap<PublicKey, ClientId>,
     /// An index from share keys to the sharing clients, derived from `shares`.
     guests: BTreeMap<PublicKey, ClientId>,
+    /// An index from the TLS keys of readers to the clients that they read, derived from `readers`.
+    reader_keys: BTreeMap<PublicKey, ClientId>,
     /// The newest generation of each domain that was rotated.
     rotations: BTreeMap<DomainId, Rotation>,
     /// The number of changes that must be backed up soon, such as depositions, successions and pins.
@@ -141,6 +145,7 @@ struct Client {
     /// The parties that can decrypt its backups.
     custody: Option<Custody>,
     shares: Shares,
+    readers: Readers,
     /// Its last run report.
     reported: Option<Reported>,
     /// The signed statements about its snapshots, by their numbers from 1.
@@ -165,6 +170,7 @@ impl Client {
             approvals: BTreeMap::new(),
             custody,
             shares,
+            readers: Readers::new(),
             reported,
             statements,
             holds,
@@ -199,6 +205,7 @@ impl Ledger {
             later: Later::default(),
             later_keys: BTreeMap::new(),
             guests: BTreeMap::new(),
+            reader_keys: BTreeMap::new(),
             rotations: BTreeMap::new(),
             key_changes: 0,
             fleet: Fleet::default(),
@@ -300,6 +307,9 @@ impl Ledger {
             Command::ReplaceKeys { succession } => self.replace_keys(succession, None).map(Applied::KeysReplaced),
             Command::ReplaceKeysByToken { terms, succession } => {
                 self.replace_keys(succession, Some(terms)).map(Applied::KeysReplaced)
+            }
+            Command::AdmitReader { admission, terms } => {
+                self.admit_reader(admission, terms.as_ref()).map(|()| Applied::Noted)
             }
             Command::RotateSecrets { secrets } => self.rotate(secrets).map(Applied::Rotated),
             Command::UpdateShare { offer } => self.update_share(offer).map(|()| Applied::ShareUpdated),

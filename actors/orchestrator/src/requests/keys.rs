@@ -145,7 +145,11 @@ pub async fn replace_keys(
 const WITHOUT: &str = "its recovery kit can still read its snapshots: nuthatch restore --kit-file - --from-storage";
 
 fn ended(name: &str) -> Failure {
-    Failure::denied(format!("{name:?} was permanently revoked and cannot be recovered on another machine; {WITHOUT}"))
+    Failure::denied(format!(
+        "{name:?} was permanently revoked, so it cannot be recovered, and its recovery kit alone no longer reads its \
+         snapshots through the cluster. To read them, ask an admin to run `nuthatch token create --recover NAME \
+         --read-only` and add --token-file, or use --from-storage"
+    ))
 }
 
 pub async fn list_tenures(context: &Context, call: &wire::ListTenures) -> Result<wire::Page<Tenure>, Failure> {
@@ -161,7 +165,9 @@ pub fn secrets(context: &Context, caller: &Caller<'_>) -> Result<wire::LaterSecr
     let records = context.records.set().read();
     let sealed =
         |client: ClientId| records.winner(&Subject::MemberSecrets(client)).map(|record| record.signed().clone());
-    Ok(wire::LaterSecrets { generations: caller.standing.client().and_then(sealed), index: index.to_bytes().to_vec() })
+    // They are also encrypted to the recovery kit, which a reader may have.
+    let member = caller.standing.reads_as().filter(|_| !matches!(caller.standing, control::Standing::Guest(_)));
+    Ok(wire::LaterSecrets { generations: member.and_then(sealed), index: index.to_bytes().to_vec() })
 }
 
 /// Commits a domain's next generation.

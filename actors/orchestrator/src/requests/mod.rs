@@ -13,6 +13,7 @@ mod joining;
 mod keys;
 mod leases;
 mod peers;
+mod readers;
 mod recovery_tokens;
 mod retention;
 mod snapshots;
@@ -123,6 +124,7 @@ impl Requests {
                 recovery_tokens::find(context, &caller, &call).await.map(Box::new).map(Reply::FoundByToken)
             }
             Request::ReplaceKeys(call) => keys::replace_keys(context, &caller, call).await.map(Reply::KeysReplaced),
+            Request::AdmitReader(call) => readers::admit(context, &caller, call).await.map(Reply::ReaderAdmitted),
             Request::ListTenures(call) => keys::list_tenures(context, &call).await.map(Reply::Tenures),
             Request::GetSecrets(_) => keys::secrets(context, &caller).map(Reply::Secrets),
             Request::Rotate(call) => keys::rotate(context, call).await.map(Reply::Rotated),
@@ -245,6 +247,11 @@ async fn permit(context: &Context, incoming: &Incoming) -> Result<Standing, Fail
         if ledger.share(&incoming.caller).is_none_or(|(_, share)| share.expires <= now) {
             return Err(Failure::denied("the share has expired"));
         }
+    }
+    if let Standing::Reader(client) = permitted
+        && !matches!(incoming.request, Request::AdmitReader(_))
+    {
+        readers::check(context, &client, &incoming.caller).await?;
     }
     if let Standing::Person(_) = permitted {
         context.log.check_clock()?;
@@ -376,7 +383,7 @@ impl Caller<'_> {
         }
     }
 
-    /// The calling client, or the share's owner if the caller is a guest.
+    /// The calling client, or the client whose snapshots a guest or a reader reads.
     pub fn reads_as(&self) -> Result<ClientId, Failure> {
         self.standing.reads_as().ok_or_else(|| Failure::denied("only an enrolled client may make this request"))
     }

@@ -79,7 +79,7 @@ pub async fn list_attests(
 ) -> Result<wire::Page<ClientAttest>, Failure> {
     context.log.sync().await?;
     let ledger = context.log.ledger().read();
-    let own = caller.standing.client();
+    let own = caller.standing.reads_as();
     let attests = ledger.attests(own, call.after);
     Ok(wire::Page::of(attests.filter(|one| !call.lacking || !one.attest.lacking.is_empty())))
 }

@@ -1,6 +1,6 @@
 //! Handlers that issue tickets, each of which authorizes one storage request.
 
-use control::access::tickets;
+use control::{Standing, access::tickets};
 use env::ObjectStore as _;
 use protocol::{failure::Failure, record::Slot, wire};
 
@@ -39,7 +39,8 @@ pub async fn mint_gets(
     slot: Option<Slot>,
 ) -> Result<Vec<wire::ReadTicket>, Failure> {
     let client = caller.reads_as()?;
-    let may_get = if caller.standing.client().is_some() { tickets::may_get } else { tickets::guest_may_get };
+    let gets_commits = matches!(caller.standing, Standing::Client(_) | Standing::Reader(_));
+    let may_get = if gets_commits { tickets::may_get } else { tickets::guest_may_get };
     context.log.check_clock()?;
     checked(context, || may_get(&context.log.ledger().read(), &client, call)).await?;
     let store = context.secrets.location_store(&call.repository, slot)?;

@@ -87,6 +87,21 @@ fn advice_cures_a_missing_kit_a_hold_and_a_reached_quota() {
     quota_that_is_too_low(&fleet);
 }
 
+#[test]
+fn advice_cures_a_kit_that_somebody_else_has_used() {
+    let fleet = cluster();
+    enroll(&fleet, "exposed", &[]);
+    let kit = crate::kits::keep(&fleet, "exposed", "kit");
+    crate::readers::elsewhere(&fleet, "kit", &["snapshots"]).well();
+    let read = Issue::of_machine(&fleet, "exposed", "read_by_kit");
+
+    let advice = read.advice("with its recovery kit");
+    // A terminal asks for the kit and for confirmation.
+    advice.command("key rotate").on("exposed").adding(&["--kit-file", "-", "--yes"]).typing(&kit).run();
+    read.assert_clears();
+    crate::readers::elsewhere(&fleet, "kit", &["snapshots"]).fails(1, "denied", &["newer recovery kit"]);
+}
+
 fn no_kit(fleet: &Fleet) {
     enroll(fleet, "new", &[]);
     let no_kit = Issue::of_machine(fleet, "new", "no_kit");

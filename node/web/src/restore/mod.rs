@@ -1,4 +1,4 @@
-//! The Restore pages, which search, browse, download and restore this machine's snapshots.
+//! The Restore pages, which search, browse, download and restore one machine's snapshots.
 //!
 //! `folder` and `search` lead to a path, and `file` to one of its versions. `download` sends content to the browser.
 //! `confirm` previews a restore on this machine, and `jobs` runs it. All links name a snapshot and a path in the way
@@ -21,7 +21,10 @@ use std::{
     time::Duration,
 };
 
-use actors_client::snapshots::{Catalog, ListedSnapshot, Listing};
+use actors_client::{
+    Reader,
+    snapshots::{Catalog, ListedSnapshot, Listing},
+};
 use axum::{
     Router,
     routing::{get, post},
@@ -31,12 +34,14 @@ use node_host::text::safe;
 use node_session::{
     error::CliError,
     options::args::DataArgs,
+    reader::KitSession,
     real_env::RealEnv,
     restore::target,
     session::{ClientSession, reader_env},
 };
 use protocol::{format::tree::Entry, ids::SnapshotId, path::PathBuf, replicated::SnapshotRecord};
 use repo::{ChunkCache, Kind, View};
+use tempfile::TempDir;
 
 use self::{address::Address, jobs::Jobs};
 use super::{error::PageError, server::asset};
@@ -56,6 +61,8 @@ pub(super) struct State {
     env: Env,
     /// `None` after [`State::close`].
     real: Mutex<Option<RealEnv>>,
+    /// The stand-in for the data directory, when reading with a kit.
+    _scratch: Option<TempDir>,
 }
 
 type Shared = axum::extract::State<Arc<State>>;
@@ -105,17 +112,30 @@ impl State {
         // Only one process can use the cache on disk. The page stays open for hours, so it leaves that to backups.
         let (real, client) = ClientSession::of(reader_env(data_dir).await?)?.into_parts();
         client.link().try_for(ORCHESTRATOR_TIMEOUT);
+        let name = client.enrollment().name.clone();
+        Ok(Self::new(real, Box::new(client), &name, &DataArgs { data_dir: Some(data_dir.into()) }))
+    }
+
+    /// Shows the snapshots that a recovery kit has opened. `data` names the directory that no restore may write to.
+    pub(super) fn of_kit(session: KitSession, data: &DataArgs) -> Self {
+        let KitSession { real, reader, scratch } = session;
+        reader.link().try_for(ORCHESTRATOR_TIMEOUT);
+        let name = reader.name().to_owned();
+        Self { _scratch: Some(scratch), ..Self::new(real, Box::new(reader), &name, data) }
+    }
+
+    fn new(real: RealEnv, reader: Box<dyn Reader>, name: &str, data: &DataArgs) -> Self {
         let env = real.env().clone();
-        let machine = safe(&client.enrollment().name).into_owned();
-        Ok(Self {
-            machine,
-            catalog: Catalog::new(Box::new(client), Vec::new(), Default::default(), env.clock.clone()),
+        Self {
+            machine: safe(name).into_owned(),
+            catalog: Catalog::new(reader, Vec::new(), Default::default(), env.clock.clone()),
             chunks: ChunkCache::default(),
             jobs: Jobs::default(),
-            data_dirs: target::data_dirs(&DataArgs { data_dir: Some(data_dir.into()) }),
+            data_dirs: target::data_dirs(data),
             env,
             real: Mutex::new(Some(real)),
-        })
+            _scratch: None,
+        }
     }
 
     /// Stops a running restore, and closes the client.

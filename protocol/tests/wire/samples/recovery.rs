@@ -6,6 +6,7 @@ use protocol::{
     format::kit::{KeyCertificate, Kit},
     ids::{ClientId, PublicKey},
     kit_words::KitWords,
+    reader::ReaderCredential,
     record::{Payload, RecoveryTerms, Revoked, TokenTerms},
     recovery_token::RecoveryToken,
     replicated::{Command, Succession},
@@ -38,7 +39,13 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     succession.more.set(Succession::BY_TOKEN, &());
     let succession = Signed::new(&token().0.signer(), sign::SUCCESSION, codec::encode(&succession));
     let terms = record_of(Payload::Token(terms())).signed().clone();
-    vec![("ReplaceKeysByToken", Command::ReplaceKeysByToken { terms, succession })]
+    let by_kit = ReaderCredential::Kit(Kit([6; 32])).admit(cluster(), CLIENT, 2);
+    let by_token = ReaderCredential::Token(token()).admit(cluster(), CLIENT, 2);
+    vec![
+        ("ReplaceKeysByToken", Command::ReplaceKeysByToken { terms: terms.clone(), succession }),
+        ("AdmitReader by kit", Command::AdmitReader { admission: by_kit, terms: None }),
+        ("AdmitReader by token", Command::AdmitReader { admission: by_token, terms: Some(terms) }),
+    ]
 }
 
 pub fn calls() -> Vec<(Request, Reply)> {
@@ -52,10 +59,11 @@ pub fn calls() -> Vec<(Request, Reply)> {
     };
     let tenures = wire::Page { items: vec![tenure()], more: false };
     let found = wire::Recoverable { client, terms: terms(), tenures };
-    vec![(
-        wire::FindByToken { proof: token().proof([0x44; 32]), after: 1 }.into(),
-        Reply::FoundByToken(Box::new(found)),
-    )]
+    let admission = ReaderCredential::Token(token()).admit(cluster(), CLIENT, 2);
+    vec![
+        (wire::FindByToken { proof: token().proof([0x44; 32]), after: 1 }.into(), Reply::FoundByToken(Box::new(found))),
+        (wire::AdmitReader { admission }.into(), Reply::ReaderAdmitted(())),
+    ]
 }
 
 /// Types that travel inside others, and text encodings.

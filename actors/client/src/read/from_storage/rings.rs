@@ -91,7 +91,7 @@ impl RingOpener {
     }
 
     /// The key of a commit's ring, if this opener covers the commit's author.
-    fn key(&self, commit: &CommitBody, authority: &KeyCertificate) -> Option<RingKey> {
+    pub(crate) fn key(&self, commit: &CommitBody, authority: &KeyCertificate) -> Option<RingKey> {
         match self {
             Self::Kit(words) => words.kit().ring_key(authority),
             Self::Escrow(rings) => {

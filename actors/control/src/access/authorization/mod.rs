@@ -32,6 +32,8 @@ pub enum Standing {
     Replaced,
     /// The holder of one of this client's shares.
     Guest(ClientId),
+    /// A reader that this client's recovery kit or a recovery token has admitted. The admission may have ended.
+    Reader(ClientId),
     /// An unknown key.
     Unauthenticated,
 }
@@ -51,6 +53,9 @@ impl Standing {
             if let Some(role) = records.person(key).and_then(|person| person.role) {
                 return Self::Person(role);
             }
+            if let Some(client) = ledger.client_of_reader(key) {
+                return Self::Reader(client);
+            }
             let owner = ledger.share(key).and_then(|(owner, _)| ledger.enrollment(&owner));
             return match owner.filter(|owner| !records.keys_revoked(&owner.client, owner.authority)) {
                 Some(owner) => Self::Guest(owner.client),
@@ -65,10 +70,10 @@ impl Standing {
         if records.keys_revoked(&holder.client, holder.authority) { Self::Revoked } else { Self::Client(holder.client) }
     }
 
-    /// The client whose objects it reads: itself, or the one that shares with it.
+    /// The client whose objects it reads: itself, the one that shares with it, or the one that it was admitted to.
     pub fn reads_as(&self) -> Option<ClientId> {
         match self {
-            Self::Client(client) | Self::Guest(client) => Some(*client),
+            Self::Client(client) | Self::Guest(client) | Self::Reader(client) => Some(*client),
             _ => None,
         }
     }
@@ -110,6 +115,7 @@ impl Standing {
             Self::Revoked => "a revoked client's",
             Self::Replaced => "a client's former key",
             Self::Guest(_) => "a share's",
+            Self::Reader(_) => "only admitted to read snapshots",
             Self::Unauthenticated => {
                 "not known to this cluster. A client must be enrolled first; if it got new keys just before a rebuild, \
                  run `nuthatch recover` again, with a new token if it used one. An admin's key must be added as \
@@ -129,7 +135,7 @@ fn newest_keyset<'a>(records: &'a RecordSet, ledger: &'a Ledger) -> Option<&'a K
 
 /// Checks that a role may make this request. The request's handler checks access to individual objects.
 pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
-    use Standing::{Admin, Client, Guest, Orchestrator, Person, Unauthenticated};
+    use Standing::{Admin, Client, Guest, Orchestrator, Person, Reader, Unauthenticated};
     if let Some(why) = standing.refusal() {
         return Err(Failure::denied(why));
     }
@@ -145,13 +151,14 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
             (matches!(standing, Unauthenticated | Client(_)), "holders of a recovery kit")
         }
         Request::FindByToken(_) => (matches!(standing, Unauthenticated | Client(_)), "holders of a recovery token"),
+        Request::AdmitReader(_) => (matches!(standing, Unauthenticated | Reader(_)), "holders of a kit or a token"),
         Request::Configure(_)
         | Request::MintGets(_)
         | Request::MintCopyGets(_)
         | Request::ListCopySegments(_)
         | Request::GetView(_)
-        | Request::GetSecrets(_)
-        | Request::ListShares(_) => (matches!(standing, Client(_) | Guest(_)), "enrolled clients"),
+        | Request::GetSecrets(_) => (matches!(standing, Client(_) | Guest(_) | Reader(_)), "enrolled clients"),
+        Request::ListShares(_) => (matches!(standing, Client(_) | Guest(_)), "enrolled clients"),
         Request::GetEnrollmentSecret(_)
         | Request::Acknowledge(_)
         | Request::Watch(_)
@@ -168,12 +175,13 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
         | Request::PutShare(_)
         | Request::RecordRuns(_) => (matches!(standing, Client(_)), "enrolled clients"),
         Request::ListAttests(_) => {
-            (may_view || matches!(standing, Client(_)), "clients, admins, operators and viewers")
+            (may_view || matches!(standing, Client(_) | Reader(_)), "clients, admins, operators and viewers")
         }
         Request::ListSnapshots(list) => (may_list(standing, list), "that client and admins"),
         Request::ReviewSnapshots(review) => {
             // Evaluating retention reads from the storage, so a client may not request it.
-            let is_own = *standing == Client(review.client) && review.retention.is_none();
+            let is_own =
+                [Client(review.client), Reader(review.client)].contains(standing) && review.retention.is_none();
             let owns = *standing == Person(Role::Owner(review.client));
             (may_view || is_own || owns, "that client, its owner and admins")
         }
@@ -255,7 +263,7 @@ fn purpose(request: &Request) -> &'static str {
 
 fn may_list(standing: &Standing, list: &ListSnapshots) -> bool {
     match (standing, list.client) {
-        (Standing::Client(_) | Standing::Guest(_), None) => true,
+        (Standing::Client(_) | Standing::Guest(_) | Standing::Reader(_), None) => true,
         (Standing::Client(own) | Standing::Person(Role::Owner(own)), Some(client)) => *own == client,
         (Standing::Admin(_) | Standing::Person(Role::Viewer | Role::Operator), _) => true,
         _ => false,

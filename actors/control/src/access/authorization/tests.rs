@@ -66,8 +66,8 @@ fn the_newest_keyset_counts_whichever_way_it_came() {
     }
 }
 
-/// The allowed callers of each request: O orchestrators, C clients, G guests, A admins, S unauthenticated peers, V
-/// viewers, U operators, W the owner of client 0.
+/// The allowed callers of each request: O orchestrators, C clients, G guests, K readers, A admins, S unauthenticated
+/// peers, V viewers, U operators, W the owner of client 0.
 fn table() -> Vec<(Request, &'static str)> {
     let token = TokenId([1; 32]);
     let lease = LeaseId { incarnation: 0, index: 1 };
@@ -87,20 +87,20 @@ fn table() -> Vec<(Request, &'static str)> {
     let list = |client| Request::from(ListSnapshots { client, after: None });
     let review = |number, retention| Request::from(ReviewSnapshots { client: client(number), after: None, retention });
     vec![
-        (Hello { agent: "test".into() }.into(), "OCGASVUW"),
-        (Adopt { keyset: signed.clone(), root: key(ROOT), proof: Hash::default() }.into(), "OCGASVUW"),
-        (GetVersions {}.into(), "OCGASVUW"),
+        (Hello { agent: "test".into() }.into(), "OCGKASVUW"),
+        (Adopt { keyset: signed.clone(), root: key(ROOT), proof: Hash::default() }.into(), "OCGKASVUW"),
+        (GetVersions {}.into(), "OCGKASVUW"),
         (Redeem { redemption: signed.head.clone() }.into(), "CS"),
         (GetEnrollmentSecret { token }.into(), "C"),
         (Acknowledge { token }.into(), "C"),
-        (Configure {}.into(), "CG"),
+        (Configure {}.into(), "CGK"),
         (Watch { seen: Hash([0; 32]) }.into(), "C"),
         (Grant { repository, lineage: LineageId([1; 16]), attempt: AttemptId([2; 16]), after: None }.into(), "C"),
         (MintPuts { lease, repository, objects: vec![] }.into(), "C"),
-        (MintGets { repository, objects: vec![] }.into(), "CG"),
+        (MintGets { repository, objects: vec![] }.into(), "CGK"),
         (Commit { repository, commit }.into(), "C"),
         (Close { lease }.into(), "C"),
-        (GetView { repository }.into(), "CG"),
+        (GetView { repository }.into(), "CGK"),
         (CheckStorage { repository }.into(), "C"),
         (Report { repository, objects: vec![] }.into(), "C"),
         (
@@ -109,8 +109,8 @@ fn table() -> Vec<(Request, &'static str)> {
         ),
         (Separate { separation: signed.head.clone() }.into(), "C"),
         (StoreKeeperKey { keeper: protocol::format::keys::KeeperKey([1; 32]) }.into(), "C"),
-        (ListAttests { after: None, lacking: false }.into(), "CAVU"),
-        (list(None), "CGAVU"),
+        (ListAttests { after: None, lacking: false }.into(), "CAVUK"),
+        (list(None), "CGAVUK"),
         (list(Some(client(0))), "CAVUW"),
         (list(Some(client(1))), "AVU"),
         (Submit { records: vec![signed.clone()] }.into(), "A"),
@@ -137,7 +137,7 @@ fn table() -> Vec<(Request, &'static str)> {
         (FindClient { proof: signed.head.clone() }.into(), "CS"),
         (ReplaceKeys { succession: signed.head.clone() }.into(), "CS"),
         (ListTenures { client: client(0), after: 0 }.into(), "A"),
-        (GetSecrets {}.into(), "CG"),
+        (GetSecrets {}.into(), "CGK"),
         (Rotate { secrets: signed.clone() }.into(), "A"),
         (PutShare { offer: signed.head.clone() }.into(), "C"),
         (ListShares {}.into(), "CG"),
@@ -149,8 +149,8 @@ fn table() -> Vec<(Request, &'static str)> {
         (ListOrders { only: None, after: None }.into(), "AVUW"),
         (ListAlerts { after: None }.into(), "AVU"),
         (TestAlert { target: "ops".into() }.into(), "AU"),
-        (GetReferral {}.into(), "OCGASVUW"),
-        (review(0, None), "CAVUW"),
+        (GetReferral {}.into(), "OCGKASVUW"),
+        (review(0, None), "CAVUWK"),
         (review(0, Some(Vec::new())), "AVUW"),
         (review(1, None), "AVU"),
         (MarkSnapshots { statement: signed.head.clone() }.into(), "AW"),
@@ -161,10 +161,11 @@ fn table() -> Vec<(Request, &'static str)> {
         (protocol::wire::GetCopies {}.into(), "AVU"),
         (run_copy(false), "AU"),
         (run_copy(true), "A"),
-        (protocol::wire::MintCopyGets { slot: 1, gets: MintGets { repository, objects: Vec::new() } }.into(), "CG"),
-        (protocol::wire::ListCopySegments { repository, slot: 1, after: None }.into(), "CG"),
+        (protocol::wire::MintCopyGets { slot: 1, gets: MintGets { repository, objects: Vec::new() } }.into(), "CGK"),
+        (protocol::wire::ListCopySegments { repository, slot: 1, after: None }.into(), "CGK"),
         (ReportProgress { backups: vec![] }.into(), "OC"),
         (protocol::wire::FindByToken { proof: signed.head.clone(), after: 0 }.into(), "CS"),
+        (protocol::wire::AdmitReader { admission: signed.head.clone() }.into(), "KS"),
     ]
 }
 
@@ -181,6 +182,7 @@ fn permissions_match_the_table() {
         ('A', Standing::Admin(key(ADMINS[0]))),
         ('S', Standing::Unauthenticated),
         ('G', Standing::Guest(client(0))),
+        ('K', Standing::Reader(client(0))),
         ('V', Standing::Person(Role::Viewer)),
         ('U', Standing::Person(Role::Operator)),
         ('W', Standing::Person(Role::Owner(client(0)))),
@@ -222,7 +224,7 @@ fn the_document_has_the_same_table() {
         let row =
             document.lines().map(|line| line.split(" | ").collect::<Vec<_>>()).find(|row| row.get(1) == Some(&&*call));
         match row.unwrap_or_else(|| panic!("WIRE.md has no row of {name}"))[3] {
-            "all" => "OCGASVUW".chars().collect(),
+            "all" => "OCGKASVUW".chars().collect(),
             letters => letters.chars().filter(|letter| *letter != ' ').collect(),
         }
     };

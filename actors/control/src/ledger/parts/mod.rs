@@ -110,6 +110,8 @@ pub enum OfClient {
     Extents(RepositoryId, u64),
     /// The terms of the recovery token that introduced the key certificate with this number. Level 9.
     Approval(u64),
+    /// The readers that its recovery kit or recovery tokens have admitted. Level 9.
+    Readers,
 }
 
 /// The parts of a domain's deduplication state. Objects are sharded by the first byte of their SHA-256, and lost leases
@@ -227,6 +229,7 @@ impl Ledger {
             }
             PartKey::Client(id, OfClient::Custody) => self.client_mut(&id)?.custody = Some(read(bytes)?),
             PartKey::Client(id, OfClient::Shares) => self.put_shares(&id, read(bytes)?).ok_or_else(no_client)?,
+            PartKey::Client(id, OfClient::Readers) => self.put_readers(&id, read(bytes)?).ok_or_else(no_client)?,
             PartKey::Client(id, OfClient::Reported) => self.client_mut(&id)?.reported = Some(read(bytes)?),
             PartKey::Client(id, OfClient::Dispositions(repository, _)) => {
                 let dispositions: Vec<(u64, Disposition)> = read(bytes)?;
@@ -305,6 +308,7 @@ impl Client {
             approvals,
             custody,
             shares,
+            readers,
             reported,
             statements,
             holds,
@@ -320,6 +324,7 @@ impl Client {
         parts.extend(approvals.iter().map(|(number, terms)| part(OfClient::Approval(*number), codec::encode(terms))));
         parts.extend(custody.iter().map(|custody| part(OfClient::Custody, codec::encode(custody))));
         parts.extend((*shares != Shares::default()).then(|| part(OfClient::Shares, codec::encode(shares))));
+        parts.extend((!readers.is_empty()).then(|| part(OfClient::Readers, codec::encode(readers))));
         parts.extend(reported.iter().map(|reported| part(OfClient::Reported, codec::encode(reported))));
         parts.extend(statements.iter().map(|(number, it)| part(OfClient::Statement(*number), codec::encode(it))));
         parts.extend((*holds != Holds::default()).then(|| part(OfClient::Holds, codec::encode(holds))));

@@ -10,6 +10,7 @@ mod holds;
 mod imports;
 mod keys;
 mod pack_sources;
+mod readers;
 mod rebuild;
 mod recovery_tokens;
 mod retention;

@@ -125,9 +125,15 @@ pub fn restore_commands(found: &SearchResults, path: &Path, version: &Version, r
     let inherited = std::env::var_os("NUTHATCH_DATA_DIR");
     let data_dir = read.data.data_dir.as_deref().filter(|path| Some(path.as_os_str()) != inherited.as_deref());
     let data_dir = data_dir.map(|path| format!(" --data-dir {}", path_word(path))).unwrap_or_default();
-    let mut text = format!("  nuthatch restore {address} ./restored{data_dir}");
+    let kit: String = read
+        .kit_options()
+        .iter()
+        .map(|(flag, value)| format!(" {flag} {}", path_word(std::path::Path::new(value))))
+        .collect();
+    let options = data_dir + &kit;
+    let mut text = format!("  nuthatch restore {address} ./restored{options}");
     if matches!(version.entry.what, What::File { .. }) {
-        text += &format!("\n  nuthatch dump {address}{data_dir} | {PAGER}");
+        text += &format!("\n  nuthatch dump {address}{options} | {PAGER}");
     }
     if read.is_from_storage() {
         text += "\nAdd --from-storage and its options as in this command.";

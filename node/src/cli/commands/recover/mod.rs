@@ -2,6 +2,7 @@
 
 mod destination;
 mod files;
+mod listing;
 mod losses;
 mod plan;
 mod resume;
@@ -294,7 +295,9 @@ async fn take_over(
     let Some(recovery) = secret.find(env, args).await? else { return Ok(Takeover::DoneBefore) };
 
     let mut would = would(&recovery, args);
-    // Snapshots can be read only with the new keys, so their paths are not known yet.
+    if !args.yes && !output.is_json() {
+        Box::pin(listing::show(env, &recovery, output)).await;
+    }
     if let Some(typed) = args.to.as_deref() {
         would.push(format!(
             "list the snapshots that make up its last state, and restore them to {}{}",

@@ -155,7 +155,13 @@ async fn list(args: &ReadArgs, latest: Option<u32>, output: Output) -> Result<Ex
 fn shrinkage_warnings(listed: &[ListedSnapshot], args: &ReadArgs) -> Vec<String> {
     let mut series = BTreeSet::new();
     let newest = listed.iter().rev().filter(|it| it.can_be_latest() && series.insert(it.record.commit.lineage));
-    let options = if args.is_from_storage() { " Add the options that name the storage and the keys." } else { "" };
+    let options = if args.is_from_storage() {
+        " Add the options that name the storage and the keys."
+    } else if args.kit_options().is_empty() {
+        ""
+    } else {
+        " Add the options that name the keys."
+    };
     let mut named = BTreeSet::new();
     let mut warnings = Vec::new();
     for ListedSnapshot { record, .. } in newest.take(SERIES_COMPARED_MAX) {

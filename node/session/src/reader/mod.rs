@@ -1,5 +1,7 @@
 //! Read access to a client's snapshots: through the orchestrators, directly from a storage, or through a share.
 
+mod by_kit;
+
 use std::{
     collections::BTreeSet,
     ops::RangeInclusive,
@@ -13,6 +15,7 @@ use env::Env;
 use node_host::{human, text_file};
 use node_s3::client::S3Storages;
 use protocol::{
+    failure::Failure,
     record::{Storage, StorageCredential},
     replicated::SnapshotRecord,
     share::{self, ShareToken},
@@ -20,6 +23,7 @@ use protocol::{
 use repo::{Cost, Damage, Kind, RepoError};
 use tempfile::TempDir;
 
+pub use self::by_kit::{KitArgs, KitSession};
 use crate::{
     error::CliError,
     keys::{clones, kit},
@@ -45,13 +49,16 @@ pub struct ReadArgs {
     #[command(flatten)]
     pub data: DataArgs,
     /// Read a shared snapshot. FILE holds the output of `nuthatch share create`; `-` reads it from standard input.
-    #[arg(long, value_name = "FILE", conflicts_with = "endpoint", help_heading = "Location")]
+    #[arg(long, value_name = "FILE", help_heading = "Location")]
+    #[arg(conflicts_with_all = ["endpoint", "kit_file", "orchestrators", "token_file"])]
     share_file: Option<PathBuf>,
     /// Read only from this copy of the storage. `latest` is then the newest snapshot that the copy has.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["endpoint", "share_file"], help_heading = "Location")]
     from_copy: Option<String>,
     #[command(flatten)]
     filter: FilterArgs,
+    #[command(flatten)]
+    kit: KitArgs,
     #[command(flatten)]
     storage: FromStorageArgs,
 }
@@ -62,15 +69,12 @@ pub struct ReadArgs {
 struct FromStorageArgs {
     /// Read directly from this storage: an address as for `storage add`, or a directory.
     ///
-    /// This needs the client's keys (the file `client` in its data directory, or a copy) or its recovery kit, and a
+    /// This needs the client's keys (the file `client` in its data directory, or a copy) or --kit-file, and a
     /// credential that can get and list objects. A directory, which is that of the built-in storage or a copy of a
     /// bucket, needs no credential. Nothing is written to the storage.
     #[arg(long = "from-storage", alias = "endpoint", value_name = "URL|DIR")]
+    #[arg(conflicts_with_all = ["orchestrators", "token_file"])]
     endpoint: Option<String>,
-    /// Use a recovery kit instead of a data directory. FILE holds the kit's fifteen words, possibly among other text,
-    /// or the output of `escrow recover`. With `-`, you type the words.
-    #[arg(long, value_name = "FILE", requires = "endpoint")]
-    kit_file: Option<PathBuf>,
     /// The bucket, if the address does not include it.
     #[arg(long, requires = "endpoint")]
     bucket: Option<String>,
@@ -131,6 +135,11 @@ impl ReadArgs {
         self.share_file.is_some()
     }
 
+    /// The options that name another machine's keys, with their values.
+    pub fn kit_options(&self) -> Vec<(&'static str, std::ffi::OsString)> {
+        self.kit.options()
+    }
+
     /// Whether an option narrows the snapshots.
     pub fn is_filtered(&self) -> bool {
         self.filter.resolve().is_ok_and(|filter| !filter.is_empty())
@@ -156,6 +165,16 @@ impl ReadArgs {
         let location = self.storage.location()?;
         let share = self.share_file.as_deref().map(read_share).transpose()?;
         if location.is_none() && share.is_none() {
+            if let Some(KitSession { real, mut reader, scratch }) = self.kit.open(&self.data, output).await? {
+                let chosen = match &self.from_copy {
+                    Some(name) => reader.read_from_copy(name).await,
+                    None => Ok(()),
+                };
+                let reader = Box::new(reader);
+                let session =
+                    ReaderSession { real, reader, filter, gaps: ChainGaps::default(), _scratch: Some(scratch) };
+                return session.unless_failed(chosen).await;
+            }
             let path = self.data.path()?;
             let (real, mut client) = if uses_disk_cache || !path.is_dir() {
                 ClientSession::open(&path).await?.into_parts()
@@ -169,19 +188,14 @@ impl ReadArgs {
             let reader = Box::new(client);
             let gaps = ChainGaps::default();
             let session = ReaderSession { real, reader, filter, gaps, _scratch: None };
-            return match chosen {
-                Ok(()) => Ok(session),
-                Err(failure) => session.close(Err(failure.into())).await,
-            };
+            return session.unless_failed(chosen).await;
         }
         let source = match location {
             Some((address, options)) => Some(read_source(address, &options).await?),
             None => None,
         };
-        let openers = self.storage.kit_file.as_deref().map(kit::read_openers).transpose()?;
-        let scratch = (openers.is_some() || share.is_some()).then(tempfile::tempdir).transpose();
-        let scratch =
-            scratch.map_err(|error| CliError::file("create a directory in", &std::env::temp_dir(), &error))?;
+        let openers = self.kit.kit_file.as_deref().map(kit::read_openers).transpose()?;
+        let scratch = (openers.is_some() || share.is_some()).then(by_kit::scratch_directory).transpose()?;
         let real = match &scratch {
             Some(directory) => reader_env(directory.path()).await?,
             None => reader_env(&self.data.path()?).await?,
@@ -275,6 +289,14 @@ impl ReaderSession {
     /// The environment.
     pub fn env(&self) -> &Env {
         self.real.env()
+    }
+
+    /// Returns the session, or closes it if its preparation has failed.
+    async fn unless_failed(self, prepared: Result<(), Failure>) -> Result<Self, CliError> {
+        match prepared {
+            Ok(()) => Ok(self),
+            Err(failure) => self.close(Err(failure.into())).await,
+        }
     }
 
     /// Selects the snapshot that `SNAPSHOT` or `SNAPSHOT[:PATH]` names.

@@ -5,6 +5,8 @@
 //! kit itself signed; that certificate names the root key. `recovery_token` has the rule for tokens. The new keys are
 //! saved before they are used, and decrypt everything that the old ones did.
 
+mod reader;
+
 use std::time::Duration;
 
 use actors_net::{Endpoint, Link, Pace, Trust, any_port, identity::Identity};
@@ -230,6 +232,7 @@ impl Recovery {
             ring.add(&ring_to_save);
             ring.add_former(profile.former_identities());
         }
+        self.add_former_identities(env, &mut ring).await;
         let secrets = ring.welcome();
         let next = match &self.approver {
             Approver::Token { token, .. } => MachineKeys::next_by_token(&*env.rng, token, &self.authority, ring)?,

@@ -1,0 +1,52 @@
+//! Reads a client's snapshots before its keys are replaced.
+
+use std::time::Duration;
+
+use env::Env;
+use protocol::{format::kit::Ring, reader::ReaderCredential};
+use repo::RepoError;
+
+use super::{Approver, Recovery};
+use crate::{KitReader, RingOpener, identity::recovery_token::OpenedRing, read::kit_reader::Unlocked};
+
+/// The time for which an unreachable storage may delay a key replacement, which does not need it otherwise.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
+
+impl Recovery {
+    /// Opens the client's snapshots for reading. That leaves an entry in the audit trail, and revokes nothing.
+    pub async fn reader(&self, env: &Env) -> Result<KitReader, RepoError> {
+        let (credential, opener) = match &self.approver {
+            Approver::Kit(words) => (ReaderCredential::Kit(words.kit()), Some(RingOpener::Kit(words.clone()))),
+            Approver::Token { token, .. } => (ReaderCredential::Token(token.clone()), None),
+        };
+        let unlocked = Unlocked {
+            enrollment: self.found.status.enrollment.clone(),
+            trust: self.trust.clone(),
+            opened: OpenedRing { certificate: self.authority.clone(), ring: self.ring.clone() },
+            credential,
+            opener,
+        };
+        KitReader::open(env, unlocked).await
+    }
+
+    /// Looks in the client's commits for its former identities, if it has separated and the ring lacks them.
+    pub(super) async fn add_former_identities(&self, env: &Env, ring: &mut Ring) {
+        let is_missing = self.found.status.enrollment.former.is_some() && ring.former().is_empty();
+        if !is_missing || !matches!(self.approver, Approver::Kit(_)) {
+            return;
+        }
+        let reason = match tokio::time::timeout(SEARCH_TIMEOUT, Box::pin(self.reader(env))).await {
+            Ok(Ok(reader)) => {
+                ring.add_former(reader.ring().former());
+                reader.link().close().await;
+                return;
+            }
+            Ok(Err(error)) => error.full_message(),
+            Err(_) => "the storage does not answer".to_owned(),
+        };
+        tracing::warn!(
+            "cannot look for the keys of the snapshots from before `nuthatch separate`: {reason}. To try again later, \
+             run `nuthatch key rotate`"
+        );
+    }
+}

@@ -1,0 +1,99 @@
+//! Searches a client's commits for the facts that the ledger's key rings cannot give.
+
+use futures_util::future::join_all;
+use protocol::{
+    format::{commit::CommitBody, kit::KeyCertificate},
+    ids::LeaseId,
+    names::{ObjectKey, ObjectPrefix},
+    replicated::SnapshotRecord,
+};
+use repo::{Context, Kind, RepoError};
+
+use super::KitReader;
+use crate::read::list_snapshots;
+
+/// Commits that are read at the same time: they are small, and a client has thousands.
+const IN_FLIGHT: usize = 16;
+
+impl KitReader {
+    /// Leaves out the snapshots that were made under later keys than those in the ring.
+    pub(super) async fn exclude_later_keys(&mut self) -> Result<(), RepoError> {
+        let known = self.certificate.commit_keys();
+        let newest = self.search(|_, _, certificate| known.contains(&certificate.commit)).await?;
+        let last = newest.map(|(commit, _)| commit.lease);
+        let snapshots = self.own_snapshots().await?;
+        let later: Vec<LeaseId> =
+            snapshots.iter().map(|snapshot| snapshot.commit.lease).filter(|lease| Some(*lease) > last).collect();
+        self.decrypts_until = later.iter().min().copied();
+        if !later.is_empty() {
+            tracing::warn!(
+                "the newest {} of the {} snapshots of {:?} are left out, because it has got new keys that these do \
+                 not decrypt. To read them, use its current recovery kit, or get its keys from escrow again",
+                later.len(),
+                snapshots.len(),
+                self.name()
+            );
+        }
+        Ok(())
+    }
+
+    /// Adds the former identities from the ring in a commit. The ledger keeps only the first ring of each key
+    /// certificate, which lacks them if the machine separated under a release before 0.4.0.
+    pub(super) async fn find_former_identities(&mut self) -> Result<(), RepoError> {
+        let former = |reader: &Self, commit: &CommitBody, certificate: &KeyCertificate| {
+            let key = reader.opener.as_ref().and_then(|opener| opener.key(commit, certificate));
+            let ring = key.and_then(|key| certificate.open_ring(&key, &commit.ring.0).ok());
+            ring.map(|ring| ring.former()).unwrap_or_default()
+        };
+        let found = self.search(|reader, commit, certificate| !former(reader, commit, certificate).is_empty()).await?;
+        if let Some((commit, certificate)) = found {
+            let identities = former(self, &commit, &certificate);
+            self.ring.add_former(identities);
+        }
+        Ok(())
+    }
+
+    /// The client's snapshots without those of its former identities, oldest first.
+    async fn own_snapshots(&self) -> Result<Vec<SnapshotRecord>, RepoError> {
+        let mut snapshots = list_snapshots(&self.link).await?;
+        snapshots.retain(|snapshot| snapshot.client == self.certificate.client);
+        Ok(snapshots)
+    }
+
+    /// The newest readable commit that is wanted, with its key certificate.
+    async fn search(
+        &mut self,
+        is_wanted: impl Fn(&Self, &CommitBody, &KeyCertificate) -> bool + Send,
+    ) -> Result<Option<(CommitBody, KeyCertificate)>, RepoError> {
+        let configuration = self.configure().await?;
+        let mut snapshots = self.own_snapshots().await?;
+        snapshots.retain(|snapshot| configuration.storage_of(&snapshot.repository).is_ok());
+        snapshots.reverse();
+        for batch in snapshots.chunks(IN_FLIGHT) {
+            let mut reads = Vec::new();
+            for snapshot in batch {
+                let keys = self.keys(&configuration, snapshot)?;
+                let context = self.locations.context(&configuration, keys, snapshot, true)?;
+                reads
+                    .push(read_commit(context, ObjectPrefix::Snapshot(snapshot.client).object(snapshot.commit.object)));
+            }
+            for read in join_all(reads).await {
+                if let Some((commit, certificate)) = read?
+                    && is_wanted(self, &commit, &certificate)
+                {
+                    return Ok(Some((commit, certificate)));
+                }
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Returns `None` if the commit is lost, damaged or archived. A listing reports that.
+async fn read_commit(context: Context, key: ObjectKey) -> Result<Option<(CommitBody, KeyCertificate)>, RepoError> {
+    match context.objects.get(&key, None).await {
+        Ok(bytes) => Ok(CommitBody::with_authority(&bytes, &context.keys.client()).ok()),
+        Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound | Kind::Denied) => Ok(None),
+        Err(error) => Err(error),
+    }
+}

@@ -1,0 +1,232 @@
+//! Reads any client's snapshots through the orchestrators, with its recovery kit or with a recovery token and keys.
+//!
+//! Invariant: the reader is not a client. It stores nothing and revokes nothing, and its only ledger write is its
+//! admission. Keys and trust anchors are verified as for a recovery.
+
+mod commits;
+
+use actors_net::{Endpoint, Link, Pace, Trust, any_port, identity::Identity, link::Remedy};
+use async_trait::async_trait;
+use env::Env;
+use protocol::{
+    crypto::sign::Signed,
+    failure::Failure,
+    format::kit::{KeyCertificate, Ring},
+    ids::LeaseId,
+    kit_words::KitWords,
+    reader::ReaderCredential,
+    record::Domain,
+    recovery_token::RecoveryToken,
+    replicated::{ClientAttest, Enrollment, Forgotten, SnapshotRecord},
+    wire,
+};
+use repo::{Context, Keys, RepoError, Segments};
+
+use super::{copies::Locations, former};
+use crate::{
+    Configuration, Reader, Recovery, RingOpener, configuration,
+    identity::recovery_token::{OpenedRing, TokenClient},
+};
+
+/// The advice shown when no orchestrator answers.
+const REMEDY: Remedy = Remedy {
+    text: "give the new address of any one with --orchestrator. If they are lost, use --from-storage to read backups \
+           without them",
+    read_saved: |_| None,
+};
+
+/// A client whose key ring has been decrypted and verified.
+pub(crate) struct Unlocked {
+    pub enrollment: Enrollment,
+    pub trust: Trust,
+    pub opened: OpenedRing,
+    pub credential: ReaderCredential,
+    /// The secret that has decrypted the ring, if it is still at hand.
+    pub opener: Option<RingOpener>,
+}
+
+/// The reader of a client that need not be this machine.
+pub struct KitReader {
+    link: Link,
+    locations: Locations,
+    enrollment: Enrollment,
+    admission: Signed,
+    opener: Option<RingOpener>,
+    certificate: KeyCertificate,
+    ring: Ring,
+    /// The lease of the first snapshot under later keys, if the ring is not the client's current one.
+    decrypts_until: Option<LeaseId>,
+}
+
+impl KitReader {
+    /// Opens the client of a recovery kit. `env` must not be the data directory of another client.
+    pub async fn with_kit(env: &Env, words: &KitWords, addresses: &[String]) -> Result<Self, RepoError> {
+        let recovery = Recovery::find(env, words, addresses).await?;
+        recovery.reader(env).await
+    }
+
+    /// Opens the client of a recovery token, with keys that decrypt its rings.
+    pub async fn with_token(env: &Env, token: &RecoveryToken, opener: RingOpener) -> Result<Self, RepoError> {
+        let client = TokenClient::find(env, token).await?;
+        let unlocked = Unlocked {
+            opened: client.open(&opener)?,
+            enrollment: client.found.status.enrollment.clone(),
+            trust: client.trust.clone(),
+            credential: ReaderCredential::Token(token.clone()),
+            opener: Some(opener),
+        };
+        Self::open(env, unlocked).await
+    }
+
+    /// Has the orchestrators admit the reader.
+    pub(crate) async fn open(env: &Env, unlocked: Unlocked) -> Result<Self, RepoError> {
+        let Unlocked { enrollment, trust, opened, credential, opener } = unlocked;
+        let admission = credential.admit(trust.cluster(), opened.certificate.client, enrollment.authority);
+        let identity = Identity::of_client(*credential.tls_seed(), env.rng.array());
+        let endpoint = Endpoint::bind(env, &identity, any_port(&trust.addresses), false)?;
+        let link = Link::new(env, endpoint, trust, Pace::Busy, REMEDY);
+        let mut reader = Self {
+            locations: Locations::new(env, link.clone()),
+            link,
+            enrollment,
+            admission,
+            opener,
+            certificate: opened.certificate,
+            ring: opened.ring,
+            decrypts_until: None,
+        };
+        match Box::pin(reader.prepare()).await {
+            Ok(()) => Ok(reader),
+            Err(error) => {
+                reader.link.close().await;
+                Err(error)
+            }
+        }
+    }
+
+    async fn prepare(&mut self) -> Result<(), RepoError> {
+        self.admit().await?;
+        if self.certificate.number < self.enrollment.authority {
+            self.exclude_later_keys().await?;
+        }
+        if self.enrollment.former.is_some() && self.ring.former().is_empty() {
+            self.find_former_identities().await?;
+        }
+        Ok(())
+    }
+
+    /// The name of the client that is read.
+    pub fn name(&self) -> &str {
+        &self.enrollment.name
+    }
+
+    /// The connection to the orchestrators.
+    pub fn link(&self) -> &Link {
+        &self.link
+    }
+
+    /// The client's secrets.
+    pub(crate) fn ring(&self) -> &Ring {
+        &self.ring
+    }
+
+    /// Makes all later reads use this copy alone. Snapshots that it lacks are no longer listed.
+    pub async fn read_from_copy(&mut self, name: &str) -> Result<(), Failure> {
+        let configuration = self.configure().await?;
+        self.locations.choose_copy(&configuration, name)
+    }
+
+    /// Repeats the admission. That renews it for a command that runs for days, and explains why it has ended.
+    async fn admit(&self) -> Result<(), Failure> {
+        self.link.call(wire::AdmitReader { admission: self.admission.clone() }).await
+    }
+
+    /// Fetches and verifies the configuration, and adds the domain's new secrets to the ring.
+    async fn configure(&mut self) -> Result<Configuration, Failure> {
+        self.admit().await?;
+        let link = &self.link;
+        let domain = self.ring.domain.id;
+        let fetched = link.exchange(|peer| async move {
+            let signed = peer.call(wire::Configure {}, configuration::TIMEOUT).await?;
+            let read = Configuration::read(signed, &link.trust(), &domain);
+            let mut configuration = read.map_err(|failure| Failure::retry(failure.message))?;
+            Ok((configuration.ask_secrets(&peer).await?, configuration))
+        });
+        let (index, configuration) = fetched.await?;
+        self.link.learn(&configuration.records)?;
+
+        let mut secrets = self.ring.welcome();
+        secrets.index.add(&index);
+        if let Some(RingOpener::Kit(words)) = &self.opener {
+            configuration.add_generations(self.certificate.client, &words.kit().opener(), &mut secrets);
+        }
+        self.ring.add_welcome(&secrets);
+        Ok(configuration)
+    }
+
+    fn keys(&self, configuration: &Configuration, snapshot: &SnapshotRecord) -> Result<Keys, RepoError> {
+        let domain = Domain { repository: snapshot.repository, ..configuration.domain.clone() };
+        if let Some(former) = self.ring.former().iter().find(|former| former.client == snapshot.client) {
+            return Keys::of_former(domain, &self.ring.welcome(), former);
+        }
+        let mut ring = self.ring.clone();
+        ring.domain = domain;
+        Keys::of_ring(&ring, self.certificate.client, self.certificate.commit_keys())
+    }
+
+    async fn context(&mut self, snapshot: &SnapshotRecord, falls_back: bool) -> Result<Context, RepoError> {
+        let configuration = self.configure().await?;
+        self.locations.context(&configuration, self.keys(&configuration, snapshot)?, snapshot, falls_back)
+    }
+}
+
+#[async_trait]
+impl Reader for KitReader {
+    async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
+        self.admit().await?;
+        let mut snapshots = super::list_snapshots(&self.link).await?;
+        former::keep_decryptable(&mut snapshots, &self.certificate.client, &self.ring.former());
+        snapshots.retain(|snapshot| self.decrypts_until.is_none_or(|until| snapshot.commit.lease < until));
+        self.locations.keep_copied(&mut snapshots).await?;
+        Ok(snapshots)
+    }
+
+    async fn reading(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError> {
+        self.context(snapshot, true).await
+    }
+
+    async fn segments(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError> {
+        self.locations.segments(snapshot, true).await
+    }
+
+    async fn context_to_verify(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError> {
+        self.context(snapshot, false).await
+    }
+
+    async fn segments_to_verify(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError> {
+        self.locations.segments(snapshot, false).await
+    }
+
+    async fn close(self: Box<Self>) -> Result<(), Failure> {
+        self.link.close().await;
+        Ok(())
+    }
+
+    async fn forgotten(&self) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, Failure> {
+        let forgotten = super::list_forgotten(&self.link, self.certificate.client).await?;
+        self.locations.reveal_purged(forgotten).await
+    }
+
+    async fn copies(&mut self) -> Vec<protocol::record::Location> {
+        let Ok(configuration) = self.configure().await else { return Vec::new() };
+        self.locations.other_copies(&configuration)
+    }
+
+    fn rescue(&self) -> control::damage::Rescue {
+        self.locations.known_rescue()
+    }
+
+    async fn attests(&self) -> Vec<ClientAttest> {
+        actors_net::listings::attests(&self.link, false).await.unwrap_or_default()
+    }
+}

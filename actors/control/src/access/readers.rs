@@ -1,0 +1,37 @@
+//! Decides how revocations affect those who read a client's snapshots with its recovery kit or a recovery token.
+//!
+//! Invariant: a permanent revocation stops a stolen kit. Only a token that an admin creates afterwards still reads.
+
+use protocol::{
+    failure::Failure,
+    ids::{ClientId, PublicKey},
+    time::UnixMillis,
+};
+
+use super::tokens;
+use crate::{Ledger, RecordSet};
+
+/// Checks that the admitted reader with this TLS key may still read a client's snapshots at `now`.
+pub fn may_read(
+    records: &RecordSet,
+    ledger: &Ledger,
+    client: &ClientId,
+    key: &PublicKey,
+    now: UnixMillis,
+) -> Result<(), Failure> {
+    match ledger.check_reader(key, now)? {
+        Some((token, recovery)) => tokens::check_revocations(records, &token, &recovery),
+        None => kit_may_read(records, client),
+    }
+}
+
+/// Checks that a client's recovery kit may read through the orchestrators. Revoking only the keys does not stop it.
+pub fn kit_may_read(records: &RecordSet, client: &ClientId) -> Result<(), Failure> {
+    if records.client_revoked(client) {
+        return Err(Failure::denied(
+            "this client was permanently revoked, so its recovery kit alone cannot read its snapshots: ask an admin \
+             to run `nuthatch token create --recover NAME --read-only`, and add --token-file",
+        ));
+    }
+    Ok(())
+}

@@ -1,0 +1,98 @@
+//! Tests that a machine which has separated gets its earlier snapshots back after it is lost.
+
+use actors_client::{Client, Recovery};
+use actors_net::Pace;
+use node_session::session::client_env;
+use protocol::{
+    codec,
+    crypto::sign::{self, Signed},
+    format::kit::{KeyCertificate, WrappedRing},
+    kit_words::KitWords,
+    replicated::{Custody, Deposition},
+    wire,
+};
+
+use super::{
+    fleet::{Fleet, put},
+    kits::{by_kit, keep},
+    readers::{elsewhere, snapshot_count},
+    recovery::{at_work, recover},
+};
+
+fn back_up_other_files(fleet: &Fleet, machine: &str) {
+    put(&fleet.path("other/note"), machine);
+    fleet.client(machine, &["snapshot", "create", &fleet.file("other")]).well();
+}
+
+/// Asserts that a machine has this many snapshots, and restores `source`, which only the first one has.
+#[track_caller]
+fn assert_has_first_snapshot(fleet: &Fleet, machine: &str, count: usize) {
+    let listed = fleet.client(machine, &["snapshots"]);
+    assert_eq!(snapshot_count(&listed), count);
+    let first = listed.well()["snapshots"][0]["id"].as_str().unwrap().to_owned();
+    let target = format!("{machine}-back");
+    fleet.client(machine, &["restore", &first, &fleet.file(&target)]).well();
+    fleet.assert_restored("source", &target);
+    fleet.client(machine, &["versions", &fleet.file("source")]).well();
+}
+
+#[test]
+fn the_new_kit_reads_the_snapshots_from_before_a_separation() {
+    let (fleet, _) = at_work();
+    fleet.client("a", &["separate", "--name", "a-2", "--yes"]).well();
+    let kit = keep(&fleet, "a", "kit");
+    back_up_other_files(&fleet, "a");
+    assert_eq!(snapshot_count(&by_kit(&fleet, &["snapshots"])), 2);
+    by_kit(&fleet, &["restore", "latest~1", &fleet.file("stored")]).well();
+    fleet.assert_restored("source", "stored");
+    assert_eq!(elsewhere(&fleet, "kit", &["verify", "--read-data"]).well()["snapshots"], 2);
+
+    recover(&fleet, "new", &kit, &["--yes"]).well();
+    assert_has_first_snapshot(&fleet, "new", 2);
+    let storage = ["--from-storage", &fleet.storage.said[0], "--bucket", "bucket", "--prefix", "fleet"];
+    let credential = ["--access-key-file", &fleet.file("access"), "--secret-key-file", &fleet.file("secret")];
+    assert_eq!(snapshot_count(&fleet.client("new", &[&["snapshots"][..], &storage, &credential].concat())), 2);
+
+    // The keys pass through a second separation and a second recovery.
+    fleet.client("new", &["separate", "--name", "a-3", "--yes"]).well();
+    let kit = keep(&fleet, "new", "kit");
+    recover(&fleet, "third", &kit, &["--yes"]).well();
+    assert_has_first_snapshot(&fleet, "third", 2);
+}
+
+/// Separates `a` as releases before 0.4.0 did: the first key ring that it deposits has no former identity.
+async fn separate_as_before(fleet: &Fleet, old_kit: &str) {
+    let real = client_env(&fleet.path("a")).await.unwrap();
+    let words: KitWords = old_kit.parse().unwrap();
+    let old = Recovery::find(real.env(), &words, &[]).await.unwrap();
+    let (_, mut ring) = old.found.ring.open(&words.kit().first_ring_key()).unwrap();
+    let mut client = Client::open(real.env(), Pace::Busy).unwrap();
+    let enrollment = client.separate("a-2", "test").await.unwrap();
+    client.close().await.unwrap();
+
+    let client = Client::open(real.env(), Pace::Busy).unwrap();
+    let author = client.profile().present().author();
+    ring.own = author.own;
+    let certificate = KeyCertificate::open(&author.authority).unwrap();
+    let ring = WrappedRing::new(author.authority, &certificate, &author.ring_key, &ring);
+    let deposition =
+        Deposition { client: enrollment.client, ring, custody: Custody::default(), more: Default::default() };
+    let deposition = Signed::new(&author.signer, sign::DEPOSITION, codec::encode(&deposition));
+    client.link().call(wire::DepositKeyRing { deposition }).await.unwrap();
+    client.close().await.unwrap();
+    real.close().await;
+}
+
+#[test]
+fn one_backup_brings_the_keys_to_a_machine_that_separated_under_an_earlier_release() {
+    let (fleet, old_kit) = at_work();
+    tokio::runtime::Runtime::new().unwrap().block_on(Box::pin(separate_as_before(&fleet, &old_kit)));
+    let kit = keep(&fleet, "a", "kit");
+    let without_keys = elsewhere(&fleet, "kit", &["snapshots"]);
+    assert!(snapshot_count(&without_keys) == 0 && without_keys.stderr.contains("are left out"), "{without_keys:?}");
+
+    back_up_other_files(&fleet, "a");
+    assert_eq!(snapshot_count(&elsewhere(&fleet, "kit", &["snapshots"])), 2);
+    recover(&fleet, "new", &kit, &["--yes"]).well();
+    assert_has_first_snapshot(&fleet, "new", 2);
+}
