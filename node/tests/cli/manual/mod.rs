@@ -2,6 +2,7 @@
 
 pub mod advice;
 mod links;
+mod recipes;
 mod reference;
 mod transcripts;
 

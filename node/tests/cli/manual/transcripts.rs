@@ -46,12 +46,12 @@ const ASK: [&str; 7] = [
 
 /// One step of a transcript.
 #[derive(Debug)]
-enum Step {
+pub(super) enum Step {
     Type { machine: String, command: String, shown: Vec<String> },
     Lose(String),
 }
 
-fn steps(page: &str) -> Vec<Step> {
+pub(super) fn steps(page: &str) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     let mut typed = false;
     let mut lines = page.lines();
@@ -78,14 +78,14 @@ fn steps(page: &str) -> Vec<Step> {
 }
 
 /// The machines of the walk.
-struct Walk {
+pub(super) struct Walk {
     dir: TempDir,
-    storage: Node,
+    pub(super) storage: Node,
     nodes: BTreeMap<String, Node>,
 }
 
 impl Walk {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let at = |name: &str| dir.path().join(name);
         let secrets =
@@ -114,7 +114,7 @@ impl Walk {
         Self { dir, storage, nodes: BTreeMap::new() }
     }
 
-    fn home(&self, machine: &str) -> PathBuf {
+    pub(super) fn home(&self, machine: &str) -> PathBuf {
         let home = self.dir.path().join(machine);
         std::fs::create_dir_all(&home).unwrap();
         home
@@ -161,6 +161,31 @@ impl Walk {
             command += " --passphrase-file passphrase";
         }
         command
+    }
+
+    /// Takes a step, and checks the output that the page shows.
+    pub(super) fn take(&mut self, step: &Step) {
+        match step {
+            Step::Lose(machine) => {
+                drop(self.nodes.remove(machine));
+                let keys = ["data", ".config"].map(|name| std::fs::remove_dir_all(self.home(machine).join(name)));
+                assert!(keys.iter().any(Result::is_ok), "{machine} had nothing to lose");
+            }
+            Step::Type { machine, command, shown } => {
+                let began = std::time::Instant::now();
+                let said = if command.starts_with("nuthatch node run") {
+                    self.start(machine)
+                } else {
+                    self.type_in(machine, command)
+                };
+                println!("{machine}$ {command}\n{said}({:.1?})", began.elapsed());
+                let mut printed = said.lines().map(form);
+                for line in shown {
+                    let line_form = form(line);
+                    assert!(printed.any(|other| other == line_form), "{machine}$ {command}\n{line}\nis not in\n{said}");
+                }
+            }
+        }
     }
 
     /// Everything that is printed.
@@ -217,7 +242,7 @@ fn every_page_with_a_transcript_is_run() {
         !machine.is_empty() && machine.bytes().all(|byte| byte.is_ascii_lowercase())
     };
     for file in markdown_files() {
-        let is_listed = PAGES.iter().any(|page| root().join(page) == file);
+        let is_listed = PAGES.iter().chain([&super::recipes::PAGE]).any(|page| root().join(page) == file);
         let has_transcript = read(&file).lines().any(is_prompt);
         assert_eq!(is_listed, has_transcript, "PAGES must list {} exactly if it has a transcript", file.display());
     }
@@ -229,27 +254,7 @@ fn transcripts_work_as_printed() {
     let steps: Vec<Step> = PAGES.iter().flat_map(|page| steps(&read(&root().join(page)))).collect();
     assert!(steps.len() > 20, "{steps:?}");
     for step in &steps {
-        match step {
-            Step::Lose(machine) => {
-                drop(walk.nodes.remove(machine));
-                let keys = ["data", ".config"].map(|name| std::fs::remove_dir_all(walk.home(machine).join(name)));
-                assert!(keys.iter().any(Result::is_ok), "{machine} had nothing to lose");
-            }
-            Step::Type { machine, command, shown } => {
-                let began = std::time::Instant::now();
-                let said = if command.starts_with("nuthatch node run") {
-                    walk.start(machine)
-                } else {
-                    walk.type_in(machine, command)
-                };
-                println!("{machine}$ {command}\n{said}({:.1?})", began.elapsed());
-                let mut printed = said.lines().map(form);
-                for line in shown {
-                    let line_form = form(line);
-                    assert!(printed.any(|other| other == line_form), "{machine}$ {command}\n{line}\nis not in\n{said}");
-                }
-            }
-        }
+        walk.take(step);
     }
     let restored = walk.home("laptop").join("thesis");
     let found = Command::new("find").arg(&restored).args(["-name", "chapter"]).output().unwrap();
