@@ -36,6 +36,11 @@ pub trait Host: Send + Sync {
     fn remove_snapshots(&self, _disk: &dyn Disk) -> Vec<String> {
         Vec::new()
     }
+    /// Describes the disks in a file, for a backup whose sources include the root directory. The error is a warning for
+    /// the user. Blocks.
+    fn record_disk_layout(&self, _sources: &[PathBuf]) -> Result<(), String> {
+        Ok(())
+    }
 }
 
 /// A program in the machine's `actions` directory, which only root can write to.

@@ -5,6 +5,8 @@ mod cache;
 mod clock;
 mod disk;
 #[cfg(target_os = "linux")]
+mod disk_layout;
+#[cfg(target_os = "linux")]
 mod disk_marker;
 mod dns;
 #[cfg(unix)]

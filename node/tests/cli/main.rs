@@ -47,6 +47,7 @@ mod metrics;
 mod mount;
 mod moves;
 mod names;
+mod new_system;
 mod orders;
 mod outages;
 mod output;

@@ -7,6 +7,7 @@
 
 pub(super) mod by_policy;
 pub(super) mod cloud_only;
+mod disk_layout;
 mod dry_run;
 pub(super) mod fs_snapshot;
 mod journal;

@@ -18,7 +18,7 @@ use repo::{
 };
 
 use super::{
-    PERSIST_PAUSE, Run,
+    PERSIST_PAUSE, Run, disk_layout,
     fs_snapshot::{self, FsSnapshots},
     journal::Journal,
     lock::{self, Contention},
@@ -170,6 +170,7 @@ impl Client {
             // An older orchestrator would take the import for a new backup, and retention would expire its history.
             self.link.require_cluster_version(&*env.clock, cluster_version::HISTORY, "an import").await?;
         }
+        disk_layout::record(&env, &request, &progress, &cancel).await;
         let mut moves = 0;
         // A backup by policy already has its sources and rules from this one.
         let mut first_policy = self.followed();

@@ -1,7 +1,7 @@
 //! File system snapshots: Btrfs, LVM and ZFS on Linux, shadow copies on Windows, and none on macOS.
 
 #[cfg(target_os = "linux")]
-mod linux;
+pub(crate) mod linux;
 
 #[cfg(not(target_os = "linux"))]
 use ::env::{

@@ -69,6 +69,11 @@ impl Host for ThisHost {
         fs_snapshot::remove_all(disk)
     }
 
+    #[cfg(target_os = "linux")]
+    fn record_disk_layout(&self, sources: &[protocol::path::PathBuf]) -> Result<(), String> {
+        crate::disk_layout::record(sources)
+    }
+
     fn scratch(&self) -> io::Result<protocol::path::PathBuf> {
         let path = self.data.join("scratch");
         match fs::remove_dir_all(&path) {

@@ -16,11 +16,12 @@ use toml::{Table, Value as Toml};
 type Settings = BTreeMap<String, Setting>;
 
 /// The ready-made policies.
-pub const PRESETS: [(&str, &str); 4] = [
+pub const PRESETS: [(&str, &str); 5] = [
     ("retention", include_str!("../../../../deploy/policies/retention.toml")),
     ("laptop", include_str!("../../../../deploy/policies/laptop.toml")),
     ("server", include_str!("../../../../deploy/policies/server.toml")),
     ("database", include_str!("../../../../deploy/policies/database.toml")),
+    ("system", include_str!("../../../../deploy/policies/system.toml")),
 ];
 
 /// Reads TOML, and converts everyday spellings to their stored form. It does not check fields and values.

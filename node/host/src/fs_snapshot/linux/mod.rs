@@ -15,8 +15,8 @@ mod btrfs;
 mod journal;
 mod local_storage;
 mod lvm;
-mod mount_table;
-mod programs;
+pub(crate) mod mount_table;
+pub(crate) mod programs;
 mod workspace;
 mod zfs;
 

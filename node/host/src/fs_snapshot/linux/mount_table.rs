@@ -51,6 +51,8 @@ pub struct Mount {
     pub maps_ids: bool,
     /// Whether the whole file system is read-only, and not just this mount.
     pub is_read_only: bool,
+    /// The options of the file system, separated by commas.
+    pub shared_options: String,
 }
 
 impl Mount {
@@ -72,6 +74,7 @@ impl Mount {
             source: text(source),
             maps_ids: has(options, "idmapped"),
             is_read_only: has(shared_options, "ro"),
+            shared_options: text(shared_options),
         })
     }
 

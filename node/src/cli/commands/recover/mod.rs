@@ -4,6 +4,7 @@ mod destination;
 mod files;
 mod listing;
 mod losses;
+mod new_system;
 mod plan;
 mod resume;
 mod secret;
@@ -98,6 +99,9 @@ pub struct Args {
     /// user could have swapped them. Use it only if nobody else is working in DEST.
     #[arg(long, requires = "to")]
     trust_directories: bool,
+    /// DEST is the root directory of a Linux system that will boot: also put the client's keys into it.
+    #[arg(long, requires = "overwrite")]
+    new_system: bool,
     /// Also create a new recovery kit. Use this if someone else may have the current one.
     #[arg(long)]
     new_kit: bool,
@@ -182,7 +186,7 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
     };
     let done = Box::pin(done).await;
     let Some(exit) = session.close(done).await? else { return Ok(Exit::Success) };
-    if args.data.data_dir.is_none() && os::is_elevated() {
+    if args.data.data_dir.is_none() && os::is_elevated() && !args.new_system {
         output.note(&format!("Once the files are back in place, start scheduled backups: {START_AGENT}"));
     }
     Ok(exit)
@@ -205,6 +209,7 @@ async fn restore(
         output.note(&taken_over(client));
     }
     let plan = Plan::of(client).await?;
+    new_system::check(args, &plan.layers)?;
     let shrunk = losses::warn(client, &plan.layers, output).await?;
     let is_all_drives = args.to.as_deref().is_some_and(target::is_all_drives);
     let destination = Destination::new(target, is_all_drives, &plan.layers);
@@ -232,6 +237,7 @@ async fn restore(
     let back = files.first(&args.first).await?;
     let first_seconds = (!args.first.is_empty()).then(&seconds);
     let (restored, exit) = files.all(&back).await?;
+    new_system::install_keys(args, client, output)?;
     let exit = if plan.unreadable.is_empty() { exit } else { Exit::FileErrors };
 
     // The warning above may have scrolled away during the restore.

@@ -1,0 +1,49 @@
+//! Recognises a system's firmware and boot loader, and gives the commands that install the loader again.
+
+use std::path::Path;
+
+use super::{Machine, inventory::Inventory, script::quote};
+
+/// The usual mount points of the EFI system partition.
+const EFI_PARTITIONS: [&str; 3] = ["/boot/efi", "/efi", "/boot"];
+
+pub struct Boot {
+    pub is_uefi: bool,
+    pub loader: &'static str,
+    pub commands: Vec<String>,
+}
+
+impl Boot {
+    /// `disks` are the shell words for the new disks that hold `/boot`.
+    pub fn find(machine: &dyn Machine, inventory: &Inventory, disks: &[String]) -> Self {
+        let exists = |path: &str| machine.exists(Path::new(path));
+        let is_uefi = exists("/sys/firmware/efi");
+        let mounts = inventory.mounts();
+        let is_fat = |point: &&str| {
+            mounts.iter().any(|(mount, _)| mount.point == Path::new(point) && mount.file_system == "vfat")
+        };
+        let partition = EFI_PARTITIONS.into_iter().find(is_fat).filter(|_| is_uefi);
+        let on_disks = |program: &str| -> Vec<String> {
+            disks.iter().map(|disk| format!("in_new_system {program} --target=i386-pc {disk}")).collect()
+        };
+        let is_bios = !is_uefi && cfg!(any(target_arch = "x86", target_arch = "x86_64"));
+
+        let (loader, commands) = match partition {
+            Some(partition) if exists(&format!("{partition}/EFI/systemd")) => {
+                ("systemd-boot", vec![format!("in_new_system bootctl --esp-path={} install", quote(partition))])
+            }
+            Some(partition) if exists("/boot/grub/grub.cfg") => {
+                ("GRUB", vec![format!("in_new_system grub-install --efi-directory={}", quote(partition))])
+            }
+            // Fedora and its relatives refuse `grub2-install` here. Their fallback loader adds the boot entry.
+            Some(_) if exists("/boot/grub2/grub.cfg") => (
+                "GRUB",
+                vec!["echo 'The restored EFI partition has the boot loader. Choose its disk in the firmware.'".into()],
+            ),
+            None if is_bios && exists("/boot/grub/grub.cfg") => ("GRUB", on_disks("grub-install")),
+            None if is_bios && exists("/boot/grub2/grub.cfg") => ("GRUB", on_disks("grub2-install")),
+            _ => ("unknown", vec!["incomplete 'The boot loader is unknown. Install it yourself.'".into()]),
+        };
+        Self { is_uefi, loader, commands }
+    }
+}

@@ -1,0 +1,111 @@
+//! A machine's block devices with their mounts, and the choice of the disks that belong to its system.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::{Path, PathBuf},
+};
+
+use super::{
+    Machine,
+    devices::{self, Device, LogicalVolume, VolumeGroup},
+    mount_table::{Mount, MountTable},
+};
+
+/// Disks that are mounted below these directories are no part of the system, unless a source names them.
+const REMOVABLE: [&str; 3] = ["/media", "/mnt", "/run"];
+
+pub struct Inventory {
+    pub devices: Vec<Device>,
+    pub groups: BTreeMap<String, VolumeGroup>,
+    pub volumes: Vec<LogicalVolume>,
+    mounts: MountTable,
+}
+
+impl Inventory {
+    pub fn take(machine: &dyn Machine, mounts: MountTable) -> io::Result<Self> {
+        let mut inventory =
+            Self { devices: devices::list(machine)?, groups: BTreeMap::new(), volumes: Vec::new(), mounts };
+        if inventory.devices.iter().any(|device| device.kind == "lvm") {
+            inventory.groups = devices::volume_groups(machine)?;
+            inventory.volumes = devices::logical_volumes(machine)?;
+        }
+        Ok(inventory)
+    }
+
+    /// The mounts of whole file systems and subvolumes, parents first. Bind mounts are left out, and with them those
+    /// of a service's sandbox.
+    pub fn mounts(&self) -> Vec<(&Mount, &Device)> {
+        let mut seen = BTreeSet::new();
+        let mut mounts = Vec::new();
+        for mount in self.mounts.values() {
+            let is_whole = Path::new("/").join(&mount.root) == Path::new(subvolume(mount).unwrap_or("/"));
+            if let Some(device) = self.device_of(mount).filter(|_| is_whole)
+                && seen.insert((&device.path, &mount.root))
+            {
+                mounts.push((mount, device));
+            }
+        }
+        mounts
+    }
+
+    fn device_of(&self, mount: &Mount) -> Option<&Device> {
+        // Any user can choose the source of a FUSE mount. Btrfs shows a number that no device has.
+        let is_source = |device: &Device| [&device.path, &device.kernel_path].contains(&&mount.source);
+        let is_mounted =
+            |device: &&Device| device.number == mount.device || mount.file_system == "btrfs" && is_source(device);
+        self.devices.iter().find(is_mounted)
+    }
+
+    /// The mounts without which a restore of the system would be incomplete.
+    pub fn system_mounts(&self, sources: &[PathBuf]) -> Vec<(&Mount, &Device)> {
+        let is_removable = |path: &Path| REMOVABLE.iter().any(|directory| path.starts_with(directory));
+        let is_named = |point: &Path| sources.iter().any(|source| source.starts_with(point));
+        // An image file is backed up as a file, and a RAM disk is made anew at each boot.
+        let is_real = |disk: &&Device| disk.kind == "disk" && !disk.path.starts_with("/dev/zram");
+        let belongs = |(mount, device): &(&Mount, &Device)| {
+            let is_wanted = !is_removable(&mount.point) || is_named(&mount.point);
+            mount.point == Path::new("/") || is_wanted && self.disks_below(device).iter().all(is_real)
+        };
+        self.mounts().into_iter().filter(belongs).collect()
+    }
+
+    /// The disks that a device is built on. For a logical volume, those are the disks of its whole group.
+    pub fn disks_below<'a>(&'a self, top: &'a Device) -> Vec<&'a Device> {
+        let mut found = vec![top];
+        let mut next = 0;
+        while let Some(device) = found.get(next).copied() {
+            next += 1;
+            let members = self.group_of(device).map_or(&[][..], |(_, group)| &group.members);
+            for lower in &self.devices {
+                let is_needed = device.parents.contains(&lower.kernel_path) || members.contains(&lower.uuid);
+                if is_needed && !found.iter().any(|known| known.path == lower.path) {
+                    found.push(lower);
+                }
+            }
+        }
+        found.retain(|device| device.parents.is_empty());
+        found
+    }
+
+    /// The volume group of a physical volume.
+    pub fn group_of(&self, device: &Device) -> Option<(&String, &VolumeGroup)> {
+        self.groups.iter().find(|(_, group)| group.members.contains(&device.uuid))
+    }
+
+    pub fn children(&self, parent: &Device, kind: &str) -> Vec<&Device> {
+        let is_child = |device: &&Device| device.kind == kind && device.parents.contains(&parent.kernel_path);
+        self.devices.iter().filter(is_child).collect()
+    }
+
+    /// The device that holds `/boot`.
+    pub fn boot_device(&self) -> Option<&Device> {
+        let holding = self.mounts().into_iter().rfind(|(mount, _)| Path::new("/boot").starts_with(&mount.point));
+        holding.map(|(_, device)| device)
+    }
+}
+
+/// The absolute path of the Btrfs subvolume that a mount lies in.
+pub fn subvolume(mount: &Mount) -> Option<&str> {
+    mount.shared_options.split(',').find_map(|option| option.strip_prefix("subvol="))
+}

@@ -1,0 +1,214 @@
+//! The shell commands that create partitions, LUKS and LVM volumes and file systems, from the disks upwards.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::Path,
+};
+
+use super::{
+    Machine,
+    devices::{Device, LogicalVolume},
+    inventory::{Inventory, subvolume},
+    script::quote,
+};
+use crate::text::safe;
+
+/// The size from which FAT32 is possible with every sector size. `mkfs.vfat` would wait until 512 MiB.
+const FAT32_BYTES_MIN: u64 = 260 << 20;
+/// The space that GPT needs behind the last partition, without its header.
+const GPT_ENTRIES_BYTES: u64 = 16 << 10;
+
+pub struct Steps<'a> {
+    machine: &'a dyn Machine,
+    inventory: &'a Inventory,
+    /// The commands that check the new disks, before anything is written.
+    pub checks: Vec<String>,
+    pub commands: Vec<String>,
+    /// The programs that the commands need.
+    pub programs: BTreeSet<String>,
+    /// The new device of each file system that is created, as a shell word, by the path of the old one.
+    pub file_systems: BTreeMap<&'a str, String>,
+    /// The LUKS volumes that are created, each with its name and its new device.
+    pub encrypted: Vec<(String, String)>,
+    /// The new device of each physical volume, by its UUID.
+    physical_volumes: BTreeMap<&'a str, String>,
+}
+
+impl<'a> Steps<'a> {
+    pub fn new(machine: &'a dyn Machine, inventory: &'a Inventory) -> Self {
+        Self {
+            machine,
+            inventory,
+            checks: Vec::new(),
+            commands: Vec::new(),
+            programs: BTreeSet::new(),
+            file_systems: BTreeMap::new(),
+            encrypted: Vec::new(),
+            physical_volumes: BTreeMap::new(),
+        }
+    }
+
+    /// Adds the steps for a disk and all that is on it. `new` is the shell word for its replacement.
+    pub fn add_disk(&mut self, disk: &'a Device, new: &str) -> io::Result<()> {
+        let partitions = self.inventory.children(disk, "part");
+        if partitions.is_empty() {
+            self.checks.push(format!("check_disk {new} {} {}", disk.bytes, disk.sector_bytes));
+            return self.add_content(disk, new);
+        }
+
+        let dump = self.machine.output("sfdisk", &["--dump", &disk.path])?;
+        let needed = table_bytes(&dump, disk.sector_bytes);
+        self.checks.push(format!("check_disk {new} {needed} {}", disk.sector_bytes));
+        // Without `last-lba`, the table also fits a disk of another size. No line with a colon ends the document.
+        let is_kept =
+            |line: &&str| line.contains(':') && !line.starts_with("last-lba:") && !line.starts_with("device:");
+        let table: Vec<_> = dump.lines().filter(is_kept).map(safe).collect();
+        self.run("sfdisk", format!("--quiet --wipe-partitions always {new} <<'END'\n{}\nEND", table.join("\n")));
+        self.commands.push(format!("await_partitions {new}"));
+
+        for partition in partitions {
+            let number = partition.path.rsplit(|char: char| !char.is_ascii_digit()).next().unwrap_or_default();
+            self.add_content(partition, &format!("\"$(partition {new} {number})\""))?;
+        }
+        Ok(())
+    }
+
+    fn run(&mut self, program: &str, arguments: String) {
+        self.programs.insert(program.into());
+        self.commands.push(format!("{program} {arguments}"));
+    }
+
+    fn note(&mut self, text: &str) {
+        self.commands.push(format!("# {}", safe(text)));
+    }
+
+    fn add_content(&mut self, old: &'a Device, new: &str) -> io::Result<()> {
+        let is_spread = || self.inventory.devices.iter().filter(|other| other.uuid == old.uuid).count() > 1;
+        match old.format.as_str() {
+            "" => {}
+            "crypto_LUKS" => self.add_luks(old, new)?,
+            "LVM2_member" => self.add_physical_volume(old, new)?,
+            "btrfs" if is_spread() => self.note(&format!("{} is left empty: its Btrfs has several devices.", old.path)),
+            "btrfs" | "ext2" | "ext3" | "ext4" | "swap" | "vfat" | "xfs" if !old.uuid.is_empty() => {
+                self.add_file_system(old, new);
+            }
+            format => self.note(&format!("{} is left empty: it held {format}.", old.path)),
+        }
+        Ok(())
+    }
+
+    fn add_file_system(&mut self, old: &'a Device, new: &str) {
+        let uuid = quote(&old.uuid);
+        let options = match old.format.as_str() {
+            "vfat" if old.bytes >= FAT32_BYTES_MIN => format!("-F 32 -i {}", uuid.replace('-', "")),
+            "vfat" => format!("-i {}", uuid.replace('-', "")),
+            "xfs" => format!("-q -f -m uuid={uuid}"),
+            "btrfs" => format!("-q -f -U {uuid}"),
+            "swap" => format!("-U {uuid}"),
+            _ => format!("-q -F -U {uuid}"),
+        };
+        let label = match old.format.as_str() {
+            _ if old.label.is_empty() => String::new(),
+            "vfat" => format!(" -n {}", quote(&old.label)),
+            _ => format!(" -L {}", quote(&old.label)),
+        };
+        let program = if old.format == "swap" { "mkswap".into() } else { format!("mkfs.{}", old.format) };
+        self.run(&program, format!("{options}{label} {new}"));
+        self.file_systems.insert(&old.path, new.into());
+
+        let mounts = self.inventory.mounts();
+        let own = mounts.iter().filter(|(_, device)| device.path == old.path);
+        let subvolumes: BTreeSet<&str> = own.filter_map(|(mount, _)| subvolume(mount)).collect();
+        for path in subvolumes.into_iter().filter(|path| *path != "/") {
+            self.programs.insert("btrfs".into());
+            self.commands.push(format!("create_subvolume {new} {}", quote(path)));
+        }
+    }
+
+    /// The volume gets a new key, because its header would let a reader of the backup attack the passphrase.
+    fn add_luks(&mut self, old: &'a Device, new: &str) -> io::Result<()> {
+        let Some(opened) = self.inventory.children(old, "crypt").pop() else {
+            self.note(&format!("{} is left empty: it held a LUKS volume that was not open.", old.path));
+            return Ok(());
+        };
+        let mapping = self.machine.read(&Path::new("/sys/dev/block").join(&opened.number).join("dm/uuid"))?;
+        let version = if mapping.starts_with(b"CRYPT-LUKS1") { "luks1" } else { "luks2" };
+        // With the same offset, the volume has its old size.
+        let offset = old.bytes.saturating_sub(opened.bytes) / 512;
+        let is_opened_by_grub = self.inventory.boot_device().is_some_and(|boot| self.is_built_on(boot, opened));
+        let derivation = if is_opened_by_grub { " --pbkdf pbkdf2" } else { "" };
+        let name = quote(opened.path.rsplit('/').next().unwrap_or_default());
+
+        self.commands.push(format!("echo 'Choose a passphrase for the encrypted volume' {name}"));
+        let uuid = quote(&old.uuid);
+        self.run(
+            "cryptsetup",
+            format!("luksFormat --type {version} --offset {offset} --uuid {uuid}{derivation} {new}"),
+        );
+        self.run("cryptsetup", format!("open {new} {name}"));
+        self.encrypted.push((name, new.into()));
+        self.add_content(opened, &quote(&opened.path))
+    }
+
+    /// The kernel allows no cycle among block devices, so the recursion ends.
+    fn is_built_on(&self, upper: &Device, lower: &Device) -> bool {
+        let mut parents = self.inventory.devices.iter().filter(|device| upper.parents.contains(&device.kernel_path));
+        upper.path == lower.path || parents.any(|parent| self.is_built_on(parent, lower))
+    }
+
+    /// The last physical volume of a group brings the group and its logical volumes with it.
+    fn add_physical_volume(&mut self, old: &'a Device, new: &str) -> io::Result<()> {
+        let inventory = self.inventory;
+        self.run("pvcreate", format!("--yes --norestorefile --uuid {} {new}", quote(&old.uuid)));
+        self.physical_volumes.insert(&old.uuid, new.into());
+        let Some((name, group)) = inventory.group_of(old) else { return Ok(()) };
+        let members = group.members.iter().map(|uuid| self.physical_volumes.get(uuid.as_str()).cloned());
+        let Some(members) = members.collect::<Option<Vec<String>>>() else { return Ok(()) };
+        self.run(
+            "vgcreate",
+            format!("--physicalextentsize {}b {} {}", group.extent_bytes, quote(name), members.join(" ")),
+        );
+
+        let mounts = inventory.mounts();
+        let is_mounted = |volume: &LogicalVolume| mounts.iter().any(|(_, device)| device.path == volume.path);
+        let is_wanted = |volume: &&LogicalVolume| volume.group == *name && (!volume.is_snapshot || is_mounted(volume));
+        let mut volumes: Vec<_> = inventory.volumes.iter().filter(is_wanted).collect();
+        // A thin volume needs its pool.
+        volumes.sort_by_key(|volume| !volume.pool.is_empty());
+        for volume in volumes {
+            self.add_logical_volume(volume)?;
+        }
+        Ok(())
+    }
+
+    fn add_logical_volume(&mut self, volume: &LogicalVolume) -> io::Result<()> {
+        let path = format!("/dev/{}/{}", volume.group, volume.name);
+        let has = |word: &str| volume.layout.split(',').any(|part| part == word);
+        let bytes = volume.bytes;
+        let size = if has("thin") && has("pool") {
+            format!("--type thin-pool --size {bytes}b")
+        } else if has("thin") {
+            format!("--thinpool {} --virtualsize {bytes}b", quote(&volume.pool))
+        } else {
+            if volume.layout != "linear" {
+                self.note(&format!("{path} becomes a linear volume. Its layout was {}.", volume.layout));
+            }
+            format!("--size {bytes}b")
+        };
+        self.run("lvcreate", format!("--yes {size} --name {} {}", quote(&volume.name), quote(&volume.group)));
+        let inventory = self.inventory;
+        match inventory.devices.iter().find(|device| device.path == volume.path) {
+            Some(device) if !has("pool") => self.add_content(device, &quote(&path)),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The size of the smallest disk that holds a partition table.
+fn table_bytes(dump: &str, sector_bytes: u64) -> u64 {
+    let field = |line: &str, name: &str| line.split_once(name)?.1.split(',').next()?.trim().parse::<u64>().ok();
+    let ends = dump.lines().filter_map(|line| Some(field(line, "start=")? + field(line, "size=")?));
+    let trailer = if dump.starts_with("label: gpt") { GPT_ENTRIES_BYTES + sector_bytes } else { 0 };
+    ends.max().unwrap_or(0) * sector_bytes + trailer
+}

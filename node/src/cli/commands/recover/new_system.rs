@@ -1,0 +1,94 @@
+//! `recover --new-system`: puts the client's keys into the Linux system that was restored, so that its agent starts.
+//!
+//! No backup contains the keys, and those of the rescue system are gone after the reboot.
+
+use std::{
+    fs,
+    io::{self, Read as _, Write as _},
+    path::{Path, PathBuf},
+};
+
+use actors_client::{Client, Profile};
+use node_host::{DataDir, os, text::safe_path};
+use node_session::{error::CliError, session::absolute, terminal::output::Output};
+
+use super::{Args, plan::Layer};
+
+/// The data directory that the shipped units use, below the root directory.
+const DATA_DIR: &str = "var/lib/nuthatch";
+/// The keys, and the state of clone detection, without which the new system would seem to be a copy of this one.
+const FILES: [&str; 2] = ["presence", "client"];
+
+/// Fails if a new system is asked for, and the snapshots hold only a part of one.
+pub fn check(args: &Args, layers: &[Layer]) -> Result<(), CliError> {
+    let is_whole = layers.iter().flat_map(|layer| layer.region.roots()).any(|root| root.parent().is_none());
+    if !args.new_system || is_whole && cfg!(target_os = "linux") {
+        return Ok(());
+    }
+    Err(CliError::invalid("--new-system needs Linux and a backup of /, so nothing was restored").hint(
+        "Install the operating system, and restore the files into it by running this command without --new-system.",
+    ))
+}
+
+/// Copies the keys into the destination, if a new system is asked for.
+pub fn install_keys(args: &Args, client: &Client, output: Output) -> Result<(), CliError> {
+    let Some(root) = args.to.as_deref().filter(|_| args.new_system) else { return Ok(()) };
+    let root = absolute(root)?;
+    let path = root.join(DATA_DIR);
+    let install = || {
+        let directory = make_data_dir(&root)?;
+        let found = Profile::load(&DataDir::open(&directory)?).map_err(|failure| io::Error::other(failure.message))?;
+        if found.is_some_and(|profile| profile.client() != client.enrollment().client) {
+            return Err(io::Error::other("it holds the keys of another client"));
+        }
+        Ok(directory)
+    };
+    let data_dir = args.data.path()?;
+    install().and_then(|directory| copy_files(&data_dir, &directory)).map_err(|error| {
+        CliError::invalid(format!("cannot put the client's keys into {}: {error}", safe_path(&path)))
+            .hint("The files are restored. Make that path an empty directory, and run the same command again.")
+    })?;
+    output.note(&format!(
+        "The client's keys are now also in {}, so backups continue when that system boots. Do not back up from this \
+         one.",
+        safe_path(&path)
+    ));
+    Ok(())
+}
+
+/// Creates the private data directory, below parents that every service can pass through.
+fn make_data_dir(root: &Path) -> io::Result<PathBuf> {
+    let whole = root.join(DATA_DIR);
+    let mut path = root.to_path_buf();
+    for name in Path::new(DATA_DIR) {
+        path.push(name);
+        match fs::symlink_metadata(&path) {
+            Ok(found) if found.is_dir() => {}
+            // A symbolic link of the restored system may lead out of it.
+            Ok(_) => return Err(io::Error::other(format!("{} is a link or a file", safe_path(&path)))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                os::private_dir(&path)?;
+                #[cfg(unix)]
+                if path != whole {
+                    fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
+                }
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    os::make_dir_private(&whole)?;
+    Ok(whole)
+}
+
+/// Copies the files as they are stored, so that keys with a passphrase stay encrypted.
+fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
+    for name in FILES.into_iter().filter(|name| from.join(name).exists()) {
+        let mut bytes = Vec::new();
+        os::open_for_reading(&from.join(name))?.read_to_end(&mut bytes)?;
+        let mut file = tempfile::NamedTempFile::new_in(to)?;
+        file.write_all(&bytes)?;
+        file.as_file().sync_all()?;
+        file.persist(to.join(name))?;
+    }
+    os::sync_dir(to)
+}
