@@ -9,9 +9,9 @@ use super::{advice::Issue, cluster, enroll};
 use crate::{
     agent::eventually,
     fleet::{Fleet, Node, put, stay},
-    rebuild::files_below,
     retention::admin,
     shared::{objects, plant, published},
+    trees::files_below,
 };
 
 #[test]

@@ -4,9 +4,9 @@
 
 mod advice;
 mod damage;
-mod locations;
 mod disks;
 mod half_year;
+mod locations;
 mod machines;
 mod space;
 mod storages;
