@@ -45,8 +45,7 @@ fn two_rotating_disks_lose_nothing_and_the_cluster_ends_healthy() {
     let mut home = Home::set_up();
     for week in 1..=WEEKS {
         eprintln!("week {week}");
-        home.set_clock(week);
-        home.back_up();
+        home.pass_week(week);
         match week {
             PRIMARY_ROTS => rot(&home.path("disk/nuthatch")),
             DISK_ROTS => rot(&home.path("odd/nuthatch-copy")),
@@ -64,7 +63,8 @@ fn two_rotating_disks_lose_nothing_and_the_cluster_ends_healthy() {
     }
 
     let listed = home.listed("");
-    assert!(listed.len() < WEEKS - 2, "retention has purged nothing");
+    let purged = &(&home.held - &listed) - &home.listed("--forgotten");
+    assert!(!purged.is_empty(), "no prune has purged a snapshot");
     listed.iter().for_each(|id| home.assert_restores(id, ""));
     for disk in DISKS {
         let from_disk = format!("--kit-file kit --from-storage {disk}");
@@ -104,9 +104,19 @@ impl Home {
         self.dir.path().join(name)
     }
 
-    fn set_clock(&mut self, week: usize) {
+    /// Backs up on each day of a week. A longer leap of the clock would not count towards the grace period of expired
+    /// snapshots, so nothing would be pruned.
+    fn pass_week(&mut self, week: usize) {
         self.week = week;
-        put(&self.path("clock.new"), &format!("+{}d\n", week * 7));
+        write_files(&self.path("source"), week);
+        for day in week * 7 - 6..=week * 7 {
+            self.set_clock(day);
+            self.back_up();
+        }
+    }
+
+    fn set_clock(&self, day: usize) {
+        put(&self.path("clock.new"), &format!("+{day}d\n"));
         fs::rename(self.path("clock.new"), self.path("clock")).unwrap();
     }
 
@@ -131,7 +141,6 @@ impl Home {
     }
 
     fn back_up(&mut self) {
-        write_files(&self.path("source"), self.week);
         let id = self.run("backup").well()["snapshot"].as_str().unwrap().to_owned();
         self.weeks.insert(id, self.week);
     }
@@ -213,7 +222,7 @@ impl Home {
         } else if line.starts_with("snapshot forget") && line.ends_with(" ID") {
             // If a snapshot that a disk has held stays damaged, the restores show that.
             let mut lost = self.states("");
-            lost.retain(|id, state| state != "present" && state != "stored" && !self.held.contains(id));
+            lost.retain(|id, state| state == "lacking" && !self.held.contains(id));
             for id in lost.keys() {
                 self.follow(&with("ID", id));
             }
@@ -222,7 +231,7 @@ impl Home {
         }
     }
 
-    /// The primary's disk dies with a snapshot that no copy has, and an empty disk replaces it.
+    /// The primary's disk dies with a week of snapshots that no copy has, and an empty disk replaces it.
     fn replace_primary(&mut self) {
         let must_survive = &self.listed("") & &self.held;
         assert!(must_survive.len() > 3, "{must_survive:?}");
@@ -241,11 +250,8 @@ impl Home {
         }
         self.follow_status();
 
-        // Retention may have let the oldest one expire since.
-        let listed = self.listed("");
-        let gone = &(&must_survive - &listed) - &self.listed("--forgotten");
-        assert!(gone.is_empty(), "{gone:?} are gone");
-        (&must_survive & &listed).iter().for_each(|id| self.assert_restores(id, ""));
+        // A snapshot that has expired meanwhile is hidden, but still restores by its id.
+        must_survive.iter().for_each(|id| self.assert_restores(id, ""));
     }
 }
 
