@@ -12,6 +12,7 @@ use protocol::{
 use super::space::{self, Reading};
 use crate::{
     advice::{self, word},
+    copies,
     health::issues,
     quota::size,
 };
@@ -101,14 +102,18 @@ impl LocationCase<'_> {
 
     /// A full primary is reported from the leader's fresher list, which also has the buckets that refuse uploads.
     fn full(&self) -> Option<HealthIssue> {
-        if self.is_primary || !self.findings.reading.is_full {
+        // A bucket shows that it is full only by refusing an upload.
+        let error = self.state.error.as_ref();
+        let has_refused = error.is_some_and(|error| copies::full::is_message(self.name(), &error.message));
+        if self.is_primary || !(self.findings.reading.is_full || has_refused) {
             return None;
         }
         let text = format!("{} is full and receives no new backups.", self.subject());
         let advice = format!(
-            "Run {} to delete what the primary no longer keeps. If that is not enough, enlarge its disk or remove other \
-             files from it, and run that command again.",
-            self.run_command(" --prune")
+            "`nuthatch storage copy free {}` shows what it can give up. To keep everything, enlarge it or remove other \
+             files from its disk, and run {}.",
+            word(self.name()),
+            self.run_command("")
         );
         Some(HealthIssue { kind: IssueKind::StorageFull, severity: Severity::Warning, text, advice })
     }
@@ -180,7 +185,7 @@ mod tests {
     use protocol::{
         ids::RepositoryId,
         record::{LocationSettings, Storage},
-        replicated::CopyRound,
+        replicated::{CopyError, CopyRound},
     };
 
     use super::*;
@@ -221,7 +226,14 @@ mod tests {
         let findings = Findings { reading: Reading { disk: Some((1000, 10)), is_full: true }, ..Findings::default() };
         let [(_, issue)] = &issues(false, &findings, &LocationState::default())[..] else { panic!("not one issue") };
         assert_eq!((&issue.kind, issue.severity), (&IssueKind::StorageFull, Severity::Warning));
-        assert!(issue.advice.contains("`nuthatch storage copy run 'off site' --prune`"), "{issue:?}");
+        assert!(issue.advice.contains("`nuthatch storage copy free 'off site'`"), "{issue:?}");
+    }
+
+    #[test]
+    fn a_bucket_is_full_once_it_has_refused_a_round() {
+        let error = Some(CopyError { since: UnixMillis(0), message: copies::full::message("off site") });
+        let found = issues(false, &Findings::default(), &LocationState { error, ..LocationState::default() });
+        assert_eq!(found[0].1.kind, IssueKind::StorageFull);
     }
 
     #[test]

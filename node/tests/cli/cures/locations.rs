@@ -163,6 +163,7 @@ fn advice_cures_an_unplugged_disk_that_is_short_of_space_or_full() {
     assert_eq!(fleet.operator(&["storage", "copy", "run", "usb"]).code, 1);
     let advice = full.advice("The copy usb of the storage main is full");
     assert_eq!(fleet.operator(&["status"]).code, 0, "backups still work");
+    advice.command("storage copy free").run().says("Add --yes");
     advice.says("remove other files");
     fs::remove_dir_all(fleet.path("usb/videos")).unwrap();
     advice.command("storage copy run").run();
