@@ -7,8 +7,11 @@ use std::fmt;
 
 use protocol::record::Storage;
 
-const DELETED: &str = "Deleted objects may still be in the built-in storage's trash (`nuthatch node restore-trash`) or \
-                       among a bucket's old versions (`nuthatch storage undelete`).";
+use crate::advice;
+
+const DELETED: &str = "Deleted objects may still be in the built-in storage's trash (`nuthatch node restore-trash \
+    --config FILE --since 14d`) or among a bucket's old versions (`nuthatch storage undelete --since 14d \
+    --credentials-file FILE`).";
 
 /// The places that may still have data which a location has lost. It displays as whole sentences.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -29,6 +32,12 @@ impl Rescue {
     pub fn of(storage: &Storage) -> Self {
         Self::Copies(storage.copies().into_iter().map(|copy| copy.storage.name).collect())
     }
+
+    /// The sentences for a primary that is offline or empty, which no round can repair. Each ends with a space.
+    pub fn without_primary(storage: &Storage) -> String {
+        let sentence = |name: &str| format!("The copy {name:?} may still have the data, and restores read from it. ");
+        storage.copies().iter().map(|copy| sentence(&copy.storage.name)).collect()
+    }
 }
 
 impl fmt::Display for Rescue {
@@ -41,7 +50,7 @@ impl fmt::Display for Rescue {
             )?,
             Self::Copies(names) => {
                 for name in names {
-                    let word = argument(name);
+                    let word = advice::word(name);
                     write!(
                         f,
                         "The copy {name:?} may still have the data: connect it, and run `nuthatch storage copy run \
@@ -50,7 +59,7 @@ impl fmt::Display for Rescue {
                 }
             }
             Self::Primary(copy) => {
-                let word = argument(copy);
+                let word = advice::word(copy);
                 write!(
                     f,
                     "The primary may still have the data: leave out --from-copy to read it there. `nuthatch storage \
@@ -67,12 +76,6 @@ impl fmt::Display for Rescue {
     }
 }
 
-/// A name as an argument of a command, or a placeholder if a shell would need it quoted.
-fn argument(name: &str) -> &str {
-    let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
-    if is_plain && !name.starts_with('-') { name } else { "NAME" }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -80,7 +83,7 @@ mod tests {
     #[test]
     fn every_copy_is_named_before_the_trash_and_no_name_reaches_a_shell_unquoted() {
         let text = Rescue::Copies(vec!["usb".into(), "a; b".into()]).to_string();
-        let positions = ["copy run usb`", "\"a; b\"", "copy run NAME`", "restore-trash", "undelete"]
+        let positions = ["copy run usb`", "\"a; b\"", "copy run 'a; b'`", "restore-trash", "undelete"]
             .map(|words| text.find(words).unwrap_or_else(|| panic!("{words} is not in {text}")));
         assert!(positions.is_sorted(), "{text}");
         assert_eq!(Rescue::Copies(Vec::new()).to_string(), DELETED);

@@ -99,8 +99,9 @@ async fn reach(context: &Context, storage: &Storage) -> Result<(), String> {
 fn marker_missing(storage: &Storage) -> String {
     let last_resort = if storage.copies().is_empty() { "--start-over" } else { "--refill" };
     format!(
-        "its marker is missing: check that its disk is mounted and that the bucket is right. {} {} If its data is \
+        "its marker is missing: check that its disk is mounted and that the bucket is right. {}{} {} If its data is \
          permanently lost, run `nuthatch storage add {} {last_resort} {}`",
+        control::damage::Rescue::without_primary(storage),
         advice::undelete(&storage.name),
         advice::RESTORE_TRASH,
         advice::word(&storage.name),

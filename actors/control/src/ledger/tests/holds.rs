@@ -134,7 +134,9 @@ fn a_rebuild_keeps_the_extent_of_the_expired_snapshot_that_caused_a_hold() {
     let mut machine = Machine::new();
     assert_eq!(machine.back_up([100, 33, 58].map(megabytes)), [1, 3]);
     let items: Vec<_> = machine.ledger.items().collect();
-    machine.ledger = super::rebuild::again(&items);
+    machine.ledger = admitted();
+    raise(&mut machine.ledger);
+    super::rebuild::begin(&mut machine.ledger, &items);
     let id = client(0);
     let extents = machine.ledger.extents(&id).map(|(_, _, extent)| extent.map(|it| it.into_owned()));
     // The leader measures the other two again.
