@@ -12,12 +12,8 @@ use crate::{error::CliError, terminal::input};
 
 /// Reads a recovery token from a file, which may be a saved mail, or with `-` from standard input.
 pub fn read(path: &Path) -> Result<RecoveryToken, CliError> {
-    let text = if path == Path::new("-") {
-        input::read_stdin("Recovery token: ")?
-    } else {
-        input::warn_if_open(path);
-        input::read_file(path)?
-    };
+    let text =
+        if path == Path::new("-") { input::read_stdin("Recovery token: ")? } else { input::read_secret_text(path)? };
     if recovery_token::TEXT.find(&text).next().is_none() && token::TEXT.find(&text).next().is_some() {
         return Err(CliError::invalid("this token only enrolls new machines")
             .hint("Ask an admin for a recovery token: nuthatch token create --recover NAME"));

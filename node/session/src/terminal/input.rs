@@ -7,7 +7,7 @@ use std::{
 };
 
 use node_host::{os, passphrase::Passphrase, text, text_file};
-use protocol::{codec::text::Text, limits::EXCLUDES_BYTES_MAX};
+use protocol::limits::EXCLUDES_BYTES_MAX;
 use zeroize::Zeroizing;
 
 use super::output::{Output, say};
@@ -76,11 +76,11 @@ pub fn read_secret(path: &Path) -> Result<Zeroizing<String>, CliError> {
     text_file::first_line(&text).map(|secret| Zeroizing::new(secret.to_owned())).ok_or_else(|| empty(path))
 }
 
-/// Reads a token or a similar word from a file, which may be a saved mail.
-pub fn read_word(kind: Text, path: &Path) -> Result<Zeroizing<String>, CliError> {
+/// Reads a file that holds a token among other text, such as a saved mail.
+pub fn read_secret_text(path: &Path) -> Result<Zeroizing<String>, CliError> {
     let text = read_file(path)?;
     warn_if_open(path);
-    text_file::first_line(&text).map(|_| text_file::word(kind, &text)).ok_or_else(|| empty(path))
+    if text_file::first_line(&text).is_some() { Ok(text) } else { Err(empty(path)) }
 }
 
 fn read_passphrase(path: &Path) -> Result<Passphrase, CliError> {

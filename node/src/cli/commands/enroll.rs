@@ -104,17 +104,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         return Err(CliError::usage("a company machine always uses its domain's escrow key")
             .hint("Leave out --no-escrow or --owner company."));
     }
-    let text = match &args.token_file {
-        Some(path) => input::read_word(token::TEXT, path)?,
-        None => text_file::word(token::TEXT, &input::read_stdin("Token: ")?),
-    };
-    if recovery_token::TEXT.find(&text).next().is_some() {
-        return Err(CliError::invalid("this is a recovery token, which cannot enroll a machine").hint(
-            "To replace a lost machine, run `nuthatch recover --token-file FILE`. If only its kit is lost, run \
-             `nuthatch key rotate --new-kit --token-file FILE` on it.",
-        ));
-    }
-    let token: Token = text.parse().map_err(|error| CliError::invalid(format!("{error}")))?;
+    let token = read_token(args.token_file.as_deref())?;
     let path = args.data.path()?;
     let name = args.name.clone().unwrap_or_else(host_name);
     let real = client_env(&path).await?;
@@ -155,6 +145,22 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         return Err(go_on_as(Command::new(program).args(["node", "run", "--config"]).arg(path.join(CONFIG))));
     }
     Ok(Exit::Success)
+}
+
+/// Reads an enrollment token from a file or from standard input.
+fn read_token(file: Option<&Path>) -> Result<Token, CliError> {
+    let text = match file {
+        Some(path) => input::read_secret_text(path)?,
+        None => input::read_stdin("Token: ")?,
+    };
+    let word = text_file::word(token::TEXT, &text);
+    if word.is_empty() && !text_file::word(recovery_token::TEXT, &text).is_empty() {
+        return Err(CliError::invalid("this is a recovery token, which cannot enroll a machine").hint(
+            "To replace a lost machine, run `nuthatch recover --token-file FILE`. If only its kit is lost, run \
+             `nuthatch key rotate --new-kit --token-file FILE` on it.",
+        ));
+    }
+    word.parse().map_err(|error| CliError::invalid(format!("{error}")))
 }
 
 /// Pins the escrow key that the domain has when the machine enrolls, unless the owner declines.
