@@ -32,7 +32,8 @@ fn prune_without_each_kind(is_after_fence: bool) {
         assert!(!missing.is_empty(), "{kind}");
         missing.iter().for_each(|(_, object)| fs::remove_file(object).unwrap());
         let pruned = server.run(PRUNE);
-        assert_eq!(pruned.code != 0, must_stop, "without any {kind}: {pruned:?}");
+        assert_eq!(pruned.code == 1, must_stop, "without any {kind}: {pruned:?}");
+        assert!(kind != "pack" || pruned.code == 3, "a run that finishes still reports the damage: {pruned:?}");
         assert!(polls().any(|()| server.run("storage usage --cached").well()["domains"][0]["running"] == false));
         missing.iter().for_each(|(bytes, object)| fs::write(object, bytes).unwrap());
         server.assert_restores(&kept);

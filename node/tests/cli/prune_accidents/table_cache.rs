@@ -61,7 +61,8 @@ fn no_pack_is_deleted_on_the_word_of_a_cached_table() {
         let in_table = bytes.len() - 40;
         bytes[in_table] ^= 1;
         fs::write(&damaged, &bytes).unwrap();
-        server.run("storage prune --now --max-unused 100").well();
+        let pruned = server.run("storage prune --now --max-unused 100");
+        assert_eq!(pruned.code, 3, "the run finishes, and reports the damage: {pruned:?}");
         assert!(source.exists(), "the copy is damaged: {damages_copy}");
         assert_eq!(server.run("storage usage").well()["domains"][0]["bytes_unreadable"], bytes.len());
     }
