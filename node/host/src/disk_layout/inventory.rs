@@ -70,7 +70,7 @@ impl Inventory {
         self.mounts().into_iter().filter(belongs).collect()
     }
 
-    /// The disks that a device is built on. For a logical volume, those are the disks of its whole group.
+    /// The disks that a device is built on, as `lsblk` orders them. For a logical volume, they include its whole group.
     pub fn disks_below<'a>(&'a self, top: &'a Device) -> Vec<&'a Device> {
         let mut found = vec![top];
         let mut next = 0;
@@ -84,8 +84,8 @@ impl Inventory {
                 }
             }
         }
-        found.retain(|device| device.parents.is_empty());
-        found
+        let is_found = |device: &&Device| found.iter().any(|known| known.path == device.path);
+        self.devices.iter().filter(|device| device.parents.is_empty()).filter(is_found).collect()
     }
 
     /// The volume group of a physical volume.

@@ -62,7 +62,9 @@ pub fn write(machine: &dyn Machine, inventory: &Inventory, sources: &[PathBuf]) 
         |index: &usize| below_boot.is_empty() || below_boot.iter().any(|disk| disk.path == disks[*index].path);
     // Even a layout that is not understood needs a disk for its boot loader.
     let count = disks.len().max(1);
-    let mut boot_disks: Vec<String> = (0..disks.len()).filter(holds_boot).map(variable).collect();
+    // GRUB finds no space on a disk without a partition table.
+    let has_table = |index: &usize| !inventory.children(disks[*index], "part").is_empty();
+    let mut boot_disks: Vec<String> = (0..disks.len()).filter(holds_boot).filter(has_table).map(variable).collect();
     if boot_disks.is_empty() {
         boot_disks.push(variable(0));
     }

@@ -154,6 +154,12 @@ fn lvm_on_luks_is_created_from_all_disks_of_its_group() {
     let last =
         ["in_new_system grub-install --efi-directory=/boot/efi", r#"add_key_file crypt "$(partition "$disk1" 12)""#];
     assert_eq!(body(&script, "make_bootable"), last);
+
+    if cfg!(target_arch = "x86_64") {
+        let script = Described { files: &["/boot/grub/grub.cfg"], ..machine }.script(&["/"]);
+        let on_first_disk = r#"in_new_system grub-install --target=i386-pc "$disk1""#;
+        assert_eq!(body(&script, "make_bootable"), [on_first_disk, last[1]]);
+    }
 }
 
 #[test]
