@@ -30,7 +30,8 @@ fn with_token(fleet: &Fleet, keys: &str, token: &str, args: &[&str]) -> Done {
 }
 
 fn read_only_token(fleet: &Fleet, client: &str, file: &str) {
-    let create = ["token", "create", "--recover", client, "--read-only", "--name", file, "--output", &fleet.file(file)];
+    let create =
+        ["token", "create", "--recover", client, "--read-only", "--name", "reading", "--output", &fleet.file(file)];
     fleet.operator(&create).well();
 }
 
@@ -114,7 +115,7 @@ fn a_kit_reads_until_it_is_replaced_or_its_client_is_revoked() {
     read_only_token(&fleet, "a", "token");
     with_token(&fleet, "new-kit", "token", &["restore", "latest", &fleet.file("back")]).well();
     fleet.assert_restored("source", "back");
-    fleet.operator(&["token", "revoke", "token", "--yes"]).well();
+    fleet.operator(&["token", "revoke", "reading", "--yes"]).well();
     with_token(&fleet, "new-kit", "token", &["snapshots"]).fails(1, "denied", &["was revoked"]);
     assert_eq!(readings(&fleet).len(), 3);
     assert!(!fleet.path("nobody").exists());
