@@ -4,6 +4,8 @@
 //!
 //! Invariant: no request is answered from a directory whose id differs from the one that it had at the start.
 
+#![expect(clippy::disallowed_methods, reason = "the built-in storage runs only on real disks")]
+
 use std::{
     fs,
     path::{Path, PathBuf},

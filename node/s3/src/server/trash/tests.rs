@@ -184,6 +184,7 @@ fn a_removable_disk_counts_seven_days_of_each_absence() {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "the test swaps a real file")]
 fn the_trash_of_a_disk_that_was_swapped_in_is_left_alone() {
     let storage = Storage::new();
     let id = storage.root.path().join("id");
