@@ -6,7 +6,8 @@ use node_session::session::client_env;
 use protocol::{
     codec,
     crypto::sign::{self, Signed},
-    format::kit::{KeyCertificate, WrappedRing},
+    format::kit::{FormerIdentity, KeyCertificate, OwnSecret, WrappedRing},
+    ids::{ClientId, LeaseId},
     kit_words::KitWords,
     replicated::{Custody, Deposition},
     wire,
@@ -17,6 +18,7 @@ use super::{
     kits::{by_kit, keep},
     readers::{elsewhere, snapshot_count},
     recovery::{at_work, recover},
+    recovery_tokens::{escrow, joined, replace, token},
 };
 
 fn back_up_other_files(fleet: &Fleet, machine: &str) {
@@ -45,7 +47,7 @@ fn the_new_kit_reads_the_snapshots_from_before_a_separation() {
     assert_eq!(snapshot_count(&by_kit(&fleet, &["snapshots"])), 2);
     by_kit(&fleet, &["restore", "latest~1", &fleet.file("stored")]).well();
     fleet.assert_restored("source", "stored");
-    assert_eq!(elsewhere(&fleet, "kit", &["verify", "--read-data"]).well()["snapshots"], 2);
+    assert_eq!(elsewhere(&fleet, "kit", &["verify", "latest~1", "--read-data"]).well()["snapshots"], 1);
 
     recover(&fleet, "new", &kit, &["--yes"]).well();
     assert_has_first_snapshot(&fleet, "new", 2);
@@ -60,8 +62,8 @@ fn the_new_kit_reads_the_snapshots_from_before_a_separation() {
     assert_has_first_snapshot(&fleet, "third", 2);
 }
 
-/// Separates `a` as releases before 0.4.0 did: the first key ring that it deposits has no former identity.
-async fn separate_as_before(fleet: &Fleet, old_kit: &str) {
+/// Separates `a`, and deposits a first key ring with these former identities. Releases before 0.4.0 named none.
+async fn separate_with(fleet: &Fleet, old_kit: &str, former: fn(&KeyCertificate) -> Vec<FormerIdentity>) {
     let real = client_env(&fleet.path("a")).await.unwrap();
     let words: KitWords = old_kit.parse().unwrap();
     let old = Recovery::find(real.env(), &words, &[]).await.unwrap();
@@ -74,6 +76,7 @@ async fn separate_as_before(fleet: &Fleet, old_kit: &str) {
     let author = client.profile().present().author();
     ring.own = author.own;
     let certificate = KeyCertificate::open(&author.authority).unwrap();
+    ring.add_former(former(&certificate));
     let ring = WrappedRing::new(author.authority, &certificate, &author.ring_key, &ring);
     let deposition =
         Deposition { client: enrollment.client, ring, custody: Custody::default(), more: Default::default() };
@@ -86,7 +89,7 @@ async fn separate_as_before(fleet: &Fleet, old_kit: &str) {
 #[test]
 fn one_backup_brings_the_keys_to_a_machine_that_separated_under_an_earlier_release() {
     let (fleet, old_kit) = at_work();
-    tokio::runtime::Runtime::new().unwrap().block_on(Box::pin(separate_as_before(&fleet, &old_kit)));
+    tokio::runtime::Runtime::new().unwrap().block_on(Box::pin(separate_with(&fleet, &old_kit, |_| Vec::new())));
     let kit = keep(&fleet, "a", "kit");
     let without_keys = elsewhere(&fleet, "kit", &["snapshots"]);
     assert!(snapshot_count(&without_keys) == 0 && without_keys.stderr.contains("are left out"), "{without_keys:?}");
@@ -95,4 +98,56 @@ fn one_backup_brings_the_keys_to_a_machine_that_separated_under_an_earlier_relea
     assert_eq!(snapshot_count(&elsewhere(&fleet, "kit", &["snapshots"])), 2);
     recover(&fleet, "new", &kit, &["--yes"]).well();
     assert_has_first_snapshot(&fleet, "new", 2);
+}
+
+#[test]
+fn a_ring_cannot_hide_its_clients_snapshots_by_naming_it_as_a_former_identity() {
+    let (fleet, old_kit) = at_work();
+    let itself = |certificate: &KeyCertificate| {
+        vec![FormerIdentity {
+            client: certificate.client,
+            until: LeaseId { incarnation: u32::MAX, index: 0 },
+            commit_keys: Vec::new(),
+            own: vec![OwnSecret { number: 1, secret: [0; 32] }],
+        }]
+    };
+    tokio::runtime::Runtime::new().unwrap().block_on(Box::pin(separate_with(&fleet, &old_kit, itself)));
+    keep(&fleet, "a", "kit");
+    back_up_other_files(&fleet, "a");
+    elsewhere(&fleet, "kit", &["restore", "latest", &fleet.file("back")]).well();
+    fleet.assert_restored("other", "back");
+}
+
+#[test]
+fn a_recovery_key_finds_the_keys_of_a_separation_under_an_earlier_release() {
+    let (fleet, old_kit) = at_work();
+    tokio::runtime::Runtime::new().unwrap().block_on(Box::pin(separate_with(&fleet, &old_kit, |_| Vec::new())));
+    let created = escrow(&fleet, &["create", "--words"]);
+    fleet.rooted(&["escrow", "set", "laptops", created["key"].as_str().unwrap(), "--yes"]).well();
+    fleet.client("a", &["escrow", "consent", "--yes"]).well();
+    back_up_other_files(&fleet, "a");
+
+    let key = joined(&created["words"]);
+    token(&fleet, "a-2", "token", &[]);
+    let listed = fleet.typing("reader", &["snapshots", "--kit-file", "-", "--token-file", &fleet.file("token")], &key);
+    assert_eq!(snapshot_count(&listed), 2);
+    replace(&fleet, "new", "token", &key, &[]).well();
+    assert_has_first_snapshot(&fleet, "new", 2);
+}
+
+#[test]
+fn a_former_identity_without_secrets_does_not_stop_a_restore_from_the_storage() {
+    let (fleet, old_kit) = at_work();
+    let invalid = |_: &KeyCertificate| {
+        let until = LeaseId { incarnation: u32::MAX, index: 0 };
+        vec![FormerIdentity { client: ClientId([9; 16]), until, commit_keys: Vec::new(), own: Vec::new() }]
+    };
+    tokio::runtime::Runtime::new().unwrap().block_on(Box::pin(separate_with(&fleet, &old_kit, invalid)));
+    // The recovered machine copies the entry into its commits.
+    recover(&fleet, "new", &keep(&fleet, "a", "kit"), &["--yes"]).well();
+    back_up_other_files(&fleet, "new");
+    let restored = by_kit(&fleet, &["restore", "latest", &fleet.file("back")]);
+    assert!(restored.stderr.contains("its keys are invalid"), "{restored:?}");
+    restored.well();
+    fleet.assert_restored("other", "back");
 }

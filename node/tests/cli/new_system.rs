@@ -2,7 +2,10 @@
 
 use std::{fs, os::unix::fs::MetadataExt as _};
 
-use super::recovery::{at_work, recover};
+use super::{
+    kits::words,
+    recovery::{at_work, recover},
+};
 
 #[test]
 fn new_system_gets_the_keys_and_continues_as_the_old_client() {
@@ -41,4 +44,13 @@ fn new_system_gets_the_keys_and_continues_as_the_old_client() {
     let before = fleet.operator(&["client", "show", "a"]).well()["snapshots"].as_u64().unwrap();
     fleet.back_up(data_dir).well();
     assert_eq!(fleet.operator(&["client", "show", "a"]).well()["snapshots"], before + 1);
+}
+
+#[test]
+fn a_new_kit_reaches_the_new_system_although_the_restore_stops() {
+    let (fleet, kit) = at_work();
+    let options = ["--to", &fleet.file("root"), "--new-system", "--overwrite=if-changed", "--new-kit", "--yes"];
+    recover(&fleet, "rescue", &kit, &options).fails(1, "invalid", &["needs Linux and a backup of /"]);
+    fs::remove_dir_all(fleet.path("rescue")).unwrap();
+    recover(&fleet, "rebooted", &words(&fleet, "root/var/lib/nuthatch"), &["--yes"]).well();
 }

@@ -14,7 +14,7 @@ use super::{
 };
 
 /// Creates a recovery token for a client, saves it in `file`, and returns the report.
-fn token(fleet: &Fleet, client: &str, file: &str, more: &[&str]) -> Value {
+pub fn token(fleet: &Fleet, client: &str, file: &str, more: &[&str]) -> Value {
     fleet.operator(&[&["token", "create", "--recover", client, "--output", &fleet.file(file)], more].concat()).well()
 }
 
@@ -23,7 +23,7 @@ fn new_kit(fleet: &Fleet, machine: &str, token: &str) -> Done {
 }
 
 /// `recover` with the token in a file, and `keys` on standard input.
-fn replace(fleet: &Fleet, machine: &str, token: &str, keys: &str, more: &[&str]) -> Done {
+pub fn replace(fleet: &Fleet, machine: &str, token: &str, keys: &str, more: &[&str]) -> Done {
     fleet.typing(machine, &[&["recover", "--token-file", &fleet.file(token), "--yes"], more].concat(), keys)
 }
 
@@ -31,7 +31,7 @@ fn replacements(fleet: &Fleet) -> usize {
     fleet.operator(&["audit"]).well().to_string().matches("new keys").count()
 }
 
-fn escrow(fleet: &Fleet, args: &[&str]) -> Value {
+pub fn escrow(fleet: &Fleet, args: &[&str]) -> Value {
     run(nuthatch().env("HOME", "/nowhere").current_dir(fleet.path("")).arg("escrow").args(args).arg("--json")).well()
 }
 
@@ -241,6 +241,9 @@ fn a_recovery_key_replaces_only_the_machines_that_have_consented() {
     token(&fleet, "a", "again", &[]);
     replace(&fleet, "third", "again", &key, &["--to", &fleet.file("back")]).well();
     fleet.assert_restored("source", "back");
+    // A repeated command does not report success on a machine that has been replaced since.
+    replace(&fleet, "new", "a.token", &key, &[]).fails(1, "denied", &["keys were replaced"]);
+    new_kit(&fleet, "new", "a.token").fails(1, "denied", &["keys were replaced"]);
 
     // An exported request lets the words read the storage without the cluster.
     fleet.operator(&["escrow", "request", "a", "--output", &fleet.file("request")]).well();

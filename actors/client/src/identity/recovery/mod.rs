@@ -16,7 +16,7 @@ use protocol::{
     crypto::sign,
     failure::{Code, Failure},
     format::{
-        escrow::EscrowKey,
+        escrow::{EscrowKey, OpenRing},
         kit::{KeyCertificate, Ring},
     },
     ids::PublicKey,
@@ -31,7 +31,7 @@ use super::{
     profile::MachineKeys,
     recovery_token::{OpenedRing, TokenClient},
 };
-use crate::{Profile, REDEEM_TIMEOUT, REMEDY, RingOpener, backup::lock, configuration::Configuration};
+use crate::{Client, Profile, REDEEM_TIMEOUT, REMEDY, RingOpener, backup::lock, configuration::Configuration};
 
 /// The time allowed for finding an orchestrator, over all addresses and retries.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -58,6 +58,8 @@ pub struct Recovery {
     authority: KeyCertificate,
     /// All of the client's past and current secrets.
     ring: Ring,
+    /// The deposited rings that were decrypted for a token, with their keys.
+    deposited: Vec<OpenRing>,
 }
 
 impl Recovery {
@@ -141,6 +143,7 @@ impl Recovery {
             trust: client.trust,
             authority: opened.certificate,
             ring: opened.ring,
+            deposited: opened.deposited,
         }
     }
 
@@ -186,7 +189,7 @@ impl Recovery {
         let mut secrets = ring.welcome();
         configuration.add_generations(authority.client, &kit.opener(), &mut secrets);
         ring.add_welcome(&secrets);
-        Ok(Self { approver: Approver::Kit(words.clone()), found, trust, authority, ring })
+        Ok(Self { approver: Approver::Kit(words.clone()), found, trust, authority, ring, deposited: Vec::new() })
     }
 
     /// Whether this machine will consent to a recovery key, because its words were entered here.
@@ -207,6 +210,14 @@ impl Recovery {
     /// Whether this machine has got its current keys with this token.
     pub fn has_used(env: &Env, token: &RecoveryToken) -> bool {
         Self::has_new_kit_from(env, token.0.signer().public())
+    }
+
+    /// Fails unless the cluster still accepts this machine's keys. The profile does not show a later takeover or rebuild.
+    pub async fn confirm_keys(env: &Env) -> Result<(), Failure> {
+        let mut client = Client::open(env, Pace::Busy)?;
+        let answer = Box::pin(client.configure()).await.map(drop);
+        let closed = client.close().await;
+        answer.and(closed)
     }
 
     fn has_new_kit_from(env: &Env, signer: PublicKey) -> bool {
@@ -232,7 +243,7 @@ impl Recovery {
             ring.add(&ring_to_save);
             ring.add_former(profile.former_identities());
         }
-        self.add_former_identities(env, &mut ring).await;
+        self.add_former_identities(env, &mut ring, new_kit).await;
         let secrets = ring.welcome();
         let next = match &self.approver {
             Approver::Token { token, .. } => MachineKeys::next_by_token(&*env.rng, token, &self.authority, ring)?,

@@ -22,7 +22,11 @@ impl Recovery {
         let unlocked = Unlocked {
             enrollment: self.found.status.enrollment.clone(),
             trust: self.trust.clone(),
-            opened: OpenedRing { certificate: self.authority.clone(), ring: self.ring.clone() },
+            opened: OpenedRing {
+                certificate: self.authority.clone(),
+                ring: self.ring.clone(),
+                deposited: self.deposited.clone(),
+            },
             credential,
             opener,
         };
@@ -30,9 +34,12 @@ impl Recovery {
     }
 
     /// Looks in the client's commits for its former identities, if it has separated and the ring lacks them.
-    pub(super) async fn add_former_identities(&self, env: &Env, ring: &mut Ring) {
+    pub(super) async fn add_former_identities(&self, env: &Env, ring: &mut Ring, new_kit: bool) {
         let is_missing = self.found.status.enrollment.former.is_some() && ring.former().is_empty();
-        if !is_missing || !matches!(self.approver, Approver::Kit(_)) {
+        let has_kit = matches!(self.approver, Approver::Kit(_));
+        // A token alone decrypts no commit's ring.
+        let can_search = has_kit || !self.deposited.is_empty();
+        if !is_missing || !can_search {
             return;
         }
         let reason = match tokio::time::timeout(SEARCH_TIMEOUT, Box::pin(self.reader(env))).await {
@@ -44,9 +51,11 @@ impl Recovery {
             Ok(Err(error)) => error.full_message(),
             Err(_) => "the storage does not answer".to_owned(),
         };
-        tracing::warn!(
-            "cannot look for the keys of the snapshots from before `nuthatch separate`: {reason}. To try again later, \
-             run `nuthatch key rotate`"
-        );
+        let advice = if has_kit && !new_kit {
+            "To try again later, run `nuthatch key rotate`"
+        } else {
+            "The new kit will not decrypt those snapshots, so keep the old kit, the recovery key or the keys from escrow"
+        };
+        tracing::warn!("cannot look for the keys of the snapshots from before `nuthatch separate`: {reason}. {advice}");
     }
 }

@@ -46,6 +46,8 @@ pub struct OpenedRing {
     pub certificate: KeyCertificate,
     /// The client's secrets up to that certificate, and all secrets of its domain.
     pub ring: Ring,
+    /// The authentic deposited rings with their keys, which also decrypt the rings in the client's commits.
+    pub deposited: Vec<OpenRing>,
 }
 
 impl TokenClient {
@@ -103,11 +105,21 @@ impl TokenClient {
     /// Decrypts the client's rings with its kit, a recovery key, or the output of `escrow recover`.
     pub fn open(&self, opener: &RingOpener) -> Result<OpenedRing, Failure> {
         let rings = self.tenures.iter().filter_map(|tenure| tenure.ring.as_ref());
-        let mut opened: Vec<_> = rings.filter_map(|ring| ring.open(&ring_key(opener, ring)?).ok()).collect();
-        if opened.is_empty() {
+        let mut opens_any = false;
+        let mut opened = Vec::new();
+        let mut deposited = Vec::new();
+        for wrapped in rings {
+            let Some(key) = ring_key(opener, wrapped) else { continue };
+            let Ok((certificate, ring)) = wrapped.open(&key) else { continue };
+            opens_any = true;
+            if self.is_authentic(&certificate, &ring) {
+                opened.push((certificate, ring));
+                deposited.push(OpenRing { ring: wrapped.clone(), key });
+            }
+        }
+        if !opens_any {
             return Err(Failure::denied(self.mismatch(opener)));
         }
-        opened.retain(|(certificate, ring)| self.is_authentic(certificate, ring));
         // Merge the oldest first, so that a later ring from a thief cannot displace a secret.
         opened.sort_by_key(|(certificate, _)| certificate.number);
         let merged = opened.into_iter().reduce(|(_, mut all), (certificate, later)| {
@@ -119,7 +131,7 @@ impl TokenClient {
             RingOpener::Kit(words) => Some(words.kit().opener()),
             RingOpener::Escrow(_) => None,
         };
-        Ok(OpenedRing { certificate, ring: self.complete(ring, member_key.as_ref())? })
+        Ok(OpenedRing { certificate, ring: self.complete(ring, member_key.as_ref())?, deposited })
     }
 
     /// Takes the client's secrets from the profile of its own machine.
@@ -148,7 +160,8 @@ impl TokenClient {
         };
         // After a rebuild, the machine may be ahead of the ledger.
         let certificate = KeyCertificate { number: self.recovery.certificate, ..own };
-        Ok(OpenedRing { certificate, ring: self.complete(ring, Some(&profile.identity().sealing()))? })
+        let ring = self.complete(ring, Some(&profile.identity().sealing()))?;
+        Ok(OpenedRing { certificate, ring, deposited: Vec::new() })
     }
 
     fn is_authentic(&self, certificate: &KeyCertificate, ring: &Ring) -> bool {

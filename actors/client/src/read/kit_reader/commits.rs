@@ -41,7 +41,8 @@ impl KitReader {
     /// certificate, which lacks them if the machine separated under a release before 0.4.0.
     pub(super) async fn find_former_identities(&mut self) -> Result<(), RepoError> {
         let former = |reader: &Self, commit: &CommitBody, certificate: &KeyCertificate| {
-            let key = reader.opener.as_ref().and_then(|opener| opener.key(commit, certificate));
+            let mut openers = std::iter::once(&reader.deposited).chain(&reader.opener);
+            let key = openers.find_map(|opener| opener.key(commit, certificate));
             let ring = key.and_then(|key| certificate.open_ring(&key, &commit.ring.0).ok());
             ring.map(|ring| ring.former()).unwrap_or_default()
         };

@@ -52,6 +52,8 @@ pub struct KitReader {
     enrollment: Enrollment,
     admission: Signed,
     opener: Option<RingOpener>,
+    /// The keys of the deposited rings. A recovery key decrypts the ring in a commit only through these.
+    deposited: RingOpener,
     certificate: KeyCertificate,
     ring: Ring,
     /// The lease of the first snapshot under later keys, if the ring is not the client's current one.
@@ -91,6 +93,7 @@ impl KitReader {
             enrollment,
             admission,
             opener,
+            deposited: RingOpener::Escrow(opened.deposited),
             certificate: opened.certificate,
             ring: opened.ring,
             decrypts_until: None,
@@ -166,7 +169,10 @@ impl KitReader {
 
     fn keys(&self, configuration: &Configuration, snapshot: &SnapshotRecord) -> Result<Keys, RepoError> {
         let domain = Domain { repository: snapshot.repository, ..configuration.domain.clone() };
-        if let Some(former) = self.ring.former().iter().find(|former| former.client == snapshot.client) {
+        // A thief's ring could name the client as its own former identity, to displace its secrets.
+        if snapshot.client != self.certificate.client
+            && let Some(former) = self.ring.former().iter().find(|former| former.client == snapshot.client)
+        {
             return Keys::of_former(domain, &self.ring.welcome(), former);
         }
         let mut ring = self.ring.clone();

@@ -87,7 +87,10 @@ async fn rotate(env: &Env, args: &Args, output: Output) -> Result<bool, CliError
     }
     let recovery = match &token {
         // An earlier run may have been interrupted before it could point out the new kit.
-        Some(token) if Recovery::has_used(env, token) && !keys.is_kit_kept() => return Ok(true),
+        Some(token) if Recovery::has_used(env, token) && !keys.is_kit_kept() => {
+            Recovery::confirm_keys(env).await.map_err(again)?;
+            return Ok(true);
+        }
         Some(token) => Recovery::of_this_machine(env, token).await?,
         None => Recovery::find(env, &kit::own_kit(&profile, args.kit_file.as_deref(), output)?, &[]).await?,
     };

@@ -205,6 +205,7 @@ async fn restore(
     // A preview of a repeated run changes nothing, not even the owner.
     let mut keys = None;
     if takeover == Takeover::Done || args.yes {
+        new_system::save_new_kit(args, client)?;
         keys = Some(finish_takeover(client, args, output).await?);
         output.note(&taken_over(client));
     }
@@ -298,7 +299,10 @@ async fn take_over(
         target::refuse_data_dir(env, &args.data, target).await?;
     }
     Recovery::resume(env, &lock_holder()).await.map_err(again)?;
-    let Some(recovery) = secret.find(env, args).await? else { return Ok(Takeover::DoneBefore) };
+    let Some(recovery) = secret.find(env, args).await? else {
+        Recovery::confirm_keys(env).await.map_err(again)?;
+        return Ok(Takeover::DoneBefore);
+    };
 
     let mut would = would(&recovery, args);
     if !args.yes && !output.is_json() {

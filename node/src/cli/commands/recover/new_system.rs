@@ -30,12 +30,37 @@ pub fn check(args: &Args, layers: &[Layer]) -> Result<(), CliError> {
     ))
 }
 
+/// Copies the keys into a new system before its restore, if they hold the only copy of a new kit. Without them, a reboot
+/// of the rescue system would lock the owner out.
+pub fn save_new_kit(args: &Args, client: &Client) -> Result<(), CliError> {
+    let keys = client.profile().present();
+    let is_only_copy = keys.has_new_kit() && !keys.is_kit_kept();
+    match args.to.as_deref() {
+        Some(root) if args.new_system && is_only_copy && cfg!(target_os = "linux") => {
+            copy_keys(args, client, root).map(drop)
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Copies the keys into the destination, if a new system is asked for.
 pub fn install_keys(args: &Args, client: &Client, output: Output) -> Result<(), CliError> {
     let Some(root) = args.to.as_deref().filter(|_| args.new_system) else { return Ok(()) };
+    let path = copy_keys(args, client, root)?;
+    output.note(&format!(
+        "The client's keys are now also in {}, so backups continue when that system boots. Do not back up from this \
+         one.",
+        safe_path(&path)
+    ));
+    Ok(())
+}
+
+/// Copies the keys into the data directory below `root`, and returns that.
+fn copy_keys(args: &Args, client: &Client, root: &Path) -> Result<PathBuf, CliError> {
     let root = absolute(root)?;
     let path = root.join(DATA_DIR);
     let install = || {
+        fs::create_dir_all(&root)?;
         let directory = make_data_dir(&root)?;
         let found = Profile::load(&DataDir::open(&directory)?).map_err(|failure| io::Error::other(failure.message))?;
         if found.is_some_and(|profile| profile.client() != client.enrollment().client) {
@@ -46,14 +71,9 @@ pub fn install_keys(args: &Args, client: &Client, output: Output) -> Result<(), 
     let data_dir = args.data.path()?;
     install().and_then(|directory| copy_files(&data_dir, &directory)).map_err(|error| {
         CliError::invalid(format!("cannot put the client's keys into {}: {error}", safe_path(&path)))
-            .hint("The files are restored. Make that path an empty directory, and run the same command again.")
+            .hint("Make that path an empty directory, and run the same command again.")
     })?;
-    output.note(&format!(
-        "The client's keys are now also in {}, so backups continue when that system boots. Do not back up from this \
-         one.",
-        safe_path(&path)
-    ));
-    Ok(())
+    Ok(path)
 }
 
 /// Creates the private data directory, below parents that every service can pass through.
