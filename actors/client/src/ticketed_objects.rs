@@ -70,6 +70,8 @@ pub struct TicketedObjects {
     repository: RepositoryId,
     /// The copy that is read instead of the primary.
     copy: Option<Slot>,
+    /// That copy's name, for messages.
+    copy_name: Option<String>,
     writing: Option<Writing>,
     /// Whether a read-only job has logged its wait.
     is_wait_logged: AtomicBool,
@@ -98,6 +100,7 @@ impl TicketedObjects {
             ticketed,
             repository,
             copy: None,
+            copy_name: None,
             writing,
             is_wait_logged: is_logged,
             read_tickets,
@@ -109,7 +112,8 @@ impl TicketedObjects {
     /// The objects in a copy of a storage, which can only be read.
     pub fn of_copy(env: &Env, link: Link, copy: &Location) -> Result<Self, RepoError> {
         let ticketed = env.storages.ticketed(&copy.storage)?;
-        Ok(Self { copy: Some(copy.slot), ..Self::new(env, link, ticketed, copy.storage.repository, None) })
+        let copy_name = Some(copy.storage.name.clone());
+        Ok(Self { copy: Some(copy.slot), copy_name, ..Self::new(env, link, ticketed, copy.storage.repository, None) })
     }
 
     /// Reads with few retries, for a caller that has other locations to try.
@@ -327,7 +331,17 @@ impl TicketedObjects {
         match &self.writing {
             Some(writing) => writing.progress.wait_for(what),
             None if self.is_wait_logged.swap(what.is_some(), Relaxed) => {}
-            None => what.iter().for_each(|what| tracing::warn!("waiting for the storage: {what}")),
+            None => what.iter().for_each(|what| self.log_wait(what)),
+        }
+    }
+
+    fn log_wait(&self, what: &str) {
+        match &self.copy_name {
+            Some(name) => tracing::warn!(
+                "waiting for the copy {name:?}: {what}. If the copy is a disk that is mounted on this machine, stop \
+                 this command, and give --from-storage MOUNT_POINT instead of --from-copy and --orchestrator"
+            ),
+            None => tracing::warn!("waiting for the storage: {what}"),
         }
     }
 }

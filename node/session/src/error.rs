@@ -161,11 +161,21 @@ fn hint_of(code: &str) -> Option<String> {
     }
 }
 
+/// Completes the advice to a replaced machine, whose kit is of no use after a recovery by token.
+fn replaced_hint(code: &str, message: &str) -> Option<String> {
+    (code == "denied" && message.contains("`nuthatch recover --new-kit`")).then(|| {
+        "If the client has a newer recovery kit by now, you need the recovery key or keys from escrow: ask an admin to \
+         run `nuthatch token create --recover NAME`, and then run `nuthatch recover --token-file FILE`."
+            .into()
+    })
+}
+
 impl From<Failure> for CliError {
     fn from(failure: Failure) -> Self {
         let code = code_of(failure.code);
         // Damaged bytes of a call are not damaged bytes of the repository.
         let hint = if code == "corrupt" { None } else { hint_of(code) };
+        let hint = hint.or_else(|| replaced_hint(code, &failure.message));
         Self { hint, ..Self::new(code, failure.message) }
     }
 }
@@ -177,7 +187,8 @@ impl From<RepoError> for CliError {
             Kind::Busy => "busy",
             _ => code_of(error.code()),
         };
-        Self { hint: hint_of(code), ..Self::new(code, error.message.clone()) }.because(error.source())
+        let hint = hint_of(code).or_else(|| replaced_hint(code, &error.message));
+        Self { hint, ..Self::new(code, error.message.clone()) }.because(error.source())
     }
 }
 

@@ -59,17 +59,26 @@ fn a_lost_kit_is_replaced_and_the_client_keeps_its_name_policy_and_history() {
     assert_eq!((&done["has_kit"], &done["old_kit_only"]), (&json!(false), &json!(["main"])));
 
     let kit = keep(&fleet, "a", "kit");
-    assert_ne!(by_kit(&fleet, &["snapshot", "list"]).code, 0, "the storage needs one more backup, as the note says");
+    by_kit(&fleet, &["snapshot", "list"]).fails(1, "invalid", &["--orchestrator", "make one backup"]);
     fleet.client("a", &["snapshot", "create"]).well();
     by_kit(&fleet, &["restore", "latest", &fleet.file("by-policy")]).well();
     fleet.assert_restored("photos", "by-policy");
     by_kit(&fleet, &["restore", &first, &fleet.file("from-storage")]).well();
     fleet.assert_restored("source", "from-storage");
 
+    // The replaced kit must not pass an old snapshot off as the latest.
+    put(&fleet.path("kit"), &lost);
+    let stale = by_kit(&fleet, &["restore", "latest", &fleet.file("stale")]);
+    stale.fails(1, "invalid", &["was replaced", "1 newer snapshot", &first[..8]]);
+    by_kit(&fleet, &["restore", &first, &fleet.file("stale")]).well();
+
     new_kit(&fleet, "a", "token").fails(1, "denied", &["is spent"]);
     assert_eq!(fleet.operator(&["token", "list"]).well().to_string().matches("\"spent\"").count(), 2);
     recover(&fleet, "finder", &lost, &["--yes"]).fails(1, "denied", &["newer recovery kit"]);
-    recover(&fleet, "new", &kit, &["--to", &fleet.file("back"), "--yes"]).well();
+    let recovered = recover(&fleet, "new", &kit, &["--to", &fleet.file("back"), "--yes"]).well();
+    assert!(recovered["notes"].to_string().contains("nuthatch node run --config"), "{recovered}");
+    assert!(fleet.path("new/client.toml").is_file());
+    fleet.back_up("a").fails(1, "denied", &["keys were replaced", "token create --recover"]);
     fleet.assert_restored("source", "back");
 
     // The old disk lacks the secrets of the machine that has taken over.

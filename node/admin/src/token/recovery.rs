@@ -42,6 +42,7 @@ pub async fn create(session: &OperatorSession, request: Request<'_>) -> Result<C
 
     let mut notes = vec![last_contact(client)];
     notes.extend(warnings(client, &all));
+    notes.push("The machine that uses the token needs Nuthatch 0.4.0 or later.".to_owned());
     notes.push(instructions(client, request.is_read_only, &human::time(expires)));
     Ok(Created {
         id: token.0.id(),

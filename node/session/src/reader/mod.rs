@@ -10,7 +10,7 @@ use std::{
 };
 
 use actors_client::{Guest, Reader, RingOpener, StorageReader, snapshots::Catalog};
-use control::snapshots::{SnapshotAddress, SnapshotFilter};
+use control::snapshots::{SnapshotAddress, SnapshotFilter, SnapshotRef};
 use env::Env;
 use node_host::{human, text_file};
 use node_s3::client::S3Storages;
@@ -122,12 +122,19 @@ struct ChainGaps {
     uncommitted: Vec<SnapshotRecord>,
     missing: Vec<RangeInclusive<u64>>,
     damaged: Vec<(String, CliError)>,
+    /// Those of `damaged` that are unreadable only because the recovery kit was replaced.
+    newer: BTreeSet<String>,
 }
 
 impl ReadArgs {
     /// Whether the snapshots are read directly from a storage.
     pub fn is_from_storage(&self) -> bool {
         self.storage.endpoint.is_some()
+    }
+
+    /// The name of the copy that is read instead of the storage.
+    pub fn copy_name(&self) -> Option<&str> {
+        self.from_copy.as_deref()
     }
 
     /// Whether the snapshot is read through a share.
@@ -305,7 +312,17 @@ impl ReaderSession {
         address: impl Into<SnapshotAddress>,
         output: Output,
     ) -> Result<SnapshotRecord, CliError> {
-        selection::resolve(&mut *self.reader, &self.gaps.uncommitted, &address.into(), &self.filter, output).await
+        let address = address.into();
+        if !self.gaps.newer.is_empty() && !matches!(address.snapshot, SnapshotRef::IdPrefix(_)) {
+            let readable = self.reader.snapshots().await?;
+            let newest = readable.iter().rfind(|it| it.commit.complete).map(|it| {
+                format!(" The newest that this kit opens is {} from {}.", it.id.short(), human::time(it.taken_at()))
+            });
+            let message = format!("`latest` cannot be used: {}", self.gaps.replaced_text());
+            let hint = format!("Use the new kit, or give the id of an older snapshot.{}", newest.unwrap_or_default());
+            return Err(CliError::invalid(message).hint(hint));
+        }
+        selection::resolve(&mut *self.reader, &self.gaps.uncommitted, &address, &self.filter, output).await
     }
 
     /// The conditions that the options put on snapshots.
@@ -391,11 +408,20 @@ impl ChainGaps {
     fn of(reader: &StorageReader) -> Self {
         let chain = reader.chain();
         let damaged = reader.damaged().iter().map(|(key, error)| (key.to_string(), CliError::from(error.clone())));
-        Self { uncommitted: chain.undecided.clone(), missing: chain.missing.clone(), damaged: damaged.collect() }
+        let newer = reader.newer().map(ToString::to_string).collect();
+        Self { uncommitted: chain.undecided.clone(), missing: chain.missing.clone(), damaged: damaged.collect(), newer }
+    }
+
+    fn replaced_text(&self) -> String {
+        let newer = human::counted(self.newer.len() as u64, "newer snapshot");
+        format!("this recovery kit was replaced, and cannot open {newer}")
     }
 
     fn report(&self, output: Output) {
-        for (object, error) in &self.damaged {
+        if !self.newer.is_empty() {
+            output.note(&format!("Warning: {}. The new kit opens all of them.", self.replaced_text()));
+        }
+        for (object, error) in self.damaged.iter().filter(|(object, _)| !self.newer.contains(object)) {
             output.note(&format!("Note: a snapshot cannot be read: {object}: {}", error.message));
         }
         if let Some((count, numbers)) = self.missing_text() {
@@ -405,7 +431,7 @@ impl ChainGaps {
                 if count == 1 { "is" } else { "are" },
             ));
         }
-        if !self.damaged.is_empty() || !self.missing.is_empty() {
+        if self.damaged.len() > self.newer.len() || !self.missing.is_empty() {
             output.note(&control::damage::Rescue::OtherLocation.to_string());
         }
     }

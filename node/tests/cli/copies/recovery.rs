@@ -36,6 +36,17 @@ fn an_emptied_primary_is_read_around_and_refilled() {
     assert_eq!(sites.copy("list").well()["primaries"][0]["repaired"], 0, "the new disk is not blamed");
     sites.far.kill();
     sites.assert_restores(1, "");
+
+    // A read from the stopped copy names it, and the way around it.
+    let mut command = crate::fleet::nuthatch();
+    command.args(["restore", "latest", &sites.fleet.file("waits"), "--from-copy", "far"]);
+    command.args(["--data-dir", &sites.fleet.file("a")]).stderr(std::process::Stdio::piped());
+    let mut waiting = command.spawn().unwrap();
+    let lines = std::io::BufRead::lines(std::io::BufReader::new(waiting.stderr.take().unwrap()));
+    let warning = lines.map(Result::unwrap).find(|line| line.contains("waiting for")).unwrap_or_default();
+    waiting.kill().unwrap();
+    waiting.wait().unwrap();
+    assert!(warning.contains("far") && warning.contains("--from-storage MOUNT_POINT"), "{warning}");
 }
 
 #[test]

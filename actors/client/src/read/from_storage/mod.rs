@@ -46,6 +46,8 @@ pub struct StorageReader {
     dates: Dates,
     /// Commits that cannot be read, and why.
     damaged: Vec<(ObjectKey, RepoError)>,
+    /// The commits that were made after the recovery kit was replaced.
+    newer: BTreeSet<ObjectName>,
     /// Snapshots that a prune record names. They are left out of the chain, and can still be read by their ids.
     purged: Vec<SnapshotRecord>,
 }
@@ -59,6 +61,7 @@ impl StorageReader {
             chain: Chain::default(),
             dates: Dates { now: env.clock.now(), ..Dates::default() },
             damaged: Vec::new(),
+            newer: BTreeSet::new(),
             purged: Vec::new(),
         })
     }
@@ -88,7 +91,8 @@ impl StorageReader {
         let mut failed = None;
         for (client, commits) in clients {
             match opener.keys(&this.objects, client, &commits).await {
-                Ok(Opened { groups, merged }) => {
+                Ok(Opened { groups, merged, newer }) => {
+                    this.newer = newer;
                     let mut found = Vec::new();
                     for (keys, commits) in groups {
                         found.extend(this.read(env, keys, &commits).await?);
@@ -222,6 +226,8 @@ impl StorageReader {
                     found.push(record(snapshot));
                 }
                 Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound | Kind::Invalid) => {
+                    let is_newer = self.newer.contains(object);
+                    let error = if is_newer { RepoError::invalid("it needs a newer recovery kit") } else { error };
                     self.damaged.push((ObjectPrefix::Snapshot(client).object(*object), error));
                 }
                 Err(error) => return Err(error),
@@ -238,6 +244,11 @@ impl StorageReader {
     /// The chain of snapshots, with its gaps and the commits outside it.
     pub fn chain(&self) -> &Chain {
         &self.chain
+    }
+
+    /// Those of [`Self::damaged`] that only a newer recovery kit opens.
+    pub fn newer(&self) -> impl Iterator<Item = &ObjectKey> {
+        self.damaged.iter().map(|(key, _)| key).filter(|key| self.newer.contains(&key.name))
     }
 
     /// Commits that cannot be read, and why.

@@ -3,7 +3,7 @@
 //! Invariant: a snapshot is read with the ring in its own commit; other rings only add missing keys. An attacker who
 //! controlled the machine can forge rings, but these affect only the attacker's own snapshots.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt as _, stream};
 use protocol::{
@@ -23,6 +23,11 @@ use super::objects::StoredObjects;
 /// Commits that are read at the same time: they are small, and a client has thousands.
 const IN_FLIGHT: usize = 16;
 
+const OTHER_KIT: &str = "this location has no backup that was made with this recovery kit. If the kit is new, read \
+    through the cluster: give --orchestrator instead of --from-storage. Or make one backup on the machine, and then \
+    update a copy with `nuthatch storage copy run NAME`. Until then, only the previous kit opens this location. If \
+    you typed the kit, compare each word with your written copy";
+
 /// A secret that decrypts a client's key rings.
 pub enum RingOpener {
     /// Its recovery kit.
@@ -37,6 +42,8 @@ pub(super) struct Opened {
     pub groups: Vec<(Keys, Vec<ObjectName>)>,
     /// All secrets in one ring.
     pub merged: Ring,
+    /// The commits that were made with keys newer than all that have opened.
+    pub newer: BTreeSet<ObjectName>,
 }
 
 /// The key rings collected so far.
@@ -47,11 +54,16 @@ struct Gathered {
     /// Commits whose ring does not open.
     others: Vec<ObjectName>,
     commit_keys: BTreeSet<PublicKey>,
+    /// The highest serial number of a certificate whose ring has opened.
+    newest: u64,
+    /// The commits that the opener does not cover, with the serial numbers of their certificates.
+    uncovered: BTreeMap<ObjectName, u64>,
 }
 
 impl Gathered {
     fn add(&mut self, commit: Option<ObjectName>, opened: Option<(KeyCertificate, Ring)>) {
         let Some((authority, ring)) = opened else { return self.others.extend(commit) };
+        self.newest = self.newest.max(authority.number);
         self.commit_keys.extend(authority.commit_keys());
         match self.rings.last_mut().filter(|(last, _)| *last == ring) {
             Some((_, commits)) => commits.extend(commit),
@@ -69,7 +81,8 @@ impl Gathered {
             Some((Keys::of_ring(&ring, client, self.commit_keys.iter().copied().collect()).ok()?, commits))
         };
         let groups = self.rings.into_iter().map(keys).collect::<Option<_>>()?;
-        Some(Opened { groups, merged: all })
+        let newer = self.uncovered.iter().filter(|(_, number)| **number > self.newest).map(|(name, _)| *name).collect();
+        Some(Opened { groups, merged: all, newer })
     }
 }
 
@@ -115,10 +128,14 @@ impl RingOpener {
         let get = |name: ObjectName| async move {
             (name, objects.get(&ObjectPrefix::Snapshot(client).object(name), None).await)
         };
+        let commit_count = commits.len();
         let mut commits = stream::iter(commits.to_vec()).map(get).buffered(IN_FLIGHT);
         while let Some((name, commit)) = commits.next().await {
             match commit {
-                Ok(bytes) => gathered.add(Some(name), self.open(&bytes, &client)),
+                Ok(bytes) => {
+                    gathered.uncovered.extend(self.uncovered(&bytes, &client).map(|number| (name, number)));
+                    gathered.add(Some(name), self.open(&bytes, &client));
+                }
                 // A single object may be denied because it is archived.
                 Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound | Kind::Denied) => {
                     gathered.add(Some(name), None);
@@ -127,8 +144,17 @@ impl RingOpener {
                 Err(error) => return Err(error),
             }
         }
-        let none = || RepoError::corrupt("it decrypts the key ring in none of the client's commits");
+        let is_other_kit = gathered.uncovered.len() == commit_count;
+        let none = || {
+            if is_other_kit { RepoError::invalid(OTHER_KIT) } else { RepoError::corrupt("their keys cannot be read") }
+        };
         gathered.keys(client).ok_or_else(|| failed.unwrap_or_else(none))
+    }
+
+    /// The serial number of a commit's certificate, if this opener does not cover it.
+    fn uncovered(&self, commit: &[u8], client: &ClientId) -> Option<u64> {
+        let (commit, authority) = CommitBody::with_authority(commit, client).ok()?;
+        self.key(&commit, &authority).is_none().then_some(authority.number)
     }
 
     fn open(&self, commit: &[u8], client: &ClientId) -> Option<(KeyCertificate, Ring)> {

@@ -4,7 +4,7 @@ use actors_client::snapshots::SearchResults;
 use control::snapshots::NoMatch;
 use node_host::{
     human,
-    text::{listed_path, path_word, safe, safe_path},
+    text::{listed_path, path_word, safe, safe_path, word},
 };
 use node_session::{
     error::{CliError, Exit},
@@ -130,7 +130,8 @@ pub fn restore_commands(found: &SearchResults, path: &Path, version: &Version, r
         .iter()
         .map(|(flag, value)| format!(" {flag} {}", path_word(std::path::Path::new(value))))
         .collect();
-    let options = data_dir + &kit;
+    let copy = read.copy_name().map(|name| format!(" --from-copy {}", word(name))).unwrap_or_default();
+    let options = data_dir + &kit + &copy;
     let mut text = format!("  nuthatch restore {address} ./restored{options}");
     if matches!(version.entry.what, What::File { .. }) {
         text += &format!("\n  nuthatch dump {address}{options} | {PAGER}");

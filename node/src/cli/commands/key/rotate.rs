@@ -72,6 +72,9 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         "This machine has new keys and remains the same client. If you keep a copy of its file `client`, replace it."
             .into()
     });
+    if args.new_kit {
+        output.note("Make a backup now, so that the new kit opens the storage too: nuthatch snapshot create");
+    }
     let offered = if args.new_kit { kit::offer(&mut session.client, output).await } else { Ok(()) };
     session.close(offered).await
 }
@@ -89,6 +92,7 @@ async fn rotate(env: &Env, args: &Args, output: Output) -> Result<bool, CliError
         // An earlier run may have been interrupted before it could point out the new kit.
         Some(token) if Recovery::has_used(env, token) && !keys.is_kit_kept() => {
             Recovery::confirm_keys(env).await.map_err(again)?;
+            output.note("An earlier run with this token has replaced the keys and the kit. This run changes nothing.");
             return Ok(true);
         }
         Some(token) => Recovery::of_this_machine(env, token).await?,

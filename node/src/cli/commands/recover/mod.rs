@@ -1,5 +1,6 @@
 //! `nuthatch recover`: takes over the client of a lost machine with its kit or a token, and restores its files.
 
+mod agent;
 mod destination;
 mod files;
 mod listing;
@@ -13,7 +14,7 @@ use actors_client::{Client, Recovery};
 use control::escrow::Consent;
 use env::Env;
 use node_host::{
-    human, os,
+    human,
     text::{safe, safe_path},
 };
 use node_session::{
@@ -25,7 +26,6 @@ use node_session::{
     },
     lookup::choose,
     options::{args::DataArgs, paths, patterns, value_parsers::address_or_url},
-    platform::START_AGENT,
     restore::{target, target::OverwriteMode},
     session::{ClientSession, again, client_env},
     terminal::{json_help, output::Output},
@@ -160,7 +160,8 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
     }
     let secret = Secret::read(&args)?;
     args.new_kit |= args.token_file.is_some();
-    let real = client_env(&args.data.path()?).await?;
+    let data = args.data.path()?;
+    let real = client_env(&data).await?;
     let began = real.env().clock.monotonic();
     let takeover = match Box::pin(take_over(real.env(), &args, &secret, target.as_deref(), output)).await {
         stopped @ (Ok(Takeover::Declined) | Err(_)) => {
@@ -185,9 +186,11 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
         restore(&env, client, &args, target, takeover, seconds, output).await
     };
     let done = Box::pin(done).await;
+    let is_recovered = matches!(done, Ok(Some(_)));
+    let next = (is_recovered && !args.new_system).then(|| agent::prepare(&env, &data));
     let Some(exit) = session.close(done).await? else { return Ok(Exit::Success) };
-    if args.data.data_dir.is_none() && os::is_elevated() && !args.new_system {
-        output.note(&format!("Once the files are back in place, start scheduled backups: {START_AGENT}"));
+    if let Some(next) = next {
+        output.note(&next);
     }
     Ok(exit)
 }

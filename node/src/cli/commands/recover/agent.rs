@@ -1,0 +1,29 @@
+//! The agent's setup after a recovery. It is never started here, because it would back up a machine without its files.
+
+use std::path::Path;
+
+use actors_client::is_scheduled;
+use env::Env;
+use node_host::{os, text::word};
+use node_session::platform::START_AGENT;
+
+use crate::service::manager::{self, CONFIG};
+
+/// Writes the agent's configuration if there is none, and returns a note on how backups resume.
+pub fn prepare(env: &Env, data: &Path) -> String {
+    if is_scheduled(env) {
+        return "The agent is running and backs up according to the policy: nuthatch schedule status".into();
+    }
+    if let Err(error) = manager::write_config(env, data) {
+        return format!("Warning: scheduled backups are not set up: {error}. Fix that, and run this command again.");
+    }
+    let agent = format!("nuthatch node run --config {}", word(&data.join(CONFIG).to_string_lossy()));
+    let start = if data != os::system_data_dir() {
+        agent
+    } else if cfg!(target_os = "linux") {
+        format!("{START_AGENT}\nWithout systemd: {agent}")
+    } else {
+        START_AGENT.into()
+    };
+    format!("Once the files are back in place, start scheduled backups: {start}")
+}
