@@ -27,8 +27,6 @@ use crate::storage::free::{RUNS_MAX, measure_safely, total, trash::Trash};
 
 /// The time after which the waiver of an interrupted command ends. Each run renews it.
 const WAIVER_SECS: u64 = 86_400;
-/// The second step is left out if the first completes the copy, and frees one part in this many of the repository.
-const ENOUGH_DIVISOR: u64 = 100;
 const TRASH_ELSEWHERE: &str = "Deleted objects may still take their space. For a built-in storage, add --config FILE, \
     or run `nuthatch node empty-trash --config FILE` on its machine. For a versioned bucket, remove the old versions at \
     the provider.";
@@ -111,7 +109,7 @@ async fn free(session: &OperatorSession, args: &Args, output: Output) -> Result<
     }
 
     let mut freeing = Freeing { session, copy: &copy, trash: trash.as_ref(), output, freed: 0 };
-    let steps = freeing.take_steps(needed / ENOUGH_DIVISOR, too_small.is_none());
+    let steps = freeing.take_steps(too_small.is_none());
     let Some(state) = disk.serve(session, Box::pin(steps)).await? else {
         return Err(too_small.unwrap_or_else(|| still_full(name, &disk, trash.is_some())));
     };
@@ -163,14 +161,13 @@ struct Freeing<'a> {
 
 impl Freeing<'_> {
     /// Returns the state of the complete copy, or None if it is still full.
-    async fn take_steps(&mut self, enough: u64, may_waive: bool) -> Result<Option<LocationState>, CliError> {
+    async fn take_steps(&mut self, may_waive: bool) -> Result<Option<LocationState>, CliError> {
         if let Some(trash) = self.trash {
             self.freed += trash.empty().await?;
         }
         let state = self.sweep_until_complete(false).await?;
-        let is_done = state.is_some() && self.freed > enough;
-        let awaits_trash = state.is_none() && self.trash.is_none() && self.freed > 0;
-        if is_done || awaits_trash || !may_waive {
+        let awaits_trash = self.trash.is_none() && self.freed > 0;
+        if state.is_some() || awaits_trash || !may_waive {
             return Ok(state);
         }
         let state = self.sweep_until_complete(true).await;

@@ -112,6 +112,13 @@ fn serves(_: Settings, _: &Storage) -> Result<bool, CliError> {
 #[cfg(target_os = "linux")]
 fn serves(settings: Settings, storage: &Storage) -> Result<bool, CliError> {
     let Some(role) = settings.storage else { return Ok(false) };
+    // All locations hold the same repository, but each built-in storage has a CA of its own.
+    let ca_file = node_s3::server::Access::of(&role.dir).ca_file();
+    let own = node_session::storage::read_authorities(&ca_file).unwrap_or_default();
+    let is_another = !own.is_empty() && !storage.authorities.is_empty() && own != storage.authorities;
+    if is_another {
+        return Ok(false);
+    }
     trash::holds(&role.dir, storage)
         .map_err(|error| CliError::file("read", &role.dir, &error).hint("Run this as root or as the storage's user."))
 }
