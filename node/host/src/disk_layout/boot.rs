@@ -24,7 +24,7 @@ impl Boot {
         };
         let partition = EFI_PARTITIONS.into_iter().find(is_fat).filter(|_| is_uefi);
         let on_disks = |program: &str| -> Vec<String> {
-            disks.iter().map(|disk| format!("in_new_system {program} --target=i386-pc {disk}")).collect()
+            disks.iter().map(|disk| format!("install_boot_code {program} {disk}")).collect()
         };
         let is_bios = !is_uefi && cfg!(any(target_arch = "x86", target_arch = "x86_64"));
 

@@ -73,6 +73,17 @@ in_new_system() { # COMMAND...
         "$root" "$@"
 }
 
+# A second run does not check the disks, and their names may have changed with a reboot.
+install_boot_code() { # PROGRAM DISK
+    for source in $(findmnt --submounts --noheadings --nofsroot --raw --output SOURCE "$root"); do
+        if lsblk --inverse --noheadings --raw --paths --output NAME "$source" 2>/dev/null | grep -qxF "$(readlink -f "$2")"; then
+            in_new_system "$1" --target=i386-pc "$2"
+            return
+        fi
+    done
+    fail "$2 holds no file system that is mounted at or below $root, so it gets no boot loader. Name the right disk."
+}
+
 # Lets the key file that /etc/crypttab names open a new LUKS volume.
 add_key_file() { # NAME DEVICE
     [ -f "$root/etc/crypttab" ] || return 0
@@ -114,7 +125,7 @@ fi
 nuthatch recover --to "$root" --new-system --overwrite if-changed --trust-directories --yes "$@" || status=$?
 case $status in
 0) ;;
-3) incomplete "Some files were not restored. To try them again, repeat this command." ;;
+3) incomplete "Some files were not restored. To try them again before you reboot, run \`touch $unfinished\` and repeat this command." ;;
 *) fail "The restore has failed. Correct the cause and repeat this command, which continues." ;;
 esac
 
@@ -124,7 +135,7 @@ esac
 make_bootable
 in_new_system findmnt --verify >/dev/null 2>&1 ||
     echo "Warning: /etc/fstab may name a disk that this machine lacks. Add the option nofail to its line in $root/etc/fstab." >&2
-[ "$status" != 0 ] || rm "$unfinished"
+rm "$unfinished"
 sync
 [ "$status" != 0 ] || echo "The system is restored. Remove the rescue medium, and reboot."
 exit "$status"

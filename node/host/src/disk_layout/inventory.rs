@@ -38,7 +38,10 @@ impl Inventory {
     pub fn mounts(&self) -> Vec<(&Mount, &Device)> {
         let mut seen = BTreeSet::new();
         let mut mounts = Vec::new();
-        for mount in self.mounts.values() {
+        // A bind mount of a whole file system looks like the original, but is made after it.
+        let mut oldest_first: Vec<&Mount> = self.mounts.values().collect();
+        oldest_first.sort_by_key(|mount| (mount.point != Path::new("/"), mount.id));
+        for mount in oldest_first {
             let is_whole = Path::new("/").join(&mount.root) == Path::new(subvolume(mount).unwrap_or("/"));
             if let Some(device) = self.device_of(mount).filter(|_| is_whole)
                 && seen.insert((&device.path, &mount.root))
@@ -46,6 +49,7 @@ impl Inventory {
                 mounts.push((mount, device));
             }
         }
+        mounts.sort_by_key(|(mount, _)| &mount.point);
         mounts
     }
 

@@ -100,7 +100,7 @@ fn only_the_disks_of_the_system_and_of_named_sources_are_needed() {
     assert!(script.contains("\ndisks=2\n") && script.contains("# DISK2 replaces /dev/sdb"), "{script}");
     assert_eq!(body(&script, "create_layout").last(), Some(&r#"mkfs.xfs -q -f -m uuid=data "$disk2""#));
     if cfg!(target_arch = "x86_64") {
-        assert_eq!(body(&script, "make_bootable"), [r#"in_new_system grub-install --target=i386-pc "$disk1""#]);
+        assert_eq!(body(&script, "make_bootable"), [r#"install_boot_code grub-install "$disk1""#]);
     }
 }
 
@@ -157,7 +157,7 @@ fn lvm_on_luks_is_created_from_all_disks_of_its_group() {
 
     if cfg!(target_arch = "x86_64") {
         let script = Described { files: &["/boot/grub/grub.cfg"], ..machine }.script(&["/"]);
-        let on_first_disk = r#"in_new_system grub-install --target=i386-pc "$disk1""#;
+        let on_first_disk = r#"install_boot_code grub-install "$disk1""#;
         assert_eq!(body(&script, "make_bootable"), [on_first_disk, last[1]]);
     }
 }

@@ -38,7 +38,8 @@ pub type MountTable = BTreeMap<PathBuf, Mount>;
 /// One line of the table.
 #[derive(Debug, Clone)]
 pub struct Mount {
-    id: u64,
+    /// Mounts that were made at boot have the lowest ids.
+    pub id: u64,
     parent: u64,
     /// `MAJOR:MINOR`, which all mounts of one file system share, even those of different Btrfs subvolumes.
     pub device: String,
