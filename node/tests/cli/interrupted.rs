@@ -249,7 +249,7 @@ fn ten_random_moments() {
     let target = fleet.path("target");
     let restored = fleet.client("c", &["restore", "latest", target.to_str().unwrap()]);
     assert!(restored.code == 0 || restored.code == 3, "{restored:?}");
-    assert_identical(&source, &restored_path(&source, &target));
+    assert_identical(source, &restored_path(source, &target));
 }
 
 /// Starts a backup.
