@@ -11,7 +11,7 @@ use node_session::{
     terminal::output::Output,
 };
 
-/// Manage escrow: an offline key or a recovery key that can decrypt machines' backups.
+/// Manage the offline key or recovery key that can decrypt backups.
 #[derive(Debug, clap::Subcommand)]
 #[allow(missing_docs, reason = "each subcommand's help is at its arguments")]
 pub enum Command {
