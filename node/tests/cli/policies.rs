@@ -156,7 +156,9 @@ fn a_change_without_a_majority_is_refused_with_the_command_to_repeat_it() {
     eventually(|| cluster.fleet.operator(&["policy", "set", "cluster", "after+=b"]), |done| done.code == 0);
     cluster.stop("two");
     cluster.again("one");
-    let all = eventually(|| cluster.fleet.operator(&["policy", "get", "cluster"]).well(), |got| got["number"] == 4);
+    // A returning orchestrator asks for a retry while it has the new index but not yet its policy.
+    let is_current = |done: &crate::fleet::Done| done.code == 0 && done.well()["number"] == 4;
+    let all = eventually(|| cluster.fleet.operator(&["policy", "get", "cluster"]), is_current).well();
     assert_eq!(all["settings"].as_array().unwrap().len(), 4, "{all}");
 }
 

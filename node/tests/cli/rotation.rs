@@ -91,6 +91,11 @@ fn replaced_root_key_grants_no_access() {
 /// Destroys all orchestrators, and rebuilds the cluster with the root key.
 pub fn burn_and_rebuild(cluster: &mut Cluster) {
     let names = cluster.names();
+    replace_and_rebuild(cluster, &names);
+}
+
+/// Does the same with these orchestrators, which may have stopped already.
+fn replace_and_rebuild(cluster: &mut Cluster, names: &[String]) {
     names.iter().for_each(|name| cluster.lose(name));
     let named: Vec<String> = names.iter().map(|name| cluster.again(name)).collect();
     let fleet = &cluster.fleet;
@@ -141,9 +146,10 @@ fn a_rebuild_finishes_a_rotation_of_which_the_backup_has_the_beginning() {
     plant(&fleet.path("source"), 1, 1);
     fleet.back_up("a").well();
     published(fleet);
-    ["one", "two", "three"].iter().for_each(|name| cluster.stop(name));
+    let names = cluster.names();
+    names.iter().for_each(|name| cluster.stop(name));
     keep_ledger_backups(&cluster.fleet, &early);
-    burn_and_rebuild(&mut cluster);
+    replace_and_rebuild(&mut cluster, &names);
 
     let fleet = &cluster.fleet;
     let at = &cluster.node("one").said[0];
