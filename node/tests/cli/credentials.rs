@@ -271,10 +271,17 @@ async fn storage_writer_cannot_forge_files_or_keys_for_a_kit() {
         }
     }
 
-    let by_kit = ["restore", "latest", &fleet.file("read"), "--kit-file", &fleet.file("kit"), "--from-storage"];
-    bucket.command(&fleet, &by_kit).well();
     let listed = bucket.command(&fleet, &["snapshot", "list", "--kit-file", &fleet.file("kit"), "--from-storage"]);
     assert_eq!(listed.well()["snapshots"].as_array().map(Vec::len), Some(1), "{listed:?}");
+    let id = listed.well()["snapshots"][0]["id"].as_str().unwrap()[..8].to_owned();
+    let restore = |snapshot: &str| {
+        let by_kit = ["restore", snapshot, &fleet.file("read"), "--kit-file", &fleet.file("kit"), "--from-storage"];
+        bucket.command(&fleet, &by_kit)
+    };
+    // The kit cannot tell the thief's certificate from that of its own successor, so it names the real snapshot.
+    let latest = restore("latest");
+    assert!(latest.code == 1 && latest.stdout.contains(&format!("that this kit opens is {id}")), "{latest:?}");
+    restore(&id).well();
     recover(&fleet, "new", &kit, &["--to", &fleet.file("back"), "--yes"]).well();
     ["read", "back"].iter().for_each(|target| fleet.assert_restored("source", target));
 }
