@@ -1,4 +1,4 @@
-//! What `cluster rebuild` says about the storage's other locations.
+//! The messages of `cluster rebuild` about the storage's other locations.
 //!
 //! Invariant: a rebuild goes ahead without snapshots that another location is known to have only if --without names
 //! that location. It then leaves the cluster, so that no prune deletes those snapshots there.
