@@ -102,6 +102,7 @@ fn a_revoked_client_is_cut_off_and_hears_why() {
     let clients = fleet.operator(&["client", "list"]).well()["clients"].clone();
     assert_eq!((&find(&clients, "lost")["revoked"], &find(&clients, "lost")["snapshots"]), (&json!(true), &json!(1)));
     // The machine may come back as a new client of the same name, which is then the one meant.
+    drop(resident);
     std::fs::remove_dir_all(fleet.path("lost")).unwrap();
     fleet.enroll("lost", &fleet.token(&[])).well();
     assert_eq!(fleet.operator(&["client", "show", "lost"]).well()["revoked"], false);
