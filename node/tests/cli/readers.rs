@@ -122,7 +122,7 @@ fn a_kit_reads_until_it_is_replaced_or_its_client_is_revoked() {
 }
 
 #[test]
-fn a_recovery_key_reads_with_a_token_what_was_in_escrow() {
+fn a_recovery_key_and_a_token_read_escrowed_snapshots() {
     let (fleet, kit) = at_work();
     let created = run(nuthatch().env("HOME", "/nowhere").args(["escrow", "create", "--words", "--json"])).well();
     put(&fleet.path("words"), &joined(&created["words"]));

@@ -96,7 +96,7 @@ pub(super) struct Created {
     pub expires_ms: u64,
     /// The client of a recovery token.
     pub client: Option<ClientId>,
-    /// What the admin should know before handing it over.
+    /// Facts that the admin should know before handing it over.
     pub notes: Vec<String>,
 }
 

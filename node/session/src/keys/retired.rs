@@ -15,7 +15,7 @@ const OTHER_COPIES: &str = "every copy that was removed, or was made by another 
 pub struct OldKitOnly {
     /// The name of the storage or copy.
     pub name: String,
-    /// What it is, and how long it needs the old kit.
+    /// Its description, and how long it needs the old kit.
     text: String,
 }
 
