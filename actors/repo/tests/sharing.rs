@@ -419,3 +419,37 @@ async fn starting_costs_the_same_whatever_the_domain_holds() {
     // Each chunk is in the range of one segment: its head, and at worst a block for nothing.
     assert!(among_many <= alone + 2 * chunks, "{among_many} requests, {alone} without them");
 }
+
+#[derive(Debug)]
+struct NoFallback;
+
+#[async_trait]
+impl repo::FallbackIndex for NoFallback {
+    async fn names(&self) -> Result<Vec<ObjectName>, RepoError> {
+        Ok(Vec::new())
+    }
+
+    async fn published(&self, _: bool) -> Result<Vec<SharedSegment>, RepoError> {
+        Ok(Vec::new())
+    }
+}
+
+#[tokio::test]
+async fn a_former_identity_finds_no_damage_in_the_unpublished_segments_of_its_successor() {
+    let mut former = world();
+    let first = former.backup(SOURCE).await;
+    let successor = other(&former, Trust::Trusting);
+    let second = successor.try_backup(job(&successor, 500, &[])).await.unwrap();
+
+    let own = [first.facts.segments.clone(), second.facts.segments].concat();
+    let job = repo::VerifyJob {
+        snapshots: vec![first.facts.object],
+        segments: Segments { own, ..Segments::default() }.reading(Arc::new(NoFallback)),
+        read: repo::ReadData::All,
+        memory_bytes: 96 << 20,
+        downloads: 4,
+        cancel: repo::CancellationToken::new(),
+    };
+    let report = repo::verify(former.context.clone(), job, Arc::default()).await.unwrap();
+    assert!(report.is_sound(), "{report:?}");
+}

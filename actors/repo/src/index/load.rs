@@ -79,8 +79,10 @@ impl Index {
             return Err(RepoError::corrupt(format!("{key} was written for another repository or domain")));
         }
         // Any past orchestrator may have signed a published segment. It is trusted because the ledger lists its name,
-        // which contains its hash.
-        if named.origin == Origin::Own && !keys.commit_keys().contains(segment.author()) {
+        // which contains its hash. A reader checks each chunk instead, because it may hold the keys of a former identity
+        // or an earlier kit, which do not know the key that signs the client's segments today.
+        let is_reused = named.origin == Origin::Own && !self.segments.last_resort;
+        if is_reused && !keys.commit_keys().contains(segment.author()) {
             return Err(RepoError::corrupt(format!("{key} is not signed by this client's key")));
         }
         Ok(segment)
