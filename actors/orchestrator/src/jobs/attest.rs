@@ -12,7 +12,7 @@ use protocol::{
     format::commit::CommitObject,
     ids::{ChunkId, ClientId, RepositoryId},
     limits,
-    names::ObjectPrefix,
+    names::{ObjectKey, ObjectPrefix},
     replicated::{Applied, Command, IncompleteSnapshot, SnapshotRecord},
 };
 
@@ -192,7 +192,8 @@ impl Work {
         }
         let bytes = match store.objects.get(&key.to_string(), limits::COMMIT_BYTES_MAX).await {
             Ok(bytes) => bytes,
-            Err(StoreError::NotFound { .. } | StoreError::TooLong { .. }) => return Ok(None),
+            Err(StoreError::NotFound { .. }) => return mark_missing(store, key).await.map(|()| None),
+            Err(StoreError::TooLong { .. }) => return Ok(None),
             Err(error) => return Err(unanswered(&error)),
         };
         match CommitObject::open(&bytes, &store.commit_keys(&snapshot.client)) {
@@ -201,6 +202,17 @@ impl Work {
             Err(error) if error.is_ours() => Err(Failure::invalid(error.to_string())),
             Err(_) => Ok(None),
         }
+    }
+}
+
+/// Marks a commit that was not found as suspect. Only the return of a suspect object has its snapshot attested again.
+async fn mark_missing(store: &DomainStore, commit: ObjectKey) -> Result<(), Failure> {
+    if store.suspects_since(&commit).is_some() {
+        return Ok(());
+    }
+    match store.judge(commit).await? {
+        Some((suspect, _)) => store.mark_suspect(&[suspect]).await,
+        None => Err(Failure::retry("a commit was missing, and is back")),
     }
 }
 
