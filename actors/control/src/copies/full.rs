@@ -2,9 +2,11 @@
 
 use protocol::{record::LocationSettings, time::UnixMillis};
 
+use crate::advice;
+
 /// The error of a run in which this copy has refused an object for lack of space.
 pub fn message(name: &str) -> String {
-    format!("{name} is full. `nuthatch storage copy free {name}` shows how to make space in it")
+    format!("{name} is full. `nuthatch storage copy free {}` shows how to make space in it", advice::word(name))
 }
 
 /// Whether this is that error. The ledger keeps only its text, which may come from an older leader.
@@ -26,6 +28,11 @@ mod tests {
         assert!(is_message("usb", &message("usb")));
         assert!(!is_message("usb", &message("usb2")));
         assert!(!is_message("usb", "main: the storage is full. Enlarge the disk"));
+    }
+
+    #[test]
+    fn the_advice_quotes_the_name() {
+        assert!(message("my disk").contains("`nuthatch storage copy free 'my disk'`"));
     }
 
     #[test]
