@@ -108,6 +108,9 @@ impl Home {
     /// snapshots, so nothing would be pruned.
     fn pass_week(&mut self, week: usize) {
         self.week = week;
+        // The limit on a client's commits follows the monotonic clock, which does not move. A restart resets it.
+        self.server = None;
+        self.start();
         write_files(&self.path("source"), week);
         for day in week * 7 - 6..=week * 7 {
             self.set_clock(day);
@@ -250,8 +253,13 @@ impl Home {
         }
         self.follow_status();
 
-        // A snapshot that has expired meanwhile is hidden, but still restores by its id.
-        must_survive.iter().for_each(|id| self.assert_restores(id, ""));
+        // Retention may have expired a snapshot after the last backup. The refusal to read it says how to get it back.
+        for id in &must_survive {
+            if let Some(hint) = self.run(&format!("snapshot show {id}")).json()["hint"].as_str() {
+                self.run(hint.split_once("nuthatch ").expect(hint).1).well();
+            }
+            self.assert_restores(id, "");
+        }
     }
 }
 
