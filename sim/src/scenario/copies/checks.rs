@@ -65,6 +65,11 @@ impl Director<'_> {
         self.run_copy(disk, ROUND)?;
         self.unplug(disk);
         self.check_restorable(&whole)?;
+        self.check_undamaged(&whole)
+    }
+
+    /// I24: none of these whole snapshots is reported as damaged.
+    pub(super) fn check_undamaged(&mut self, whole: &BTreeSet<SnapshotId>) -> anyhow::Result<()> {
         let attests = self
             .admin("client list", |it| async move { Ok(it.me.decide(|| it.operator.clients_missing_data()).await?) })?;
         let mut lacking = attests.iter().flat_map(|result| &result.attest.lacking);

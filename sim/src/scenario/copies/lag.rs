@@ -40,10 +40,13 @@ const ACCIDENTS: &[(&str, Episode)] = &[
     ("the former primary is promoted again", former_primary_is_promoted_again),
     ("the first backup is copied at once", first_backup_is_copied_at_once),
     ("the older disk refills the primary first", older_disk_refills_first),
+    ("a commit is absent while its snapshot is attested", commit_is_absent_during_attestation),
 ];
 
 /// The time in which attestation notices a change, in seconds.
 const ATTESTATION_SECS: u64 = 15;
+/// The time in which the leader notices that a missing object is back, in seconds.
+const RECHECK_SECS: u64 = 120;
 /// The time in which an urgent round ends, in seconds.
 const URGENT_ROUND_SECS: u64 = 90;
 
@@ -78,6 +81,21 @@ fn refill_after_prune(director: &mut Director<'_>, member: Member) -> anyhow::Re
     ensure!(director.newest_copied(member)? == Some(copied.id), "I25: the disk's snapshot does not count as copied");
     director.check_copied(&[USB])?;
     director.conclude_with_remains(MAIN)
+}
+
+/// A refill returns the commits last, so attestation can look for one before it is back.
+fn commit_is_absent_during_attestation(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
+    let contents = director.fresh::<1>();
+    director.back_up(member, &contents)?;
+    let stored = director.intact(MAIN);
+    for path in stored.keys().filter(|path| path.contains("/snapshot/")) {
+        director.harm(MAIN, path, Harm::Loss)?;
+    }
+    director.pass(ATTESTATION_SECS)?;
+
+    director.undelete(MAIN, &stored);
+    director.pass(RECHECK_SECS)?;
+    director.check_undamaged(&director.whole_in(&[MAIN]))
 }
 
 /// The newer disk then returns a snapshot from before the older disk's last round.
