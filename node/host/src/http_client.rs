@@ -2,6 +2,8 @@
 //!
 //! Invariant: messages name only a URL's origin, because a webhook's path may be a secret.
 
+use std::{error::Error, io};
+
 use reqx::{
     TlsRootStore,
     prelude::{Client, RedirectPolicy, RetryPolicy, StatusPolicy},
@@ -19,10 +21,13 @@ pub fn origin(url: &str) -> Result<String, String> {
 }
 
 /// A client without retries that trusts the machine's CAs, or the bundled browser CAs if the machine has none.
-pub fn client(origin: &str, redirects: RedirectPolicy) -> Result<Client, String> {
+/// It bypasses a proxy that cannot be reached.
+pub async fn client(origin: &str, redirects: RedirectPolicy) -> Result<Client, String> {
     let proxy = Proxy::for_origin(origin);
+    let proxy = if proxy.is_reachable().await { proxy } else { Proxy::NONE };
     let client = |roots| {
         let builder = Client::builder(origin).client_name("nuthatch").tls_root_store(roots).auto_accept_encoding(false);
+        let builder = if roots == TlsRootStore::System { crate::tls_roots::trust_system(builder) } else { builder };
         let builder = builder.retry_policy(RetryPolicy::disabled()).redirect_policy(redirects);
         proxy.apply(builder.default_status_policy(StatusPolicy::Response)).build()
     };
@@ -31,6 +36,25 @@ pub fn client(origin: &str, redirects: RedirectPolicy) -> Result<Client, String>
 
 /// Describes a failed request for the user.
 pub fn failed(origin: &str, error: &reqx::Error) -> String {
-    let cause = std::iter::successors(std::error::Error::source(error), |cause| cause.source()).last();
-    format!("no answer from {origin}: {}", cause.map_or_else(|| format!("{:?}", error.code()), ToString::to_string))
+    let cause = std::iter::successors(Error::source(error), |&cause| cause.source()).last();
+    let cause = cause.map_or_else(|| format!("{:?}", error.code()), ToString::to_string);
+    match Proxy::for_origin(origin).address() {
+        Some(proxy) => format!("no answer from {origin}, for which the proxy {proxy} is set: {cause}"),
+        None => format!("no answer from {origin}: {cause}"),
+    }
+}
+
+/// The first error of TLS among the causes. Errors of I/O hide what they are made of.
+pub fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
+    let mut cause = Some(error);
+    while let Some(error) = cause {
+        let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+        let inner = inner.map(|inner| inner as &(dyn Error + 'static));
+        let found = inner.and_then(tls_error).or_else(|| error.downcast_ref::<rustls::Error>());
+        if found.is_some() {
+            return found;
+        }
+        cause = error.source();
+    }
+    None
 }

@@ -3,6 +3,7 @@
 mod blocking;
 mod cache;
 mod clock;
+pub mod desktop;
 mod disk;
 #[cfg(target_os = "linux")]
 mod disk_layout;
@@ -17,6 +18,7 @@ mod host;
 mod http_client;
 pub mod human;
 mod installer;
+pub mod local;
 mod net;
 pub mod notify;
 pub mod os;
@@ -26,8 +28,10 @@ pub mod proxy;
 mod retry;
 mod secrets;
 pub mod shadow_copy;
+pub mod sockets;
 pub mod text;
 pub mod text_file;
+pub mod tls_roots;
 pub mod tunnel;
 #[cfg(windows)]
 mod windows_files;
@@ -44,6 +48,7 @@ pub use self::{
     disk::DataDir,
     hooks::Hooks,
     host::ThisHost,
+    http_client::tls_error,
     installer::{REPORTED, ThisProgram, Unwritten, install_program, remove_retired},
     net::UdpNet,
     os::{FileLock, host_name, lock_file, private_dir, sync_dir},

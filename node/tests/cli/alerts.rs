@@ -11,19 +11,26 @@ use std::{
 
 use serde_json::Value;
 
-use super::{agent::eventually, cluster::Cluster, fleet::put};
+use super::{
+    agent::eventually,
+    cluster::Cluster,
+    fleet::{Fleet, put},
+};
+
+/// The HTTP receiver refuses every message with this word.
+const REFUSED: &str = "unwelcome";
 
 /// A local server that records incoming messages until the tests end.
 #[derive(Clone)]
-struct Receiver {
-    address: String,
-    got: Arc<Mutex<Vec<String>>>,
+pub struct Receiver {
+    pub address: String,
+    pub got: Arc<Mutex<Vec<String>>>,
     /// Whether it takes what arrives, and never answers.
     hangs: Arc<AtomicBool>,
 }
 
 impl Receiver {
-    fn new(serve: fn(&Self, &TcpStream) -> std::io::Result<()>) -> Self {
+    pub fn new(serve: fn(&Self, &TcpStream) -> std::io::Result<()>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let receiver =
             Self { address: listener.local_addr().unwrap().to_string(), got: Arc::default(), hangs: Arc::default() };
@@ -34,7 +41,7 @@ impl Receiver {
 
     /// Waits for `count` messages that contain all `words`, and returns the last.
     #[track_caller]
-    fn wait_for(&self, words: &[&str], count: usize) -> String {
+    pub fn wait_for(&self, words: &[&str], count: usize) -> String {
         let fitting = || {
             self.got
                 .lock()
@@ -47,15 +54,18 @@ impl Receiver {
         eventually(fitting, |all| all.len() >= count).swap_remove(count - 1)
     }
 
-    fn http(&self, mut stream: &TcpStream) -> std::io::Result<()> {
+    pub fn http(&self, mut stream: &TcpStream) -> std::io::Result<()> {
         let mut reader = BufReader::new(stream);
         let mut request = String::new();
         while reader.read_line(&mut request)? > 2 {}
         let len = request.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
         reader.by_ref().take(len.unwrap_or(0)).read_to_string(&mut request)?;
         let hangs = self.hangs.load(Relaxed) && request.starts_with("POST");
+        let is_refused = request.contains(REFUSED);
         self.got.lock().unwrap().push(request);
-        if hangs {
+        if is_refused {
+            stream.write_all(b"HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n")
+        } else if hangs {
             reader.read_to_end(&mut Vec::new()).map(drop)
         } else {
             stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n")
@@ -118,7 +128,7 @@ fn late_alert_and_its_resolution_survive_a_leader_crash() {
     unsent.fails(1, "invalid", &["no answer from http://127.0.0.1:9"]);
     assert!(!(unsent.stdout + &fleet.operator(&["alert", "targets"]).stdout).contains("hush"));
     fleet.operator(&["alert", "test", "ops"]).well();
-    mail.wait_for(&["RCPT TO:<ops@example.org>", "test (info)"], 3);
+    mail.wait_for(&["RCPT TO:<ops@example.org>", "This is a test alert from"], 3);
 
     web.hangs.store(true, Relaxed);
     fleet.enroll("a", &fleet.token(&[])).well();
@@ -136,7 +146,7 @@ fn late_alert_and_its_resolution_survive_a_leader_crash() {
     cluster.wait_status(|status| !is_reported(status));
     assert_eq!([&first["about"], &first["kind"], &first["state"]], ["a", "late", "open"]);
     let id = first["id"].as_str().unwrap();
-    mail.wait_for(&["a: late (critical)", id], 1);
+    mail.wait_for(&["The backup of a is late", id], 1);
     web.wait_for(&["PUT /room/", "m.text", id], 1);
     let beats = web.got.lock().unwrap().iter().filter(|got| got.starts_with("GET /alive")).count();
     web.wait_for(&["GET /alive"], beats + 1);
@@ -144,8 +154,37 @@ fn late_alert_and_its_resolution_survive_a_leader_crash() {
     let fleet = &cluster.fleet;
     fleet.set("cluster", &["overdue=1h"]);
     assert_eq!(alert_in(&web.wait_for(&["POST /hook", "\"over\""], 1))["id"], id);
-    mail.wait_for(&["a: late (resolved)", id], 1);
+    mail.wait_for(&["Resolved: The backup of a is late", id], 1);
     assert!(web.got.lock().unwrap().iter().all(|got| !got.contains("/others")));
+}
+
+#[test]
+fn a_refused_alert_blocks_no_other_and_is_not_hidden_by_a_test() {
+    let fleet = Fleet::ready();
+    let chat = Receiver::new(Receiver::http);
+    let url = format!("http://{}/", chat.address);
+    let add = ["alert", "add", "chat", "--webhook", &url, "--template", "discord", "--kind", "late"];
+    assert_eq!(fleet.operator(&add).well()["weekly_report"], false);
+    fleet.set("cluster", &["overdue=1s"]);
+    fleet.enroll(REFUSED, &fleet.token(&[])).well();
+    chat.wait_for(&["POST /?wait=true", REFUSED], 1);
+
+    fleet.enroll("laptop", &fleet.token(&[])).well();
+    let next = chat.wait_for(&["allowed_mentions", "The backup of laptop is late"], 1);
+    assert!(!next.contains(REFUSED), "{next}");
+    eventually(|| fleet.operator(&["alert", "test", "chat"]).well(), |tested| tested["waiting"] == 1);
+}
+
+#[test]
+fn unusable_options_of_a_target_are_refused() {
+    let fleet = Fleet::ready();
+    let add = |args: &[&str]| fleet.operator(&[&["alert", "add", "ops"], args].concat());
+    let url = "http://127.0.0.1:9/";
+    put(&fleet.path("ca.pem"), "no certificate");
+    add(&["--webhook", url, "--template", "telegram"]).fails(2, "usage", &["chat_id=CHAT"]);
+    add(&["--webhook", url, "--ca-file", &fleet.file("ca.pem")]).fails(2, "usage", &["without TLS"]);
+    add(&["--webhook", "https://127.0.0.1:9/", "--ca-file", &fleet.file("ca.pem")]).fails(1, "invalid", &["ca.pem"]);
+    assert_eq!(fleet.operator(&["alert", "targets"]).well()["targets"], serde_json::json!([]));
 }
 
 /// The detection of the forgery is tested in the simulator, with a planted fault.

@@ -22,7 +22,8 @@ pub struct Target {
 pub enum Channel {
     /// By SMTP.
     Mail {
-        /// `smtps://host[:port]`, or `smtp://`, which uses STARTTLS unless the host is this machine.
+        /// `smtps://host[:port]`; `smtp://`, which uses STARTTLS unless the host is this machine; or `smtp+plain://`,
+        /// which never uses TLS.
         server: String,
         /// User and password.
         login: Option<(String, String)>,
@@ -65,9 +66,35 @@ pub struct Matcher {
 }
 
 impl Target {
+    /// The extension that asks for the weekly report.
+    const WEEKLY_REPORT: u32 = 2;
+    /// The extension that holds the trusted certificates.
+    const CERTIFICATES: u32 = 4;
+
     /// The id of the record about a target of this name.
     pub fn id_of(name: &str) -> Hash {
         Hash::of(name.as_bytes())
+    }
+
+    /// Whether the target receives a report every week.
+    pub fn wants_weekly_report(&self) -> bool {
+        self.more.get(Self::WEEKLY_REPORT).is_some()
+    }
+
+    /// Asks for a report every week.
+    pub fn set_weekly_report(&mut self) {
+        self.more.set(Self::WEEKLY_REPORT, &());
+    }
+
+    /// The certificates to trust for the target's server, in DER: those of CAs, or the server's own. If there are none,
+    /// the machine's trust store is used.
+    pub fn certificates(&self) -> Vec<Vec<u8>> {
+        self.more.read("target", Self::CERTIFICATES).ok().flatten().unwrap_or_default()
+    }
+
+    /// Sets the certificates to trust.
+    pub fn set_certificates(&mut self, certificates: &[Vec<u8>]) {
+        self.more.set(Self::CERTIFICATES, &certificates);
     }
 }
 
@@ -86,5 +113,25 @@ impl Channel {
 impl std::fmt::Debug for Channel {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Channel({}, ..)", self.kind())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec;
+
+    #[test]
+    fn settings_are_extensions_that_older_releases_skip() {
+        let mut target =
+            Target { name: "ops".into(), channel: None, matcher: Matcher::default(), more: Extensions::default() };
+        assert!(!target.wants_weekly_report() && target.certificates().is_empty());
+
+        target.set_weekly_report();
+        target.set_certificates(&[vec![0x30, 0]]);
+        assert_eq!(codec::encode(&target.more), [2, 2, 0, 4, 4, 1, 2, 0x30, 0]);
+        assert_eq!(target.more.understood("target", &[]), Ok(()));
+        assert!(target.wants_weekly_report());
+        assert_eq!(target.certificates(), [[0x30, 0]]);
     }
 }

@@ -4,9 +4,13 @@
 use std::{io, path::PathBuf};
 
 use async_trait::async_trait;
-use env::{Host, Notifier, host::Hook, notifier::Notice};
+use env::{
+    Host, Notifier,
+    host::Hook,
+    notifier::{Notice, SendError},
+};
 use jiff::tz::TimeZone;
-use protocol::record::Channel;
+use protocol::record::Target;
 
 /// The default `Host` and `Notifier`.
 #[derive(Debug)]
@@ -37,7 +41,7 @@ impl Host for Plain {
 
 #[async_trait]
 impl Notifier for Plain {
-    async fn send(&self, _: &Channel, _: &Notice) -> Result<(), String> {
+    async fn send(&self, _: &Target, _: &Notice) -> Result<(), SendError> {
         Err("nobody listens".into())
     }
 }

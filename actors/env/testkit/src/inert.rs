@@ -127,7 +127,11 @@ impl env::Host for Nothing {
 
 #[async_trait]
 impl env::Notifier for Nothing {
-    async fn send(&self, _: &protocol::record::Channel, _: &env::notifier::Notice) -> Result<(), String> {
+    async fn send(
+        &self,
+        _: &protocol::record::Target,
+        _: &env::notifier::Notice,
+    ) -> Result<(), env::notifier::SendError> {
         Err("there are no channels".into())
     }
 }

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use control::{
     ledger::{KeptOrder, check_report},
-    orders,
-    policy::Selection,
+    orders::{self, Participation},
 };
 use env::notifier::Notice;
 use protocol::{
@@ -118,20 +117,21 @@ pub async fn list_orders(
         let one = caller.owns().or(if let Selector::Client(client) = kept.order.to { Some(client) } else { None });
         let among: Vec<&Enrollment> =
             one.map_or_else(|| ledger.enrollments().collect(), |one| ledger.enrollment(&one).into_iter().collect());
-        let is_for = |enrollment: &&Enrollment| {
-            let is_selected = Selection::of(&records, enrollment).is_ok_and(|it| kept.is_for(enrollment, &it.member));
-            is_selected && !records.client_revoked(&enrollment.client)
-        };
         // Those that have failed, those that have not answered, and the rest.
         let mut groups = [(); 3].map(|()| Vec::new());
-        for enrollment in among.into_iter().filter(is_for) {
-            let answer = orders::answer(&ledger, enrollment, &kept.order.id);
-            groups[answer.map_or(1, |answer| if answer.run.failed.is_some() { 0 } else { 2 })]
-                .push((enrollment, answer));
+        for enrollment in among {
+            match orders::participation(&records, &ledger, kept, enrollment) {
+                Participation::None => {}
+                Participation::Answered(answer) if answer.run.failed.is_some() => {
+                    groups[0].push((enrollment, Some(answer)));
+                }
+                Participation::Waiting => groups[1].push((enrollment, None)),
+                Participation::Answered(answer) => groups[2].push((enrollment, Some(answer))),
+            }
         }
         let [failed, waiting, done] = groups.each_ref().map(|group| group.len() as u64);
         let named = groups.iter().flatten().take(NAMED_MAX);
-        let clients: Vec<_> = named.map(|(who, answer)| (who.client, who.name.clone(), answer.cloned())).collect();
+        let clients: Vec<_> = named.map(|(who, answer)| (who.client, who.name.clone(), answer.clone())).collect();
         let is_shown = caller.owns().is_none() || !clients.is_empty();
         is_shown.then(|| wire::OrderStatus {
             id: kept.order.id,
@@ -154,14 +154,12 @@ pub async fn list_alerts(context: &Context, call: &wire::ListAlerts) -> Result<w
 
 /// Sends a test alert from this node.
 pub async fn test_alert(context: &Context, call: &wire::TestAlert) -> Result<(), Failure> {
-    let (channel, cluster, me) = {
+    let (target, cluster, me) = {
         let records = context.records.set().read();
-        let channel =
-            records.targets().find(|(target, _)| target.name == call.target).map(|(_, channel)| channel.clone());
-        let channel =
-            channel.ok_or_else(|| Failure::not_found(format!("there is no alert target {:?}", call.target)))?;
+        let target = records.targets().map(|(target, _)| target).find(|target| target.name == call.target).cloned();
+        let target = target.ok_or_else(|| Failure::not_found(format!("there is no alert target {:?}", call.target)))?;
         let me = records.roster().into_iter().find(|node| node.id() == context.me).map(|node| node.name);
-        (channel, records.keyset().map(|(_, keyset)| keyset.name.clone()).unwrap_or_default(), me.unwrap_or_default())
+        (target, records.keyset().map(|(_, keyset)| keyset.name.clone()).unwrap_or_default(), me.unwrap_or_default())
     };
     let text = "This is a test alert, sent on request to check that alerts are delivered.".into();
     let issue =
@@ -170,8 +168,8 @@ pub async fn test_alert(context: &Context, call: &wire::TestAlert) -> Result<(),
     let since = context.now();
     let alert = Alert { condition, entry: since.0, since, over: None, notified: Vec::new() };
     let id = alert.id();
-    let is_heartbeat = matches!(channel, Channel::Heartbeat { .. });
-    let notice = Notice { id, cluster, alerts: if is_heartbeat { Vec::new() } else { vec![alert] } };
-    let sent = tokio::time::timeout(TEST_TIMEOUT, context.env.notifier.send(&channel, &notice)).await;
-    sent.unwrap_or_else(|_| Err("the request timed out".into())).map_err(Failure::invalid)
+    let is_heartbeat = matches!(target.channel, Some(Channel::Heartbeat { .. }));
+    let notice = Notice::of_alerts(id, cluster, if is_heartbeat { Vec::new() } else { vec![alert] });
+    let sent = tokio::time::timeout(TEST_TIMEOUT, context.env.notifier.send(&target, &notice)).await;
+    sent.unwrap_or_else(|_| Err("the request timed out".into())).map_err(|error| Failure::invalid(error.to_string()))
 }

@@ -1,9 +1,12 @@
 //! `alert add`, which creates or replaces an alert target.
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use clap::ArgGroup;
-use node_host::{notify, notify::message, text};
+use node_host::{notify, notify::services::SERVICES, text};
 use node_session::{
     error::CliError,
     options::{
@@ -12,6 +15,7 @@ use node_session::{
     },
     session::OperatorSession,
     settings::units::lifetime,
+    storage::read_authorities,
     terminal::{input, json_help, output::Output},
 };
 use protocol::{
@@ -21,8 +25,9 @@ use protocol::{
 
 use super::targets::TargetReport;
 
-/// The largest template, because a target must fit in one record.
+/// The largest template and the most bytes of certificates, because a target must fit in one record.
 const TEMPLATE_BYTES_MAX: usize = 16 << 10;
+const CERTIFICATES_BYTES_MAX: usize = 16 << 10;
 
 /// Add an alert target, or replace the one with the same name.
 ///
@@ -38,7 +43,7 @@ Examples:
     --smtp smtps://mail.example.org --user nuthatch --password-file password
   nuthatch alert add phone --webhook https://ntfy.example.org/backups \\
     --template ntfy --severity critical
-  nuthatch alert add chat --webhook-file url --template slack --tag web
+  nuthatch alert add chat --webhook-file url --template discord --weekly-report
   nuthatch alert add pager --command page --kind late
   nuthatch alert add alive --heartbeat https://status.example.org/ping/1234
 
@@ -46,20 +51,31 @@ For Matrix, use --template matrix, a --header-file that contains
 `Authorization: Bearer TOKEN`, and the URL
 https://HOST/_matrix/client/v3/rooms/ROOM/send/m.room.message/{id}.
 
+For Telegram, use --template telegram and the URL
+https://api.telegram.org/botTOKEN/sendMessage?chat_id=CHAT.
+
 Custom templates use Jinja, with the variables id, cluster, title, text,
-severity and alerts (as in `alert list --json`). A command receives the same
-values as JSON on its standard input."))]
+severity, alerts (as in `alert list --json`) and report (null, or the weekly
+report's text and html). A command receives the same values as JSON on its
+standard input."))]
 pub struct Args {
     /// The target's name. Policies refer to it in the `notify` field.
     #[arg(value_parser = label)]
     name: String,
+    /// Also send a report every week, even if all is well. The filters do not apply to it.
+    #[arg(long, conflicts_with = "heartbeat")]
+    weekly_report: bool,
+    /// Trust only the certificates in this PEM file for the target's server: those of CAs, or the server's own.
+    #[arg(long, value_name = "FILE", conflicts_with = "command")]
+    ca_file: Option<PathBuf>,
     /// Send email to this address. Can be repeated.
     #[arg(long, value_name = "ADDRESS", requires_all = ["smtp", "from"], help_heading = "Mail")]
     mail: Vec<String>,
     /// The sender's address.
     #[arg(long, value_name = "ADDRESS", requires = "mail", help_heading = "Mail")]
     from: Option<String>,
-    /// The mail server: `smtps://HOST[:PORT]` for TLS, or `smtp://HOST[:PORT]` for STARTTLS (unencrypted on localhost).
+    /// The mail server: `smtps://HOST[:PORT]` for TLS, `smtp://HOST[:PORT]` for STARTTLS (unencrypted on localhost), or
+    /// `smtp+plain://HOST[:PORT]` for a relay without TLS and without a login.
     #[arg(long, value_name = "URL", requires = "mail", help_heading = "Mail")]
     smtp: Option<String>,
     /// The user name for the mail server.
@@ -74,7 +90,7 @@ pub struct Args {
     /// Read the webhook URL from the first line of this file. Use this if the URL contains a secret.
     #[arg(long, value_name = "FILE", help_heading = "Webhook")]
     webhook_file: Option<PathBuf>,
-    /// The format of the request body: json, ntfy, gotify, slack, matrix, or the path of a template file.
+    /// The format of the request body: json, ntfy, gotify, slack, matrix, discord, telegram, or the path of a template file.
     #[arg(long, default_value = "json", help_heading = "Webhook")]
     template: String,
     /// Read extra HTTP headers from this file, one `Name: value` per line.
@@ -112,7 +128,14 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     let to = notify::describe(&channel).map_err(CliError::usage)?;
     let severity = Severity::ALL.into_iter().find(|severity| severity.name() == args.severity).unwrap_or_default();
     let matcher = Matcher { kinds: args.kinds, severity, tags: args.tags, only_named: args.only_named };
-    let target = Target { name: args.name, channel: Some(channel), matcher, more: Default::default() };
+    let certificates = args.ca_file.as_deref().map(|path| certificates(path, &channel)).transpose()?;
+    let mut target = Target { name: args.name, channel: Some(channel), matcher, more: Default::default() };
+    if let Some(certificates) = certificates {
+        target.set_certificates(&certificates);
+    }
+    if args.weekly_report {
+        target.set_weekly_report();
+    }
     OperatorSession::with(&args.home, async |it| Ok(it.operator.submit(vec![Payload::Target(target.clone())]).await?))
         .await?;
     output.result(TargetReport::new(&target), || {
@@ -121,6 +144,18 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         format!("Saved the alert target {name}: {to}.\nTo test it, run: nuthatch alert test {argument}")
     });
     Ok(())
+}
+
+fn certificates(path: &Path, channel: &Channel) -> Result<Vec<Vec<u8>>, CliError> {
+    if !notify::uses_tls(channel) {
+        return Err(CliError::usage("this address is reached without TLS, so it has no certificate: omit --ca-file"));
+    }
+    let certificates = read_authorities(path)?;
+    if certificates.iter().map(Vec::len).sum::<usize>() > CERTIFICATES_BYTES_MAX {
+        return Err(CliError::invalid(format!("the certificates exceed the limit of {CERTIFICATES_BYTES_MAX} bytes"))
+            .hint("Give only the server's certificate, or that of its CA."));
+    }
+    Ok(certificates)
 }
 
 fn channel(args: &Args) -> Result<Channel, CliError> {
@@ -135,10 +170,11 @@ fn channel(args: &Args) -> Result<Channel, CliError> {
     let Some(url) = args.webhook_file.as_deref().map(secret).transpose()?.or(args.webhook.clone()) else {
         return Ok(Channel::Command(args.command.clone().unwrap_or_default()));
     };
-    let template = match message::TEMPLATES.iter().find(|(name, _)| *name == args.template) {
-        Some((_, template)) => (*template).to_owned(),
-        None => input::read_list(args.template.as_ref())
-            .map_err(|error| error.hint("The built-in templates are json, ntfy, gotify, slack and matrix."))?,
+    let template = match SERVICES.iter().find(|service| service.name == args.template) {
+        Some(service) => service.template.to_owned(),
+        None => input::read_list(args.template.as_ref()).map_err(|error| {
+            error.hint("The built-in templates are json, ntfy, gotify, slack, matrix, discord and telegram.")
+        })?,
     };
     if template.len() > TEMPLATE_BYTES_MAX {
         return Err(CliError::invalid(format!("the template exceeds the limit of {TEMPLATE_BYTES_MAX} bytes")));

@@ -1,5 +1,7 @@
 //! `alert targets`, `alert remove` and `alert test`, which work on existing alert targets.
 
+use std::time::Duration;
+
 use node_host::{human, notify, text};
 use node_session::{
     error::{CliError, Exit},
@@ -12,6 +14,9 @@ use protocol::record::{Channel, Matcher, Payload, Target};
 use schemars::JsonSchema;
 use serde::Serialize;
 
+/// A test message needs no quorum, but the list of alerts does.
+const WAITING_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// An alert target, without its secrets.
 #[derive(Serialize, JsonSchema)]
 pub struct TargetReport {
@@ -22,6 +27,7 @@ pub struct TargetReport {
     severity: &'static str,
     tags: Vec<String>,
     only_named: bool,
+    weekly_report: bool,
 }
 
 impl TargetReport {
@@ -35,6 +41,7 @@ impl TargetReport {
             severity: severity.name(),
             tags,
             only_named,
+            weekly_report: target.wants_weekly_report(),
         }
     }
 }
@@ -64,9 +71,10 @@ pub async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
                 .into();
         }
         let mut rows = vec![["NAME", "CHANNEL", "DESTINATION", "FILTER"].map(String::from).to_vec()];
-        for Target { name, matcher, channel, .. } in &all {
+        for target in &all {
+            let Target { name, channel, .. } = target;
             let Some(channel) = channel else { continue };
-            let filter = if matches!(channel, Channel::Heartbeat { .. }) { "-".into() } else { filter_text(matcher) };
+            let filter = if matches!(channel, Channel::Heartbeat { .. }) { "-".into() } else { filter_text(target) };
             let to = notify::describe(channel).unwrap_or_else(|why| why);
             rows.push([name, channel.kind(), &to, &filter].map(|cell| text::safe(cell).into()).to_vec());
         }
@@ -75,10 +83,12 @@ pub async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
     Ok(())
 }
 
-fn filter_text(matcher: &Matcher) -> String {
+fn filter_text(target: &Target) -> String {
+    let matcher = &target.matcher;
     let mut parts = vec![format!("severity >= {}", matcher.severity.name())];
     parts.extend(matcher.kinds.iter().cloned().chain(matcher.tags.iter().map(|tag| format!("tag:{tag}"))));
     parts.extend(matcher.only_named.then(|| "only if listed in `notify`".into()));
+    parts.extend(target.wants_weekly_report().then(|| "and the weekly report".into()));
     parts.join(", ")
 }
 
@@ -115,6 +125,7 @@ pub async fn remove(args: RemoveArgs, output: Output) -> Result<(), CliError> {
 /// Send a test message to an alert target.
 ///
 /// Every orchestrator sends one, because any of them can become the leader. The exit code is 1 if any of them fails.
+/// The command also warns if real alerts are still waiting to be delivered to the target.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<TestReport>("\
 Example:
@@ -133,6 +144,8 @@ struct TestReport {
     #[schemars(skip)]
     failure: Option<serde_json::Value>,
     orchestrators: Vec<Delivery>,
+    /// The alerts that have not reached the target yet. It is null if the cluster cannot say.
+    waiting: Option<u64>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -143,8 +156,12 @@ struct Delivery {
 }
 
 pub async fn test(args: TestArgs, output: Output) -> Result<Exit, CliError> {
-    let results =
-        OperatorSession::with(&args.home, async |session| Ok(session.operator.test_alert(&args.name).await?)).await?;
+    let (results, waiting) = OperatorSession::with(&args.home, async |session| {
+        let results = session.operator.test_alert(&args.name).await?;
+        let waiting = tokio::time::timeout(WAITING_TIMEOUT, waiting(session, &args.name)).await;
+        Ok((results, waiting.ok().flatten()))
+    })
+    .await?;
     let failure = results.iter().find_map(|(_, sent)| sent.clone().err());
     let deliveries = results.into_iter().map(|(node, sent)| Delivery {
         name: node.name,
@@ -152,14 +169,27 @@ pub async fn test(args: TestArgs, output: Output) -> Result<Exit, CliError> {
         error: sent.err().map(|failure| failure.message),
     });
     let failure = failure.map(|failure| CliError::from(failure).json());
-    let report = TestReport { failure, orchestrators: deliveries.collect() };
+    let report = TestReport { failure, orchestrators: deliveries.collect(), waiting };
     output.result(&report, || {
         let row = |Delivery { name, error, .. }: &Delivery| {
             vec![text::safe(name).into(), text::safe(error.as_deref().unwrap_or("sent")).into()]
         };
         human::columns(&report.orchestrators.iter().map(row).collect::<Vec<_>>(), &[])
     });
+    if let Some(waiting) = waiting.filter(|waiting| *waiting > 0) {
+        output.note(&format!(
+            "Warning: this target has not received {} yet. If that lasts, the leader's log says why.",
+            human::counted(waiting, "real alert")
+        ));
+    }
     Ok(if report.failure.is_none() { Exit::Success } else { Exit::Failed })
+}
+
+/// Counts the alerts that a target is still owed. A short test message can arrive although they are refused.
+async fn waiting(session: &OperatorSession, name: &str) -> Option<u64> {
+    let target = session.operator.targets().await.ok()?.into_iter().find(|target| target.name == name)?;
+    let alerts = session.operator.alerts().await.ok()?;
+    Some(alerts.iter().filter(|alert| control::alerts::is_owed(&target, alert)).count() as u64)
 }
 
 /// Fetches the targets, which orchestrators send only to admins.

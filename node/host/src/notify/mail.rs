@@ -1,44 +1,153 @@
 //! Alert delivery by SMTP.
 //!
-//! Invariant: nothing leaves this machine without TLS.
+//! Invariant: nothing leaves this machine without TLS, unless the server's address says `smtp+plain`. A password never
+//! does, and only the greeting is sent before the server's certificate is verified.
 
 use std::{net::IpAddr, time::Duration};
 
-use ::env::notifier::Notice;
+use ::env::notifier::{Notice, SendError};
 use lettre::{
-    AsyncSmtpTransport, AsyncTransport as _, Message, Tokio1Executor,
-    message::{Mailbox, header::ContentType},
-    transport::smtp::{AsyncSmtpTransportBuilder, authentication::Credentials, extension::ClientId},
+    Message,
+    message::{Mailbox, MultiPart, header::ContentType},
+    transport::smtp::{
+        self,
+        authentication::{Credentials, DEFAULT_MECHANISMS},
+        client::{AsyncSmtpConnection, CertificateStore, TlsParameters},
+        extension::ClientId,
+    },
 };
 use protocol::time::UnixMillis;
+use rustls::{
+    client::danger::ServerCertVerifier as _,
+    pki_types::{CertificateDer, ServerName, UnixTime},
+};
 
-use super::message;
+use super::{
+    message,
+    trust::{self, Trust},
+};
 use crate::host_name;
 
-type Transport = AsyncSmtpTransport<Tokio1Executor>;
+/// The timeout for each of the server's addresses. It leaves time for another one within the sender's timeout.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The replies with which a server rejects a message's size or content (RFC 5321).
+const REFUSALS: [u16; 2] = [552, 554];
 
-/// Builds the transport for `smtps://host[:465]` or `smtp://host[:587]`.
-pub fn server(address: &str) -> Result<AsyncSmtpTransportBuilder, String> {
-    let wrong =
-        || format!("invalid mail server {address:?}: use smtps://HOST[:PORT], or smtp://HOST[:PORT] for STARTTLS");
-    let uri: hyper::Uri = address.parse().map_err(|_| wrong())?;
-    let host = uri.host().filter(|_| !address.contains('@')).ok_or_else(wrong)?.trim_matches(['[', ']']);
-    let is_here = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-    let builder = match uri.scheme_str() {
-        Some("smtps") => Transport::relay(host),
-        Some("smtp") if is_here => Ok(Transport::builder_dangerous(host)),
-        Some("smtp") => Transport::starttls_relay(host),
-        _ => return Err(wrong()),
-    };
-    let builder = builder.map_err(|error| error.to_string())?.hello_name(ClientId::Domain(host_name()));
-    Ok(match uri.port_u16() {
-        Some(port) => builder.port(port),
-        None => builder,
-    })
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Encryption {
+    Tls,
+    StartTls,
+    None,
+}
+
+/// A mail server.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Server<'a> {
+    address: &'a str,
+    host: String,
+    port: u16,
+    encryption: Encryption,
+    login: Option<&'a (String, String)>,
+}
+
+impl<'a> Server<'a> {
+    /// Reads `smtps://host[:465]`, `smtp://host[:587]` or `smtp+plain://host[:25]`.
+    pub fn new(address: &'a str, login: Option<&'a (String, String)>) -> Result<Self, String> {
+        let wrong = || {
+            format!(
+                "invalid mail server {address:?}: use smtps://HOST[:PORT], smtp://HOST[:PORT] for STARTTLS, or \
+                 smtp+plain://HOST[:PORT] for a relay without TLS"
+            )
+        };
+        let uri: hyper::Uri = address.parse().map_err(|_| wrong())?;
+        let host = uri.host().filter(|_| !address.contains('@')).ok_or_else(wrong)?.trim_matches(['[', ']']);
+        let is_here = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+        let (encryption, port) = match uri.scheme_str() {
+            Some("smtps") => (Encryption::Tls, smtp::SUBMISSIONS_PORT),
+            Some("smtp" | "smtp+plain") if is_here => (Encryption::None, smtp::SMTP_PORT),
+            Some("smtp") => (Encryption::StartTls, smtp::SUBMISSION_PORT),
+            Some("smtp+plain") if login.is_some() => {
+                return Err("smtp+plain:// would send the password unencrypted: use smtp://, or omit --user".into());
+            }
+            Some("smtp+plain") => (Encryption::None, smtp::SMTP_PORT),
+            _ => return Err(wrong()),
+        };
+        Ok(Self { address, host: host.into(), port: uri.port_u16().unwrap_or(port), encryption, login })
+    }
+
+    /// Whether it presents a certificate.
+    pub fn uses_tls(&self) -> bool {
+        self.encryption != Encryption::None
+    }
+
+    /// Sends one mail. `certificates` are those that the target trusts.
+    pub async fn send(&self, certificates: Vec<Vec<u8>>, mail: &Message, now: UnixMillis) -> Result<(), SendError> {
+        let failed = |reason: String| format!("cannot send email through {}: {reason}", self.address);
+        let mut connection = self.connect().await.map_err(failed)?;
+        if self.uses_tls() {
+            self.verify(&connection, &Trust::new(certificates), now).map_err(failed)?;
+        }
+        if let Some((user, password)) = self.login {
+            let credentials = Credentials::new(user.clone(), password.clone());
+            connection.auth(DEFAULT_MECHANISMS, &credentials).await.map_err(|error| failed(error.to_string()))?;
+        }
+
+        match connection.send(mail.envelope(), &mail.formatted()).await {
+            Ok(_) => {
+                connection.abort().await;
+                Ok(())
+            }
+            Err(error) if error.status().is_some_and(|code| REFUSALS.contains(&code.into())) => {
+                Err(SendError::Refused(failed(error.to_string())))
+            }
+            Err(error) => Err(SendError::Failed(failed(error.to_string()))),
+        }
+    }
+
+    /// lettre cannot be given a verifier. It only checks that the server holds the key of its certificate, and `verify`
+    /// checks the certificate.
+    async fn connect(&self) -> Result<AsyncSmtpConnection, String> {
+        let tls = TlsParameters::builder(self.host.clone())
+            .certificate_store(CertificateStore::None)
+            .dangerous_accept_invalid_certs(true)
+            .dangerous_accept_invalid_hostnames(true)
+            .build()
+            .map_err(|error| error.to_string())?;
+        let hello = ClientId::Domain(host_name());
+        let address = (self.host.as_str(), self.port);
+        let implicit = (self.encryption == Encryption::Tls).then(|| tls.clone());
+        let connected = AsyncSmtpConnection::connect_tokio1(address, Some(CONNECT_TIMEOUT), &hello, implicit, None);
+        let mut connection = connected.await.map_err(|error| error.to_string())?;
+
+        if self.encryption == Encryption::StartTls {
+            if !connection.can_starttls() {
+                return Err("it does not offer STARTTLS. For a relay in your own network, use smtp+plain://".into());
+            }
+            connection.starttls(tls, &hello).await.map_err(|error| error.to_string())?;
+        }
+        Ok(connection)
+    }
+
+    fn verify(&self, connection: &AsyncSmtpConnection, trust: &Trust, now: UnixMillis) -> Result<(), String> {
+        let chain = connection.certificate_chain().map_err(|error| error.to_string())?;
+        let chain: Vec<CertificateDer<'_>> = chain.into_iter().map(CertificateDer::from).collect();
+        let (own, intermediates) = chain.split_first().ok_or("it presents no certificate")?;
+        let name = ServerName::try_from(self.host.as_str()).map_err(|error| error.to_string())?;
+        let now = UnixTime::since_unix_epoch(Duration::from_millis(now.0));
+        let verified = trust.verify_server_cert(own, intermediates, &name, &[], now);
+        verified.map(drop).map_err(|error| trust::explain(&error).unwrap_or_else(|| error.to_string()))
+    }
+}
+
+/// The part of a report that a mail carries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Extent {
+    Whole,
+    Summary,
 }
 
 /// The mail of a notice.
-pub fn compose(from: &str, to: &[String], notice: &Notice, now: UnixMillis) -> Result<Message, String> {
+pub fn compose(from: &str, to: &[String], notice: &Notice, extent: Extent, now: UnixMillis) -> Result<Message, String> {
     let mailbox =
         |text: &str| text.parse::<Mailbox>().map_err(|error| format!("invalid email address {text:?}: {error}"));
     let from = mailbox(from)?;
@@ -46,19 +155,63 @@ pub fn compose(from: &str, to: &[String], notice: &Notice, now: UnixMillis) -> R
         .message_id(Some(format!("<{}@{}>", notice.id, from.email.domain())))
         .date(std::time::UNIX_EPOCH + Duration::from_millis(now.0))
         .from(from)
-        .subject(message::title(notice))
-        .header(ContentType::TEXT_PLAIN);
+        .subject(message::title(notice));
     for recipient in to {
         mail = mail.to(mailbox(recipient)?);
     }
-    mail.body(message::text(notice)).map_err(|error| error.to_string())
+    let mail = match notice.report.as_ref().filter(|_| extent == Extent::Whole) {
+        Some(report) => mail.multipart(MultiPart::alternative_plain_html(report.text.clone(), report.html.clone())),
+        None => mail.header(ContentType::TEXT_PLAIN).body(message::text(notice)),
+    };
+    mail.map_err(|error| error.to_string())
 }
 
-pub async fn send(address: &str, login: Option<&(String, String)>, mail: Message) -> Result<(), String> {
-    let mut server = server(address)?;
-    if let Some((user, password)) = login {
-        server = server.credentials(Credentials::new(user.clone(), password.clone()));
+#[cfg(test)]
+mod tests {
+    use ::env::Clock as _;
+    use tokio::{io::AsyncWriteExt as _, net::TcpListener};
+
+    use super::*;
+    use crate::{
+        SystemClock,
+        notify::tests::{Identity, answer_smtp},
+    };
+
+    #[test]
+    fn another_machine_is_reached_without_tls_only_on_request() {
+        let read = |address| Server::new(address, None).map(|server| (server.encryption, server.port));
+        assert_eq!(read("smtps://relay.example.org"), Ok((Encryption::Tls, 465)));
+        assert_eq!(read("smtp://relay.example.org"), Ok((Encryption::StartTls, 587)));
+        assert_eq!(read("smtp://localhost"), Ok((Encryption::None, 25)));
+        assert_eq!(read("smtp+plain://relay.example.org:2525"), Ok((Encryption::None, 2525)));
+        let login = ("ada".into(), "secret".into());
+        assert!(Server::new("smtp+plain://relay.example.org", Some(&login)).unwrap_err().contains("unencrypted"));
     }
-    let sent = server.build::<Tokio1Executor>().send(mail).await;
-    sent.map(drop).map_err(|error| format!("cannot send email through {address}: {error}"))
+
+    #[tokio::test]
+    async fn starttls_verifies_the_certificate_before_the_login() {
+        let identity = Identity::self_signed("127.0.0.1");
+        let login = ("ada".into(), "secret".into());
+        let now = SystemClock::new().now();
+        let mail = compose("n@example.org", &["o@example.org".into()], &message::sample(), Extent::Whole, now).unwrap();
+        for (trusted, is_sent) in
+            [(identity.trusted.clone(), true), (Identity::self_signed("127.0.0.1").trusted, false)]
+        {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let address = format!("smtp://{}", listener.local_addr().unwrap());
+            let server = Server { encryption: Encryption::StartTls, ..Server::new(&address, Some(&login)).unwrap() };
+            let serve = async {
+                let mut stream = listener.accept().await.unwrap().0;
+                stream.write_all(b"220 here\r\n").await.unwrap();
+                assert!(!answer_smtp(&mut stream, false).await.contains("AUTH"));
+                answer_smtp(identity.acceptor.accept(stream).await.unwrap(), false).await
+            };
+            let (sent, received) = tokio::join!(server.send(vec![trusted], &mail, now), serve);
+            assert_eq!(
+                [sent.is_ok(), received.contains("AUTH"), received.contains("It is.")],
+                [is_sent; 3],
+                "{sent:?}"
+            );
+        }
+    }
 }

@@ -1,4 +1,4 @@
-//! The text and JSON of alert messages, and the webhook templates.
+//! The text and JSON of messages, and the rendering of webhook templates.
 
 use ::env::notifier::Notice;
 use minijinja::{Environment, UndefinedBehavior, value::Serde};
@@ -7,42 +7,24 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::titles;
 use crate::text::safe;
 
-/// The built-in templates, by name.
-pub const TEMPLATES: [(&str, &str); 5] = [
-    ("json", "{{ notice | tojson }}"),
-    ("ntfy", super::ntfy::TEMPLATE),
-    (
-        "gotify",
-        r#"{"title": {{ title | tojson }}, "message": {{ text | tojson }}, "priority": {{ 8 if severity == "critical" else 4 }}}"#,
-    ),
-    // A client chooses its own name, and must not be able to mention a whole channel with it.
-    (
-        "slack",
-        r#"{"text": {{ (title ~ "\n" ~ text) | replace("&", "&amp;") | replace("<", "&lt;") | replace(">", "&gt;") | tojson }}}"#,
-    ),
-    ("matrix", r#"{"msgtype": "m.text", "m.mentions": {}, "body": {{ (title ~ "\n" ~ text) | tojson }}}"#),
-];
-/// The most alerts that a message describes, because chat services accept only a few thousand characters.
-const LISTED_MAX: usize = 10;
+/// The most alerts that a message describes, and the most that it only names. Nobody reads more.
+const DESCRIBED_MAX: usize = 10;
+const NAMED_MAX: usize = 40;
+/// The longest title. It leaves most of the smallest service's limit to the text.
+const TITLE_BYTES_MAX: usize = 250;
 /// Steps that a template may take.
 const FUEL: u64 = 1_000_000;
 
 /// Returns the one-line subject.
 pub fn title(notice: &Notice) -> String {
-    let open = notice.alerts.iter().filter(|alert| alert.over.is_none()).count();
-    let what = match (&notice.alerts[..], open) {
-        ([one], _) => headline(one),
-        (all, 0) => format!("{} alerts resolved", all.len()),
-        (all, _) if all.len() == open => format!("{open} alerts"),
-        (all, _) => format!("{} alerts: {open} open, {} resolved", all.len(), all.len() - open),
+    let sentence = match &notice.report {
+        Some(report) => safe(&report.title).into_owned(),
+        None => titles::summary(&notice.alerts),
     };
-    format!("[nuthatch {}] {what}", safe(&notice.cluster))
-}
-
-fn headline(alert: &Alert) -> String {
-    format!("{}: {} ({})", safe(&alert.condition.about), alert.condition.issue.kind, label(alert))
+    shorten(&format!("[nuthatch {}] {sentence}", safe(&notice.cluster)), TITLE_BYTES_MAX)
 }
 
 /// Returns the severity of an open alert, or "resolved".
@@ -50,26 +32,70 @@ pub fn label(alert: &Alert) -> &'static str {
     if alert.over.is_some() { "resolved" } else { alert.condition.issue.severity.name() }
 }
 
-/// Returns the body, with one paragraph for each alert. Times are in UTC, because the reader's time zone is unknown.
+/// Returns the body: a report's summary, or one paragraph for each alert.
 pub fn text(notice: &Notice) -> String {
-    let paragraph = |alert: &Alert| {
-        let headline = headline(alert);
-        let issue = &alert.condition.issue;
-        let id = alert.id();
-        let since = alert.since;
-        match alert.over {
-            None => format!("{headline}\n{}\n{}\nStarted at {since} (alert {id}).", issue.text, issue.advice),
-            Some(over) => format!(
-                "{headline}\nThis alert is resolved. It reported: {}\n\
-                 Started at {since}, resolved at {over} (alert {id}).",
-                issue.text
-            ),
+    text_within(notice, usize::MAX)
+}
+
+/// Returns a body of at most `budget` bytes. Alerts first lose their paragraph, and then their line.
+pub(super) fn text_within(notice: &Notice, budget: usize) -> String {
+    if let Some(report) = &notice.report {
+        return shorten(&report.summary, budget);
+    }
+    let mut described = notice.alerts.len().min(DESCRIBED_MAX);
+    let mut named = (notice.alerts.len() - described).min(NAMED_MAX);
+    loop {
+        let text = list(&notice.alerts, described, named);
+        if text.len() <= budget || (described <= 1 && named == 0) {
+            return shorten(&text, budget);
         }
-    };
-    let mut paragraphs: Vec<String> = notice.alerts.iter().take(LISTED_MAX).map(paragraph).collect();
-    let more = notice.alerts.len().saturating_sub(LISTED_MAX);
-    paragraphs.extend((more > 0).then(|| format!("And {more} more. To see all alerts, run: nuthatch alert list")));
+        if described > 1 {
+            described -= 1;
+            named = (named + 1).min(NAMED_MAX);
+        } else {
+            named -= 1;
+        }
+    }
+}
+
+/// Describes the first alerts, names the next ones, and counts the rest.
+fn list(alerts: &[Alert], described: usize, named: usize) -> String {
+    let mut paragraphs: Vec<String> = alerts.iter().take(described).map(paragraph).collect();
+    if named > 0 {
+        let lines: Vec<String> = alerts.iter().skip(described).take(named).map(titles::headline).collect();
+        paragraphs.push(lines.join("\n"));
+    }
+    let more = alerts.len() - described - named;
+    if more > 0 {
+        paragraphs.push(format!("And {more} more. To see all alerts, run: nuthatch alert list"));
+    }
     paragraphs.join("\n\n")
+}
+
+/// Times are in UTC, because the reader's time zone is unknown.
+fn paragraph(alert: &Alert) -> String {
+    let headline = titles::headline(alert);
+    let issue = &alert.condition.issue;
+    let since = alert.since;
+    let reference = format!("{}, {}, alert {}", issue.severity.name(), issue.kind, alert.id());
+    match alert.over {
+        None => format!("{headline}\n{}\n{}\nStarted at {since} ({reference}).", issue.text, issue.advice),
+        Some(over) => {
+            format!("{headline}\nIt reported: {}\nStarted at {since}, resolved at {over} ({reference}).", issue.text)
+        }
+    }
+}
+
+/// Cuts a text to `budget` bytes, including an ellipsis. It keeps whole lines, unless that loses more than half.
+fn shorten(text: &str, budget: usize) -> String {
+    const ELLIPSIS: &str = "…";
+    if text.len() <= budget {
+        return text.into();
+    }
+    let Some(budget) = budget.checked_sub(ELLIPSIS.len()) else { return String::new() };
+    let kept = &text[..text.floor_char_boundary(budget)];
+    let end = kept.rfind('\n').filter(|at| *at >= budget / 2).map_or(kept.len(), |at| at + 1);
+    format!("{}{ELLIPSIS}", &kept[..end])
 }
 
 /// A notice as webhooks, templates and commands receive it.
@@ -78,9 +104,17 @@ struct NoticeJson<'a> {
     id: &'a str,
     cluster: &'a str,
     title: String,
-    text: String,
+    text: &'a str,
     severity: &'static str,
     alerts: Vec<AlertJson>,
+    report: Option<ReportJson<'a>>,
+}
+
+/// The whole report, of which the notice's `text` is the summary.
+#[derive(Serialize)]
+struct ReportJson<'a> {
+    text: &'a str,
+    html: &'a str,
 }
 
 /// One alert in a notice, or in `alert list --json`.
@@ -126,21 +160,22 @@ pub(super) fn severity(notice: &Notice) -> Option<Severity> {
     open.map(|alert| alert.condition.issue.severity).max()
 }
 
-/// Returns the whole notice as JSON.
-pub fn object(notice: &Notice) -> Value {
+/// Returns the whole notice as JSON, with `text` as its body.
+pub fn object(notice: &Notice, text: &str) -> Value {
     json!(NoticeJson {
         id: &notice.id,
         cluster: &notice.cluster,
         title: title(notice),
-        text: text(notice),
+        text,
         severity: severity(notice).unwrap_or(Severity::Info).name(),
         alerts: notice.alerts.iter().map(AlertJson::new).collect(),
+        report: notice.report.as_ref().map(|report| ReportJson { text: &report.text, html: &report.html }),
     })
 }
 
 /// Renders a template. Its variables are the keys of [`object`], and `notice` for the whole object.
-pub fn render(template: &str, notice: &Notice) -> Result<String, String> {
-    let mut known = object(notice);
+pub fn render(template: &str, notice: &Notice, text: &str) -> Result<String, String> {
+    let mut known = object(notice, text);
     known["notice"] = known.clone();
     let mut jinja = Environment::new();
     jinja.set_fuel(Some(FUEL));
@@ -160,7 +195,7 @@ pub fn sample() -> Notice {
     let condition =
         Condition { client: None, about: "<!here> \"a\"".into(), tags: Vec::new(), notify: Vec::new(), issue };
     let alert = Alert { condition, entry: 1, since: Default::default(), over: None, notified: Vec::new() };
-    Notice { id: "1".into(), cluster: "main".into(), alerts: vec![alert] }
+    Notice::of_alerts("1".into(), "main".into(), vec![alert])
 }
 
 #[cfg(test)]
@@ -168,23 +203,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn templates_render_valid_payloads_for_any_client_name() {
-        let body =
-            |name: &str| render(TEMPLATES.iter().find(|(known, _)| *known == name).unwrap().1, &sample()).unwrap();
-        let read = |name| serde_json::from_str::<Value>(&body(name)).unwrap();
-        assert_eq!(read("json"), object(&sample()));
-        assert_eq!(read("gotify"), json!({ "title": title(&sample()), "message": text(&sample()), "priority": 8 }));
-        assert!(
-            read("slack")["text"]
-                .as_str()
-                .unwrap()
-                .starts_with("[nuthatch main] &lt;!here&gt; \"a\": late (critical)\n")
-        );
-        assert!(read("matrix")["body"].as_str().unwrap().contains("It is.") && body("ntfy").contains("Look."));
+    fn a_wrong_or_endless_template_is_an_error() {
         for wrong in
             ["{{ titel }}", "{% for", "{% for a in range(9999) %}{% for b in range(9999) %}{% endfor %}{% endfor %}"]
         {
-            render(wrong, &sample()).unwrap_err();
+            render(wrong, &sample(), "").unwrap_err();
         }
     }
 }

@@ -3,15 +3,25 @@
 mod mail;
 pub mod message;
 mod ntfy;
+pub mod services;
+#[cfg(test)]
+mod tests;
+mod titles;
+mod trust;
 mod webhook;
 
 use std::{sync::Arc, time::Duration};
 
-use ::env::{Clock, Notifier, host::Hook, notifier::Notice};
+use ::env::{
+    Clock, Notifier,
+    host::Hook,
+    notifier::{Notice, SendError},
+};
 use async_trait::async_trait;
-use protocol::record::Channel;
+use protocol::record::{Channel, Target};
 
-use crate::Hooks;
+use self::{mail::Extent, services::Request};
+use crate::{Hooks, http_client};
 
 /// The timeout of a command, which is shorter than the sender's own timeout.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
@@ -26,25 +36,35 @@ pub struct Notifiers {
 
 #[async_trait]
 impl Notifier for Notifiers {
-    async fn send(&self, channel: &Channel, notice: &Notice) -> Result<(), String> {
-        match channel {
+    async fn send(&self, target: &Target, notice: &Notice) -> Result<(), SendError> {
+        match target.channel.as_ref().ok_or("the target was removed")? {
             Channel::Mail { server, login, from, to } => {
-                mail::send(server, login.as_ref(), mail::compose(from, to, notice, self.clock.now())?).await
-            }
-            Channel::Webhook { url, headers, template } if template == ntfy::TEMPLATE => {
-                let (headers, body) = ntfy::request(url, headers, notice);
-                webhook::send(url, &notice.id, &headers, Some(body)).await
+                let server = mail::Server::new(server, login.as_ref())?;
+                let now = self.clock.now();
+                let whole = mail::compose(from, to, notice, Extent::Whole, now)?;
+                match server.send(target.certificates(), &whole, now).await {
+                    Err(SendError::Refused(_)) if notice.report.is_some() => {
+                        let summary = mail::compose(from, to, notice, Extent::Summary, now)?;
+                        server.send(target.certificates(), &summary, now).await
+                    }
+                    sent => sent,
+                }
             }
             Channel::Webhook { url, headers, template } => {
-                webhook::send(url, &notice.id, headers, Some(message::render(template, notice)?)).await
+                // A custom template can fail for some alerts only.
+                let request = services::request(url, headers, template, notice).map_err(SendError::Refused)?;
+                webhook::send(request, &notice.id, target.certificates()).await
             }
-            Channel::Heartbeat { url, .. } => webhook::send(url, &notice.id, &[], None).await,
+            Channel::Heartbeat { url, .. } => {
+                let request = Request { url: url.clone(), headers: Vec::new(), body: None };
+                webhook::send(request, &notice.id, target.certificates()).await
+            }
             Channel::Command(name) => {
-                let variables = [("NUTHATCH_TITLE", message::title(notice)), ("NUTHATCH_TEXT", message::text(notice))];
-                let input = message::object(notice).to_string();
-                self.actions
-                    .run(Hook { name, variables: &variables, input: input.as_bytes(), timeout: COMMAND_TIMEOUT })
-                    .await
+                let text = message::text(notice);
+                let input = message::object(notice, &text).to_string();
+                let variables = [("NUTHATCH_TITLE", message::title(notice)), ("NUTHATCH_TEXT", text)];
+                let hook = Hook { name, variables: &variables, input: input.as_bytes(), timeout: COMMAND_TIMEOUT };
+                Ok(self.actions.run(hook).await?)
             }
         }
     }
@@ -53,17 +73,30 @@ impl Notifier for Notifiers {
 /// Describes a channel's destination without its secrets, or returns why the channel is invalid.
 pub fn describe(channel: &Channel) -> Result<String, String> {
     match channel {
-        Channel::Mail { server, from, to, .. } => {
-            mail::server(server)?;
-            mail::compose(from, to, &message::sample(), Default::default())
-                .map(|_| format!("{} via {server}", to.join(", ")))
+        Channel::Mail { server, login, from, to } => {
+            mail::Server::new(server, login.as_ref())?;
+            mail::compose(from, to, &message::sample(), Extent::Whole, Default::default())?;
+            Ok(format!("{} via {server}", to.join(", ")))
         }
-        Channel::Webhook { url, template, .. } => {
-            message::render(template, &message::sample()).and_then(|_| crate::http_client::origin(url))
+        Channel::Webhook { url, headers, template } => {
+            services::request(url, headers, template, &message::sample())?;
+            webhook::headers(headers)?;
+            http_client::origin(url)
         }
         Channel::Heartbeat { url, every_secs } => {
-            crate::http_client::origin(url).map(|origin| format!("{origin}, every {every_secs} s"))
+            http_client::origin(url).map(|origin| format!("{origin}, every {every_secs} s"))
         }
         Channel::Command(name) => control::policy::action(name),
+    }
+}
+
+/// Whether the channel's server presents a certificate.
+pub fn uses_tls(channel: &Channel) -> bool {
+    match channel {
+        Channel::Mail { server, .. } => mail::Server::new(server, None).is_ok_and(|server| server.uses_tls()),
+        Channel::Webhook { url, .. } | Channel::Heartbeat { url, .. } => {
+            http_client::origin(url).is_ok_and(|origin| origin.starts_with("https:"))
+        }
+        Channel::Command(_) => false,
     }
 }

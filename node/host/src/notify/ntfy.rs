@@ -4,32 +4,37 @@ use ::env::notifier::Notice;
 use data_encoding::BASE64;
 use protocol::replicated::Severity;
 
-use super::message;
+use super::{
+    message,
+    services::{NTFY, Request},
+};
 
 /// The text by which a stored target is recognized as ntfy's. Earlier releases render it as the body.
 pub const TEMPLATE: &str = "{{ title }}\n\n{{ text }}";
 
-/// Returns the headers and the body. A title or priority in the target's own headers or URL takes precedence.
-pub fn request(url: &str, own: &[(String, String)], notice: &Notice) -> (Vec<(String, String)>, String) {
+/// Builds the request. A title or priority in the target's own headers or URL takes precedence.
+pub(super) fn request(url: &str, own: &[(String, String)], notice: &Notice) -> Result<Request, String> {
     let query = url.split(['?', '&']).skip(1).filter_map(|pair| pair.split('=').next());
     let names: Vec<String> = own.iter().map(|(name, _)| name.as_str()).chain(query).map(str::to_lowercase).collect();
     let is_set = |aliases: &[&str]| names.iter().any(|name| aliases.contains(&name.trim_start_matches("x-")));
     let mut headers = own.to_vec();
     let title = message::title(notice);
-    let text = message::text(notice);
     if !is_set(&["priority", "prio", "p"]) {
         let priority = match message::severity(notice) {
             Some(Severity::Critical) => "high",
             Some(Severity::Warning | Severity::Info) => "default",
+            None if notice.report.is_some() => "default",
             None => "low",
         };
         headers.push(("x-priority".into(), priority.into()));
     }
-    if is_set(&["title", "t"]) {
-        return (headers, format!("{title}\n\n{text}"));
-    }
-    headers.push(("x-title".into(), encode(&title)));
-    (headers, text)
+    let body = if is_set(&["title", "t"]) {
+        NTFY.fit(notice, |text| Ok(format!("{title}\n\n{text}")))?
+    } else {
+        headers.push(("x-title".into(), encode(&title)));
+        NTFY.fit(notice, |text| Ok(text.into()))?
+    };
+    Ok(Request { url: url.into(), headers, body: Some(body) })
 }
 
 /// Encodes a header's value as in RFC 2047, unless it is printable ASCII that cannot be mistaken for that encoding.
@@ -48,9 +53,11 @@ mod tests {
     fn the_title_and_the_priority_are_headers() {
         let mut notice = message::sample();
         let headers = vec![("x-priority".into(), "high".into()), ("x-title".into(), message::title(&notice))];
-        assert_eq!(request(URL, &[], &notice), (headers, message::text(&notice)));
+        let sent = request(URL, &[], &notice).unwrap();
+        assert_eq!(sent.headers, headers);
+        assert_eq!(sent.body, Some(message::text(&notice)));
         notice.alerts[0].over = Some(Default::default());
-        assert_eq!(request(URL, &[], &notice).0[0].1, "low");
+        assert_eq!(request(URL, &[], &notice).unwrap().headers[0].1, "low");
         assert_eq!(encode("caf\u{e9}"), "=?UTF-8?B?Y2Fmw6k=?=");
     }
 
@@ -58,7 +65,8 @@ mod tests {
     fn the_settings_of_a_target_take_precedence() {
         let own = vec![("Title".to_owned(), "Backups".to_owned())];
         let notice = message::sample();
-        let sent = request(&format!("{URL}?priority=5"), &own, &notice);
-        assert_eq!(sent, (own, message::render(TEMPLATE, &notice).unwrap()));
+        let sent = request(&format!("{URL}?priority=5"), &own, &notice).unwrap();
+        assert_eq!(sent.headers, own);
+        assert_eq!(sent.body, message::render(TEMPLATE, &notice, &message::text(&notice)).ok());
     }
 }

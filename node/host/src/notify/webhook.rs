@@ -1,29 +1,136 @@
 //! Delivery of alerts and heartbeats by HTTP.
 
+use std::{error::Error, pin::pin, sync::Arc};
+
+use ::env::notifier::SendError;
+use futures_util::future::{Either, select};
+use hyper::{
+    HeaderMap, Method, StatusCode, Uri,
+    header::{CONTENT_TYPE, HOST, HeaderName, HeaderValue, USER_AGENT},
+};
+use hyper_util::rt::TokioIo;
 use reqx::prelude::RedirectPolicy;
+use rustls::{ClientConfig, pki_types::ServerName};
+use tokio_rustls::TlsConnector;
 
-use crate::http_client;
+use super::{
+    services::Request,
+    trust::{self, Trust},
+};
+use crate::{http_client, tunnel::tcp};
 
-/// Sends a body, or without one fetches the address.
-pub async fn send(url: &str, id: &str, headers: &[(String, String)], body: Option<String>) -> Result<(), String> {
-    let origin = http_client::origin(url)?;
-    let client = http_client::client(&origin, RedirectPolicy::none())?;
-    let failed = |error| http_client::failed(&origin, &error);
-    let address = url.replace("{id}", id);
-    let mut request = match body {
-        None => client.get(address),
-        Some(body) => {
-            let request = if url.contains("{id}") { client.put(address) } else { client.post(address) };
-            let is_json = serde_json::from_str::<serde_json::Value>(&body).is_ok();
-            let kind = if is_json { "application/json" } else { "text/plain; charset=utf-8" };
-            request.try_header("content-type", kind).map_err(failed)?.body(body)
-        }
+/// The responses that are about the message itself, and not about the address, the login or the server's load.
+const REFUSALS: [StatusCode; 3] =
+    [StatusCode::BAD_REQUEST, StatusCode::PAYLOAD_TOO_LARGE, StatusCode::UNPROCESSABLE_ENTITY];
+
+/// A request that is ready to be sent.
+struct Outgoing {
+    origin: String,
+    method: Method,
+    url: String,
+    headers: HeaderMap,
+    body: Option<String>,
+}
+
+/// Sends the request for the message `id`. `certificates` are those that the target trusts.
+pub(super) async fn send(request: Request, id: &str, certificates: Vec<Vec<u8>>) -> Result<(), SendError> {
+    let outgoing = Outgoing::new(request, id)?;
+    let origin = outgoing.origin.clone();
+    let status = if certificates.is_empty() {
+        outgoing.send().await?
+    } else {
+        let sent = outgoing.send_trusting(Trust::new(certificates)).await;
+        sent.map_err(|error| {
+            untrusted(&origin, &*error).unwrap_or_else(|| format!("no answer from {origin}: {error}"))
+        })?
     };
-    for (name, value) in headers {
-        request = request.try_header(name, value).map_err(|_| format!("the HTTP header {name:?} is invalid"))?;
+    if status.is_success() {
+        Ok(())
+    } else if REFUSALS.contains(&status) {
+        Err(SendError::Refused(format!("{origin} refused the message with HTTP {status}: check the template")))
+    } else {
+        Err(SendError::Failed(format!("{origin} responded with HTTP {status}")))
     }
-    match request.send_response_stream().await.map_err(failed)?.status() {
-        status if status.is_success() => Ok(()),
-        status => Err(format!("{origin} responded with HTTP {status}")),
+}
+
+/// Parses the headers of a target.
+pub(super) fn headers(given: &[(String, String)]) -> Result<HeaderMap, String> {
+    let mut headers = HeaderMap::new();
+    for (name, value) in given {
+        let header = HeaderName::try_from(name).ok().zip(HeaderValue::try_from(value).ok());
+        let (name, value) = header.ok_or_else(|| format!("the HTTP header {name:?} is invalid"))?;
+        headers.insert(name, value);
+    }
+    Ok(headers)
+}
+
+/// The message for an error whose cause is the server's certificate.
+fn untrusted(origin: &str, error: &(dyn Error + 'static)) -> Option<String> {
+    trust::explain(http_client::tls_error(error)?).map(|reason| format!("cannot send to {origin}: {reason}"))
+}
+
+impl Outgoing {
+    fn new(request: Request, id: &str) -> Result<Self, String> {
+        let method = match &request.body {
+            None => Method::GET,
+            Some(_) if request.url.contains("{id}") => Method::PUT,
+            Some(_) => Method::POST,
+        };
+        let mut headers = headers(&request.headers)?;
+        if let Some(body) = &request.body {
+            let is_json = serde_json::from_str::<serde_json::Value>(body).is_ok();
+            let kind = if is_json { "application/json" } else { "text/plain; charset=utf-8" };
+            headers.entry(CONTENT_TYPE).or_insert(HeaderValue::from_static(kind));
+        }
+        let origin = http_client::origin(&request.url)?;
+        Ok(Self { origin, method, url: request.url.replace("{id}", id), headers, body: request.body })
+    }
+
+    async fn send(self) -> Result<StatusCode, String> {
+        let origin = &self.origin;
+        let client = http_client::client(origin, RedirectPolicy::none()).await?;
+        let mut request = client.request(self.method, self.url);
+        for (name, value) in &self.headers {
+            request = request.header(name.clone(), value.clone());
+        }
+        if let Some(body) = self.body {
+            request = request.body(body);
+        }
+        match request.send_response_stream().await {
+            Ok(response) => Ok(response.status()),
+            Err(error) => Err(untrusted(origin, &error).unwrap_or_else(|| http_client::failed(origin, &error))),
+        }
+    }
+
+    /// Sends over a connection of its own, because the usual HTTP client cannot be given a verifier.
+    async fn send_trusting(mut self, trust: Trust) -> Result<StatusCode, Box<dyn Error + Send + Sync>> {
+        let uri: Uri = self.url.parse()?;
+        let authority = uri.authority().ok_or("the address has no host")?;
+        self.headers.entry(HOST).or_insert(authority.as_str().try_into()?);
+        self.headers.entry(USER_AGENT).or_insert(HeaderValue::from_static("nuthatch"));
+        let path = uri.query().map_or_else(|| uri.path().to_owned(), |query| format!("{}?{query}", uri.path()));
+        let mut request =
+            hyper::Request::builder().method(self.method).uri(path).body(self.body.unwrap_or_default())?;
+        *request.headers_mut() = self.headers;
+
+        let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(trust))
+            .with_no_client_auth();
+        let name = ServerName::try_from(authority.host().trim_matches(['[', ']']).to_owned())?;
+        let connected = tcp::connect(&format!("{}:{}", authority.host(), authority.port_u16().unwrap_or(443)))
+            .await
+            .map_err(|error| error.to_string())?;
+        let stream = TlsConnector::from(Arc::new(config)).connect(name, connected.stream).await?;
+
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+        let response = pin!(sender.send_request(request));
+        let response = match select(response, Box::pin(connection)).await {
+            Either::Left((response, _)) => response,
+            // The server may close the connection together with its response.
+            Either::Right((_, response)) => response.await,
+        };
+        Ok(response?.status())
     }
 }

@@ -1,7 +1,8 @@
 //! Error messages for a storage's TLS certificate that fails verification, each with its remedy.
 
-use std::{error::Error, io};
+use std::error::Error;
 
+use node_host::tls_error;
 use rustls::CertificateError;
 
 use super::location::BucketLocation;
@@ -57,19 +58,4 @@ fn names(presented: &[String]) -> String {
         inner.unwrap_or(name).trim_matches('"').to_owned()
     };
     presented.iter().map(bare).collect::<Vec<_>>().join(", ")
-}
-
-/// The first error of TLS among the causes. Errors of I/O hide what they are made of.
-fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
-    let mut cause = Some(error);
-    while let Some(error) = cause {
-        let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
-        let inner = inner.map(|inner| inner as &(dyn Error + 'static));
-        let found = inner.and_then(tls_error).or_else(|| error.downcast_ref::<rustls::Error>());
-        if found.is_some() {
-            return found;
-        }
-        cause = error.source();
-    }
-    None
 }

@@ -3,9 +3,13 @@
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use env::{Clock, Host, Notifier, host::Hook, notifier::Notice};
+use env::{
+    Clock, Host, Notifier,
+    host::Hook,
+    notifier::{Notice, SendError},
+};
 use jiff::tz::TimeZone;
-use protocol::record::Channel;
+use protocol::record::Target;
 
 use super::{Script, Step};
 use crate::{
@@ -19,12 +23,18 @@ const TAKES: Duration = Duration::from_secs(1);
 struct Scripted {
     node: Node,
     clock: Arc<dyn Clock>,
+    rng: Arc<dyn env::Rng>,
     script: Shared<Script>,
 }
 
 /// Installs the scripted `Host` and `Notifier` on a machine.
 pub fn fit(me: &mut Player<Script>) {
-    let scripted = Arc::new(Scripted { node: me.info.node, clock: me.env.clock.clone(), script: me.shared() });
+    let scripted = Arc::new(Scripted {
+        node: me.info.node,
+        clock: me.env.clock.clone(),
+        rng: me.env.rng.clone(),
+        script: me.shared(),
+    });
     me.env.host = scripted.clone();
     me.env.notifier = scripted;
 }
@@ -50,13 +60,14 @@ impl Host for Scripted {
         Ok(())
     }
     fn scratch(&self) -> io::Result<PathBuf> {
-        Err(io::ErrorKind::Unsupported.into())
+        // Each restore creates its own directory, so none has to be emptied.
+        Ok(format!("/scratch-{:016x}", u64::from_le_bytes(self.rng.array())).into())
     }
 }
 
 #[async_trait]
 impl Notifier for Scripted {
-    async fn send(&self, _: &Channel, notice: &Notice) -> Result<(), String> {
+    async fn send(&self, _: &Target, notice: &Notice) -> Result<(), SendError> {
         // The scenario waits for an alert from the replicated log, not a reminder that a node raised on its own.
         let is_awaited = lock(&self.script).step == Step::Lying && notice.alerts.iter().any(|alert| alert.entry > 0);
         lock(&self.script).sending = is_awaited.then_some(self.node);

@@ -3,6 +3,7 @@
 //! Invariant: a delivery is committed only after the target has acknowledged it. Losing the leader in between causes a
 //! duplicate message with the same ids.
 
+mod backlog;
 mod reminders;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -11,10 +12,9 @@ use control::{
     RecordSet, alerts,
     health::{Judge, Terms, is_of_storage},
 };
-use env::notifier::Notice;
+use env::notifier::{Notice, SendError};
 use futures_util::future::join_all;
 use protocol::{
-    backoff::Backoff,
     failure::Failure,
     ids::{Hash, LeaseId},
     limits,
@@ -27,6 +27,7 @@ use protocol::{
 };
 use tokio::sync::Mutex;
 
+use self::backlog::Backlog;
 use crate::{context::Context, health::observed, rounds};
 
 /// The pause between two rounds: about this long, or this many times as long as a round took if that is longer.
@@ -34,10 +35,8 @@ const INTERVAL: Duration = Duration::from_secs(3);
 const REST_FACTOR: u32 = 20;
 /// The number of clients evaluated under one lock of the ledger.
 const AT_ONCE: usize = 500;
-/// The delivery timeout, and the initial and maximum backoff for a failing target.
+/// The delivery timeout.
 const TIMEOUT: Duration = Duration::from_secs(30);
-const PAUSE_FIRST: Duration = Duration::from_secs(5);
-const PAUSE_MAX: Duration = Duration::from_secs(300);
 /// Tags that one alert names.
 const TAGS_MAX: usize = 16;
 /// Alerts in one message: a fleet that fails as one is a few messages.
@@ -49,8 +48,7 @@ pub struct Seen(Arc<Mutex<reminders::State>>);
 
 /// Runs the job.
 pub async fn run(context: Context, seen: Seen) {
-    let (judge, rests) = Default::default();
-    let mut watch = Watch { context, judge, rests };
+    let mut watch = Watch { context, judge: Judge::default(), backlogs: Vec::new() };
     let mut seen = seen.0.lock().await;
     loop {
         let rest = watch.round(&mut seen).await.inspect_err(|failure| tracing::warn!(%failure, "cannot update alerts"));
@@ -61,8 +59,7 @@ pub async fn run(context: Context, seen: Seen) {
 struct Watch {
     context: Context,
     judge: Judge,
-    /// The end of each target's backoff, and the length of its next one.
-    rests: BTreeMap<String, (Duration, Duration)>,
+    backlogs: Vec<Backlog>,
 }
 
 /// A client that was judged.
@@ -210,60 +207,63 @@ impl Watch {
 
     /// Delivers pending alerts to all targets concurrently.
     async fn deliver(&mut self) {
-        let now = self.context.env.clock.monotonic();
-        let targets = self.targets();
-        self.rests.retain(|name, _| targets.iter().any(|(target, _)| target.name == *name));
-        // No heartbeat while alerts have not got through for minutes: it is the one way left to say so.
-        let is_beat = |channel: &Channel| matches!(channel, Channel::Heartbeat { .. });
-        let is_deaf = |target: &Target| self.rests.get(&target.name).is_some_and(|rest| rest.1 == PAUSE_MAX);
-        let is_well = !targets.iter().any(|(target, channel)| !is_beat(channel) && is_deaf(target));
-        let due: Vec<_> = targets
-            .iter()
-            .filter(|(_, channel)| is_well || !is_beat(channel))
-            .filter(|(target, _)| self.rests.get(&target.name).is_none_or(|rest| rest.0 <= now))
-            .collect();
-        let delivery = join_all(due.iter().map(|(target, channel)| self.notify(target, channel))).await;
-        for ((target, channel), delivery) in due.into_iter().zip(delivery) {
-            let pause = self.rests.get(&target.name).map_or(PAUSE_FIRST, |rest| rest.1);
-            let rest = match (delivery, channel) {
-                (Ok(()), Channel::Heartbeat { every_secs, .. }) => {
-                    (now + Duration::from_secs((*every_secs).into()), PAUSE_FIRST)
-                }
-                (Ok(()), _) => (now, PAUSE_FIRST),
-                (Err(why), _) => {
-                    tracing::warn!(to = target.name, why, "cannot deliver an alert; will retry");
-                    let next_pause = Backoff::new(PAUSE_FIRST, PAUSE_MAX).after(pause);
-                    (self.context.env.clock.monotonic() + pause, next_pause)
-                }
-            };
-            self.rests.insert(target.name.clone(), rest);
+        let mut before = std::mem::take(&mut self.backlogs);
+        let mut backlogs = Vec::new();
+        for (target, _) in self.targets() {
+            let known = before.iter().position(|backlog| backlog.target == target);
+            backlogs.push(known.map_or_else(|| Backlog::new(target), |at| before.swap_remove(at)));
         }
-        let failing = self.rests.iter().filter(|(_, rest)| rest.1 > PAUSE_FIRST).map(|(name, _)| name.clone());
-        self.context.unreached.write(|unreached| *unreached = failing.collect());
+        // No heartbeat while alerts have not got through for minutes: it is the one way left to say so.
+        let is_well = !backlogs.iter().any(Backlog::is_stuck);
+        let served = backlogs.iter_mut().filter(|backlog| is_well || !backlog.is_heartbeat());
+        join_all(served.map(|backlog| self.attempt(backlog))).await;
+
+        let failing = backlogs.iter().filter(|backlog| backlog.is_failing());
+        let mut names: Vec<String> = failing.map(|backlog| backlog.target.name.clone()).collect();
+        names.sort();
+        self.context.unreached.write(|unreached| *unreached = names);
+        self.backlogs = backlogs;
     }
 
-    async fn notify(&self, target: &Target, channel: &Channel) -> Result<(), String> {
-        let mut owed: Vec<Alert> = {
-            let now = self.context.now();
-            let records = self.context.records.set().read();
-            let ledger = self.context.log.ledger().read();
-            let owed = ledger.alerts(None).map(|(_, alert)| alert).filter(|alert| alerts::is_owed(target, alert));
-            owed.filter(|alert| !records.holds_back(alert, now)).take(NOTICE_MAX).cloned().collect()
-        };
-        if owed.is_empty() && !matches!(channel, Channel::Heartbeat { .. }) {
-            return Ok(());
+    /// Sends a target's next message, if one is due.
+    async fn attempt(&self, backlog: &mut Backlog) {
+        let clock = &self.context.env.clock;
+        let began = clock.monotonic();
+        let mut owed = self.next_message(backlog);
+        if !backlog.is_due(&owed, began) {
+            return;
         }
         owed.sort_by_key(|alert| (alert.over.is_some(), std::cmp::Reverse(alert.condition.issue.severity)));
+        let is_idle = owed.is_empty() && !backlog.is_heartbeat();
+        let sent = if is_idle { Ok(()) } else { self.notify(&backlog.target, &owed).await };
+        match sent {
+            Ok(()) => backlog.succeeded(began),
+            Err(why) => {
+                tracing::warn!(to = backlog.target.name, %why, "cannot deliver an alert; will retry");
+                backlog.failed(&owed, &why, clock.monotonic());
+            }
+        }
+    }
+
+    fn next_message(&self, Backlog { target, refusals, .. }: &mut Backlog) -> Vec<Alert> {
+        let now = self.context.now();
+        let records = self.context.records.set().read();
+        let ledger = self.context.log.ledger().read();
+        let owed = ledger.alerts(None).map(|(_, alert)| alert).filter(|alert| alerts::is_owed(target, alert));
+        refusals.next_message(owed.filter(|alert| !records.holds_back(alert, now)), NOTICE_MAX)
+    }
+
+    async fn notify(&self, target: &Target, owed: &[Alert]) -> Result<(), SendError> {
         let changes: Vec<AlertChange> = owed.iter().map(|alert| alerts::notified_change(alert, target)).collect();
         let severities: Vec<Severity> = owed.iter().map(|alert| alert.condition.issue.severity).collect();
         let id = format!("{:.32}", Hash::of(&protocol::codec::encode(&(&changes, severities))).to_string());
-        self.send(channel, id, owed).await?;
-        self.commit(&changes).await.map_err(|failure| failure.message)
+        self.send(target, id, owed.to_vec()).await?;
+        self.commit(&changes).await.map_err(|failure| failure.message.into())
     }
 
-    async fn send(&self, channel: &Channel, id: String, alerts: Vec<Alert>) -> Result<(), String> {
-        let notice = Notice { id, cluster: self.cluster(), alerts };
-        let sent = tokio::time::timeout(TIMEOUT, self.context.env.notifier.send(channel, &notice)).await;
+    async fn send(&self, target: &Target, id: String, alerts: Vec<Alert>) -> Result<(), SendError> {
+        let notice = Notice::of_alerts(id, self.cluster(), alerts);
+        let sent = tokio::time::timeout(TIMEOUT, self.context.env.notifier.send(target, &notice)).await;
         sent.map_err(|_| "the request timed out")?
     }
 }

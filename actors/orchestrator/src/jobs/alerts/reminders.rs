@@ -13,13 +13,14 @@ use control::{
         sighting::{Read, Sighting},
     },
 };
-use env::store::StoreError;
+use env::{notifier::SendError, store::StoreError};
 use futures_util::future::join_all;
 use protocol::{
     codec,
     ids::{ClientId, Hash},
     limits,
     names::ObjectPrefix,
+    record::Target,
     replicated::{Alert, Condition, HealthIssue, IssueKind, Severity},
     time::UnixMillis,
 };
@@ -32,6 +33,8 @@ const REST_FACTOR: u32 = 200;
 /// The time budget for reading commits in one check. The rest are read in the next.
 const READING: Duration = Duration::from_secs(5);
 const READS_AT_ONCE: usize = 16;
+/// The alerts of a refused reminder that one check sends singly. Chat services accept only short bursts.
+const SINGLY_MAX: usize = 5;
 /// The time before an isolated node alerts. If all other nodes are lost, no backup can run.
 const CUT_OFF: Duration = Duration::from_secs(600);
 
@@ -160,18 +163,32 @@ impl Watch {
 
     async fn send_reminders(&self, reminders: &mut Reminders, which: impl Fn(&Alert) -> bool + Sync) {
         let now = self.context.env.clock.monotonic();
-        for (target, channel) in self.targets() {
+        for (target, _) in self.targets() {
             let owed: Vec<Alert> =
                 reminders.owed(&target, now).filter(|alert| which(alert)).take(NOTICE_MAX).cloned().collect();
             if owed.is_empty() {
                 continue;
             }
-            let id = format!("{:.32}", Hash::of(&codec::encode(&(self.context.me, &owed))).to_string());
-            match self.send(&channel, id, owed.clone()).await {
-                Ok(()) => reminders.record_reminded(&target, &owed),
-                Err(why) => tracing::warn!(to = target.name, why, "cannot deliver a reminder; will retry"),
+            let is_refused = matches!(self.remind_of(reminders, &target, &owed).await, Err(SendError::Refused(_)));
+            // One refused alert must not block the others.
+            if is_refused && owed.len() > 1 {
+                for alert in owed.chunks(1).take(SINGLY_MAX) {
+                    if let Err(SendError::Failed(_)) = self.remind_of(reminders, &target, alert).await {
+                        break;
+                    }
+                }
             }
         }
+    }
+
+    async fn remind_of(&self, reminders: &mut Reminders, target: &Target, owed: &[Alert]) -> Result<(), SendError> {
+        let id = format!("{:.32}", Hash::of(&codec::encode(&(self.context.me, owed))).to_string());
+        let sent = self.send(target, id, owed.to_vec()).await;
+        match &sent {
+            Ok(()) => reminders.record_reminded(target, owed),
+            Err(why) => tracing::warn!(to = target.name, %why, "cannot deliver a reminder; will retry"),
+        }
+        sent
     }
 
     /// Reads the commit that the ledger has as a client's newest. None if the storage does not answer.

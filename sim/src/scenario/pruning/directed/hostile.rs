@@ -12,7 +12,10 @@ use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 use actors_net::{Endpoint, Pace, identity::Identity};
 use anyhow::{Context, bail, ensure};
 use async_trait::async_trait;
-use env::{Notifier, notifier::Notice};
+use env::{
+    Notifier,
+    notifier::{Notice, SendError},
+};
 use probe::Limit;
 use protocol::{
     failure::Code,
@@ -73,7 +76,7 @@ struct Alerts(Node, Shared<Script>);
 
 #[async_trait]
 impl Notifier for Alerts {
-    async fn send(&self, _: &Channel, notice: &Notice) -> Result<(), String> {
+    async fn send(&self, _: &Target, notice: &Notice) -> Result<(), SendError> {
         lock(&self.1).alerts.extend(notice.alerts.iter().map(|alert| alert.condition.issue.kind.to_string()));
         if notice.alerts.iter().any(|alert| {
             alert.condition.issue.kind == protocol::replicated::IssueKind::Integrity && alert.over.is_none()

@@ -1,0 +1,131 @@
+//! Chooses the alerts for a target's next message, after the target has refused earlier ones.
+//!
+//! Invariant: a refused alert never shares a message with a new one, and never goes before one that was refused less
+//! often. Each refusal halves the next attempt, so a message that is too long arrives in parts, and an alert that the
+//! target never accepts ends up alone.
+
+use std::collections::BTreeMap;
+
+use protocol::{ids::Hash, replicated::Alert};
+
+/// One target's refusals of the alerts that it is still owed.
+#[derive(Debug, Default)]
+pub struct Refusals {
+    counts: BTreeMap<Notification, u32>,
+    /// The most refused alerts in one message.
+    retried_max: usize,
+}
+
+/// One state of one alert.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Notification {
+    key: Hash,
+    entry: u64,
+    is_resolved: bool,
+}
+
+impl Notification {
+    fn of(alert: &Alert) -> Self {
+        Self { key: alert.condition.key(), entry: alert.entry, is_resolved: alert.over.is_some() }
+    }
+}
+
+impl Refusals {
+    /// Selects at most `most` alerts from all that are owed, and forgets those that no longer are.
+    pub fn next_message<'a>(&mut self, owed: impl Iterator<Item = &'a Alert>, most: usize) -> Vec<Alert> {
+        let before = std::mem::take(&mut self.counts);
+        let mut counted = Vec::new();
+        for alert in owed {
+            let notification = Notification::of(alert);
+            let count = before.get(&notification).copied();
+            self.counts.extend(count.map(|count| (notification, count)));
+            counted.push((count.unwrap_or(0), alert));
+        }
+        let fewest = counted.iter().map(|(count, _)| *count).min().unwrap_or(0);
+        let most = if fewest == 0 { most } else { self.retried_max };
+        counted.into_iter().filter(|(count, _)| *count == fewest).take(most).map(|(_, alert)| alert.clone()).collect()
+    }
+
+    /// Records that the target has refused a message.
+    pub fn note(&mut self, message: &[Alert]) {
+        if message.len() > 1 || self.counts.is_empty() {
+            self.retried_max = message.len().div_ceil(2);
+        }
+        for alert in message {
+            let count = self.counts.entry(Notification::of(alert)).or_default();
+            *count = count.saturating_add(1);
+        }
+    }
+
+    /// Whether the target has refused this alert before.
+    pub fn has(&self, alert: &Alert) -> bool {
+        self.counts.contains_key(&Notification::of(alert))
+    }
+
+    /// Whether the target is owed no refused alert.
+    pub fn is_empty(&self) -> bool {
+        self.counts.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::{
+        replicated::{Condition, HealthIssue, IssueKind, Severity},
+        time::UnixMillis,
+    };
+
+    use super::*;
+
+    fn alert(number: u64) -> Alert {
+        let issue = HealthIssue {
+            kind: IssueKind::Late,
+            severity: Severity::Critical,
+            text: String::new(),
+            advice: String::new(),
+        };
+        let condition =
+            Condition { client: None, about: number.to_string(), tags: Vec::new(), notify: Vec::new(), issue };
+        Alert { condition, entry: number, since: UnixMillis(1), over: None, notified: Vec::new() }
+    }
+
+    /// Sends until nothing is owed or `attempts` are used up, and returns the number of refusals.
+    fn deliver(refusals: &mut Refusals, owed: &mut Vec<Alert>, attempts: u32, accepts: fn(&[Alert]) -> bool) -> u32 {
+        let mut refused = 0;
+        for _ in 0..attempts {
+            let message = refusals.next_message(owed.iter(), 1000);
+            if accepts(&message) {
+                owed.retain(|alert| !message.contains(alert));
+            } else {
+                refusals.note(&message);
+                refused += 1;
+            }
+        }
+        refused
+    }
+
+    #[test]
+    fn a_message_that_is_too_long_arrives_in_parts() {
+        let mut refusals = Refusals::default();
+        let mut owed: Vec<Alert> = (0..200).map(alert).collect();
+        assert_eq!(deliver(&mut refusals, &mut owed, 20, |message| message.len() <= 30), 3);
+        assert!(owed.is_empty() && refusals.is_empty());
+    }
+
+    #[test]
+    fn an_alert_that_is_always_refused_blocks_no_other() {
+        let accepts = |message: &[Alert]| message.iter().all(|alert| alert.entry != 3 || alert.over.is_some());
+        let mut refusals = Refusals::default();
+        let mut owed: Vec<Alert> = (0..64).map(alert).collect();
+        deliver(&mut refusals, &mut owed, 14, accepts);
+        assert_eq!(owed, [alert(3)]);
+
+        owed.extend((100..110).map(alert));
+        assert_eq!(deliver(&mut refusals, &mut owed, 1, accepts), 0);
+        assert_eq!(owed, [alert(3)]);
+        assert!(refusals.has(&owed[0]));
+
+        owed[0].over = Some(UnixMillis(2));
+        assert!(!refusals.has(&owed[0]));
+    }
+}

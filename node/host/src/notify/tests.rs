@@ -1,0 +1,190 @@
+//! Delivery to mail servers and webhooks on the loopback interface, with every kind of certificate.
+
+use ::env::notifier::Report;
+use protocol::record::Matcher;
+use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
+use rustls::{ServerConfig, pki_types::PrivateKeyDer};
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader},
+    net::TcpListener,
+};
+use tokio_rustls::TlsAcceptor;
+
+use super::*;
+use crate::SystemClock;
+
+/// A server's certificate with its key, and the certificate that a user would trust for it.
+pub(super) struct Identity {
+    pub(super) trusted: Vec<u8>,
+    pub(super) acceptor: TlsAcceptor,
+}
+
+impl Identity {
+    /// A certificate like that of `openssl req -x509`.
+    pub(super) fn self_signed(name: &str) -> Self {
+        let key = KeyPair::generate().unwrap();
+        let own = authority(name).self_signed(&key).unwrap();
+        Self::new(own.der().to_vec(), own.der().to_vec(), &key)
+    }
+
+    fn signed_by_ca(name: &str) -> Self {
+        let ca_key = KeyPair::generate().unwrap();
+        let mut ca = authority("ca.example.org");
+        ca.distinguished_name.push(rcgen::DnType::CommonName, "CA");
+        let trusted = ca.self_signed(&ca_key).unwrap().der().to_vec();
+        let key = KeyPair::generate().unwrap();
+        let own = CertificateParams::new([name.to_owned()]).unwrap().signed_by(&key, &Issuer::new(ca, ca_key)).unwrap();
+        Self::new(trusted, own.der().to_vec(), &key)
+    }
+
+    fn new(trusted: Vec<u8>, own: Vec<u8>, key: &KeyPair) -> Self {
+        let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(vec![own.into()], PrivateKeyDer::Pkcs8(key.serialize_der().into()))
+            .unwrap();
+        Self { trusted, acceptor: Arc::new(config).into() }
+    }
+}
+
+fn authority(name: &str) -> CertificateParams {
+    let mut params = CertificateParams::new([name.to_owned()]).unwrap();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params
+}
+
+/// Answers SMTP commands until the client leaves or starts TLS, and returns all that it sent. HTML is refused on demand.
+pub(super) async fn answer_smtp(stream: impl AsyncRead + AsyncWrite + Unpin, refuses_html: bool) -> String {
+    let mut stream = BufReader::new(stream);
+    let mut all = String::new();
+    let mut is_in_body = false;
+    loop {
+        let mut line = String::new();
+        if stream.read_line(&mut line).await.unwrap_or(0) == 0 {
+            return all;
+        }
+        all += &line;
+        let reply = match line.split_whitespace().next().unwrap_or_default() {
+            "." if refuses_html && all.contains("text/html") => "552 too long",
+            "." => "250 queued",
+            _ if is_in_body => continue,
+            "EHLO" => "250-here\r\n250-STARTTLS\r\n250 AUTH PLAIN",
+            "STARTTLS" => "220 go on",
+            "AUTH" => "235 welcome",
+            "DATA" => "354 go on",
+            _ => "250 yes",
+        };
+        is_in_body = line.starts_with("DATA");
+        stream.write_all(format!("{reply}\r\n").as_bytes()).await.unwrap();
+        stream.flush().await.unwrap();
+        if line.starts_with("STARTTLS") {
+            return all;
+        }
+    }
+}
+
+async fn send(channel: Channel, trusted: Option<&[u8]>, notice: &Notice) -> Result<(), SendError> {
+    let mut target =
+        Target { name: "ops".into(), channel: Some(channel), matcher: Matcher::default(), more: Default::default() };
+    if let Some(trusted) = trusted {
+        target.set_certificates(&[trusted.to_vec()]);
+    }
+    Notifiers { clock: Arc::new(SystemClock::new()), actions: Hooks::default() }.send(&target, notice).await
+}
+
+fn mail_channel(server: String) -> Channel {
+    let login = Some(("ada".into(), "secret".into()));
+    Channel::Mail { server, login, from: "n@example.org".into(), to: vec!["ops@example.org".into()] }
+}
+
+/// Returns the outcome, and what the server received.
+async fn by_mail(server: &Identity, trusted: Option<&[u8]>) -> (Result<(), SendError>, String) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let channel = mail_channel(format!("smtps://{}", listener.local_addr().unwrap()));
+    let serve = async {
+        let mut stream = server.acceptor.accept(listener.accept().await.unwrap().0).await.unwrap();
+        stream.write_all(b"220 here\r\n").await.unwrap();
+        answer_smtp(stream, false).await
+    };
+    let notice = message::sample();
+    tokio::join!(send(channel, trusted, &notice), serve)
+}
+
+async fn by_webhook(server: &Identity, trusted: Option<&[u8]>, status: u16) -> (Result<(), SendError>, String) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("https://{}/hook?a=b", listener.local_addr().unwrap());
+    let channel = Channel::Webhook { url, headers: Vec::new(), template: "{{ title }}\0".into() };
+    let serve = async {
+        let Ok(stream) = server.acceptor.accept(listener.accept().await.unwrap().0).await else { return String::new() };
+        let mut stream = BufReader::new(stream);
+        let mut request = Vec::new();
+        stream.read_until(0, &mut request).await.unwrap();
+        stream.write_all(format!("HTTP/1.1 {status} X\r\ncontent-length: 0\r\n\r\n").as_bytes()).await.unwrap();
+        stream.shutdown().await.unwrap();
+        let _ = stream.read_to_end(&mut request).await;
+        String::from_utf8(request).unwrap()
+    };
+    let notice = message::sample();
+    tokio::join!(send(channel, trusted, &notice), serve)
+}
+
+#[tokio::test]
+async fn a_given_ca_or_self_signed_certificate_is_trusted() {
+    for server in [Identity::self_signed("another.name"), Identity::signed_by_ca("127.0.0.1")] {
+        let (sent, received) = by_mail(&server, Some(&server.trusted)).await;
+        assert_eq!(sent, Ok(()));
+        assert!(received.contains("AUTH PLAIN") && received.contains("It is."), "{received}");
+
+        let (sent, received) = by_webhook(&server, Some(&server.trusted), 200).await;
+        assert_eq!(sent, Ok(()));
+        assert!(received.starts_with("POST /hook?a=b ") && received.contains("is late"), "{received}");
+    }
+}
+
+#[tokio::test]
+async fn an_untrusted_server_gets_neither_password_nor_message() {
+    let other = Identity::self_signed("127.0.0.1");
+    let misnamed = Identity::signed_by_ca("another.name");
+    let cases = [
+        (&other, None, "is self-signed and not trusted"),
+        (&other, Some(&misnamed.trusted[..]), "is self-signed and not trusted"),
+        (&misnamed, Some(&other.trusted[..]), "is not signed by a trusted CA"),
+        (&misnamed, Some(&misnamed.trusted[..]), "is for another name"),
+    ];
+    for (server, trusted, reason) in cases {
+        for (sent, received) in [by_mail(server, trusted).await, by_webhook(server, trusted, 200).await] {
+            let Err(SendError::Failed(error)) = &sent else { panic!("{reason}: {sent:?}") };
+            assert!(error.contains(reason) && error.contains("--ca-file"), "{error}");
+            assert!(received.lines().all(|line| line.starts_with("EHLO")), "{received}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn only_a_rejection_of_the_message_is_a_refusal() {
+    let server = Identity::self_signed("127.0.0.1");
+    for (status, is_refusal) in [(400, true), (413, true), (401, false), (429, false), (503, false)] {
+        let error = by_webhook(&server, Some(&server.trusted), status).await.0.unwrap_err();
+        assert_eq!(matches!(error, SendError::Refused(_)), is_refusal, "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_refused_report_is_sent_as_its_summary() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let channel = mail_channel(format!("smtp://{}", listener.local_addr().unwrap()));
+    let report =
+        Report { title: "All is well".into(), summary: "In brief".into(), text: "In full".into(), html: "<p>".into() };
+    let notice = Notice::of_report("1".into(), "main".into(), report);
+    let session = async || {
+        let mut stream = listener.accept().await.unwrap().0;
+        stream.write_all(b"220 here\r\n").await.unwrap();
+        answer_smtp(stream, true).await
+    };
+    let (sent, [first, second]) =
+        tokio::join!(send(channel, None, &notice), async { [session().await, session().await] });
+    assert_eq!(sent, Ok(()));
+    assert!(["multipart/alternative", "In full", "<p>"].iter().all(|part| first.contains(part)), "{first}");
+    assert!(second.contains("Subject: [nuthatch main] All is well") && second.contains("In brief"), "{second}");
+}
