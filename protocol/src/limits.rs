@@ -39,6 +39,10 @@ pub const ATTEMPTS_KEPT_MAX: usize = 16;
 /// Sealed chunk bytes that a pack gathers before it is closed. Large enough that
 /// requests are few, small enough that four in flight fit in memory.
 pub const PACK_BYTES_TARGET: usize = 16 << 20;
+/// The smallest size at which packs are split for a slow link, in bytes: about two chunks.
+pub const PACK_BYTES_TARGET_MIN: usize = 2 << 20;
+/// The time that an upload should take on a slow link, in seconds. An interruption loses half of it on average.
+pub const UPLOAD_SECS_TARGET: u64 = 20;
 /// Largest object of any kind, in bytes. A pack overshoots its target by at most one chunk.
 pub const OBJECT_BYTES_MAX: usize = 64 << 20;
 /// A commit object: orchestrators read each, and a rebuild all of them.
@@ -278,6 +282,9 @@ pub const AUDIT_ENTRIES_MAX: usize = 4096;
 /// The longest record that the audit trail keeps whole, in bytes; of others, the hash. A
 /// keyset of five orchestrators and ten admins fits.
 pub const AUDIT_RECORD_BYTES_MAX: usize = 2048;
+/// The same for a storage's record, from cluster version 9: five locations with a CA certificate each fit. Only admins
+/// sign such records, and rarely.
+pub const AUDIT_STORAGE_BYTES_MAX: usize = 12 << 10;
 /// Acts that wait on one orchestrator to be entered into the audit trail: as many as can be
 /// submitted at once, four times.
 pub const ACTS_WAITING_MAX: usize = 2048;
@@ -339,6 +346,14 @@ pub const REPORT_BYTES_MAX: usize = 8 << 10;
 pub const RELEASE_BYTES_MAX: usize = 64 << 10;
 /// Order results in one report, and pending orders for one client.
 pub const ANSWERS_MAX: usize = 32;
+/// Bytes of a location's name in the result of a check: a report has one for each location.
+pub const CHECK_LOCATION_BYTES_MAX: usize = 64;
+/// Files that a check restores. Each is a restore of its own.
+pub const CHECK_SAMPLE_FILES_MAX: usize = 16;
+/// Bytes of those files together: about one pack, so that the sample adds little to the share that the policy sets.
+pub const CHECK_SAMPLE_BYTES_MAX: u64 = 16 << 20;
+/// Bytes of each file in an ordered test restore. The data directory must have space for one.
+pub const TEST_RESTORE_FILE_BYTES_MAX: u64 = 64 << 20;
 /// Orders that the ledger keeps.
 pub const ORDERS_MAX: usize = 1024;
 /// Orders kept for one author who is not an admin.
@@ -364,6 +379,8 @@ pub const GRACE_GAP_MS_MAX: u64 = 25 * 3_600_000;
 pub const COVERAGE_MAX: usize = 256;
 /// Holds of each kind in one series, so that a client cannot keep all of its snapshots from expiring.
 pub const HOLDS_MAX: usize = 5;
+/// Earlier snapshots that one is compared with. Each comparison reads the tree nodes in which the two differ.
+pub const LOSSES_MAX: usize = 16;
 /// Packs in one prune batch: a terabyte of data, and 3 MB in the ledger.
 pub const PRUNE_BATCH_MAX: usize = 65_536;
 /// Bytes that repacking copies for one batch: the storage needs this much spare room until the batch is deleted.
@@ -404,3 +421,33 @@ pub const COPY_OBJECTS_IN_FLIGHT: usize = 16;
 pub const COPY_BYTES_IN_FLIGHT: u64 = 104 << 20;
 /// Time for which a repair is reported, in seconds: it outlasts a long weekend.
 pub const REPAIRS_RECENT_SECS: u64 = 7 * 86_400;
+
+/// Bytes of a request on the agent's local socket. Every user can send one, and it holds a path at most.
+pub const LOCAL_REQUEST_BYTES_MAX: usize = 64 << 10;
+/// Bytes of an answer on that socket: more than a pack.
+pub const LOCAL_ANSWER_BYTES_MAX: usize = 17 << 20;
+/// Chunks in one request of a local user. Their ids fill half of a request.
+pub const LOCAL_CHUNKS_MAX: usize = 1024;
+/// Bytes of the chunks in one answer, unless it has only one. The agent holds that much for each connection.
+pub const LOCAL_CHUNKS_BYTES_MAX: usize = 8 << 20;
+/// The newest snapshots that a local user sees. Their records fit into one answer.
+pub const LOCAL_SNAPSHOTS_MAX: usize = 40_000;
+/// Requests for files that the agent works on at once, for all users together, so that a backup keeps its share.
+pub const LOCAL_READS_MAX: usize = 3;
+/// Connections of one user to that socket, so that one user cannot lock out the others.
+pub const LOCAL_CONNECTIONS_PER_USER_MAX: usize = 16;
+/// Connections of all users, so that a backup still has the file descriptors that it needs.
+pub const LOCAL_CONNECTIONS_MAX: usize = 64;
+/// Time between two backups that users start, in seconds: each runs the policy's hooks, and makes a snapshot.
+pub const LOCAL_BACKUP_INTERVAL_SECS: u64 = 15 * 60;
+/// The longest pause that a user can ask for, in seconds, so that a forgotten one costs a day at most.
+pub const LOCAL_PAUSE_SECS_MAX: u64 = 86_400;
+
+/// Machines on one page of the report about a period: the ledger is locked while they are evaluated.
+pub const REPORT_PAGE_MACHINES_MAX: usize = 2000;
+/// Scheduled runs after which such a page ends, for the same reason.
+pub const REPORT_PAGE_SLOTS_MAX: usize = 200_000;
+/// Scheduled runs of one machine among which a report counts the missed ones: two years of hourly backups.
+pub const REPORT_SLOTS_MAX: usize = 20_000;
+/// Rows of each table in the weekly report, which keep a mail below about a megabyte.
+pub const REPORT_MESSAGE_ROWS_MAX: usize = 500;

@@ -5,6 +5,7 @@ use std::{
     ops::Range,
 };
 
+use control::report::Change;
 use node_host::human;
 use node_session::{
     error::{CliError, Exit},
@@ -19,11 +20,15 @@ use protocol::{
         DispositionAction, PruneAction,
         audit::{Act, AuditEntry},
     },
+    wire::ReportPeriod,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::person;
+use super::{
+    audit_wording::{History, Wording},
+    person,
+};
 
 /// Show who changed what in the cluster, and when.
 ///
@@ -51,6 +56,9 @@ struct EntryJson<'a> {
     who: &'a str,
     act: &'static str,
     about: &'a str,
+    /// The table's columns, in plain words. Unlike `act` and `about`, they may change between releases.
+    action: &'static str,
+    details: String,
     #[serde(flatten)]
     signature: Option<Signature>,
 }
@@ -94,7 +102,23 @@ impl Log {
             _ => None,
         };
         let mut seen = self.entries[..range.start].iter().filter_map(subject).collect();
-        self.entries[range].iter().map(|entry| Entry::of(entry, &self.cluster, &self.names, &mut seen)).collect()
+        let describe = |position: usize| {
+            let entry = &self.entries[position];
+            let history = History { cluster: &self.cluster, labels: &self.labels, earlier: &self.entries[..position] };
+            Entry { wording: history.wording(&entry.act), ..Entry::of(entry, &self.cluster, &self.names, &mut seen) }
+        };
+        range.map(describe).collect()
+    }
+
+    /// The entries of a period as a report lists them, oldest first.
+    pub fn changes(&self, period: ReportPeriod) -> Vec<Change> {
+        let start = self.entries.iter().position(|entry| period.contains(entry.at)).unwrap_or(self.count());
+        let change = |entry: &Entry<'_>| {
+            let [_, who, action, details] = <[String; 4]>::try_from(entry.row(&self.labels)).ok()?;
+            Some(Change { at: entry.entry.at, who, action, details })
+        };
+        let entries = self.describe(start..self.count());
+        entries.iter().filter(|entry| period.contains(entry.entry.at)).filter_map(change).collect()
     }
 
     /// The table's rows for a range of entries that is counted from the newest.
@@ -131,7 +155,7 @@ fn with_name(about: &str, labels: &BTreeMap<String, String>) -> String {
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let log = OperatorSession::with(&args.home, Log::fetch).await?;
     let entries = log.describe(0..log.count());
-    output.result(Report { entries: entries.iter().map(Entry::json).collect() }, || {
+    output.result(Report { entries: entries.iter().map(|entry| entry.json(&log.labels)).collect() }, || {
         if entries.is_empty() {
             return "The audit log is empty.".into();
         }
@@ -150,6 +174,8 @@ struct Entry<'a> {
     about: String,
     /// Whether the signature of the record was checked here. None if it is not kept.
     verified: Option<bool>,
+    /// Plainer words than `act` and `about`, if earlier entries provide them.
+    wording: Option<Wording>,
 }
 
 impl<'a> Entry<'a> {
@@ -160,6 +186,7 @@ impl<'a> Entry<'a> {
         names: &BTreeMap<NodeId, String>,
         seen: &mut BTreeSet<Subject>,
     ) -> Self {
+        let blank = Self { entry, who: String::new(), act: "", about: String::new(), verified: None, wording: None };
         match &entry.act {
             Act::Signed { name, subject, record, .. } => {
                 // What the orchestrators say of a record counts for nothing beside its bytes.
@@ -170,29 +197,29 @@ impl<'a> Entry<'a> {
                     Some(Ok(record)) => described(&record, is_first),
                     _ => subject_only(subject),
                 };
-                Self { entry, who: name.clone(), act, about, verified }
+                Self { who: name.clone(), act, about, verified, ..blank }
             }
             Act::Voters(voters) => {
                 let name = |node: &NodeId| names.get(node).cloned().unwrap_or_else(|| node.short());
                 let about = voters.iter().map(name).collect::<Vec<_>>().join(", ");
-                Self { entry, who: "the log".into(), act: "voters are", about, verified: None }
+                Self { who: "the log".into(), act: "voters are", about, ..blank }
             }
             Act::ClusterVersion(level) => {
                 let about = format!("level {level}");
-                Self { entry, who: "the log".into(), act: "raised to", about, verified: None }
+                Self { who: "the log".into(), act: "raised to", about, ..blank }
             }
             Act::TimeSet { from, to } => {
                 let about = format!("from {from} to {to}");
-                Self { entry, who: "root".into(), act: "time set back", about, verified: None }
+                Self { who: "root".into(), act: "time set back", about, ..blank }
             }
             Act::Separated { from, client, name } => {
                 let about = format!("{name} ({}) from {}", client.short(), from.short());
-                Self { entry, who: "a machine".into(), act: "client separated", about, verified: None }
+                Self { who: "a machine".into(), act: "client separated", about, ..blank }
             }
             Act::Succeeded { client, name, new_kit } => {
                 let about = format!("{name} ({}){}", client.short(), if *new_kit { ", and a new kit" } else { "" });
                 let who = if *new_kit { "a recovery kit or token" } else { "a recovery kit" };
-                Self { entry, who: who.into(), act: "new keys", about, verified: None }
+                Self { who: who.into(), act: "new keys", about, ..blank }
             }
             Act::DispositionChanged { by, client, name, action, snapshots } => {
                 let act = match action {
@@ -203,7 +230,7 @@ impl<'a> Entry<'a> {
                     DispositionAction::Unpin => "snapshots unpinned",
                 };
                 let about = format!("{snapshots} of {name} ({})", client.short());
-                Self { entry, who: by.clone(), act, about, verified: None }
+                Self { who: by.clone(), act, about, ..blank }
             }
             Act::Pruning { by, repository, action } => {
                 let act = match action {
@@ -213,22 +240,16 @@ impl<'a> Entry<'a> {
                     PruneAction::Measure(_) => "usage measured",
                     PruneAction::Reindex => "index rebuilt",
                 };
-                Self {
-                    entry,
-                    who: by.clone(),
-                    act,
-                    about: format!("repository {}", repository.short()),
-                    verified: None,
-                }
+                Self { who: by.clone(), act, about: format!("repository {}", repository.short()), ..blank }
             }
             Act::Rebuilt(incarnation) => {
                 let about = format!("incarnation {incarnation}");
-                Self { entry, who: "root".into(), act: "cluster rebuilt", about, verified: None }
+                Self { who: "root".into(), act: "cluster rebuilt", about, ..blank }
             }
         }
     }
 
-    fn json(&self) -> EntryJson<'_> {
+    fn json(&self, labels: &BTreeMap<String, String>) -> EntryJson<'_> {
         let signature = match &self.entry.act {
             Act::Signed { author, version, hash, .. } => Some(Signature {
                 key: author.to_string(),
@@ -240,12 +261,16 @@ impl<'a> Entry<'a> {
         };
         let number = self.entry.number;
         let at_ms = self.entry.at.0;
-        EntryJson { number, at_ms, who: &self.who, act: self.act, about: &self.about, signature }
+        let Wording { action, details, .. } = self.words(labels);
+        EntryJson { number, at_ms, who: &self.who, act: self.act, about: &self.about, action, details, signature }
     }
 
-    /// The table's row. Scripts match on the JSON values, so only the text has local times and the plainer labels.
-    fn row(&self, labels: &BTreeMap<String, String>) -> Vec<String> {
-        let act = match self.act {
+    /// Scripts match on `act` and `about`, so only these words have local times and the plainer labels.
+    fn words(&self, labels: &BTreeMap<String, String>) -> Wording {
+        if let Some(wording) = &self.wording {
+            return wording.clone();
+        }
+        let action = match self.act {
             "voters are" => "voters changed",
             "raised to" => "cluster version raised",
             "domain made" => "domain created",
@@ -266,7 +291,7 @@ impl<'a> Entry<'a> {
             "new keys" => "client keys replaced",
             act => act,
         };
-        let about = match &self.entry.act {
+        let details = match &self.entry.act {
             Act::TimeSet { from, to } => format!("from {} to {}", human::time(*from), human::time(*to)),
             Act::ClusterVersion(version) => format!("to {version}"),
             _ if self.verified == Some(false) => format!("{} (invalid signature)", self.about),
@@ -277,13 +302,16 @@ impl<'a> Entry<'a> {
             Act::Pruning { repository, .. } => with_name(&repository.short(), labels),
             _ => self.about.clone(),
         };
-        let who = match self.entry.act {
-            Act::Voters(_) | Act::ClusterVersion(_) => "the cluster",
-            _ => &self.who,
-        };
+        let is_automatic = matches!(self.entry.act, Act::Voters(_) | Act::ClusterVersion(_));
+        Wording { who: is_automatic.then(|| "the cluster".into()), action, details }
+    }
+
+    /// The table's row.
+    fn row(&self, labels: &BTreeMap<String, String>) -> Vec<String> {
+        let Wording { who, action, details } = self.words(labels);
         // The first voters are recorded before the cluster has agreed on a time.
         let time = if self.entry.at.0 == 0 { "at setup".into() } else { human::time(self.entry.at) };
-        vec![time, who.into(), act.into(), about]
+        vec![time, who.unwrap_or_else(|| self.who.clone()), action.into(), details]
     }
 }
 
@@ -325,6 +353,7 @@ fn described(record: &Record, first: bool) -> (&'static str, String) {
             ("alerts silenced", format!("{} until {}{}", it.client.short(), it.until.utc(), because(&it.reason)))
         }
         Payload::AcceptedImports(it) => ("imports accepted", it.client.short()),
+        Payload::EscrowExport(it) => ("escrow used", it.client.map_or("all clients".into(), |client| client.short())),
         Payload::ReleasedHolds(it) => ("holds released", it.client.short()),
         Payload::ClientRevocation(ended) => {
             ("client revoked", format!("{}{}", ended.id.short(), because(&ended.reason)))
@@ -360,6 +389,7 @@ fn subject_only(subject: &Subject) -> (&'static str, String) {
         Subject::ClientName(id) => ("client renamed", id.short()),
         Subject::Silence(id) => ("alerts silenced", id.short()),
         Subject::AcceptedImports(id) => ("imports accepted", id.short()),
+        Subject::EscrowExport => ("escrow used", String::new()),
         Subject::ReleasedHolds(id) => ("holds released", id.short()),
         Subject::ClientRevocation(id) => ("client revoked", id.short()),
         Subject::Address(node) => ("orchestrator moved", node.short()),

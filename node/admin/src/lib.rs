@@ -3,6 +3,7 @@
 pub mod admin;
 pub mod alert;
 pub mod audit;
+mod audit_wording;
 pub mod client;
 pub mod cluster;
 pub mod domain;
@@ -12,5 +13,6 @@ pub mod order;
 pub mod person;
 pub mod policy;
 pub mod release;
+pub mod report;
 pub mod storage;
 pub mod token;

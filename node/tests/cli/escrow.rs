@@ -5,6 +5,7 @@ use std::fs;
 use serde_json::{Value, json};
 
 use super::{
+    agent::eventually,
     fleet::{Done, Fleet, nuthatch, put, run},
     kits::{by_kit, words},
     recovery::recover,
@@ -45,6 +46,9 @@ fn two_of_three_escrow_parts_decrypt_backups_but_cannot_act_as_the_client() {
     assert_eq!(recover(&fleet, "new", &kit, &["--yes"]).well()["in_escrow"], false, "only orchestrators say so");
     assert_eq!(recover(&fleet, "new", &kit, &["--owner", "company", "--yes"]).well()["in_escrow"], true);
     fleet.operator(&["escrow", "request", "a", "--output", &fleet.file("request")]).well();
+    let audit = || fleet.operator(&["audit"]).well().to_string();
+    let audit = eventually(audit, |audit| audit.contains("exported the escrowed keys of a ("));
+    assert!(audit.contains("escrow key set"), "{audit}");
     fleet.operator(&["domain", "rotate", "laptops", "--yes"]).well();
     put(&fleet.path("source/file"), &"second\n".repeat(1000));
     fleet.back_up("new").well();

@@ -70,6 +70,7 @@ fn ordered_restore_writes_only_below_the_configured_directory() {
     assert_eq!(fs::read_to_string(&file).unwrap(), "current");
     let audit = fleet.operator(&["audit"]).well().to_string();
     assert!(audit.contains("restore ordered") && audit.contains(&file), "{audit}");
+    assert!(audit.contains("from the snapshot latest of a ("), "{audit}");
 }
 
 #[test]

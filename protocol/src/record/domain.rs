@@ -55,6 +55,11 @@ impl Domain {
         Escrow::open(&signed, root, &self.id).ok()
     }
 
+    /// The signed `Escrow`, without a check of its signature.
+    pub fn signed_escrow(&self) -> Option<&[u8]> {
+        self.more.get(Self::ESCROW)
+    }
+
     /// Sets or clears the signed `Escrow`.
     pub fn set_escrow(&mut self, escrow: Option<Signed>) {
         match escrow {

@@ -12,6 +12,7 @@ mod client_name;
 mod client_settings;
 mod domain;
 mod domain_secrets;
+mod escrow_export;
 mod keyset;
 mod location;
 mod order;
@@ -35,6 +36,7 @@ pub use self::{
     client_settings::{AcceptedImports, ReleasedHolds, Silence},
     domain::{Chunker, Codec, Domain, Trust},
     domain_secrets::{AdminSecrets, MemberSecrets},
+    escrow_export::EscrowExport,
     keyset::{Admin, Keyset, NodeAddress, Orchestrator, is_address},
     location::{Location, LocationSettings, Slot},
     order::{Order, RestoreSource, Task},

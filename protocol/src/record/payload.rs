@@ -3,8 +3,9 @@
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
-    AcceptedImports, AdminSecrets, Authors, ClientName, Domain, Keyset, MemberSecrets, NodeAddress, Order, Person,
-    Policy, PolicyIndex, ReleasedHolds, SharedSecret, Silence, Storage, Subject, Target, TokenTerms, WHAT, root,
+    AcceptedImports, AdminSecrets, Authors, ClientName, Domain, EscrowExport, Keyset, MemberSecrets, NodeAddress,
+    Order, Person, Policy, PolicyIndex, ReleasedHolds, SharedSecret, Silence, Storage, Subject, Target, TokenTerms,
+    WHAT, root,
 };
 use crate::{
     codec::{self, DecodeError, blob::Blob, extensions::Extensions},
@@ -34,6 +35,8 @@ pub enum Payload {
     AcceptedImports(AcceptedImports),
     /// The release of a client's holds.
     ReleasedHolds(ReleasedHolds),
+    /// An export of escrowed keys.
+    EscrowExport(EscrowExport),
     /// The revocation of a client.
     ClientRevocation(Revocation<ClientId>),
     /// The revocation of a token.
@@ -104,6 +107,7 @@ impl Payload {
             Self::Silence(silence) => Subject::Silence(silence.client),
             Self::AcceptedImports(accepted) => Subject::AcceptedImports(accepted.client),
             Self::ReleasedHolds(released) => Subject::ReleasedHolds(released.client),
+            Self::EscrowExport(_) => Subject::EscrowExport,
             Self::ClientRevocation(revocation) => Subject::ClientRevocation(revocation.id),
             Self::TokenRevocation(revocation) => Subject::TokenRevocation(revocation.id),
             Self::Secret(secret) => Subject::Secret(secret.id),
@@ -130,6 +134,7 @@ impl Payload {
             Self::Silence(silence) => codec::encode(silence),
             Self::AcceptedImports(accepted) => codec::encode(accepted),
             Self::ReleasedHolds(released) => codec::encode(released),
+            Self::EscrowExport(export) => codec::encode(export),
             Self::ClientRevocation(revocation) => codec::encode(revocation),
             Self::TokenRevocation(revocation) => codec::encode(revocation),
             Self::Secret(secret) => codec::encode(secret),
@@ -168,6 +173,7 @@ impl Payload {
             Subject::Silence(_) => Self::Silence(read(body)?),
             Subject::AcceptedImports(_) => Self::AcceptedImports(read(body)?),
             Subject::ReleasedHolds(_) => Self::ReleasedHolds(read(body)?),
+            Subject::EscrowExport => Self::EscrowExport(read(body)?),
             Subject::ClientRevocation(_) => Self::ClientRevocation(read(body)?),
             Subject::TokenRevocation(_) => Self::TokenRevocation(read(body)?),
             Subject::Secret(_) => Self::Secret(read(body)?),
@@ -207,6 +213,7 @@ impl Payload {
             Self::Silence(silence) => silence.more.understood("silence", &[]),
             Self::AcceptedImports(accepted) => accepted.more.understood("accepted imports", &[]),
             Self::ReleasedHolds(released) => released.more.understood("released holds", &[]),
+            Self::EscrowExport(export) => export.more.understood("escrow export", &[]),
             Self::ClientRevocation(revocation) => revocation.more.understood("revocation", &[]),
             Self::TokenRevocation(revocation) => revocation.more.understood("revocation", &[]),
             Self::Secret(secret) => secret.more.understood("shared secret", &[]),

@@ -46,6 +46,8 @@ pub enum Subject {
     AcceptedImports(ClientId),
     /// The release of a client's holds.
     ReleasedHolds(ClientId),
+    /// The last export of escrowed keys.
+    EscrowExport,
     /// The permanent revocation of a client.
     ClientRevocation(ClientId),
     /// The permanent revocation of a token.
@@ -132,6 +134,7 @@ impl Subject {
             Self::Silence(id) => (91, SubjectId::of(&id.0)),
             Self::AcceptedImports(id) => (92, SubjectId::of(&id.0)),
             Self::ReleasedHolds(id) => (93, SubjectId::of(&id.0)),
+            Self::EscrowExport => (100, SubjectId::of(&[])),
             Self::ClientRevocation(id) => (128, SubjectId::of(&id.0)),
             Self::TokenRevocation(id) => (130, SubjectId::of(&id.0)),
             Self::Secret(id) => (160, SubjectId::of(&id.to_bytes())),
@@ -184,6 +187,7 @@ impl TryFrom<(u32, Blob)> for Subject {
             91 => Self::Silence(ClientId(whole(&id)?)),
             92 => Self::AcceptedImports(ClientId(whole(&id)?)),
             93 => Self::ReleasedHolds(ClientId(whole(&id)?)),
+            100 => whole(&id).map(|[]| Self::EscrowExport)?,
             128 => Self::ClientRevocation(ClientId(whole(&id)?)),
             130 => Self::TokenRevocation(TokenId(whole(&id)?)),
             160 => match whole(&id).ok().and_then(SecretId::from_bytes) {

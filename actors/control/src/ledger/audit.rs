@@ -9,8 +9,11 @@ use protocol::{
     failure::Failure,
     ids::{Hash, NodeId},
     limits,
-    record::{Payload, Record, SignedRecord},
-    replicated::audit::{Act, AuditEntry},
+    record::{Payload, Record, SignedRecord, Subject},
+    replicated::{
+        audit::{Act, AuditEntry},
+        cluster_version,
+    },
 };
 
 use super::{Ledger, refused};
@@ -53,7 +56,14 @@ impl Ledger {
     /// Enters a record under the name of its author, whose role the caller has checked.
     pub(super) fn record_signed_act(&mut self, record: &Record, name: String) {
         let signed = record.signed();
-        let short = signed.head.body.len() + signed.body.0.len() <= limits::AUDIT_RECORD_BYTES_MAX;
+        // A storage's record is the only evidence of where its copies were.
+        let is_storage = matches!(record.subject(), Subject::Storage(_));
+        let limit = if is_storage && self.cluster_version() >= cluster_version::RECOVERY {
+            limits::AUDIT_STORAGE_BYTES_MAX
+        } else {
+            limits::AUDIT_RECORD_BYTES_MAX
+        };
+        let short = signed.head.body.len() + signed.body.0.len() <= limit;
         self.record_act(Act::Signed {
             author: *record.author(),
             name,

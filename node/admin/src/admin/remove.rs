@@ -166,6 +166,7 @@ fn what(record: &Record) -> String {
         Payload::Silence(silence) => format!("the silence of the alerts about client {}", silence.client.short()),
         Payload::AcceptedImports(it) => format!("retention for the imported snapshots of client {}", it.client.short()),
         Payload::ReleasedHolds(it) => format!("the release of the holds of client {}", it.client.short()),
+        Payload::EscrowExport(_) => "the note of an export of escrowed keys".into(),
         Payload::ClientRevocation(ended) => format!("the revocation of a client{}", because(&ended.reason)),
         Payload::TokenRevocation(ended) => format!("the revocation of a token{}", because(&ended.reason)),
         Payload::AdminSecrets(secrets) => format!("the secrets of a domain, up to generation {}", secrets.generation),

@@ -13,7 +13,10 @@ use node_session::{
         output::{Output, write_new},
     },
 };
-use protocol::format::escrow::REQUEST;
+use protocol::{
+    format::escrow::REQUEST,
+    record::{EscrowExport, Payload},
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -21,6 +24,7 @@ use serde::Serialize;
 ///
 /// The file is encrypted for the escrow key; take it to the offline machine. Without CLIENT, it covers all clients.
 /// Keep such a file with the key's parts in case the cluster is lost, and export it again when a machine gets new keys.
+/// The audit log records each export.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Report<'_>>("\
 Example:
@@ -48,6 +52,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
             Some(wanted) => vec![clients::find(&session, wanted).await?],
             None => session.operator.clients().await?,
         };
+        let only = args.client.as_ref().and(clients.first()).map(|client| client.enrollment.client);
         let mut text = String::new();
         let mut names = Vec::new();
         for enrollment in clients.into_iter().map(|client| client.enrollment) {
@@ -59,6 +64,11 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
                 );
                 names.push(enrollment.name);
             }
+        }
+        // Record the export before the file exists, so that no export is missing from the audit log.
+        if !names.is_empty() {
+            let export = EscrowExport { client: only, at: session.env().clock.now(), more: Default::default() };
+            session.operator.submit(vec![Payload::EscrowExport(export)]).await?;
         }
         Ok((text, names))
     };

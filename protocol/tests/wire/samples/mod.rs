@@ -7,6 +7,7 @@ mod history;
 mod holds;
 mod keys;
 mod recovery;
+mod report;
 mod retention;
 
 use protocol::{
@@ -161,7 +162,7 @@ pub fn payloads() -> Vec<(&'static str, Payload)> {
             }),
         ),
     ];
-    [first, keys::payloads(), fleet::payloads(), history::payloads(), holds::payloads()].concat()
+    [first, keys::payloads(), fleet::payloads(), history::payloads(), holds::payloads(), recovery::payloads()].concat()
 }
 
 pub fn record_of(payload: Payload) -> Record {
@@ -277,6 +278,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         holds::commands(),
         copies::commands(),
         recovery::commands(),
+        report::commands(),
     ]
     .concat()
 }
@@ -581,7 +583,7 @@ pub fn calls() -> Vec<(Request, Reply)> {
     let is_later = |subject: &Subject| {
         use Subject::{AdminSecrets, ClientName, MemberSecrets, Order, Person, Policies, Policy, Target};
         matches!(subject, MemberSecrets(_) | AdminSecrets(_) | Policies | Policy(_) | Target(_) | Person(_) | Order(_))
-            || matches!(subject, ClientName(_))
+            || matches!(subject, ClientName(_) | Subject::EscrowExport)
             || matches!(subject, Subject::Silence(_) | Subject::AcceptedImports(_) | Subject::ReleasedHolds(_))
     };
     let first_subjects = subjects().into_iter().filter(|it| !is_later(it)).collect();
@@ -705,6 +707,7 @@ pub fn calls() -> Vec<(Request, Reply)> {
         copies::calls(),
         health::calls(),
         recovery::calls(),
+        report::calls(),
     ]
     .concat()
 }

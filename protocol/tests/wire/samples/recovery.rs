@@ -7,9 +7,10 @@ use protocol::{
     ids::{ClientId, PublicKey},
     kit_words::KitWords,
     reader::ReaderCredential,
-    record::{Payload, RecoveryTerms, Revoked, TokenTerms},
+    record::{EscrowExport, Payload, RecoveryTerms, Revoked, TokenTerms},
     recovery_token::RecoveryToken,
     replicated::{Command, Succession},
+    time::UnixMillis,
     wire::{self, Reply, Request},
 };
 
@@ -20,6 +21,11 @@ use super::{
 };
 
 const CLIENT: ClientId = ClientId([0x31; 16]);
+
+pub fn payloads() -> Vec<(&'static str, Payload)> {
+    let export = EscrowExport { client: Some(CLIENT), at: UnixMillis(5), more: Default::default() };
+    vec![("EscrowExport", Payload::EscrowExport(export))]
+}
 
 fn token() -> RecoveryToken {
     RecoveryToken(super::token())

@@ -4,8 +4,8 @@ use protocol::{
     failure::Code,
     ids::NodeId,
     limits,
-    record::Record,
-    replicated::{Applied, Command, audit::Act},
+    record::{Payload, Record, Storage},
+    replicated::{Applied, Command, audit::Act, cluster_version},
 };
 
 use crate::{Ledger, testing::*};
@@ -31,6 +31,19 @@ fn acts_are_entered_once_with_who_and_when() {
     assert!(matches!(&entries[1].act, Act::Signed { name, .. } if name == "root"));
     assert_eq!(entries[2].act, Act::Voters(vec![NodeId([1; 16])]));
     assert_eq!(ledger.audit(2).count(), 1);
+}
+
+#[test]
+fn a_storage_with_certificates_is_kept_whole_from_version_9() {
+    let storage = Storage { authorities: vec![vec![0; 1500]; 5], ..storage_named("main") };
+    let record = record(ADMINS[0], 1, Payload::Storage(storage));
+    for (version, is_kept) in [(cluster_version::COPIES, false), (cluster_version::RECOVERY, true)] {
+        let mut ledger = admitted();
+        raise_to(&mut ledger, version);
+        witness(&mut ledger, 2, &record).unwrap();
+        let act = &ledger.audit(0).last().unwrap().act;
+        assert!(matches!(act, Act::Signed { record, .. } if record.is_some() == is_kept), "{version}");
+    }
 }
 
 #[test]

@@ -1,0 +1,303 @@
+//! Plain words for the audit entries whose meaning depends on earlier entries.
+//!
+//! A record states the new settings and not the change, so a storage or a domain is compared with its previous record.
+
+use std::collections::BTreeMap;
+
+use protocol::{
+    ids::{ClientId, ClusterId, PublicKey, TokenId},
+    record::{Domain, Location, Payload, Record, Selector, Storage, StorageFlag, Subject, TokenTerms},
+    replicated::audit::{Act, AuditEntry},
+};
+
+/// The words for one entry.
+#[derive(Debug, Clone)]
+pub struct Wording {
+    /// Who acted, if the entry's own name says too little.
+    pub who: Option<String>,
+    pub action: &'static str,
+    pub details: String,
+}
+
+impl Wording {
+    fn new(action: &'static str, details: String) -> Self {
+        Self { who: None, action, details }
+    }
+}
+
+/// The audit log up to one entry.
+pub struct History<'a> {
+    pub cluster: &'a ClusterId,
+    /// The current names, by short id.
+    pub labels: &'a BTreeMap<String, String>,
+    /// The entries before it, oldest first.
+    pub earlier: &'a [AuditEntry],
+}
+
+impl History<'_> {
+    /// Returns `None` if the entry needs no other words than its own.
+    pub fn wording(&self, act: &Act) -> Option<Wording> {
+        match act {
+            Act::Signed { subject: Subject::Reader(client), author, .. } => self.of_reader(client, author),
+            Act::Signed {
+                subject:
+                    Subject::Storage(_)
+                    | Subject::Domain(_)
+                    | Subject::Token(_)
+                    | Subject::EscrowExport
+                    | Subject::ReleasedHolds(_)
+                    | Subject::Order(_),
+                ..
+            } => self.of_payload(&self.payload(act)?),
+            Act::Succeeded { client, new_kit: true, .. } => self.of_replacement(client),
+            _ => None,
+        }
+    }
+
+    fn of_payload(&self, payload: &Payload) -> Option<Wording> {
+        let previous = self.previous(payload.subject());
+        let is_repeated = previous.as_ref() == Some(payload);
+        match (payload, &previous) {
+            (Payload::Storage(storage), Some(Payload::Storage(before))) => storage_change(before, storage),
+            (Payload::Storage(storage), _) => storage.has_locations().then(|| all_locations(storage)),
+            (Payload::Domain(domain), Some(Payload::Domain(before))) => escrow_change(before, domain),
+            (Payload::Token(terms), None) => self.of_recovery_token(terms),
+            // The removal of an admin signs that admin's records again.
+            (Payload::EscrowExport(_), _) if is_repeated => {
+                Some(Wording::new("record signed again", "an earlier export of escrowed keys".into()))
+            }
+            (Payload::ReleasedHolds(released), _) if is_repeated => {
+                let details = format!("an earlier release of the holds of {}", self.client(&released.client));
+                Some(Wording::new("record signed again", details))
+            }
+            (Payload::EscrowExport(export), _) => {
+                let whose = export.client.map_or("all machines that use escrow".into(), |client| self.client(&client));
+                Some(Wording::new("escrow used", format!("exported the escrowed keys of {whose}")))
+            }
+            (Payload::ReleasedHolds(released), _) => {
+                let details =
+                    format!("retention may now delete the held snapshots of {}", self.client(&released.client));
+                Some(Wording::new("holds released", details))
+            }
+            (Payload::Order(order), _) => {
+                let Selector::Client(client) = &order.to else { return None };
+                let source = order.restore_source()?;
+                let path = String::from_utf8_lossy(&source.path.0);
+                let details = format!("{path} from the snapshot {} of {}", source.snapshot, self.client(client));
+                Some(Wording::new("restore ordered", details))
+            }
+            _ => None,
+        }
+    }
+
+    fn of_recovery_token(&self, terms: &TokenTerms) -> Option<Wording> {
+        let recovery = terms.recovery()?;
+        let right = if recovery.may_replace { "replace" } else { "read" };
+        let details = format!(
+            "{} ({}) may {right} {}, together with its kit or its escrowed keys",
+            terms.name,
+            terms.token.short(),
+            self.client(&recovery.client)
+        );
+        Some(Wording::new("recovery token created", details))
+    }
+
+    /// A token's key signs the admission of its reader.
+    fn of_reader(&self, client: &ClientId, author: &PublicKey) -> Option<Wording> {
+        let token = TokenId(author.0);
+        let admin = self.earlier.iter().find_map(|entry| match &entry.act {
+            Act::Signed { subject, name, .. } if *subject == Subject::Token(token) => Some(name),
+            _ => None,
+        })?;
+        let details = format!("{}, with its kit or its escrowed keys", self.client(client));
+        Some(Wording { who: Some(format!("token {} from {admin}", token.short())), action: "snapshots read", details })
+    }
+
+    /// The entry does not say which token was used, so this names the newest one that could have been.
+    fn of_replacement(&self, client: &ClientId) -> Option<Wording> {
+        let is_other = |act: &&Act| !matches!(act, Act::Succeeded { client: earlier, .. } if earlier == client);
+        let mut since_last = self.earlier.iter().rev().map(|entry| &entry.act).take_while(is_other);
+        let allowed = since_last.find_map(|act| {
+            let Act::Signed { subject: Subject::Token(token), name, .. } = act else { return None };
+            let Payload::Token(terms) = self.payload(act)? else { return None };
+            let recovery = terms.recovery()?;
+            let may_replace = recovery.may_replace && recovery.client == *client;
+            may_replace.then(|| format!("{name} had allowed this with the recovery token {}", token.short()))
+        })?;
+        Some(Wording::new("client keys replaced", format!("{}, and a new kit; {allowed}", self.client(client))))
+    }
+
+    /// The payload of the last entry about a subject, if the log has kept its record.
+    fn previous(&self, wanted: Subject) -> Option<Payload> {
+        let mut acts = self.earlier.iter().rev().map(|entry| &entry.act);
+        self.payload(acts.find(|act| matches!(act, Act::Signed { subject, .. } if *subject == wanted))?)
+    }
+
+    /// The payload of a kept record with a valid signature.
+    fn payload(&self, act: &Act) -> Option<Payload> {
+        let Act::Signed { record: Some(signed), .. } = act else { return None };
+        Record::open(signed.clone(), self.cluster).ok().map(|record| record.payload().clone())
+    }
+
+    fn client(&self, client: &ClientId) -> String {
+        let id = client.short();
+        self.labels.get(&id).map_or_else(|| id.clone(), |name| format!("{name} ({id})"))
+    }
+}
+
+fn escrow_change(before: &Domain, domain: &Domain) -> Option<Wording> {
+    if before.signed_escrow() == domain.signed_escrow() {
+        return None;
+    }
+    let action = if domain.signed_escrow().is_some() { "escrow key set" } else { "escrow key removed" };
+    Some(Wording::new(action, format!("for the domain {}", domain.name)))
+}
+
+fn named(location: &Location) -> String {
+    format!("{} at {}", location.storage.name, location.storage.url())
+}
+
+/// Describes a storage whose previous record is not in the log.
+fn all_locations(storage: &Storage) -> Wording {
+    let mut parts = vec![format!("{} at {}", storage.name, storage.url())];
+    parts.extend(storage.copies().iter().map(|copy| format!("copy {}", named(copy))));
+    Wording::new("storage saved", parts.join("; "))
+}
+
+/// The first change gives the action, and the details list all of them.
+fn storage_change(before: &Storage, storage: &Storage) -> Option<Wording> {
+    let name = &storage.name;
+    if storage.has(StorageFlag::Removed) && !before.has(StorageFlag::Removed) {
+        return Some(Wording::new("storage removed", format!("{name} at {}", storage.url())));
+    }
+
+    let mut changes = Vec::new();
+    let primary = storage.primary();
+    if primary.slot != before.primary().slot {
+        let details = format!("{} replaces {} as the primary of {name}", named(&primary), named(&before.primary()));
+        changes.push(Wording::new("copy promoted", details));
+    }
+    for gone in before.locations().iter().filter(|location| storage.location(location.slot).is_none()) {
+        changes.push(Wording::new("copy removed", format!("{} is no longer a copy of {name}", named(gone))));
+    }
+    for location in storage.locations() {
+        let is_primary = location.slot == primary.slot;
+        match before.location(location.slot) {
+            None => changes.push(Wording::new("copy added", format!("{} is a copy of {name}", named(&location)))),
+            Some(old) if !old.storage.is_at(&location.storage) => {
+                let details = format!("{} was at {}", named(&location), old.storage.url());
+                changes.push(Wording::new(if is_primary { "storage moved" } else { "copy moved" }, details));
+            }
+            Some(old) if !is_primary && (old.settings != location.settings || old.storage != location.storage) => {
+                changes.push(Wording::new("copy changed", format!("{} has new settings", named(&location))));
+            }
+            Some(_) => {}
+        }
+    }
+
+    let action = changes.first()?.action;
+    let details: Vec<String> = changes.into_iter().map(|change| change.details).collect();
+    Some(Wording::new(action, details.join("; ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::{
+        crypto::sign::Signer,
+        ids::{Hash, LeaseId, RepositoryId},
+        record::{EscrowExport, LocationSettings, ReleasedHolds, Version},
+        time::UnixMillis,
+    };
+
+    use super::*;
+
+    const CLUSTER: ClusterId = ClusterId([1; 32]);
+    const CLIENT: ClientId = ClientId([0x31; 16]);
+
+    /// The action and the details of each payload, signed one after the other.
+    fn words(payloads: Vec<Payload>) -> Vec<String> {
+        let signer = Signer::from_seed(&[7; 32]);
+        let labels = BTreeMap::from([(CLIENT.short(), "laptop".to_owned())]);
+        let mut entries = Vec::new();
+        let mut words = Vec::new();
+        for payload in payloads {
+            let record = Record::sign(&signer, CLUSTER, Version::default(), payload);
+            let act = Act::Signed {
+                author: *record.author(),
+                name: "ada".into(),
+                subject: record.subject(),
+                version: record.version(),
+                hash: *record.hash(),
+                record: Some(record.signed().clone()),
+            };
+            let wording = History { cluster: &CLUSTER, labels: &labels, earlier: &entries }.wording(&act);
+            words.push(wording.map_or("-".into(), |wording| format!("{}: {}", wording.action, wording.details)));
+            entries.push(AuditEntry { number: 1, at: UnixMillis(1), act });
+        }
+        words
+    }
+
+    fn storage(name: &str) -> Storage {
+        Storage {
+            repository: RepositoryId([2; RepositoryId::LEN]),
+            name: name.into(),
+            endpoint: format!("https://{name}"),
+            region: String::new(),
+            bucket: "b".into(),
+            prefix: String::new(),
+            virtual_host: false,
+            authorities: Vec::new(),
+            credential: Hash([0; 32]),
+            more: Default::default(),
+        }
+    }
+
+    #[test]
+    fn each_change_of_a_copy_is_named_with_its_address() {
+        let mut main = storage("main");
+        let mut records = vec![main.clone()];
+        let mut copy =
+            Location { slot: 1, storage: storage("nas"), settings: LocationSettings::default(), since: UnixMillis(1) };
+        main.set_location(copy.clone()).unwrap();
+        records.push(main.clone());
+        copy.settings.delay_secs = 0;
+        main.set_location(copy).unwrap();
+        records.push(main.clone());
+        main.promote(1, UnixMillis(2)).unwrap();
+        records.push(main.clone());
+        main.remove_copy(0).unwrap();
+        records.push(main);
+
+        assert_eq!(
+            words(records.iter().cloned().map(Payload::Storage).collect()),
+            [
+                "-",
+                "copy added: nas at https://nas/b is a copy of main",
+                "copy changed: nas at https://nas/b has new settings",
+                "copy promoted: nas at https://nas/b replaces main at https://main/b as the primary of main",
+                "copy removed: main at https://main/b is no longer a copy of main",
+            ]
+        );
+        let without_history = words(vec![Payload::Storage(records.swap_remove(1))]);
+        assert_eq!(without_history, ["storage saved: main at https://main/b; copy nas at https://nas/b"]);
+    }
+
+    #[test]
+    fn a_record_that_is_signed_again_is_not_a_second_act() {
+        let export = |at| {
+            Payload::EscrowExport(EscrowExport { client: Some(CLIENT), at: UnixMillis(at), more: Default::default() })
+        };
+        let through = LeaseId { incarnation: 1, index: 2 };
+        let release = Payload::ReleasedHolds(ReleasedHolds { client: CLIENT, through, more: Default::default() });
+        assert_eq!(
+            words(vec![export(1), export(1), export(2), release.clone(), release]),
+            [
+                "escrow used: exported the escrowed keys of laptop (31313131)",
+                "record signed again: an earlier export of escrowed keys",
+                "escrow used: exported the escrowed keys of laptop (31313131)",
+                "holds released: retention may now delete the held snapshots of laptop (31313131)",
+                "record signed again: an earlier release of the holds of laptop (31313131)",
+            ]
+        );
+    }
+}
