@@ -3,6 +3,7 @@
 //! Invariant: every step looks at what exists and does only what is missing, so the command can be repeated after an
 //! interruption. It touches no cluster, storage directory or configuration that `setup.json` does not claim.
 
+mod alerts;
 mod answers;
 mod cluster;
 mod copy;
@@ -127,6 +128,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let home = args.home.path()?;
     let (mut state, mut answers) = answers::gather(&args, &home, output).await?;
     let copy = copy::ask(&args, &state, &home, output).await?;
+    let target = alerts::ask(&args, &state, output).await?;
     let page = web::ask(&args.web, &state, &home, output).await?;
     let unshown = recovery_key::ask(&args, &mut state, output)?;
     answers.recovery_key = recovery_key::public(&state, unshown.as_ref())?;
@@ -148,12 +150,14 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         }
     };
     // The token is shown only once, so a failure here must not prevent the report.
+    let alerts = Box::pin(alerts::add(target, &args.home, output)).await;
     let page = Box::pin(web::configure(page, &home)).await;
     let page = page.inspect_err(|error| output.note(&format!("Warning: the fleet page is not ready: {error}")));
     let stays = server.is_child() && !args.no_run && !output.is_json();
     report(
         &state,
         &outcome,
+        &alerts,
         unshown.as_ref(),
         page.as_ref().ok().and_then(Option::as_ref),
         (&home, &server, stays),
@@ -175,6 +179,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
 fn report(
     state: &State,
     outcome: &Outcome,
+    alerts: &str,
     unshown: Option<&RecoveryKey>,
     page: Option<&Prepared>,
     (home, server, stays): (&Path, &Server, bool),
@@ -208,6 +213,7 @@ fn report(
             "The cluster {name:?} is ready.\n\n\
              Storage    {location}\n\
              Copies     {copies}\n\
+             Alerts     {alerts}\n\
              Server     {}, {ports}; open them in the firewall\n\
              Pruning    {pruning}; `nuthatch policy get cluster` shows the retention",
             state.address
