@@ -48,6 +48,11 @@ impl RecordSet {
         alert.over.is_none() && self.is_silenced(&alert.condition, now)
     }
 
+    /// Whether any target receives alerts. A heartbeat does not.
+    pub fn has_alert_target(&self) -> bool {
+        self.targets().any(|(_, channel)| !matches!(channel, Channel::Heartbeat { .. }))
+    }
+
     /// The active targets of alerts and heartbeats.
     pub fn targets(&self) -> impl Iterator<Item = (&Target, &Channel)> {
         let all = Subject::Target(Hash([0; 32]))..=Subject::Target(Hash([u8::MAX; 32]));

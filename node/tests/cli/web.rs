@@ -174,6 +174,8 @@ fn each_role_has_the_rights_of_its_commands() {
         ("/storage/audit", [403, 403, 403]),
         ("/orchestrators", [200, 200, 403]),
         ("/alerts", [200, 200, 403]),
+        ("/report", [200, 200, 403]),
+        ("/report.csv", [200, 200, 403]),
         ("/audit", [403, 403, 403]),
         ("/tokens", [200, 200, 403]),
     ] {
@@ -198,9 +200,16 @@ fn each_role_has_the_rights_of_its_commands() {
         ("value=\"revoke\"", [false; 3]),
         (">Storage</a>", [true, true, false]),
         (">Audit log</a>", [false; 3]),
+        (">Orchestrators</a>", [false; 3]),
+        ("<dt>Domain</dt>", [false; 3]),
+        (format!("<code>{}</code>", fleet.file("source")).as_str(), [true, true, false]),
     ] {
         assert_eq!(pages.each_ref().map(|page| page.contains(control)), is_shown, "{control}");
     }
+
+    // A viewer cannot read the targets, but must still learn that there is none.
+    let is_missing = || people[0].get("/fleet").body.contains("an alert target");
+    eventually(is_missing, |is_missing| *is_missing);
 
     let edit = |action| people[1].post("/policies/edit", &[("set.nice", "1"), ("action", action)]);
     edit("preview").is(200, &["Affects 2 machines"]);
@@ -253,7 +262,16 @@ fn an_admin_previews_and_saves_a_policy_and_manages_tokens() {
     edit("2", "save").is(409, &["keep_last=1", "name=\"set.keep_last\" value=\"2\""]);
     web.get("/policies/history").is(200, &["+ keep_last=1"]);
 
-    for path in ["/fleet", "/fleet/a", "/storage", "/storage/audit", "/policies/edit?who=client:a", "/tokens"] {
+    for path in [
+        "/fleet",
+        "/fleet/a",
+        "/storage",
+        "/storage/audit",
+        "/policies/edit?who=client:a",
+        "/tokens",
+        "/report",
+        "/report.html",
+    ] {
         let body = web.get(path).is(200, &[]).body;
         assert!(!body.contains("<i>") && !body.contains("<u>"), "{path}");
     }

@@ -6,7 +6,10 @@
 use std::{
     ffi::OsString,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 
 use askama::Template;
@@ -37,9 +40,14 @@ pub(super) struct Site {
     /// The cluster's name, if the fleet pages are served.
     pub(super) cluster: Option<String>,
     pub(super) has_restore: bool,
+    pub(super) has_my_backups: bool,
     pub(super) is_service: bool,
+    /// Whether the server has only the enrollment pages.
+    pub(super) is_enrollment: bool,
     /// The last known role.
     pub(super) access: Mutex<Access>,
+    /// Whether the cluster is known to have a single orchestrator, and so no quorum to watch.
+    pub(super) has_one_orchestrator: AtomicBool,
     /// The operator's directory, if commands need `--home`.
     pub(super) home: Option<PathBuf>,
     /// The data directory, if commands need `--data-dir`.
@@ -92,7 +100,26 @@ impl Page {
 
     /// The path of the first page.
     pub(super) fn start(&self) -> String {
-        format!("{}/{}", self.base, if self.site.cluster.is_some() { "fleet" } else { "restore" })
+        if self.site.is_enrollment {
+            return format!("{}/enroll", self.base);
+        }
+        let section = if self.site.has_my_backups {
+            "my-backups"
+        } else if self.site.cluster.is_some() {
+            "fleet"
+        } else {
+            "restore"
+        };
+        format!("{}/{section}", self.base)
+    }
+
+    pub(super) fn has_restore(&self) -> bool {
+        self.site.has_restore
+    }
+
+    /// Whether an ordinary user is served, who came from the menu and may never have seen a terminal.
+    pub(super) fn has_my_backups(&self) -> bool {
+        self.site.has_my_backups
     }
 
     /// The cluster's name, or nothing if only the restore pages are served.
@@ -112,6 +139,10 @@ impl Page {
         *self.site.access.lock().unwrap_or_else(PoisonError::into_inner) = access;
     }
 
+    pub(super) fn set_has_one_orchestrator(&self, has_one: bool) {
+        self.site.has_one_orchestrator.store(has_one, Relaxed);
+    }
+
     pub(super) fn is_admin(&self) -> bool {
         self.access() == Access::Admin
     }
@@ -128,11 +159,13 @@ impl Page {
         let all = [
             ("fleet", "Fleet", self.site.cluster.is_some()),
             ("alerts", "Alerts", self.sees_cluster()),
+            ("report", "Report", self.sees_cluster()),
             ("storage", "Storage", self.sees_cluster()),
             ("policies", "Policies", self.sees_cluster()),
             ("tokens", "Tokens", self.sees_cluster()),
-            ("orchestrators", "Orchestrators", self.sees_cluster()),
+            ("orchestrators", "Orchestrators", self.sees_cluster() && !self.site.has_one_orchestrator.load(Relaxed)),
             ("audit", "Audit log", self.is_admin()),
+            ("my-backups", "My backups", self.site.has_my_backups),
             ("restore", "Restore", self.site.has_restore),
         ];
         let tab = |(section, label, _): (&str, &'static str, bool)| Tab {

@@ -101,6 +101,18 @@ impl NodeStatus {
     const STORAGES: u32 = 6;
     /// Half of what the extensions of a status may hold.
     const STORAGES_BYTES_MAX: usize = 32 << 10;
+    const HAS_ALERT_TARGET: u32 = 20;
+
+    /// Whether any target receives alerts, which only admins can see in the records. None from an older program.
+    pub fn has_alert_target(&self) -> Option<bool> {
+        self.more.read("status", Self::HAS_ALERT_TARGET).ok().flatten()
+    }
+
+    /// The same status with that fact.
+    pub fn with_alert_target(mut self, has_any: bool) -> Self {
+        self.more.set(Self::HAS_ALERT_TARGET, &has_any);
+        self
+    }
 
     /// The state of each storage. None if the orchestrator runs an older program.
     pub fn storages(&self) -> Option<Vec<StorageHealth>> {

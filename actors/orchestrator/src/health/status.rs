@@ -185,6 +185,7 @@ pub fn status(context: &Context) -> wire::NodeStatus {
         more: Default::default(),
     }
     .with_storages(storages)
+    .with_alert_target(records.has_alert_target())
     .with_health_issues(&own)
     .with_records_backed_up(*context.records_backed_up.read())
 }

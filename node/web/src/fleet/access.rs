@@ -1,6 +1,6 @@
 //! Looks up the role of the server's key, which decides the buttons and tabs that the pages show.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 use axum::{
     extract::{Request, State},
@@ -32,6 +32,7 @@ impl Fleet {
                 .hint("An admin can give it one again with `nuthatch web init`."),
             _ => failure.into(),
         })?;
+        self.has_one_orchestrator.store(keyset.orchestrators.len() == 1, Relaxed);
         if keyset.admins.iter().any(|admin| admin.key == operator.key()) {
             if self.is_service {
                 return Err(CliError::new("denied", "the web service refuses to work with an admin's key")
@@ -75,5 +76,6 @@ pub(super) async fn refresh(
         // The page itself reports the outage.
         Err(_) => {}
     }
+    page.set_has_one_orchestrator(fleet.has_one_orchestrator.load(Relaxed));
     Ok(next.run(request).await)
 }

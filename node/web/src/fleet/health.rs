@@ -8,7 +8,7 @@ use control::cluster_health::{ClusterIssue, ClusterIssues};
 use node_admin::cluster::status;
 use protocol::{
     replicated::{HealthIssue, IssueKind, Severity},
-    wire::StorageHealth,
+    wire::{NodeStatus, StorageHealth},
 };
 use tokio::{
     sync::{Mutex, watch},
@@ -29,6 +29,8 @@ const AGE_MAX: Duration = Duration::from_secs(60);
 pub(super) struct ClusterHealth {
     pub(super) cluster_issues: ClusterIssues,
     pub(super) storages: Vec<StorageHealth>,
+    /// `None` if no orchestrator has said.
+    pub(super) has_alert_target: Option<bool>,
 }
 
 #[derive(Default)]
@@ -46,14 +48,18 @@ pub(super) fn issues(cluster_issues: &ClusterIssues) -> Vec<Issue> {
 impl ClusterHealth {
     pub(super) async fn check(fleet: &Fleet) -> Self {
         match cluster::check(fleet).await {
-            Ok((roster, _, cluster_issues)) => Self { cluster_issues, storages: status::storages(&roster) },
+            Ok((roster, _, cluster_issues)) => {
+                let statuses = roster.nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
+                let has_alert_target = statuses.filter_map(NodeStatus::has_alert_target).max();
+                Self { cluster_issues, storages: status::storages(&roster), has_alert_target }
+            }
             // An owner sees only one machine, whose own issues include those of its storage.
             Err(error) if error.status == StatusCode::FORBIDDEN => Self::default(),
             Err(error) => {
                 let text = error.message;
                 let advice = error.hint;
                 let issue = HealthIssue { kind: IssueKind::NoQuorum, severity: Severity::Critical, text, advice };
-                Self { cluster_issues: [ClusterIssue::of("", issue)].into_iter().collect(), storages: Vec::new() }
+                Self { cluster_issues: [ClusterIssue::of("", issue)].into_iter().collect(), ..Self::default() }
             }
         }
     }

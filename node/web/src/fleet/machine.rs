@@ -7,20 +7,22 @@ use axum::{
     extract::{Path, Query, State},
     response::Response,
 };
+use control::policy::{Layers, Policies, shown_value};
 use node_admin::{
     client::summary,
-    order::{outcome, task_name},
+    order::{answer_text, outcome, task_name},
 };
 use node_host::{human, text};
 use node_session::{
     keys::custody,
     lookup::{clients, domain::domains},
+    render::check,
 };
 use protocol::{
     record::{Order, Selector},
-    replicated::SnapshotRecord,
+    replicated::{PassedCheck, SnapshotRecord},
     time::UnixMillis,
-    wire::OrderStatus,
+    wire::{ClientStatus, OrderStatus},
 };
 
 use super::{
@@ -64,6 +66,10 @@ struct MachinePage {
     policy_href: String,
     issues: Vec<Issue>,
     details: Vec<(&'static str, String)>,
+    /// The last passed check of each location, and what it read.
+    checks: Vec<(Moment, String)>,
+    /// The sources in the machine's policy, if they are known.
+    folders: Option<Vec<String>>,
     snapshot_count: String,
     snapshots: Vec<SnapshotRow>,
     pager: Pager,
@@ -117,11 +123,12 @@ impl OrderRow {
         };
         let task = label(&task_name(order.task).replace('-', " "));
         let given = Moment::new(order.given, now);
-        Self { task, given, badge, outcome: run.map(outcome).unwrap_or_default(), details, is_awaited }
+        let outcome = answer.map(|answer| answer_text(order.task, answer)).unwrap_or_default();
+        Self { task, given, badge, outcome, details, is_awaited }
     }
 }
 
-fn details(machine: &Machine<'_>, domain: &str, knows_connection: bool) -> Vec<(&'static str, String)> {
+fn details(machine: &Machine<'_>, domain: Option<String>, knows_connection: bool) -> Vec<(&'static str, String)> {
     let client = machine.client;
     let health = &machine.health;
     let state = Some(summary::state(client)).filter(|state| knows_connection || *state != "offline");
@@ -137,13 +144,18 @@ fn details(machine: &Machine<'_>, domain: &str, knows_connection: bool) -> Vec<(
         ("Version", report.map(|(_, report)| report.agent.clone())),
         ("Late after", health.overdue_secs.map(|seconds| human::roughly(seconds.saturating_mul(1000)))),
         ("Silenced until", health.silence().map(|silence| human::time(silence.until))),
-        ("Domain", Some(domain.to_owned())),
+        ("Domain", domain),
         ("Owner", Some(label(summary::owner(client)))),
         ("Recovery", Some(label(custody::recovery(client.custody())))),
         ("Enrolled", Some(human::time(client.enrollment.at))),
         ("Id", Some(client.enrollment.client.short())),
     ];
     rows.into_iter().filter_map(|(name, value)| Some((name, shown(&value?)))).collect()
+}
+
+fn folders(policies: &Policies, client: &ClientStatus) -> Vec<String> {
+    let sources = Layers::as_read_by(policies, client).resolve().texts("sources");
+    sources.iter().map(|source| shown(&shown_value(source))).collect()
 }
 
 pub(super) async fn show(
@@ -163,18 +175,21 @@ pub(super) async fn show(
     let mut snapshots = read(operator.snapshots(id)).await?;
     let orders = read(operator.orders(None)).await?;
     let domains = read(domains(&fleet.session)).await?;
+    // An owner may not read the policies, and the page is useful without them.
+    let policies = if page.sees_cluster() { read(operator.policies()).await.ok() } else { None };
 
     let now = fleet.now();
     let machine = Machine::new(client);
     let name = command_name(&all, client);
-    let domain = domains.into_iter().find(|domain| domain.id == client.enrollment.domain);
-    let domain = domain.map_or_else(|| client.enrollment.domain.short(), |domain| domain.name);
+    let domain = domains.iter().find(|domain| domain.id == client.enrollment.domain).filter(|_| domains.len() > 1);
+    let domain = domain.map(|domain| domain.name.clone());
     snapshots.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.taken_at()));
     let pager = Pager::new(snapshots.len(), &paged.page, &format!("{}/fleet/{id}", page.base));
     let own = orders.iter().rev().filter(|(order, _)| order.to == Selector::Client(id)).take(ORDERS_MAX);
     let orders: Vec<OrderRow> = own.map(|(order, status)| OrderRow::new(&fleet, order, status, now)).collect();
     let is_busy =
         client.lease.is_some() || machine.health.running().is_some() || orders.iter().any(|order| order.is_awaited);
+    let check_row = |it: &PassedCheck| (Moment::new(it.at, now), check::scope_text(it));
     let buttons = [
         ("Back up now", Action::Backup),
         ("Verify", Action::Verify),
@@ -192,7 +207,9 @@ pub(super) async fn show(
         refresh_secs: refresh_secs(is_busy, all.len()),
         policy_href: with_query(&format!("{}/policies/edit", page.base), &[("who", &format!("client:{name}"))]),
         issues: machine.health.issues.iter().map(|it| Issue::new(it.severity, &it.text, &it.advice)).collect(),
-        details: details(&machine, &domain, knows_connection),
+        details: details(&machine, domain, knows_connection),
+        checks: client.passed_checks().iter().map(check_row).collect(),
+        folders: policies.filter(|_| !client.is_ended()).map(|(_, policies)| folders(&policies, client)),
         snapshot_count: human::count(snapshots.len() as u64),
         snapshots: snapshots[pager.range.clone()].iter().map(|snapshot| SnapshotRow::new(snapshot, now)).collect(),
         pager,

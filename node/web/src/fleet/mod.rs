@@ -9,12 +9,14 @@ mod cluster;
 mod health;
 mod machine;
 mod machine_actions;
+mod missing;
 mod overview;
 mod policies;
 mod policy_controls;
 mod policy_editor;
 mod policy_form;
 mod policy_preview;
+mod report;
 mod sample;
 mod space;
 mod standing;
@@ -22,7 +24,11 @@ mod storage;
 mod tokens;
 pub(super) mod widgets;
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{
+    path::Path,
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 
 use axum::{
     Router, middleware,
@@ -44,6 +50,8 @@ pub(super) struct Fleet {
     pub(super) sample: SampleHistory,
     is_service: bool,
     health: health::HealthCache,
+    /// Whether the last known keyset has a single orchestrator.
+    has_one_orchestrator: AtomicBool,
 }
 
 type Shared = axum::extract::State<Arc<Fleet>>;
@@ -52,7 +60,14 @@ impl Fleet {
     pub(super) async fn open(home: &Path, is_service: bool) -> Result<Self, CliError> {
         let session = OperatorSession::open(home).await?;
         let cluster_name = session.home.admin()?.1.name;
-        let fleet = Self { session, cluster_name, sample: Default::default(), is_service, health: Default::default() };
+        let fleet = Self {
+            session,
+            cluster_name,
+            sample: Default::default(),
+            is_service,
+            health: Default::default(),
+            has_one_orchestrator: AtomicBool::new(false),
+        };
         // The service must also start during an outage, so each request repeats this check.
         if is_service
             && let Ok(Err(error)) = tokio::time::timeout(access::ROLE_TIMEOUT, Box::pin(fleet.access())).await
@@ -96,6 +111,9 @@ pub(super) fn router(fleet: Arc<Fleet>) -> Router {
         .route("/storage/measure", post(storage::measure))
         .route("/orchestrators", get(cluster::orchestrators))
         .route("/alerts", get(cluster::alerts))
+        .route("/report", get(report::show))
+        .route("/report.html", get(report::download_html))
+        .route("/report.csv", get(report::download_csv))
         .route("/audit", get(cluster::audit_log))
         // Release 0.2.0 had these three pages below the storage.
         .route("/storage/orchestrators", get(cluster::orchestrators))

@@ -16,6 +16,7 @@ use super::{
     Shared,
     health::{self, ClusterHealth},
     machine::refresh_secs,
+    missing::{self, Missing},
     read,
     space::StorageCards,
     standing::{Facts, Machine, Standing, headline},
@@ -60,6 +61,7 @@ struct Overview {
     headline: String,
     tone: &'static str,
     totals: String,
+    missing: Vec<Missing>,
     refresh_secs: usize,
     issues: Vec<Issue>,
     notes: Vec<Issue>,
@@ -135,6 +137,7 @@ impl Overview {
         let mut machines: Vec<Machine<'_>> = clients.iter().map(Machine::new).collect();
         let cluster_issues = cluster.map(|cluster| &cluster.cluster_issues);
         let (headline, tone) = headline(&machines, Coverage::of(clients), cluster_issues);
+        let missing = missing::find(&machines, cluster);
         let snapshots = clients.iter().map(|client| client.snapshots).fold(0, u64::saturating_add);
         let mut totals = human::counted(snapshots, "snapshot");
         if let Some(newest) = clients.iter().filter_map(|client| client.newest).max() {
@@ -176,6 +179,7 @@ impl Overview {
             headline,
             tone,
             totals,
+            missing,
             is_empty,
             filters,
             tags,
@@ -226,9 +230,9 @@ mod tests {
     use control::cluster_health::ClusterIssue;
     use protocol::{
         format::kit::KitKeys,
-        ids::{ClientId, DomainId, EncryptionKey, PublicKey, TokenId},
-        replicated::{ClientKeys, Enrollment, HealthIssue, Severity},
-        wire::Health,
+        ids::{ClientId, DomainId, EncryptionKey, PublicKey, RepositoryId, TokenId},
+        replicated::{ClientKeys, Enrollment, HealthIssue, PassedCheck, Severity},
+        wire::{Health, StorageHealth},
     };
 
     use super::*;
@@ -278,7 +282,7 @@ mod tests {
                     HealthIssue { kind: kind.clone(), severity, text: "The cause.".into(), advice: "The cure.".into() };
                 let cluster = ClusterHealth {
                     cluster_issues: [ClusterIssue::of("", issue)].into_iter().collect(),
-                    storages: Vec::new(),
+                    ..ClusterHealth::default()
                 };
                 let page = overview(&good, Some(&cluster));
                 let html = page.render().unwrap();
@@ -308,6 +312,32 @@ mod tests {
             sentence(&[&good, &warned, &late, &late, &new]),
             ("2 of 5 machines are protected; 2 are late; 1 has no backup yet".into(), "critical")
         );
+    }
+
+    #[test]
+    fn the_headline_lists_what_is_missing_until_it_is_there() {
+        let storage = StorageHealth {
+            repository: RepositoryId([1; RepositoryId::LEN]),
+            name: "main".into(),
+            stored: 0,
+            space: None,
+            is_full: false,
+            copies: Vec::new(),
+            issues: Vec::new(),
+            more: Default::default(),
+        };
+        let mut cluster =
+            ClusterHealth { storages: vec![storage], has_alert_target: Some(false), ..ClusterHealth::default() };
+        let fresh = ["<b>", "b", "c", "d", "e"].map(|name| client(name, Some(NOW), Some(("no_kit", Severity::Info))));
+        let html = overview(&fresh, Some(&cluster)).render().unwrap();
+        assert!(html.contains("a saved recovery kit, a second copy, an alert target, a passed check"), "{html}");
+        assert!(html.contains("b, c and 2 others") && !html.contains("<b>"), "{html}");
+
+        cluster.storages[0].copies.push(("usb".into(), Some(NOW)));
+        cluster.has_alert_target = Some(true);
+        let mut ready = client("a", Some(NOW), None);
+        ready.set_passed_checks(&[PassedCheck { at: NOW, scope: None }]);
+        assert!(!overview(&[ready], Some(&cluster)).render().unwrap().contains("Still missing"));
     }
 
     #[test]
