@@ -34,12 +34,27 @@ jobs:
       - name: Install the toolchains
         run: |
           sudo apt-get update
-          sudo apt-get install --yes --no-install-recommends gcc-mingw-w64-x86-64-win32 msitools qemu-user-static wixl
+          sudo apt-get install --yes --no-install-recommends gcc-mingw-w64-x86-64-win32 msitools osslsigncode qemu-user-static wixl
           pip install cargo-zigbuild==0.24.1 ziglang==0.17.1
           rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --no-self-update
           rustup target add {x86_64,aarch64}-unknown-linux-musl x86_64-pc-windows-gnu aarch64-apple-darwin
       - name: Check that the tag names the program's version
         run: test "$GITHUB_REF_NAME" = "v$(cargo pkgid -p node | sed 's/.*[#@]//')"
+      - name: Provide the Windows certificate, if the repository has one
+        env:
+          CERTIFICATE: ${{ secrets.WINDOWS_CERTIFICATE }}
+          PASSWORD: ${{ secrets.WINDOWS_CERTIFICATE_PASSWORD }}
+          TIMESTAMP_URL: ${{ vars.WINDOWS_TIMESTAMP_URL }}
+        run: |
+          [[ -n $CERTIFICATE ]] || exit 0
+          umask 077
+          base64 --decode <<<"$CERTIFICATE" >"$RUNNER_TEMP/certificate.pfx"
+          printf %s "$PASSWORD" >"$RUNNER_TEMP/password"
+          {
+            echo "WINDOWS_CERTIFICATE_FILE=$RUNNER_TEMP/certificate.pfx"
+            [[ -z $PASSWORD ]] || echo "WINDOWS_CERTIFICATE_PASSWORD_FILE=$RUNNER_TEMP/password"
+            echo "WINDOWS_TIMESTAMP_URL=$TIMESTAMP_URL"
+          } >>"$GITHUB_ENV"
       - run: deploy/release dist x86_64 aarch64 windows macos
       - uses: actions/upload-artifact@v5
         with:
