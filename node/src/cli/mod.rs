@@ -9,6 +9,7 @@ use std::{ffi::OsString, process::ExitCode};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser};
 use node_session::{
     error::{CliError, Exit},
+    options::windows_shells,
     terminal::{
         json_help, output,
         output::{Output, say},
@@ -80,7 +81,10 @@ pub struct Cli {
 
 /// Parses the command line. If it is wrong or asks for help, prints the answer and returns the exit code.
 pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, ExitCode> {
-    let args: Vec<OsString> = args.into_iter().collect();
+    let mut args: Vec<OsString> = args.into_iter().collect();
+    if cfg!(windows) {
+        review_windows_args(&mut args)?;
+    }
     // To clap, a request for help is an error. Only then is the complete help needed.
     let matches = (json_help::without_keys(Cli::command).try_get_matches_from(&args))
         .or_else(|_| commands::help::grouped().try_get_matches_from(&args));
@@ -103,6 +107,20 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, ExitCode> 
         }
         output.finish(if wrong { Exit::Usage } else { Exit::Success }).into()
     })
+}
+
+/// Deals with the quoting and the variables of the Windows shells, before clap can misread them.
+fn review_windows_args(args: &mut [OsString]) -> Result<(), ExitCode> {
+    let output = Output::new(args.iter().any(|arg| arg == "--json"));
+    if let Err(error) = windows_shells::repair_quotes(args) {
+        output.error(&error);
+        return Err(output.finish(Exit::Usage).into());
+    }
+    let mut own = args.iter().take_while(|arg| *arg != "--");
+    if let Some(warning) = own.find_map(|arg| windows_shells::variable_warning(arg.to_str()?)) {
+        output.note(&warning);
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -34,7 +34,7 @@ pub use self::{
     exclusions::KeptDirectory,
     fields::{FIELDS, Field, Scope, Values},
     resolved::{Item, Layers, Origin, Resolved, Unheeded},
-    review::{Requirement, abbreviate, normalize, normalize_path, requirements, warnings},
+    review::{Requirement, abbreviate, normalize, normalize_path, requirements, unexpanded_variable, warnings},
     rollout::Rollout,
     systems::{shown_value, windows_pattern},
     values::{Bandwidth, Battery, FileErrors, FsSnapshot, Overdue, action, percent},
@@ -108,7 +108,15 @@ pub struct Selection<'a> {
 impl<'a> Selection<'a> {
     /// Fails if the index names a policy for the client that is not there, or cannot be read by this program.
     pub fn of(records: &'a RecordSet, enrollment: &'a Enrollment) -> Result<Self, Failure> {
-        let index = records.policy_index()?;
+        Self::in_index(records, enrollment, records.policy_index()?)
+    }
+
+    /// The same by a given index, such as an earlier one.
+    pub fn in_index(
+        records: &'a RecordSet,
+        enrollment: &'a Enrollment,
+        index: Option<&PolicyIndex>,
+    ) -> Result<Self, Failure> {
         let find = |selector: &Selector| {
             let hash = index.and_then(|index| index.policies.get(selector));
             hash.map(|hash| records.policy(hash)).transpose()
@@ -255,6 +263,14 @@ impl Values {
                 Some(gap + (gap / 2).max(Duration::from_secs(2 * 3600)))
             }
         }
+    }
+
+    /// The maximum age of the last passed check, if checks recur. One check may be missed.
+    pub fn check_overdue_after(&self) -> Option<Duration> {
+        let in_utc = Self { time_zone: None, ..self.clone() };
+        let gap = in_utc.verifications(&ClientId([0; 16]), TimeZone::UTC).gap_max()?;
+        // A laptop may be on battery power or on a metered network for days.
+        Some(gap + gap.max(Duration::from_secs(7 * 24 * 3600)))
     }
 
     /// Refuses a client whose version is unknown or below the policy's minimum.

@@ -71,6 +71,8 @@ impl IgnoreFile {
         if bytes.len() > limits::EXCLUDES_BYTES_MAX {
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, "the file is too large for an ignore file"));
         }
+        let converted = from_utf16(bytes);
+        let bytes = converted.as_ref().map_or(bytes, String::as_bytes);
         let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
         let mut list = Vec::new();
         let mut errors = Vec::new();
@@ -110,6 +112,17 @@ impl IgnoreFile {
         let starts = ["./", "../", "~/", "$HOME/"];
         texts.find(|text| starts.iter().any(|start| text.trim_start_matches('!').starts_with(start)))
     }
+}
+
+/// Decodes UTF-16 with a byte order mark, which is what `>` writes in Windows PowerShell.
+fn from_utf16(bytes: &[u8]) -> Option<String> {
+    let unit = match bytes {
+        [0xff, 0xfe, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] => u16::from_be_bytes,
+        _ => return None,
+    };
+    let (pairs, []) = bytes.as_chunks::<2>() else { return None };
+    char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<_, _>>().ok()
 }
 
 /// Whether only root and the owner of the directory, which `above` describes, can change a file in it.
@@ -160,4 +173,20 @@ pub fn head(file: &mut dyn SourceFile, len_max: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     Reading(file).take(len_max as u64).read_to_end(&mut bytes)?;
     Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ignore_file_may_be_utf16() {
+        for encode in [u16::to_le_bytes, u16::to_be_bytes] {
+            let bytes: Vec<u8> = "\u{feff}*.iso\r\ncaf\u{e9}\r\n".encode_utf16().flat_map(encode).collect();
+            let (file, errors) = IgnoreFile::parse(Path::new("/home"), IGNORE_FILE.as_ref(), &bytes, false).unwrap();
+            let texts: Vec<&str> = file.patterns.list().iter().map(|pattern| &*pattern.text).collect();
+            assert_eq!(texts, ["*.iso", "caf\u{e9}"]);
+            assert_eq!(errors, [""; 0]);
+        }
+    }
 }

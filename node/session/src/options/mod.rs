@@ -4,5 +4,7 @@ pub mod args;
 pub mod paths;
 pub mod patterns;
 pub(crate) mod period;
+pub mod report_period;
 pub mod since;
 pub mod value_parsers;
+pub mod windows_shells;

@@ -1,16 +1,27 @@
 //! Converts the paths that users type into the form that snapshots store.
 
-use std::path::{Path, PathBuf};
+use std::{
+    ffi::OsString,
+    path::{Path, PathBuf},
+};
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
-use node_host::text::safe_path;
+use node_host::{os, text::safe_path};
 use protocol::path::{StoredPath, StoredPathBuf, from_host, from_typed, is_windows, to_host};
 
+use super::windows_shells;
 use crate::{error::CliError, session::absolute, storage::location::expand_home};
 
 /// The parser of a path in a snapshot. It accepts `C:\Users` on every system.
 pub fn parser() -> impl TypedValueParser<Value = StoredPathBuf> {
-    PathBufValueParser::new().map(|typed| from_typed(typed.as_os_str()))
+    PathBufValueParser::new().map(|typed| from_typed(&with_home(typed.into())))
+}
+
+/// On Windows, replaces the `~` at the start of a path, or of the path in `SNAPSHOT:PATH`.
+pub fn with_home(arg: OsString) -> OsString {
+    let home = os::home_dir().filter(|_| cfg!(windows));
+    let expanded = home.and_then(|home| windows_shells::with_home(arg.to_str()?, home.to_str()?));
+    expanded.map_or(arg, OsString::from)
 }
 
 /// Makes a path in a snapshot absolute. A relative one starts at the working directory.
@@ -29,6 +40,8 @@ pub fn local(typed: &Path) -> Result<StoredPathBuf, CliError> {
 
 /// Like [`local`], in the form that the operating system takes.
 pub fn on_host(typed: &Path) -> Result<PathBuf, CliError> {
+    let typed =
+        typed.to_str().filter(|_| cfg!(windows)).map_or(typed, |text| Path::new(windows_shells::unquoted(text)));
     let stored = from_typed(typed.as_os_str());
     let text = typed.to_string_lossy();
     let refuse = |reason: &str| CliError::usage(format!("{} {reason}", safe_path(typed)));
@@ -41,7 +54,7 @@ pub fn on_host(typed: &Path) -> Result<PathBuf, CliError> {
     }
     if text.contains('"') {
         return Err(refuse("contains a quotation mark")
-            .hint("Remove the backslash before the closing quotation mark, which Windows takes for an escape."));
+            .hint("Remove it. In a command, Windows takes a backslash before the closing one for an escape."));
     }
     if text.trim_start_matches(r"\\?\").contains(['*', '?']) {
         return Err(refuse("contains a wildcard").hint("Give each path by its name."));

@@ -19,10 +19,10 @@ use crate::{error::CliError, keys::clones, terminal::output::Output};
 
 /// The parser of a `SNAPSHOT[:PATH]` argument. The path need not be UTF-8.
 pub fn address_parser() -> impl TypedValueParser<Value = SnapshotAddress> {
-    OsStringValueParser::new().try_map(|text| match text.as_encoded_bytes() {
+    OsStringValueParser::new().try_map(|text| match *text.as_encoded_bytes() {
         // The drives A to F would otherwise be taken for the first digit of an id.
         [_, b':', b'\\', ..] => Err("name the snapshot before the path, as in latest:PATH"),
-        _ => Ok(SnapshotAddress::parse(&text)),
+        _ => Ok(SnapshotAddress::parse(crate::options::paths::with_home(text))),
     })
 }
 

@@ -141,6 +141,15 @@ fn looks_like_name(rest: &str) -> bool {
     rest.starts_with(char::is_alphanumeric) || rest.starts_with(['*', '.', '$', '_'])
 }
 
+/// Returns the name of a `%VARIABLE%` that takes the place of a whole name in a path.
+pub fn unexpanded_variable(path: &str) -> Option<&str> {
+    let is_variable = |name: &&str| {
+        name.starts_with(|first: char| first.is_ascii_alphabetic())
+            && name.chars().all(|character| character.is_ascii_alphanumeric() || "_()".contains(character))
+    };
+    path.split(['\\', '/', ':', '=']).filter_map(|name| name.strip_prefix('%')?.strip_suffix('%')).find(is_variable)
+}
+
 fn pitfall(field: &str, text: &str) -> Option<&'static str> {
     let is_list = Field::named(field).is_some_and(|field| field.is_list);
     match field {
@@ -150,6 +159,9 @@ fn pitfall(field: &str, text: &str) -> Option<&'static str> {
         "schedule" | "verify" if text.split(';').any(has_times_after_day) => Some(
             "after a day, a comma separates minutes, as in systemd. For two times of day, write mon 08:00; mon 20:00.",
         ),
+        _ if (field == "sources" || Field::has_patterns(field)) && unexpanded_variable(text).is_some() => {
+            Some("a policy does not expand variables. Write the path in full, with * for the name of each user.")
+        }
         "sources" if text.contains("**") => Some("in a source, ** matches one name only, as * does."),
         _ if Field::has_patterns(field) && text.split('\\').skip(1).any(looks_like_name) => {
             Some("a backslash escapes the next character. Separate directories with /.")

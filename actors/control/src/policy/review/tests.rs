@@ -124,6 +124,8 @@ fn valid_values_that_are_probably_mistakes_get_a_warning() {
         ("sources=/home/**/Documents", "one name only"),
         ("exclude=docs\\a.txt", "backslash"),
         ("schedule=mon 08:00,20:00", "separates minutes"),
+        ("exclude=%LOCALAPPDATA%/Temp", "does not expand variables"),
+        (r"sources=C:\Users\%USERNAME%\Documents", "does not expand variables"),
     ] {
         let layer = layer(&[change]);
         assert!(warnings(&layer, None).concat().contains(words), "{change}");

@@ -5,8 +5,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use control::policy::unexpanded_variable;
 use node_host::{text::safe_path, text_file};
-use node_session::error::CliError;
+use node_session::{error::CliError, options::windows_shells};
 use protocol::path::{OsStr, OsStrExt as _, StoredPath, to_host};
 
 /// The longest list. A snapshot cannot name more sources than fit in it.
@@ -54,6 +55,11 @@ fn parse(bytes: &[u8], is_raw: bool) -> io::Result<Vec<PathBuf>> {
     }
     let advice = |error| io::Error::other(format!("{error} (--files-from-raw reads any names, separated by NUL)"));
     let text = text_file::decode(bytes).map_err(advice)?;
+    if cfg!(windows)
+        && let Some(name) = text.lines().find_map(|line| unexpanded_variable(windows_shells::unquoted(line)))
+    {
+        tracing::warn!("a list of paths does not expand variables, so %{name}% is taken as a name: write it in full");
+    }
     Ok(text.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#')).map(Into::into).collect())
 }
 
