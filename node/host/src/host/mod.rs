@@ -2,6 +2,7 @@
 //!
 //! Invariant: a condition that cannot be determined never delays a backup.
 
+mod awake;
 #[cfg(all(test, target_os = "linux"))]
 mod macos;
 #[cfg_attr(target_os = "linux", path = "linux.rs")]
@@ -9,7 +10,7 @@ mod macos;
 #[cfg_attr(windows, path = "windows.rs")]
 mod system;
 
-use std::{fs, io, path::PathBuf, process::Stdio, time::Duration};
+use std::{convert::Infallible, fs, io, path::PathBuf, time::Duration};
 
 use ::env::{
     Disk, Host,
@@ -21,6 +22,7 @@ use jiff::tz::TimeZone;
 
 use super::{Hooks, fs_snapshot, os::host_name, private_dir};
 
+#[cfg(unix)]
 const NETWORK_MANAGER: &str = "org.freedesktop.NetworkManager";
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -47,6 +49,12 @@ impl Host for ThisHost {
         system::battery().await
     }
 
+    #[cfg(windows)]
+    async fn is_metered(&self) -> bool {
+        tokio::time::timeout(QUERY_TIMEOUT, system::is_metered()).await.unwrap_or(false)
+    }
+
+    #[cfg(unix)]
     async fn is_metered(&self) -> bool {
         let args = ["get-property", NETWORK_MANAGER, "/org/freedesktop/NetworkManager", NETWORK_MANAGER, "Metered"];
         // 1 is yes, and 3 a guess that it is.
@@ -55,6 +63,11 @@ impl Host for ThisHost {
 
     fn set_nice(&self, nice: u8) {
         system::set_nice(nice);
+    }
+
+    async fn keep_awake(&self, reason: &str, is_waiting: &(dyn Fn() -> bool + Sync)) -> Infallible {
+        let is_on_mains = || async { system::battery().await.is_none() };
+        awake::keep(&crate::SystemClock::new(), is_on_mains, is_waiting, || awake::inhibit(reason)).await
     }
 
     async fn run(&self, action: Hook<'_>) -> Result<(), String> {
@@ -84,9 +97,10 @@ impl Host for ThisHost {
 }
 
 /// The output of a program that reports the machine's state, if it answers in time.
+#[cfg(unix)]
 async fn query(program: &str, args: &[&str]) -> Option<String> {
     let mut command = tokio::process::Command::new(program);
-    command.args(args).stdin(Stdio::null()).kill_on_drop(true);
+    command.args(args).stdin(std::process::Stdio::null()).kill_on_drop(true);
     let output = tokio::time::timeout(QUERY_TIMEOUT, command.output()).await.ok()?.ok()?;
     String::from_utf8(output.stdout).ok()
 }
