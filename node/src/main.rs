@@ -26,6 +26,8 @@ fn run() -> ExitCode {
     if let Some(exit) = node_host::shadow_copy::requester::run_if_requested() {
         return exit;
     }
+    #[cfg(windows)]
+    node_host::os::reset_default_owner();
     allocator::release_promptly();
     // A damaged database is reported as an error with advice, not as a panic.
     actors_net::db::hush_panics();

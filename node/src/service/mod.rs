@@ -8,6 +8,9 @@
 mod log_file;
 pub(crate) mod manager;
 mod process;
+#[cfg(windows)]
+mod reminders;
+mod self_test;
 #[cfg(target_os = "linux")]
 mod storage;
 #[cfg(windows)]
@@ -15,7 +18,7 @@ pub(crate) mod supervisor;
 
 use std::{path::Path, process::Command, sync::Arc};
 
-use ::env::{Clock as _, Disk, Env, disk::Guard};
+use ::env::{Clock as _, Disk, Env, disk::Guard, local::LocalListener};
 use actors::System;
 use actors_client::{
     AgentDuties, AgentSettings,
@@ -219,7 +222,9 @@ async fn serve(
                 };
                 let refresh = settings.client_refresh;
                 let restore_dir = settings.client_restore_dir.as_deref().map(protocol::path::from_host);
-                let role_settings = AgentSettings { refresh, duties: duty, restore_dir, metrics: metrics.clone() };
+                let local = if options.trial { None } else { for_local_users(settings) };
+                let role_settings =
+                    AgentSettings { refresh, duties: duty, restore_dir, metrics: metrics.clone(), local };
                 let (id, role) = actors_client::agent(env, role_settings)?;
                 lines.push(format!("client {id}"));
                 roles.push(role);
@@ -259,6 +264,8 @@ async fn serve(
         let Some(program) = program else { return std::future::pending().await };
         program.replaced.cancelled().await;
     };
+    let tests_itself =
+        !cfg!(target_os = "linux") && program.is_some() && settings.data_dir == node_host::os::system_data_dir();
     let failed = || {
         CliError::new("internal", "the node stopped unexpectedly")
             .hint("The last errors in the log on standard error show why.")
@@ -273,10 +280,20 @@ async fn serve(
             Ended::Requested
         }
         () = replaced => Ended::Replaced,
+        never = self_test::run_while_required(env, &settings.data_dir), if tests_itself => match never {},
     };
     tracing::info!("the node is stopping");
     system.stop().await;
     Ok(ended)
+}
+
+/// Listens on the local socket, if this agent has one. Backups do not need it, so a failure is only a warning.
+fn for_local_users(settings: &Settings) -> Option<Arc<dyn LocalListener>> {
+    let address = node_host::local::address_of(&settings.data_dir)?;
+    let warn = |error: &std::io::Error| {
+        tracing::warn!(%error, "cannot listen on {}, so users cannot see this machine's backups", address.display());
+    };
+    node_host::local::listen(&address).inspect_err(warn).ok()
 }
 
 /// Binds `tcp_listen`, if it is set.

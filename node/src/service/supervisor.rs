@@ -28,6 +28,7 @@ use windows_service::{
 use super::{
     log_file,
     manager::{CONFIG, LOG, NAME},
+    reminders,
 };
 
 /// The pause after a failure, which keeps an agent that cannot start from filling the log.
@@ -112,7 +113,14 @@ async fn supervise_with_log(stop: &CancellationToken) -> io::Result<()> {
         drop(logging);
     })?;
     let log = tracing_subscriber::fmt().with_ansi(false).with_writer(Arc::new(writer.try_clone()?)).finish();
-    supervise(&program, &data.join(CONFIG), writer, stop).with_subscriber(log).await;
+    let config = data.join(CONFIG);
+    let work = async {
+        tokio::select! {
+            () = supervise(&program, &config, writer, stop) => {}
+            never = reminders::run(&program) => match never {},
+        }
+    };
+    work.with_subscriber(log).await;
     let _ = timeout(LOG_TIMEOUT, logged.cancelled()).await;
     Ok(())
 }

@@ -19,6 +19,8 @@ use crate::service::supervisor::{RESTART_DELAY, STOP_TIMEOUT};
 
 pub async fn start() -> Result<(), CliError> {
     let program = program();
+    let data = os::system_data_dir();
+    os::check_service_owns(&data).map_err(|error| CliError::file("run a service from", &data, &error))?;
     install_program(&program)?;
     let service = register(program).map_err(failed("install"))?;
     stop(&service).await?;

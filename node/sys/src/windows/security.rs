@@ -3,7 +3,7 @@
 use std::{
     fs::File,
     io,
-    os::windows::io::{AsRawHandle as _, FromRawHandle as _, OwnedHandle},
+    os::windows::io::{AsRawHandle, FromRawHandle as _, OwnedHandle},
     ptr::{null, null_mut},
 };
 
@@ -21,6 +21,11 @@ use super::file::check;
 
 /// An access control list has at most 64 KiB, and the owner is short.
 const DESCRIPTOR_BYTES_MAX: usize = 65 << 10;
+
+/// The SID S-1-5-32-544.
+const ADMINISTRATORS: [u32; 4] = [u32::from_le_bytes([1, 2, 0, 0]), u32::from_le_bytes([0, 0, 0, 5]), 32, 544];
+/// The SID S-1-5-18.
+const SYSTEM: [u32; 3] = [u32::from_le_bytes([1, 1, 0, 0]), u32::from_le_bytes([0, 0, 0, 5]), 18];
 
 /// A security descriptor to give to a file.
 #[derive(Debug)]
@@ -69,7 +74,7 @@ impl Drop for Descriptor {
 }
 
 /// Returns the owner and DACL of a file that was opened with `READ_CONTROL`, as a self-relative descriptor.
-pub fn descriptor_of(file: &File) -> io::Result<Vec<u8>> {
+pub fn descriptor_of(file: &impl AsRawHandle) -> io::Result<Vec<u8>> {
     let query = |len: usize| {
         let mut words = vec![0_u32; len / 4];
         let mut needed = 0;
@@ -90,8 +95,12 @@ pub fn descriptor_of(file: &File) -> io::Result<Vec<u8>> {
 
 /// Returns the binary SID of the user that this process runs as.
 pub fn user_sid() -> io::Result<Vec<u8>> {
+    user_of(&token(api::TOKEN_QUERY)?)
+}
+
+/// Returns the binary SID of a token's user.
+pub(super) fn user_of(token: &OwnedHandle) -> io::Result<Vec<u8>> {
     // A `TOKEN_USER` and the longest SID take 84 bytes.
-    let token = token(api::TOKEN_QUERY)?;
     let mut words = [0_u64; 16];
     let mut needed = 0;
     let len = size_of_val(&words) as u32;
@@ -106,11 +115,56 @@ pub fn user_sid() -> io::Result<Vec<u8>> {
 
 /// Whether the Administrators group is enabled in this process, as it is for SYSTEM and after elevation.
 pub fn is_administrator() -> bool {
-    // This is S-1-5-32-544.
-    let mut sid = [u32::from_le_bytes([1, 2, 0, 0]), u32::from_le_bytes([0, 0, 0, 5]), 32, 544];
+    let mut sid = ADMINISTRATORS;
     let mut is_member = 0;
     // SAFETY: the SID is well formed, and a null token means that of the caller.
     unsafe { api::CheckTokenMembership(null_mut(), sid.as_mut_ptr().cast(), &mut is_member) != 0 && is_member != 0 }
+}
+
+/// Makes the Administrators group the owner of all that this process creates. It fails without elevation.
+pub fn create_as_administrators() -> io::Result<()> {
+    let token = token(api::TOKEN_ADJUST_DEFAULT)?;
+    let mut sid = ADMINISTRATORS;
+    let owner = api::TOKEN_OWNER { Owner: sid.as_mut_ptr().cast() };
+    let len = size_of_val(&owner) as u32;
+    // SAFETY: `owner` is the structure of this class, and its SID is well formed.
+    succeeded(unsafe {
+        api::SetTokenInformation(token.as_raw_handle(), api::TokenOwner, (&raw const owner).cast(), len)
+    })
+}
+
+/// Runs `work` on this thread without privileges, and without the rights of SYSTEM and Administrators.
+pub fn as_ordinary_user<T>(work: impl FnOnce() -> T) -> io::Result<T> {
+    let own = token(api::TOKEN_DUPLICATE | api::TOKEN_QUERY | api::TOKEN_IMPERSONATE)?;
+    let mut administrators = ADMINISTRATORS;
+    let mut system = SYSTEM;
+    let disabled = [administrators.as_mut_ptr(), system.as_mut_ptr()]
+        .map(|sid| api::SID_AND_ATTRIBUTES { Sid: sid.cast(), Attributes: 0 });
+    let mut handle = null_mut();
+    // SAFETY: the list has two well-formed SIDs, the other lists are empty, and nothing else owns the new handle.
+    let restricted = unsafe {
+        let flags = api::DISABLE_MAX_PRIVILEGE;
+        let own = own.as_raw_handle();
+        succeeded(api::CreateRestrictedToken(own, flags, 2, disabled.as_ptr(), 0, null(), 0, null(), &mut handle))?;
+        OwnedHandle::from_raw_handle(handle)
+    };
+    // SAFETY: the handle is open.
+    succeeded(unsafe { api::ImpersonateLoggedOnUser(restricted.as_raw_handle()) })?;
+    let _impersonation = Impersonation;
+    Ok(work())
+}
+
+/// Gives a thread its own identity back when it is dropped.
+pub(super) struct Impersonation;
+
+impl Drop for Impersonation {
+    fn drop(&mut self) {
+        // SAFETY: the call has no arguments.
+        if unsafe { api::RevertToSelf() } == 0 {
+            // The thread would go on to do other work under the wrong identity.
+            std::process::abort();
+        }
+    }
 }
 
 /// Enables a privilege such as `SeBackupPrivilege`, and returns false if this process does not hold it.
@@ -140,10 +194,10 @@ fn token(access: u32) -> io::Result<OwnedHandle> {
     }
 }
 
-fn succeeded(result: BOOL) -> io::Result<()> {
+pub(super) fn succeeded(result: BOOL) -> io::Result<()> {
     if result == 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-fn terminated(text: &str) -> Vec<u16> {
+pub(super) fn terminated(text: &str) -> Vec<u16> {
     text.encode_utf16().chain([0]).collect()
 }

@@ -1,5 +1,6 @@
 //! Locations, users and file system queries on Windows.
 
+pub(crate) mod desktop;
 mod private;
 
 use std::{
@@ -8,7 +9,7 @@ use std::{
     io,
     os::windows::{fs::OpenOptionsExt as _, io::AsHandle as _, process::CommandExt as _},
     path::{Path, PathBuf},
-    process::Command,
+    process::{Command, Stdio},
     sync::{LazyLock, Mutex, PoisonError},
     time::Duration,
 };
@@ -18,6 +19,9 @@ use node_sys::windows::{file, file_info, security, system};
 
 pub use self::private::*;
 use crate::windows_formats::acl::Sid;
+
+/// The creation flag of a process that opens no console window.
+pub const NO_WINDOW: u32 = 0x0800_0000;
 
 /// The time that a virus scanner or another reader gets to close a file.
 const IN_USE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -127,6 +131,13 @@ pub fn shell(line: &OsStr) -> Command {
     // With /s, cmd removes the outer quotes and leaves the rest as it is.
     command.args(["/d", "/s", "/c"]).raw_arg([OsStr::new("\""), line, OsStr::new("\"")].join(OsStr::new("")));
     command
+}
+
+/// Starts this program again, without a window and without waiting for it.
+pub fn start_detached(args: &[&str]) -> io::Result<()> {
+    let mut command = Command::new(std::env::current_exe()?);
+    command.args(args).creation_flags(NO_WINDOW);
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().map(drop)
 }
 
 /// Repeats a rename or removal while another process may have the file open.

@@ -121,6 +121,29 @@ fn claim_system_dir(path: &Path) -> io::Result<()> {
     check_entries()
 }
 
+/// Makes Administrators own what an elevated process creates, as is the default of Windows.
+///
+/// Git Bash and Cygwin make it the user's account instead, and the service trusts no file that such an account owns.
+pub fn reset_default_owner() {
+    if is_elevated() {
+        // `check_service_owns` reports the consequence of a failure.
+        let _ = security::create_as_administrators();
+    }
+}
+
+/// Fails if the service would refuse a path because of its owner, even if that is the current user.
+pub fn check_service_owns(path: &Path) -> io::Result<()> {
+    let owner = acl_of(&open(path, READ_CONTROL)?).owner;
+    // Wine has a single account, which owns every file and runs the services too.
+    if owner.is_administrative() || node_sys::windows::system::is_wine() {
+        return Ok(());
+    }
+    Err(io::Error::other(format!(
+        "it belongs to the user {owner} and not to Administrators: if you trust its content, run takeown /a /r /f \"{}\"",
+        path.display()
+    )))
+}
+
 fn is_own(sid: &Sid) -> bool {
     own_sid() == Some(sid)
 }

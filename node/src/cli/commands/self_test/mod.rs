@@ -12,6 +12,8 @@ mod unix;
 mod windows;
 #[cfg(windows)]
 mod windows_changes;
+#[cfg(windows)]
+mod windows_pipe;
 
 use std::{
     fs, io,
@@ -48,7 +50,8 @@ use self::windows as system;
 /// makes shadow copies. Each check is reported as passed, failed or unsupported, and the exit code is 1 if one has
 /// failed. Some checks need root or an administrator.
 ///
-/// On Windows and macOS, ordered restores and `restore --delete` are refused until every required check has passed.
+/// On Windows and macOS, ordered restores, `restore --delete` and restores by ordinary users are refused until every
+/// required check has passed. The service runs the test by itself until then.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Report>("\
 Examples:

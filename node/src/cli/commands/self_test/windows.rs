@@ -27,6 +27,7 @@ use repo::{Progress, Rules, SnapshotPlan};
 
 use super::{
     Check, CheckError, CheckResult, Repository, ensure, guards::require_elevation, trees::round_trip, windows_changes,
+    windows_pipe,
 };
 
 pub(super) const CHECKS: &[Check] = &[
@@ -35,6 +36,8 @@ pub(super) const CHECKS: &[Check] = &[
     ("preserved-times", windows_changes::preserved_times),
     ("open-files", windows_changes::open_files),
     ("shadow-copies", shadow_copies),
+    ("pipe-caller", windows_pipe::caller),
+    ("pipe-guards", windows_pipe::guards),
 ];
 
 /// The read-only, hidden and system attributes.

@@ -1,0 +1,50 @@
+//! Runs the self-test for the service on Windows and macOS, so that the features which need a pass need no terminal.
+
+use std::{convert::Infallible, fs, io, path::Path, process::Stdio, time::Duration};
+
+use actors_client::{LocalBackup, self_test::is_required};
+use env::Env;
+use node_host::private_dir;
+use tokio::{process::Command, time::timeout};
+
+/// The time between two looks for a moment without a backup. Windows makes only one shadow copy at a time.
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
+/// The pause after a run without a pass. The cause may be temporary, but each run makes shadow copies.
+const RETRY_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
+/// Several times what the slowest check may take.
+const RUN_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+/// The test's temporary directory. It is in the data directory, which is private and never backed up.
+const FILES: &str = "self-test-files";
+
+/// Runs the self-test whenever this machine lacks a pass.
+pub(super) async fn run_while_required(env: &Env, data: &Path) -> Infallible {
+    loop {
+        env.clock.sleep(POLL_INTERVAL).await;
+        let lacks_pass = || is_required(&*env.disk, &env.host.name(), env.files.system());
+        if !lacks_pass() || LocalBackup::load(env).is_some() {
+            continue;
+        }
+        let report = run(data).await.unwrap_or_else(|error| error.to_string());
+        if lacks_pass() {
+            tracing::warn!(%report, "the self-test has not passed, so users cannot restore without an administrator");
+            env.clock.sleep(RETRY_INTERVAL).await;
+        } else {
+            tracing::info!("the self-test has passed");
+        }
+    }
+}
+
+/// Runs the test in a process of its own, which records the result. Returns its report.
+async fn run(data: &Path) -> io::Result<String> {
+    let files = data.join(FILES);
+    // A run that was stopped with the service has left its files.
+    let _ = fs::remove_dir_all(&files);
+    private_dir(&files)?;
+    let mut command = Command::new(std::env::current_exe()?);
+    command.args(["self-test", "--json", "--data-dir"]).arg(data);
+    // Windows ignores the usual variables for SYSTEM, and reads `SystemTemp`.
+    command.envs(["TMP", "TMPDIR", "SystemTemp"].map(|name| (name, &files)));
+    let output = timeout(RUN_TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output()).await;
+    let _ = fs::remove_dir_all(&files);
+    Ok(String::from_utf8_lossy(&output??.stdout).trim().to_owned())
+}
