@@ -8,6 +8,8 @@ mod backup;
 mod configuration;
 mod damage;
 pub mod identity;
+mod local_link;
+mod metered_upload;
 pub mod policy;
 pub(crate) mod read;
 pub mod self_test;
@@ -45,11 +47,13 @@ pub use self::{
         recovery::Recovery,
         recovery_token::{OpenedRing, TokenClient},
     },
+    local_link::LocalLink,
     read::{
         Reader, RestoreRequest,
         from_storage::{RingOpener, StorageReader},
         guest::Guest,
         kit_reader::KitReader,
+        local::LocalReader,
         shares::{NewShare, OwnShare},
     },
 };

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use env::{Blocking, Cache, Clock, Env, Files, Rng, run_blocking};
+use env::{Blocking, Cache, Clock, Env, Files, Host, Rng, run_blocking};
 
-use crate::{damage::DamagedObjects, keys::Keys, objects::Objects};
+use crate::{damage::DamagedObjects, keys::Keys, objects::Objects, own_files::Relay};
 
 /// The environment and keys of a job.
 #[derive(Clone)]
@@ -19,12 +19,16 @@ pub struct Context {
     pub cache: Arc<dyn Cache>,
     /// Threads.
     pub blocking: Arc<dyn Blocking>,
+    /// The machine, which a long job keeps awake.
+    pub host: Arc<dyn Host>,
     /// The store.
     pub objects: Arc<dyn Objects>,
     /// The client's keys.
     pub keys: Arc<Keys>,
     /// The objects that the job found missing, damaged or forged.
     pub damaged: Arc<DamagedObjects>,
+    /// The agent, if the job is a local user's. It then replaces the index and the store.
+    pub relay: Option<Arc<dyn Relay>>,
 }
 
 impl Context {
@@ -36,9 +40,11 @@ impl Context {
             files: env.files.clone(),
             cache: env.cache.clone(),
             blocking: env.blocking.clone(),
+            host: env.host.clone(),
             objects,
             keys,
             damaged: Arc::default(),
+            relay: None,
         }
     }
 

@@ -6,7 +6,7 @@ use protocol::{
         chunk::{self, ChunkRef, PayloadCodec, Under},
         commit::CommitBody,
         manifest::{self, Manifest},
-        node::{self, Node},
+        node::{self, Node, NodeKeys},
     },
     limits,
 };
@@ -37,17 +37,31 @@ impl ChunkDecryptor {
 
     /// A node, checked against its id, its tags, its key and its length.
     pub fn open_node(&mut self, keys: &Keys, sealed: &[u8], reference: &ChunkRef) -> Result<Node, RepoError> {
+        let keys = match reference.under {
+            _ if keys.excerpt.is_some() => None,
+            Under::Own(number) => Some(&keys.own(number)?.nodes),
+            Under::Generation(_) => Some(&keys.own(1)?.nodes),
+        };
+        self.open_node_with(keys, sealed, reference)
+    }
+
+    /// A node, checked against its reference alone.
+    pub(crate) fn open_node_as_guest(&mut self, sealed: &[u8], reference: &ChunkRef) -> Result<Node, RepoError> {
+        self.open_node_with(None, sealed, reference)
+    }
+
+    fn open_node_with(
+        &mut self,
+        keys: Option<&NodeKeys>,
+        sealed: &[u8],
+        reference: &ChunkRef,
+    ) -> Result<Node, RepoError> {
         let damaged = |reason: &str| RepoError::corrupt(format!("tree {} is damaged: {reason}", reference.id));
         let decoding = |error| RepoError::decoding(format_args!("tree {}", reference.id), error);
         let len = reference.len as usize;
         if len > limits::CHUNK_BYTES_MAX {
             return Err(damaged("its length exceeds the limit"));
         }
-        let keys = match reference.under {
-            _ if keys.excerpt.is_some() => None,
-            Under::Own(number) => Some(&keys.own(number)?.nodes),
-            Under::Generation(_) => Some(&keys.own(1)?.nodes),
-        };
         let opened = keys.map_or_else(|| node::open(sealed, reference), |keys| keys.open(sealed, reference));
         let (needs, codec, data) = opened.map_err(decoding)?;
         let body = match codec {

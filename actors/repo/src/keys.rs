@@ -208,6 +208,13 @@ impl Keys {
         keys::lineage(&self.secrets.earlier.first().unwrap_or(&self.secrets.own).secret, &sources)
     }
 
+    /// A pad that hides a node's key from a local user. It survives restarts of the agent and rotations of the keys.
+    pub(crate) fn mask(&self, subject: &[u8]) -> [u8; 32] {
+        let secret = &self.secrets.earlier.first().unwrap_or(&self.secrets.own).secret;
+        let key = zeroize::Zeroizing::new(blake3::derive_key("nuthatch v2 local mask", secret));
+        *blake3::keyed_hash(&key, subject).as_bytes()
+    }
+
     /// The keys derived from the client secret with this number.
     pub(crate) fn own(&self, number: u32) -> Result<&Own, RepoError> {
         self.secrets.all_own().find(|own| own.number == number).ok_or_else(|| {

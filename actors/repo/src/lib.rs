@@ -21,6 +21,7 @@ mod keys;
 mod last_state;
 mod ls;
 mod objects;
+mod own_files;
 pub mod packs;
 mod paths;
 mod patterns;
@@ -28,6 +29,7 @@ mod problems;
 mod progress;
 mod region;
 mod restore;
+mod sizes;
 mod spelling;
 mod sqlite_names;
 mod verify;
@@ -36,14 +38,14 @@ pub mod view;
 pub use backup::{
     BackupJob, BuiltIn, Checkpoint, DryRunEntry, DryRunListener, DryRunOutcome, EntrySource, ImportEntry, ImportKind,
     ImportMetadata, ImportOrigin, Journal, NoJournal, Outcome, ProtectedDirs, Rules, Skeleton, SnapshotFiles,
-    SnapshotPlan, StoredPack, Stream, backup, count, dry_run, is_unnamed_snapshot,
+    SnapshotPlan, StoredPack, Stream, Transfer, UploadMeter, backup, count, dry_run, is_unnamed_snapshot,
 };
 pub use chunker::Cutter;
 pub use contains::{PathSearch, search_path};
 pub use context::Context;
 pub use damage::DamagedObjects;
 pub use decrypt::ChunkDecryptor;
-pub use diff::{Change, DiffJob, DiffSummary, Difference, diff};
+pub use diff::{Addition, Additions, Change, DiffJob, DiffSummary, Difference, additions, diff};
 pub use encrypt::ChunkEncryptor;
 pub use error::{Kind, RepoError};
 pub use excerpt::{ExcerptJob, excerpt};
@@ -51,8 +53,9 @@ pub use find::{FoundPath, NamePattern, Search, SnapshotSet, Version};
 pub use index::{FallbackIndex, Index, ListedPack, Segments};
 pub use keys::{Author, Keys};
 pub use last_state::{LastState, Layer, journals, sources};
-pub use ls::{ListJob, ls};
+pub use ls::{ListJob, MeasuredVisitor, ls, ls_measured};
 pub use objects::{ExpectedObject, Objects, not_found};
+pub use own_files::{LocalUser, Relay, encrypted_chunks};
 pub use paths::{drive_directory, with_drive_directory};
 pub use patterns::{Expansion, Wildcard, escape_pattern};
 pub use problems::{Problem, Problems};
@@ -64,6 +67,7 @@ pub use restore::{
     hard_links::{Links as HardLinks, Relation as LinkRelation},
     plan_deletion, restore,
 };
+pub use sizes::{Largest, Size, Sizes};
 pub use spelling::{on_disk_spelling, starts_with_ignoring_case};
 pub use tokio_util::sync::CancellationToken;
 pub use verify::{Cost, Damage, ReadData, VerifyJob, VerifyReport, verify};

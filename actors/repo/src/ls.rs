@@ -10,6 +10,7 @@ use crate::{
     context::Context,
     error::RepoError,
     index::Segments,
+    sizes::{Size, Sizes},
     view::{
         View,
         walk::{Event, Walk},
@@ -29,6 +30,9 @@ pub struct ListJob {
     pub recursive: bool,
 }
 
+/// A callback for each path with its entry, and its size if it is a measured directory. It returns false to stop.
+pub type MeasuredVisitor<'a> = dyn FnMut(&Path, &Entry, Option<Size>) -> bool + Send + 'a;
+
 /// Calls `visit` with the path and entry of everything that the job names, in
 /// order, until `visit` returns false.
 pub async fn ls(
@@ -36,13 +40,23 @@ pub async fn ls(
     job: ListJob,
     visit: &mut (dyn FnMut(&Path, &Entry) -> bool + Send),
 ) -> Result<(), RepoError> {
+    ls_measured(context, job, &mut Sizes::within(0), &mut |path, entry, _| visit(path, entry)).await
+}
+
+/// Like [`ls`], and measures each directory as far as `sizes` allows.
+pub async fn ls_measured(
+    context: &Context,
+    job: ListJob,
+    sizes: &mut Sizes,
+    visit: &mut MeasuredVisitor<'_>,
+) -> Result<(), RepoError> {
     let view = View::new(context.clone(), job.segments);
     let snapshot = view.snapshot(job.snapshot).await?;
     let content = match view.entry(&snapshot, &job.path).await? {
         None => snapshot.manifest.directory(),
         Some(Entry { what: What::Directory { content }, .. }) => content,
         Some(entry) => {
-            visit(&job.path, &entry);
+            visit(&job.path, &entry, None);
             return Ok(());
         }
     };
@@ -54,9 +68,10 @@ pub async fn ls(
                 if !job.recursive {
                     walk.skip();
                 }
-                visit(&path, &entry)
+                let size = sizes.of(&view, &entry).await?;
+                visit(&path, &entry, size)
             }
-            Event::Other(path, entry) => visit(&path, &entry),
+            Event::Other(path, entry) => visit(&path, &entry, None),
             Event::Leave(..) => true,
             Event::Damaged(path, error) => {
                 let reason = format!("part of {} cannot be read and is not listed", path.display());

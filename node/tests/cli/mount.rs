@@ -33,13 +33,13 @@ const LARGE_BYTES: usize = (5 << 20) + 1;
 const SPARSE_EXTENTS: u64 = 40;
 
 /// A running `nuthatch mount`. Dropping it removes the mount, also after a panic.
-struct Mounted {
+pub struct Mounted {
     child: Child,
     point: PathBuf,
 }
 
 impl Mounted {
-    fn start(mut command: Command, point: PathBuf) -> Self {
+    pub fn start(mut command: Command, point: PathBuf) -> Self {
         fs::create_dir_all(&point).unwrap();
         let child = command.arg(&point).arg("--json").stdout(Stdio::piped()).spawn().unwrap();
         let mut mounted = Self { child, point };
@@ -50,7 +50,7 @@ impl Mounted {
     }
 
     /// Returns where an absolute path appears in a snapshot.
-    fn path(&self, snapshot: &str, path: &Path) -> PathBuf {
+    pub fn path(&self, snapshot: &str, path: &Path) -> PathBuf {
         self.point.join(snapshot).join(path.strip_prefix("/").unwrap())
     }
 

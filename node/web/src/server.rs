@@ -6,6 +6,7 @@ use std::{
     sync::Arc,
 };
 
+use actors_client::LocalLink;
 use actors_net::tasks::Tasks;
 use axum::{
     Router,
@@ -25,6 +26,10 @@ use tokio::net::TcpListener;
 use super::{
     error::PageError,
     fleet::{self, Fleet, SampleHistory},
+    my_backups::{
+        self,
+        browser::{self, LastUse},
+    },
     page::{Page, Site},
     restore,
     security::{self, Gate},
@@ -49,6 +54,7 @@ pub struct Server {
     port: u16,
     fleet: Option<Arc<Fleet>>,
     restore: Option<Arc<restore::State>>,
+    pub(super) last_use: LastUse,
     tasks: Tasks,
 }
 
@@ -99,6 +105,23 @@ impl Server {
         Ok(Self::serve(listener, port, site, None, Some(Arc::new(restore::State::of_kit(session, data)))))
     }
 
+    /// Starts to serve the page "My backups". `link` leads to the agent, if the machine is enrolled.
+    pub(super) async fn start_for_user(port: u16, link: Option<LocalLink>) -> Result<Self, CliError> {
+        let (listener, port) = listen(port).await?;
+        // The agent checks the policy at each request, so the pages follow it, and work once the agent is back.
+        let restore = match &link {
+            Some(link) => Some(Arc::new(restore::State::of_agent(link).await?)),
+            None => None,
+        };
+        let site = Site {
+            base: format!("/{}", security::secret()),
+            has_my_backups: true,
+            has_restore: restore.is_some(),
+            ..Site::default()
+        };
+        Ok(Self::serve(listener, port, site, None, restore))
+    }
+
     fn serve(
         listener: TcpListener,
         port: u16,
@@ -113,6 +136,11 @@ impl Server {
         if let Some(state) = &restore {
             pages = pages.merge(restore::router(state.clone()));
         }
+        if site.has_my_backups {
+            pages = pages.merge(my_backups::router());
+        }
+        let last_use = LastUse::default();
+        let pages = pages.layer(middleware::from_fn_with_state(last_use.clone(), browser::record_use));
         let gate = Arc::new(Gate::new(site));
         let app = application(gate.clone(), pages);
         let tasks = Tasks::new();
@@ -120,7 +148,7 @@ impl Server {
             // axum retries failed accepts, so this does not return.
             let _ = axum::serve(listener, app).await;
         });
-        Self { gate, port, fleet, restore, tasks }
+        Self { gate, port, fleet, restore, last_use, tasks }
     }
 
     /// Creates a one-time link.
@@ -138,6 +166,10 @@ impl Server {
         (self.fleet.is_some(), self.restore.is_some())
     }
 
+    pub(super) fn is_restoring(&self) -> bool {
+        self.restore.as_ref().is_some_and(|restore| restore.is_restoring())
+    }
+
     /// Ends all sessions, stops listening and closes the connections to the cluster.
     pub async fn close(self) -> Result<(), CliError> {
         self.gate.close();
@@ -153,7 +185,7 @@ impl Server {
 }
 
 /// Listens on loopback, and returns the port that was chosen.
-async fn listen(port: u16) -> Result<(TcpListener, u16), CliError> {
+pub(super) async fn listen(port: u16) -> Result<(TcpListener, u16), CliError> {
     let refuse = |error: std::io::Error| {
         CliError::invalid(format!("cannot listen on 127.0.0.1:{port}: {error}"))
             .hint("Choose another port with --port, or leave it out to get a free one.")
@@ -170,7 +202,7 @@ fn unless_default(directory: Option<&Path>, variable: &str, default: Option<Path
 }
 
 /// Puts the pages below the secret prefix, and everything behind the security layer.
-fn application(gate: Arc<Gate>, pages: Router) -> Router {
+pub(super) fn application(gate: Arc<Gate>, pages: Router) -> Router {
     let base = &gate.site.base;
     common_routes(base).nest(base, pages).layer(middleware::from_fn_with_state(gate.clone(), security::guard))
 }
@@ -180,6 +212,7 @@ pub(super) fn common_routes(base: &str) -> Router {
     let start = get(|page: Page| async move { Redirect::to(&page.start()) });
     Router::new()
         .route("/assets/style.css", asset("text/css; charset=utf-8", include_str!("../assets/style.css")))
+        .route("/assets/report.css", asset("text/css; charset=utf-8", include_str!("../assets/report.css")))
         .route("/assets/app.js", asset("text/javascript; charset=utf-8", include_str!("../assets/app.js")))
         .route("/assets/editor.js", asset("text/javascript; charset=utf-8", include_str!("../assets/editor.js")))
         .route("/assets/icon.svg", asset("image/svg+xml", include_str!("../assets/icon.svg")))

@@ -345,7 +345,7 @@ fn draw(name: &[u8]) -> u64 {
 }
 
 /// The contents of a directory node.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Names {
     /// Entries.
     Entries(Vec<Entry>),

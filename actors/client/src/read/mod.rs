@@ -7,6 +7,7 @@ mod former;
 pub(super) mod from_storage;
 pub(super) mod guest;
 pub(super) mod kit_reader;
+pub(super) mod local;
 mod restore;
 pub(super) mod shares;
 
@@ -149,10 +150,23 @@ pub trait Reader: Send + Sync {
         recursive: bool,
         visit: &mut EntryVisitor<'_>,
     ) -> Result<(), RepoError> {
+        let mut unmeasured = repo::Sizes::within(0);
+        self.ls_measured(snapshot, path, recursive, &mut unmeasured, &mut |path, entry, _| visit(path, entry)).await
+    }
+
+    /// Like `ls`, with the size of each directory as far as `sizes` allows.
+    async fn ls_measured(
+        &mut self,
+        snapshot: &SnapshotRecord,
+        path: PathBuf,
+        recursive: bool,
+        sizes: &mut repo::Sizes,
+        visit: &mut repo::MeasuredVisitor<'_>,
+    ) -> Result<(), RepoError> {
         let context = self.reading(snapshot).await?;
         let segments = self.segments(snapshot).await?;
         let job = ListJob { snapshot: snapshot.commit.object, segments, path, recursive };
-        let done = repo::ls(&context, job, visit).await;
+        let done = repo::ls_measured(&context, job, sizes, visit).await;
         report_found(self, snapshot, &context).await;
         done
     }

@@ -7,6 +7,7 @@
 mod catalog;
 mod find;
 mod list;
+mod predecessor;
 mod select;
 mod shrinkage;
 #[cfg(test)]
@@ -16,6 +17,7 @@ pub use self::{
     catalog::{Catalog, Listing},
     find::{SearchResults, Unreadable, find, versions},
     list::{ListedSnapshot, list},
+    predecessor::predecessor,
     select::{Notice, SelectError, select},
     shrinkage::{Shrinkage, shrinkage, shrinkage_in},
 };

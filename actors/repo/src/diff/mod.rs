@@ -6,6 +6,7 @@
 //! Invariant: the walk does not recurse, and holds one node per side for each open directory. Changes are reported in
 //! path order.
 
+mod additions;
 mod content;
 mod sides;
 
@@ -16,13 +17,15 @@ use protocol::{
     path::{Path, PathBuf},
 };
 
+pub use self::additions::{Addition, Additions, additions};
 use self::sides::{Pair, Sides};
 use crate::{
     context::Context,
     error::RepoError,
     index::Segments,
     paths,
-    view::{View, snapshot::Snapshot, trees::TreeReader},
+    sizes::{Size, Sizes},
+    view::{View, snapshot::Snapshot},
 };
 
 /// The snapshots and path to compare.
@@ -64,6 +67,14 @@ pub struct Change<'a> {
     pub before: Option<&'a Entry>,
     /// The entry in the second snapshot.
     pub after: Option<&'a Entry>,
+    /// The bytes that only the second snapshot has in the file at this path.
+    pub bytes_added: u64,
+    /// The bytes that only the first has in it.
+    pub bytes_removed: u64,
+    /// The size of a directory that only the second snapshot has. Its contents follow as changes of their own.
+    pub directory_added: Option<Size>,
+    /// The size of a directory that only the first has.
+    pub directory_removed: Option<Size>,
 }
 
 /// The totals of a comparison.
@@ -92,31 +103,45 @@ pub async fn diff(
     visit: &mut (dyn FnMut(&Change<'_>) -> bool + Send),
 ) -> Result<DiffSummary, RepoError> {
     let view = View::new(context.clone(), job.segments);
-    let snapshots = [view.snapshot(job.before).await?, view.snapshot(job.after).await?];
-    let mut differ = Differ { trees: &view.trees, visit, summary: DiffSummary::default(), stack: Vec::new() };
-    differ.start(&snapshots, &job.path).await?;
+    let before = view.snapshot(job.before).await?;
+    let after = view.snapshot(job.after).await?;
+    compare(&view, &before, &after, &job.path, visit).await
+}
+
+async fn compare(
+    view: &View,
+    before: &Snapshot,
+    after: &Snapshot,
+    path: &Path,
+    visit: &mut (dyn FnMut(&Change<'_>) -> bool + Send),
+) -> Result<DiffSummary, RepoError> {
+    let mut differ =
+        Differ { view, visit, summary: DiffSummary::default(), stack: Vec::new(), sizes: Sizes::default() };
+    differ.start(before, after, path).await?;
     while differ.step().await? {}
     Ok(differ.summary)
 }
 
 struct Differ<'a> {
-    trees: &'a TreeReader,
+    view: &'a View,
     visit: &'a mut (dyn FnMut(&Change<'_>) -> bool + Send),
     summary: DiffSummary,
     stack: Vec<(PathBuf, Sides)>,
+    sizes: Sizes,
 }
 
 impl Differ<'_> {
-    async fn start(&mut self, snapshots: &[Snapshot; 2], path: &Path) -> Result<(), RepoError> {
-        let [before, after] = snapshots;
+    async fn start(&mut self, before: &Snapshot, after: &Snapshot, path: &Path) -> Result<(), RepoError> {
         let names = paths::components(path)?;
         let roots = [before.manifest.directory(), after.manifest.directory()];
         if names.is_empty() {
             return self.enter(path.into(), roots);
         }
         let [first, second] = roots;
-        let pair =
-            Pair { before: self.trees.find(first, &names).await?, after: self.trees.find(second, &names).await? };
+        let pair = Pair {
+            before: self.view.trees.find(first, &names).await?,
+            after: self.view.trees.find(second, &names).await?,
+        };
         if pair.before.is_none() && pair.after.is_none() {
             return Err(after.path_not_found(path));
         }
@@ -129,7 +154,7 @@ impl Differ<'_> {
         let damaged = |error: RepoError| {
             RepoError::new(error.kind, format!("the tree of {} cannot be read", path.display())).because(error)
         };
-        match sides.next(self.trees).await.map_err(damaged)? {
+        match sides.next(&self.view.trees).await.map_err(damaged)? {
             Some(pair) => {
                 let Some(name) = pair.name() else { return Ok(true) };
                 let path = paths::join(path, name);
@@ -157,13 +182,23 @@ impl Differ<'_> {
 
     /// Reports a pair's difference and descends into its directories. Returns false if the visitor asks to stop.
     async fn pair(&mut self, path: PathBuf, pair: Pair) -> Result<bool, RepoError> {
-        let difference = pair.difference();
-        self.count(difference, &pair).await?;
-        let go_on = match difference {
+        let go_on = match pair.difference() {
             Some(difference) => {
+                let [bytes_removed, bytes_added] = self.count(difference, &pair).await?;
                 let before = pair.before.as_ref();
                 let after = pair.after.as_ref();
-                (self.visit)(&Change { path: &path, difference, before, after })
+                let directory_added = self.measure(after, difference).await?;
+                let directory_removed = self.measure(before, difference).await?;
+                (self.visit)(&Change {
+                    path: &path,
+                    difference,
+                    before,
+                    after,
+                    bytes_added,
+                    bytes_removed,
+                    directory_added,
+                    directory_removed,
+                })
             }
             None => true,
         };
@@ -177,25 +212,33 @@ impl Differ<'_> {
         Ok(go_on)
     }
 
-    async fn count(&mut self, difference: Option<Difference>, pair: &Pair) -> Result<(), RepoError> {
+    /// The size of a directory that the other side lacks.
+    async fn measure(&mut self, entry: Option<&Entry>, difference: Difference) -> Result<Option<Size>, RepoError> {
+        match entry {
+            Some(entry) if difference != Difference::Metadata => self.sizes.of(self.view, entry).await,
+            _ => Ok(None),
+        }
+    }
+
+    /// Adds a difference to the summary, and returns the bytes that only the first and only the second file has.
+    async fn count(&mut self, difference: Difference, pair: &Pair) -> Result<[u64; 2], RepoError> {
         match difference {
-            None => return Ok(()),
-            Some(Difference::Added) => self.summary.added += 1,
-            Some(Difference::Removed) => self.summary.removed += 1,
-            Some(Difference::Modified) => self.summary.modified += 1,
-            Some(Difference::Metadata) => self.summary.metadata += 1,
-            Some(Difference::Type) => self.summary.types += 1,
+            Difference::Added => self.summary.added += 1,
+            Difference::Removed => self.summary.removed += 1,
+            Difference::Modified => self.summary.modified += 1,
+            Difference::Metadata => self.summary.metadata += 1,
+            Difference::Type => self.summary.types += 1,
         }
         let what = |entry: &Option<Entry>| entry.as_ref().map(|entry| entry.what.clone());
         let [removed, added] = match (what(&pair.before), what(&pair.after)) {
             (Some(What::File { content: before, .. }), Some(What::File { content: after, .. })) => {
-                content::differing(self.trees, before, after).await?
+                content::differing(&self.view.trees, before, after).await?
             }
             (before, after) => [len(before.as_ref()), len(after.as_ref())],
         };
         self.summary.bytes_added += added;
         self.summary.bytes_removed += removed;
-        Ok(())
+        Ok([removed, added])
     }
 }
 

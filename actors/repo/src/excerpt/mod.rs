@@ -21,6 +21,7 @@ use crate::{
     encrypt::ChunkEncryptor,
     error::{Kind, RepoError},
     index::Segments,
+    keys::Keys,
     paths,
     view::{View, snapshot::Snapshot},
 };
@@ -45,14 +46,27 @@ pub async fn excerpt(context: &Context, mut job: ExcerptJob) -> Result<Excerpt, 
     let view = View::new(context.clone(), job.segments);
     let snapshot = view.snapshot(job.snapshot).await?;
     job.path = Box::pin(crate::spelling::stored_spelling(&view, &snapshot, &job.path)).await?;
+    let way = way(&view, &snapshot, &job.path).await?;
+    data_dirs::check(&view, &snapshot, &job.path, &job.data_dir).await?;
+    let (root, nodes) = nest(keys, way)?;
+    let manifest = manifest(&snapshot, &job.path, root);
+    Ok(Excerpt { follows: job.follows, ..assemble(keys, &snapshot, &job.path, &manifest, nodes) })
+}
+
+/// The entries from the root to `path`, including both.
+pub(crate) async fn way(view: &View, snapshot: &Snapshot, path: &Path) -> Result<Vec<Entry>, RepoError> {
     let mut way = vec![snapshot.manifest.root.clone()];
-    for above in job.path.ancestors().collect::<Vec<_>>().into_iter().rev().skip(1) {
-        way.extend(view.entry(&snapshot, above).await.map_err(|error| match error.kind {
-            Kind::NotFound => snapshot.path_not_found(&job.path),
+    for above in path.ancestors().collect::<Vec<_>>().into_iter().rev().skip(1) {
+        way.extend(view.entry(snapshot, above).await.map_err(|error| match error.kind {
+            Kind::NotFound => snapshot.path_not_found(path),
             _ => error,
         })?);
     }
-    data_dirs::check(&view, &snapshot, &job.path, &job.data_dir).await?;
+    Ok(way)
+}
+
+/// Makes each entry the only one in the directory before it. Returns the root and the new, encrypted nodes.
+pub(crate) fn nest(keys: &Keys, mut way: Vec<Entry>) -> Result<(Entry, Vec<Blob>), RepoError> {
     let mut sealer = ChunkEncryptor::new(keys.domain.codec)?;
     let mut nodes = Vec::new();
     let mut root = way.pop().ok_or_else(|| RepoError::internal("the shared path has no root"))?;
@@ -67,23 +81,34 @@ pub async fn excerpt(context: &Context, mut job: ExcerptJob) -> Result<Excerpt, 
         root =
             Entry::new(directory.name, directory.attributes, What::Directory { content: vec![Branch { first, node }] });
     }
-    let (manifest, root_nodes) = manifest(&snapshot, &job.path, root).encode();
+    Ok((root, nodes))
+}
+
+/// An excerpt of `path` that does not follow later snapshots.
+pub(crate) fn assemble(
+    keys: &Keys,
+    snapshot: &Snapshot,
+    path: &Path,
+    manifest: &Manifest,
+    nodes: Vec<Blob>,
+) -> Excerpt {
+    let (manifest, root_nodes) = manifest.encode();
     let (held, ring, sealed) = Default::default();
-    Ok(Excerpt {
-        path: paths::blob(job.path.as_os_str()),
-        follows: job.follows,
+    Excerpt {
+        path: paths::blob(path.as_os_str()),
+        follows: false,
         object: snapshot.object,
-        commit: CommitBody { nodes: root_nodes, held, ring, manifest: sealed, ..snapshot.commit },
+        commit: CommitBody { nodes: root_nodes, held, ring, manifest: sealed, ..snapshot.commit.clone() },
         manifest: Blob(manifest),
         nodes,
         commit_keys: keys.commit_keys().to_vec(),
         ciphers: keys.ciphers(),
         more: Default::default(),
-    })
+    }
 }
 
 /// A manifest reduced to the host, system, times, program, shared path and number of problems below that path.
-fn manifest(snapshot: &Snapshot, path: &Path, root: Entry) -> Manifest {
+pub(crate) fn manifest(snapshot: &Snapshot, path: &Path, root: Entry) -> Manifest {
     let Manifest { host, paths: sources, started, finished, program, problems, .. } = snapshot.manifest.clone();
     let problems = problems.iter().filter(|problem| Path::new(&problem.path).starts_with(path)).count() as u64;
     let (description, tags, excludes, volumes, users, groups, more) = Default::default();

@@ -18,6 +18,7 @@ use crate::{
     error::{Kind, RepoError},
     index::{Home, Index},
     keys::Keys,
+    own_files::relay,
     packs::{RangeLimits, join_ranges},
     view::trees,
 };
@@ -40,6 +41,8 @@ pub struct Fetcher {
     /// Limits concurrent requests across all fetches.
     requests: Arc<Semaphore>,
     buffers: Arc<Buffers>,
+    /// The keys that decrypt the chunks. Without them, the stored bytes are returned.
+    keys: Option<Arc<Keys>>,
 }
 
 /// Plaintext of many chunks; its memory is used again when the last of them is
@@ -83,7 +86,8 @@ impl Fetcher {
     pub fn new(context: Context, index: Arc<Index>, in_flight: usize) -> Self {
         let buffers = Arc::new(Buffers::new(BUFFERS_KEPT));
         let in_flight = in_flight.clamp(1, limits::TRANSFERS_MAX);
-        Self { context, index, in_flight, requests: Arc::new(Semaphore::new(in_flight)), buffers }
+        let keys = Some(context.keys.clone());
+        Self { context, index, in_flight, requests: Arc::new(Semaphore::new(in_flight)), buffers, keys }
     }
 
     /// Allocates exactly what each request needs. A small chunk in a cache must not keep a large buffer alive.
@@ -91,8 +95,16 @@ impl Fetcher {
         Self { buffers: Arc::new(Buffers::new(0)), ..self }
     }
 
+    /// Returns the stored bytes of chunks, checked only against their ids. The keys in the references are not used.
+    pub fn without_decryption(self) -> Self {
+        Self { keys: None, ..self }
+    }
+
     /// Fetches these chunks; fails only if the store does not answer.
     pub async fn fetch(&self, refs: &[ChunkRef]) -> Result<Fetched, RepoError> {
+        if let Some(agent) = &self.context.relay {
+            return Box::pin(relay::fetch(&self.context, &**agent, refs)).await;
+        }
         let mut fetched = Fetched::default();
         // Sort by id, so that each index block is read once.
         let wanted: BTreeMap<ChunkId, ChunkRef> = refs.iter().map(|reference| (reference.id, *reference)).collect();
@@ -136,9 +148,9 @@ impl Fetcher {
             Err(error) => return Err(error),
         };
         reply.bytes_fetched = sealed.len() as u64;
-        let keys = self.context.keys.clone();
+        let keys = self.keys.clone();
         let buffers = self.buffers.clone();
-        let opened = self.context.run(move || open_all(&keys, buffers, range, start, &sealed)).await?;
+        let opened = self.context.run(move || open_all(keys.as_deref(), buffers, range, start, &sealed)).await?;
         for (home, reference, opened) in opened {
             let chunk = match opened {
                 Err(error) if error.kind == Kind::Corrupt => {
@@ -203,8 +215,9 @@ impl Fetcher {
             let range = u64::from(home.offset)..u64::from(home.offset) + u64::from(home.len);
             match self.context.objects.get(&self.context.keys.pack(home.pack.name), Some(range)).await {
                 Ok(sealed) => {
-                    if let Ok(plain) = opener.open(&self.context.keys, &sealed, reference) {
-                        return Ok(Some((plain, home.pack.name)));
+                    let mut plain = Vec::new();
+                    if open_into(&mut opener, self.keys.as_deref(), &sealed, reference, &mut plain).is_ok() {
+                        return Ok(Some((plain.into(), home.pack.name)));
                     }
                 }
                 Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {}
@@ -215,7 +228,27 @@ impl Fetcher {
     }
 }
 
-fn open_all(keys: &Keys, buffers: Arc<Buffers>, range: Range, start: u32, sealed: &[u8]) -> Result<Opened, RepoError> {
+/// Appends a chunk's plaintext to `out`, or without keys its verified bytes.
+fn open_into(
+    opener: &mut ChunkDecryptor,
+    keys: Option<&Keys>,
+    sealed: &[u8],
+    reference: &ChunkRef,
+    out: &mut Vec<u8>,
+) -> Result<(), RepoError> {
+    match keys {
+        Some(keys) => opener.open_into(keys, sealed, reference, out),
+        None => trees::check_id(&reference.id, sealed).map(|()| out.extend_from_slice(sealed)),
+    }
+}
+
+fn open_all(
+    keys: Option<&Keys>,
+    buffers: Arc<Buffers>,
+    range: Range,
+    start: u32,
+    sealed: &[u8],
+) -> Result<Opened, RepoError> {
     let mut opener = ChunkDecryptor::new()?;
     let mut plain = buffers.take();
     plain.clear();
@@ -225,7 +258,7 @@ fn open_all(keys: &Keys, buffers: Arc<Buffers>, range: Range, start: u32, sealed
         let at = (home.offset - start) as usize;
         let sealed = sealed.get(at..at + home.len as usize).unwrap_or_default();
         let from = plain.len();
-        let chunk = opener.open_into(keys, sealed, &reference, &mut plain).map(|()| from..plain.len());
+        let chunk = open_into(&mut opener, keys, sealed, &reference, &mut plain).map(|()| from..plain.len());
         opened.push((home, reference, chunk));
     }
     let plain = Bytes::from_owner(Pooled { bytes: plain, buffers });

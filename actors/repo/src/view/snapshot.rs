@@ -63,6 +63,9 @@ impl Snapshot {
 
 /// Reads a snapshot's commit and manifest, and checks hash, signature and owner.
 pub async fn show(context: &Context, object: ObjectName) -> Result<Snapshot, RepoError> {
+    if let Some(relay) = &context.relay {
+        return Snapshot::of_excerpt(&relay.excerpt(object).await?);
+    }
     if let Some(excerpt) = &context.keys.excerpt {
         return Snapshot::of_excerpt(excerpt);
     }

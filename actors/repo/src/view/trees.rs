@@ -28,6 +28,7 @@ use crate::{
     decrypt::ChunkDecryptor,
     error::{Kind, RepoError},
     index::{Home, Index},
+    own_files::relay,
 };
 
 /// Tree packs kept in memory: trees are read in about the order they were written.
@@ -90,6 +91,9 @@ impl TreeReader {
 
     /// Reads a node from the cache, or else from the first location whose bytes `open` accepts.
     async fn read<T>(&self, id: &ChunkId, open: &mut Open<'_, T>) -> Result<T, RepoError> {
+        if let Some(agent) = &self.context.relay {
+            return open(&Box::pin(relay::node(&**agent, id)).await?.0);
+        }
         let mut shared = self.context.keys.excerpt.iter().flat_map(|excerpt| &excerpt.nodes);
         if let Some(sealed) = shared.find(|sealed| chunk::id_of(&sealed.0) == *id) {
             return open(&sealed.0);
@@ -197,8 +201,18 @@ impl TreeReader {
         self.read(&reference.id, &mut |sealed| opener.open_node(&self.context.keys, sealed, reference)).await
     }
 
+    /// The stored bytes of a node, checked against its id.
+    pub(crate) async fn encrypted(&self, id: &ChunkId) -> Result<Vec<u8>, RepoError> {
+        self.read(id, &mut |sealed| check_id(id, sealed).map(|()| sealed.to_vec())).await
+    }
+
     /// Reads one node of a directory.
     pub async fn names(&self, branch: &Branch) -> Result<Names, RepoError> {
+        if let Some(agent) = &self.context.relay
+            && agent.excerpt_node(&branch.node.id).is_none()
+        {
+            return agent.names(branch).await;
+        }
         let node = self.open(&branch.node).await?;
         tree::decode(&node, branch).map_err(|error| RepoError::decoding(format_args!("tree {}", branch.node.id), error))
     }
@@ -271,6 +285,15 @@ impl TreeReader {
                 }
             }
         }
+    }
+}
+
+/// Verifies stored bytes without a key.
+pub(super) fn check_id(id: &ChunkId, sealed: &[u8]) -> Result<(), RepoError> {
+    if chunk::id_of(sealed) == *id {
+        Ok(())
+    } else {
+        Err(RepoError::corrupt(format!("the bytes of chunk {id} do not match its id")))
     }
 }
 

@@ -229,9 +229,11 @@ impl World {
             files: files.clone(),
             cache: cache.clone(),
             blocking: Arc::new(Inline(2)),
+            host: testkit::env(Arc::default()).host,
             objects: objects.clone(),
             keys: Arc::new(keys(domain(chunker))),
             damaged: Arc::default(),
+            relay: None,
         };
         Self { files, objects, cache, clock, context, history: Vec::new() }
     }

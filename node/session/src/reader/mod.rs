@@ -1,5 +1,7 @@
-//! Read access to a client's snapshots: through the orchestrators, directly from a storage, or through a share.
+//! Read access to a client's snapshots: through the orchestrators, directly from a storage, through a share, or
+//! through the machine's agent.
 
+mod by_agent;
 mod by_kit;
 
 use std::{
@@ -9,7 +11,7 @@ use std::{
     sync::Arc,
 };
 
-use actors_client::{Guest, Reader, RingOpener, StorageReader, snapshots::Catalog};
+use actors_client::{Guest, LocalLink, Reader, RingOpener, StorageReader, snapshots::Catalog};
 use control::snapshots::{SnapshotAddress, SnapshotFilter, SnapshotRef};
 use env::Env;
 use node_host::{human, text_file};
@@ -23,10 +25,14 @@ use protocol::{
 use repo::{Cost, Damage, Kind, RepoError};
 use tempfile::TempDir;
 
-pub use self::by_kit::{KitArgs, KitSession};
+pub use self::{
+    by_agent::AgentSession,
+    by_kit::{KitArgs, KitSession},
+};
 use crate::{
     error::CliError,
     keys::{clones, kit},
+    local,
     options::args::DataArgs,
     real_env::RealEnv,
     selection,
@@ -142,6 +148,16 @@ impl ReadArgs {
         self.share_file.is_some()
     }
 
+    /// Whether only the user's own files are read, because no option names keys and the user has none.
+    pub fn is_through_agent(&self) -> bool {
+        self.agent().is_some()
+    }
+
+    fn agent(&self) -> Option<LocalLink> {
+        let needs_keys = self.is_share() || self.is_from_storage() || self.kit.is_given();
+        if needs_keys { None } else { self.data.agent() }
+    }
+
     /// The options that name another machine's keys, with their values.
     pub fn kit_options(&self) -> Vec<(&'static str, std::ffi::OsString)> {
         self.kit.options()
@@ -170,6 +186,15 @@ impl ReadArgs {
     async fn open_with(&self, uses_disk_cache: bool, output: Output) -> Result<ReaderSession, CliError> {
         let filter = self.filter.resolve()?;
         let location = self.storage.location()?;
+        if let Some(agent) = self.agent() {
+            if self.from_copy.is_some() {
+                return Err(local::needs_keys());
+            }
+            let AgentSession { real, reader, scratch } = Box::pin(AgentSession::open(&agent)).await?;
+            output.status("Showing only your own files in your home directory. An admin can read the others.");
+            let reader = Box::new(reader);
+            return Ok(ReaderSession { real, reader, filter, gaps: ChainGaps::default(), _scratch: Some(scratch) });
+        }
         let share = self.share_file.as_deref().map(read_share).transpose()?;
         if location.is_none() && share.is_none() {
             if let Some(KitSession { real, mut reader, scratch }) = self.kit.open(&self.data, output).await? {

@@ -171,6 +171,9 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
              --overwrite if-changed",
         ));
     }
+    if args.delete && args.read.is_through_agent() {
+        return Err(node_session::local::needs_keys());
+    }
     args.dry_run |= args.delete && !args.yes;
     if args.delete && !args.dry_run {
         super::self_test::allow_deletion(&args.read.data)?;

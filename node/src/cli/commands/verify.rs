@@ -140,6 +140,9 @@ impl DamagedObject {
 
 /// Runs `verify`.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+    if args.read.is_through_agent() {
+        return Err(node_session::local::needs_keys());
+    }
     let mut session = args.read.open(output).await?;
     let done = verify(&mut session, &args, output).await;
     session.close(done).await

@@ -22,6 +22,8 @@ pub(super) struct Address {
     pub(super) path: String,
     /// The name at which the listing of a folder starts, in the inner encoding.
     pub(super) from: String,
+    /// Whether a folder is listed by size instead of by name.
+    pub(super) by_size: bool,
     /// Whether a restore replaces the original.
     pub(super) in_place: bool,
     /// The digest of the paths that the user has agreed to overwrite.
@@ -47,8 +49,14 @@ impl Address {
     /// The query string for a link.
     pub(super) fn query(&self) -> String {
         let in_place = if self.in_place { "true" } else { "" };
-        let pairs =
-            [("snapshot", &*self.snapshot), ("path", &*self.path), ("from", &*self.from), ("in_place", in_place)];
+        let by_size = if self.by_size { "true" } else { "" };
+        let pairs = [
+            ("snapshot", &*self.snapshot),
+            ("path", &*self.path),
+            ("from", &*self.from),
+            ("by_size", by_size),
+            ("in_place", in_place),
+        ];
         let pairs = pairs.into_iter().filter(|(_, value)| !value.is_empty());
         form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish()
     }

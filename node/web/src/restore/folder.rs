@@ -11,17 +11,17 @@ use node_host::{human, text::safe_path};
 use node_session::selection::shrinkage;
 use protocol::{
     codec::blob::Blob,
-    format::tree::{Directory, What},
+    format::tree::{Directory, Entry, What},
     ids::SnapshotId,
     path::{Path, PathBuf},
 };
-use repo::{Kind, RepoError, View};
+use repo::{Kind, RepoError, Size, View};
 
 use super::{
-    Frame, Shared,
+    Frame, Shared, State,
     address::{self, Address, stored_path},
     display::{self, Row},
-    download,
+    download, sizes,
 };
 use crate::{
     command::CommandLine,
@@ -42,6 +42,7 @@ struct FolderPage {
     name: String,
     crumbs: Vec<(String, String)>,
     address: Address,
+    by_size: bool,
     choices: Vec<Choice>,
     caveat: Option<&'static str>,
     larger: Vec<LargerSnapshot>,
@@ -79,6 +80,8 @@ struct Contents {
     next: Option<String>,
     /// The text in the field that jumps to a name, if the folder has several pages.
     position: Option<String>,
+    /// The number of small entries that a listing by size leaves out.
+    omitted: u64,
     /// The reason why some entries are missing.
     damage: Option<String>,
     /// The reason why the folder cannot be shown at all.
@@ -104,7 +107,8 @@ pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Addres
     };
     let here = Address::new(&id, &path);
     let contents = match entry.map(|entry| entry.what) {
-        Ok(What::Directory { content }) => list(&view, content, &id, &path, &address.from).await?,
+        Ok(What::Directory { content }) if address.by_size => list_by_size(&state, &view, content, &id, &path).await?,
+        Ok(What::Directory { content }) => list(&state, &view, content, &id, &path, &address.from).await?,
         Ok(_) => return Ok(Redirect::to(&format!("{}/restore/file?{}", page.base, here.query())).into_response()),
         // The snapshot menu stays on the page, because another snapshot may have the folder.
         Err(error) if matches!(error.kind, Kind::NotFound | Kind::Corrupt) => {
@@ -114,8 +118,9 @@ pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Addres
     };
     let dump = page.client_command("dump").arg(address::argument(&id, &path));
     let archive = |format| dump.clone().option("--target", download::file_name(&path, Some(format)));
+    let ls = page.client_command("ls").arg(id.short()).arg(&path);
     let commands = vec![
-        ("List", page.client_command("ls").arg(id.short()).arg(&path)),
+        ("List", if address.by_size { ls.option("--sort", "size") } else { ls }),
         ("Download zip", archive(Format::Zip)),
         ("Download tar", archive(Format::Tar)),
     ];
@@ -124,6 +129,7 @@ pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Addres
         name: display::name(&path),
         crumbs: display::crumbs(&id, &path),
         address: here,
+        by_size: address.by_size,
         choices: choices(&state.catalog.snapshots(), &listed),
         caveat: display::caveat(&listed),
         larger: larger_snapshots(&state.catalog.snapshots(), &listed),
@@ -135,6 +141,7 @@ pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Addres
 
 /// Lists one page of a folder, starting at the name `from`.
 async fn list(
+    state: &State,
     view: &View,
     directory: Directory,
     snapshot: &SnapshotId,
@@ -145,7 +152,8 @@ async fn list(
     let following = if listed.entries.len() > ROWS_MAX { listed.entries.pop() } else { None };
     let next = following.map(|entry| Address { from: address::encode(&entry.name.0), ..Address::new(snapshot, path) });
     let is_paged = next.is_some() || !from.is_empty();
-    let rows = listed.entries.iter().map(|entry| Row::new(snapshot, &path.join(stored_path(&entry.name.0)), entry));
+    let sizes = sizes::measure_briefly(state, view, &listed.entries).await;
+    let rows = listed.entries.iter().zip(sizes).map(|(entry, size)| row(snapshot, path, entry, size));
     let mut rows: Vec<Row> = rows.collect();
     // Pages have to follow the stored order, which is by bytes.
     if !is_paged {
@@ -156,8 +164,31 @@ async fn list(
         next: next.map(|next| next.query()),
         position: is_paged.then(|| from.to_owned()),
         damage: listed.damage.map(|error| error.full_message()),
-        error: None,
+        ..Contents::default()
     })
+}
+
+/// Lists the largest entries of a folder. Its subfolders then open in the same order.
+async fn list_by_size(
+    state: &State,
+    view: &View,
+    directory: Directory,
+    snapshot: &SnapshotId,
+    path: &Path,
+) -> Result<Contents, RepoError> {
+    let listed = sizes::largest(state, view, directory, ROWS_MAX).await?;
+    let mut rows: Vec<Row> = listed.entries.iter().map(|(entry, size)| row(snapshot, path, entry, *size)).collect();
+    rows.iter_mut().filter(|row| row.is_folder).for_each(|row| row.href.push_str("&by_size=true"));
+    let damage = listed.damage.map(|error| error.full_message());
+    Ok(Contents { rows, omitted: listed.omitted, damage, ..Contents::default() })
+}
+
+fn row(snapshot: &SnapshotId, folder: &Path, entry: &Entry, size: Option<Size>) -> Row {
+    let row = Row::new(snapshot, &folder.join(stored_path(&entry.name.0)), entry);
+    match size {
+        Some(size) => Row { size: human::bytes(size.bytes), ..row },
+        None => row,
+    }
 }
 
 /// The greatest possible name that sorts before `name`, or `None` if the name is empty.

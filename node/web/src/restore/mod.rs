@@ -2,8 +2,9 @@
 //!
 //! `folder` and `search` lead to a path, and `file` to one of its versions. `download` sends content to the browser.
 //! `confirm` previews a restore on this machine, and `jobs` runs it. All links name a snapshot and a path in the way
-//! that `address` defines.
+//! that `address` defines. `sizes` and `additions` show what makes a backup large.
 
+mod additions;
 mod address;
 mod confirm;
 mod display;
@@ -14,6 +15,7 @@ mod jobs;
 mod plan;
 mod preview;
 mod search;
+mod sizes;
 
 use std::{
     collections::BTreeMap,
@@ -22,7 +24,7 @@ use std::{
 };
 
 use actors_client::{
-    Reader,
+    LocalLink, Reader,
     snapshots::{Catalog, ListedSnapshot, Listing},
 };
 use axum::{
@@ -33,14 +35,15 @@ use env::Env;
 use node_host::text::safe;
 use node_session::{
     error::CliError,
+    local,
     options::args::DataArgs,
-    reader::KitSession,
+    reader::{AgentSession, KitSession},
     real_env::RealEnv,
     restore::target,
     session::{ClientSession, reader_env},
 };
 use protocol::{format::tree::Entry, ids::SnapshotId, path::PathBuf, replicated::SnapshotRecord};
-use repo::{ChunkCache, Kind, View};
+use repo::{ChunkCache, Kind, Sizes, View};
 use tempfile::TempDir;
 
 use self::{address::Address, jobs::Jobs};
@@ -53,15 +56,18 @@ const ORCHESTRATOR_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct State {
     /// The client's name.
     machine: String,
+    /// Whether the pages show only the files of the user who runs them.
+    is_own_files: bool,
     catalog: Catalog,
     chunks: ChunkCache,
+    sizes: tokio::sync::Mutex<Sizes>,
     jobs: Jobs,
     /// The directories that no restore may write to.
     data_dirs: Vec<PathBuf>,
     env: Env,
     /// `None` after [`State::close`].
     real: Mutex<Option<RealEnv>>,
-    /// The stand-in for the data directory, when reading with a kit.
+    /// The stand-in for the data directory, when reading with a kit or through the agent.
     _scratch: Option<TempDir>,
 }
 
@@ -78,6 +84,7 @@ struct Item {
 /// The parts of `restore/layout.html`, which all Restore pages show.
 struct Frame {
     machine: String,
+    is_own_files: bool,
     /// The text in the search field.
     pattern: String,
     /// The number of the restore that is running.
@@ -91,6 +98,7 @@ pub(super) fn router(state: Arc<State>) -> Router {
     Router::new()
         .route("/restore", get(folder::show))
         .route("/restore/search", get(search::show))
+        .route("/restore/additions", get(additions::show))
         .route("/restore/file", get(file::show))
         .route("/restore/picture", get(preview::picture))
         .route("/restore/download", get(download::file))
@@ -124,18 +132,32 @@ impl State {
         Self { _scratch: Some(scratch), ..Self::new(real, Box::new(reader), &name, data) }
     }
 
+    /// Shows the user's own files. It contacts the agent when the first page is requested.
+    pub(super) async fn of_agent(agent: &LocalLink) -> Result<Self, CliError> {
+        let AgentSession { real, reader, scratch } = AgentSession::new(agent).await?;
+        let name = real.env().host.name();
+        let state = Self::new(real, Box::new(reader), &name, &DataArgs { data_dir: None });
+        Ok(Self { is_own_files: true, _scratch: Some(scratch), ..state })
+    }
+
     fn new(real: RealEnv, reader: Box<dyn Reader>, name: &str, data: &DataArgs) -> Self {
         let env = real.env().clone();
         Self {
             machine: safe(name).into_owned(),
+            is_own_files: false,
             catalog: Catalog::new(reader, Vec::new(), Default::default(), env.clock.clone()),
             chunks: ChunkCache::default(),
+            sizes: Default::default(),
             jobs: Jobs::default(),
             data_dirs: target::data_dirs(data),
             env,
             real: Mutex::new(Some(real)),
             _scratch: None,
         }
+    }
+
+    pub(super) fn is_restoring(&self) -> bool {
+        self.jobs.running().is_some()
     }
 
     /// Stops a running restore, and closes the client.
@@ -154,7 +176,8 @@ impl State {
     async fn snapshots(&self) -> Result<Listing, PageError> {
         let records = {
             let reader = self.catalog.reader().await?;
-            reader.snapshots().await?
+            let explain = |failure| if self.is_own_files { local::explain(failure) } else { CliError::from(failure) };
+            reader.snapshots().await.map_err(explain)?
         };
         let listing = self.catalog.snapshots();
         if is_current(&listing, &records) { Ok(listing) } else { Ok(self.catalog.refresh().await?) }
@@ -184,7 +207,12 @@ impl State {
     }
 
     fn frame(&self) -> Frame {
-        Frame { machine: self.machine.clone(), pattern: String::new(), running: self.jobs.running() }
+        Frame {
+            machine: self.machine.clone(),
+            is_own_files: self.is_own_files,
+            pattern: String::new(),
+            running: self.jobs.running(),
+        }
     }
 }
 

@@ -112,7 +112,7 @@ fn may_create_in(directory: &Path) -> bool {
 }
 
 /// Whether this system can have the path. A machine that was recovered on another system has both kinds.
-fn is_of_this_system(path: &Path) -> bool {
+pub(super) fn is_of_this_system(path: &Path) -> bool {
     is_windows(path) == cfg!(windows)
 }
 

@@ -3,7 +3,7 @@
 //! A long search streams its page: each match is sent as it is found, and the complete results then replace them. The
 //! response owns the search, which therefore ends when the browser leaves the page.
 
-use std::{convert::Infallible, future::ready, time::Duration};
+use std::{collections::BTreeSet, convert::Infallible, future::ready, io, time::Duration};
 
 use actors_client::{
     snapshots,
@@ -16,20 +16,21 @@ use axum::{
     response::{Html, IntoResponse as _, Redirect, Response},
 };
 use control::policy::windows_pattern;
+use env::run_blocking;
 use futures_util::{FutureExt as _, Stream, StreamExt as _, future::BoxFuture, stream};
 use node_host::{human, os, text::safe_path};
 use node_session::error::CliError;
 use protocol::{
     format::tree::Entry,
     ids::SnapshotId,
-    path::{Path, from_host, is_windows},
+    path::{Path, PathBuf, from_host, is_windows},
     system::System,
 };
 use repo::{CancellationToken, FoundPath, NamePattern};
 use serde::Deserialize;
 use tokio::sync::mpsc;
 
-use super::{Frame, Shared, display::Row};
+use super::{Frame, Shared, State, address::Address, display::Row, plan::is_of_this_system};
 use crate::{
     command::CommandLine,
     error::PageError,
@@ -95,6 +96,8 @@ struct Match {
     versions: usize,
     /// Whether a later backup of the same sources lacks the path.
     is_gone: bool,
+    /// The query of a restore to the original path, if that no longer exists.
+    put_back: Option<String>,
 }
 
 pub(super) async fn show(state: Shared, page: Page, Query(query): Query<SearchQuery>) -> Result<Response, PageError> {
@@ -120,7 +123,8 @@ pub(super) async fn show(state: Shared, page: Page, Query(query): Query<SearchQu
     let snapshots = human::counted(state.snapshots().await?.len() as u64, "snapshot");
     let (top, bottom) = around_gap(&shown)?;
     let (sender, rows) = mpsc::channel(RESULTS_MAX);
-    let mut results = search(state, pattern, shown.page.base, sender).boxed();
+    let is_of_this_machine = !shown.page.is_read_by_kit();
+    let mut results = search(state, pattern, shown.page.base, is_of_this_machine, sender).boxed();
     if let Ok(results) = tokio::time::timeout(QUIET_TIME, &mut results).await {
         return Ok(Html([top, results?, bottom].concat()).into_response());
     }
@@ -139,6 +143,7 @@ async fn search(
     state: Shared,
     pattern: NamePattern,
     base: String,
+    is_of_this_machine: bool,
     rows: mpsc::Sender<String>,
 ) -> Result<String, PageError> {
     let mut on_match = |snapshot: SnapshotId, path: &Path, entry: &Entry| {
@@ -154,9 +159,11 @@ async fn search(
         count if found.is_truncated => format!("More than {count} results"),
         count => human::counted(count as u64, "result"),
     };
+    // The paths of another machine say nothing about this one's.
+    let missing = if is_of_this_machine { missing_paths(&state, &found).await } else { BTreeSet::new() };
     html(&Results {
         base,
-        results: found.paths.iter().filter_map(|path| describe(&found, path)).collect(),
+        results: found.paths.iter().filter_map(|path| describe(&found, path, missing.contains(&path.path))).collect(),
         heading: format!("{count} in {}", human::counted(found.listing.len() as u64, "snapshot")),
         is_truncated: found.is_truncated,
         unreadable: unreadable(&found),
@@ -203,13 +210,27 @@ fn expand_home(pattern: &str, home: Option<String>) -> String {
     }
 }
 
-fn describe(found: &SearchResults, path: &FoundPath) -> Option<Match> {
+/// The matching paths that do not exist on this machine now.
+async fn missing_paths(state: &State, found: &SearchResults) -> BTreeSet<PathBuf> {
+    let files = state.env.files.clone();
+    let mut paths: BTreeSet<PathBuf> = found.paths.iter().map(|found| found.path.clone()).collect();
+    let look = move || {
+        let is_missing = |path: &Path| files.stat(path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
+        paths.retain(|path| is_of_this_system(path) && is_missing(path));
+        paths
+    };
+    run_blocking(&*state.env.blocking, look).await
+}
+
+fn describe(found: &SearchResults, path: &FoundPath, is_missing: bool) -> Option<Match> {
     let newest = path.versions.first()?;
     let last = newest.snapshots.iter().next_back()?;
     let lineage = found.listing.get(last)?.record.commit.lineage;
     let supersedes = |listed: &ListedSnapshot| listed.can_be_latest() && listed.record.commit.lineage == lineage;
+    let source = found.source_of(newest)?.record.id;
     Some(Match {
-        row: Row::new(&found.source_of(newest)?.record.id, &path.path, &newest.entry),
+        row: Row::new(&source, &path.path, &newest.entry),
+        put_back: is_missing.then(|| Address { in_place: true, ..Address::new(&source, &path.path) }.query()),
         folder: path.path.parent().map(safe_path).unwrap_or_default(),
         versions: path.versions.len(),
         is_gone: found.listing.iter().skip(last + 1).any(supersedes),

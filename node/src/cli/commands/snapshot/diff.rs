@@ -23,7 +23,8 @@ use super::describe::{kind, size};
 ///
 /// Each changed path is printed with a sign: + added, - removed, M content modified, U only metadata changed (mode,
 /// owner, time or extended attributes), T type changed. A change inside a directory does not count as a change of the
-/// directory. The running time depends on the number of differences, not on the size of the snapshots.
+/// directory. Sizes follow the path: the data that it has gained (+) or lost (-), for a directory with all that is in
+/// it. The running time depends on the number of differences, not on the size of the snapshots.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = help())]
 pub struct Args {
@@ -49,7 +50,7 @@ Examples:
 
 With --json, each change is one object on its own line. `change` is added,
 removed, modified, metadata or type. In `path`, bytes that are not UTF-8 are
-replaced.",
+replaced. `total_size` is that of a directory that was added or removed.",
     );
     json_help::with_keys::<Report>(&format!("{help}\n\nThe last line has the totals:"))
 }
@@ -61,6 +62,9 @@ struct ChangeInfo {
     kind: Option<&'static str>,
     size: Option<u64>,
     size_before: Option<u64>,
+    bytes_added: u64,
+    bytes_removed: u64,
+    total_size: Option<u64>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -107,7 +111,15 @@ fn signs(difference: Difference) -> (&'static str, char) {
 fn change_text(change: &Change<'_>) -> String {
     let entry = change.after.or(change.before);
     let is_directory = entry.is_some_and(|entry| kind(&entry.what).1 == 'd');
-    format!("{} {}", signs(change.difference).1, listed_path(change.path, is_directory))
+    let added = change.directory_added.map_or(change.bytes_added, |size| size.bytes);
+    let removed = change.directory_removed.map_or(change.bytes_removed, |size| size.bytes);
+    let sizes = match (added, removed) {
+        (0, 0) => String::new(),
+        (_, 0) => format!("  (+{})", human::bytes(added)),
+        (0, _) => format!("  (-{})", human::bytes(removed)),
+        _ => format!("  (+{}, -{})", human::bytes(added), human::bytes(removed)),
+    };
+    format!("{} {}{sizes}", signs(change.difference).1, listed_path(change.path, is_directory))
 }
 
 fn change_info(change: &Change<'_>) -> ChangeInfo {
@@ -117,6 +129,9 @@ fn change_info(change: &Change<'_>) -> ChangeInfo {
         kind: change.after.or(change.before).map(|entry| kind(&entry.what).0),
         size: change.after.and_then(|entry| size(&entry.what)),
         size_before: change.before.and_then(|entry| size(&entry.what)),
+        bytes_added: change.bytes_added,
+        bytes_removed: change.bytes_removed,
+        total_size: change.directory_added.or(change.directory_removed).map(|size| size.bytes),
     }
 }
 

@@ -194,6 +194,9 @@ fn text(listed: &[ListedSnapshot], args: &ReadArgs) -> String {
                 versions PATH` shows the snapshots that contain any other path."
             .into();
     }
+    if args.is_through_agent() {
+        return own_text(listed);
+    }
     if listed.is_empty() {
         return "There are no snapshots yet. Create one with `nuthatch snapshot create PATH`.".into();
     }
@@ -219,6 +222,19 @@ fn text(listed: &[ListedSnapshot], args: &ReadArgs) -> String {
         1 => format!("{table}\n1 snapshot has not yet been checked for missing data."),
         count => format!("{table}\n{} snapshots have not yet been checked for missing data.", human::count(count)),
     }
+}
+
+/// The list of a user who sees only their own files, and so none of the machine's totals.
+fn own_text(listed: &[ListedSnapshot]) -> String {
+    if listed.is_empty() {
+        return "No snapshot has files of yours. `nuthatch status` shows which folders are backed up.".into();
+    }
+    let mut rows = vec![["ID", "TIME", "PATHS"].map(String::from).to_vec()];
+    for mut cells in listed.iter().map(row) {
+        cells.drain(2..cells.len() - 1);
+        rows.push(cells);
+    }
+    human::columns(&rows, &[])
 }
 
 fn row(listed: &ListedSnapshot) -> Vec<String> {

@@ -17,21 +17,32 @@ use protocol::{
     format::tree::{Entry, What},
     path::{Path, PathBuf},
 };
+use repo::{Largest, Size, Sizes};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::describe::{EntryInfo, escaped, kind, size};
 
+/// The bytes of directory data that a listing by name reads to measure directories: about 200,000 files.
+const MEASURED_BYTES_MAX: u64 = 32 << 20;
+/// The entries of a listing by size, which are held in memory.
+const SORTED_MAX: usize = 100_000;
+
 /// List the files in a snapshot.
+///
+/// The size of a directory is the total length of the files below it. Measuring reads all of its subdirectories, so a
+/// listing by name gives up after about 200,000 files and shows `-`. A listing by size measures everything.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Item>("\
 Examples:
   nuthatch snapshot ls latest
   nuthatch snapshot ls 3fa9 /etc --recursive
   nuthatch snapshot ls latest /etc --at yesterday
+  nuthatch snapshot ls latest /home/ann --sort size
 
 With --json, each file is one object on its own line. In `path` and `target`,
-bytes that are not UTF-8 are replaced."))]
+bytes that are not UTF-8 are replaced. `total_size` and `total_files` describe
+a directory that was measured."))]
 pub struct Args {
     /// The snapshot: an id prefix, `latest` or `latest~N`. `latest:PATH` lists PATH in the newest snapshot that has it.
     #[arg(value_name = "SNAPSHOT[:PATH]", value_parser = selection::address_parser())]
@@ -45,8 +56,19 @@ pub struct Args {
     /// Also list the contents of subdirectories.
     #[arg(long, short)]
     recursive: bool,
+    /// The order of the entries.
+    #[arg(long, value_name = "ORDER", value_enum, default_value = "name")]
+    sort: Order,
     #[command(flatten)]
     read: ReadArgs,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum Order {
+    /// By name, each directory before its contents.
+    Name,
+    /// The largest first.
+    Size,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -54,6 +76,8 @@ struct Item {
     path: String,
     #[serde(flatten)]
     entry: EntryInfo,
+    total_size: Option<u64>,
+    total_files: Option<u64>,
 }
 
 /// Runs `snapshot ls`.
@@ -63,21 +87,68 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let mut session = args.read.open(output).await?;
     let listed = async {
         let record = session.resolve(args.address, output).await?;
-        let mut visit = |path: &Path, entry: &Entry| {
-            if output.is_json() {
-                json_line(Item { path: path.to_string_lossy().into_owned(), entry: EntryInfo::new(entry) })
-            } else {
-                line(&entry_text(path, entry))
+        let mut sizes = Sizes::within(if args.sort == Order::Size { u64::MAX } else { MEASURED_BYTES_MAX });
+        let mut largest = Largest::new(SORTED_MAX);
+        let mut is_any_unmeasured = false;
+        let mut visit = |path: &Path, entry: &Entry, total: Option<Size>| {
+            is_any_unmeasured |= total.is_none() && matches!(entry.what, What::Directory { .. });
+            let row = Row::new(path, entry, total, output);
+            if args.sort == Order::Name {
+                return row.print();
             }
+            largest.offer(shown_size(entry, total).unwrap_or(0), row);
+            true
         };
-        session.reader.ls(&record, start, args.recursive, &mut visit).await?;
+        let listed = session.reader.ls_measured(&record, start, args.recursive, &mut sizes, &mut visit).await;
+
+        let dropped = largest.dropped();
+        let _ = largest.into_sorted().into_iter().all(Row::print);
+        if dropped > 0 {
+            output.note(&format!("Note: the {} smallest entries are not listed.", human::count(dropped)));
+        }
+        if is_any_unmeasured && sizes.is_exhausted() {
+            output.status("Some directories are too large to measure quickly. --sort size measures all of them.");
+        }
+        listed?;
         Ok(Exit::Success)
     }
     .await;
     session.close(listed).await
 }
 
-fn entry_text(path: &Path, entry: &Entry) -> String {
+/// One line of the output.
+enum Row {
+    Text(String),
+    Json(Box<Item>),
+}
+
+impl Row {
+    fn new(path: &Path, entry: &Entry, total: Option<Size>, output: Output) -> Self {
+        if !output.is_json() {
+            return Self::Text(entry_text(path, entry, total));
+        }
+        Self::Json(Box::new(Item {
+            path: path.to_string_lossy().into_owned(),
+            entry: EntryInfo::new(entry),
+            total_size: total.map(|total| total.bytes),
+            total_files: total.map(|total| total.files),
+        }))
+    }
+
+    /// Returns false if the output is closed.
+    fn print(self) -> bool {
+        match self {
+            Self::Text(text) => line(&text),
+            Self::Json(item) => json_line(*item),
+        }
+    }
+}
+
+fn shown_size(entry: &Entry, total: Option<Size>) -> Option<u64> {
+    total.map(|total| total.bytes).or_else(|| size(&entry.what))
+}
+
+fn entry_text(path: &Path, entry: &Entry, total: Option<Size>) -> String {
     let attributes = &entry.attributes;
     let arrow =
         if let What::Symlink { target } = &entry.what { format!(" -> {}", escaped(target)) } else { String::new() };
@@ -87,7 +158,7 @@ fn entry_text(path: &Path, entry: &Entry) -> String {
         attributes.mode,
         attributes.uid,
         attributes.gid,
-        size(&entry.what).map_or_else(|| "-".into(), human::bytes),
+        shown_size(entry, total).map_or_else(|| "-".into(), human::bytes),
         human::file_time(attributes.mtime),
         safe_path(path),
     )

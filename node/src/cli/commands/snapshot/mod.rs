@@ -1,6 +1,7 @@
 //! The `snapshot` commands.
 
 mod accept_imports;
+mod additions;
 pub mod create;
 pub(crate) mod describe;
 mod diff;

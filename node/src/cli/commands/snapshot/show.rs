@@ -14,11 +14,15 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
+    additions::{Growth, GrowthInfo},
     describe::{DetailedStats, SnapshotInfo, contents_text, escaped},
     readings::{self, ReadingInfo},
 };
 
 /// Show the details of a snapshot.
+///
+/// They include the largest additions since the previous snapshot of the same sources, each with the pattern that would
+/// exclude it.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Report>("\
 Examples:
@@ -48,6 +52,7 @@ struct Report {
     problem_list: Vec<FileError>,
     started_ms: u64,
     finished_ms: u64,
+    added: Option<GrowthInfo>,
 }
 
 /// Runs `snapshot show`.
@@ -56,10 +61,14 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let shown = async {
         let record = session.resolve(args.snapshot, output).await?;
         let snapshot = session.reader.show(&record).await?;
-        Ok((record, snapshot))
+        let growth = Box::pin(Growth::find(&mut *session.reader, &record, &snapshot)).await.unwrap_or_else(|error| {
+            output.note(&format!("Note: cannot compare with the previous snapshot: {}", CliError::from(error).message));
+            None
+        });
+        Ok((record, snapshot, growth))
     }
     .await;
-    let (record, snapshot) = session.close(shown).await?;
+    let (record, snapshot, growth) = session.close(shown).await?;
     let Snapshot { manifest, commit, .. } = &snapshot;
     let report = Report {
         info: SnapshotInfo::new(&record, Ok(&snapshot)),
@@ -74,12 +83,14 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         problem_list: FileError::list(&manifest.problems),
         started_ms: manifest.started.0,
         finished_ms: manifest.finished.0,
+        added: growth.as_ref().map(Growth::json),
     };
-    output.result(report, || text(&record, &snapshot));
+    output.result(report, || text(&record, &snapshot, growth.as_ref(), args.read.is_through_agent()));
     Ok(Exit::Success)
 }
 
-fn text(record: &SnapshotRecord, Snapshot { id, manifest, commit, .. }: &Snapshot) -> String {
+fn text(record: &SnapshotRecord, snapshot: &Snapshot, growth: Option<&Growth>, is_excerpt: bool) -> String {
+    let Snapshot { id, manifest, commit, .. } = snapshot;
     let stats = &manifest.stats;
     let seconds = manifest.finished.since(manifest.started) as f64 / 1000.0;
     let mut rows = vec![
@@ -92,9 +103,13 @@ fn text(record: &SnapshotRecord, Snapshot { id, manifest, commit, .. }: &Snapsho
     for (number, reading) in readings::of_manifest(manifest, record.imported().is_some()).iter().enumerate() {
         rows.push((if number == 0 { "Read" } else { "" }, readings::text(reading)));
     }
+    // The statistics describe the whole machine, so a user's part of a snapshot has none.
+    if !is_excerpt {
+        let stored = format!("{} for {} of new data", human::bytes(stats.bytes_stored), human::bytes(stats.bytes_new));
+        rows.extend([("Contents", contents_text(stats)), ("Stored", stored)]);
+    }
+    rows.extend(growth.map(|growth| ("Added", growth.summary())));
     rows.extend([
-        ("Contents", contents_text(stats)),
-        ("Stored", format!("{} for {} of new data", human::bytes(stats.bytes_stored), human::bytes(stats.bytes_new))),
         ("Previous", commit.previous.map_or_else(|| "none".into(), |previous| previous.short())),
         ("Written by", manifest.program.clone()),
     ]);
@@ -121,5 +136,9 @@ fn text(record: &SnapshotRecord, Snapshot { id, manifest, commit, .. }: &Snapsho
         rows.push(("Partial", "a checkpoint of a longer backup, which continues in the next snapshot".into()));
     }
     let rows: Vec<Vec<String>> = rows.into_iter().map(|(name, value)| vec![name.into(), value]).collect();
-    human::columns(&rows, &[])
+    let facts = human::columns(&rows, &[]);
+    match growth.and_then(Growth::table) {
+        Some(table) => format!("{facts}\n\n{table}"),
+        None => facts,
+    }
 }

@@ -1,0 +1,198 @@
+//! The agent's answers to a user who reads their own files. `repo::LocalUser` decides what those are.
+//!
+//! All users share one catalog, which is opened at the first request and closed when it is idle.
+//!
+//! Invariant: the text of an error never reaches a user, because it may name the storage or the files of others.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use actors_net::{Pace, tasks::Tasks};
+use env::Env;
+use protocol::{
+    failure::Failure,
+    ids::{ChunkId, SnapshotId},
+    limits,
+    local::files::{Chunks, FileRequest, OwnExcerpt, SnapshotList, Source},
+};
+use repo::{Kind, LocalUser, RepoError, View};
+use tokio::sync::Semaphore;
+
+use super::success;
+use crate::{
+    Client, self_test,
+    snapshots::{Catalog, ListedSnapshot, Listing},
+};
+
+/// The time after which a user learns that the orchestrators do not answer.
+const ORCHESTRATOR_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time between two checks of whether the catalog is still in use.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
+/// The pause after a request that may have asked an orchestrator, so that a user cannot flood it through the agent.
+const ORCHESTRATOR_PAUSE: Duration = Duration::from_millis(100);
+
+/// Serves the files of all users.
+pub(super) struct OwnFiles {
+    env: Env,
+    open: Arc<Mutex<Option<OpenCatalog>>>,
+    turns: Semaphore,
+    tasks: Tasks,
+}
+
+struct OpenCatalog {
+    catalog: Arc<Catalog>,
+    /// Whether a request has come since the last check.
+    was_used: bool,
+}
+
+impl OwnFiles {
+    pub fn new(env: Env) -> Self {
+        Self { env, open: Arc::default(), turns: Semaphore::new(limits::LOCAL_READS_MAX), tasks: Tasks::new() }
+    }
+
+    /// Returns the frame that answers a request.
+    pub async fn answer(&self, user: &LocalUser, request: FileRequest) -> Result<Vec<u8>, Failure> {
+        if self_test::is_required(&*self.env.disk, &self.env.host.name(), self.env.files.system()) {
+            return Err(Failure::denied(
+                "restoring is off until the self-test has passed on this machine. The service runs it by itself, and \
+                 an administrator sees the result with `nuthatch self-test`",
+            ));
+        }
+        // The semaphore is never closed, and serves its waiters in order.
+        let _turn = self.turns.acquire().await;
+        let is_listing = request == FileRequest::Snapshots;
+        let answered = Box::pin(self.read(user, request)).await;
+        if is_listing || answered.is_err() {
+            self.env.clock.sleep(ORCHESTRATOR_PAUSE).await;
+        }
+        answered.map_err(|error| redact(&error))
+    }
+
+    async fn read(&self, user: &LocalUser, request: FileRequest) -> Result<Vec<u8>, RepoError> {
+        let catalog = self.catalog()?;
+        Ok(match request {
+            FileRequest::Snapshots => success(&list(&catalog).await?),
+            FileRequest::Excerpt(id) => success(&excerpt(&catalog, user, id).await?),
+            FileRequest::Names { source, branch } => {
+                success(&user.names(&*view(&catalog, source).await?, branch).await?)
+            }
+            FileRequest::Chunks { source, ids } => success(&self.chunks(&*view(&catalog, source).await?, &ids).await?),
+        })
+    }
+
+    async fn chunks(&self, view: &View, ids: &[ChunkId]) -> Result<Chunks, RepoError> {
+        let chunks = repo::encrypted_chunks(view, ids).await?;
+        if chunks.iter().any(Result::is_err) {
+            self.env.clock.sleep(ORCHESTRATOR_PAUSE).await;
+        }
+        Ok(chunks.into_iter().map(|chunk| chunk.map_err(|error| redact(&error))).collect())
+    }
+
+    fn catalog(&self) -> Result<Arc<Catalog>, Failure> {
+        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(open) = open.as_mut() {
+            open.was_used = true;
+            return Ok(open.catalog.clone());
+        }
+        let client = Client::open(&self.env, Pace::Busy)?;
+        client.link().try_for(ORCHESTRATOR_TIMEOUT);
+        let catalog = Arc::new(Catalog::new(Box::new(client), Vec::new(), Default::default(), self.env.clock.clone()));
+        *open = Some(OpenCatalog { catalog: catalog.clone(), was_used: true });
+        self.tasks.spawn(close_when_idle(self.env.clone(), self.open.clone()));
+        Ok(catalog)
+    }
+}
+
+/// Frees the catalog's memory and connection, and reports the damage that it has met.
+async fn close_when_idle(env: Env, open: Arc<Mutex<Option<OpenCatalog>>>) {
+    let is_idle = |open: &mut OpenCatalog| !std::mem::take(&mut open.was_used) && Arc::strong_count(&open.catalog) == 1;
+    loop {
+        env.clock.sleep(IDLE_TIMEOUT).await;
+        let idle = open.lock().unwrap_or_else(PoisonError::into_inner).take_if(is_idle);
+        if let Some(idle) = idle {
+            if let Err(failure) = idle.catalog.close().await {
+                tracing::debug!(%failure, "cannot close the catalog of the local users");
+            }
+            return;
+        }
+    }
+}
+
+async fn list(catalog: &Catalog) -> Result<SnapshotList, RepoError> {
+    let mut records = {
+        let reader = catalog.reader().await?;
+        reader.snapshots().await?
+    };
+    let is_read = |listed: &&ListedSnapshot| !listed.contents.as_ref().is_err_and(|error| error.kind == Kind::Retry);
+    let known: BTreeSet<SnapshotId> = catalog.snapshots().iter().filter(is_read).map(|it| it.record.id).collect();
+    if known != records.iter().map(|record| record.id).collect() {
+        let listing = catalog.refresh().await?;
+        // A snapshot may have expired between the two listings.
+        let listed: BTreeSet<SnapshotId> = listing.iter().map(|listed| listed.record.id).collect();
+        records.retain(|record| listed.contains(&record.id));
+    }
+
+    records.drain(..records.len().saturating_sub(limits::LOCAL_SNAPSHOTS_MAX));
+    for record in &mut records {
+        record.commit.segments.clear();
+        record.adopted.clear();
+    }
+    let of_clones = catalog.snapshots().iter().filter(|listed| !listed.is_own).map(|it| it.record.id).collect();
+    Ok(SnapshotList { records, of_clones })
+}
+
+/// The snapshots as of the last listing. A user's mount or page outlives the catalog, so a new one is filled first.
+async fn listing(catalog: &Catalog) -> Result<Listing, RepoError> {
+    let listing = catalog.snapshots();
+    if listing.is_empty() { catalog.refresh().await } else { Ok(listing) }
+}
+
+async fn excerpt(catalog: &Catalog, user: &LocalUser, id: SnapshotId) -> Result<Option<OwnExcerpt>, RepoError> {
+    let listing = listing(catalog).await?;
+    let listed = listing.iter().find(|listed| listed.record.id == id).ok_or_else(no_snapshot)?;
+    let view = catalog.view(&listed.record).await?;
+    let snapshot = listed.contents.as_ref().map_err(RepoError::clone)?;
+    Box::pin(user.excerpt(&view, snapshot)).await
+}
+
+async fn view(catalog: &Catalog, source: Source) -> Result<Arc<View>, RepoError> {
+    let listing = listing(catalog).await?;
+    let listed = listing.iter().rfind(|listed| Source::of(&listed.record) == source).ok_or_else(no_snapshot)?;
+    catalog.view(&listed.record).await
+}
+
+fn no_snapshot() -> RepoError {
+    RepoError::new(Kind::NotFound, "the snapshot has expired")
+}
+
+/// Keeps only the kind of an error.
+fn redact(error: &RepoError) -> Failure {
+    tracing::debug!(error = error.full_message(), "cannot read a local user's files");
+    match error.kind {
+        Kind::Retry | Kind::Busy | Kind::Cancelled => {
+            Failure::retry("this machine cannot reach its backups: check the network connection, and try again")
+        }
+        Kind::NotFound => Failure::not_found("the snapshot has expired or is missing from the storage: choose another"),
+        Kind::Corrupt => {
+            Failure::corrupt("stored data is missing or damaged: ask an admin to run `nuthatch verify --read-data`")
+        }
+        _ => Failure::denied("the agent cannot read this for you; an admin sees the cause with the same command"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_reach_a_user_without_their_text() {
+        for kind in [Kind::Retry, Kind::Corrupt, Kind::NotFound, Kind::Denied, Kind::Invalid, Kind::Internal] {
+            let failure = redact(&RepoError::new(kind, "/root/secret at https://storage"));
+            assert!(!failure.message.contains("secret"), "{failure}");
+            assert_eq!(RepoError::from(failure).kind == Kind::Retry, kind == Kind::Retry);
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! Reads a local user's own files through the machine's agent.
+//!
+//! Invariant: this reader has no secret of the client or the domain, and never contacts an orchestrator or a storage.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use env::Env;
+use protocol::{
+    codec::blob::Blob,
+    failure::{Code, Failure},
+    format::{
+        chunk,
+        keys::IndexKeys,
+        tree::{Branch, Names},
+    },
+    ids::{ChunkId, SnapshotId},
+    local::{
+        Request,
+        files::{Chunks, FileRequest, OwnExcerpt, SnapshotList, Source},
+    },
+    names::{ObjectKey, ObjectName},
+    replicated::SnapshotRecord,
+    share::Excerpt,
+};
+use repo::{Context, Keys, Kind, Objects, Relay, RepoError, Segments};
+
+use crate::{LocalLink, Reader};
+
+/// The reader of a user who has no keys.
+pub struct LocalReader {
+    env: Env,
+    agent: Arc<Agent>,
+}
+
+/// The connections to the agent, and the answers that never change.
+struct Agent {
+    trees: LocalLink,
+    /// A connection of its own, so that a download does not delay a listing.
+    contents: LocalLink,
+    known: Mutex<Known>,
+}
+
+#[derive(Default)]
+struct Known {
+    /// `None` for a snapshot that has nothing of this user.
+    excerpts: BTreeMap<SnapshotId, Option<Excerpt>>,
+    /// The nodes of those excerpts.
+    nodes: BTreeMap<ChunkId, Blob>,
+    /// The last excerpt that arrived for each source. It names every cipher that the earlier ones use.
+    last: BTreeMap<Source, OwnExcerpt>,
+    of_clones: BTreeSet<SnapshotId>,
+}
+
+impl LocalReader {
+    /// Makes a reader. It connects when it is first used.
+    pub fn new(env: &Env, link: &LocalLink) -> Self {
+        let agent = Agent { trees: link.clone(), contents: link.another(), known: Mutex::default() };
+        Self { env: env.clone(), agent: Arc::new(agent) }
+    }
+}
+
+impl Agent {
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn excerpt(&self, id: SnapshotId) -> Result<Option<Excerpt>, Failure> {
+        let known = self.known().excerpts.get(&id).cloned();
+        if let Some(excerpt) = known {
+            return Ok(excerpt);
+        }
+        let answer: Option<OwnExcerpt> = self.trees.call(&Request::Files(FileRequest::Excerpt(id))).await?;
+
+        let mut known = self.known();
+        let excerpt = answer.as_ref().map(|own| own.excerpt.clone());
+        if let Some(own) = answer {
+            known.nodes.extend(own.excerpt.nodes.iter().map(|node| (chunk::id_of(&node.0), node.clone())));
+            known
+                .last
+                .insert(Source { client: own.excerpt.commit.client, repository: own.excerpt.commit.repository }, own);
+        }
+        known.excerpts.insert(id, excerpt.clone());
+        Ok(excerpt)
+    }
+}
+
+#[async_trait]
+impl Reader for LocalReader {
+    /// The snapshots that have files of this user, and those that are too damaged to tell.
+    async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
+        let list: SnapshotList = self.agent.trees.call(&Request::Files(FileRequest::Snapshots)).await?;
+        self.agent.known().of_clones = list.of_clones.into_iter().collect();
+        let current = list.records.last().map(Source::of);
+        let mut offline = BTreeSet::new();
+        let mut own = Vec::new();
+        for record in list.records {
+            let source = Source::of(&record);
+            if offline.contains(&source) {
+                continue;
+            }
+            match self.agent.excerpt(record.id).await {
+                Ok(None) => {}
+                Ok(Some(_)) => own.push(record),
+                Err(failure) if matches!(failure.code, Code::Corrupt | Code::NotFound) => own.push(record),
+                Err(failure) if failure.code != Code::Unavailable && Some(source) != current => {
+                    tracing::warn!(%failure, "older snapshots, in another storage or under other keys, are left out");
+                    offline.insert(source);
+                }
+                Err(failure) => return Err(failure),
+            }
+        }
+        Ok(own)
+    }
+
+    async fn reading(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError> {
+        let source = Source::of(snapshot);
+        let fetched = self.agent.excerpt(snapshot.id).await;
+        let last = self.agent.known().last.get(&source).cloned();
+        let Some(OwnExcerpt { excerpt, domain }) = last else {
+            return Err(fetched.map_or_else(RepoError::from, |_| nothing_in(snapshot.id)));
+        };
+        // The index is the agent's business, so its keys here are arbitrary.
+        let keys = Keys::of_guest(excerpt, domain, IndexKeys::new(self.env.rng.array()), self.env.rng.array())?;
+        let relay = SourceRelay { agent: self.agent.clone(), source };
+        Ok(Context { relay: Some(Arc::new(relay)), ..Context::new(&self.env, Arc::new(NoObjects), Arc::new(keys)) })
+    }
+
+    async fn segments(&self, _: &SnapshotRecord) -> Result<Segments, RepoError> {
+        Ok(Segments::default())
+    }
+
+    async fn context_to_verify(&mut self, _: &SnapshotRecord) -> Result<Context, RepoError> {
+        Err(needs_keys())
+    }
+
+    fn made(&self, snapshot: &SnapshotRecord) -> bool {
+        !self.agent.known().of_clones.contains(&snapshot.id)
+    }
+
+    fn is_shared(&self) -> bool {
+        !self.agent.known().of_clones.is_empty()
+    }
+
+    async fn close(self: Box<Self>) -> Result<(), Failure> {
+        Ok(())
+    }
+}
+
+/// Reads the snapshots of one source.
+struct SourceRelay {
+    agent: Arc<Agent>,
+    source: Source,
+}
+
+#[async_trait]
+impl Relay for SourceRelay {
+    async fn excerpt(&self, commit: ObjectName) -> Result<Excerpt, RepoError> {
+        let id = SnapshotId(commit.hash.0);
+        self.agent.excerpt(id).await?.ok_or_else(|| nothing_in(id))
+    }
+
+    fn excerpt_node(&self, id: &ChunkId) -> Option<Blob> {
+        self.agent.known().nodes.get(id).cloned()
+    }
+
+    async fn names(&self, masked: &Branch) -> Result<Names, RepoError> {
+        let request = FileRequest::Names { source: self.source, branch: masked.clone() };
+        Ok(self.agent.trees.call(&Request::Files(request)).await?)
+    }
+
+    async fn chunks(&self, ids: Vec<ChunkId>) -> Result<Chunks, RepoError> {
+        Ok(self.agent.contents.call(&Request::Files(FileRequest::Chunks { source: self.source, ids })).await?)
+    }
+}
+
+/// The storage of a job that has no access to one.
+struct NoObjects;
+
+#[async_trait]
+impl Objects for NoObjects {
+    async fn put(&self, _: ObjectKey, _: Bytes) -> Result<(), RepoError> {
+        Err(needs_keys())
+    }
+
+    async fn get(&self, _: &ObjectKey, _: Option<Range<u64>>) -> Result<Bytes, RepoError> {
+        Err(needs_keys())
+    }
+}
+
+fn needs_keys() -> RepoError {
+    RepoError::new(Kind::Denied, "this needs the machine's keys: ask an admin to run the command")
+}
+
+fn nothing_in(snapshot: SnapshotId) -> RepoError {
+    RepoError::new(Kind::NotFound, format!("snapshot {} has none of your files", snapshot.short()))
+}

@@ -1,0 +1,137 @@
+//! Finds the few paths that account for most of a snapshot's new data.
+//!
+//! A changed file and a new directory each count as one addition. Additions that are too small to name count towards
+//! the nearest directory in which they add up, so that a cache of many small files is found too.
+
+use std::cmp::Reverse;
+
+use protocol::path::{Path, PathBuf};
+
+use super::{Change, compare};
+use crate::{
+    error::RepoError,
+    paths,
+    patterns::escape_pattern,
+    sizes::Largest,
+    view::{View, snapshot::Snapshot},
+};
+
+/// An addition is named if it has at least one part in this many of the new data.
+const PARTS: u64 = 20;
+/// The largest additions with their parent directories: enough for `PARTS` paths that are 200 directories deep.
+const CANDIDATES_MAX: usize = 4096;
+
+/// The new data of a snapshot.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Additions {
+    /// The bytes that the earlier snapshot does not have at the same path.
+    pub bytes: u64,
+    /// The paths with the most of them, largest first.
+    pub largest: Vec<Addition>,
+}
+
+/// A path with new data.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Addition {
+    /// The absolute path.
+    pub path: PathBuf,
+    /// The new data at and below it, without that of the other additions.
+    pub bytes: u64,
+    /// Whether it is a directory.
+    pub is_directory: bool,
+    /// Whether the earlier snapshot lacks the path. Otherwise excluding it also drops older data.
+    pub is_new: bool,
+}
+
+impl Addition {
+    /// The pattern that excludes exactly this path, unless a pattern cannot spell it.
+    pub fn exclusion(&self) -> Option<String> {
+        let path = self.path.to_str().filter(|path| !path.contains(char::is_control))?;
+        Some(escape_pattern(path) + if self.is_directory { "/" } else { "" })
+    }
+}
+
+/// Compares two snapshots that `view` reads, and returns what the second one adds.
+pub async fn additions(view: &View, before: &Snapshot, after: &Snapshot) -> Result<Additions, RepoError> {
+    let mut collector = Collector::new(after.manifest.paths.iter().map(|path| paths::os(path).into()).collect());
+    let mut visit = |change: &Change<'_>| {
+        collector.visit(change);
+        true
+    };
+    Box::pin(compare(view, before, after, Path::new("/"), &mut visit)).await?;
+    Ok(collector.finish())
+}
+
+struct Collector {
+    sources: Vec<PathBuf>,
+    /// The directories above the last addition, from the root down, with the bytes so far.
+    parents: Vec<Addition>,
+    /// The last new directory, whose contents have been counted with it.
+    counted: Option<PathBuf>,
+    candidates: Largest<Addition>,
+    bytes: u64,
+}
+
+impl Collector {
+    fn new(sources: Vec<PathBuf>) -> Self {
+        Self { sources, parents: Vec::new(), counted: None, candidates: Largest::new(CANDIDATES_MAX), bytes: 0 }
+    }
+
+    fn visit(&mut self, change: &Change<'_>) {
+        if self.counted.as_ref().is_some_and(|directory| change.path.starts_with(directory)) {
+            return;
+        }
+        let path = change.path.to_path_buf();
+        if let Some(size) = change.directory_added.filter(|_| self.can_exclude(&path)) {
+            self.counted = Some(path.clone());
+            self.add(Addition { path, bytes: size.bytes, is_directory: true, is_new: true });
+        } else if change.bytes_added > 0 {
+            self.add(Addition {
+                path,
+                bytes: change.bytes_added,
+                is_directory: false,
+                is_new: change.before.is_none(),
+            });
+        }
+    }
+
+    /// A source is always backed up, and so are the directories above it.
+    fn can_exclude(&self, path: &Path) -> bool {
+        !self.sources.iter().any(|source| source.starts_with(path))
+    }
+
+    /// Additions must come in the order of a walk.
+    fn add(&mut self, addition: Addition) {
+        while let Some(left) = self.parents.pop_if(|parent| !addition.path.starts_with(&parent.path)) {
+            self.candidates.offer(left.bytes, left);
+        }
+        let above: Vec<&Path> = addition.path.ancestors().skip(1).collect();
+        for path in above.into_iter().rev().skip(self.parents.len()) {
+            self.parents.push(Addition { path: path.into(), bytes: 0, is_directory: true, is_new: false });
+        }
+        self.parents.iter_mut().for_each(|parent| parent.bytes = parent.bytes.saturating_add(addition.bytes));
+        self.bytes = self.bytes.saturating_add(addition.bytes);
+        self.candidates.offer(addition.bytes, addition);
+    }
+
+    fn finish(mut self) -> Additions {
+        while let Some(parent) = self.parents.pop() {
+            self.candidates.offer(parent.bytes, parent);
+        }
+        let bytes_min = self.bytes.div_ceil(PARTS).max(1);
+        let mut candidates = std::mem::replace(&mut self.candidates, Largest::new(0)).into_sorted();
+        candidates.retain(|candidate| candidate.bytes >= bytes_min && self.can_exclude(&candidate.path));
+        candidates.sort_by_key(|candidate| Reverse(candidate.path.components().count()));
+
+        let mut largest: Vec<Addition> = Vec::new();
+        for mut candidate in candidates {
+            let named_below = largest.iter().filter(|named| named.path.starts_with(&candidate.path));
+            candidate.bytes = named_below.fold(candidate.bytes, |rest, named| rest.saturating_sub(named.bytes));
+            if candidate.bytes >= bytes_min {
+                largest.push(candidate);
+            }
+        }
+        largest.sort_by_key(|addition| Reverse(addition.bytes));
+        Additions { bytes: self.bytes, largest }
+    }
+}

@@ -1,0 +1,97 @@
+//! Decides which entries are a user's own, and masks the references to their directories.
+//!
+//! A mask is a one-time pad for a node's key, derived from a client secret, the account, the filter and the node's id.
+//! A masked reference carries its filter in the field `under`. Another account, filter or id yields another pad, and so
+//! a key that does not decrypt the node. The agent therefore needs no record of the references that it has handed out.
+
+use protocol::{
+    codec,
+    format::{
+        chunk::{ChunkRef, Under},
+        manifest::Manifest,
+        tree::{Branch, Entry, Names, What},
+    },
+    path,
+    system::System,
+};
+
+use super::{LocalUser, is_directory};
+use crate::keys::Keys;
+
+/// The rule for the entries of one user in one snapshot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Filter {
+    /// The entries with this stored uid.
+    Owner(u32),
+    /// Everything in a Windows profile, except files with several hard links, which may be somebody else's.
+    Profile,
+}
+
+impl Filter {
+    /// The user's filter, unless the snapshot can have none of their files.
+    pub fn of(user: &LocalUser, manifest: &Manifest) -> Option<Self> {
+        let is_profile = path::is_windows(&user.home);
+        // The root directory or a whole drive is nobody's home.
+        let parents = user.home.ancestors().count() - 1;
+        if is_profile != (manifest.system() == System::Windows) || parents <= usize::from(is_profile) {
+            return None;
+        }
+        if is_profile {
+            return Some(Self::Profile);
+        }
+        // Numbers change with a new system, and names do not. As in a restore, nobody becomes root by a name.
+        let owner = manifest.users.iter().find(|owner| owner.name.0 == user.name.as_bytes())?;
+        (owner.id != 0 || user.name == "root").then_some(Self::Owner(owner.id))
+    }
+
+    /// The filter that a masked reference claims.
+    pub fn of_masked(reference: &ChunkRef) -> Self {
+        match reference.under {
+            Under::Own(uid) => Self::Owner(uid),
+            Under::Generation(_) => Self::Profile,
+        }
+    }
+
+    fn code(self) -> Under {
+        match self {
+            Self::Owner(uid) => Under::Own(uid),
+            Self::Profile => Under::Generation(0),
+        }
+    }
+
+    pub fn admits(self, entry: &Entry) -> bool {
+        match self {
+            Self::Owner(uid) => entry.attributes.uid == uid,
+            Self::Profile => is_directory(entry) || entry.attributes.links <= 1,
+        }
+    }
+
+    /// Removes the entries of others, and masks all references to directory nodes.
+    pub fn apply(self, keys: &Keys, user: &LocalUser, mut names: Names) -> Names {
+        match &mut names {
+            Names::Branches(branches) => self.mask_branches(keys, user, branches),
+            Names::Entries(entries) => {
+                entries.retain(|entry| self.admits(entry));
+                entries.iter_mut().for_each(|entry| self.mask_entry(keys, user, entry));
+            }
+        }
+        names
+    }
+
+    pub fn mask_entry(self, keys: &Keys, user: &LocalUser, entry: &mut Entry) {
+        if let What::Directory { content } = &mut entry.what {
+            self.mask_branches(keys, user, content);
+        }
+    }
+
+    fn mask_branches(self, keys: &Keys, user: &LocalUser, branches: &mut [Branch]) {
+        branches.iter_mut().for_each(|branch| self.toggle_mask(keys, user, &mut branch.node));
+    }
+
+    /// Masks a stored reference, or unmasks a masked one.
+    pub fn toggle_mask(self, keys: &Keys, user: &LocalUser, reference: &mut ChunkRef) {
+        let pad = keys.mask(&codec::encode(&(&user.name, self.code(), reference.id)));
+        reference.key.0.iter_mut().zip(pad).for_each(|(byte, pad)| *byte ^= pad);
+        reference.under = self.code();
+    }
+}

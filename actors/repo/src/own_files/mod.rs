@@ -1,0 +1,168 @@
+//! Serves a local user's own files to a process that has none of the client's keys.
+//!
+//! The agent opens each directory node for the user and removes the entries of others. The user's process runs the
+//! ordinary jobs over a [`Relay`]. `docs/design/own-files.md` has the rules.
+//!
+//! Invariant: the key of a stored directory node never leaves this module unmasked. A user can therefore get the keys
+//! of a file's chunks only from an entry that has passed the filter.
+
+mod filter;
+pub(crate) mod relay;
+
+use protocol::{
+    codec::blob::Blob,
+    format::{
+        chunk::{ChunkRef, MessageKey, Under},
+        manifest::Manifest,
+        tree::{self, Branch, Entry, Names, What},
+    },
+    ids::ChunkId,
+    limits,
+    local::files::OwnExcerpt,
+    path::{Path, PathBuf},
+};
+
+use self::filter::Filter;
+pub use self::relay::Relay;
+use crate::{
+    decrypt::ChunkDecryptor,
+    error::{Kind, RepoError},
+    excerpt, paths, spelling,
+    view::{View, snapshot::Snapshot, trees},
+};
+
+/// Requests to the storage for one answer.
+const READS_IN_FLIGHT: usize = 4;
+
+/// A user of this machine, as the operating system has identified them.
+#[derive(Debug, Clone)]
+pub struct LocalUser {
+    /// The name of the account.
+    pub name: String,
+    /// The home or profile directory.
+    pub home: PathBuf,
+}
+
+impl LocalUser {
+    /// Reduces a snapshot to this user's home directory. Returns `None` if it has none that belongs to them.
+    pub async fn excerpt(&self, view: &View, snapshot: &Snapshot) -> Result<Option<OwnExcerpt>, RepoError> {
+        let Some(filter) = Filter::of(self, &snapshot.manifest) else { return Ok(None) };
+        let Some((home, mut way)) = self.find_home(view, snapshot).await? else { return Ok(None) };
+        let keys = &view.context.keys;
+        let Some(entry) = way.last_mut().filter(|entry| is_directory(entry) && filter.admits(entry)) else {
+            return Ok(None);
+        };
+        let sources = own_sources(view, &snapshot.manifest, filter, &home, entry).await?;
+        filter.mask_entry(keys, self, entry);
+
+        let (root, nodes) = excerpt::nest(keys, way)?;
+        let mut manifest = excerpt::manifest(snapshot, &home, root);
+        manifest.paths = sources;
+        manifest.users =
+            snapshot.manifest.users.iter().filter(|it| it.name.0 == self.name.as_bytes()).cloned().collect();
+        // The restore gives files back to their groups by name.
+        manifest.groups.clone_from(&snapshot.manifest.groups);
+        let excerpt = excerpt::assemble(keys, snapshot, &home, &manifest, nodes);
+        Ok(Some(OwnExcerpt { excerpt, domain: keys.domain.clone() }))
+    }
+
+    /// The stored path of the home directory, and the entries from the root to it.
+    async fn find_home(&self, view: &View, snapshot: &Snapshot) -> Result<Option<(PathBuf, Vec<Entry>)>, RepoError> {
+        // A snapshot stores real paths, and `/home` is a symbolic link on some systems.
+        let files = view.context.files.clone();
+        let named = self.home.clone();
+        let real = view.context.run(move || paths::resolve_parents(&*files, &named)).await;
+        for home in [&self.home, &real] {
+            let home = Box::pin(spelling::stored_spelling(view, snapshot, home)).await?;
+            match excerpt::way(view, snapshot, &home).await {
+                Err(error) if error.kind == Kind::NotFound => {}
+                way => return Ok(Some((home, way?))),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Opens the directory node of a masked reference, and returns this user's part of it.
+    pub async fn names(&self, view: &View, masked: Branch) -> Result<Names, RepoError> {
+        // The bytes are verified by their id alone, so that a wrong key is never taken for damage.
+        let sealed = view.trees.encrypted(&masked.node.id).await?;
+        let keys = view.context.keys.clone();
+        let user = self.clone();
+        let open = move || {
+            let refusal = |_| RepoError::new(Kind::Denied, "this is not one of your directories");
+            let filter = Filter::of_masked(&masked.node);
+            let mut branch = masked;
+            filter.toggle_mask(&keys, &user, &mut branch.node);
+            let node = ChunkDecryptor::new()?.open_node_as_guest(&sealed, &branch.node).map_err(refusal)?;
+            let names = tree::decode(&node, &branch).map_err(|error| refusal(RepoError::decoding("a node", error)))?;
+            Ok(filter.apply(&keys, &user, names))
+        };
+        view.context.run(open).await
+    }
+}
+
+/// Fetches the stored bytes of the first of these chunks, as many as fit into an answer.
+///
+/// They are of use only to a caller who has their keys.
+pub async fn encrypted_chunks(view: &View, ids: &[ChunkId]) -> Result<Vec<Result<Blob, RepoError>>, RepoError> {
+    let mut references = Vec::new();
+    let mut count = 0;
+    let mut bytes = 0;
+    for (id, home) in ids.iter().zip(view.index.find_all(ids).await?) {
+        bytes += home.map_or(0, |home| home.len as usize);
+        if count > 0 && bytes > limits::LOCAL_CHUNKS_BYTES_MAX {
+            break;
+        }
+        count += 1;
+        let keyless = |len| ChunkRef { id: *id, key: MessageKey([0; 32]), len, under: Under::Own(0) };
+        references.extend(home.map(|home| keyless(home.len)));
+    }
+
+    let fetched = view.fetcher(READS_IN_FLIGHT).without_decryption().fetch(&references).await?;
+    let mut chunks = Vec::new();
+    for id in &ids[..count] {
+        chunks.push(match fetched.chunks.get(id) {
+            Some(chunk) => chunk.clone().map(|sealed| Blob(sealed.to_vec())),
+            None => Err(trees::missing(&view.index, id).await?),
+        });
+    }
+    Ok(chunks)
+}
+
+/// The home directory if a source contains it, and otherwise the sources in it that the user may see.
+async fn own_sources(
+    view: &View,
+    manifest: &Manifest,
+    filter: Filter,
+    home: &Path,
+    home_entry: &Entry,
+) -> Result<Vec<Blob>, RepoError> {
+    let mut own = Vec::new();
+    for source in &manifest.paths {
+        let path = PathBuf::from(paths::os(source));
+        if home.starts_with(&path) {
+            return Ok(vec![paths::blob(home.as_os_str())]);
+        }
+        if let Ok(below) = path.strip_prefix(home)
+            && is_visible(view, filter, home_entry.clone(), below).await?
+        {
+            own.push(source.clone());
+        }
+    }
+    Ok(own)
+}
+
+/// Whether the filter admits each entry of a path below `entry`.
+async fn is_visible(view: &View, filter: Filter, mut entry: Entry, below: &Path) -> Result<bool, RepoError> {
+    for name in below.iter() {
+        let What::Directory { content } = entry.what else { return Ok(false) };
+        let found = view.trees.find(content, &[paths::blob(name)]).await?;
+        let Some(next) = found.filter(|next| filter.admits(next)) else { return Ok(false) };
+        entry = next;
+    }
+    Ok(true)
+}
+
+fn is_directory(entry: &Entry) -> bool {
+    matches!(entry.what, What::Directory { .. })
+}

@@ -1,0 +1,75 @@
+//! The user's side: a job's reads, which go to the agent instead of an index and a storage.
+
+use std::collections::BTreeSet;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use protocol::{
+    codec::blob::Blob,
+    format::{
+        chunk::ChunkRef,
+        tree::{Branch, Names},
+    },
+    ids::ChunkId,
+    limits,
+    local::files::Chunks,
+    names::ObjectName,
+    share::Excerpt,
+};
+
+use crate::{context::Context, decrypt::ChunkDecryptor, error::RepoError, view::fetch::Fetched};
+
+/// Reads on behalf of a job that has no keys.
+#[async_trait]
+pub trait Relay: Send + Sync {
+    /// The user's part of the snapshot with this commit.
+    async fn excerpt(&self, commit: ObjectName) -> Result<Excerpt, RepoError>;
+    /// One of the nodes above the home directory, which came with an excerpt.
+    fn excerpt_node(&self, id: &ChunkId) -> Option<Blob>;
+    /// The user's part of any other directory node.
+    async fn names(&self, masked: &Branch) -> Result<Names, RepoError>;
+    /// The stored bytes of the first of these chunks.
+    async fn chunks(&self, ids: Vec<ChunkId>) -> Result<Chunks, RepoError>;
+}
+
+/// The encrypted bytes of a node whose key the user has: one of an excerpt, or a list of a file's pieces.
+pub(crate) async fn node(relay: &dyn Relay, id: &ChunkId) -> Result<Blob, RepoError> {
+    if let Some(node) = relay.excerpt_node(id) {
+        return Ok(node);
+    }
+    Ok(relay.chunks(vec![*id]).await?.pop().ok_or_else(no_chunk)??)
+}
+
+/// Fetches and decrypts chunks, as `Fetcher::fetch` does.
+pub(crate) async fn fetch(context: &Context, relay: &dyn Relay, references: &[ChunkRef]) -> Result<Fetched, RepoError> {
+    // The order of the files is that of the packs, so it is kept.
+    let mut seen = BTreeSet::new();
+    let mut wanted: Vec<ChunkRef> = references.iter().copied().filter(|reference| seen.insert(reference.id)).collect();
+    let mut fetched = Fetched::default();
+    while !wanted.is_empty() {
+        let ids = wanted.iter().take(limits::LOCAL_CHUNKS_MAX).map(|reference| reference.id).collect();
+        let chunks = relay.chunks(ids).await?;
+        if chunks.is_empty() || chunks.len() > wanted.len() {
+            return Err(no_chunk());
+        }
+        fetched.bytes_fetched += chunks.iter().flatten().map(|sealed| sealed.0.len() as u64).sum::<u64>();
+
+        let answered: Vec<ChunkRef> = wanted.drain(..chunks.len()).collect();
+        let keys = context.keys.clone();
+        let decrypt = move || {
+            let mut decryptor = ChunkDecryptor::new()?;
+            let mut opened: Vec<(ChunkId, Result<Bytes, RepoError>)> = Vec::new();
+            for (reference, sealed) in answered.iter().zip(chunks) {
+                let plain = sealed.map_err(RepoError::from).and_then(|it| decryptor.open(&keys, &it.0, reference));
+                opened.push((reference.id, plain));
+            }
+            Ok::<_, RepoError>(opened)
+        };
+        fetched.chunks.extend(context.run(decrypt).await?);
+    }
+    Ok(fetched)
+}
+
+fn no_chunk() -> RepoError {
+    RepoError::internal("the agent answered with the wrong number of chunks")
+}

@@ -1,0 +1,257 @@
+//! Measures directories. Snapshots store no totals, so this reads the tree nodes below them.
+//!
+//! The total below each node is remembered. A subdirectory, or one that several snapshots share, is then read once, and
+//! a measurement that was dropped resumes where it was.
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use protocol::{
+    format::tree::{self, Branch, Entry, Names, What},
+    ids::ChunkId,
+    limits,
+};
+
+use crate::{
+    decrypt::ChunkDecryptor,
+    error::{Kind, RepoError},
+    view::{View, node_batches::NodeBatches},
+};
+
+/// The number of tree nodes whose total is remembered, in about 80 MB.
+const NODES_REMEMBERED_MAX: usize = 1_000_000;
+/// The nodes in one batch, and their plaintext.
+const BATCH_NODES_MAX: usize = 1024;
+const BATCH_BYTES_MAX: u64 = 8 << 20;
+/// The parent of the measured directory's own nodes. The frames are numbered from 1.
+const TOP: u64 = 0;
+
+/// The regular files at and below an entry. A file counts with its full length at each of its names.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Size {
+    /// Their number.
+    pub files: u64,
+    /// Their total length.
+    pub bytes: u64,
+}
+
+impl Size {
+    fn add(&mut self, other: Self) {
+        self.files = self.files.saturating_add(other.files);
+        self.bytes = self.bytes.saturating_add(other.bytes);
+    }
+}
+
+/// Measures the directories of one client's snapshots.
+pub struct Sizes {
+    known: BTreeMap<ChunkId, Size>,
+    batches: NodeBatches,
+    /// The plaintext of tree nodes that may still be read.
+    budget_bytes: u64,
+}
+
+/// A node that has yet to be read.
+struct Pending {
+    parent: u64,
+    depth: usize,
+    branch: Branch,
+}
+
+/// A node whose descendants are being read.
+struct Frame {
+    id: ChunkId,
+    parent: u64,
+    unfinished: usize,
+    size: Size,
+}
+
+/// One measurement in progress.
+#[derive(Default)]
+struct Measurement {
+    /// The next node is the last.
+    pending: Vec<Pending>,
+    frames: BTreeMap<u64, Frame>,
+    frames_made: u64,
+    total: Size,
+}
+
+impl Default for Sizes {
+    fn default() -> Self {
+        Self::within(u64::MAX)
+    }
+}
+
+impl Sizes {
+    /// Gives up on further directories once it has read this many bytes of tree nodes.
+    pub fn within(budget_bytes: u64) -> Self {
+        Self { known: BTreeMap::new(), batches: NodeBatches::default(), budget_bytes }
+    }
+
+    /// Whether it has given up.
+    pub fn is_exhausted(&self) -> bool {
+        self.budget_bytes == 0
+    }
+
+    /// The size of a directory. It is `None` for other entries, for a damaged directory, and beyond the budget.
+    pub async fn of(&mut self, view: &View, entry: &Entry) -> Result<Option<Size>, RepoError> {
+        let What::Directory { content } = &entry.what else { return Ok(None) };
+        match Box::pin(self.measure(view, content)).await {
+            Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => Ok(None),
+            measured => measured,
+        }
+    }
+
+    async fn measure(&mut self, view: &View, directory: &[Branch]) -> Result<Option<Size>, RepoError> {
+        let mut measurement = Measurement::default();
+        let top = directory.iter().rev().map(|branch| Pending { parent: TOP, depth: 0, branch: branch.clone() });
+        measurement.pending.extend(top);
+        loop {
+            let batch = self.next_batch(&mut measurement);
+            if batch.is_empty() {
+                return Ok(Some(measurement.total));
+            }
+            if self.is_exhausted() {
+                return Ok(None);
+            }
+
+            let ids: Vec<ChunkId> = batch.iter().map(|node| node.branch.node.id).collect();
+            let stored = self.batches.fetch(view, &ids).await?;
+            let mut decryptor = ChunkDecryptor::new()?;
+            let queued = measurement.pending.len();
+            for (node, stored) in batch.into_iter().zip(stored) {
+                if node.depth > limits::TREE_DEPTH_MAX {
+                    return Err(RepoError::corrupt("directories are nested deeper than the format allows"));
+                }
+                let branch = &node.branch;
+                let opened = stored.and_then(|it| decryptor.open_node(&view.context.keys, &it, &branch.node).ok());
+                let names = match opened.and_then(|opened| tree::decode(&opened, branch).ok()) {
+                    Some(names) => names,
+                    None => view.trees.names(branch).await?,
+                };
+                self.budget_bytes = self.budget_bytes.saturating_sub(branch.node.len.into());
+                self.enter(&mut measurement, &node, names);
+            }
+            // The order of names is the order in which a backup writes the nodes.
+            measurement.pending[queued..].reverse();
+            // Cached nodes are read without waiting, and the caller may have a timeout.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Takes the next nodes that have to be read, and adds those whose total is known.
+    fn next_batch(&mut self, measurement: &mut Measurement) -> Vec<Pending> {
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        while batch.len() < BATCH_NODES_MAX
+            && bytes < BATCH_BYTES_MAX
+            && let Some(node) = measurement.pending.pop()
+        {
+            if let Some(size) = self.known.get(&node.branch.node.id).copied() {
+                self.finish_child(measurement, node.parent, size);
+            } else {
+                bytes += u64::from(node.branch.node.len);
+                batch.push(node);
+            }
+        }
+        batch
+    }
+
+    /// Adds up the files of one node, and queues the nodes below it.
+    fn enter(&mut self, measurement: &mut Measurement, node: &Pending, names: Names) {
+        let mut size = Size::default();
+        let mut below = Vec::new();
+        let depth = node.depth + usize::from(matches!(names, Names::Entries(_)));
+        match names {
+            Names::Branches(branches) => below = branches,
+            Names::Entries(entries) => {
+                for entry in entries {
+                    match entry.what {
+                        What::File { len, .. } => size.add(Size { files: 1, bytes: len }),
+                        What::Directory { content } => below.extend(content),
+                        _ => {}
+                    }
+                }
+            }
+        }
+
+        let id = node.branch.node.id;
+        if below.is_empty() {
+            self.remember(id, size);
+            return self.finish_child(measurement, node.parent, size);
+        }
+        measurement.frames_made += 1;
+        let number = measurement.frames_made;
+        measurement.frames.insert(number, Frame { id, parent: node.parent, unfinished: below.len(), size });
+        measurement.pending.extend(below.into_iter().map(|branch| Pending { parent: number, depth, branch }));
+    }
+
+    /// Adds a node's total to its parent, and finishes each ancestor that waited only for this node.
+    fn finish_child(&mut self, measurement: &mut Measurement, mut parent: u64, mut size: Size) {
+        while let Some(mut frame) = measurement.frames.remove(&parent) {
+            frame.size.add(size);
+            frame.unfinished -= 1;
+            if frame.unfinished > 0 {
+                measurement.frames.insert(parent, frame);
+                return;
+            }
+            self.remember(frame.id, frame.size);
+            parent = frame.parent;
+            size = frame.size;
+        }
+        measurement.total.add(size);
+    }
+
+    fn remember(&mut self, id: ChunkId, size: Size) {
+        if self.known.len() >= NODES_REMEMBERED_MAX {
+            self.known.clear();
+        }
+        self.known.insert(id, size);
+    }
+}
+
+/// Keeps the largest of any number of items. Equal ones stay in the order in which they came.
+pub struct Largest<T> {
+    kept: BTreeMap<(Reverse<u64>, u64), T>,
+    limit: usize,
+    offered: u64,
+}
+
+impl<T> Largest<T> {
+    /// Keeps up to `limit` items.
+    pub fn new(limit: usize) -> Self {
+        Self { kept: BTreeMap::new(), limit, offered: 0 }
+    }
+
+    /// Adds an item, and drops the smallest if there are too many.
+    pub fn offer(&mut self, bytes: u64, item: T) {
+        self.offered += 1;
+        self.kept.insert((Reverse(bytes), self.offered), item);
+        if self.kept.len() > self.limit {
+            self.kept.pop_last();
+        }
+    }
+
+    /// The number of items that were dropped.
+    pub fn dropped(&self) -> u64 {
+        self.offered - self.kept.len() as u64
+    }
+
+    /// The items, largest first.
+    pub fn into_sorted(self) -> Vec<T> {
+        self.kept.into_values().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_largest_items_are_kept_and_ties_keep_their_order() {
+        let mut largest = Largest::new(3);
+        for (bytes, name) in [(1, "a"), (5, "b"), (9, "c"), (5, "d"), (5, "e")] {
+            largest.offer(bytes, name);
+        }
+        assert_eq!(largest.dropped(), 2);
+        assert_eq!(largest.into_sorted(), ["c", "b", "d"]);
+    }
+}

@@ -1,0 +1,243 @@
+//! Tests of what a local user gets of a snapshot, through the jobs and through forged requests.
+
+use std::{collections::BTreeSet, path::Path, sync::Arc};
+
+use async_trait::async_trait;
+use protocol::{
+    codec::blob::Blob,
+    format::{
+        chunk::{self, ChunkRef, Under},
+        content::Piece,
+        keys::IndexKeys,
+        node,
+        tree::{Branch, Entry, Names, What},
+    },
+    ids::ChunkId,
+    local::files::{Chunks, OwnExcerpt},
+    names::ObjectName,
+    share::Excerpt,
+    system::System,
+};
+use repo::{Context, Keys, Kind, ListJob, LocalUser, Relay, RepoError, RestoreJob, Segments, View};
+
+use crate::support::{MemoryCache, MemoryObjects, World, noise};
+
+const ANN: u32 = 1000;
+const BOB: u32 = 1001;
+
+/// The agent of one user and one snapshot, without a socket.
+struct Agent {
+    view: View,
+    user: LocalUser,
+    own: OwnExcerpt,
+}
+
+#[async_trait]
+impl Relay for Agent {
+    async fn excerpt(&self, _: ObjectName) -> Result<Excerpt, RepoError> {
+        Ok(self.own.excerpt.clone())
+    }
+
+    fn excerpt_node(&self, id: &ChunkId) -> Option<Blob> {
+        self.own.excerpt.nodes.iter().find(|node| chunk::id_of(&node.0) == *id).cloned()
+    }
+
+    async fn names(&self, masked: &Branch) -> Result<Names, RepoError> {
+        self.user.names(&self.view, masked.clone()).await
+    }
+
+    async fn chunks(&self, ids: Vec<ChunkId>) -> Result<Chunks, RepoError> {
+        let chunks = repo::encrypted_chunks(&self.view, &ids).await?;
+        Ok(chunks.into_iter().map(|chunk| chunk.map_err(Into::into)).collect())
+    }
+}
+
+/// The agent for the newest snapshot, if that has files of the user.
+async fn agent(world: &World, name: &str, home: &str) -> Option<Arc<Agent>> {
+    let view = View::new(world.context.clone(), world.segments());
+    let snapshot = view.snapshot(world.history.last().unwrap().facts.object).await.unwrap();
+    let user = LocalUser { name: name.into(), home: home.into() };
+    let own = user.excerpt(&view, &snapshot).await.unwrap()?;
+    Some(Arc::new(Agent { view, user, own }))
+}
+
+/// The context of the user's process, which has an empty store and cache.
+fn context(world: &World, agent: &Arc<Agent>) -> Context {
+    let OwnExcerpt { excerpt, domain } = agent.own.clone();
+    Context {
+        keys: Arc::new(Keys::of_guest(excerpt, domain, IndexKeys::new([0; 32]), [1; 32]).unwrap()),
+        objects: Arc::new(MemoryObjects::default()),
+        cache: Arc::new(MemoryCache::default()),
+        relay: Some(agent.clone()),
+        ..world.context.clone()
+    }
+}
+
+async fn entries(world: &World, agent: &Arc<Agent>) -> Vec<(String, Entry)> {
+    let snapshot = agent.own.excerpt.object;
+    let job = ListJob { snapshot, segments: Segments::default(), path: "/".into(), recursive: true };
+    let mut entries = Vec::new();
+    let mut visit = |path: &Path, entry: &Entry| {
+        entries.push((path.display().to_string(), entry.clone()));
+        true
+    };
+    repo::ls(&context(world, agent), job, &mut visit).await.unwrap();
+    entries
+}
+
+async fn paths(world: &World, agent: &Arc<Agent>) -> Vec<String> {
+    entries(world, agent).await.into_iter().map(|(path, _)| path).collect()
+}
+
+fn give(world: &World, uid: u32, paths: &[&str]) {
+    paths.iter().for_each(|path| world.files.change(path, |metadata| metadata.uid = uid));
+}
+
+/// Two homes. Ann's also has a file of root, a hard link to Bob's file, and a file of hers in a directory of root.
+fn machine() -> World {
+    let world = World::new();
+    let files = &world.files;
+    files.write("/etc/shadow", noise(1, 5000));
+    files.write("/home/ann/docs/thesis", noise(2, 5000));
+    files.write("/home/ann/of-root", noise(3, 5000));
+    files.write("/home/ann/locked/hers", noise(4, 5000));
+    files.write("/home/bob/diary", noise(5, 5000));
+    files.write("/srv/hers", noise(6, 5000));
+    give(&world, 0, &["/etc", "/etc/shadow", "/home", "/home/ann/of-root", "/home/ann/locked"]);
+    give(&world, BOB, &["/home/bob", "/home/bob/diary"]);
+    files.hard_link("/home/bob/diary".as_ref(), "/home/ann/link".as_ref()).unwrap();
+    world
+}
+
+fn branch_of(entry: &Entry) -> Branch {
+    let What::Directory { content } = &entry.what else { unreachable!("it is a directory") };
+    content[0].clone()
+}
+
+#[tokio::test]
+async fn user_sees_only_what_they_own_in_their_home() {
+    let mut world = machine();
+    world.backup(&["/"]).await;
+    let ann = agent(&world, "user-1000", "/home/ann").await.unwrap();
+    assert_eq!(paths(&world, &ann).await, ["/home", "/home/ann", "/home/ann/docs", "/home/ann/docs/thesis"]);
+    let bob = agent(&world, "user-1001", "/home/bob").await.unwrap();
+    assert_eq!(paths(&world, &bob).await, ["/home", "/home/bob", "/home/bob/diary"]);
+
+    for (name, home) in [
+        ("user-1001", "/home/ann"),
+        ("user-1002", "/home/ann"),
+        ("user-1000", "/home/absent"),
+        ("user-1000", "/srv/hers"),
+        ("user-1000", "/"),
+        ("user-0", "/etc"),
+    ] {
+        assert!(agent(&world, name, home).await.is_none(), "{name} at {home}");
+    }
+}
+
+#[tokio::test]
+async fn manifest_names_only_the_sources_that_the_user_can_see() {
+    let mut world = machine();
+    world.backup(&["/etc/shadow", "/home/ann/docs", "/home/ann/locked/hers", "/home/bob"]).await;
+    let ann = agent(&world, "user-1000", "/home/ann").await.unwrap();
+    let manifest = repo::Snapshot::of_excerpt(&ann.own.excerpt).unwrap().manifest;
+    assert_eq!(manifest.paths, [Blob(b"/home/ann/docs".to_vec())]);
+    assert_eq!(manifest.users.iter().map(|user| user.id).collect::<Vec<_>>(), [ANN]);
+}
+
+#[tokio::test]
+async fn user_restores_large_files_and_directories_without_keys() {
+    let mut world = World::new();
+    // This file needs lists of pieces and two answers, and the directory needs several nodes.
+    world.files.write("/home/ann/large", noise(1, 9 << 20));
+    (0..1500).for_each(|number| world.files.write(format!("/home/ann/many/{number}"), noise(number, 400)));
+    world.files.write("/home/ann/many/0-of-root", "secret");
+    give(&world, 0, &["/home/ann/many/0-of-root"]);
+    world.backup(&["/home"]).await;
+
+    let ann = agent(&world, "user-1000", "/home/ann").await.unwrap();
+    let job = RestoreJob { segments: Segments::default(), ..world.restore_job(Some("/home/ann"), "/out") };
+    let outcome = repo::restore(context(&world, &ann), job, Arc::default()).await.unwrap();
+    assert_eq!((outcome.files, outcome.problems.count), (1501, 0));
+    assert!(world.files.read("/out/large") == noise(1, 9 << 20));
+    assert_eq!(world.files.read("/out/many/1499"), noise(1499, 400));
+}
+
+#[tokio::test]
+async fn no_key_that_a_user_has_received_opens_a_stored_directory() {
+    let mut world = machine();
+    world.backup(&["/"]).await;
+    let ann = agent(&world, "user-1000", "/home/ann").await.unwrap();
+    let mut received: BTreeSet<ChunkRef> = BTreeSet::new();
+    for (_, entry) in entries(&world, &ann).await {
+        match entry.what {
+            What::Directory { content } => received.extend(content.iter().map(|branch| branch.node)),
+            What::File { content, .. } => {
+                received
+                    .extend(content.iter().filter_map(|it| if let Piece::Chunk(it) = it { Some(*it) } else { None }));
+            }
+            _ => {}
+        }
+    }
+    assert_eq!(received.len(), 4);
+
+    let snapshot = ann.view.snapshot(ann.own.excerpt.object).await.unwrap();
+    for path in ["/", "/etc", "/home", "/home/ann", "/home/ann/docs", "/home/ann/locked", "/home/bob"] {
+        let stored = branch_of(&ann.view.lookup(&snapshot, path.as_ref()).await.unwrap()).node;
+        let sealed = ann.chunks(vec![stored.id]).await.unwrap().remove(0).unwrap();
+        assert!(node::open(&sealed.0, &stored).is_ok());
+        for reference in &received {
+            assert!(node::open(&sealed.0, &ChunkRef { key: reference.key, ..stored }).is_err(), "{path}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn reference_serves_only_its_account_filter_and_node() {
+    let mut world = machine();
+    world.backup(&["/"]).await;
+    let ann = agent(&world, "user-1000", "/home/ann").await.unwrap();
+    let bob = agent(&world, "user-1001", "/home/bob").await.unwrap();
+    let anns = branch_of(&entries(&world, &ann).await[1].1);
+    let bobs = branch_of(&entries(&world, &bob).await[1].1);
+    ann.names(&anns).await.unwrap();
+
+    let snapshot = ann.view.snapshot(ann.own.excerpt.object).await.unwrap();
+    let with_filter = |under| Branch { node: ChunkRef { under, ..anns.node }, ..anns.clone() };
+    for forged in [
+        bobs.clone(),
+        with_filter(Under::Own(0)),
+        with_filter(Under::Own(BOB)),
+        with_filter(Under::Generation(0)),
+        Branch { node: ChunkRef { key: anns.node.key, under: anns.node.under, ..bobs.node }, ..bobs.clone() },
+        branch_of(&ann.view.lookup(&snapshot, "/etc".as_ref()).await.unwrap()),
+    ] {
+        assert_eq!(ann.names(&forged).await.unwrap_err().kind, Kind::Denied, "{forged:?}");
+    }
+    assert!(world.context.damaged.found().is_empty(), "a forged request counts as damage");
+}
+
+#[tokio::test]
+async fn windows_user_sees_their_profile_without_files_that_have_several_links() {
+    let mut world = World::new();
+    world.files.set_system(System::Windows);
+    world.files.write("/C:/Users/Ada/Documents/plan", "hers");
+    world.files.write("/C:/Users/Ada/of-an-admin", "in her profile");
+    world.files.write("/C:/Users/Bob/diary", "his");
+    give(&world, 0, &["/C:/Users/Ada/of-an-admin"]);
+    world.files.hard_link("/C:/Users/Bob/diary".as_ref(), "/C:/Users/Ada/Documents/link".as_ref()).unwrap();
+    world.backup(&["/C:/Users"]).await;
+
+    let ada = agent(&world, "S-1-5-21-1", "/C:/users/ada").await.unwrap();
+    let expected = ["", "/Documents", "/Documents/plan", "/of-an-admin"].map(|path| format!("/C:/Users/Ada{path}"));
+    assert_eq!(paths(&world, &ada).await[2..], expected);
+    assert!(agent(&world, "S-1-5-21-1", "/C:").await.is_none());
+}
+
+#[tokio::test]
+async fn snapshot_of_another_system_has_no_profile() {
+    let mut world = World::new();
+    world.files.write("/C:/Users/Ada/plan", "its links are unknown");
+    world.backup(&["/C:/Users"]).await;
+    assert!(agent(&world, "S-1-5-21-1", "/C:/Users/Ada").await.is_none());
+}

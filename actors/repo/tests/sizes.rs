@@ -1,0 +1,101 @@
+//! Tests of the sizes of directories, and of the largest additions of a snapshot.
+
+use std::path::Path;
+
+use protocol::format::tree::Entry;
+use repo::{Additions, BackupJob, ListJob, Rules, Size, Sizes, View};
+
+use crate::support::{World, noise};
+
+/// The directories below `path` in the newest snapshot, each with its size.
+async fn measured(world: &World, path: &str, mut sizes: Sizes) -> Vec<(String, Option<Size>)> {
+    let snapshot = world.history.last().unwrap().facts.object;
+    let job = ListJob { snapshot, segments: world.segments(), path: path.into(), recursive: true };
+    let mut found = Vec::new();
+    let mut visit = |path: &Path, entry: &Entry, size| {
+        found.extend(entry.contents().next().is_none().then(|| (path.display().to_string(), size)));
+        true
+    };
+    repo::ls_measured(&world.context, job, &mut sizes, &mut visit).await.unwrap();
+    found
+}
+
+async fn additions(world: &World) -> Additions {
+    let [.., before, after] = &world.history[..] else { unreachable!("two backups were made") };
+    let view = View::new(world.context.clone(), world.segments());
+    let before = view.snapshot(before.facts.object).await.unwrap();
+    let after = view.snapshot(after.facts.object).await.unwrap();
+    repo::additions(&view, &before, &after).await.unwrap()
+}
+
+#[tokio::test]
+async fn directory_has_the_size_of_all_files_below_it() {
+    let mut world = World::new();
+    world.files.write("/src/a/file", noise(1, 3000));
+    world.files.write("/src/a/deep/er/file", noise(2, 70_000));
+    world.files.dir("/src/empty");
+    (0..1500).for_each(|number| world.files.write(format!("/src/many/{number}"), noise(number, 400)));
+    world.backup(&["/src"]).await;
+
+    let expected = [
+        ("/src", 1502, 673_000),
+        ("/src/a", 2, 73_000),
+        ("/src/a/deep", 1, 70_000),
+        ("/src/a/deep/er", 1, 70_000),
+        ("/src/empty", 0, 0),
+        ("/src/many", 1500, 600_000),
+    ];
+    let expected = expected.map(|(path, files, bytes)| (path.to_owned(), Some(Size { files, bytes })));
+    assert_eq!(measured(&world, "/", Sizes::default()).await, expected);
+
+    // Beyond the budget, a size is absent and never too small.
+    let partial = measured(&world, "/", Sizes::within(1)).await;
+    assert_eq!(partial[0].1, None);
+    assert!(partial.iter().zip(&expected).all(|(found, exact)| found.1.is_none() || found == exact), "{partial:?}");
+}
+
+#[tokio::test]
+async fn largest_additions_are_named_with_patterns_that_exclude_them() {
+    let mut world = World::new();
+    let files = world.files.clone();
+    files.write("/src/unchanged", noise(1, 500_000));
+    files.write("/src/log", "short");
+    (0..50).for_each(|number| files.dir(format!("/src/cache/{number}")));
+    world.backup(&["/src"]).await;
+    files.write("/src/new [1]/a/one", noise(2, 250_000));
+    files.write("/src/new [1]/b/two", noise(3, 150_000));
+    files.write("/src/film*.iso", noise(4, 300_000));
+    files.write("/src/log", noise(5, 200_000));
+    (0..50).for_each(|number| files.write(format!("/src/cache/{number}/entry"), noise(10 + number, 2000)));
+    files.write("/src/film-notes.iso", noise(6, 1000));
+    world.backup(&["/src"]).await;
+
+    let added = additions(&world).await;
+    assert_eq!(added.bytes, 1_001_000);
+    let named: Vec<_> = added.largest.iter().map(|it| (it.exclusion().unwrap(), it.bytes, it.is_new)).collect();
+    let expected = [
+        (r"/src/new\ \[1\]/", 400_000, true),
+        (r"/src/film\*.iso", 300_000, true),
+        ("/src/log", 200_000, false),
+        ("/src/cache/", 100_000, false),
+    ];
+    assert_eq!(named, expected.map(|(pattern, bytes, is_new)| (pattern.to_owned(), bytes, is_new)));
+
+    let rules = Rules { patterns: named.into_iter().map(|(pattern, ..)| pattern).collect(), ..Rules::default() };
+    let excluded = world.try_backup(BackupJob { rules, ..world.job(&["/src"]) }).await.unwrap();
+    assert_eq!((excluded.stats.files, excluded.stats.bytes_source), (2, 501_000));
+}
+
+#[tokio::test]
+async fn source_is_never_offered_for_exclusion() {
+    let mut world = World::new();
+    world.files.dir("/src");
+    world.backup(&["/src"]).await;
+    (0..50).for_each(|number| world.files.write(format!("/src/{number}"), noise(number, 1000)));
+    world.files.write("/new/source/film", noise(99, 50_000));
+    world.backup(&["/new/source", "/src"]).await;
+
+    let added = additions(&world).await;
+    let named: Vec<_> = added.largest.iter().filter_map(|addition| addition.exclusion()).collect();
+    assert_eq!((added.bytes, named), (100_000, vec!["/new/source/film".to_owned()]));
+}

@@ -1,0 +1,74 @@
+//! The largest additions of a snapshot, as `snapshot show` prints them.
+
+use actors_client::{Reader, snapshots::predecessor};
+use node_host::{human, text::listed_path};
+use node_session::render::additions::{EXCLUSION_ADVICE, change};
+use protocol::{ids::SnapshotId, replicated::SnapshotRecord};
+use repo::{Additions, RepoError, Snapshot, View};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// What a snapshot has added to an earlier one.
+pub struct Growth {
+    since: SnapshotId,
+    additions: Additions,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub struct GrowthInfo {
+    since: String,
+    bytes: u64,
+    largest: Vec<AdditionInfo>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct AdditionInfo {
+    path: String,
+    bytes: u64,
+    directory: bool,
+    new: bool,
+    exclude: Option<String>,
+}
+
+impl Growth {
+    /// Compares a snapshot with the previous one of the same sources, if there is one.
+    pub async fn find(
+        reader: &mut dyn Reader,
+        record: &SnapshotRecord,
+        snapshot: &Snapshot,
+    ) -> Result<Option<Self>, RepoError> {
+        let records = reader.snapshots().await?;
+        let Some(previous) = predecessor(&records, record) else { return Ok(None) };
+        let context = reader.reading(record).await?;
+        let view = View::new(context, reader.segments(record).await?);
+        let before = view.snapshot(previous.commit.object).await?;
+        Ok(Some(Self { since: previous.id, additions: repo::additions(&view, &before, snapshot).await? }))
+    }
+
+    pub fn json(&self) -> GrowthInfo {
+        let largest = self.additions.largest.iter().map(|addition| AdditionInfo {
+            path: addition.path.to_string_lossy().into_owned(),
+            bytes: addition.bytes,
+            directory: addition.is_directory,
+            new: addition.is_new,
+            exclude: addition.exclusion(),
+        });
+        GrowthInfo { since: self.since.to_string(), bytes: self.additions.bytes, largest: largest.collect() }
+    }
+
+    /// The total, for the table of facts.
+    pub fn summary(&self) -> String {
+        format!("{} since snapshot {}", human::bytes(self.additions.bytes), self.since.short())
+    }
+
+    /// The table of the largest additions, if there are any.
+    pub fn table(&self) -> Option<String> {
+        let mut rows = vec![["ADDED", "CHANGE", "PATTERN THAT EXCLUDES IT"].map(String::from).to_vec()];
+        for addition in &self.additions.largest {
+            let unspellable = || format!("none for {}", listed_path(&addition.path, addition.is_directory));
+            let pattern = addition.exclusion().unwrap_or_else(unspellable);
+            rows.push(vec![human::bytes(addition.bytes), change(addition).into(), pattern]);
+        }
+        (rows.len() > 1).then(|| format!("{}\n{EXCLUSION_ADVICE}", human::columns(&rows, &[0])))
+    }
+}

@@ -1,0 +1,305 @@
+//! Two real accounts read their own files through the agent's socket, and nobody else's.
+
+use std::{
+    fs::{self, Permissions},
+    io::{Read as _, Write as _},
+    os::unix::{
+        fs::{MetadataExt as _, PermissionsExt as _, chown},
+        net::UnixStream,
+        process::CommandExt as _,
+    },
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use nix::unistd::User;
+use protocol::{
+    codec,
+    failure::{Code, Failure},
+    format::{
+        chunk::{ChunkRef, PayloadCodec, Under},
+        node,
+        tree::{self, Branch, Entry, Names, What},
+    },
+    local::{
+        HEADER_LEN, Request,
+        files::{Chunks, FileRequest, OwnExcerpt, SnapshotList, Source},
+        frame,
+    },
+};
+use repo::Snapshot;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::{
+    agent::eventually,
+    fleet::{Done, Fleet, Node, nuthatch, put, run},
+    mount::Mounted,
+    trees::noise,
+};
+
+const SOCKET: &str = "run/agent.sock";
+
+/// An account of this machine, which is removed when this is dropped.
+pub struct Account {
+    name: String,
+    uid: u32,
+    gid: u32,
+    pub home: PathBuf,
+    /// The directory of the fleet.
+    work: PathBuf,
+}
+
+impl Account {
+    /// Makes the account with a home that has the file `docs/NAME-thesis`.
+    fn new(fleet: &Fleet, name: &str) -> Self {
+        let home = fleet.path(&format!("people/{name}"));
+        let unique = blake3::hash(home.as_os_str().as_encoded_bytes()).to_hex();
+        let login = format!("nuthatch-{name}-{}", &unique[..8]);
+        let mut useradd = Command::new("useradd");
+        useradd.args(["--no-create-home", "--no-log-init", "--home-dir"]).arg(&home).arg(&login);
+        // It fails while another test changes the accounts.
+        eventually(|| run(&mut useradd), |done| done.code == 0);
+        let user = User::from_name(&login).unwrap().unwrap();
+        let account = Self { name: login, uid: user.uid.as_raw(), gid: user.gid.as_raw(), home, work: fleet.path("") };
+
+        let thesis = account.home.join(format!("docs/{name}-thesis"));
+        put(&thesis, &thesis_of(name));
+        for path in thesis.ancestors().take(3) {
+            account.give(path);
+        }
+        fs::set_permissions(&account.home, Permissions::from_mode(0o700)).unwrap();
+        account
+    }
+
+    pub fn give(&self, path: &Path) {
+        chown(path, Some(self.uid), Some(self.gid)).unwrap();
+    }
+
+    pub fn command(&self, args: &[&str]) -> Command {
+        let mut command = Command::new(self.work.join("nuthatch"));
+        command.args(args).uid(self.uid).gid(self.gid).current_dir(&self.home);
+        command.env_clear().env("HOME", &self.home).env("NUTHATCH_SOCKET", self.work.join(SOCKET));
+        command
+    }
+
+    fn run(&self, args: &[&str]) -> Done {
+        run(self.command(args).arg("--json"))
+    }
+
+    fn file(&self, name: &str) -> String {
+        self.home.join(name).to_str().unwrap().to_owned()
+    }
+
+    /// The paths that `ls` shows this user in the directory of the homes.
+    fn listed(&self) -> Vec<String> {
+        let done = self.run(&["ls", "latest", "--recursive"]);
+        assert_eq!(done.code, 0, "{done:?}");
+        let entries = done.stdout.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+        let people = format!("{}people/", self.work.display());
+        entries.filter_map(|entry| Some(entry["path"].as_str()?.strip_prefix(&people)?.to_owned())).collect()
+    }
+
+    /// Connects to the socket as this user. Linux takes the peer's identity from the connecting thread.
+    fn connect(&self) -> Socket {
+        let uid = rustix::process::Uid::from_raw(self.uid);
+        let address = self.work.join(SOCKET);
+        let connecting = std::thread::spawn(move || {
+            rustix::thread::set_thread_uid(uid).unwrap();
+            UnixStream::connect(address).unwrap()
+        });
+        Socket(connecting.join().unwrap())
+    }
+}
+
+impl Drop for Account {
+    fn drop(&mut self) {
+        eventually(|| run(Command::new("userdel").args(["--force", &self.name])), |done| done.code == 0);
+    }
+}
+
+/// A text that is too long to be stored in its directory's node.
+pub fn thesis_of(name: &str) -> String {
+    format!("the thesis of {name}\n").repeat(200)
+}
+
+/// A machine with a running agent and two users, whose homes have not been backed up yet.
+pub struct Machine {
+    pub ann: Account,
+    pub bob: Account,
+    agent: Node,
+    fleet: Fleet,
+}
+
+impl Machine {
+    pub fn new() -> Self {
+        let fleet = Fleet::ready().with_source(&["schedule=manual", "local_users=status,restore"]);
+        fleet.enroll("c", &fleet.token(&[])).well();
+        fs::set_permissions(fleet.dir.path(), Permissions::from_mode(0o755)).unwrap();
+        // The build directory may be closed to other users.
+        let copied = Command::new("install").arg(nuthatch().get_program()).arg(fleet.path("nuthatch")).status();
+        assert!(copied.unwrap().success());
+        let ann = Account::new(&fleet, "ann");
+        let bob = Account::new(&fleet, "bob");
+        let agent = start_agent(&fleet);
+        eventually(|| ann.run(&["snapshots"]), |done| done.code == 0);
+        Self { ann, bob, agent, fleet }
+    }
+
+    pub fn back_up(&self) {
+        self.fleet.client("c", &["snapshot", "create", &self.fleet.file("people")]).well();
+    }
+}
+
+fn start_agent(fleet: &Fleet) -> Node {
+    let config = fleet.path("c.toml");
+    put(&config, &format!("data_dir = {:?}\nroles = [\"client\"]\n[client]\nrefresh = \"1s\"\n", fleet.path("c")));
+    let mut program = nuthatch();
+    program.env("NUTHATCH_SOCKET", fleet.path(SOCKET));
+    Node::start_as(program, &config, &["client "])
+}
+
+/// A connection on which a test sends the requests itself.
+struct Socket(UnixStream);
+
+impl Socket {
+    fn call<T: DeserializeOwned>(&mut self, request: FileRequest) -> Result<T, Failure> {
+        self.0.write_all(&frame(&Request::Files(request))).unwrap();
+        let mut header = [0; HEADER_LEN];
+        self.0.read_exact(&mut header).unwrap();
+        let mut body = vec![0; u32::from_be_bytes(header) as usize];
+        self.0.read_exact(&mut body).unwrap();
+        codec::decode("answer", &body).unwrap()
+    }
+
+    /// The reference to the caller's home in the newest snapshot. Each directory above it must have one entry.
+    fn home(&mut self) -> (Source, Branch) {
+        let list: SnapshotList = self.call(FileRequest::Snapshots).unwrap();
+        let newest = list.records.last().unwrap();
+        let own: Option<OwnExcerpt> = self.call(FileRequest::Excerpt(newest.id)).unwrap();
+        let excerpt = own.unwrap().excerpt;
+        assert!(excerpt.commit.ring.0.is_empty() && excerpt.commit.manifest.0.is_empty());
+
+        let mut branch = Snapshot::of_excerpt(&excerpt).unwrap().manifest.directory().remove(0);
+        for sealed in excerpt.nodes.iter().rev() {
+            let (needs, codec, data) = node::open(&sealed.0, &branch.node).unwrap();
+            let is_raw = codec == PayloadCodec::Raw;
+            let body = if is_raw { data } else { zstd::decode_all(&data[..]).unwrap() };
+            let names = tree::decode(&node::Node { needs, body }, &branch).unwrap();
+            let [Entry { what: What::Directory { content }, .. }] = &entries(names)[..] else { panic!("{branch:?}") };
+            branch = content[0].clone();
+        }
+        (Source::of(newest), branch)
+    }
+}
+
+fn entries(names: Names) -> Vec<Entry> {
+    let Names::Entries(entries) = names else { panic!("a small directory has one node") };
+    entries
+}
+
+#[test]
+#[ignore = "needs root"]
+fn two_accounts_read_their_own_files_and_nobody_elses() {
+    let mut machine = Machine::new();
+    let Machine { ann, bob, fleet, .. } = &machine;
+    put(&fleet.path("people/root-secret"), &thesis_of("root"));
+    put(&ann.home.join("root-locked/ann-inside"), "hers, in a directory of root");
+    ann.give(&ann.home.join("root-locked/ann-inside"));
+    fs::hard_link(fleet.path("people/root-secret"), ann.home.join("link-to-root")).unwrap();
+    fs::hard_link(bob.home.join("docs/bob-thesis"), ann.home.join("link-to-bob")).unwrap();
+    machine.back_up();
+    // A newer snapshot without their files must not be their `latest`.
+    fleet.back_up("c").well();
+    assert_eq!(ann.run(&["snapshots"]).well()["snapshots"].as_array().unwrap().len(), 1);
+
+    for (user, name, other) in [(ann, "ann", bob), (bob, "bob", ann)] {
+        assert_eq!(user.listed(), [name.to_owned(), format!("{name}/docs"), format!("{name}/docs/{name}-thesis")]);
+        let found = user.run(&["find", "*-*"]);
+        let own = user.file(&format!("docs/{name}-thesis"));
+        assert!(found.stdout.contains(&own), "{found:?}");
+        for hidden in [&*other.file(""), "root-", "link-to", "ann-inside"] {
+            assert!(!found.stdout.contains(hidden), "{hidden}: {found:?}");
+        }
+        for path in [
+            other.file("docs"),
+            fleet.file("people/root-secret"),
+            ann.file("link-to-root"),
+            ann.file("link-to-bob"),
+            ann.file("root-locked/ann-inside"),
+        ] {
+            user.run(&["restore", &format!("latest:{path}"), "stolen"]).fails(1, "not_found", &[]);
+        }
+
+        fs::remove_file(&own).unwrap();
+        user.run(&["restore", &format!("latest:{own}"), "docs"]).well();
+        assert_eq!(fs::read_to_string(&own).unwrap(), thesis_of(name));
+        assert_eq!(fs::metadata(&own).unwrap().uid(), user.uid);
+    }
+    ann.run(&["verify"]).fails(1, "invalid", &["sudo"]);
+    ann.run(&["restore", "latest", "out", "--delete"]).fails(1, "invalid", &["sudo"]);
+
+    machine.back_up();
+    speak_to_the_socket(&machine);
+
+    // A reference outlives the agent that has made it, and ends with the right.
+    let (source, branch) = machine.ann.connect().home();
+    machine.agent.kill();
+    machine.agent = start_agent(&machine.fleet);
+    eventually(|| machine.ann.run(&["status"]), |done| done.code == 0);
+    let request = FileRequest::Names { source, branch };
+    let mut socket = machine.ann.connect();
+    eventually(|| socket.call::<Names>(request.clone()), Result::is_ok).unwrap();
+    machine.fleet.set("cluster", &["local_users=status"]);
+    eventually(|| socket.call::<Names>(request.clone()).err().map(|it| it.code), |code| *code == Some(Code::Denied));
+    machine.ann.run(&["ls", "latest"]).fails(1, "denied", &["local_users"]);
+}
+
+/// Ann has all that the socket gives her, and even Bob's reference to his home.
+fn speak_to_the_socket(machine: &Machine) {
+    let (source, bobs) = machine.bob.connect().home();
+    let mut socket = machine.ann.connect();
+    let (_, anns) = socket.home();
+    let home = entries(socket.call(FileRequest::Names { source, branch: anns.clone() }).unwrap());
+    assert_eq!(home.iter().map(|entry| &entry.name.0[..]).collect::<Vec<_>>(), [b"docs"]);
+
+    let with_filter = |under| Branch { node: ChunkRef { under, ..anns.node }, ..anns.clone() };
+    let as_bob = with_filter(Under::Own(machine.bob.uid));
+    for branch in [bobs.clone(), as_bob, with_filter(Under::Own(0)), with_filter(Under::Generation(0))] {
+        assert_eq!(socket.call::<Names>(FileRequest::Names { source, branch }).unwrap_err().code, Code::Denied);
+    }
+
+    let chunks: Chunks = socket.call(FileRequest::Chunks { source, ids: vec![anns.node.id, bobs.node.id] }).unwrap();
+    assert_eq!(chunks.len(), 2);
+    for (sealed, branch) in chunks.into_iter().zip([anns, bobs]) {
+        assert!(node::open(&sealed.unwrap().0, &branch.node).is_err(), "the stored node is readable");
+    }
+}
+
+/// Many containers let only root open `/dev/fuse`, so root is the user here. The agent treats it like any other.
+#[test]
+#[ignore = "needs root and FUSE"]
+fn mount_through_the_agent_shows_only_the_users_own_files() {
+    let fleet = Fleet::ready().with_source(&["schedule=manual", "local_users=status,restore"]);
+    fleet.enroll("c", &fleet.token(&[])).well();
+    let home = User::from_uid(0.into()).unwrap().unwrap().dir;
+    let directory = tempfile::tempdir_in(home).unwrap();
+    let large = noise("own", 3 << 20);
+    fs::write(directory.path().join("own"), &large).unwrap();
+    put(&directory.path().join("foreign"), "of somebody else");
+    chown(directory.path().join("foreign"), Some(4321), None).unwrap();
+    fleet.client("c", &["snapshot", "create", directory.path().to_str().unwrap(), &fleet.file("source")]).well();
+    let _agent = start_agent(&fleet);
+
+    let command = |args: &[&str]| {
+        let mut command = nuthatch();
+        command.args(args).env("NUTHATCH_SOCKET", fleet.path(SOCKET));
+        command
+    };
+    eventually(|| run(&mut command(&["snapshots"])), |done| done.code == 0);
+    let mounted = Mounted::start(command(&["mount"]), fleet.path("mount"));
+    let shown = mounted.path("latest", directory.path());
+    assert_eq!(fs::read_dir(&shown).unwrap().map(|entry| entry.unwrap().file_name()).collect::<Vec<_>>(), ["own"]);
+    assert!(fs::read(shown.join("own")).unwrap() == large);
+    assert!(!mounted.path("latest", &fleet.path("source")).exists());
+}

@@ -1,0 +1,56 @@
+//! The sizes of the folders on a page, and the listing of a folder by size.
+
+use std::time::Duration;
+
+use protocol::format::tree::{Directory, Entry, What};
+use repo::{DirectoryStream, Kind, Largest, RepoError, Size, View};
+
+use super::State;
+
+/// The time for which a page in the order of names waits for sizes. The work is kept for the next page.
+const MEASURE_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// The largest entries of a folder.
+#[derive(Default)]
+pub(super) struct BySize {
+    /// Each with its size if it is a folder, largest first.
+    pub(super) entries: Vec<(Entry, Option<Size>)>,
+    /// The number of smaller entries.
+    pub(super) omitted: u64,
+    pub(super) damage: Option<RepoError>,
+}
+
+/// The size of each entry that is a folder and can be measured quickly.
+pub(super) async fn measure_briefly(state: &State, view: &View, entries: &[Entry]) -> Vec<Option<Size>> {
+    let mut measured = vec![None; entries.len()];
+    let measure = async {
+        let mut sizes = state.sizes.lock().await;
+        for (entry, size) in entries.iter().zip(&mut measured) {
+            // The folder can be shown without sizes, also while the storage does not answer.
+            let Ok(found) = sizes.of(view, entry).await else { return };
+            *size = found;
+        }
+    };
+    let _ = tokio::time::timeout(MEASURE_TIMEOUT, measure).await;
+    measured
+}
+
+/// Measures all entries of a folder, and returns up to `limit` of them.
+pub(super) async fn largest(state: &State, view: &View, folder: Directory, limit: usize) -> Result<BySize, RepoError> {
+    let mut sizes = state.sizes.lock().await;
+    let mut largest = Largest::new(limit);
+    let mut damage = None;
+    let mut stream = DirectoryStream::new(folder);
+    loop {
+        match stream.next(&view.trees).await {
+            Ok(Some(entry)) => {
+                let size = sizes.of(view, &entry).await?;
+                let len = if let What::File { len, .. } = entry.what { len } else { 0 };
+                largest.offer(size.map_or(len, |size| size.bytes), (entry, size));
+            }
+            Ok(None) => return Ok(BySize { omitted: largest.dropped(), entries: largest.into_sorted(), damage }),
+            Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => damage = Some(error),
+            Err(error) => return Err(error),
+        }
+    }
+}
