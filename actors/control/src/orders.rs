@@ -4,7 +4,7 @@
 //! orchestrator can withhold an order, but cannot forge or redirect one.
 
 use protocol::{
-    ids::{ClientId, OrderId, PublicKey},
+    ids::{ClientId, PublicKey},
     limits,
     path::{Component, Path},
     record::{Order, Payload, Record, Task},
@@ -15,7 +15,7 @@ use protocol::{
 use crate::{
     Ledger, RecordSet,
     ledger::{KeptOrder, RESTORE_PATH_BYTES_MAX},
-    policy::Member,
+    policy::{Member, Selection},
 };
 
 impl KeptOrder {
@@ -25,9 +25,28 @@ impl KeptOrder {
     }
 }
 
-/// A client's reported result of an order.
-pub fn answer<'a>(ledger: &'a Ledger, enrollment: &Enrollment, order: &OrderId) -> Option<&'a OrderAnswer> {
-    ledger.reported(&enrollment.client)?.report.answers.iter().find(|answer| answer.order == *order)
+/// A client's part in an order.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Participation {
+    /// The order does not apply to it.
+    None,
+    /// The order applies to it, and it has not answered.
+    Waiting,
+    /// It has answered.
+    Answered(OrderAnswer),
+}
+
+/// A client's part in an order. An answer still counts after the client was revoked or its tags have changed.
+pub fn participation(records: &RecordSet, ledger: &Ledger, kept: &KeptOrder, enrollment: &Enrollment) -> Participation {
+    if let Some(answer) = ledger.answer(&enrollment.client, &kept.order.id) {
+        return Participation::Answered(answer);
+    }
+    let is_selected = Selection::of(records, enrollment).is_ok_and(|it| kept.is_for(enrollment, &it.member));
+    if is_selected && !records.client_revoked(&enrollment.client) {
+        Participation::Waiting
+    } else {
+        Participation::None
+    }
 }
 
 /// The name of the subdirectory that an order to restore creates: the UTC date of the order, and its short id.
@@ -68,7 +87,8 @@ pub fn to_send<'a>(
     // An older client never answers an order that it cannot read, so those would crowd out the others.
     to_report.retain(|kept| kept.order.task != Task::Restore || !is_too_old_to_restore(ledger, &enrollment.client));
     to_report.sort_by_key(|kept| {
-        (answer(ledger, enrollment, &kept.order.id).is_none(), ledger.is_admin(&kept.record.head.author), kept.at)
+        let is_open = ledger.answer(&enrollment.client, &kept.order.id).is_none();
+        (is_open, ledger.is_admin(&kept.record.head.author), kept.at)
     });
     let mut to_report = to_report.split_off(to_report.len().saturating_sub(limits::ANSWERS_MAX));
     to_report.sort_by_key(|kept| kept.at);
@@ -89,7 +109,7 @@ pub fn verify(record: &Record, records: &RecordSet, member: &Member, now: UnixMi
 #[cfg(test)]
 mod tests {
     use protocol::{
-        ids::DomainId,
+        ids::{DomainId, OrderId},
         record::{Person, Role, Selector, Task},
     };
 

@@ -2,7 +2,10 @@
 
 use actors_net::metrics::Page;
 use control::{alerts, cluster_health::Watchlist};
-use protocol::{replicated::HealthIssue, wire::StorageHealth};
+use protocol::{
+    replicated::{HealthIssue, PassedCheck},
+    wire::StorageHealth,
+};
 
 use super::{context::Context, health};
 
@@ -165,6 +168,17 @@ fn usage(context: &Context, page: &mut Page) {
     }
 }
 
+fn client_check(who: [(&str, &str); 2], check: Option<PassedCheck>, page: &mut Page) {
+    let Some(PassedCheck { at, scope }) = check else { return };
+    page.time("client_last_check_timestamp_seconds", "Time of the client's last passed check.", &who, Some(at));
+    let Some(scope) = scope else { return };
+    let labels = [who[0], who[1], ("location", &scope.location)];
+    let help = "Size of the file data that the client's last passed check has read.";
+    page.gauge("client_last_check_read_bytes", help, &labels, Some(scope.bytes_read));
+    let help = "Size of the file data in the snapshot of that check.";
+    page.gauge("client_last_check_snapshot_bytes", help, &labels, Some(scope.bytes_total));
+}
+
 fn clients(context: &Context, page: &mut Page) {
     let mut judge = health::judge(context);
     let now = context.now();
@@ -218,6 +232,7 @@ fn clients(context: &Context, page: &mut Page) {
             }
             let help = "Time of the client's newest snapshot that a copy of the storage holds.";
             page.time("client_last_copied_timestamp_seconds", help, &who, health.newest_copied().flatten());
+            client_check(who, ledger.last_passed_check(&enrollment.client), page);
             client_issues(who, &health.issues, page);
         }
         if after == before {

@@ -294,6 +294,41 @@ async fn a_sample_reads_some_packs_and_says_which() {
     assert!(report.damages_count >= 4, "{report:?}");
 }
 
+#[tokio::test]
+async fn successive_slices_find_one_flipped_bit_in_any_pack_within_one_period() {
+    const PERCENT: u8 = 25;
+    let mut world = World::with_chunker(Chunker { min: 64 << 10, average: 256 << 10, max: 1 << 20 });
+    for number in 0..8 {
+        world.files.write(format!("/src/f{number}"), noise(number, 100_000));
+        world.backup(&["/src"]).await;
+    }
+    let newest = world.history.last().unwrap().facts.object;
+    let mut data = world.objects.paths("/pack/");
+    data.retain(|path| world.objects.bytes(path) > 100_000);
+    assert_eq!(data.len(), 8);
+
+    for path in &data {
+        world.objects.damage(path, |bytes| bytes[50_000] ^= 1);
+        let check = async |from| verify_some(&world, vec![newest], ReadData::Slice { from, percent: PERCENT }).await;
+        let mut report = check(7).await.unwrap();
+        for _ in 1..100 / PERCENT {
+            if !report.is_sound() {
+                break;
+            }
+            // A check that has passed counts only the packs that it read, and the damaged one is not among them.
+            assert_eq!((report.bytes_read, report.bytes), (100_000 * report.packs_read, 800_000));
+            assert!(!report.packs_read_named.contains(path));
+            report = check(report.next_slice.unwrap()).await.unwrap();
+        }
+        assert_eq!(only(&report).0, path);
+
+        // The smallest slice after a failure reads the damaged pack again.
+        let again = ReadData::Slice { from: report.next_slice.unwrap(), percent: 1 };
+        assert_eq!(only(&verify_some(&world, vec![newest], again).await.unwrap()).0, path);
+        world.objects.damage(path, |bytes| bytes[50_000] ^= 1);
+    }
+}
+
 /// Each attempt would use up the whole retry budget.
 #[tokio::test]
 async fn a_table_of_a_segment_that_cannot_be_read_is_tried_once() {

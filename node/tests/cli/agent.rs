@@ -59,9 +59,12 @@ impl Fleet {
     }
 
     /// Has every machine back up the directory `source`, which has a file, and nothing of this machine else.
+    ///
+    /// Scheduled checks are off, so that the first one does not disturb a test that runs slowly.
     pub fn with_source(self, more: &[&str]) -> Self {
         put(&self.path("source/note"), &"worth keeping ".repeat(100));
-        self.set("cluster", &[&[&*format!("sources={}", self.file("source")), "on_battery=run"], more].concat());
+        let sources = format!("sources={}", self.file("source"));
+        self.set("cluster", &[&[&*sources, "on_battery=run", "verify=manual"], more].concat());
         self
     }
 
@@ -113,10 +116,11 @@ impl Fleet {
 
 #[test]
 fn agent_that_cannot_save_its_runs_obeys_orders_once_it_can() {
-    // With the first schedule, the agent fails to record a skipped verification. With the second, it fails to record a
+    // With the first schedule, the agent fails to schedule its first check. With the second, it fails to record a
     // backup.
     for (schedule, scheduled_backups) in [("schedule=manual", 0), ("schedule=daily", 1)] {
         let fleet = Fleet::ready().with_source(&[schedule, "after+=done"]);
+        fleet.set("cluster", &["verify=every 30d"]);
         fleet.install_hook("done", "");
         fleet.enroll("c", &fleet.token(&[])).well();
         // A directory in the place of the temporary file fails each write, as a full disk does.

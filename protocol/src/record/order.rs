@@ -60,7 +60,7 @@ pub enum Task {
     Pause(UnixMillis),
     /// End a pause.
     Resume,
-    /// Verify the newest snapshot, and read this percentage of its packs.
+    /// Check the newest snapshot, and read this percentage of its packs.
     Verify(u8),
     /// Restore some files of the newest snapshot to a scratch directory, and compare them.
     TestRestore,

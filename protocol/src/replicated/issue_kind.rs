@@ -70,8 +70,10 @@ kinds! {
     CloudOnly = "cloud_only",
     /// The last backup contains no files.
     Empty = "empty",
-    /// The last verification or test restore failed.
+    /// The last check failed.
     CheckFailed = "check_failed",
+    /// No check has passed for too long.
+    Unchecked = "unchecked",
     /// The release that the policy names was not installed.
     UpgradeFailed = "upgrade_failed",
     /// A machine has neither a recovery kit nor an escrow.

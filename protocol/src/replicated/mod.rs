@@ -10,6 +10,7 @@ pub mod ledger;
 
 mod alert;
 mod attest;
+mod checks;
 mod client;
 mod cloud_only;
 mod command;
@@ -28,6 +29,7 @@ mod torn;
 pub use self::{
     alert::{Alert, AlertChange, Condition, HealthIssue, Severity},
     attest::{Attest, ClientAttest, IncompleteSnapshot},
+    checks::{CheckScope, PassedCheck, ShareRead},
     client::{ClientKeys, Clones, Enrollment, Former, Machine, Presence, Redemption, Separation},
     command::{Applied, Command, Entry, Outcome},
     copy::{
@@ -45,8 +47,8 @@ pub use self::{
     },
     report::{Cause, ClientReport, DETAILS, FailedUpgrade, OrderAnswer, Run},
     retention::{
-        Coverage, Disposition, DispositionAction, DispositionStatement, Expiry, Extent, Forgotten, ForgottenBy,
-        TreeSize,
+        Comparison, Coverage, Disposition, DispositionAction, DispositionStatement, Expiry, Extent, Forgotten,
+        ForgottenBy, Loss, TreeSize,
     },
     share::{Offer, Share},
     snapshot::SnapshotRecord,

@@ -28,7 +28,7 @@ pub struct ClientReport {
     pub paused: Option<UnixMillis>,
     /// Its last backup by policy.
     pub backup: Option<Run>,
-    /// Its last verification or test restore.
+    /// Its last check of the primary location.
     pub check: Option<Run>,
     /// The results of its recent orders.
     pub answers: Vec<OrderAnswer>,
@@ -100,7 +100,7 @@ pub struct Run {
     pub files: u64,
     /// The number of files that could not be processed.
     pub problems: u64,
-    /// The number of missed scheduled runs that this one replaces.
+    /// The number of missed scheduled runs that this one replaces. See also [`OrderAnswer::share_read`].
     pub missed: u32,
 }
 

@@ -4,8 +4,11 @@
 //!
 //! Invariant: reactions to a fleet-wide event are jittered, so that agents do not all call at once.
 
+pub mod check_log;
+pub mod local;
 mod ordered_restore;
 pub mod run_log;
+mod sample_restore;
 mod scheduler;
 mod snapshot_check;
 pub mod upgrade;
@@ -18,7 +21,7 @@ use actors_net::{
     role::{Role, StartRole},
     tasks::{Tasks, start_error},
 };
-use env::Env;
+use env::{Env, local::LocalListener};
 use protocol::{
     failure::{Code, Failure},
     ids::ClientId,
@@ -48,6 +51,8 @@ pub struct AgentSettings {
     pub restore_dir: Option<PathBuf>,
     /// The registry for metrics about its runs.
     pub metrics: Metrics,
+    /// The socket on which it answers the machine's users.
+    pub local: Option<Arc<dyn LocalListener>>,
 }
 
 /// An agent's work besides staying connected and following the configuration.
@@ -111,9 +116,14 @@ impl Actor for Agent {
         let (policy_sender, news) = watch::channel(None);
         let stop = CancellationToken::new();
         let stopped = CancellationToken::new();
-        let scheduler = Scheduler::new(env.clone(), link.clone(), news, stop.clone(), settings.restore_dir.clone());
+        let scheduler =
+            Scheduler::new(env.clone(), link.clone(), news.clone(), stop.clone(), settings.restore_dir.clone());
         let working = stopped.clone().drop_guard();
         let is_scheduled = matches!(settings.duties, AgentDuties::Schedule(_));
+        if let Some(listener) = settings.local {
+            let user_backup = is_scheduled.then(|| scheduler.user_backup.clone());
+            tasks.spawn(local::Server::new(env.clone(), link.clone(), news, listener, user_backup).run());
+        }
         let end = stop.clone();
         let has_ended = stopped.clone();
         match settings.duties {

@@ -84,7 +84,7 @@ pub struct RunLog {
     pub(crate) verifications: Runs,
     /// The last backup by policy.
     pub backup: Option<Finished>,
-    /// The last verification or test restore.
+    /// The last check of the primary location.
     pub check: Option<Finished>,
     /// The status of the next backup.
     pub outlook: Outlook,
@@ -176,14 +176,17 @@ impl RunLog {
             not_understood: not_understood.try_into().unwrap_or(u32::MAX),
             next_run: log.outlook.next_run,
             waits: log.outlook.waits,
-            paused: log.paused,
+            paused: log.paused.max(super::local::user_pause(env)),
             backup: log.backup.as_ref().map(|last| last.run),
             check: log.check.as_ref().map(|last| last.run),
             answers: log.answers.clone(),
             more: Default::default(),
         };
+        let checks = super::check_log::load(env);
         report
             .with_restore_orders()
+            .with_passed_checks(&checks.passed())
+            .with_damaged_copy(checks.damaged_copy())
             .with_system(env.files.system())
             .with_route(actors_net::link::LastRoute::load(env).route())
             .with_torn_files(crate::backup::torn_files::totals(env))

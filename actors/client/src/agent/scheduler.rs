@@ -29,6 +29,8 @@ use repo::{CancellationToken, RepoError};
 use tokio::sync::{Notify, watch};
 
 use super::{
+    check_log,
+    local::{self, UserBackup},
     run_log::{Finished, Outlook, RunLog},
     snapshot_check::Check,
     upgrade::{self, Upgrader},
@@ -45,6 +47,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 /// A run whose result could not be saved is still due, so scheduled runs wait this long after it. Orders do not wait.
 const SAVE_FAILED_DELAY: Duration = Duration::from_secs(3600);
+/// The delay between the first backup and the first check, in which the orchestrators publish the backup's index. It
+/// is also the initial backoff while there is no snapshot.
+const FIRST_CHECK_DELAY: Duration = Duration::from_secs(60);
 /// The lock that a running scheduler holds.
 pub const LOCK: &str = "scheduler";
 
@@ -64,6 +69,8 @@ pub struct Scheduler {
     attempts: AtomicU32,
     /// The directory below which orders may restore files.
     restore_dir: Option<PathBuf>,
+    /// Shared with the local socket.
+    pub(super) user_backup: Arc<UserBackup>,
 }
 
 /// A long-running job.
@@ -87,7 +94,16 @@ impl std::fmt::Debug for Work<'_> {
 
 impl Scheduler {
     pub fn new(env: Env, link: Link, news: News, stop: CancellationToken, restore_dir: Option<PathBuf>) -> Self {
-        Self { env, link, policy: news, stop, changed: Notify::new(), attempts: AtomicU32::new(0), restore_dir }
+        Self {
+            env,
+            link,
+            policy: news,
+            stop,
+            changed: Notify::new(),
+            attempts: AtomicU32::new(0),
+            restore_dir,
+            user_backup: Arc::default(),
+        }
     }
 
     /// Runs until it is stopped and the after-backup hooks have finished.
@@ -158,6 +174,7 @@ impl Scheduler {
             tokio::select! {
                 () = self.env.clock.sleep(pause) => {}
                 Ok(()) = news.changed() => {}
+                () = self.user_backup.requested() => {}
                 () = self.stop.cancelled() => {}
             }
         }
@@ -213,6 +230,9 @@ impl Scheduler {
         {
             return self.execute_order(order, work).await;
         }
+        if self.user_backup.begin() {
+            return self.back_up_for_user(&log).await;
+        }
         let due = backups.due(&log.backups, now);
         let is_due = due.is_some_and(|due| due <= now);
         let waits = if is_due {
@@ -242,24 +262,25 @@ impl Scheduler {
             return self.perform(Work::Backup, true).await.map_or(RETRY_DELAY, |(_, pause)| pause);
         }
         if !is_due && verifications.due(&log.verifications, now).is_some_and(|due| due <= now) {
-            let mut retry = None;
-            // Skip the first verification: a backup checks what it has stored.
+            // The first time, the check is only scheduled.
+            let mut retry = Some(FIRST_CHECK_DELAY);
             if !log.verifications.is_new() {
                 if !self.is_connected() || self.blocked_by(followed).await.is_some() {
                     return POLL_INTERVAL;
                 }
-                let Some((checked, _)) = self.perform(Work::Check(Check::Verify(values.verify_read)), true).await
+                let Some((checked, _)) = self.perform(Work::Check(Check::Scheduled(values.verify_read)), true).await
                 else {
                     return RETRY_DELAY;
                 };
                 match checked.run.failed {
                     Some(Cause::INTERRUPTED) => return RETRY_DELAY,
-                    None | Some(Cause::DAMAGED | Cause::NO_SNAPSHOT) => {}
+                    Some(Cause::NO_SNAPSHOT) => {}
+                    None | Some(Cause::DAMAGED) => retry = None,
                     Some(_) => retry = Some(values.retry),
                 }
             }
             let span = (now, self.env.clock.now());
-            // A skipped verification costs nothing to repeat.
+            // Scheduling the first check costs nothing to repeat.
             let unsaved_delay = if log.verifications.is_new() { RETRY_DELAY } else { SAVE_FAILED_DELAY };
             return self
                 .update_run_log(|log| verifications.note(&mut log.verifications, span, retry))
@@ -269,12 +290,26 @@ impl Scheduler {
         due.filter(|_| !is_due).map_or(POLL_INTERVAL, |due| POLL_INTERVAL.min(Duration::from_millis(due.since(now))))
     }
 
+    /// Like an order, a user's backup does not wait for a window, mains power or an unmetered network.
+    async fn back_up_for_user(&self, log: &RunLog) -> Duration {
+        // An admin may have paused while the request waited for another job.
+        let is_paused = log.is_paused(self.env.clock.now());
+        let performed = if is_paused { None } else { self.perform(Work::Backup, false).await };
+        self.user_backup.end();
+        performed.map_or(POLL_INTERVAL, |(_, pause)| pause)
+    }
+
     async fn execute_order(&self, order: &Order, work: Work<'_>) -> Duration {
         tracing::info!(order = order.id.short(), "executing an order");
         let performed = self.perform(work, false).await;
         let pause = if performed.is_some() { Duration::ZERO } else { RETRY_DELAY };
-        self.update_run_log(|log| match performed {
-            Some((finished, _)) => log.answer(OrderAnswer { order: order.id, run: finished.run, details: None }),
+        let answer = performed.map(|(Finished { run, .. }, _)| {
+            let is_verified = matches!(order.task, Task::Verify(_)) && run.failed.is_none();
+            let share = is_verified.then(|| check_log::share_read(&self.env, run.at)).flatten();
+            OrderAnswer { order: order.id, run, details: None }.with_share_read(share)
+        });
+        self.update_run_log(|log| match answer {
+            Some(answer) => log.answer(answer),
             None => log.give_back(&order.id),
         })
         .await;
@@ -298,6 +333,7 @@ impl Scheduler {
                 }
                 let cause = match followed.filter(|_| is_scheduled) {
                     Some(followed) => self.blocked_by(&followed).await,
+                    None if self.user_backup.is_withdrawn() => Some(Cause::PAUSED),
                     None => (log.paused != paused && log.is_paused(self.env.clock.now())).then_some(Cause::PAUSED),
                 };
                 if let Some(cause) = cause {
@@ -350,20 +386,7 @@ impl Scheduler {
                     (ran.finished, pause)
                 })
             }
-            Work::Check(check) => {
-                let checked = client.check(check, &cancel).await;
-                // Only a completed verification may replace a result that found damage.
-                let is_damaged = RunLog::load(&self.env).check.is_some_and(|it| it.run.failed == Some(Cause::DAMAGED));
-                let is_news = match checked.run.failed {
-                    Some(Cause::INTERRUPTED | Cause::NO_SNAPSHOT) => false,
-                    None | Some(Cause::DAMAGED) if matches!(check, Check::Verify(_)) => true,
-                    _ => !is_damaged,
-                };
-                if is_news {
-                    self.update_run_log(|log| log.check = Some(checked.clone())).await;
-                }
-                Ok((checked, Duration::ZERO))
-            }
+            Work::Check(check) => Ok((client.check(check, &cancel).await, Duration::ZERO)),
             Work::Restore(order) => {
                 Ok((client.restore_ordered(order, self.restore_dir.as_deref(), &cancel).await, Duration::ZERO))
             }
@@ -372,6 +395,7 @@ impl Scheduler {
         if let Ok((Finished { run: Run { failed, files, problems, missed, .. }, details }, _)) = &performed {
             match failed {
                 None => tracing::info!(?work, files, problems, missed, "run finished"),
+                Some(Cause::NO_SNAPSHOT) => tracing::info!(?work, "there is no snapshot to check yet"),
                 Some(cause) => tracing::warn!(?work, details, "run failed: {}", health::words(*cause).0),
             }
         }
@@ -383,7 +407,7 @@ impl Scheduler {
         let values: Values = followed.layers.resolve().values();
         let host = &self.env.host;
         let now = self.env.clock.now();
-        if RunLog::load(&self.env).is_paused(now) {
+        if RunLog::load(&self.env).is_paused(now) || local::user_pause(&self.env).is_some() {
             Some(Cause::PAUSED)
         } else if !values.backups(&followed.member.client, host.time_zone()).is_open(now) {
             Some(Cause::WINDOW)
@@ -449,6 +473,11 @@ impl Scheduler {
         let log = RunLog::load(&self.env);
         let now = self.env.clock.now();
         for (order, author) in open_orders(followed, &log, now).filter(|(order, _)| work_of(order).is_none()) {
+            if order.task == Task::Resume
+                && let Err(failure) = local::end_user_pause(&self.env).await
+            {
+                tracing::warn!(%failure, "cannot end a user's pause");
+            }
             let details = (order.task == Task::Diagnose).then(|| self.diagnose(&log, author)).flatten();
             self.update_run_log(|log| {
                 let pause = match order.task {

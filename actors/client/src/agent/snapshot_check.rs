@@ -1,166 +1,215 @@
-//! Checks the newest snapshot on the client, which can decrypt it, by verification or a test restore.
+//! The check of the newest snapshot. It verifies the structure, reads the next share of the packs, and restores a
+//! sample of the files. It runs on the client, which can decrypt them.
+//!
+//! Invariant: a result that found damage is replaced only by a completed check of the same location, which starts with
+//! the damaged pack.
 
-use std::{io, sync::Arc};
+use std::sync::Arc;
 
-use control::snapshots::in_time_order;
-use env::{
-    Files,
-    files::{LOCKS, SourceFile},
-    run_blocking,
+use control::{
+    checks::{CheckLog, empty_scope},
+    snapshots::in_time_order,
 };
 use protocol::{
-    format::tree::{Entry, What},
-    ids::Hash,
-    path::{Path, PathBuf},
-    replicated::{Cause, SnapshotRecord},
+    record::{Location, Storage},
+    replicated::{Cause, CheckScope, PassedCheck, SnapshotRecord},
 };
 use repo::{CancellationToken, ReadData, RepoError};
 
-use super::run_log::Finished;
-use crate::{Client, JobLimits, Reader, RestoreRequest, backup::by_policy::cause};
+use super::{
+    check_log,
+    run_log::{Finished, RunLog},
+    sample_restore::SampleSize,
+};
+use crate::{Client, JobLimits, Need, Reader, backup::by_policy::cause};
 
-/// The number of files in a test restore, and the maximum size of each.
-const SAMPLE_FILES: usize = 16;
-const SAMPLE_BYTES_MAX: u64 = 64 << 20;
-
-/// A way to check a snapshot.
-#[derive(Debug, Clone, Copy)]
+/// The occasion of a check. The numbers are the percentages of the packs to read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Check {
-    /// Verify its structure, and read this percentage of its packs.
+    /// The schedule. The check reads the location whose turn it is.
+    Scheduled(u8),
+    /// An order to verify. The check reads the primary, and each copy in which an earlier one found damage.
     Verify(u8),
-    /// Restore sample files to a temporary directory, and compare them with the originals that are unchanged.
+    /// An order for a test restore. The check reads no share of the packs, and restores larger files.
     Restore,
 }
 
+impl Check {
+    fn percent(self) -> u8 {
+        match self {
+            Self::Scheduled(percent) | Self::Verify(percent) => percent,
+            Self::Restore => 0,
+        }
+    }
+
+    fn sample_size(self) -> Option<SampleSize> {
+        match self {
+            Self::Restore => Some(SampleSize::LARGE),
+            _ => (self.percent() > 0).then_some(SampleSize::SMALL),
+        }
+    }
+}
+
+/// Whether a check has come to a verdict about the data.
+fn is_complete(finished: &Finished) -> bool {
+    matches!(finished.run.failed, None | Some(Cause::DAMAGED))
+}
+
+/// A check in progress.
+struct Checker<'a> {
+    client: &'a mut Client,
+    check: Check,
+    log: CheckLog,
+    cancel: &'a CancellationToken,
+}
+
 impl Client {
-    /// Checks the newest complete snapshot. Imports are ordered by their original time.
+    /// Checks the newest complete snapshot, and records the result. Imports are ordered by their original time.
     pub async fn check(&mut self, check: Check, cancel: &CancellationToken) -> Finished {
-        let mut finished = Finished::at(self.env.clock.now());
-        let done = async {
-            let snapshots = self.snapshots().await?;
-            let Some(newest) = in_time_order(&snapshots).into_iter().rfind(|it| it.commit.complete).cloned() else {
-                finished.fail(Cause::NO_SNAPSHOT, "there is no snapshot yet");
-                return Ok(());
-            };
-            match check {
-                Check::Verify(percent) => self.verify_one(newest, percent, &mut finished, cancel).await,
-                Check::Restore => self.restore_sample(newest, &mut finished, cancel).await,
+        let log = check_log::load(&self.env);
+        Box::pin(Checker { client: self, check, log, cancel }.run()).await
+    }
+}
+
+impl Checker<'_> {
+    async fn run(mut self) -> Finished {
+        let mut finished = Finished::at(self.client.env.clock.now());
+        match self.newest_with_storage().await {
+            Ok(Some((snapshot, storage))) => return self.check_storage(snapshot, &storage).await,
+            Ok(None) => finished.fail(Cause::NO_SNAPSHOT, "there is no snapshot yet"),
+            Err(error) => finished.fail(cause(&error), &error.full_message()),
+        }
+        self.record_run(&finished).await;
+        finished
+    }
+
+    /// The newest complete snapshot in the location that the client reads.
+    async fn newest(&self) -> Result<Option<SnapshotRecord>, RepoError> {
+        let snapshots = self.client.snapshots().await?;
+        Ok(in_time_order(&snapshots).into_iter().rfind(|snapshot| snapshot.commit.complete).cloned())
+    }
+
+    async fn newest_with_storage(&mut self) -> Result<Option<(SnapshotRecord, Storage)>, RepoError> {
+        let Some(snapshot) = self.newest().await? else { return Ok(None) };
+        let configuration = self.client.configure_for(Need::Storage).await?;
+        let storage = configuration.storage_of(&snapshot.repository)?.clone();
+        Ok(Some((snapshot, storage)))
+    }
+
+    async fn check_storage(&mut self, snapshot: SnapshotRecord, storage: &Storage) -> Finished {
+        self.log.follow(storage);
+        if matches!(self.check, Check::Scheduled(_)) {
+            for copy in self.log.copies_due(storage) {
+                if let Some(finished) = self.check_copy(&copy).await {
+                    return finished;
+                }
             }
-        };
-        if let Err(error) = Box::pin(done).await {
-            finished.fail(cause(&error), &error.full_message());
+        }
+
+        let mut finished = self.check_location(snapshot, &storage.primary(), false).await;
+        self.record_run(&finished).await;
+
+        if matches!(self.check, Check::Verify(_)) && finished.run.failed.is_none() {
+            for copy in self.log.damaged_copies(storage) {
+                if let Some(failed) = self.check_copy(&copy).await.filter(|it| it.run.failed.is_some()) {
+                    finished = failed;
+                }
+            }
         }
         finished
     }
 
-    async fn verify_one(
+    /// Returns `None` if the copy cannot be read or has no snapshot of this machine. Copies have their own health issues
+    /// for that.
+    async fn check_copy(&mut self, copy: &Location) -> Option<Finished> {
+        self.client.locations.read_only_from(Some(copy));
+        let checked = match self.cancel.run_until_cancelled(self.newest()).await {
+            Some(Ok(Some(snapshot))) => {
+                let finished = self.check_location(snapshot, copy, true).await;
+                if is_complete(&finished) { Ok(finished) } else { Err(finished.details) }
+            }
+            Some(Ok(None)) => Err("it has no snapshot of this machine yet".into()),
+            Some(Err(error)) => Err(error.full_message()),
+            None => Err("the check was interrupted".into()),
+        };
+        self.client.locations.read_only_from(None);
+        let name = &copy.storage.name;
+        checked.inspect_err(|why| tracing::info!("the copy {name:?} is not checked: {}", why.trim_end())).ok()
+    }
+
+    /// Checks a snapshot in the location that the client reads, and updates the `checks` file.
+    async fn check_location(&mut self, snapshot: SnapshotRecord, location: &Location, is_copy: bool) -> Finished {
+        let mut finished = Finished::at(self.client.env.clock.now());
+        let mut scope = empty_scope(location, is_copy);
+        if let Err(error) = Box::pin(self.read(snapshot, location, &mut scope, &mut finished)).await {
+            finished.fail(cause(&error), &error.full_message());
+        }
+
+        if finished.run.failed.is_none() {
+            self.log.record_pass(location.slot, PassedCheck { at: finished.run.at, scope: Some(scope) });
+        } else if is_copy && is_complete(&finished) {
+            self.log.record_damage(location);
+        }
+        if is_complete(&finished) && matches!(self.check, Check::Scheduled(_)) {
+            self.log.end_turn(location.slot);
+        }
+        check_log::save(&self.client.env, self.log.clone()).await;
+        finished
+    }
+
+    async fn read(
         &mut self,
         snapshot: SnapshotRecord,
-        percent: u8,
+        location: &Location,
+        scope: &mut CheckScope,
         finished: &mut Finished,
-        cancel: &CancellationToken,
     ) -> Result<(), RepoError> {
-        let read = match percent {
+        let from = self.log.position(location.slot, &self.client.enrollment.client);
+        let read = match self.check.percent() {
             0 => ReadData::Nothing,
-            1..100 => ReadData::Sample(f64::from(percent) / 100.0),
-            _ => ReadData::All,
+            percent => ReadData::Slice { from, percent },
         };
-        let report = self.verify(&[snapshot], read, JobLimits::default(), Arc::default(), cancel.clone()).await?;
+        let snapshots = std::slice::from_ref(&snapshot);
+        let cancel = self.cancel.clone();
+        let report = self.client.verify(snapshots, read, JobLimits::default(), Arc::default(), cancel).await?;
+        if let Some(position) = report.next_slice {
+            self.log.continue_at(location.slot, position);
+        }
+        scope.bytes_read = report.bytes_read;
+        scope.bytes_total = report.bytes;
         finished.run.files = report.entries;
         finished.run.problems = report.damages_count;
         for damage in &report.damages {
             finished.fail(Cause::DAMAGED, &format!("{}: {} {}", damage.object, damage.reason, damage.files.join(" ")));
         }
-        Ok(())
-    }
 
-    async fn restore_sample(
-        &mut self,
-        snapshot: SnapshotRecord,
-        finished: &mut Finished,
-        cancel: &CancellationToken,
-    ) -> Result<(), RepoError> {
-        let env = self.env.clone();
-        let scratch = || {
-            let host = env.host.clone();
-            run_blocking(&*env.blocking, move || host.scratch())
-        };
-        let sample = self.sample(&snapshot, cancel).await?;
-        if sample.is_empty() {
-            finished
-                .fail(Cause::OTHER, "the snapshot has no file suitable for a test restore: all are empty or too large");
+        if let Some(size) = self.check.sample_size().filter(|_| report.is_sound()) {
+            scope.files_restored = self.client.restore_sample(&snapshot, size, finished, self.cancel).await?;
         }
-        for (path, entry) in sample {
-            let target = scratch()
-                .await
-                .map_err(|error| RepoError::internal("cannot create a temporary directory").because(error))?;
-            let copy = target.join(path.file_name().unwrap_or_default());
-            let snapshot = snapshot.clone();
-            let options = Default::default();
-            let means = JobLimits::default();
-            let request = RestoreRequest { snapshot, path: Some(path.clone()), target, options, limits: means };
-            let restored = self.restore(request, Arc::default(), cancel.clone()).await;
-            let files = env.files.clone();
-            let original = path.clone();
-            let is_same = run_blocking(&*env.blocking, move || is_same(&*files, &copy, &original, &entry)).await;
-            // Empty the temporary directory. If this fails, the next call does it.
-            let _ = scratch().await;
-            let restored = restored?;
-            finished.run.files += 1;
-            if !is_same {
-                finished.run.problems += 1;
-                let reason =
-                    restored.problems.named.first().map_or("it differs from the original", |problem| &problem.reason);
-                finished.fail(Cause::DAMAGED, &format!("{}: {reason}", path.display()));
+        if self.check == Check::Restore {
+            finished.run.files = scope.files_restored;
+            if scope.files_restored == 0 && finished.run.failed.is_none() {
+                let why = "the snapshot has no file suitable for a test restore: all are empty or too large";
+                finished.fail(Cause::OTHER, why);
             }
         }
         Ok(())
     }
 
-    /// Samples files uniformly (Vitter's algorithm R). Skips files whose flags would prevent deleting the copy.
-    async fn sample(
-        &mut self,
-        snapshot: &SnapshotRecord,
-        cancel: &CancellationToken,
-    ) -> Result<Vec<(PathBuf, Entry)>, RepoError> {
-        let mut sample = Vec::new();
-        let mut seen = 0_u64;
-        let rng = self.env.rng.clone();
-        let mut visit = |path: &Path, entry: &Entry| {
-            if matches!(entry.what, What::File { len: 1..=SAMPLE_BYTES_MAX, .. }) && entry.flags & LOCKS == 0 {
-                seen += 1;
-                if sample.len() < SAMPLE_FILES {
-                    sample.push((path.to_owned(), entry.clone()));
-                } else if let Some(place) = sample.get_mut((u64::from_le_bytes(rng.array()) % seen) as usize) {
-                    *place = (path.to_owned(), entry.clone());
-                }
+    /// Records a result about the primary in the run log.
+    async fn record_run(&self, finished: &Finished) {
+        if matches!(finished.run.failed, Some(Cause::INTERRUPTED | Cause::NO_SNAPSHOT)) {
+            return;
+        }
+        let replaces_damage = is_complete(finished) && self.check != Check::Restore;
+        let record = |log: &mut RunLog| {
+            let is_damaged = log.check.as_ref().is_some_and(|last| last.run.failed == Some(Cause::DAMAGED));
+            if replaces_damage || !is_damaged {
+                log.check = Some(finished.clone());
             }
-            !cancel.is_cancelled()
         };
-        self.ls(snapshot, "/".into(), true, &mut visit).await?;
-        if cancel.is_cancelled() { Err(RepoError::cancelled()) } else { Ok(sample) }
+        if let Err(failure) = RunLog::change(&self.client.env, record).await {
+            tracing::warn!(%failure, "cannot save this machine's run history");
+        }
     }
-}
-
-/// Whether a copy has the stored length and, if the original is unchanged since the backup, the same content.
-fn is_same(files: &dyn Files, copy: &Path, original: &Path, entry: &Entry) -> bool {
-    let read = |path| files.open_parent(path).and_then(|(directory, name)| directory.file(name)).and_then(digest);
-    let Ok((len, restored)) = read(copy) else { return false };
-    let times = (entry.attributes.mtime, entry.attributes.ctime);
-    let is_unchanged =
-        || files.stat(original).is_ok_and(|now| (now.mtime, now.ctime) == times && now.usn == entry.usn());
-    let differs = !entry.unsettled
-        && is_unchanged()
-        && read(original).is_ok_and(|(_, there)| there != restored)
-        && is_unchanged();
-    matches!(entry.what, What::File { len: stored, .. } if stored == len) && !differs
-}
-
-fn digest(mut file: Box<dyn SourceFile>) -> io::Result<(u64, Hash)> {
-    let mut hasher = blake3::Hasher::new();
-    let mut buffer = vec![0; 64 << 10];
-    while let read @ 1.. = file.read(&mut buffer)? {
-        hasher.update(&buffer[..read]);
-    }
-    Ok((hasher.count(), Hash(*hasher.finalize().as_bytes())))
 }

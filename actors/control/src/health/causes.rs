@@ -51,9 +51,9 @@ pub fn words(cause: Cause) -> (&'static str, &'static str) {
             ("another backup of the machine has not finished", "`nuthatch client show CLIENT` shows its state.")
         }
         Cause::CHECKING => (
-            "a verification is running",
+            "a check is running",
             "Wait for it to finish, or stop it with `nuthatch order pause` and then `resume`. A lower `verify_read` \
-             makes verification faster.",
+             makes checks faster.",
         ),
         Cause::STALLED => ("it made no progress for hours", "Check the machine for a hung mount, and exclude it."),
         Cause::NOT_ALLOWED => (

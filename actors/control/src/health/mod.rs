@@ -4,7 +4,9 @@
 //! but never remove one. A reported failure ends with the next snapshot that shows recovery.
 
 mod causes;
+mod checks;
 mod from_ledger;
+mod held;
 pub mod issues;
 mod observed;
 mod reported;
@@ -17,7 +19,6 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use protocol::{
     failure::Failure,
     ids::{ClientId, Hash, SnapshotId},
-    limits,
     record::Silence,
     replicated::{Cause, ClientReport, Enrollment, HealthIssue, IssueKind, Severity},
     system::System,
@@ -50,6 +51,7 @@ pub struct Terms {
     /// All fields.
     pub values: Values,
     overdue: Option<Duration>,
+    check_overdue: Option<Duration>,
     /// For each setting that a client may ignore, the first version that does not report it as not understood.
     central: Vec<semver::Version>,
 }
@@ -112,8 +114,9 @@ impl Judge {
         issues.extend(case.outdated());
         issues.extend(case.manual());
         issues.extend(case.reported());
+        issues.extend(case.checks(ledger));
         if retention::wants_holds(&terms.values) {
-            issues.extend(case.held(&Holds::of((records, ledger), client)));
+            issues.extend(case.held(ledger, &Holds::of((records, ledger), client)));
         }
         issues.extend(case.without_kit(ledger));
         issues.extend(case.cloned(ledger));
@@ -206,7 +209,8 @@ impl Judge {
                 "fs_snapshot" => is_snapshot_optional.then(|| semver::Version::new(0, 3, 0)),
                 _ => (retention::is_field(name) || quota::is_field(name)).then(|| semver::Version::new(0, 2, 0)),
             });
-            Arc::new(Terms { overdue: values.overdue_after(), values, central: central.collect() })
+            let check_overdue = values.check_overdue_after();
+            Arc::new(Terms { overdue: values.overdue_after(), check_overdue, values, central: central.collect() })
         });
         terms.clone()
     }
@@ -364,18 +368,6 @@ impl Case<'_> {
                       `nuthatch snapshot forget --client CLIENT --now ID`.";
         let issue = self.health_issue(IssueKind::Damaged, severity, &text, advice);
         Some(HealthIssue { advice: format!("{rescue} {}", issue.advice), ..issue })
-    }
-
-    fn held(&self, holds: &Holds) -> Option<HealthIssue> {
-        let loss = match holds.held.values().max()? {
-            retention::Reason::BeforeMissingSource => "lack a source or disk that earlier ones have",
-            _ => "have shrunk to less than half",
-        };
-        let ids: Vec<String> = holds.held.keys().take(limits::HOLDS_MAX).map(SnapshotId::short).collect();
-        let text = format!("The backups {loss}. A hold keeps the data from expiring, in snapshot {}.", ids.join(", "));
-        let advice = "Check the machine's disks and exclusions, and restore any lost files. If the change is intended, \
-                      run `nuthatch snapshot retention CLIENT --release-holds`.";
-        Some(self.health_issue(IssueKind::Held, Severity::Warning, &text, advice))
     }
 
     fn outdated(&self) -> Option<HealthIssue> {

@@ -102,14 +102,6 @@ impl Case<'_> {
                 );
             }
         }
-        if let Some((why, advice)) = report.check.and_then(|run| run.failed).map(words) {
-            add(
-                IssueKind::CheckFailed,
-                Severity::Warning,
-                format!("The last verification or test restore failed: {why}."),
-                advice,
-            );
-        }
         // The version is the policy's, not what a client has made up.
         let wanted = self.terms.values.upgrade_of(&self.enrollment.client).map(ToString::to_string);
         if let Some(failed) = report.failed_upgrade().filter(|failed| Some(&failed.version) == wanted.as_ref()) {

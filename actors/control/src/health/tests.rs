@@ -115,6 +115,56 @@ fn losing_the_network_raises_no_alert_until_the_machine_is_late() {
     assert_eq!(severity(&["overdue=never"], 1), Severity::Warning);
 }
 
+/// The report of an agent before 0.4.0, with a check at this hour if one is given.
+fn checked(hour: Option<u64>, failed: Option<Cause>) -> ClientReport {
+    let check = hour.map(|hour| Run { at: UnixMillis(hour * HOUR), failed, ..Run::default() });
+    ClientReport { next_run: Some(UnixMillis(1)), check, ..ClientReport::default() }
+}
+
+#[test]
+fn machine_is_unchecked_two_periods_after_its_first_backup_or_its_last_passed_check() {
+    const LIMIT: u64 = 60 * 24;
+    let mut world = World::new(&["overdue=never"]);
+    world.record_runs(1, checked(None, None));
+    assert_eq!(world.kinds(2000), "", "there is nothing to check");
+    world.back_up(2000, true);
+    assert_eq!([world.kinds(2000 + LIMIT), world.kinds(2001 + LIMIT)], ["", "unchecked"]);
+    assert_eq!(verdict(&world.health(2001 + LIMIT).map(without_fixture_issues).unwrap()), "unchecked");
+
+    world.record_runs(4000, checked(Some(4000), Some(Cause::DAMAGED)));
+    assert_eq!(world.kinds(4000), "check_failed");
+    world.record_runs(4001, checked(Some(4001), None));
+    assert_eq!([world.kinds(4001 + LIMIT), world.kinds(4002 + LIMIT)], ["", "unchecked"]);
+}
+
+fn without_fixture_issues(mut health: Health) -> Health {
+    health.issues.retain(|issue| !matches!(issue.kind, IssueKind::NoKit | IssueKind::Policy));
+    health
+}
+
+#[test]
+fn missing_check_raises_no_alert_without_an_agent_or_a_schedule_or_for_a_late_machine() {
+    let severity = |settings: &[&str], report: ClientReport| {
+        let mut world = World::new(settings);
+        world.back_up(1, true);
+        world.record_runs(1, report);
+        let issues = world.health(9000).unwrap().issues;
+        issues.into_iter().find(|issue| issue.kind == IssueKind::Unchecked).map(|issue| issue.severity)
+    };
+    assert_eq!(severity(&["overdue=never"], checked(None, None)), Some(Severity::Warning));
+    assert_eq!(severity(&["overdue=never"], ClientReport::default()), Some(Severity::Info));
+    assert_eq!(severity(&["overdue=never", "verify=manual"], checked(None, None)), None);
+    assert_eq!(severity(&[], checked(None, None)), None);
+}
+
+#[test]
+fn damage_in_a_copy_is_a_failed_check_that_names_it() {
+    let mut world = World::new(&[]);
+    world.record_runs(1, checked(Some(1), None).with_damaged_copy(Some("usb")));
+    let issues = without_fixture_issues(world.health(1).unwrap()).issues;
+    assert!(matches!(&issues[..], [it] if it.kind == IssueKind::CheckFailed && it.text.contains("\"usb\"")));
+}
+
 #[test]
 fn a_success_is_never_called_a_failure() {
     let mut world = World::new(&[]);

@@ -36,6 +36,8 @@ pub(super) struct Fleet {
     pub orders: BTreeMap<OrderId, Arc<KeptOrder>>,
     /// Keyed by `Condition::key`.
     pub alerts: BTreeMap<Hash, Arc<Alert>>,
+    /// The end of the week whose report each target has received, by the id of the target's record. Level 9.
+    pub reports_sent: BTreeMap<Hash, UnixMillis>,
 }
 
 /// A committed order.
@@ -100,6 +102,7 @@ impl Ledger {
     /// Stores a client's report, and tracks its failed backups.
     pub(super) fn record_runs(&mut self, client: &ClientId, report: &ClientReport) -> Result<(), Failure> {
         check_report(report)?;
+        self.keep_results(client, report);
         let at = self.cluster_time();
         let newest = self.snapshot_newest(client).map(|newest| newest.id);
         let today = (self.cluster_version() >= cluster_version::HISTORY).then(|| self.time.clock().day());
@@ -233,6 +236,7 @@ impl Ledger {
                 _ = alerts.remove(key)
             }
             AlertChange::Forget(_) => {}
+            AlertChange::ReportSent { target, until } => self.record_report_sent(*target, *until),
         }
     }
 

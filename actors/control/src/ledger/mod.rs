@@ -36,6 +36,8 @@ mod readers;
 mod rebuild;
 mod recovery_tokens;
 mod redeem;
+mod reports;
+mod results;
 mod roots;
 mod rotation;
 mod separate;
@@ -80,6 +82,7 @@ use readers::Readers;
 use rebuild::Import;
 use redeem::TokenUse;
 pub use redeem::{Refusals, check_name, read_redemption};
+use results::Results;
 pub use roots::{MarkInput, MemberRoots, Root, StrayCommits};
 use rotation::Rotation;
 use shares::Shares;
@@ -148,6 +151,8 @@ struct Client {
     readers: Readers,
     /// Its last run report.
     reported: Option<Reported>,
+    /// Its passed checks, and its answers to orders.
+    results: Results,
     /// The signed statements about its snapshots, by their numbers from 1.
     statements: BTreeMap<u64, dispositions::Statement>,
     /// Facts that hold back the expiry of its snapshots.
@@ -172,6 +177,7 @@ impl Client {
             shares,
             readers: Readers::new(),
             reported,
+            results: Results::default(),
             statements,
             holds,
             failed_days,
@@ -325,7 +331,10 @@ impl Ledger {
             }
             Command::ExpireSnapshots { expiry } => self.expire(expiry).map(|()| Applied::Noted),
             Command::RecordExtent { client, repository, sequence, extent } => {
-                self.record_extent(client, repository, *sequence, extent).map(|()| Applied::Noted)
+                self.record_extent(client, repository, *sequence, extent, None).map(|()| Applied::Noted)
+            }
+            Command::RecordComparison { client, repository, sequence, extent, comparison } => {
+                self.record_extent(client, repository, *sequence, extent, Some(comparison)).map(|()| Applied::Noted)
             }
             Command::RequestCopy { repository, slot, request } => {
                 self.request_copy(repository, *slot, *request).map(Applied::CopyRequested)

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jiff::tz::TimeZone;
-use protocol::path::PathBuf;
+use protocol::{local::Right, path::PathBuf};
 use semver::Version;
 
 use super::{
@@ -90,6 +90,11 @@ impl Field {
     /// Whether the field of this name is a list of gitignore patterns.
     pub fn has_patterns(name: &str) -> bool {
         ["exclude", "always_read", "allow_inconsistent"].contains(&name)
+    }
+
+    /// Whether the field of this name is a list of keywords, which a command may separate with commas.
+    pub(super) fn has_keywords(name: &str) -> bool {
+        name == "local_users"
     }
 
     /// Returns the other names that are accepted for this field.
@@ -210,7 +215,7 @@ fields! {
     Machine bandwidth: Vec<Bandwidth> = list(Bandwidth::parse, []) from bandwidth;
     /// Scheduled runs on battery power: run, wait, or a charge such as 30% below which they wait.
     Machine on_battery: Battery = one(Battery::parse, ["20%"]) from percent;
-    /// Allows scheduled runs on networks that NetworkManager marks as metered.
+    /// Allows scheduled runs on networks that NetworkManager or Windows marks as metered.
     Machine on_metered: bool = one(parse::switch, ["true"]) from switch;
     /// The niceness of a backup, from 0 to 19. A higher value gives it a lower priority.
     Machine nice: u8 = one(parse::nice, ["10"]);
@@ -232,9 +237,10 @@ fields! {
     Machine after_upload: Vec<String> = list(parse::action, []) since "0.3.0";
     /// The timeout for each hook.
     Machine action_timeout: Duration = one(parse::positive_span, ["10m"]) from duration;
-    /// When to verify the newest snapshot. It takes the same values as schedule.
+    /// When to check the newest snapshot. It takes the same values as schedule. The first check follows the first backup.
     Machine verify: Schedule = one(Schedule::parse, ["every 30d"]) from schedule;
-    /// The percentage of the snapshot's data that a scheduled verification reads, from 0% to 100%.
+    /// The percentage of the snapshot's data that a scheduled check reads, from 0% to 100%. Each check continues where
+    /// the last one ended.
     Machine verify_read: u8 = one(parse::percent, ["1%"]) from percent;
     /// The age of the newest snapshot at which a client is reported as late: a duration such as 36h, never, or auto.
     /// With auto, it is the schedule's longest gap plus a margin of half that gap, or of 2h if that is more.
@@ -254,7 +260,7 @@ fields! {
     Machine keep_yearly: u32 = one(parse::keep_count, ["0"]);
     /// Keeps every snapshot within this time before the newest one: 30d, or none.
     Machine keep_within: Option<Duration> = one(parse::keep_duration, ["none"]) from keep_duration;
-    /// Keeps earlier snapshots from expiring when backups shrink to less than half, or lack a source or disk.
+    /// Keeps earlier snapshots from expiring when backups lose most of their data, or lack a source or disk.
     Machine retention_holds: bool = one(parse::switch, ["true"]) from switch;
     /// Refuses new backups while the client stores at least this much: a size such as 500GB, or none.
     Machine quota: Option<u64> = one(parse::size_or_none, ["none"]) from size_or_none;
@@ -262,6 +268,8 @@ fields! {
     Machine domain_quota: Option<u64> = one(parse::size_or_none, ["none"]) from size_or_none;
     /// The alert targets that receive the client's alerts. * means all targets except those added with --only-named.
     Machine notify: Vec<String> = list(parse::name, ["*"]);
+    /// What the machine's users may do without root: any of status, restore (their own files), backup and pause.
+    Machine local_users: Vec<Right> = list(parse::right, ["status"]) since "0.4.0";
     /// The oldest version of nuthatch that may back up, such as 1.2.0, or none. Older clients can still restore.
     Machine least_version: Option<Version> = one(parse::version, ["none"]) from version;
     /// The recommended version of nuthatch, such as 1.2.0, or none. Older clients are reported, but still back up.
@@ -302,6 +310,20 @@ mod tests {
         }
         assert_eq!(Change::parse("pre_hook+=dump").unwrap(), Change::parse("before+=dump").unwrap());
         assert_eq!(Field::stored_name("of_a_later_release"), "of_a_later_release");
+    }
+
+    #[test]
+    fn rights_can_be_separated_with_commas_and_removed_one_by_one() {
+        let layer = |texts: &[&str]| {
+            let mut layer = Layer::default();
+            texts.iter().for_each(|text| Change::apply_all(&[Change::parse(text).unwrap()], &mut layer, None, None));
+            layer
+        };
+        assert_eq!(
+            layer(&["local_users=status, Restore,pause", "local_users-=restore"]),
+            layer(&["local_users=status", "local_users+=pause"])
+        );
+        assert_ne!(layer(&["exclude=*.{a,b}"]), layer(&["exclude=*.{a", "exclude+=b}"]));
     }
 
     #[test]

@@ -99,6 +99,7 @@ pub async fn list_clients(
             status.more.set(wire::ClientStatus::HEALTH, &health);
         }
         status.more.set(wire::ClientStatus::ACTIVITY, &ledger.activity(&enrollment.client, now));
+        status.set_passed_checks(&ledger.passed_checks(&enrollment.client));
         status
     };
     let is_shown = |enrollment: &&Enrollment| caller.owns().is_none_or(|own| own == enrollment.client);

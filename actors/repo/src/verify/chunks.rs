@@ -49,6 +49,7 @@ impl Verifier {
             }
         }
         self.report.chunks += fresh.len() as u64;
+        self.report.bytes += fresh.iter().map(|(reference, _)| u64::from(reference.len)).sum::<u64>();
         let mut wanted: Vec<Wanted> = fresh
             .iter()
             .map(|(reference, file)| Wanted { id: reference.id, file: *file, is_data: true, lost_in: None })
@@ -109,6 +110,13 @@ impl Verifier {
         }
         let mut elsewhere = Vec::new();
         let context = self.context.clone();
+        for (pack, chunks) in &by_pack {
+            if chunks.iter().any(|(_, chunk)| chunk.is_data)
+                && self.chooser.choose(&pack.name, &*context.rng) == Choice::Chosen
+            {
+                self.report.reads(context.keys.pack(pack.name));
+            }
+        }
         let (known, unknown): (Vec<_>, Vec<_>) =
             by_pack.into_iter().partition(|(pack, _)| self.tables.get(&pack.name).is_some());
         for (pack, chunks) in known {
@@ -124,11 +132,6 @@ impl Verifier {
             .buffered(self.downloads);
         while let Some((pack, table, chunks)) = tables.next().await {
             self.report.packs += u64::from(self.met.insert(pack.name));
-            if chunks.iter().any(|(_, chunk)| chunk.is_data)
-                && self.chooser.choose(&pack.name, &*context.rng) == Choice::Chosen
-            {
-                self.report.reads(context.keys.pack(pack.name));
-            }
             match table {
                 Ok(rows) => {
                     let rows = Arc::new(rows);

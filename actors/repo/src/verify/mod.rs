@@ -139,6 +139,7 @@ async fn run(context: Context, job: VerifyJob, progress: Arc<Progress>) -> Resul
         let thing = Thing::Object(verifier.context.keys.segment(name));
         verifier.damage(&thing, &error, Cost::Nothing, None);
     }
+    verifier.report.next_slice = verifier.chooser.next_slice();
     verifier.damages.finish(&mut verifier.report);
     Ok(verifier.report)
 }
@@ -191,6 +192,7 @@ impl Verifier {
     fn damage(&mut self, thing: &Thing, error: &RepoError, cost: Cost, file: Option<&str>) {
         if let Thing::Object(key) = thing {
             self.found.add(*key);
+            self.chooser.note_damage(&key.name);
         }
         if self.damages.add(thing, error, cost, file) {
             self.progress.problems.add(1);

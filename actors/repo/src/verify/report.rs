@@ -54,8 +54,12 @@ pub struct VerifyReport {
     pub packs_read: u64,
     /// The first of those, as they are named in the storage.
     pub packs_read_named: Vec<String>,
-    /// Bytes of file data read and opened.
+    /// Bytes of the chunks of files.
+    pub bytes: u64,
+    /// Of them: bytes read and opened.
     pub bytes_read: u64,
+    /// The position at which the next slice starts, if a slice was read.
+    pub next_slice: Option<u32>,
     /// The number of damaged or missing objects.
     pub damages_count: u64,
     /// The first of them.

@@ -13,6 +13,14 @@ pub enum ReadData {
     Nothing,
     /// A random fraction of the packs, between 0 and 1 exclusive, and at least one pack.
     Sample(f64),
+    /// The packs in a range of positions, and at least one pack. A pack's position is the start of its hash, so
+    /// successive slices reach every pack however the snapshots change.
+    Slice {
+        /// The first position. The range wraps around.
+        from: u32,
+        /// The width of the range, as a percentage of all positions.
+        percent: u8,
+    },
     /// All.
     All,
 }
@@ -35,13 +43,15 @@ pub struct Chooser {
     /// Decreases by the fraction for each pack. A pack is chosen when this falls below zero.
     due: f64,
     chosen: BTreeMap<ObjectName, bool>,
-    /// A uniformly random pack, which is read if the sample ends up empty.
+    /// The pack that is read if no other is: a uniformly random one, or the first one after a slice.
     spare: Option<ObjectName>,
+    /// The smallest distance from the start of a slice to a damaged pack in it.
+    first_damaged: Option<u32>,
 }
 
 impl Chooser {
     pub fn new(read: ReadData, rng: &dyn Rng) -> Self {
-        Self { read, due: unit(rng), chosen: BTreeMap::new(), spare: None }
+        Self { read, due: unit(rng), chosen: BTreeMap::new(), spare: None, first_damaged: None }
     }
 
     /// Decides whether to read a pack's data.
@@ -52,6 +62,7 @@ impl Chooser {
         let chosen = match self.read {
             ReadData::Nothing => false,
             ReadData::All => true,
+            ReadData::Slice { from, percent } => u64::from(distance(from, pack)) < slice_width(percent),
             ReadData::Sample(share) => {
                 self.due -= share;
                 let chosen = self.due < 0.0;
@@ -60,7 +71,11 @@ impl Chooser {
             }
         };
         self.chosen.insert(*pack, chosen);
-        if unit(rng) * self.chosen.len() as f64 <= 1.0 {
+        let is_spare = match self.read {
+            ReadData::Slice { from, .. } => self.spare.is_none_or(|it| distance(from, pack) < distance(from, &it)),
+            _ => unit(rng) * self.chosen.len() as f64 <= 1.0,
+        };
+        if is_spare {
             self.spare = Some(*pack);
         }
         if chosen { Choice::Chosen } else { Choice::Passed }
@@ -73,11 +88,41 @@ impl Chooser {
 
     /// Chooses one pack if the sample is empty. The caller must then walk the snapshots again.
     pub fn choose_spare(&mut self) -> Option<ObjectName> {
-        let is_empty = matches!(self.read, ReadData::Sample(_)) && !self.chosen.values().any(|chosen| *chosen);
+        let is_partial = matches!(self.read, ReadData::Sample(_) | ReadData::Slice { .. });
+        let is_empty = is_partial && !self.chosen.values().any(|chosen| *chosen);
         let spare = self.spare.filter(|_| is_empty)?;
         self.chosen.insert(spare, true);
         Some(spare)
     }
+
+    /// Notes a damaged pack, so that the next slice reads it again.
+    pub fn note_damage(&mut self, pack: &ObjectName) {
+        if let ReadData::Slice { from, .. } = self.read
+            && self.is_chosen(pack)
+        {
+            self.first_damaged = self.first_damaged.into_iter().chain([distance(from, pack)]).min();
+        }
+    }
+
+    /// The position at which the next slice starts: that of the first damaged pack, or else after all that were read.
+    pub fn next_slice(&self) -> Option<u32> {
+        let ReadData::Slice { from, percent } = self.read else { return None };
+        let after_spare = self.spare.map_or(0, |spare| u64::from(distance(from, &spare)) + 1);
+        let advance = self.first_damaged.map_or(slice_width(percent).max(after_spare), u64::from);
+        // The cast wraps, as positions do.
+        Some(from.wrapping_add(advance as u32))
+    }
+}
+
+/// The distance from a position forward to a pack.
+fn distance(from: u32, pack: &ObjectName) -> u32 {
+    let [a, b, c, d, ..] = pack.hash.0;
+    u32::from_be_bytes([a, b, c, d]).wrapping_sub(from)
+}
+
+/// The number of positions in a slice. It is rounded up, so that 100 slices of 1% leave no gap.
+fn slice_width(percent: u8) -> u64 {
+    (u64::from(percent.min(100)) << 32).div_ceil(100)
 }
 
 /// A random number in `0.0..1.0`.
@@ -109,6 +154,53 @@ mod tests {
             assert!((9..=11).contains(&chosen), "{chosen}");
             assert_eq!(chooser.choose_spare(), None);
         }
+    }
+
+    /// The packs that a slice reads, and the start of the next slice.
+    fn slice(packs: &[ObjectName], from: u32, percent: u8) -> (Vec<ObjectName>, u32) {
+        let rng = CountingRng(AtomicU64::new(0));
+        let mut chooser = Chooser::new(ReadData::Slice { from, percent }, &rng);
+        let mut read = packs.to_vec();
+        read.retain(|pack| chooser.choose(pack, &rng) == Choice::Chosen);
+        read.extend(chooser.choose_spare());
+        (read, chooser.next_slice().unwrap())
+    }
+
+    fn hashed_packs(numbers: std::ops::Range<u32>) -> Vec<ObjectName> {
+        numbers.map(|number| ObjectName { hash: Sha256::of(&number.to_be_bytes()), ..pack(0) }).collect()
+    }
+
+    #[test]
+    fn slices_reach_every_pack_within_one_period_while_others_come_and_go() {
+        for percent in [1, 3, 25, 99, 100] {
+            for count in [1, 7, 500] {
+                let lasting = hashed_packs(0..count);
+                let mut unread = lasting.clone();
+                let mut from = u32::MAX - count;
+                for check in 1..=100_u32.div_ceil(percent.into()) {
+                    let passing = hashed_packs(check * 1000..check * 1000 + check % 50);
+                    let (read, next) = slice(&[lasting.clone(), passing].concat(), from, percent);
+                    assert!(!read.is_empty());
+                    unread.retain(|pack| !read.contains(pack));
+                    from = next;
+                }
+                assert_eq!(unread, [], "{percent}% of {count} packs");
+            }
+        }
+    }
+
+    #[test]
+    fn slices_of_one_period_read_each_pack_once() {
+        let packs = hashed_packs(0..5000);
+        let mut from = 0;
+        let mut total = 0;
+        for _ in 0..100 {
+            let (read, next) = slice(&packs, from, 1);
+            assert!(read.len() < 100, "{}", read.len());
+            total += read.len();
+            from = next;
+        }
+        assert_eq!(total, packs.len());
     }
 
     #[test]

@@ -6,7 +6,7 @@ use node_session::{
     error::CliError,
     keys::custody,
     options::args::HomeArgs,
-    render::protection,
+    render::{check, protection},
     session::OperatorSession,
     terminal::{json_help, output::Output},
 };
@@ -19,8 +19,9 @@ use super::summary::{self, Summary};
 /// List the enrolled machines and their health.
 ///
 /// The health is `good`, `new` before the first snapshot, or the kind of the worst health issue. `(manual)` marks a
-/// machine on which nothing is scheduled. COPIED is the age of its newest snapshot in a copy of the storage. A client
-/// is `connected` if it has a connection to any orchestrator. SYSTEM appears once a machine does not run Linux.
+/// machine on which nothing is scheduled. COPIED is the age of its newest snapshot in a copy of the storage. CHECKED is
+/// the age of its last passed check, with the share of the data that it read. A client is `connected` if it has a
+/// connection to any orchestrator. SYSTEM appears once a machine does not run Linux.
 ///
 /// In JSON, `sure` is `stored`, or `present` once the orchestrators have found all chunks of the newest snapshot.
 /// `snapshots_lacking` counts the snapshots that cannot be restored completely, `machines` lists the clones
@@ -60,7 +61,7 @@ pub fn list_text(clients: &[ClientStatus], now: UnixMillis) -> String {
     if clients.is_empty() {
         return "No machine is enrolled yet. To enroll one, start with `nuthatch token create`.".into();
     }
-    let head = ["NAME", "CLIENT", "HEALTH", "NEWEST", "NEXT", "STATE", "SNAPSHOTS", "RECOVERY", "TAGS"];
+    let head = ["NAME", "CLIENT", "HEALTH", "NEWEST", "CHECKED", "NEXT", "STATE", "SNAPSHOTS", "RECOVERY", "TAGS"];
     let mut rows = vec![head.map(String::from).to_vec()];
     rows.extend(clients.iter().map(|client| row(client, now)));
     if clients.iter().filter_map(reported_system).any(|system| system != System::Linux) {
@@ -78,7 +79,7 @@ pub fn list_text(clients: &[ClientStatus], now: UnixMillis) -> String {
     }
     format!(
         "{}\n{}",
-        human::columns(&rows, &[6 + usize::from(has_copies)]),
+        human::columns(&rows, &[7 + usize::from(has_copies)]),
         protection::summary(&protection::counts(clients))
     )
 }
@@ -90,6 +91,7 @@ fn row(client: &ClientStatus, now: UnixMillis) -> Vec<String> {
         client.enrollment.client.short(),
         health,
         newest,
+        check::cell(client.last_passed_check().as_ref(), now),
         next,
         summary::state(client).into(),
         human::count(client.snapshots),

@@ -6,7 +6,7 @@ use node_session::{
     keys::custody,
     lookup::{clients, domain::domains},
     options::args::HomeArgs,
-    render::{activity, route::RouteJson},
+    render::{activity, check, route::RouteJson},
     session::OperatorSession,
     terminal::{json_help, output::Output},
 };
@@ -86,6 +86,8 @@ fn details(client: &ClientStatus, domain: Option<&str>, now: UnixMillis) -> Stri
     let report = health.report.as_ref();
     let report = report.map(|(at, it)| format!("{}: {}, policy revision {}", human::time(*at), it.agent, it.policy));
     let machines = client.machines.iter().map(|it| format!("{} (last seen at {})", it.host, human::time(it.seen)));
+    let checks = client.passed_checks();
+    let mut checks = checks.iter().map(check::line);
     let mut rows: Vec<Vec<String>> = [
         ("name", enrollment.name.clone()),
         ("client", enrollment.client.to_string()),
@@ -93,6 +95,8 @@ fn details(client: &ClientStatus, domain: Option<&str>, now: UnixMillis) -> Stri
         ("now", activity::of_client(client, now).unwrap_or_default()),
         ("newest", if health.is_present { format!("{newest}; all its data was found in the storage") } else { newest }),
         ("newest copied", summary::copied_cell(client, now).unwrap_or_default()),
+        ("check passed", checks.next().unwrap_or_else(|| "never".into())),
+        ("earlier checks", checks.collect::<Vec<_>>().join("; ")),
         ("late after", late_after.unwrap_or_default()),
         ("next run", next),
         ("system", summary::system(client).unwrap_or_default()),

@@ -5,7 +5,10 @@ use control::{
     policy::reported_system,
 };
 use node_host::human;
-use node_session::render::activity::{self, RunningJson};
+use node_session::render::{
+    activity::{self, RunningJson},
+    check::CheckJson,
+};
 use protocol::{
     replicated::{HealthIssue, Machine, Ownership},
     time::UnixMillis,
@@ -45,6 +48,8 @@ pub(super) struct Summary {
     system: Option<String>,
     silenced_until_ms: Option<u64>,
     newest_copied_ms: Option<u64>,
+    /// The last passed check of each location, newest first.
+    passed_checks: Vec<CheckJson>,
     running: Option<RunningJson>,
 }
 
@@ -107,6 +112,7 @@ impl Summary {
             system: report.and_then(|(_, report)| report.system()).map(|system| system.name().to_lowercase()),
             silenced_until_ms: health.and_then(Health::silence).map(|silence| silence.until.0),
             newest_copied_ms: health.and_then(Health::newest_copied).flatten().map(|at| at.0),
+            passed_checks: client.passed_checks().iter().map(CheckJson::from).collect(),
             running: health.and_then(Health::running).map(RunningJson::from),
         }
     }

@@ -19,7 +19,7 @@ use node_session::{
 };
 use protocol::{
     record::{Order, Selector, Task},
-    replicated::{OrderAnswer, Run},
+    replicated::{OrderAnswer, Run, ShareRead},
     wire::OrderStatus,
 };
 use schemars::JsonSchema;
@@ -53,14 +53,18 @@ Example:
 Example:
   nuthatch order resume cluster"))]
     Resume(OrderArgs),
-    /// Verify the latest snapshot of each client.
+    /// Check the latest snapshot of each client now.
+    ///
+    /// Each client verifies the snapshot's structure, reads a share of its data, and restores a sample of its files.
+    /// Reading continues where the last check ended. The result states the share that was read.
     #[command(alias = "check", after_long_help = json_help::with_keys::<ResultReport>("\
 Example:
   nuthatch order verify tag:web --read 10%"))]
     Verify(VerifyArgs),
     /// Run a test restore on clients.
     ///
-    /// Each client restores a sample of the files in its latest snapshot to a temporary directory, and compares them.
+    /// Each client verifies the structure of its latest snapshot, restores up to 16 files of up to 64 MiB to a
+    /// temporary directory, and compares them. It reads no other data.
     #[command(after_long_help = json_help::with_keys::<ResultReport>("\
 Example:
   nuthatch order test-restore client:ada --wait 5m"))]
@@ -189,6 +193,8 @@ struct ClientReport {
     why: Option<CauseText>,
     files: Option<u64>,
     problems: Option<u64>,
+    /// The share of the data that an order to verify has read, such as `1.25%`.
+    read: Option<String>,
     details: Option<String>,
 }
 
@@ -203,6 +209,7 @@ impl OrderReport {
                 why: run.and_then(|run| run.failed).map(CauseText),
                 files: run.map(|run| run.files),
                 problems: run.map(|run| run.problems),
+                read: answer.and_then(|answer| share_read(order.task, answer)).map(|share| share.to_string()),
                 details: answer.and_then(|answer| session.operator.details(answer.details.as_ref()?)),
             }
         });
@@ -342,7 +349,7 @@ async fn print_results(session: &OperatorSession, order: &Order, status: &OrderS
     output.result(&report, || {
         let OrderReport { task, done, failed, waiting, clients, restore, .. } = &report.order;
         let rows = status.clients.iter().map(|(client, name, answer)| {
-            let outcome = answer.as_ref().map(|answer| outcome(answer.run));
+            let outcome = answer.as_ref().map(|answer| answer_text(order.task, answer));
             let outcome = outcome.or_else(|| activities.get(client).cloned()).unwrap_or_default();
             vec![text::safe(name).into(), state(answer.as_ref()).into(), outcome]
         });
@@ -363,6 +370,23 @@ async fn print_results(session: &OperatorSession, order: &Order, status: &OrderS
         ));
     }
     if report.ok { Exit::Success } else { Exit::Failed }
+}
+
+fn share_read(task: Task, answer: &OrderAnswer) -> Option<ShareRead> {
+    answer.share_read().filter(|_| matches!(task, Task::Verify(_)))
+}
+
+/// Summarizes a client's answer. For a check, it says how much was read, because the rest may still be damaged.
+pub fn answer_text(task: Task, answer: &OrderAnswer) -> String {
+    match (task, share_read(task, answer)) {
+        _ if answer.run.failed.is_some() => outcome(answer.run),
+        (_, Some(share)) => format!("verified the structure, and read {share} of the data"),
+        (Task::Verify(percent), None) => {
+            format!("verified the structure; was asked to read {percent}% of the data, and does not report the amount")
+        }
+        (Task::TestRestore, None) => format!("restored {}", outcome(answer.run)),
+        _ => outcome(answer.run),
+    }
 }
 
 /// Summarizes a run: the cause of its failure, or the number of files and errors.

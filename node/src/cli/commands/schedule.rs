@@ -5,6 +5,7 @@ use std::time::Duration;
 use actors_client::{
     LocalBackup,
     agent::{
+        check_log, local,
         run_log::{Finished, RunLog},
         upgrade,
     },
@@ -20,26 +21,40 @@ use node_session::{
     render::{
         activity::{self, RunningJson},
         cause::CauseText,
+        check::{self, CheckJson},
         route::RouteJson,
     },
     settings::units::lifetime,
     terminal::{json_help, output::Output},
 };
-use protocol::time::UnixMillis;
+use protocol::{replicated::PassedCheck, time::UnixMillis};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Show or pause this machine's scheduled backups.
+use super::{local_user, snapshot};
+
+/// Show, start or pause this machine's scheduled backups.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Show the running backup, the time of the next one and the result of the last one.
     ///
-    /// This reads only local state, so it works offline. To back up now, run `nuthatch snapshot create`.
+    /// This reads only local state, so it works offline. Without root, it shows no error messages, because those may
+    /// name other users' files.
     #[command(alias = "show", after_long_help = json_help::with_keys::<StatusReport>("\
 Example:
   nuthatch schedule status"))]
     Status(DataArgs),
+    /// Start the policy's backup now.
+    ///
+    /// Without root, the agent makes the backup in the background, if the policy's `local_users` allows that. With
+    /// root, this is `nuthatch snapshot create`, and has its output.
+    #[command(after_long_help = json_help::with_keys::<local_user::StartReport>("\
+Example:
+  nuthatch schedule run"))]
+    Run(DataArgs),
     /// Pause scheduled runs, and stop any run in progress.
+    ///
+    /// Without root, the policy's `local_users` must allow it, and the pause can last a day at most.
     #[command(after_long_help = json_help::with_keys::<PauseReport>("\
 Example:
   nuthatch schedule pause --for 2h"))]
@@ -76,6 +91,10 @@ struct StatusReport {
     paused_ms: Option<u64>,
     backup: Option<RunReport>,
     check: Option<RunReport>,
+    /// The last passed check of each location, newest first.
+    passed_checks: Vec<CheckJson>,
+    /// A copy whose last check has found damage.
+    damaged_copy: Option<String>,
     upgrade: Option<UpgradeReport>,
     route: RouteJson,
     /// The reason why the agent cannot reach the cluster.
@@ -128,20 +147,22 @@ impl RunReport {
 
 /// Runs a `schedule` subcommand.
 pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
-    let session = match &command {
-        Command::Status(data) | Command::Resume(data) => data.open().await?,
-        Command::Pause(args) => args.data.open().await?,
-    };
-    let env = session.env();
-    let done = match &command {
-        Command::Status(_) => {
-            status(env, output);
-            Ok(())
-        }
-        Command::Pause(args) => pause(env, Some(env.clock.now().plus_secs(args.lasts.as_secs())), output).await,
-        Command::Resume(_) => pause(env, None, output).await,
-    };
-    session.close(done).await.map(|()| Exit::Success)
+    match command {
+        Command::Status(data) => match data.agent() {
+            Some(agent) => local_user::status(&agent, output).await,
+            None => {
+                let session = data.open().await?;
+                status(session.env(), output);
+                session.close(Ok(Exit::Success)).await
+            }
+        },
+        Command::Run(data) => match data.agent() {
+            Some(agent) => local_user::back_up(&agent, output).await.map(|()| Exit::Success),
+            None => Box::pin(snapshot::create::by_policy(data, output)).await,
+        },
+        Command::Pause(args) => pause(&args.data, Some(args.lasts), output).await,
+        Command::Resume(data) => pause(&data, None, output).await,
+    }
 }
 
 /// Runs `nuthatch status` on a machine that has no operator's directory.
@@ -155,15 +176,31 @@ pub async fn machine_status(data: &DataArgs, output: Output) -> Result<Exit, Cli
     session.close(Ok(Exit::Success)).await
 }
 
-async fn pause(env: &Env, until: Option<UnixMillis>, output: Output) -> Result<(), CliError> {
-    RunLog::change(env, |log| log.paused = until).await?;
+/// Pauses scheduled runs for this long, or resumes them.
+async fn pause(data: &DataArgs, lasts: Option<Duration>, output: Output) -> Result<Exit, CliError> {
+    let until = match data.agent() {
+        Some(agent) => local_user::pause(&agent, lasts).await?,
+        None => {
+            let session = data.open().await?;
+            let saved = save_pause(session.env(), lasts).await;
+            session.close(saved).await?
+        }
+    };
     output.result(PauseReport { paused_ms: until.map(|until| until.0) }, || match until.map(human::time) {
         Some(until) => {
             format!("Scheduled runs are paused until {until}. To resume earlier, run: nuthatch schedule resume")
         }
         None => "Scheduled runs are no longer paused.".into(),
     });
-    Ok(())
+    Ok(Exit::Success)
+}
+
+/// An admin's choice also replaces a user's pause.
+async fn save_pause(env: &Env, lasts: Option<Duration>) -> Result<Option<UnixMillis>, CliError> {
+    let until = lasts.map(|lasts| env.clock.now().plus_secs(lasts.as_secs()));
+    RunLog::change(env, |log| log.paused = until).await?;
+    local::end_user_pause(env).await?;
+    Ok(until)
 }
 
 fn status(env: &Env, output: Output) {
@@ -171,11 +208,18 @@ fn status(env: &Env, output: Output) {
     let now = env.clock.now();
     let has_agent = is_scheduled(env);
     let outlook = if has_agent { log.outlook } else { Default::default() };
-    let paused = log.paused.filter(|_| log.is_paused(now));
+    let paused = log.paused.filter(|_| log.is_paused(now)).max(local::user_pause(env));
     let running = LocalBackup::load(env);
     let last = actors_net::link::LastRoute::load(env);
     let upgrades = upgrade::remembered(&*env.disk);
     let failure = upgrades.failure().map(|(failed, details)| (CauseText(failed.cause), details));
+    let checks = check_log::load(env);
+    let mut passed = checks.passed();
+    if passed.is_empty() {
+        // An earlier version has recorded only the time.
+        let earlier = log.check.as_ref().map(|last| last.run).filter(|run| run.failed.is_none());
+        passed.extend(earlier.map(|run| PassedCheck { at: run.at, scope: None }));
+    }
     let report = StatusReport {
         resident: has_agent,
         route: last.route().into(),
@@ -186,6 +230,8 @@ fn status(env: &Env, output: Output) {
         paused_ms: paused.map(|until| until.0),
         backup: log.backup.as_ref().map(RunReport::new),
         check: log.check.as_ref().map(RunReport::new),
+        passed_checks: passed.iter().map(CheckJson::from).collect(),
+        damaged_copy: checks.damaged_copy().map(String::from),
         upgrade: upgrades.next().map(|(version, due)| UpgradeReport {
             version: version.to_string(),
             due_ms: due.0,
@@ -209,11 +255,16 @@ fn status(env: &Env, output: Output) {
         }
         rows.push(vec!["Next backup".into(), next]);
         rows.extend(paused.map(|until| vec!["Paused until".into(), human::time(until)]));
-        for (label, run) in [("Last backup", &report.backup), ("Last check", &report.check)] {
+        let failed_check = report.check.as_ref().filter(|run| run.failed.is_some());
+        for (label, run) in [("Last backup", report.backup.as_ref()), ("Last check", failed_check)] {
             let Some(run) = run else { continue };
             rows.push(vec![label.into(), run.summary()]);
             rows.extend(run.details.lines().map(|line| vec![String::new(), text::safe(line).into()]));
         }
+        if let Some(copy) = &report.damaged_copy {
+            rows.push(vec!["Last check".into(), format!("found damage in the copy {}", text::safe(copy))]);
+        }
+        rows.extend(passed.iter().map(|passed| vec!["Check passed".into(), check::line(passed)]));
         let unreachable = report.unreachable.as_ref().map(|why| format!("none: {}", text::safe(why)));
         rows.push(vec!["Route".into(), unreachable.unwrap_or_else(|| last.route().to_string())]);
         if let Some((version, due)) = upgrades.next() {

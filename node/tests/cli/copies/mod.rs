@@ -1,5 +1,6 @@
 //! Copies of a storage, with a second built-in storage as the copy.
 
+mod checks;
 mod commands;
 mod lagging;
 mod promotion;

@@ -3,6 +3,7 @@
 //! The cases of one test share a cluster, and each has a machine of its own.
 
 mod advice;
+mod checks;
 mod damage;
 mod disks;
 mod half_year;

@@ -95,7 +95,10 @@ pub(super) async fn act(
         Action::Backup => order(&fleet, client, Task::BackUp, "to back up").await,
         Action::Pause => order(&fleet, client, Task::Pause(tomorrow), "to pause for one day").await,
         Action::Resume => order(&fleet, client, Task::Resume, "to resume its schedule").await,
-        Action::Verify => order(&fleet, client, Task::Verify(VERIFY_PERCENT), "to verify its latest snapshot").await,
+        Action::Verify => {
+            let ordered = format!("to verify its latest snapshot, and to read about {VERIFY_PERCENT}% of the data");
+            order(&fleet, client, Task::Verify(VERIFY_PERCENT), &ordered).await
+        }
         Action::Diagnose => order(&fleet, client, Task::Diagnose, "to report its recent errors").await,
         Action::Silence | Action::Unsilence => silence(&fleet, client, form.action == Action::Silence).await,
         Action::Tag | Action::Untag => Box::pin(tag(&fleet, client, &form)).await,

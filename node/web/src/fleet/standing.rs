@@ -6,7 +6,7 @@ use control::{
 };
 use node_admin::client::summary;
 use node_host::human;
-use node_session::render::activity;
+use node_session::render::{activity, check};
 use protocol::{
     replicated::{IssueKind, Severity},
     time::UnixMillis,
@@ -53,6 +53,10 @@ pub(super) struct Facts {
     pub(super) current: Option<CurrentBackup>,
     /// The age of the newest snapshot in a copy, if the cluster has one.
     pub(super) copied: Option<Moment>,
+    /// The age of the last passed check.
+    pub(super) checked: Moment,
+    /// The share of the data that it read.
+    pub(super) check_share: Option<String>,
     pub(super) size: String,
     pub(super) strip: Option<Strip>,
 }
@@ -117,6 +121,7 @@ impl<'a> Machine<'a> {
             percent: running.and_then(|running| running.percent()),
         });
         let activity = self.client.activity();
+        let last_check = self.client.last_passed_check();
         Facts {
             id: self.client.enrollment.client.to_string(),
             name: shown(&self.client.enrollment.name),
@@ -127,6 +132,8 @@ impl<'a> Machine<'a> {
             next,
             current,
             copied: self.health.newest_copied().map(|at| Moment::or(at, now, "not yet")),
+            checked: Moment::or(last_check.as_ref().map(|it| it.at), now, "never"),
+            check_share: last_check.as_ref().and_then(check::share_text),
             size: activity.map_or_else(|| "–".into(), |activity| human::bytes(activity.bytes)),
             strip: activity.map(Strip::new),
         }

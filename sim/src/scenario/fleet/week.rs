@@ -1,7 +1,7 @@
 //! A scenario of one week: a laptop is off at the time of its nightly backup, and is offline for three days.
 //!
 //! Checks: the laptop makes exactly one catch-up backup each morning. Its absence raises one `late` alert, which is
-//! resolved when it returns.
+//! resolved when it returns. Its first check passes long before the monthly one is due.
 
 use std::time::Duration;
 
@@ -89,6 +89,9 @@ async fn rule(me: Player<Script>) -> anyhow::Result<()> {
 async fn work(mut me: Player<Script>) -> anyhow::Result<()> {
     roles::join(&mut me).await?;
     if me.script().step == Step::Restoring {
+        let checks = actors_client::agent::check_log::load(&me.env).passed();
+        let scope = checks.first().and_then(|check| check.scope.as_ref());
+        ensure!(scope.is_some_and(|it| it.files_restored > 0), "no check has followed the first backup: {checks:?}");
         return roles::restore_newest(&me).await;
     }
     roles::start_agent(&me).await?.ended().await;

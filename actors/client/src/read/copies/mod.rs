@@ -129,6 +129,12 @@ impl Locations {
         Ok(())
     }
 
+    /// Makes later reads use this copy alone, or the primary again. Nobody is warned that the copy lags.
+    pub(crate) fn read_only_from(&mut self, copy: Option<&Location>) {
+        self.only = copy.cloned().map(Box::new);
+        self.is_lag_logged.get_or_init(|| ());
+    }
+
     /// Drops the snapshots that the named copy lacks. A round stores a commit after all the data that it needs.
     pub(super) async fn keep_copied(&self, snapshots: &mut Vec<SnapshotRecord>) -> Result<(), Failure> {
         let Some(copy) = &self.only else { return Ok(()) };

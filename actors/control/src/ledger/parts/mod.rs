@@ -16,7 +16,7 @@ use protocol::{
     ids::{ClientId, ClusterId, DomainId, Hash, LeaseId, OrderId, RepositoryId, TokenId},
     names::ObjectName,
     record::Slot,
-    replicated::{Disposition, Enrollment, Extent, SnapshotRecord, audit::AuditEntry, cluster_version},
+    replicated::{Comparison, Disposition, Enrollment, Extent, SnapshotRecord, audit::AuditEntry, cluster_version},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -29,6 +29,7 @@ use super::{
     pruning::Pruning,
     publish::{Claim, Published, Reuse},
     rebuild::Import,
+    results::Results,
     shares::Shares,
 };
 use crate::damage::SuspectEntry;
@@ -75,6 +76,8 @@ pub enum PartKey {
     UsageDays(RepositoryId, DomainId),
     /// The state of a location of a storage. Level 8.
     Location(RepositoryId, Slot),
+    /// The weekly report that an alert target has received last. Level 9.
+    ReportSent(Hash),
 }
 
 /// The parts of a client's state.
@@ -112,6 +115,10 @@ pub enum OfClient {
     Approval(u64),
     /// The readers that its recovery kit or recovery tokens have admitted. Level 9.
     Readers,
+    /// Its passed checks, and its answers to orders. Level 9.
+    Results,
+    /// Comparisons of its snapshots in a repository, grouped as the extents are. Level 9.
+    Comparisons(RepositoryId, u64),
 }
 
 /// The parts of a domain's deduplication state. Objects are sharded by the first byte of their SHA-256, and lost leases
@@ -175,7 +182,8 @@ impl Ledger {
         let of_keys = changed(before.map(Self::of_keys).unwrap_or_default(), self.of_keys());
         let fleet = each(before.map(|before| &before.fleet.amendments), &self.fleet.amendments, PartKey::Amendment)
             .chain(each(before.map(|before| &before.fleet.orders), &self.fleet.orders, PartKey::Order))
-            .chain(each(before.map(|before| &before.fleet.alerts), &self.fleet.alerts, PartKey::Alert));
+            .chain(each(before.map(|before| &before.fleet.alerts), &self.fleet.alerts, PartKey::Alert))
+            .chain(each(before.map(|it| &it.fleet.reports_sent), &self.fleet.reports_sent, PartKey::ReportSent));
         let first = changed(of_cluster, self.of_cluster()).into_iter().chain(tokens);
         let prune_orders = each(before.map(|before| &before.prune_orders), &self.prune_orders, PartKey::PruneOrders);
         let usage_days = each(before.map(|before| &before.usage_days), &self.usage_days, |(repository, domain)| {
@@ -231,6 +239,7 @@ impl Ledger {
             PartKey::Client(id, OfClient::Shares) => self.put_shares(&id, read(bytes)?).ok_or_else(no_client)?,
             PartKey::Client(id, OfClient::Readers) => self.put_readers(&id, read(bytes)?).ok_or_else(no_client)?,
             PartKey::Client(id, OfClient::Reported) => self.client_mut(&id)?.reported = Some(read(bytes)?),
+            PartKey::Client(id, OfClient::Results) => self.client_mut(&id)?.results = read(bytes)?,
             PartKey::Client(id, OfClient::Dispositions(repository, _)) => {
                 let dispositions: Vec<(u64, Disposition)> = read(bytes)?;
                 let chain = self.chain_mut(&id, &repository)?;
@@ -250,12 +259,16 @@ impl Ledger {
             PartKey::Client(id, OfClient::Extents(repository, _)) => {
                 self.chain_mut(&id, &repository)?.extents.extend(read::<Vec<(u64, Extent)>>(bytes)?);
             }
+            PartKey::Client(id, OfClient::Comparisons(repository, _)) => {
+                self.chain_mut(&id, &repository)?.comparisons.extend(read::<Vec<(u64, Comparison)>>(bytes)?);
+            }
             PartKey::UsageDays(repository, domain) => _ = self.usage_days.insert((repository, domain), read(bytes)?),
             PartKey::Location(repository, slot) => _ = self.locations.insert((repository, slot), read(bytes)?),
             PartKey::PruneOrders(repository) => _ = self.prune_orders.insert(repository, read(bytes)?),
             PartKey::Amendment(entry) => _ = self.fleet.amendments.insert(entry, read(bytes)?),
             PartKey::Order(id) => _ = self.fleet.orders.insert(id, read(bytes)?),
             PartKey::Alert(key) => _ = self.fleet.alerts.insert(key, read(bytes)?),
+            PartKey::ReportSent(target) => _ = self.fleet.reports_sent.insert(target, read(bytes)?),
             PartKey::KeyChanges => self.key_changes = read(bytes)?,
             PartKey::Rotation(domain) => _ = self.rotations.insert(domain, read(bytes)?),
             PartKey::Reuse(repository, domain, part) => {
@@ -310,6 +323,7 @@ impl Client {
             shares,
             readers,
             reported,
+            results,
             statements,
             holds,
             failed_days,
@@ -326,11 +340,17 @@ impl Client {
         parts.extend((*shares != Shares::default()).then(|| part(OfClient::Shares, codec::encode(shares))));
         parts.extend((!readers.is_empty()).then(|| part(OfClient::Readers, codec::encode(readers))));
         parts.extend(reported.iter().map(|reported| part(OfClient::Reported, codec::encode(reported))));
+        parts.extend((*results != Results::default()).then(|| part(OfClient::Results, codec::encode(results))));
         parts.extend(statements.iter().map(|(number, it)| part(OfClient::Statement(*number), codec::encode(it))));
         parts.extend((*holds != Holds::default()).then(|| part(OfClient::Holds, codec::encode(holds))));
         let has_failed = *failed_days != FailedDays::default();
         parts.extend(has_failed.then(|| part(OfClient::FailedDays, codec::encode(failed_days))));
-        for (repository, Chain { lease, snapshots, left, attempts, dispositions, usage, extents }) in chains {
+        for (repository, Chain { lease, snapshots, left, attempts, dispositions, usage, extents, comparisons }) in
+            chains
+        {
+            let comparisons = gathered(comparisons.iter().map(|entry| (entry.0 / EXTENTS_PER_PART, entry)));
+            parts
+                .extend(encoded(comparisons, |number| PartKey::Client(id, OfClient::Comparisons(*repository, number))));
             let extents = gathered(extents.iter().map(|extent| (extent.0 / EXTENTS_PER_PART, extent)));
             parts.extend(encoded(extents, |number| PartKey::Client(id, OfClient::Extents(*repository, number))));
             let dispositions =

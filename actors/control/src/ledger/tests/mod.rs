@@ -1,5 +1,6 @@
 mod attest;
 mod audit;
+mod changes;
 mod cluster_version;
 mod continuity;
 mod events;
@@ -13,6 +14,7 @@ mod pack_sources;
 mod readers;
 mod rebuild;
 mod recovery_tokens;
+mod results;
 mod retention;
 mod separate;
 mod sharing;

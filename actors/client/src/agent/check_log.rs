@@ -1,0 +1,28 @@
+//! The `checks` file, which holds the machine's passed checks and the positions at which the next ones continue.
+//!
+//! Invariant: only the scheduler writes the file. Losing it only makes checks read some data again.
+
+use actors_net::small_file;
+use control::checks::CheckLog;
+use env::{Env, run_blocking};
+use protocol::{replicated::ShareRead, time::UnixMillis};
+
+const FILE: &str = "checks";
+
+/// Reads the file. Returns an empty log if it is missing or unreadable.
+pub fn load(env: &Env) -> CheckLog {
+    small_file::read(&*env.disk, FILE).ok().flatten().unwrap_or_default()
+}
+
+pub(super) async fn save(env: &Env, log: CheckLog) {
+    let disk = env.disk.clone();
+    if let Err(failure) = run_blocking(&*env.blocking, move || small_file::write(&*disk, FILE, &log)).await {
+        tracing::warn!(%failure, "cannot save the result of the check");
+    }
+}
+
+/// The share of the primary's data that was read by the check that started at this time, if it has passed.
+pub(super) fn share_read(env: &Env, started: UnixMillis) -> Option<ShareRead> {
+    let passed = load(env).passed().into_iter().filter(|check| check.at == started);
+    passed.filter_map(|check| check.scope).find(|scope| !scope.is_copy).map(|scope| scope.share())
+}

@@ -1,0 +1,92 @@
+//! A machine's passed checks, as text and as JSON.
+
+use node_host::{human, text};
+use protocol::{
+    replicated::{CheckScope, PassedCheck, ShareRead},
+    time::UnixMillis,
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// A passed check. Clients before 0.4.0 report only its time.
+#[derive(Serialize, JsonSchema)]
+pub struct CheckJson {
+    at_ms: u64,
+    location: Option<String>,
+    is_copy: Option<bool>,
+    bytes_read: Option<u64>,
+    bytes_total: Option<u64>,
+    files_restored: Option<u64>,
+}
+
+impl From<&PassedCheck> for CheckJson {
+    fn from(check: &PassedCheck) -> Self {
+        let scope = check.scope.as_ref();
+        Self {
+            at_ms: check.at.0,
+            location: scope.map(|scope| scope.location.clone()),
+            is_copy: scope.map(|scope| scope.is_copy),
+            bytes_read: scope.map(|scope| scope.bytes_read),
+            bytes_total: scope.map(|scope| scope.bytes_total),
+            files_restored: scope.map(|scope| scope.files_restored),
+        }
+    }
+}
+
+/// The age of a check and the share that it read, for a table.
+pub fn cell(check: Option<&PassedCheck>, now: UnixMillis) -> String {
+    let Some(check) = check else { return "never".into() };
+    let age = format!("{} ago", human::roughly(now.since(check.at)));
+    match share_text(check) {
+        Some(share) => format!("{age}, {share}"),
+        None => age,
+    }
+}
+
+/// The share that a check read, if it is known.
+pub fn share_text(check: &PassedCheck) -> Option<String> {
+    check.scope.as_ref().map(|scope| format!("{} read", scope.share()))
+}
+
+/// The time of a check, and what it read.
+pub fn line(check: &PassedCheck) -> String {
+    format!("{}: {}", human::time(check.at), scope_text(check))
+}
+
+/// What a check read, and from where.
+pub fn scope_text(check: &PassedCheck) -> String {
+    let Some(scope) = &check.scope else { return "this client's version does not report how much it read".into() };
+    let CheckScope { location, is_copy, bytes_read, bytes_total, files_restored } = scope;
+    let location = format!("{} {}", if *is_copy { "the copy" } else { "the storage" }, text::safe(location));
+    let restored = match files_restored {
+        0 => "no file".into(),
+        count => human::counted(*count, "file"),
+    };
+    if *bytes_read == 0 && scope.share() == ShareRead::NONE {
+        return format!("verified the structure in {location}, and restored {restored}");
+    }
+    let amount = format!("{} of {}", human::bytes(*bytes_read), human::bytes(*bytes_total));
+    format!("read {} of the data ({amount}) from {location}, and restored {restored}", scope.share())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(bytes_read: u64, files_restored: u64) -> PassedCheck {
+        let scope = CheckScope { location: "usb".into(), is_copy: true, bytes_read, bytes_total: 300, files_restored };
+        PassedCheck { at: UnixMillis(0), scope: Some(scope) }
+    }
+
+    #[test]
+    fn text_states_what_was_read_and_nothing_more() {
+        let text = scope_text(&check(200, 1));
+        assert_eq!(text, "read 66.66% of the data (200 B of 300 B) from the copy usb, and restored 1 file");
+        assert_eq!(scope_text(&check(0, 0)), "verified the structure in the copy usb, and restored no file");
+
+        let now = UnixMillis(600_000);
+        assert_eq!(cell(Some(&check(3, 0)), now), "10 min ago, 1% read");
+        assert_eq!(cell(Some(&PassedCheck { at: UnixMillis(0), scope: None }), now), "10 min ago");
+        assert_eq!(cell(None, now), "never");
+    }
+}

@@ -1,0 +1,201 @@
+//! The results of a client's checks, which verify its newest snapshot and restore a sample of its files.
+//!
+//! Invariant: a share is rounded down, so that no result claims more than was read.
+
+use serde::{Deserialize, Serialize};
+
+use super::{ClientReport, OrderAnswer};
+use crate::{limits, time::UnixMillis, wire::ClientStatus};
+
+/// The extension of a report, and of a client's status, that has the passed checks.
+const PASSED: u32 = 34;
+/// The extension of a report that names a copy in which a check has found damage.
+const DAMAGED_COPY: u32 = 36;
+
+/// A check that found nothing wrong.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PassedCheck {
+    /// Its start time.
+    pub at: UnixMillis,
+    /// What it read. Clients before 0.4.0 do not report that.
+    pub scope: Option<CheckScope>,
+}
+
+/// The data that a check has read, besides the structure of the snapshot.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckScope {
+    /// The name of the storage or copy, as the client has reported it.
+    pub location: String,
+    /// Whether that is a copy.
+    pub is_copy: bool,
+    /// The bytes of file data that were downloaded and decrypted for verification.
+    pub bytes_read: u64,
+    /// The bytes of file data in the snapshot. Duplicates count once.
+    pub bytes_total: u64,
+    /// The number of files that were restored and compared.
+    pub files_restored: u64,
+}
+
+/// A share of a snapshot's data, in hundredths of a percent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ShareRead(u32);
+
+impl ShareRead {
+    /// No file data.
+    pub const NONE: Self = Self(0);
+    /// All file data.
+    pub const ALL: Self = Self(10_000);
+}
+
+/// A percentage such as `0.25%`, `8.3%` or `100%`.
+impl std::fmt::Display for ShareRead {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let digits = format!("{}.{:02}", self.0 / 100, self.0 % 100);
+        write!(f, "{}%", digits.trim_end_matches('0').trim_end_matches('.'))
+    }
+}
+
+impl CheckScope {
+    /// The share of the snapshot's data that was read. A snapshot without file data is read whole with its structure.
+    pub fn share(&self) -> ShareRead {
+        let all = u128::from(ShareRead::ALL.0);
+        let share = (u128::from(self.bytes_read) * all).checked_div(self.bytes_total.into());
+        ShareRead(share.unwrap_or(all).min(all) as u32)
+    }
+}
+
+fn is_location_name(name: &str) -> bool {
+    name.len() <= limits::CHECK_LOCATION_BYTES_MAX && !name.chars().any(char::is_control)
+}
+
+impl ClientReport {
+    /// The last passed check of each location, newest first. For a client before 0.4.0, that is its last verification
+    /// or test restore if it has passed.
+    pub fn passed_checks(&self) -> Vec<PassedCheck> {
+        let Some(mut checks) = self.more.read::<Vec<PassedCheck>>("report", PASSED).ok().flatten() else {
+            let passed = self.check.filter(|run| run.failed.is_none());
+            return passed.map(|run| PassedCheck { at: run.at, scope: None }).into_iter().collect();
+        };
+        checks.retain(|check| check.scope.as_ref().is_none_or(|scope| is_location_name(&scope.location)));
+        checks.truncate(limits::COPIES_MAX + 1);
+        checks
+    }
+
+    /// The same report, with these passed checks.
+    pub fn with_passed_checks(mut self, checks: &[PassedCheck]) -> Self {
+        if !checks.is_empty() {
+            self.more.set(PASSED, &checks);
+        }
+        self
+    }
+
+    /// The name of a copy whose last check has found damage.
+    pub fn damaged_copy(&self) -> Option<String> {
+        self.more.read::<String>("report", DAMAGED_COPY).ok().flatten().filter(|name| is_location_name(name))
+    }
+
+    /// The same report, with a damaged copy if one is given.
+    pub fn with_damaged_copy(mut self, name: Option<&str>) -> Self {
+        name.iter().for_each(|name| self.more.set(DAMAGED_COPY, name));
+        self
+    }
+}
+
+impl ClientStatus {
+    /// The client's last passed check of each location, newest first.
+    pub fn passed_checks(&self) -> Vec<PassedCheck> {
+        if let Ok(Some(checks)) = self.more.read("client status", PASSED) {
+            return checks;
+        }
+        // An older orchestrator only passes the client's report on.
+        let report = self.health().and_then(|health| health.report);
+        report.map(|(_, report)| report.passed_checks()).unwrap_or_default()
+    }
+
+    /// The client's last passed check.
+    pub fn last_passed_check(&self) -> Option<PassedCheck> {
+        self.passed_checks().into_iter().next()
+    }
+
+    /// Sets the passed checks.
+    pub fn set_passed_checks(&mut self, checks: &[PassedCheck]) {
+        self.more.set(PASSED, &checks);
+    }
+}
+
+impl OrderAnswer {
+    /// The share of the data that an order to verify has read. Clients before 0.4.0 do not report it.
+    ///
+    /// An answer has no extensions, and an order misses no scheduled runs, so `missed` holds the share plus one.
+    pub fn share_read(&self) -> Option<ShareRead> {
+        self.run.missed.checked_sub(1).map(ShareRead).filter(|share| *share <= ShareRead::ALL)
+    }
+
+    /// The same answer, with the share that was read if one is given.
+    pub fn with_share_read(mut self, share: Option<ShareRead>) -> Self {
+        share.iter().for_each(|share| self.run.missed = share.0 + 1);
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        ids::OrderId,
+        replicated::{Cause, Run},
+    };
+
+    fn scope(bytes_read: u64, bytes_total: u64) -> CheckScope {
+        CheckScope { location: "usb".into(), is_copy: true, bytes_read, bytes_total, files_restored: 3 }
+    }
+
+    #[test]
+    fn checks_have_fixed_bytes_and_none_take_none() {
+        let checks = [PassedCheck { at: UnixMillis(5), scope: Some(scope(1, 300)) }];
+        let report = ClientReport::default().with_passed_checks(&checks).with_damaged_copy(Some("b2"));
+        assert_eq!(report.more.get(34), Some(&[1, 5, 1, 3, b'u', b's', b'b', 1, 1, 0xac, 2, 3][..]));
+        assert_eq!(report.more.get(36), Some(&[2, b'b', b'2'][..]));
+        assert_eq!(report.passed_checks(), checks);
+        assert_eq!(report.damaged_copy().as_deref(), Some("b2"));
+        assert_eq!(ClientReport::default().with_passed_checks(&[]).with_damaged_copy(None), ClientReport::default());
+    }
+
+    #[test]
+    fn verification_of_an_older_client_counts_without_a_scope() {
+        let checks = |failed| {
+            let check = Some(Run { at: UnixMillis(5), failed, ..Run::default() });
+            ClientReport { check, ..ClientReport::default() }.passed_checks()
+        };
+        assert_eq!(checks(None), [PassedCheck { at: UnixMillis(5), scope: None }]);
+        assert_eq!(checks(Some(Cause::DAMAGED)), []);
+    }
+
+    #[test]
+    fn names_that_are_unsafe_to_display_are_dropped() {
+        for name in ["a\u{1b}[2J".to_owned(), "a".repeat(limits::CHECK_LOCATION_BYTES_MAX + 1)] {
+            let scope = Some(CheckScope { location: name.clone(), ..CheckScope::default() });
+            let report = ClientReport::default().with_passed_checks(&[PassedCheck { at: UnixMillis(5), scope }]);
+            assert_eq!(report.passed_checks(), []);
+            assert_eq!(report.with_damaged_copy(Some(&name)).damaged_copy(), None);
+        }
+    }
+
+    #[test]
+    fn share_is_rounded_down() {
+        let cases = [(0, 9, "0%"), (1, 400, "0.25%"), (2, 3, "66.66%"), (1, 10, "10%"), (99_999, 100_000, "99.99%")];
+        for (read, total, text) in cases.into_iter().chain([(7, 7, "100%"), (8, 7, "100%"), (0, 0, "100%")]) {
+            assert_eq!(scope(read, total).share().to_string(), text);
+        }
+    }
+
+    #[test]
+    fn answer_distinguishes_an_unreported_share_from_none() {
+        let answer = OrderAnswer { order: OrderId([1; 16]), run: Run::default(), details: None };
+        assert_eq!(answer.share_read(), None);
+        for (share, missed) in [(ShareRead::NONE, 1), (ShareRead::ALL, 10_001)] {
+            let answer = answer.clone().with_share_read(Some(share));
+            assert_eq!((answer.share_read(), answer.run.missed), (Some(share), missed));
+        }
+    }
+}
