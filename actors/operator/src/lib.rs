@@ -19,6 +19,7 @@ mod rebuild;
 mod records;
 mod recovery_tokens;
 mod removal;
+mod report;
 mod retention;
 mod root;
 mod roster;

@@ -25,6 +25,7 @@ mod metrics;
 mod prune;
 mod records;
 mod referral;
+mod report;
 mod requests;
 mod retention;
 mod rounds;

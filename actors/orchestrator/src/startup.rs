@@ -148,6 +148,7 @@ impl State {
         start("the address job", Box::pin(jobs::address::run(context.clone()))).await?;
         start("the health checks", Box::pin(jobs::health::run(context.clone()))).await?;
         start("the alert job", Box::pin(jobs::alerts::run(context.clone(), self.seen.clone()))).await?;
+        start("the weekly report", Box::pin(jobs::weekly_report::run(context.clone()))).await?;
         start("retention", Box::pin(jobs::retention::run(context.clone()))).await?;
         start("pruning", Box::pin(jobs::prune::run(context.clone()))).await?;
         start("copying", Box::pin(jobs::copies::run(context.clone()))).await?;

@@ -3,6 +3,7 @@
 use std::sync::OnceLock;
 
 use comfy_table::{CellAlignment, Row, Table, presets};
+pub use control::text::{count, counted};
 use control::units::{Rounding, rounded_size};
 use jiff::{Timestamp, tz::TimeZone};
 use protocol::time::{FileTime, UnixMillis};
@@ -14,30 +15,17 @@ static ZONE: OnceLock<TimeZone> = OnceLock::new();
 
 /// Shows times in the zone of this machine, or of `TZ`, from now on. Output for scripts does not call this.
 pub fn use_local_time() {
-    ZONE.get_or_init(|| TimeZone::try_system().unwrap_or(TimeZone::UTC));
+    ZONE.get_or_init(system_zone);
+}
+
+/// The zone of this machine, or of `TZ`.
+pub fn system_zone() -> TimeZone {
+    TimeZone::try_system().unwrap_or(TimeZone::UTC)
 }
 
 /// `1.2 GB`: three digits at most, in powers of a thousand, as disks are sold.
 pub fn bytes(count: u64) -> String {
     rounded_size(count, Rounding::ThreeDigits)
-}
-
-/// `12,345`.
-pub fn count(count: u64) -> String {
-    let digits = count.to_string();
-    let mut grouped = String::with_capacity(digits.len() * 4 / 3);
-    for (place, digit) in digits.chars().enumerate() {
-        if place > 0 && (digits.len() - place).is_multiple_of(3) {
-            grouped.push(',');
-        }
-        grouped.push(digit);
-    }
-    grouped
-}
-
-/// `12,345 files` or `1 file`.
-pub fn counted(number: u64, noun: &str) -> String {
-    format!("{} {noun}{}", count(number), if number == 1 { "" } else { "s" })
 }
 
 /// `350 MB/s`.

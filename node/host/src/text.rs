@@ -9,31 +9,13 @@ use std::{
     fmt::{self, Write as _},
 };
 
+use control::text::acts;
+pub use control::text::safe;
 use protocol::path::{self, OsStrExt as _};
 use tracing_subscriber::{
     field::RecordFields,
     fmt::format::{DefaultFields, FormatFields, Writer},
 };
-
-/// A text with what a terminal would act on written as `\n`, `\x1b` or `\u{202e}`.
-pub fn safe(text: &str) -> Cow<'_, str> {
-    if !text.chars().any(acts) {
-        return Cow::Borrowed(text);
-    }
-    let mut shown = String::with_capacity(text.len() + 8);
-    for char in text.chars() {
-        match char {
-            '\n' => shown.push_str("\\n"),
-            '\t' => shown.push_str("\\t"),
-            '\r' => shown.push_str("\\r"),
-            // Writing into a string does not fail.
-            char if acts(char) && char.is_ascii() => _ = write!(shown, "\\x{:02x}", char as u32),
-            char if acts(char) => shown.extend(char.escape_unicode()),
-            char => shown.push(char),
-        }
-    }
-    Cow::Owned(shown)
-}
 
 /// Escapes finished output, which may have several lines, just before it is printed.
 ///
@@ -176,13 +158,6 @@ fn unix_word(text: &str) -> Cow<'_, str> {
         return Cow::Owned(format!("$'{}'", safe(&text.replace('\\', "\\\\").replace('\'', "\\'"))));
     }
     Cow::Owned(format!("'{}'", text.replace('\'', r"'\''")))
-}
-
-/// Whether a terminal acts on a character instead of showing it: control characters,
-/// and those that change the direction of what follows or show nothing at all.
-fn acts(char: char) -> bool {
-    char.is_control()
-        || matches!(char, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}')
 }
 
 #[cfg(test)]

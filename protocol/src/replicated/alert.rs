@@ -84,6 +84,20 @@ pub enum AlertChange {
     },
     /// Deletes a resolved alert.
     Forget(Hash),
+    /// Records that a target has received a weekly report. Cluster version 9.
+    ReportSent {
+        /// The id of the target's record.
+        target: Hash,
+        /// The end of the week.
+        until: UnixMillis,
+    },
+}
+
+impl AlertChange {
+    /// Whether it is about the weekly report.
+    pub const fn is_about_report(&self) -> bool {
+        matches!(self, Self::ReportSent { .. })
+    }
 }
 
 impl Severity {

@@ -14,7 +14,8 @@
 //!   which backups failed and the space used on each day.
 //! - Level 7: `RecordExtent`, from which retention derives its holds. A leap of the clock postpones grace periods.
 //! - Level 8: `RequestCopy`, `ClaimLocation`, `Copy`. A storage can have copies, and prunes store deletion records.
-//! - Level 9: `ReplaceKeysByToken`, `AdmitReader`, and the terms of recovery tokens.
+//! - Level 9: `ReplaceKeysByToken`, `AdmitReader`, `RecordComparison`, `AlertChange::ReportSent`, and the terms of
+//!   recovery tokens.
 
 use std::fmt;
 
@@ -44,6 +45,8 @@ pub const HOLDS: u8 = 7;
 pub const COPIES: u8 = 8;
 /// The level from which there are recovery tokens.
 pub const RECOVERY: u8 = 9;
+/// The level from which the ledger keeps how much of earlier snapshots each one lacks.
+pub const COMPARISONS: u8 = 9;
 
 /// The inclusive range of cluster versions that a program supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

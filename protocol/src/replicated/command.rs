@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AlertChange, Attest, ClientReport, Clones, CopyRequest, CopyStep, Enrollment, Expiry, Extent, Lease, LedgerBackup,
-    Measurement, Presence, PruneStep, Publication, Suspect, cluster_version, ledger::Item,
+    AlertChange, Attest, ClientReport, Clones, Comparison, CopyRequest, CopyStep, Enrollment, Expiry, Extent, Lease,
+    LedgerBackup, Measurement, Presence, PruneStep, Publication, Suspect, cluster_version, ledger::Item,
 };
 use crate::{
     codec::{self, blob::Blob},
@@ -348,6 +348,19 @@ pub enum Command {
         /// The terms of that token, signed by an admin.
         terms: Option<SignedRecord>,
     },
+    /// A `RecordExtent` that also records what the snapshot lacks of earlier ones. Cluster version 9.
+    RecordComparison {
+        /// The client.
+        client: ClientId,
+        /// The repository.
+        repository: RepositoryId,
+        /// The snapshot's sequence number.
+        sequence: u64,
+        /// Its extent.
+        extent: Extent,
+        /// Its comparison with earlier snapshots.
+        comparison: Comparison,
+    },
 }
 
 impl Command {
@@ -383,6 +396,10 @@ impl Command {
             | Self::Reindexed { .. } => cluster_version::RETENTION,
             Self::RequestCopy { .. } | Self::ClaimLocation { .. } | Self::Copy { .. } => cluster_version::COPIES,
             Self::ReplaceKeysByToken { .. } | Self::AdmitReader { .. } => cluster_version::RECOVERY,
+            Self::RecordComparison { .. } => cluster_version::COMPARISONS,
+            Self::UpdateAlerts { changes } if changes.iter().any(AlertChange::is_about_report) => {
+                cluster_version::RECOVERY
+            }
             Self::RecordExtent { .. } => cluster_version::HOLDS,
             Self::CommitImport { .. } => cluster_version::HISTORY,
             Self::ImportItems { items, .. } if items.iter().any(Item::is_imported_snapshot) => cluster_version::HISTORY,

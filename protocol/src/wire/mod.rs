@@ -16,11 +16,14 @@ mod health;
 mod joining;
 mod keys;
 mod peer;
+mod report;
 mod retention;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::{admin::*, client::*, copies::*, fleet::*, health::*, joining::*, keys::*, peer::*, retention::*};
+pub use self::{
+    admin::*, client::*, copies::*, fleet::*, health::*, joining::*, keys::*, peer::*, report::*, retention::*,
+};
 use crate::{
     codec,
     failure::Failure,
@@ -262,6 +265,8 @@ calls! {
     FindByToken => FoundByToken(Box<Recoverable>),
     /// Lets the caller read a client's snapshots. From anyone who has its recovery kit or a recovery token.
     AdmitReader => ReaderAdmitted(()),
+    /// The report about a period. From an admin, an operator or a viewer.
+    GetReport => FleetReported(Box<FleetReport>),
 }
 
 /// One page of a list. Its last item is the cursor for the next page.

@@ -14,3 +14,4 @@ pub mod prune;
 pub mod retention;
 pub mod roster;
 pub mod upkeep;
+pub mod weekly_report;

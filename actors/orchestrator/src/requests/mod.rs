@@ -171,6 +171,9 @@ impl Requests {
             Request::GetPruning(_) => retention::status(context).await.map(Reply::Pruning),
             Request::ListUsage(call) => retention::list_usage(context, &call).await.map(Reply::Usages),
             Request::GetUsageHistory(call) => retention::usage_history(context, &call).await.map(Reply::UsageHistory),
+            Request::GetReport(call) => {
+                crate::report::page(context, &call).await.map(Box::new).map(Reply::FleetReported)
+            }
             Request::Raft(call) => peers::take_raft(context, &caller, &call).await.map(Reply::RaftResponse),
             Request::GetPromise(call) => Ok(Reply::Recalled(context.log.promise_of(call.voter))),
             Request::Propose(call) => context.log.take_proposals(call.commands).await.map(Reply::Proposed),

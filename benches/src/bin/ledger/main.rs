@@ -12,6 +12,7 @@
 )]
 
 mod backup;
+mod fleet_report;
 mod measure;
 mod operator;
 mod report;
@@ -53,11 +54,19 @@ struct Arguments {
     /// After how many minutes one step counts as failed.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=600))]
     minutes: u64,
+    /// Measure only `nuthatch report`, on the rebuilt cluster.
+    #[arg(long)]
+    report: bool,
     #[command(flatten)]
     setting: Setting,
 }
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
+    if arguments.report {
+        return arguments
+            .setting
+            .run("ledger", async |nuthatch, work| measure::report(&arguments, nuthatch, work).await);
+    }
     arguments.setting.run("ledger", async |nuthatch, work| measure::measure(&arguments, nuthatch, work).await)
 }

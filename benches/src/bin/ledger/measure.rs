@@ -27,6 +27,7 @@ use serde_json::{Value, json};
 use crate::{
     Arguments,
     backup::{Backups, Fleet, Found},
+    fleet_report::{self, FleetReportTimes},
     operator::Operator,
     report::{Report, Step},
 };
@@ -52,10 +53,14 @@ struct Stage {
     timeout: Duration,
 }
 
-/// Runs all steps of the benchmark.
-pub async fn measure(arguments: &Arguments, nuthatch: &Path, work: &Path) -> Result<Report, BenchError> {
+/// Founds a small cluster, loses its orchestrators, and writes the backup of a large ledger in its name.
+async fn lost_cluster(
+    arguments: &Arguments,
+    machine: &Machine,
+    nuthatch: &Path,
+    work: &Path,
+) -> Result<(Stage, Fleet), BenchError> {
     eprintln!("founding a small cluster in {}", work.display());
-    let machine = Machine::open(work, Seeded::new(1, "ledger")).await?;
     let env = machine.env();
     let nodes = Nodes::start(nuthatch, work)?;
     let operator = Operator::new(nuthatch, work)?;
@@ -90,6 +95,25 @@ pub async fn measure(arguments: &Arguments, nuthatch: &Path, work: &Path) -> Res
     for name in NAMES {
         stage.nodes.again(name)?;
     }
+    Ok((stage, fleet))
+}
+
+/// Rebuilds the cluster, and times the report about its fleet.
+pub async fn report(arguments: &Arguments, nuthatch: &Path, work: &Path) -> Result<FleetReportTimes, BenchError> {
+    let machine = Machine::open(work, Seeded::new(1, "ledger")).await?;
+    let (stage, fleet) = lost_cluster(arguments, &machine, nuthatch, work).await?;
+    eprintln!("rebuilding the cluster from it");
+    stage.rebuild(work, &fleet).await?;
+    stage.await_backup(&fleet).await?;
+    eprintln!("timing the report");
+    fleet_report::measure(&stage.operator, &fleet, stage.timeout).await
+}
+
+/// Runs all other steps of the benchmark.
+pub async fn measure(arguments: &Arguments, nuthatch: &Path, work: &Path) -> Result<Report, BenchError> {
+    let machine = Machine::open(work, Seeded::new(1, "ledger")).await?;
+    let (mut stage, fleet) = lost_cluster(arguments, &machine, nuthatch, work).await?;
+    let timeout = stage.timeout;
 
     eprintln!("rebuilding the cluster from it");
     let rebuild = stage.rebuild(work, &fleet).await?;

@@ -6,7 +6,7 @@ use std::{
     fs::{self, File},
     io::Read as _,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::{Child, Command, ExitStatus, Stdio},
     time::{Duration, Instant},
 };
 
@@ -35,6 +35,14 @@ pub struct Done {
     pub took: Duration,
     /// Its peak resident memory in bytes, as last sampled.
     pub peak: u64,
+}
+
+/// A finished command whose output was not parsed.
+pub struct Printed {
+    pub text: String,
+    pub took: Duration,
+    peak: u64,
+    status: ExitStatus,
 }
 
 /// Kills the command when dropped.
@@ -93,17 +101,41 @@ impl Operator {
         self.attempt_in(words, ("--home", self.home()), timeout).await
     }
 
+    /// Like `run`, without `--json`.
+    pub async fn print(&self, words: &[String], timeout: Duration) -> Result<Printed, BenchError> {
+        let printed = self.execute(words, ("--home", self.home()), timeout).await?;
+        if printed.status.success() { Ok(printed) } else { Err(self.ended(words, printed.status)) }
+    }
+
     async fn attempt_in(
+        &self,
+        words: &[String],
+        location: (&str, PathBuf),
+        timeout: Duration,
+    ) -> Result<(Done, bool), BenchError> {
+        let words = [words, &["--json".into()]].concat();
+        let Printed { text, took, peak, status } = self.execute(&words, location, timeout).await?;
+        let object = text.lines().last().and_then(|line| serde_json::from_str(line).ok());
+        let object = object.ok_or_else(|| self.ended(&words, status))?;
+        Ok((Done { output: object, output_bytes: text.len(), took, peak }, status.success()))
+    }
+
+    fn ended(&self, words: &[String], status: ExitStatus) -> BenchError {
+        let said = beginning(&self.work.join("trouble"));
+        BenchError(format!("`nuthatch {}` ended ({status}): {said}", words.join(" ")))
+    }
+
+    async fn execute(
         &self,
         words: &[String],
         (word, directory): (&str, PathBuf),
         timeout: Duration,
-    ) -> Result<(Done, bool), BenchError> {
+    ) -> Result<Printed, BenchError> {
         let shown = words.join(" ");
         let [said, trouble] = ["said", "trouble"].map(|name| self.work.join(name));
         let create = |path: &Path| File::create(path).map_err(|error| BenchError::about("write", path, &error));
         let mut command = Command::new(&self.program);
-        command.args(words).arg("--json").arg(word).arg(directory).env_remove("NUTHATCH_LOG");
+        command.args(words).arg(word).arg(directory).env_remove("NUTHATCH_LOG");
         command.stdin(Stdio::null()).stdout(create(&said)?).stderr(create(&trouble)?);
         let began = Instant::now();
         let failed = |error| BenchError(format!("cannot run `nuthatch {shown}`: {error}"));
@@ -121,11 +153,7 @@ impl Operator {
         };
         let took = began.elapsed();
         let text = fs::read_to_string(&said).map_err(|error| BenchError::about("read", &said, &error))?;
-        let object = text.lines().last().and_then(|line| serde_json::from_str(line).ok());
-        let Some(object) = object else {
-            return Err(BenchError(format!("`nuthatch {shown}` ended ({status}): {}", beginning(&trouble))));
-        };
-        Ok((Done { output: object, output_bytes: text.len(), took, peak }, status.success()))
+        Ok(Printed { text, took, peak, status })
     }
 }
 

@@ -2,6 +2,7 @@
 
 use actors_client::Client;
 use clap::ValueEnum;
+pub use control::report::recovery;
 use protocol::replicated::{Custody, Ownership};
 
 use crate::terminal::output::Output;
@@ -34,14 +35,4 @@ pub async fn deposit(client: &mut Client, output: Output) -> Option<Custody> {
         ))
     };
     deposited.inspect_err(note).ok()
-}
-
-/// Names the means by which a client's backups can be decrypted without the machine.
-pub fn recovery(custody: Option<Custody>) -> &'static str {
-    match custody.map(|custody| (custody.kit_kept, custody.escrow.is_some())) {
-        Some((true, true)) => "kit, escrow",
-        Some((true, false)) => "kit",
-        Some((false, true)) => "escrow",
-        Some((false, false)) | None => "no kit",
-    }
 }

@@ -33,7 +33,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Protect and recover a machine's keys", &["key", "recover", "reconnect", "separate"]),
     (
         "Manage the fleet, as an administrator",
-        &["status", "client", "token", "policy", "order", "alert", "storage", "forget", "prune", "domain"],
+        &["status", "report", "client", "token", "policy", "order", "alert", "storage", "forget", "prune", "domain"],
     ),
     ("Run the cluster", &["cluster", "orchestrator", "node", "admin", "person", "audit", "release", "escrow"]),
     ("Other commands", &["self-test", "help", "version", "completions", "man"]),

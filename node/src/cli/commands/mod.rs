@@ -5,11 +5,15 @@ pub mod completions;
 pub mod demo;
 pub mod dump;
 pub mod enroll;
+#[cfg(windows)]
+mod enroll_elevated;
+mod enroll_page;
 pub mod find;
 pub mod help;
 #[cfg(target_os = "linux")]
 pub mod import;
 pub mod key;
+mod local_user;
 pub mod man;
 #[cfg(target_os = "linux")]
 pub mod mount;
@@ -31,7 +35,8 @@ pub mod versions;
 
 use clap::Subcommand;
 use node_admin::{
-    admin, alert, audit, client, cluster, domain, escrow, orchestrator, order, person, policy, release, storage, token,
+    admin, alert, audit, client, cluster, domain, escrow, orchestrator, order, person, policy, release, report,
+    storage, token,
 };
 use node_session::{
     error::{CliError, Exit},
@@ -78,7 +83,14 @@ pub enum Command {
     Reconnect(reconnect::Args),
     Separate(separate::Args),
     #[command(about = "Show what needs attention. Short for `cluster status`")]
-    Status(cluster::status::Args),
+    Status {
+        #[command(flatten)]
+        args: cluster::status::Args,
+        /// Print nothing, and show a desktop notification if this machine's backups are late or its agent is not
+        /// running. It notifies once a day at most.
+        #[arg(long)]
+        notify: bool,
+    },
     #[command(subcommand)]
     Client(client::Command),
     #[command(subcommand)]
@@ -106,6 +118,7 @@ pub enum Command {
     #[command(subcommand)]
     Person(person::Command),
     Audit(audit::Args),
+    Report(report::Args),
     #[command(subcommand)]
     Release(release::Command),
     #[command(subcommand)]
@@ -147,7 +160,8 @@ impl Command {
             Self::Recover(args) => Box::pin(recover::run(args, output)).await,
             Self::Reconnect(args) => Box::pin(reconnect::run(args, output)).await,
             Self::Separate(args) => Box::pin(separate::run(args, output)).await,
-            Self::Status(args) => Box::pin(status::run(args, output)).await,
+            Self::Status { notify: true, .. } => Box::pin(local_user::notify(output)).await,
+            Self::Status { args, notify: false } => Box::pin(status::run(args, output)).await,
             Self::Client(command) => Box::pin(client::run(command, output)).await,
             Self::Token(command) => Box::pin(token::run(command, output)).await,
             Self::Policy(command) => Box::pin(policy::run(command, output)).await,
@@ -162,6 +176,7 @@ impl Command {
             Self::Admin(command) => Box::pin(admin::run(command, output)).await,
             Self::Person(command) => Box::pin(person::run(command, output)).await,
             Self::Audit(args) => Box::pin(audit::run(args, output)).await,
+            Self::Report(args) => Box::pin(report::run(args, output)).await,
             Self::Release(command) => Box::pin(release::run(command, output)).await,
             Self::Escrow(command) => Box::pin(escrow::run(command, output)).await,
             Self::SelfTest(args) => Box::pin(self_test::run(args, output)).await,

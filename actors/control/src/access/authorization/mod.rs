@@ -210,6 +210,7 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
         | Request::GetCopies(_)
         | Request::ListUsage(_)
         | Request::GetUsageHistory(_)
+        | Request::GetReport(_)
         | Request::ListAlerts(_) => (may_view, "admins, operators and viewers"),
         Request::Submit(_)
         | Request::BeginRebuild(_)
@@ -246,6 +247,7 @@ fn purpose(request: &Request) -> &'static str {
         Request::ListOrders(_) => "list orders",
         Request::PutOrder(_) => "give orders to machines",
         Request::ListAlerts(_) => "list alerts",
+        Request::GetReport(_) => "see the report",
         Request::TestAlert(_) => "send a test alert",
         Request::Status(_) | Request::Inspect(_) | Request::GetDiagnostics(_) => "see the cluster's status",
         Request::GetPruning(_) | Request::ListUsage(_) | Request::GetUsageHistory(_) => "see storage usage",

@@ -166,7 +166,13 @@ fn table() -> Vec<(Request, &'static str)> {
         (ReportProgress { backups: vec![] }.into(), "OC"),
         (protocol::wire::FindByToken { proof: signed.head.clone(), after: 0 }.into(), "CS"),
         (protocol::wire::AdmitReader { admission: signed.head.clone() }.into(), "KS"),
+        (get_report(), "AVU"),
     ]
+}
+
+fn get_report() -> Request {
+    let period = protocol::wire::ReportPeriod { from: Default::default(), until: Default::default() };
+    protocol::wire::GetReport { period, after: None }.into()
 }
 
 fn run_copy(prune: bool) -> Request {

@@ -1,0 +1,198 @@
+//! A report in words and tables, from which the text, the HTML and the page are rendered.
+
+use jiff::tz::TimeZone;
+use protocol::{
+    replicated::{HealthIssue, Severity},
+    time::UnixMillis,
+    wire::{FleetReport, MachineReport},
+};
+
+use super::tables::{Table, Tables, Tone, size};
+use crate::{
+    health::{is_of_storage, verdict},
+    text::{count, counted, safe},
+};
+
+/// An administrative change.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Change {
+    /// Its time.
+    pub at: UnixMillis,
+    /// Its author.
+    pub who: String,
+    /// What was done.
+    pub action: String,
+    /// The details, which may be empty.
+    pub details: String,
+}
+
+/// The sums over all machines.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Totals {
+    /// The machines that are not permanently revoked.
+    pub machines: u64,
+    /// Those that are protected.
+    pub protected: u64,
+    /// Those that have ever passed a check.
+    pub checked: u64,
+    /// The backups that were made in the period.
+    pub backups: u64,
+    /// Those that were missed.
+    pub missed: u64,
+    /// The bytes that were stored in the period.
+    pub bytes_added: u64,
+    /// The open warnings and critical issues. That of a storage counts once, and not for each machine.
+    pub issues: u64,
+}
+
+impl Totals {
+    /// Adds up a report.
+    pub fn of(report: &FleetReport) -> Self {
+        let mut totals = Self::default();
+        for machine in &report.machines.items {
+            let is_enrolled = machine.health.is_some();
+            totals.machines += u64::from(is_enrolled);
+            totals.protected += u64::from(is_protected(machine));
+            totals.checked += u64::from(is_enrolled && machine.check.is_some());
+            totals.backups = totals.backups.saturating_add(machine.backups);
+            totals.missed = totals.missed.saturating_add(machine.missed.unwrap_or(0));
+            totals.bytes_added = totals.bytes_added.saturating_add(machine.bytes_added);
+        }
+        totals.issues = open_issues(report).count() as u64;
+        totals
+    }
+
+    fn headline(&self) -> String {
+        let protection = match (self.protected, self.machines) {
+            (_, 0) => "No machine is enrolled".to_owned(),
+            (0, 1) => "The machine is not protected".to_owned(),
+            (_, 1) => "The machine is protected".to_owned(),
+            (protected, all) if protected == all => format!("All {} machines are protected", count(all)),
+            (1, all) => format!("1 of {} machines is protected", count(all)),
+            (protected, all) => format!("{} of {} machines are protected", count(protected), count(all)),
+        };
+        let joint = if self.machines > 0 && self.protected == self.machines { "but" } else { "and" };
+        match self.issues {
+            0 => protection,
+            1 => format!("{protection}, {joint} 1 issue is open"),
+            issues => format!("{protection}, {joint} {} are open", counted(issues, "issue")),
+        }
+    }
+
+    fn figures(&self) -> Vec<Figure> {
+        vec![
+            Figure { label: "Backups made", value: count(self.backups) },
+            Figure { label: "Backups missed", value: count(self.missed) },
+            Figure { label: "Data added", value: size(self.bytes_added) },
+            Figure {
+                label: "Machines with a passed check",
+                value: format!("{} of {}", count(self.checked), count(self.machines)),
+            },
+        ]
+    }
+}
+
+/// Whether a machine has a complete snapshot and no critical issue.
+pub fn is_protected(machine: &MachineReport) -> bool {
+    machine.health.as_ref().is_some_and(|health| {
+        health.newest.is_some() && health.issues.iter().all(|issue| issue.severity < Severity::Critical)
+    })
+}
+
+/// A machine's health in one word, as `client list` has it, or `revoked`.
+pub fn health_word(machine: &MachineReport) -> &str {
+    machine.health.as_ref().map_or("revoked", verdict)
+}
+
+/// The warnings and critical issues, each with the name of what has it.
+pub(super) fn open_issues(report: &FleetReport) -> impl Iterator<Item = (&str, &HealthIssue)> {
+    let is_repeated = |issue: &HealthIssue| {
+        is_of_storage(issue) && report.issues.iter().any(|condition| condition.issue.kind == issue.kind)
+    };
+    let of_machines = report.machines.items.iter().flat_map(|machine| {
+        machine.health.iter().flat_map(|health| &health.issues).map(|issue| (machine.name.as_str(), issue))
+    });
+    let of_cluster = report.issues.iter().map(|condition| (condition.about.as_str(), &condition.issue));
+    let all = of_cluster.chain(of_machines.filter(move |(_, issue)| !is_repeated(issue)));
+    all.filter(|(_, issue)| issue.severity > Severity::Info)
+}
+
+/// A number with its caption.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Figure {
+    /// The caption.
+    pub label: &'static str,
+    /// The number.
+    pub value: String,
+}
+
+/// A report for people. Control characters in its texts are escaped, but markup is not.
+#[derive(Debug, Clone)]
+pub struct Document {
+    /// The name of the report, with the cluster's.
+    pub title: String,
+    /// The verdict in one sentence, without a full stop.
+    pub headline: String,
+    /// The tone of the verdict.
+    pub tone: Tone,
+    /// The period and its time zone.
+    pub period: String,
+    /// The sums over all machines.
+    pub figures: Vec<Figure>,
+    /// The open issues, if there are any, and then the machines, storages, copies and changes.
+    pub tables: Vec<Table>,
+    /// Says which figures are about the period, and when the report was made.
+    pub footnote: String,
+}
+
+impl Document {
+    /// Words a report. `changes` is None if the reader may not see them. Each table has at most `rows_max` rows.
+    pub fn new(report: &FleetReport, changes: Option<&[Change]>, zone: &TimeZone, rows_max: usize) -> Self {
+        let totals = Totals::of(report);
+        let tables = Tables { report, zone, rows_max };
+        let is_critical = open_issues(report).any(|(_, issue)| issue.severity == Severity::Critical);
+        let tone = if is_critical {
+            Tone::Critical
+        } else if totals.issues > 0 || totals.protected < totals.machines {
+            Tone::Warning
+        } else if totals.machines == 0 {
+            Tone::Neutral
+        } else {
+            Tone::Good
+        };
+        let from = tables.time(report.period.from);
+        let until = tables.time(report.period.until);
+        Self {
+            title: format!("Backup report for {}", safe(&report.cluster)),
+            headline: totals.headline(),
+            tone,
+            period: format!("{from} to {until} ({})", zone.iana_name().unwrap_or("local time")),
+            figures: totals.figures(),
+            tables: tables.all(changes),
+            footnote: format!(
+                "Backups, missed backups, added data, growth and changes are those of the period. Everything else is \
+                 the state at {}.",
+                tables.time(report.at)
+            ),
+        }
+    }
+
+    /// The title, the verdict and the figures as plain text.
+    pub fn head_text(&self) -> String {
+        let figures: Vec<String> = self.figures.iter().map(|it| format!("{}: {}.", it.label, it.value)).collect();
+        format!("{}, {}\n{}.\n{}\n", self.title, self.period, self.headline, figures.join(" "))
+    }
+
+    /// The whole report as plain text. `layout` turns the rows of a table into lines.
+    pub fn text(&self, layout: impl Fn(&Table) -> String) -> String {
+        let mut text = self.head_text();
+        for table in &self.tables {
+            text += &format!("\n{}\n", table.title);
+            if !table.rows.is_empty() {
+                text += &layout(table);
+            }
+            text.extend(table.note.iter().map(|note| format!("{note}\n")));
+        }
+        format!("{text}\n{}\n", self.footnote)
+    }
+}

@@ -1,0 +1,202 @@
+//! Counts the scheduled backups that a machine has missed.
+//!
+//! A run is missed if the next one comes due before a complete backup is committed. It counts for the period in which
+//! that happens, and by the schedule that was in force at the time.
+//!
+//! The orchestrators do not know a machine's time zone. Unless its policy names one, the count is that of the zone in
+//! which it has missed the fewest runs, so that a machine which keeps its schedule never shows a miss.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use jiff::tz::TimeZone;
+use protocol::{
+    ids::Hash,
+    limits,
+    record::{Payload, PolicyIndex},
+    replicated::Enrollment,
+    time::UnixMillis,
+    wire::{Amendment, ReportPeriod},
+};
+
+use crate::{
+    Ledger, RecordSet,
+    policy::{Selection, Values},
+    schedule::Timetable,
+};
+
+const HOUR_MS: u64 = 3_600_000;
+/// No time zone is further from UTC.
+const OFFSET_MS_MAX: u64 = 14 * HOUR_MS;
+/// The distance between the offsets that are tried.
+const OFFSET_STEP_MS: usize = 1_800_000;
+
+/// The policies from one change to the next.
+struct Revision {
+    since: UnixMillis,
+    /// None before the first policy was set.
+    index: Option<PolicyIndex>,
+}
+
+/// A span of time in which a machine had one schedule.
+struct Stretch {
+    since: UnixMillis,
+    until: UnixMillis,
+    /// None if the policies of that time are not known.
+    values: Option<Arc<Values>>,
+}
+
+/// The schedules that were in force during a period.
+pub(super) struct Schedules<'a> {
+    records: &'a RecordSet,
+    period: ReportPeriod,
+    /// Oldest first.
+    revisions: Vec<Revision>,
+    cache: BTreeMap<Vec<Hash>, Arc<Values>>,
+    work: usize,
+}
+
+impl<'a> Schedules<'a> {
+    pub fn new(records: &'a RecordSet, ledger: &Ledger, period: ReportPeriod) -> Self {
+        Self { records, period, revisions: revisions(records, ledger, period), cache: BTreeMap::new(), work: 0 }
+    }
+
+    /// The number of slots and revisions that were evaluated so far.
+    pub fn work(&self) -> usize {
+        self.work
+    }
+
+    /// The runs that a machine has missed. `backups` are in ascending order, and include the last one before the
+    /// period. None if nothing was scheduled, or too much to count.
+    pub fn missed(&mut self, enrollment: &Enrollment, enrolled: UnixMillis, backups: &[UnixMillis]) -> Option<u64> {
+        let mut total = None;
+        for Stretch { since, until, values } in self.stretches(enrollment) {
+            let Some(values) = values.filter(|values| !values.schedule.is_manual()) else { continue };
+            let margin = if values.time_zone.is_some() { 0 } else { OFFSET_MS_MAX };
+            let scope = Scope { since: since.max(enrolled), from: self.period.from, until, margin };
+            let slots = scope.slots(&values.backups(&enrollment.client, TimeZone::UTC));
+            self.work += slots.len();
+            if slots.len() > limits::REPORT_SLOTS_MAX {
+                return None;
+            }
+            *total.get_or_insert(0) += scope.fewest_missed(&slots, backups);
+        }
+        total
+    }
+
+    /// Divides the period at the changes of a machine's schedule.
+    fn stretches(&mut self, enrollment: &Enrollment) -> Vec<Stretch> {
+        let mut stretches: Vec<Stretch> = Vec::new();
+        for revision in &self.revisions {
+            let selection = Selection::in_index(self.records, enrollment, revision.index.as_ref()).ok();
+            let values = selection.map(|selection| {
+                let key = selection.policies.iter().map(|(_, record, _)| *record.hash()).collect();
+                self.cache.entry(key).or_insert_with(|| Arc::new(selection.layers().resolve().values())).clone()
+            });
+            if let Some(last) = stretches.last_mut() {
+                if last.values.as_ref().zip(values.as_ref()).is_some_and(|(old, new)| is_same_schedule(old, new)) {
+                    continue;
+                }
+                last.until = revision.since;
+            }
+            stretches.push(Stretch { since: revision.since, until: self.period.until, values });
+        }
+        self.work += self.revisions.len();
+        stretches
+    }
+}
+
+fn is_same_schedule(old: &Values, new: &Values) -> bool {
+    old.schedule == new.schedule
+        && old.time_zone == new.time_zone
+        && old.windows == new.windows
+        && old.jitter == new.jitter
+}
+
+/// The revisions that were in force during a period, as far as the ledger remembers them.
+fn revisions(records: &RecordSet, ledger: &Ledger, period: ReportPeriod) -> Vec<Revision> {
+    let index_of = |amendment: &Amendment| match records.open(amendment.index.clone()).ok()?.payload() {
+        Payload::Policies(index) => Some(index.clone()),
+        _ => None,
+    };
+    let Some(oldest) = ledger.amendments(0).next() else {
+        // Either no policy was ever set, or a rebuild has dropped the history.
+        return vec![Revision { since: UnixMillis(0), index: records.policy_index().ok().flatten().cloned() }];
+    };
+
+    let mut revisions = Vec::new();
+    for amendment in ledger.amendments(0).rev() {
+        let since = ledger.corrected(amendment.at);
+        if since < period.until {
+            revisions.extend(index_of(amendment).map(|index| Revision { since, index: Some(index) }));
+        }
+        if since <= period.from {
+            revisions.reverse();
+            return revisions;
+        }
+    }
+    if index_of(oldest).is_some_and(|index| index.number == 1) {
+        revisions.push(Revision { since: UnixMillis(0), index: None });
+    }
+    revisions.reverse();
+    revisions
+}
+
+/// Selects the runs that count: those due at `since` or later, whose successor is due after `from` and by `until`.
+struct Scope {
+    since: UnixMillis,
+    from: UnixMillis,
+    until: UnixMillis,
+    /// The time in milliseconds by which the machine's slots may differ from the computed ones.
+    margin: u64,
+}
+
+impl Scope {
+    /// The times at which those runs and their successors may be due. It stops after one more than the limit.
+    fn slots(&self, timetable: &Timetable) -> Vec<UnixMillis> {
+        let next = |last: &UnixMillis| Some(timetable.open_from(timetable.slot_after(*last)?));
+        let earliest = UnixMillis(self.since.0.saturating_sub(self.margin + 1));
+        let from = UnixMillis(self.from.0.saturating_sub(self.margin));
+        let until = UnixMillis(self.until.0.saturating_add(self.margin));
+
+        // A timetable looks only forward, so step back until the last slot before the period lies ahead.
+        let mut start = from;
+        let mut step = HOUR_MS;
+        while start > earliest && next(&start).is_none_or(|slot| slot > from) {
+            start = UnixMillis(start.0.saturating_sub(step));
+            step = step.saturating_mul(2);
+        }
+        let slots = std::iter::successors(next(&start.max(earliest)), next);
+        slots.take_while(|slot| *slot <= until).take(limits::REPORT_SLOTS_MAX + 1).collect()
+    }
+
+    fn fewest_missed(&self, slots: &[UnixMillis], backups: &[UnixMillis]) -> u64 {
+        let distances = (0..=self.margin as i64).step_by(OFFSET_STEP_MS);
+        let mut fewest = u64::MAX;
+        for shift in distances.flat_map(|distance| [distance, -distance]) {
+            fewest = fewest.min(self.missed(slots, shift, backups));
+            if fewest == 0 {
+                break;
+            }
+        }
+        fewest
+    }
+
+    /// The missed runs if each slot is `shift` milliseconds later.
+    fn missed(&self, slots: &[UnixMillis], shift: i64, mut backups: &[UnixMillis]) -> u64 {
+        let mut missed = 0;
+        for pair in slots.windows(2) {
+            let due = UnixMillis(pair[0].0.saturating_add_signed(shift));
+            let next_due = UnixMillis(pair[1].0.saturating_add_signed(shift));
+            while let [first, rest @ ..] = backups
+                && *first < due
+            {
+                backups = rest;
+            }
+            let counts = due >= self.since && self.from < next_due && next_due <= self.until;
+            if counts && backups.first().is_none_or(|at| *at >= next_due) {
+                missed += 1;
+            }
+        }
+        missed
+    }
+}

@@ -1,0 +1,135 @@
+//! The report about a period. The command, the page and the weekly message all take it from here, so that they agree.
+//!
+//! An orchestrator gathers the figures with a [`Reporter`]. A [`Document`] puts them into words and tables.
+//!
+//! Invariant: backups are counted from the ledger's snapshots, and never from a client's word.
+
+mod csv;
+mod document;
+mod html;
+mod missed;
+mod tables;
+#[cfg(test)]
+mod tests;
+pub mod weekly;
+
+use protocol::{
+    ids::{ClientId, RepositoryId},
+    limits,
+    replicated::{Custody, Enrollment},
+    time::UnixMillis,
+    wire::{MachineReport, Page, ReportPeriod},
+};
+
+use self::missed::Schedules;
+pub use self::{
+    csv::csv,
+    document::{Change, Document, Figure, Totals, health_word, is_protected},
+    tables::{Cell, Column, Table, Tone},
+};
+use crate::{Ledger, RecordSet, health::Judge};
+
+/// Gathers the machines' figures for one page of a report.
+pub struct Reporter<'a> {
+    records: &'a RecordSet,
+    ledger: &'a Ledger,
+    judge: Judge,
+    schedules: Schedules<'a>,
+    period: ReportPeriod,
+    now: UnixMillis,
+}
+
+impl<'a> Reporter<'a> {
+    /// A reporter that evaluates the machines' health with `judge`.
+    pub fn new(
+        records: &'a RecordSet,
+        ledger: &'a Ledger,
+        judge: Judge,
+        period: ReportPeriod,
+        now: UnixMillis,
+    ) -> Self {
+        let elapsed = ReportPeriod { until: period.until.min(now), ..period };
+        Self { records, ledger, judge, schedules: Schedules::new(records, ledger, elapsed), period, now }
+    }
+
+    /// The machines after a client. The page ends early if their schedules take long to evaluate.
+    pub fn page(mut self, after: Option<ClientId>) -> Page<MachineReport> {
+        let mut enrollments = self.ledger.enrollments_after(after).peekable();
+        let mut machines = Vec::new();
+        while machines.len() < limits::REPORT_PAGE_MACHINES_MAX
+            && self.schedules.work() < limits::REPORT_PAGE_SLOTS_MAX
+            && let Some(enrollment) = enrollments.next()
+        {
+            machines.extend(self.machine(enrollment));
+        }
+        let page = Page::of(machines);
+        Page { more: page.more || enrollments.peek().is_some(), ..page }
+    }
+
+    /// None for a permanently revoked client that has made no backup in the period.
+    fn machine(&mut self, enrollment: &Enrollment) -> Option<MachineReport> {
+        let ledger = self.ledger;
+        let client = &enrollment.client;
+        let mut backups = Vec::new();
+        let mut bytes_added: u64 = 0;
+        for snapshot in ledger.committed_since(client, self.period.from) {
+            let at = ledger.corrected(snapshot.at);
+            if !self.period.contains(at) {
+                continue;
+            }
+            bytes_added = bytes_added.saturating_add(snapshot.commit.bytes_stored);
+            if snapshot.commit.complete && snapshot.imported().is_none() {
+                backups.push(at);
+            }
+        }
+        let count = backups.len() as u64;
+
+        let mut health = self.judge.health(self.records, ledger, enrollment, self.now).map(|(health, _)| health);
+        let mut missed = None;
+        if let Some(health) = &mut health {
+            health.report = None;
+            backups.extend(ledger.last_backup_before(client, self.period.from));
+            backups.sort_unstable();
+            missed = self.schedules.missed(enrollment, ledger.corrected(enrollment.at), &backups);
+        } else if count == 0 {
+            return None;
+        }
+
+        Some(MachineReport {
+            client: *client,
+            name: self.records.client_name(enrollment).to_owned(),
+            backups: count,
+            missed,
+            bytes: ledger.bytes_of_client(client),
+            bytes_added,
+            custody: ledger.custody(client),
+            check: ledger.last_passed_check(client),
+            health,
+            more: Default::default(),
+        })
+    }
+}
+
+/// The change of a repository's stored bytes over the UTC days that a period touches. None if the daily history begins
+/// too late, as it does after a rebuild.
+pub fn growth(ledger: &Ledger, repository: &RepositoryId, period: ReportPeriod, now: UnixMillis) -> Option<i64> {
+    let history = ledger.usage_history(repository, now);
+    let stored_before = |time: UnixMillis| {
+        if let Some(sample) = history.iter().rev().find(|sample| sample.day < time) {
+            return i64::try_from(sample.stored).ok();
+        }
+        let first_backup = ledger.first_backup_bytes(repository).into_keys().next();
+        first_backup.is_none_or(|day| UnixMillis::of_day(day) >= time).then_some(0)
+    };
+    Some(stored_before(period.until)? - stored_before(UnixMillis::of_day(period.from.day()))?)
+}
+
+/// Names the means by which a client's backups can be decrypted without the machine.
+pub fn recovery(custody: Option<Custody>) -> &'static str {
+    match custody.map(|custody| (custody.kit_kept, custody.escrow.is_some())) {
+        Some((true, true)) => "kit, escrow",
+        Some((true, false)) => "kit",
+        Some((false, true)) => "escrow",
+        Some((false, false)) | None => "no kit",
+    }
+}

@@ -1,0 +1,302 @@
+//! The tables of a report.
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use jiff::tz::TimeZone;
+use protocol::{
+    replicated::{IssueKind, PassedCheck, Severity},
+    time::UnixMillis,
+    wire::{FleetReport, Health, MachineReport, StorageHealth, StorageReport},
+};
+
+use super::{
+    document::{Change, health_word, open_issues},
+    recovery,
+};
+use crate::{
+    cluster_health::space::forecast,
+    schedule::civil,
+    text::{count, safe},
+    units::{Rounding, rounded_size},
+};
+
+/// The most names that are listed for one issue.
+const NAMES_MAX: usize = 5;
+
+/// How much attention something needs, the most first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Tone {
+    /// Something is not protected.
+    Critical,
+    /// Somebody should look.
+    Warning,
+    /// There is nothing to judge.
+    Neutral,
+    /// All is well.
+    Good,
+}
+
+impl Tone {
+    /// The name of its class in stylesheets.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Critical => "critical",
+            Self::Warning => "warning",
+            Self::Neutral => "neutral",
+            Self::Good => "good",
+        }
+    }
+
+    fn of(severity: Severity) -> Self {
+        match severity {
+            Severity::Critical => Self::Critical,
+            Severity::Warning => Self::Warning,
+            Severity::Info => Self::Neutral,
+        }
+    }
+
+    fn of_machine(machine: &MachineReport) -> Self {
+        let Some(health) = &machine.health else { return Self::Neutral };
+        match health.issues.first().filter(|worst| worst.severity > Severity::Info) {
+            Some(worst) => Self::of(worst.severity),
+            None if health.newest.is_none() => Self::Neutral,
+            None => Self::Good,
+        }
+    }
+}
+
+/// A table with its heading.
+#[derive(Debug, Clone)]
+pub struct Table {
+    /// The heading.
+    pub title: &'static str,
+    /// The columns.
+    pub columns: Vec<Column>,
+    /// The rows, with one cell for each column.
+    pub rows: Vec<Vec<Cell>>,
+    /// A sentence that says why there are no rows, or how many were left out.
+    pub note: Option<String>,
+}
+
+/// A column of a table.
+#[derive(Debug, Clone, Copy)]
+pub struct Column {
+    /// Its heading.
+    pub label: &'static str,
+    /// Its class in stylesheets: `name`, `word`, `number`, `time` or `prose`.
+    pub class: &'static str,
+}
+
+impl Column {
+    const fn new(label: &'static str, class: &'static str) -> Self {
+        Self { label, class }
+    }
+
+    /// Whether it is aligned to the right.
+    pub fn is_number(&self) -> bool {
+        self.class == "number"
+    }
+
+    /// Whether it has sentences, in which backticks mark commands.
+    pub fn is_prose(&self) -> bool {
+        self.class == "prose"
+    }
+}
+
+/// A cell of a table.
+#[derive(Debug, Clone)]
+pub struct Cell {
+    /// Its text, without control characters.
+    pub text: String,
+    /// Its tone, if it is a status.
+    pub tone: Option<Tone>,
+}
+
+impl Cell {
+    fn new(text: impl AsRef<str>) -> Self {
+        Self { text: safe(text.as_ref()).into_owned(), tone: None }
+    }
+
+    fn status(text: &str, tone: Tone) -> Self {
+        Self { tone: Some(tone), ..Self::new(text) }
+    }
+}
+
+pub(super) fn size(bytes: u64) -> String {
+    rounded_size(bytes, Rounding::ThreeDigits)
+}
+
+/// Builds the tables of one report.
+pub(super) struct Tables<'a> {
+    pub report: &'a FleetReport,
+    pub zone: &'a TimeZone,
+    pub rows_max: usize,
+}
+
+impl Tables<'_> {
+    pub fn all(&self, changes: Option<&[Change]>) -> Vec<Table> {
+        let issues = Some(self.issues()).filter(|table| !table.rows.is_empty());
+        issues.into_iter().chain([self.machines(), self.storages(), self.copies(), self.changes(changes)]).collect()
+    }
+
+    pub fn time(&self, at: UnixMillis) -> String {
+        civil(self.zone, at).strftime("%Y-%m-%d %H:%M").to_string()
+    }
+
+    fn time_or(&self, at: Option<UnixMillis>, word: &str) -> Cell {
+        at.map_or_else(|| Cell::new(word), |at| Cell::new(self.time(at)))
+    }
+
+    /// A table of as many rows as are allowed. `empty` is its note if there are none.
+    fn table(
+        &self,
+        title: &'static str,
+        columns: &[Column],
+        rows: impl ExactSizeIterator<Item = Vec<Cell>>,
+        empty: &str,
+    ) -> Table {
+        let note = match rows.len() {
+            0 => Some(empty.to_owned()),
+            all if all > self.rows_max => Some(format!(
+                "These are the first {} of {} rows. `nuthatch report` lists all.",
+                count(self.rows_max as u64),
+                count(all as u64)
+            )),
+            _ => None,
+        };
+        Table { title, columns: columns.to_vec(), rows: rows.take(self.rows_max).collect(), note }
+    }
+
+    /// Machines that have the same issue share a row.
+    pub fn issues(&self) -> Table {
+        let mut groups: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+        for (name, issue) in open_issues(self.report) {
+            groups.entry((Reverse(issue.severity), &issue.text, &issue.advice)).or_default().push(name);
+        }
+        let rows = groups.into_iter().map(|((Reverse(severity), text, advice), mut names)| {
+            names.sort_unstable();
+            let mut about = names[..names.len().min(NAMES_MAX)].join(", ");
+            if names.len() > NAMES_MAX {
+                about += &format!(" and {} more", count((names.len() - NAMES_MAX) as u64));
+            }
+            let issue = Cell::new(format!("{text} {advice}").trim_end());
+            vec![Cell::new(about), Cell::status(severity.name(), Tone::of(severity)), issue]
+        });
+        let columns = [Column::new("About", "name"), Column::new("Severity", "word"), Column::new("Issue", "prose")];
+        self.table("Open issues", &columns, rows, "No issue is open.")
+    }
+
+    /// The machines that need attention come first.
+    fn machines(&self) -> Table {
+        let mut machines: Vec<&MachineReport> = self.report.machines.items.iter().collect();
+        machines.sort_by_cached_key(|machine| (Tone::of_machine(machine), machine.name.clone()));
+        let has_copies = self.report.storages.iter().any(|storage| !storage.health.copies.is_empty());
+        let mut columns = vec![
+            Column::new("Machine", "name"),
+            Column::new("Health", "word"),
+            Column::new("Backups", "number"),
+            Column::new("Missed", "number"),
+            Column::new("Newest good", "time"),
+        ];
+        columns.extend(has_copies.then_some(Column::new("Newest in a copy", "time")));
+        columns.extend([
+            Column::new("Last passed check", "time"),
+            Column::new("Recovery", "word"),
+            Column::new("Size", "number"),
+            Column::new("Added", "number"),
+        ]);
+        let rows = machines.into_iter().map(|machine| self.machine(machine, has_copies));
+        self.table("Machines", &columns, rows, "No machine is enrolled.")
+    }
+
+    fn machine(&self, machine: &MachineReport, has_copies: bool) -> Vec<Cell> {
+        let health = machine.health.as_ref();
+        // The snapshots of a revoked machine are not judged.
+        let absent = if health.is_some() { "none" } else { "-" };
+        let mut status = health_word(machine).replace('_', " ");
+        for issue in health.iter().flat_map(|health| &health.issues) {
+            if matches!(issue.kind, IssueKind::Manual | IssueKind::Silenced) {
+                status += &format!(", {}", issue.kind);
+            }
+        }
+
+        let mut cells = vec![
+            Cell::new(&machine.name),
+            Cell::status(&status, Tone::of_machine(machine)),
+            Cell::new(count(machine.backups)),
+            Cell::new(machine.missed.map_or_else(|| "-".into(), count)),
+            self.time_or(health.and_then(|health| health.newest), absent),
+        ];
+        cells.extend(has_copies.then(|| self.time_or(health.and_then(Health::newest_copied).flatten(), absent)));
+        cells.extend([
+            Cell::new(machine.check.as_ref().map_or_else(|| "never".into(), |check| self.check(check))),
+            Cell::new(recovery(machine.custody)),
+            Cell::new(size(machine.bytes)),
+            Cell::new(size(machine.bytes_added)),
+        ]);
+        cells
+    }
+
+    fn check(&self, check: &PassedCheck) -> String {
+        let time = self.time(check.at);
+        match &check.scope {
+            Some(scope) => format!("{time}, read {} from {}", scope.share(), scope.location),
+            None => time,
+        }
+    }
+
+    pub fn storages(&self) -> Table {
+        let row = |StorageReport { health, growth, .. }: &StorageReport| {
+            let growth = match *growth {
+                Some(bytes) => format!("{}{}", if bytes < 0 { "-" } else { "+" }, size(bytes.unsigned_abs())),
+                None => "unknown".into(),
+            };
+            vec![Cell::new(&health.name), Cell::new(size(health.stored)), Cell::new(growth), Cell::new(space(health))]
+        };
+        let columns = [
+            Column::new("Storage", "name"),
+            Column::new("Stored", "number"),
+            Column::new("Growth", "number"),
+            Column::new("Space", "prose"),
+        ];
+        self.table("Storages", &columns, self.report.storages.iter().map(row), "There is no storage.")
+    }
+
+    fn copies(&self) -> Table {
+        let mut rows = Vec::new();
+        for StorageReport { health, .. } in &self.report.storages {
+            for (name, complete) in &health.copies {
+                rows.push(vec![Cell::new(name), Cell::new(&health.name), self.time_or(*complete, "not complete")]);
+            }
+        }
+        let columns =
+            [Column::new("Copy", "name"), Column::new("Storage", "word"), Column::new("Has all backups until", "time")];
+        self.table("Copies", &columns, rows.into_iter(), "There is no second copy of the backups.")
+    }
+
+    /// The newest come first.
+    fn changes(&self, changes: Option<&[Change]>) -> Table {
+        let empty = if changes.is_some() { "Nothing was changed." } else { "Only admins can see the changes." };
+        let row = |change: &Change| {
+            [&self.time(change.at), &change.who, &change.action, &change.details].map(Cell::new).to_vec()
+        };
+        let columns = [
+            Column::new("Time", "time"),
+            Column::new("Who", "word"),
+            Column::new("Action", "word"),
+            Column::new("Details", "prose"),
+        ];
+        self.table("Administrative changes", &columns, changes.unwrap_or_default().iter().rev().map(row), empty)
+    }
+}
+
+fn space(storage: &StorageHealth) -> String {
+    match storage.space {
+        _ if storage.is_full => "full".into(),
+        None => "its capacity is unknown".into(),
+        Some(space) => {
+            let forecast = forecast(&space).map(|phrase| format!("; {phrase}")).unwrap_or_default();
+            format!("{}% of {} used, {} free{forecast}", space.percent_used(), size(space.capacity), size(space.free))
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! The leader's job that sends the weekly report. `control::report::weekly` decides who is owed one.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use control::report::weekly::{self, Message};
+use env::notifier::{Notice, Report};
+use futures_util::future::join_all;
+use protocol::{
+    backoff::Backoff,
+    failure::Failure,
+    limits,
+    record::Target,
+    replicated::Command,
+    wire::{GetReport, ReportPeriod},
+};
+
+use crate::{context::Context, report, rounds};
+
+const INTERVAL: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The first and the longest pause before a failed delivery is repeated.
+const PAUSE_FIRST: Duration = Duration::from_secs(30);
+const PAUSE_MAX: Duration = Duration::from_secs(3600);
+
+/// Runs the job.
+pub async fn run(context: Context) {
+    let mut job = Job { context, attempts: BTreeMap::new() };
+    loop {
+        rounds::wait(&*job.context.env.clock, INTERVAL).await;
+        if let Err(failure) = job.round().await {
+            tracing::warn!(%failure, "cannot complete the weekly report; will retry");
+        }
+    }
+}
+
+struct Job {
+    context: Context,
+    /// The last attempt for each target that is still owed a report, by name.
+    attempts: BTreeMap<String, Attempt>,
+}
+
+#[derive(Clone, Copy)]
+enum Attempt {
+    /// The target has the report of this week, and the log must still record that.
+    Delivered(ReportPeriod),
+    /// The next attempt is due at `retry`, by the monotonic clock.
+    Failed { retry: Duration, pause: Duration },
+}
+
+impl Job {
+    async fn round(&mut self) -> Result<(), Failure> {
+        let context = self.context.clone();
+        let Some(week) = context.log.time().filter(|_| context.log.leads()).map(weekly::last_week) else {
+            return Ok(());
+        };
+        // A new leader may not have applied its predecessor's last entries yet.
+        if self.owed(week).is_empty() || context.log.sync().await.is_err() || !context.log.leads() {
+            return Ok(());
+        }
+        let owed = self.owed(week);
+        self.attempts.retain(|name, _| owed.iter().any(|target| target.name == *name));
+
+        let due: Vec<&Target> = owed.iter().filter(|target| self.is_due(target, week)).collect();
+        if !due.is_empty() {
+            let notice = self.notice(week).await?;
+            let results = join_all(due.iter().map(|target| self.send(target, &notice))).await;
+            for (target, result) in due.into_iter().zip(results) {
+                self.record_attempt(target, week, result);
+            }
+        }
+
+        let delivered = owed.iter().filter(|target| self.is_delivered(target, week));
+        let changes: Vec<_> = delivered.map(|target| weekly::sent_change(target, week)).collect();
+        for some in changes.chunks(limits::ALERT_CHANGES_MAX) {
+            context.log.propose(Command::UpdateAlerts { changes: some.to_vec() }).await?;
+        }
+        Ok(())
+    }
+
+    fn owed(&self, week: ReportPeriod) -> Vec<Target> {
+        let records = self.context.records.set().read();
+        let ledger = self.context.log.ledger().read();
+        if self.context.is_rebuilt_later(&ledger) { Vec::new() } else { weekly::owed(&records, &ledger, week) }
+    }
+
+    fn is_delivered(&self, target: &Target, week: ReportPeriod) -> bool {
+        matches!(self.attempts.get(&target.name), Some(Attempt::Delivered(delivered)) if *delivered == week)
+    }
+
+    fn is_due(&self, target: &Target, week: ReportPeriod) -> bool {
+        match self.attempts.get(&target.name) {
+            Some(Attempt::Failed { retry, .. }) => *retry <= self.context.env.clock.monotonic(),
+            _ => !self.is_delivered(target, week),
+        }
+    }
+
+    fn record_attempt(&mut self, target: &Target, week: ReportPeriod, result: Result<(), String>) {
+        let attempt = match result {
+            Ok(()) => Attempt::Delivered(week),
+            Err(why) => {
+                tracing::warn!(to = target.name, why, "cannot deliver the weekly report; will retry");
+                let pause = match self.attempts.get(&target.name) {
+                    Some(Attempt::Failed { pause, .. }) => Backoff::new(PAUSE_FIRST, PAUSE_MAX).after(*pause),
+                    _ => PAUSE_FIRST,
+                };
+                Attempt::Failed { retry: self.context.env.clock.monotonic() + pause, pause }
+            }
+        };
+        self.attempts.insert(target.name.clone(), attempt);
+    }
+
+    async fn notice(&self, week: ReportPeriod) -> Result<Notice, Failure> {
+        let context = &self.context;
+        let mut report = report::page(context, &GetReport { period: week, after: None }).await?;
+        while let Some(call) = report.next_call() {
+            report.append(report::page(context, &call).await?);
+        }
+        let changes = weekly::changes(&context.log.ledger().read(), week);
+        let id = weekly::message_id(context.log.ledger().read().cluster(), week);
+        let Message { title, summary, text, html } = Message::new(&report, &changes);
+        Ok(Notice::of_report(id, report.cluster, Report { title, summary, text, html }))
+    }
+
+    async fn send(&self, target: &Target, notice: &Notice) -> Result<(), String> {
+        let sent = tokio::time::timeout(TIMEOUT, self.context.env.notifier.send(target, notice)).await;
+        sent.map_err(|_| "the request timed out")?.map_err(|error| error.to_string())
+    }
+}
