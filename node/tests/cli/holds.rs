@@ -216,3 +216,26 @@ fn the_preview_does_not_advise_forgetting_the_snapshots_of_former_sources() {
     let preview = run(super::fleet::nuthatch().args(["snapshot", "retention", "a", "--home"]).arg(fleet.path("home")));
     assert!(preview.stdout.contains("the only copy") && !preview.stdout.contains("forget"), "{preview:?}");
 }
+
+#[test]
+fn replaced_files_raise_an_issue_whose_command_restores_them() {
+    let fleet = fleet(&["source"]);
+    let write_files = |version: u8| {
+        (0..40).for_each(|number| put_noise(&fleet.path(&format!("source/{number}")), [version, number], 5000));
+    };
+    write_files(0);
+    let original = fs::read(fleet.path("source/7")).unwrap();
+    back_up(&fleet);
+    let clean = fleet.client("a", &["backup"]).well()["snapshot"].as_str().unwrap().to_owned();
+    write_files(1);
+    back_up(&fleet);
+
+    let command = format!("`nuthatch restore {} restored`", &clean[..8]);
+    eventually(|| admin(&fleet, "client show a").well().to_string(), |shown| shown.contains(&command));
+    assert_eq!(kept(&fleet, ""), [false, true, true]);
+    fleet.client("a", &["restore", &clean[..8], &fleet.file("restored")]).well();
+    assert!(fs::read(fleet.file("restored") + &fleet.file("source/7")).unwrap() == original);
+
+    admin(&fleet, "snapshot retention a --release-holds --yes").well();
+    assert_eq!((kept(&fleet, ""), is_reported(&fleet)), (vec![false, false, true], false));
+}

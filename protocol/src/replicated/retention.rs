@@ -155,6 +155,25 @@ pub struct TreeSize {
     pub bytes: u64,
 }
 
+/// The data of earlier snapshots of its series that a snapshot lacks, as an orchestrator measured it. Level 9.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Comparison {
+    /// The generation of the domain when it was measured.
+    pub generation: u32,
+    /// The first is about its predecessor. There are none if it has no predecessor that can be read.
+    #[serde(deserialize_with = "codec::at_most::<{ limits::LOSSES_MAX }, _, _>")]
+    pub losses: Vec<Loss>,
+}
+
+/// The file data of one earlier snapshot that a snapshot lacks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Loss {
+    /// The sequence number of the earlier snapshot.
+    pub base: u64,
+    /// The amount, without tree nodes.
+    pub size: TreeSize,
+}
+
 /// The disks that a backup has read or missed. Each path is given as a keyed digest, which reveals no name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Coverage {

@@ -102,6 +102,7 @@ impl Ledger {
                 Command::NoteBackup { .. }
                     | Command::RecordAttest { .. }
                     | Command::RecordExtent { .. }
+                    | Command::RecordComparison { .. }
                     | Command::RecordRuns { .. }
                     | Command::UpdateAlerts { .. }
                     | Command::RecordUsage { .. }

@@ -1,11 +1,11 @@
-//! The measured extents of snapshots, from which retention derives its holds. Level 7.
+//! The measured extents (level 7) and comparisons (level 9) of snapshots, from which retention derives its holds.
 
 use std::borrow::Cow;
 
 use protocol::{
     failure::Failure,
     ids::{ClientId, RepositoryId},
-    replicated::{Disposition, Extent, SnapshotRecord},
+    replicated::{Comparison, Disposition, Extent, SnapshotRecord},
 };
 
 use super::{Ledger, lease::Chain};
@@ -13,15 +13,23 @@ use super::{Ledger, lease::Chain};
 /// The extension in which the record of a forgotten snapshot carries its extent through a rebuild. The extent stays in
 /// the record, so that orchestrators which do not know the extension have the same ledger.
 const CARRIED_EXTENT: u32 = 70;
+/// The same for the comparison of any snapshot.
+const CARRIED_COMPARISON: u32 = 72;
 
 impl Chain {
     /// A snapshot's record for a rebuild. A forgotten snapshot may never be measured again, and may be the only
-    /// evidence of the loss for which an earlier one is held.
+    /// evidence of the loss for which an earlier one is held. A comparison cannot be repeated either, because its bases
+    /// may be purged.
     pub(super) fn exported(&self, snapshot: &SnapshotRecord) -> SnapshotRecord {
         let sequence = snapshot.commit.sequence;
         let mut record = snapshot.clone();
-        if let Some(extent) = self.extents.get(&sequence).filter(|_| self.forgotten(sequence).is_some()) {
+        let comparison = self.comparisons.get(&sequence);
+        let is_carried = comparison.is_some() || self.forgotten(sequence).is_some();
+        if let Some(extent) = self.extents.get(&sequence).filter(|_| is_carried) {
             record.more.set(CARRIED_EXTENT, extent);
+        }
+        if let Some(comparison) = comparison {
+            record.more.set(CARRIED_COMPARISON, comparison);
         }
         record
     }
@@ -40,13 +48,23 @@ impl Ledger {
         repository: &RepositoryId,
         sequence: u64,
         extent: &Extent,
+        comparison: Option<&Comparison>,
     ) -> Result<(), Failure> {
         let chain = self.holder(client)?.chains.get_mut(repository).filter(|it| it.snapshots.contains_key(&sequence));
         let chain = chain.ok_or_else(|| Failure::invalid("the measured snapshot does not exist"))?;
-        if !chain.dispositions.get(&sequence).is_some_and(Disposition::is_purged) {
-            chain.extents.entry(sequence).or_insert_with(|| extent.clone());
+        let is_purged = chain.dispositions.get(&sequence).is_some_and(Disposition::is_purged);
+        if !is_purged && !chain.extents.contains_key(&sequence) {
+            chain.extents.insert(sequence, extent.clone());
+            chain.comparisons.extend(comparison.map(|comparison| (sequence, comparison.clone())));
         }
         Ok(())
+    }
+
+    /// The comparison of a snapshot with earlier ones, if it has one.
+    pub fn comparison(&self, snapshot: &SnapshotRecord) -> Option<Cow<'_, Comparison>> {
+        let chain = self.clients.get(&snapshot.client)?.chains.get(&snapshot.repository)?;
+        let carried = || snapshot.more.read("snapshot", CARRIED_COMPARISON).ok().flatten().map(Cow::Owned);
+        chain.comparisons.get(&snapshot.commit.sequence).map(Cow::Borrowed).or_else(carried)
     }
 
     /// A client's complete backups with their marks and extents, in the order of each chain. Imports are left out.

@@ -17,7 +17,9 @@ use protocol::{
     ids::{AttemptId, ClientId, DomainId, LeaseId, LineageId, RepositoryId, SnapshotId},
     limits,
     names::ObjectName,
-    replicated::{ClientUsage, Disposition, Extent, Lease, ParentSnapshot, SnapshotRecord, View, cluster_version},
+    replicated::{
+        ClientUsage, Comparison, Disposition, Extent, Lease, ParentSnapshot, SnapshotRecord, View, cluster_version,
+    },
     time::UnixMillis,
 };
 use serde::{Deserialize, Serialize};
@@ -87,6 +89,8 @@ pub(super) struct Chain {
     pub usage: Option<ClientUsage>,
     /// The extents of the snapshots that were measured, by sequence number. Level 7.
     pub extents: BTreeMap<u64, Extent>,
+    /// The comparisons that were recorded with extents, by sequence number. Level 9.
+    pub comparisons: BTreeMap<u64, Comparison>,
 }
 
 impl Chain {

@@ -1,7 +1,8 @@
 //! Holds, which keep the snapshots that have data which the newer ones of their series lack.
 //!
-//! A series can lose data in two ways. It shrinks, which orchestrators measure by themselves. Or it loses a disk, which
-//! only the client can see, however small the disk is. Holds are derived from the ledger, and only ever keep more.
+//! A series can lose data in three ways. It shrinks, or its data is replaced, which orchestrators measure by themselves.
+//! Or it loses a disk, which only the client can see, however small the disk is. Holds are derived from the ledger, and
+//! only ever keep more.
 
 use std::{
     borrow::Cow,
@@ -10,17 +11,17 @@ use std::{
 };
 
 use protocol::{
-    ids::{ClientId, LeaseId, SnapshotId},
+    ids::{ClientId, LeaseId, LineageId, RepositoryId, SnapshotId},
     limits,
     record::{Payload, Subject},
-    replicated::{Coverage, Disposition, Extent, ForgottenBy, SnapshotRecord, TreeSize, cluster_version},
+    replicated::{Comparison, Coverage, Disposition, Extent, ForgottenBy, SnapshotRecord, TreeSize, cluster_version},
 };
 
-use super::{Reason, is_judged};
+use super::{Changes, Reason, Step, is_judged};
 use crate::{Ledger, RecordSet};
 
 /// A series that was smaller than this by one measure gets no hold for shrinking by that measure.
-const TINY: TreeSize = TreeSize { chunks: 20, bytes: 100_000 };
+pub(super) const TINY: TreeSize = TreeSize { chunks: 20, bytes: 100_000 };
 /// A loss is sudden if it happens within this many backups, because one may run in the middle of a deletion.
 const SUDDEN_BACKUPS: usize = 3;
 
@@ -31,6 +32,8 @@ pub struct Holds {
     pub held: BTreeMap<SnapshotId, Reason>,
     /// The snapshots that cannot be compared yet: the unmeasured ones, and those directly before them.
     pub(super) pending: BTreeSet<SnapshotId>,
+    /// The snapshots that are held if a loss in slices goes on.
+    pub(super) at_risk: BTreeSet<SnapshotId>,
     /// For each disk that a later snapshot lacks, the snapshots that have it. The rules apply to each set by itself.
     pub(super) with_disk: Vec<BTreeSet<SnapshotId>>,
 }
@@ -39,6 +42,7 @@ pub struct Holds {
 struct Measured<'a> {
     record: &'a SnapshotRecord,
     extent: Cow<'a, Extent>,
+    comparison: Option<Cow<'a, Comparison>>,
     /// False if a person has forgotten it, or it was purged.
     is_judged: bool,
     /// False if a person has forgotten it, or it is damaged. Its size then does not show that lost data is back.
@@ -85,6 +89,32 @@ impl RecordSet {
     }
 }
 
+impl Changes {
+    /// The changes of a snapshot's series up to its predecessor.
+    pub fn before((records, ledger): (&RecordSet, &Ledger), snapshot: &SnapshotRecord) -> Self {
+        let mut all = Holds::default().measured_series(ledger, &snapshot.client);
+        let mut series = all.remove(&(snapshot.repository, snapshot.commit.lineage)).unwrap_or_default();
+        series.retain(|earlier| earlier.record.commit.sequence < snapshot.commit.sequence);
+        Self::of(&series, records.released_holds(&snapshot.client))
+    }
+
+    fn of(series: &[Measured<'_>], released: Option<LeaseId>) -> Self {
+        let mut changes = Self::default();
+        for snapshot in series {
+            changes.add(&Step {
+                sequence: snapshot.record.commit.sequence,
+                at: snapshot.record.at,
+                size: snapshot.extent.size,
+                comparison: snapshot.comparison.as_deref(),
+                is_released: Some(snapshot.record.commit.lease) <= released,
+                is_good: snapshot.is_good,
+                is_correction: snapshot.is_correction,
+            });
+        }
+        changes
+    }
+}
+
 impl Holds {
     /// Derives the holds that an admin has not released. The caller checks that the policy asks for holds.
     pub fn of((records, ledger): (&RecordSet, &Ledger), client: &ClientId) -> Self {
@@ -92,6 +122,23 @@ impl Holds {
         if ledger.cluster_version() < cluster_version::HOLDS {
             return holds;
         }
+        let all = holds.measured_series(ledger, client);
+        let released = records.released_holds(client);
+        for (_, series) in all.iter().filter(|((repository, _), _)| !records.is_storage_removed(repository)) {
+            holds.add_shrunk(series, released);
+            holds.add_lost_disks(series, released);
+            holds.add_replaced_disks(series, released);
+            holds.add_changed(series, released);
+        }
+        holds
+    }
+
+    /// Sorts the measured snapshots into their series, and adds the others to `pending`.
+    fn measured_series<'a>(
+        &mut self,
+        ledger: &'a Ledger,
+        client: &'a ClientId,
+    ) -> BTreeMap<(RepositoryId, LineageId), Vec<Measured<'a>>> {
         let lacking = ledger.lacking_snapshots(client);
         let mut all = BTreeMap::<_, Vec<Measured<'_>>>::new();
         // For each series, whether its previous snapshot is measured. Otherwise a loss may hide in the gap.
@@ -106,25 +153,34 @@ impl Holds {
             let is_good = !is_lacking && matches!(by, None | Some(ForgottenBy::Policy(_)));
             match extent {
                 Some(extent) => {
-                    let mut snapshot = Measured { record, extent, is_judged, is_good, is_correction: false };
+                    let comparison = ledger.comparison(record);
+                    let mut snapshot =
+                        Measured { record, extent, comparison, is_judged, is_good, is_correction: false };
                     snapshot.is_correction = follows_measured
                         && snapshot.has_corrected_defaults()
                         && !series.iter().rev().any(Measured::has_corrected_defaults);
                     series.push(snapshot);
                 }
                 None if is_judged && !is_lacking => {
-                    holds.pending.extend(series.last().map(|before| before.record.id).into_iter().chain([record.id]));
+                    self.pending.extend(series.last().map(|before| before.record.id).into_iter().chain([record.id]));
                 }
                 None => {}
             }
         }
-        let released = records.released_holds(client);
-        for (_, series) in all.iter().filter(|((repository, _), _)| !records.is_storage_removed(repository)) {
-            holds.add_shrunk(series, released);
-            holds.add_lost_disks(series, released);
-            holds.add_replaced_disks(series, released);
+        all
+    }
+
+    /// A snapshot that is held already keeps its reason, which says more. Beyond the limit the oldest holds stay.
+    fn add_changed(&mut self, series: &[Measured<'_>], released: Option<LeaseId>) {
+        let changes = Changes::of(series, released);
+        let judged = |sequences: BTreeSet<u64>| {
+            let named = series.iter().filter(move |it| it.is_judged && sequences.contains(&it.record.commit.sequence));
+            named.map(|it| it.record.id)
+        };
+        for id in judged(changes.held()).take(limits::HOLDS_MAX) {
+            self.held.entry(id).or_insert(Reason::BeforeChange);
         }
-        holds
+        self.at_risk.extend(judged(changes.at_risk()));
     }
 
     /// Beyond the limit the oldest holds stay, because each of them is larger than all later snapshots.

@@ -6,6 +6,7 @@
 //! The client alone states the original time of an import. So an import neither expires nor displaces anything until an
 //! admin has accepted it, and it never displaces an ordinary snapshot.
 
+mod changes;
 mod holds;
 mod rules;
 #[cfg(test)]
@@ -23,6 +24,7 @@ use protocol::{
 };
 
 pub use self::{
+    changes::{Changes, Step},
     holds::Holds,
     rules::{Dated, Keep, Reason},
 };
@@ -181,6 +183,7 @@ impl History {
                 None => _ = reasons.insert(Reason::Unreadable),
                 Some(signed) if !signed.is_empty() => _ = reasons.insert(Reason::ClientClock),
                 Some(_) if by_disk.contains(&snapshot.id) => _ = reasons.insert(Reason::HasMissingSource),
+                Some(_) if self.holds.at_risk.contains(&snapshot.id) => _ = reasons.insert(Reason::AtRisk),
                 Some(_) if self.pause.is_some() && disposition.is_none() => _ = reasons.insert(Reason::Paused),
                 Some(_) if self.holds.pending.contains(&snapshot.id) => _ = reasons.insert(Reason::Unmeasured),
                 Some(_) => {}

@@ -74,6 +74,10 @@ pub enum Reason {
     BeforeShrinking,
     /// It is held, because it is the last one with a source or disk that is missing now.
     BeforeMissingSource,
+    /// It is held, because its series then lost most of its data, and that is unusual.
+    BeforeChange,
+    /// Its series has lost a quarter of its data in an unusual way, so it is held if that goes on.
+    AtRisk,
     /// The rules keep it among the snapshots that have a source or disk which later ones lack.
     HasMissingSource,
     /// It or its successor has not been measured, so it may yet be held.
@@ -113,6 +117,8 @@ impl fmt::Display for Reason {
             Self::Paused => "retention is paused",
             Self::BeforeShrinking => "held: later backups shrank to less than half",
             Self::BeforeMissingSource => "held: later backups lack a source or disk",
+            Self::BeforeChange => "held: later backups lack most of its data",
+            Self::AtRisk => "later backups lack much of its data",
             Self::HasMissingSource => "has a source or disk that later backups lack",
             Self::Unmeasured => "not yet compared with the next backup",
             Self::Imported => "imported",

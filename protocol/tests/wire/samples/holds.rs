@@ -3,7 +3,7 @@
 use protocol::{
     ids::{ClientId, LeaseId, RepositoryId},
     record::{Payload, ReleasedHolds},
-    replicated::{Command, Coverage, Extent, TreeSize},
+    replicated::{Command, Comparison, Coverage, Extent, Loss, TreeSize},
 };
 
 const CLIENT: ClientId = ClientId([0x31; 16]);
@@ -17,5 +17,10 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let coverage = Coverage { mounted: vec![4], emptied: vec![5] };
     let repository = RepositoryId([0x32; 16]);
     let extent = Extent { size: TreeSize { chunks: 2, bytes: 3 }, coverage };
-    vec![("RecordExtent", Command::RecordExtent { client: CLIENT, repository, sequence: 1, extent })]
+    let comparison =
+        Comparison { generation: 6, losses: vec![Loss { base: 1, size: TreeSize { chunks: 7, bytes: 8 } }] };
+    vec![
+        ("RecordExtent", Command::RecordExtent { client: CLIENT, repository, sequence: 1, extent: extent.clone() }),
+        ("RecordComparison", Command::RecordComparison { client: CLIENT, repository, sequence: 2, extent, comparison }),
+    ]
 }

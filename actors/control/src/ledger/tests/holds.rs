@@ -24,9 +24,9 @@ const DAY: u64 = 86_400_000;
 type Series = (u8, u8, bool);
 
 /// One client under `keep_last=1`.
-struct Machine {
-    ledger: Ledger,
-    records: RecordSet,
+pub struct Machine {
+    pub ledger: Ledger,
+    pub records: RecordSet,
 }
 
 fn megabytes(count: u64) -> Extent {
@@ -38,16 +38,16 @@ fn disks(mounted: &[u64], emptied: &[u64]) -> Extent {
 }
 
 impl Machine {
-    fn new() -> Self {
+    pub fn new() -> Self {
         Self { ledger: ledger(), records: records(&["keep_last=1"]) }
     }
 
-    fn apply(&mut self, command: Command) -> Applied {
+    pub fn apply(&mut self, command: Command) -> Applied {
         let now = self.ledger.cluster_time().0 + 1;
         apply(&mut self.ledger, now, command).unwrap()
     }
 
-    fn commit(&mut self, (storage, number, is_import): Series, extent: Option<Extent>) -> LeaseId {
+    pub fn commit(&mut self, (storage, number, is_import): Series, extent: Option<Extent>) -> LeaseId {
         let Command::GrantLease { client, repository, attempt, after, .. } = fresh_grant(&self.ledger, 0, storage)
         else {
             unreachable!()
@@ -80,7 +80,7 @@ impl Machine {
         History::of((&self.records, &self.ledger), &client(0), &[], self.ledger.cluster_time()).unwrap()
     }
 
-    fn retain(&mut self) -> Vec<&SnapshotRecord> {
+    pub fn retain(&mut self) -> Vec<&SnapshotRecord> {
         let history = self.history();
         let signed = history.snapshots.iter().map(|(it, _)| (it.id, it.taken_at())).collect();
         history.expiries(&signed).into_iter().for_each(|expiry| _ = self.apply(Command::ExpireSnapshots { expiry }));
@@ -88,7 +88,7 @@ impl Machine {
         self.ledger.snapshots(&client(0))
     }
 
-    fn release(&mut self) {
+    pub fn release(&mut self) {
         let through = self.ledger.snapshot_newest(&client(0)).unwrap().commit.lease;
         let released = ReleasedHolds { client: client(0), through, more: Default::default() };
         self.records.insert(record(ADMINS[0], 1, Payload::ReleasedHolds(released)));

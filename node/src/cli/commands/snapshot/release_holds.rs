@@ -10,7 +10,7 @@ use protocol::{
 
 /// Whether a review gives a hold as a reason for keeping this snapshot.
 pub fn is_held(snapshot: &ReviewedSnapshot) -> bool {
-    Reason::BeforeShrinking.keeps(snapshot) || Reason::BeforeMissingSource.keeps(snapshot)
+    [Reason::BeforeShrinking, Reason::BeforeMissingSource, Reason::BeforeChange].iter().any(|it| it.keeps(snapshot))
 }
 
 /// The held snapshots of a review in words, if there are any.

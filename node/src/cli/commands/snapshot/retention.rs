@@ -40,7 +40,7 @@ pub struct Args {
     /// The client, and then any keep_* fields or time_zone. Default: the client on this machine.
     #[arg(value_name = "CLIENT|FIELD=VALUE")]
     words: Vec<String>,
-    /// Preview retention without the holds, which keep snapshots after the backups shrank or lost a disk. With --yes,
+    /// Preview retention without the holds, which keep snapshots after the backups lost data or a disk. With --yes,
     /// release them.
     #[arg(long, group = "decision")]
     release_holds: bool,

@@ -1,0 +1,55 @@
+//! The health issue of a client whose snapshots are held.
+
+use protocol::{
+    limits,
+    replicated::{HealthIssue, IssueKind, Severity, SnapshotRecord},
+};
+
+use super::Case;
+use crate::{
+    Ledger,
+    retention::{Holds, Reason},
+};
+
+impl Case<'_> {
+    /// Names each hold with its date. Replaced data comes first and is critical, because ransomware may be at work.
+    pub(super) fn held(&self, ledger: &Ledger, holds: &Holds) -> Option<HealthIssue> {
+        if holds.held.is_empty() {
+            return None;
+        }
+        let history = ledger.history(&self.enrollment.client);
+        let mut held: Vec<(&SnapshotRecord, Reason)> =
+            history.into_iter().filter_map(|snapshot| Some((snapshot, *holds.held.get(&snapshot.id)?))).collect();
+        held.sort_by_key(|(_, reason)| *reason != Reason::BeforeChange);
+        let ((first, reason), others) = held.split_first()?;
+
+        let date = |snapshot: &SnapshotRecord| ledger.corrected(snapshot.at).utc();
+        let loss = match reason {
+            Reason::BeforeChange => "lack most of the earlier data, which is unusual for this machine",
+            Reason::BeforeMissingSource => "lack a source or disk that earlier ones have",
+            _ => "have shrunk to less than half",
+        };
+        let id = first.id.short();
+        let mut text =
+            format!("The backups after {} {loss}. A hold keeps the data from expiring, in snapshot {id}.", date(first));
+        if !others.is_empty() {
+            let named = others.iter().take(limits::HOLDS_MAX);
+            let named: Vec<String> =
+                named.map(|(other, _)| format!("{} of {}", other.id.short(), date(other))).collect();
+            text += &format!(" Also held: {}.", named.join(", "));
+        }
+
+        let is_replaced = *reason == Reason::BeforeChange;
+        let severity = if is_replaced { Severity::Critical } else { Severity::Warning };
+        let check = if is_replaced {
+            "Check the machine for ransomware and for deleted files."
+        } else {
+            "Check the machine's disks and exclusions."
+        };
+        let advice = format!(
+            "{check} To get the files back, run `nuthatch restore {id} restored` on it. If the change is intended, run \
+             `nuthatch snapshot retention CLIENT --release-holds`."
+        );
+        Some(self.health_issue(IssueKind::Held, severity, &text, &advice))
+    }
+}

@@ -1,0 +1,242 @@
+//! Holds on sudden change, over whole histories under `keep_last=1`.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
+
+use protocol::{
+    replicated::{Command, Comparison, Extent, HealthIssue, IssueKind, Loss, Severity, TreeSize},
+    time::UnixMillis,
+};
+
+use super::{holds::Machine, retention::run_until};
+use crate::{
+    health::Judge,
+    retention::{Changes, Holds},
+    testing::*,
+};
+
+const HOUR: u64 = 3_600_000;
+
+/// A machine whose files are chunks of one megabyte, and a leader that compares its snapshots.
+struct Series {
+    machine: Machine,
+    files: Vec<u64>,
+    last_chunk: u64,
+    interval: u64,
+    snapshots: BTreeMap<u64, BTreeSet<u64>>,
+}
+
+fn size(chunks: usize) -> TreeSize {
+    TreeSize { chunks: chunks as u64, bytes: (chunks as u64) << 20 }
+}
+
+impl Series {
+    fn new(files: u64, interval_hours: u64) -> Self {
+        let machine = Machine::new();
+        let interval = interval_hours * HOUR;
+        Self { machine, files: (0..files).collect(), last_chunk: files, interval, snapshots: BTreeMap::new() }
+    }
+
+    /// Ninety files, backed up on three days without a change.
+    fn calm() -> Self {
+        let mut series = Self::new(90, 24);
+        series.back_up(3);
+        series
+    }
+
+    fn replace(&mut self, files: Range<usize>) -> &mut Self {
+        for file in &mut self.files[files] {
+            self.last_chunk += 1;
+            *file = self.last_chunk;
+        }
+        self
+    }
+
+    /// Returns the sequence numbers that are held after the last of these backups.
+    fn back_up(&mut self, count: usize) -> Vec<u64> {
+        for _ in 0..count {
+            let next = self.machine.ledger.cluster_time().0 + self.interval;
+            run_until(&mut self.machine.ledger, next);
+            self.machine.commit((1, 1, false), None);
+            self.measure_newest();
+            self.machine.retain();
+        }
+        let Machine { ledger, records } = &self.machine;
+        let holds = Holds::of((records, ledger), &client(0));
+        let held = ledger.snapshots(&client(0)).into_iter().filter(|it| holds.held.contains_key(&it.id));
+        held.map(|it| it.commit.sequence).collect()
+    }
+
+    fn measure_newest(&mut self) {
+        let Machine { ledger, records } = &self.machine;
+        let newest = ledger.snapshot_newest(&client(0)).unwrap();
+        let sequence = newest.commit.sequence;
+        let chunks: BTreeSet<u64> = self.files.iter().copied().collect();
+        let extent = Extent { size: size(chunks.len()), ..Extent::default() };
+        let loss = |base| Loss { base, size: size(self.snapshots[&base].difference(&chunks).count()) };
+        let mut losses = Vec::new();
+        if sequence > 1 {
+            losses.push(loss(sequence - 1));
+            let further = Changes::before((records, ledger), newest).further_bases(extent.size, &losses[0]);
+            losses.extend(further.into_iter().map(loss));
+        }
+        let comparison = Comparison { generation: 0, losses };
+        let repository = newest.repository;
+        self.machine.apply(Command::RecordComparison { client: client(0), repository, sequence, extent, comparison });
+        self.snapshots.insert(sequence, chunks);
+    }
+
+    fn kept(&mut self) -> Vec<u64> {
+        self.machine.retain().iter().map(|it| it.commit.sequence).collect()
+    }
+
+    fn issue(&self) -> Option<HealthIssue> {
+        let Machine { ledger, records } = &self.machine;
+        let enrollment = ledger.enrollment(&client(0)).unwrap();
+        let (health, _) = Judge::default().health(records, ledger, enrollment, UnixMillis(1)).unwrap();
+        health.issues.into_iter().find(|issue| issue.kind == IssueKind::Held)
+    }
+}
+
+#[test]
+fn the_last_snapshot_before_a_replacement_is_held_and_named_until_it_is_released() {
+    let mut series = Series::calm();
+    let clean = series.machine.retain()[0].clone();
+    assert_eq!(series.replace(0..90).back_up(1), [3]);
+    assert_eq!(series.back_up(120), [3]);
+    let issue = series.issue().unwrap();
+    assert_eq!(issue.severity, Severity::Critical);
+    assert!(issue.text.contains(&clean.at.utc()), "{}", issue.text);
+    assert!(issue.advice.contains(&format!("`nuthatch restore {} ", clean.id.short())), "{}", issue.advice);
+
+    series.machine.release();
+    assert_eq!(series.kept(), [124]);
+    assert_eq!(series.issue(), None);
+}
+
+#[test]
+fn a_second_attack_is_held_after_a_restore_and_after_a_release() {
+    let mut series = Series::calm();
+    let clean = series.files.clone();
+    assert_eq!(series.replace(0..90).back_up(2), [3]);
+    series.files = clean;
+    assert_eq!(series.back_up(1), []);
+    assert_eq!(series.replace(0..90).back_up(1), [6]);
+
+    let mut series = Series::calm();
+    series.replace(0..90).back_up(3);
+    series.machine.release();
+    assert_eq!(series.replace(0..90).back_up(1), [6]);
+}
+
+#[test]
+fn encrypting_again_neither_ends_the_hold_nor_moves_it() {
+    let mut series = Series::calm();
+    for _ in 0..10 {
+        assert_eq!(series.replace(0..90).back_up(1), [3]);
+    }
+}
+
+#[test]
+fn an_attack_across_several_backups_holds_the_snapshot_before_its_start() {
+    let cases: [(&[usize], &[u64]); 5] = [
+        (&[45, 45], &[3]),
+        (&[63, 27], &[3]),
+        (&[30, 30, 30], &[3]),
+        (&[6; 15], &[3]),
+        // The small loss may have been intended, so the snapshot after it is held too.
+        (&[9, 81], &[3, 4]),
+    ];
+    for (slices, held) in cases {
+        let mut series = Series::calm();
+        let mut done = 0;
+        for slice in slices {
+            series.replace(done..done + slice).back_up(1);
+            done += slice;
+        }
+        assert_eq!(series.back_up(1), held, "{slices:?}");
+    }
+}
+
+#[test]
+fn a_third_each_week_is_held_whether_it_is_replaced_or_deleted() {
+    for is_deleted in [false, true] {
+        let mut series = Series::calm();
+        for (week, held) in [vec![], vec![3, 10]].into_iter().enumerate() {
+            let slice = 60 - 30 * week..90 - 30 * week;
+            if is_deleted {
+                series.files.truncate(slice.start);
+            } else {
+                series.replace(slice);
+            }
+            assert_eq!(series.back_up(7), held);
+            assert_eq!(series.kept()[0], 3, "the rules alone would let it expire");
+        }
+    }
+}
+
+#[test]
+fn a_single_slice_is_kept_for_five_weeks_without_an_alert() {
+    let mut series = Series::calm();
+    series.replace(0..30).back_up(36);
+    assert_eq!(series.kept(), [3, 39]);
+    assert_eq!(series.issue(), None);
+    series.back_up(3);
+    assert_eq!(series.kept(), [42]);
+}
+
+#[test]
+fn an_old_small_loss_does_not_make_the_alert_name_an_older_snapshot() {
+    let mut series = Series::calm();
+    series.replace(0..9).back_up(20);
+    assert_eq!(series.replace(0..90).back_up(1), [23]);
+}
+
+#[test]
+fn a_part_that_changes_again_and_again_does_not_add_up() {
+    let mut series = Series::calm();
+    for _ in 0..10 {
+        assert_eq!(series.replace(0..30).back_up(1), []);
+    }
+    assert_eq!(series.replace(0..90).back_up(1), [3, 13]);
+}
+
+#[test]
+fn regular_replacements_stop_causing_holds() {
+    for (interval_hours, backups_between, holds) in [(24, 1, 0), (6, 4, 1), (24, 7, 2), (24, 30, 2)] {
+        let mut series = Series::new(90, interval_hours);
+        let mut raised = 0;
+        for _ in 0..6 {
+            raised += series.replace(0..90).back_up(backups_between).len();
+            series.machine.records = super::imports::records(&["keep_last=1"]);
+            series.machine.release();
+        }
+        assert_eq!(raised, holds, "every {backups_between} backups");
+    }
+}
+
+#[test]
+fn a_tiny_series_is_not_held() {
+    let mut series = Series::new(19, 24);
+    series.back_up(3);
+    assert_eq!(series.replace(0..19).back_up(1), []);
+}
+
+#[test]
+fn a_hold_and_a_watch_survive_a_restart_and_two_rebuilds() {
+    for (replaced, held) in [(90, vec![3]), (30, vec![])] {
+        let mut series = Series::calm();
+        series.replace(0..replaced).back_up(2);
+        assert!(Stored::new(&series.machine.ledger).read() == series.machine.ledger);
+        for _ in 0..2 {
+            let items: Vec<_> = series.machine.ledger.items().collect();
+            series.machine.ledger = admitted();
+            raise(&mut series.machine.ledger);
+            super::rebuild::begin(&mut series.machine.ledger, &items);
+            assert_eq!(series.back_up(0), held);
+            assert_eq!(series.kept(), [3, 5]);
+        }
+    }
+}

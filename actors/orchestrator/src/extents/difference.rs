@@ -1,0 +1,197 @@
+//! Compares two trees by their references, without a key that opens data.
+//!
+//! A snapshot's size is that of its base, plus the references in the tree nodes that only it has, minus those in the
+//! nodes that only the base has. So only the nodes that differ are read. The file chunks that lose references are the
+//! data that the snapshot lacks. Tree nodes do not count as lost, because they change with every timestamp.
+
+use std::collections::BTreeMap;
+
+use async_trait::async_trait;
+use probe::Limit;
+use protocol::{failure::Failure, format::node::Needs, ids::ChunkId, replicated::TreeSize};
+
+use crate::damage::missing_chunks::{CHUNKS_AT_ONCE, NODES_AT_ONCE, check};
+
+/// The chunks that a balance tracks before it turns to a sample of them: about 30 MB.
+const BALANCE_MAX: usize = 512 << 10;
+
+/// Receives a tree node's references.
+pub type OnNode<'a> = &'a mut (dyn FnMut(ChunkId, Needs) -> Result<(), Failure> + Send);
+
+/// The trees of one client's snapshots in one repository.
+#[async_trait]
+pub trait Trees: Sync {
+    /// The root nodes of the snapshot with this sequence number. None if it is purged or forgotten, or its commit is lost.
+    async fn roots(&self, sequence: u64) -> Result<Option<Vec<ChunkId>>, Failure>;
+    /// Passes the references of these sorted nodes to the callback. Returns false if a node is missing.
+    async fn needs(&self, nodes: &[ChunkId], on_node: OnNode<'_>) -> Result<bool, Failure>;
+    /// The stored lengths of those of these sorted chunks that are known.
+    async fn lengths(&self, ids: &[ChunkId]) -> Result<BTreeMap<ChunkId, u32>, Failure>;
+}
+
+/// The property by which a chunk of the base is recognized in the other tree.
+#[derive(Debug, Clone, Copy)]
+pub enum Identity {
+    /// Its id.
+    Id,
+    /// Its stored length. A rotation gives the same data another id, but it keeps chunk boundaries and lengths.
+    Length,
+}
+
+/// The result of a comparison.
+#[derive(Debug, Clone, Copy)]
+pub struct Compared {
+    /// The size of the tree.
+    pub size: TreeSize,
+    /// The file data of the base that it lacks.
+    pub lost: TreeSize,
+}
+
+/// For each chunk, the number of references to it in one tree minus that in another, unless they are equal.
+#[derive(Default)]
+struct Difference(BTreeMap<ChunkId, i32>);
+
+impl Difference {
+    fn add(&mut self, ids: &[ChunkId], references: i32) {
+        for id in ids {
+            let sum = self.0.remove(id).unwrap_or(0).saturating_add(references);
+            self.0.extend((sum != 0).then_some((*id, sum)));
+        }
+    }
+
+    fn ids(&self) -> Vec<ChunkId> {
+        self.0.keys().copied().collect()
+    }
+}
+
+/// The references that file chunks gain or lose over a whole comparison. Data that has moved is lost in one batch and
+/// gained in another, so this outlasts the batches. If it grows too large, it keeps a uniform sample of the chunks.
+struct Balance {
+    identity: Identity,
+    capacity: usize,
+    /// The references and the length of each chunk, by a hash of its identity.
+    chunks: BTreeMap<u64, (i32, u32)>,
+    /// The sample has the hashes that begin with this many zero bits.
+    sample_bits: u32,
+}
+
+impl Balance {
+    fn new(identity: Identity, capacity: usize) -> Self {
+        Self { identity, capacity, chunks: BTreeMap::new(), sample_bits: 0 }
+    }
+
+    fn add(&mut self, id: &ChunkId, length: u32, references: i32) {
+        let hash = match self.identity {
+            Identity::Id => u64::from_le_bytes(std::array::from_fn(|index| id.0[index])),
+            // Multiplying by an odd number spreads the lengths, and keeps different ones apart.
+            Identity::Length => u64::from(length).wrapping_mul(0x9e37_79b9_7f4a_7c15),
+        };
+        if hash.leading_zeros() < self.sample_bits {
+            return;
+        }
+        let sum = self.chunks.remove(&hash).map_or(0, |(sum, _)| sum).saturating_add(references);
+        self.chunks.extend((sum != 0).then_some((hash, (sum, length))));
+        while self.chunks.len() > self.capacity {
+            self.sample_bits += 1;
+            self.chunks.retain(|hash, _| hash.leading_zeros() >= self.sample_bits);
+        }
+    }
+
+    fn lost(&self) -> TreeSize {
+        let scale = 2_u64.saturating_pow(self.sample_bits);
+        let mut lost = TreeSize::default();
+        for (references, length) in self.chunks.values().filter(|(references, _)| *references < 0) {
+            let count = u64::from(references.unsigned_abs()).saturating_mul(scale);
+            lost.chunks = lost.chunks.saturating_add(count);
+            lost.bytes = lost.bytes.saturating_add(count.saturating_mul(u64::from(*length)));
+        }
+        lost
+    }
+}
+
+/// The sums of a comparison, and the references that wait for a lookup of their lengths.
+struct Totals {
+    nodes: Difference,
+    chunks: Difference,
+    size: TreeSize,
+    balance: Balance,
+}
+
+impl Totals {
+    fn waiting(&self) -> usize {
+        self.nodes.0.len() + self.chunks.0.len()
+    }
+
+    /// Moves the waiting references into the sums. Returns false if the length of a chunk is unknown.
+    async fn drain(&mut self, trees: &dyn Trees) -> Result<bool, Failure> {
+        let mut ids = [self.nodes.ids(), self.chunks.ids()].concat();
+        ids.sort_unstable();
+        ids.dedup();
+        let lengths = trees.lengths(&ids).await?;
+
+        for (id, references) in self.nodes.0.iter().chain(&self.chunks.0) {
+            let Some(length) = lengths.get(id) else { return Ok(false) };
+            self.size.chunks = self.size.chunks.saturating_add_signed(i64::from(*references));
+            self.size.bytes = self.size.bytes.saturating_add_signed(i64::from(*references) * i64::from(*length));
+        }
+        self.nodes.0.clear();
+        for (id, references) in std::mem::take(&mut self.chunks.0) {
+            self.balance.add(&id, lengths[&id], references);
+        }
+        Ok(true)
+    }
+}
+
+/// Compares the tree below `roots` with the one below `base`, which has `base_size`. None if data of either is missing.
+pub async fn compare(
+    trees: &dyn Trees,
+    roots: &[ChunkId],
+    base: &[ChunkId],
+    base_size: TreeSize,
+    identity: Identity,
+) -> Result<Option<Compared>, Failure> {
+    let balance = Balance::new(identity, BALANCE_MAX);
+    let mut totals = Totals { nodes: Difference::default(), chunks: Difference::default(), size: base_size, balance };
+    let mut level = Difference::default();
+    level.add(roots, 1);
+    level.add(base, -1);
+    while !level.0.is_empty() {
+        let mut below = Difference::default();
+        for nodes in level.ids().chunks(probe::limit(Limit::AttestBatchIds, NODES_AT_ONCE)) {
+            let mut add_node = |node: ChunkId, needs: Needs| {
+                let references = level.0.get(&node).copied().unwrap_or(0);
+                below.add(&needs.nodes, references);
+                totals.chunks.add(&needs.chunks, references);
+                totals.nodes.add(&[node], references);
+                check(level.0.len() + below.0.len() + totals.waiting())
+            };
+            let is_complete = trees.needs(nodes, &mut add_node).await?;
+            let is_full = totals.waiting() >= probe::limit(Limit::AttestBatchIds, CHUNKS_AT_ONCE);
+            if !is_complete || is_full && !totals.drain(trees).await? {
+                return Ok(None);
+            }
+        }
+        level = below;
+    }
+    let is_known = totals.drain(trees).await?;
+    Ok(is_known.then(|| Compared { size: totals.size, lost: totals.balance.lost() }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_balance_estimates_the_loss_and_still_cancels_moved_data() {
+        let id = |number: u32| ChunkId(*blake3::hash(&number.to_le_bytes()).as_bytes());
+        let mut balance = Balance::new(Identity::Id, 2000);
+        (0..20_000).for_each(|number| balance.add(&id(number), 10, -1));
+        (0..10_000).for_each(|number| balance.add(&id(number), 10, 1));
+        let lost = balance.lost();
+        assert!(balance.sample_bits > 0 && balance.chunks.len() <= 2000);
+        assert!((9000..11_000).contains(&lost.chunks) && lost.bytes == 10 * lost.chunks, "{lost:?}");
+
+        (10_000..20_000).for_each(|number| balance.add(&id(number), 10, 1));
+        assert_eq!(balance.lost(), TreeSize::default());
+    }
+}

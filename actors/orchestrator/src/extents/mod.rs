@@ -1,0 +1,164 @@
+//! Measures snapshots for the holds of retention: their size, and the data of earlier snapshots that they lack.
+
+mod difference;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use async_trait::async_trait;
+use control::retention::{Changes, is_judged};
+use protocol::{
+    failure::{Code, Failure},
+    ids::{ChunkId, ClientId},
+    limits,
+    replicated::{Command, Comparison, Extent, Loss, SnapshotRecord, TreeSize, cluster_version},
+};
+
+use self::difference::{Identity, OnNode, Trees, compare};
+use super::{context::Context, index::store::DomainStore, retention::read_commit};
+use crate::damage::missing_chunks::{Missing, MissingChunkFinder};
+
+/// The last measured snapshot of a series.
+#[derive(Debug, Clone, Copy)]
+struct Predecessor {
+    sequence: u64,
+    size: TreeSize,
+}
+
+/// The trees of one chain in the storage.
+struct StoredTrees<'a> {
+    context: &'a Context,
+    finder: MissingChunkFinder<'a>,
+    /// The snapshots that retention judges, with their sizes if they are known.
+    chain: &'a [(SnapshotRecord, Option<TreeSize>)],
+}
+
+#[async_trait]
+impl Trees for StoredTrees<'_> {
+    async fn roots(&self, sequence: u64) -> Result<Option<Vec<ChunkId>>, Failure> {
+        let found = self.chain.binary_search_by_key(&sequence, |(snapshot, _)| snapshot.commit.sequence);
+        let Ok(index) = found else { return Ok(None) };
+        Ok(read_commit(self.context, &self.chain[index].0).await?.map(|commit| commit.nodes))
+    }
+
+    async fn needs(&self, nodes: &[ChunkId], on_node: OnNode<'_>) -> Result<bool, Failure> {
+        let mut missing = Missing::default();
+        self.finder.needs(nodes, &mut missing, on_node).await?;
+        Ok(missing.chunks == 0)
+    }
+
+    async fn lengths(&self, ids: &[ChunkId]) -> Result<BTreeMap<ChunkId, u32>, Failure> {
+        self.finder.lengths(ids).await
+    }
+}
+
+/// Measures and records the snapshots of a client that have no extent. It skips those that have lost data.
+pub async fn measure_new(context: &Context, client: &ClientId) -> Result<(), Failure> {
+    let (domain, keepers, snapshots) = {
+        let records = context.records.set().read();
+        let ledger = context.log.ledger().read();
+        let Some(enrollment) = ledger.enrollment(client) else { return Ok(()) };
+        let judged = ledger
+            .extents(client)
+            .filter(|(it, disposition, _)| is_judged(*disposition) && !records.is_storage_removed(&it.repository));
+        let snapshots: Vec<_> = judged.map(|(it, _, extent)| (it.clone(), extent.map(|it| it.size))).collect();
+        (enrollment.domain, ledger.keepers(client).to_vec(), snapshots)
+    };
+    let generation = context.records.set().read().domain(&domain).map_or(0, |domain| domain.generation);
+    for chain in snapshots.chunk_by(|(one, _), (next, _)| one.repository == next.repository) {
+        let store = DomainStore::open(context, chain[0].0.repository, domain)?;
+        let finder = MissingChunkFinder::with_own_segments(&store, *client, keepers.clone());
+        let trees = StoredTrees { context, finder, chain };
+        let mut predecessors = BTreeMap::new();
+        for (snapshot, known) in chain {
+            let mut size = *known;
+            if size.is_none() {
+                let predecessor = predecessors.get(&snapshot.commit.lineage).copied();
+                size = record(&trees, snapshot, predecessor, generation).await?;
+            }
+            if let Some(size) = size {
+                predecessors.insert(snapshot.commit.lineage, Predecessor { sequence: snapshot.commit.sequence, size });
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Measures one snapshot, records the result and returns its size. None if it has lost data.
+async fn record(
+    trees: &StoredTrees<'_>,
+    snapshot: &SnapshotRecord,
+    predecessor: Option<Predecessor>,
+    generation: u32,
+) -> Result<Option<TreeSize>, Failure> {
+    let context = trees.context;
+    let Some(commit) = read_commit(context, snapshot).await.or_else(skip_if_permanent)? else { return Ok(None) };
+    // The comparison of the predecessor may have been proposed a moment ago.
+    context.log.sync().await?;
+    let changes = {
+        let records = context.records.set().read();
+        let ledger = context.log.ledger().read();
+        Changes::before((&records, &ledger), snapshot)
+    };
+    let measured = measure(trees, &commit.nodes, predecessor, &changes, generation).await;
+    let Some((size, comparison)) = measured.or_else(skip_if_permanent)? else { return Ok(None) };
+
+    let SnapshotRecord { client, repository, .. } = *snapshot;
+    let sequence = snapshot.commit.sequence;
+    let extent = Extent { size, coverage: commit.coverage() };
+    let version = context.log.ledger().read().cluster_version();
+    let command = if version >= cluster_version::COMPARISONS {
+        Command::RecordComparison { client, repository, sequence, extent, comparison }
+    } else {
+        Command::RecordExtent { client, repository, sequence, extent }
+    };
+    context.log.propose(command).await?;
+    Ok(Some(size))
+}
+
+/// A snapshot that can never be measured must not keep the client's others from expiring.
+fn skip_if_permanent<T>(failure: Failure) -> Result<Option<T>, Failure> {
+    if failure.code != Code::Invalid {
+        return Err(failure);
+    }
+    tracing::warn!(%failure, "a snapshot cannot be measured, so it does not expire");
+    Ok(None)
+}
+
+/// Measures the tree below `roots`. None if it has lost data. If only its predecessor has, the whole tree is read.
+async fn measure(
+    trees: &dyn Trees,
+    roots: &[ChunkId],
+    predecessor: Option<Predecessor>,
+    changes: &Changes,
+    generation: u32,
+) -> Result<Option<(TreeSize, Comparison)>, Failure> {
+    let identity = |base| if changes.is_rotated_since(base, generation) { Identity::Length } else { Identity::Id };
+    let mut first = None;
+    if let Some(Predecessor { sequence, size }) = predecessor
+        && let Some(base) = trees.roots(sequence).await?
+        && let Some(compared) = compare(trees, roots, &base, size, identity(sequence)).await?
+    {
+        first = Some((compared.size, Loss { base: sequence, size: compared.lost }));
+    }
+    let Some((size, loss)) = first else {
+        let whole = compare(trees, roots, &[], TreeSize::default(), Identity::Id).await?;
+        return Ok(whole.map(|whole| (whole.size, Comparison { generation, losses: Vec::new() })));
+    };
+
+    let mut losses = vec![loss];
+    for sequence in changes.further_bases(size, &loss) {
+        if losses.len() == limits::LOSSES_MAX {
+            break;
+        }
+        let Some(base) = trees.roots(sequence).await? else { continue };
+        match compare(trees, roots, &base, TreeSize::default(), identity(sequence)).await {
+            Ok(compared) => losses.extend(compared.map(|compared| Loss { base: sequence, size: compared.lost })),
+            // The two differ in too many nodes, which must not leave the snapshot unmeasured.
+            Err(failure) if failure.code == Code::Invalid => {}
+            Err(failure) => return Err(failure),
+        }
+    }
+    Ok(Some((size, Comparison { generation, losses })))
+}

@@ -1,0 +1,294 @@
+//! Daily backups of realistic data, through the real backup, measurement and rules, in memory.
+
+#[path = "../../../repo/tests/support/mod.rs"]
+mod support;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    sync::Arc,
+};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use control::retention::{Changes, Step};
+use protocol::{
+    failure::Failure,
+    format::{
+        commit::CommitObject,
+        keys::{Generation, IndexKeys, KeeperKey},
+        node, pack,
+    },
+    ids::ChunkId,
+    record::{Chunker, Domain},
+    time::UnixMillis,
+};
+use repo::Keys;
+
+use self::support::{World, noise};
+use super::{OnNode, Predecessor, Trees, measure};
+
+/// Chunks are 256 times smaller than by default, so a megabyte here stands for a quarter of a gigabyte.
+const CHUNKER: Chunker = Chunker { min: 1 << 10, average: 4 << 10, max: 16 << 10 };
+const DAYS: u64 = 90;
+const NONE: [u64; 0] = [];
+
+struct MemoryTrees {
+    keeper: KeeperKey,
+    roots: BTreeMap<u64, Vec<ChunkId>>,
+    chunks: BTreeMap<ChunkId, Bytes>,
+}
+
+#[async_trait]
+impl Trees for MemoryTrees {
+    async fn roots(&self, sequence: u64) -> Result<Option<Vec<ChunkId>>, Failure> {
+        Ok(self.roots.get(&sequence).cloned())
+    }
+
+    async fn needs(&self, nodes: &[ChunkId], on_node: OnNode<'_>) -> Result<bool, Failure> {
+        for id in nodes {
+            on_node(*id, node::needs(&self.keeper, &self.chunks[id]).unwrap())?;
+        }
+        Ok(true)
+    }
+
+    async fn lengths(&self, ids: &[ChunkId]) -> Result<BTreeMap<ChunkId, u32>, Failure> {
+        Ok(ids.iter().map(|id| (*id, self.chunks[id].len() as u32)).collect())
+    }
+}
+
+/// A machine that backs up `/data` once a day. The sequence number of a snapshot is its day, from 1.
+struct Machine {
+    world: World,
+    trees: MemoryTrees,
+    indexed_packs: BTreeSet<String>,
+    changes: Changes,
+    predecessor: Option<Predecessor>,
+    ever_held: BTreeSet<u64>,
+}
+
+fn index_keys() -> IndexKeys {
+    IndexKeys::new([6; 32])
+}
+
+impl Machine {
+    fn new() -> Self {
+        let world = World::with_chunker(CHUNKER);
+        let trees =
+            MemoryTrees { keeper: world.context.keys.keeper(), roots: BTreeMap::new(), chunks: BTreeMap::new() };
+        let changes = Changes::default();
+        Self { world, trees, indexed_packs: BTreeSet::new(), changes, predecessor: None, ever_held: BTreeSet::new() }
+    }
+
+    fn write(&self, name: &str, content: Vec<u8>) {
+        self.world.files.write(format!("/data/{name}"), content);
+    }
+
+    fn remove(&self, name: &str) {
+        self.world.files.unlink(format!("/data/{name}"));
+    }
+
+    fn write_documents(&self, numbers: Range<u64>) {
+        numbers.for_each(|number| self.write(&format!("documents/{number}"), text(number, 6000)));
+    }
+
+    fn encrypt_documents(&self, numbers: Range<u64>) {
+        numbers.for_each(|number| self.write(&format!("documents/{number}"), noise(number + 5000, 6000)));
+    }
+
+    /// Gives the domain its second generation.
+    fn rotate(&mut self) {
+        let generations = [support::generation(), Generation { number: 1, secret: [8; 32], ..support::generation() }];
+        let domain = Domain { generation: 1, ..support::domain(CHUNKER) };
+        let author = support::author(self.world.context.keys.client(), 4, 7);
+        self.world.context.keys = Arc::new(Keys::new(domain, author, &generations, index_keys()).unwrap());
+    }
+
+    /// Backs up, and returns the days whose snapshots are held afterwards.
+    async fn back_up(&mut self) -> Vec<u64> {
+        let facts = self.world.backup(&["/data"]).await.facts;
+        let objects = &self.world.objects;
+        for path in objects.paths("/pack/").into_iter().filter(|path| self.indexed_packs.insert(path.clone())) {
+            let bytes = objects.whole(&path);
+            for row in pack::open(&index_keys(), &bytes).unwrap().0 {
+                self.trees.chunks.insert(row.id, bytes.slice(row.offset as usize..(row.offset + row.len) as usize));
+            }
+        }
+        let keys = &self.world.context.keys;
+        let commit = objects.whole(&objects.paths(&facts.object.to_string())[0]);
+        let roots = CommitObject::open(&commit, keys.commit_keys()).unwrap().nodes;
+
+        let measured = measure(&self.trees, &roots, self.predecessor, &self.changes, keys.domain().generation).await;
+        let (size, comparison) = measured.unwrap().unwrap();
+        let sequence = facts.sequence;
+        self.trees.roots.insert(sequence, roots);
+        self.predecessor = Some(Predecessor { sequence, size });
+        self.changes.add(&Step {
+            sequence,
+            at: UnixMillis::of_day(sequence as u32),
+            size,
+            comparison: Some(&comparison),
+            is_released: false,
+            is_good: true,
+            is_correction: false,
+        });
+        self.ever_held.extend(self.changes.held());
+        self.changes.held().into_iter().collect()
+    }
+
+    /// A machine with 60 documents and three ordinary days behind it.
+    async fn with_documents() -> Self {
+        let mut machine = Self::new();
+        for day in 0..3 {
+            machine.write_documents(if day == 0 { 0..60 } else { 60 + day..61 + day });
+            assert_eq!(machine.back_up().await, NONE);
+        }
+        machine
+    }
+}
+
+/// Bytes that compress to about half.
+fn text(seed: u64, len: usize) -> Vec<u8> {
+    noise(seed, len).into_iter().map(|byte| b'a' + byte % 16).collect()
+}
+
+/// A number below `bound`, the same for the same seed.
+fn pick(seed: u64, bound: u64) -> u64 {
+    u64::from_le_bytes(noise(seed, 8).try_into().unwrap()) % bound
+}
+
+#[tokio::test]
+async fn replaced_files_are_held_until_they_are_restored() {
+    let mut machine = Machine::with_documents().await;
+    machine.encrypt_documents(0..60);
+    assert_eq!(machine.back_up().await, [3]);
+    assert_eq!(machine.back_up().await, [3]);
+    machine.write_documents(0..60);
+    assert_eq!(machine.back_up().await, NONE);
+}
+
+#[tokio::test]
+async fn ransomware_that_runs_across_three_backups_is_held() {
+    let mut machine = Machine::with_documents().await;
+    machine.encrypt_documents(0..20);
+    assert_eq!(machine.back_up().await, NONE);
+    machine.encrypt_documents(20..40);
+    assert_eq!(machine.back_up().await, [3]);
+    machine.encrypt_documents(40..60);
+    assert_eq!(machine.back_up().await, [3]);
+}
+
+#[tokio::test]
+async fn moved_and_rewritten_files_are_not_lost() {
+    let mut machine = Machine::with_documents().await;
+    for number in 0..60 {
+        machine.remove(&format!("documents/{number}"));
+        machine.write(&format!("archive/{}/old/{number}.txt", number % 7), text(number, 6000));
+    }
+    assert_eq!(machine.back_up().await, NONE);
+}
+
+#[tokio::test]
+async fn a_rotation_holds_nothing_and_hides_no_ransomware() {
+    let mut machine = Machine::with_documents().await;
+    machine.rotate();
+    let stored = machine.trees.chunks.len();
+    machine.write_documents(0..60);
+    assert_eq!(machine.back_up().await, NONE);
+    assert!(machine.trees.chunks.len() > stored + 60, "the documents are stored under new ids");
+
+    let mut machine = Machine::with_documents().await;
+    machine.rotate();
+    machine.encrypt_documents(0..60);
+    assert_eq!(machine.back_up().await, [3]);
+}
+
+#[tokio::test]
+async fn a_growing_photo_library_is_never_held() {
+    let mut machine = Machine::new();
+    let mut count = 0;
+    for day in 0..DAYS {
+        // Every third week ends with a trip, and half of its photos are deleted on the next day.
+        let added = if day % 21 == 0 { 30 } else { pick(day, 3) };
+        if day % 21 == 1 {
+            (count - 15..count).for_each(|number| machine.remove(&format!("{}/{number}.jpg", number / 25)));
+        }
+        for number in count..count + added {
+            machine.write(&format!("{}/{number}.jpg", number / 25), noise(number, 10_000));
+        }
+        count += added;
+        machine.write("catalog.db", text(1000 + day, 5000 + 20 * count as usize));
+        machine.back_up().await;
+    }
+    assert_eq!(machine.ever_held, BTreeSet::new());
+}
+
+/// Compression spreads each change over the rest of a file, so two dumps share no chunk.
+#[tokio::test]
+async fn daily_compressed_dumps_are_never_held() {
+    for kept in [1, 7] {
+        let mut machine = Machine::new();
+        for day in 0..DAYS {
+            let len = 100_000 + 300 * day + pick(day, 10_000);
+            machine.write(&format!("dump-{day}.sql.gz"), noise(day, len as usize));
+            if day >= kept {
+                machine.remove(&format!("dump-{}.sql.gz", day - kept));
+            }
+            machine.back_up().await;
+        }
+        assert_eq!(machine.ever_held, BTreeSet::new(), "with {kept} dumps");
+    }
+}
+
+#[tokio::test]
+async fn a_virtual_machine_image_is_never_held() {
+    const LEN: usize = 600_000;
+    let mut machine = Machine::new();
+    let mut image = noise(0, LEN);
+    for day in 0..DAYS {
+        let mut overwrite = |seed: u64, offset: usize, len: usize| {
+            image[offset..offset + len].copy_from_slice(&noise(seed, len));
+        };
+        // The guest is off on weekends. It writes its journal and swap space, scattered blocks, and a monthly update.
+        if day % 7 < 5 {
+            overwrite(1 + day, 0, LEN / 20);
+            for seed in 1000 * day + 100..1000 * day + 102 + pick(day, 8) {
+                overwrite(seed, pick(seed, LEN as u64 - 16) as usize, 16);
+            }
+        }
+        if day % 28 == 15 {
+            overwrite(500 + day, pick(day, LEN as u64 / 2) as usize, LEN / 5);
+        }
+        machine.write("guest.img", image.clone());
+        machine.back_up().await;
+    }
+    assert_eq!(machine.ever_held, BTreeSet::new());
+}
+
+#[tokio::test]
+async fn a_source_tree_is_held_only_at_its_first_switch_to_a_very_different_branch() {
+    const FILES: u64 = 100;
+    let mut machine = Machine::new();
+    let mut revisions = [0; FILES as usize];
+    let mut checked_out = [u64::MAX; FILES as usize];
+    machine.write(".git/objects/pack", noise(0, 50_000));
+    for day in 0..DAYS {
+        revisions[pick(day, FILES) as usize] = day;
+        machine.write(&format!(".git/objects/{day}"), noise(1 + day, 700));
+        // Each feature branch differs in a fifth of the files, and the old release in four fifths.
+        let feature = day / 10;
+        for number in 0..FILES {
+            let revision = match day % 10 {
+                2 | 3 if number % 5 == feature % 5 => 100 + feature,
+                7 if number % 5 != 0 => 200,
+                _ => revisions[number as usize],
+            };
+            if std::mem::replace(&mut checked_out[number as usize], revision) != revision {
+                machine.write(&format!("src/{}/{number}.rs", number / 10), text(1000 * revision + number, 3000));
+            }
+        }
+        machine.back_up().await;
+    }
+    assert_eq!(machine.ever_held, BTreeSet::from([7]));
+    assert_eq!(machine.changes.held(), BTreeSet::new(), "the switch back has ended the hold");
+}
