@@ -13,6 +13,7 @@ pub mod format;
 pub mod ids;
 pub mod kit_words;
 pub mod limits;
+pub mod local;
 pub mod names;
 pub mod path;
 pub mod reader;

@@ -13,6 +13,7 @@ pub mod files;
 pub mod fs_snapshot;
 pub mod host;
 pub mod installer;
+pub mod local;
 pub mod net;
 pub mod notifier;
 pub mod store;

@@ -6,6 +6,7 @@ pub mod create;
 pub mod error;
 pub mod home;
 pub mod keys;
+pub mod local;
 pub mod lookup;
 pub mod options;
 pub mod platform;

@@ -106,6 +106,9 @@ impl DataArgs {
 
     /// Opens the client that is enrolled there.
     pub async fn open(&self) -> Result<ClientSession, CliError> {
+        if self.agent().is_some() {
+            return Err(crate::local::needs_keys());
+        }
         ClientSession::open(&self.path()?).await
     }
 }

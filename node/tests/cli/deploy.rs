@@ -55,6 +55,15 @@ fn units_use_existing_commands_and_matching_examples() {
 }
 
 #[test]
+fn menu_entry_and_notification_use_existing_commands() {
+    for (name, key) in [("nuthatch.desktop", "Exec"), ("nuthatch-notify.service", "ExecStart")] {
+        let text = std::fs::read_to_string(deploy().join("desktop").join(name)).unwrap();
+        let words: Vec<OsString> = value(&text, key).unwrap().split(' ').map(OsString::from).collect();
+        assert!(cli::parse(words).is_ok(), "{name}");
+    }
+}
+
+#[test]
 #[ignore = "needs systemd"]
 fn systemd_takes_the_units() {
     let dir = tempfile::tempdir().unwrap();
@@ -100,7 +109,14 @@ fn the_package_has_the_program_and_the_configuration_that_its_units_name() {
     let [program, config] = [words[0], words[words.len() - 1]].map(|path| root.join(&path[1..]));
     assert!(run(Command::new(&program).arg("--version")).stdout.contains(env!("CARGO_PKG_VERSION")));
     Settings::load(&config).unwrap();
-    for path in ["usr/share/man/man1/nuthatch-policy-set.1.gz", "usr/share/bash-completion/completions/nuthatch"] {
+    for path in [
+        "usr/share/man/man1/nuthatch-policy-set.1.gz",
+        "usr/share/bash-completion/completions/nuthatch",
+        "usr/share/applications/nuthatch.desktop",
+        "usr/share/icons/hicolor/scalable/apps/nuthatch.svg",
+        "usr/lib/systemd/user/nuthatch-notify.service",
+        "usr/lib/systemd/user/timers.target.wants/nuthatch-notify.timer",
+    ] {
         assert!(root.join(path).exists(), "{path}");
     }
     for page in ["README.md", "THREATS.md", "docs/disaster-recovery.md", "protocol/FORMAT.md"] {

@@ -63,6 +63,7 @@ pub fn nuthatch() -> Command {
         "NUTHATCH_HOME",
         "NUTHATCH_DATA_DIR",
         "NUTHATCH_LOG",
+        "NUTHATCH_SOCKET",
         "NUTHATCH_PASSPHRASE_FILE",
         "NUTHATCH_PASSPHRASE_COMMAND",
         "AWS_ACCESS_KEY_ID",

@@ -5,8 +5,10 @@
 //! Templates are in `node/web/templates`, and the stylesheet and scripts in `node/web/assets`.
 
 mod command;
+mod enroll;
 mod error;
 mod fleet;
+mod my_backups;
 mod page;
 mod restore;
 mod security;
@@ -29,6 +31,7 @@ use serde::Serialize;
 use tokio::sync::mpsc;
 
 pub use self::{
+    enroll::EnrollServer,
     fleet::{SampleHistory, fleet_html},
     server::{Options, Server},
 };
@@ -38,6 +41,8 @@ pub use self::{
 /// The page shows the fleet if the operator's directory holds a cluster, and this machine's snapshots if it is
 /// enrolled. It is served on 127.0.0.1 until you press Ctrl-C, and can do what you can do on the command line.
 ///
+/// On a machine that root has enrolled, an ordinary user gets the page "My backups" instead.
+///
 /// With --kit-file, it shows only the snapshots of the machine that the kit belongs to.
 ///
 /// The printed link works once, within 15 minutes. Press Enter for another. To use the page from a different machine,
@@ -46,6 +51,7 @@ pub use self::{
 #[command(after_long_help = json_help::with_keys::<Report>("\
 Examples:
   nuthatch web
+  nuthatch web --open
   nuthatch web --kit-file - --orchestrator nas.lan:7300
   ssh -t -L 8600:127.0.0.1:8600 backup-admin nuthatch web --port 8600"))]
 #[command(args_conflicts_with_subcommands = true)]
@@ -55,6 +61,9 @@ pub struct Args {
     /// The port on 127.0.0.1. Default: any free port.
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     port: u16,
+    /// Open the page in the browser, and stop after half an hour without use. The menu entry "My backups" runs this.
+    #[arg(long)]
+    open: bool,
     #[command(flatten)]
     home: HomeArgs,
     #[command(flatten)]
@@ -79,12 +88,40 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     }
     let server = match args.kit.open(&args.data, output).await? {
         Some(session) => Server::start_with_kit(args.port, session, &args.kit, &args.data).await?,
+        None if is_for_user(&args) => Server::start_for_user(args.port, args.data.agent()).await?,
         None => Server::start(options(&args)?).await?,
     };
     let mut signals = StopSignals::listen()
         .map_err(|error| CliError::new("internal", format!("cannot listen for signals: {error}")))?;
-    serve(server, output, signals.next()).await?;
+    if args.open {
+        open(server, output, signals.next()).await?;
+    } else {
+        serve(server, output, signals.next()).await?;
+    }
     Ok(Exit::Success)
+}
+
+/// Whether to serve the page "My backups". The menu entry gets it also if the user administers a cluster.
+fn is_for_user(args: &Args) -> bool {
+    if args.home.home.is_some() || args.data.data_dir.is_some() {
+        return false;
+    }
+    let has_own_pages = options(args).is_ok();
+    let has_agent = args.data.agent().is_some();
+    if args.open { has_agent || !has_own_pages } else { has_agent && !has_own_pages }
+}
+
+/// Opens the browser, and serves until the page is idle or `stop` completes. Then closes the server.
+async fn open(server: Server, output: Output, stop: impl Future<Output = ()>) -> Result<(), CliError> {
+    if output.is_json() {
+        print_link(&server, output);
+    }
+    output.status("The page opens in your browser. Press Ctrl-C to stop.");
+    let served = tokio::select! {
+        () = stop => Ok(()),
+        served = my_backups::browser::open_until_idle(&server) => served,
+    };
+    server.close().await.and(served)
 }
 
 /// Finds the directories to show.

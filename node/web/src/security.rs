@@ -131,8 +131,10 @@ impl Gate {
 }
 
 fn signed_out(title: &'static str) -> PageError {
-    PageError::new(StatusCode::UNAUTHORIZED, title, "Each link opens one session, in one browser.")
-        .hint("Press Enter in the terminal where `nuthatch web` runs, and open the new link.")
+    PageError::new(StatusCode::UNAUTHORIZED, title, "Each link opens one session, in one browser.").hint(
+        "Press Enter in the terminal where `nuthatch web` runs, and open the new link. If you came from the \
+             menu entry My backups, choose it again.",
+    )
 }
 
 /// All values of a cookie. Servers on other ports can set cookies of the same name, so each must be tried.

@@ -16,7 +16,10 @@ use super::{
 };
 use crate::{
     BackupRequest, Client, Configuration,
-    agent::run_log::{Finished, Owed, RunLog},
+    agent::{
+        local::keep_last_complete,
+        run_log::{Finished, Owed, RunLog},
+    },
     policy::Sources,
 };
 
@@ -127,6 +130,7 @@ impl Client {
             let timetable = values.backups(&self.enrollment.client, env.host.time_zone());
             let span = (finished.run.at, env.clock.now());
             let retry = finished.run.failed.map(|_| values.retry);
+            keep_last_complete(&env, RunLog::load(&env).backup.map(|last| last.run), &finished.run).await;
             let note = |log: &mut RunLog| {
                 finished.run.missed = timetable.note(&mut log.backups, span, retry);
                 log.backup = Some(finished.clone());

@@ -10,7 +10,7 @@ use super::{Field, exclusions};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
     field: String,
-    edit: Edit,
+    edits: Vec<Edit>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,17 +36,17 @@ impl Change {
         let field = Field::spelled(name).map_or_else(|| super::field(name), Ok)?;
         // In `exclude += *.iso` the second space belongs to the operator, and not to the pattern.
         let value = if name.ends_with(' ') { value.trim_start() } else { value };
-        match edit(field.normalize(value)) {
-            Edit::Add(_) | Edit::Remove(_) if !field.is_list => {
-                Err(format!("{0} is not a list: write {0}=VALUE", field.name))
-            }
-            edit => Ok(Self { field: field.name.into(), edit }),
+        let items = if Field::has_keywords(field.name) { value.split(',').collect() } else { vec![value] };
+        let edits: Vec<Edit> = items.into_iter().map(|item| edit(field.normalize(item))).collect();
+        if !field.is_list && matches!(edits[..], [Edit::Add(_) | Edit::Remove(_)]) {
+            return Err(format!("{0} is not a list: write {0}=VALUE", field.name));
         }
+        Ok(Self { field: field.name.into(), edits })
     }
 
     /// The layer is to say nothing of a field, which may be one that this program does not know.
     pub fn unset(field: &str) -> Self {
-        Self { field: Field::stored_name(field).into(), edit: Edit::Unset }
+        Self { field: Field::stored_name(field).into(), edits: vec![Edit::Unset] }
     }
 
     /// Makes changes to a layer, or to what that says of a path. What they set is `fixed` or not, if that is said.
@@ -56,7 +56,7 @@ impl Change {
             None => &mut layer.settings,
         };
         let mut by_field = BTreeMap::<&str, Vec<&Edit>>::new();
-        changes.iter().for_each(|change| by_field.entry(&change.field).or_default().push(&change.edit));
+        changes.iter().for_each(|change| by_field.entry(&change.field).or_default().extend(&change.edits));
         for (name, edits) in by_field {
             let mut before = settings.remove(name);
             let mut since_unset = edits.rsplit(|edit| **edit == Edit::Unset);

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use jiff::civil::DateTime;
-use protocol::{limits, path::PathBuf};
+use protocol::{limits, local::Right, path::PathBuf};
 use semver::Version;
 
 use crate::{schedule::Window, units::stored};
@@ -55,6 +55,12 @@ impl Battery {
     pub fn waits_at(self, charge: u8) -> bool {
         charge < self.0
     }
+}
+
+/// An item of `local_users`.
+pub(super) fn right(text: &str) -> Result<Right, String> {
+    let found = Right::ALL.into_iter().find(|right| right.name() == text);
+    found.ok_or_else(|| "write status, restore, backup or pause".into())
 }
 
 /// The handling of unreadable files.

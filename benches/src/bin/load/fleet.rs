@@ -162,6 +162,7 @@ impl Fleet {
                         refresh: REFRESH,
                         duties: AgentDuties::None,
                         restore_dir: None,
+                        local: None,
                         metrics: Default::default(),
                     },
                 )?;

@@ -1,15 +1,13 @@
 //! `nuthatch status`: the health of the cluster, or on a machine without an operator's keys the state of its backups.
 
 use node_admin::cluster;
-use node_host::os;
 use node_session::{
     error::{CliError, Exit},
     options::args::DataArgs,
-    platform::{AS_ADMIN, SYSTEM_OWNER},
     terminal::output::Output,
 };
 
-use super::schedule;
+use super::{local_user, schedule};
 
 /// Runs `status`.
 pub async fn run(args: cluster::status::Args, output: Output) -> Result<Exit, CliError> {
@@ -19,11 +17,8 @@ pub async fn run(args: cluster::status::Args, output: Output) -> Result<Exit, Cl
         if data.path().is_ok_and(|directory| directory.join("client").exists()) {
             return schedule::machine_status(&data, output).await;
         }
-        if std::fs::read_dir(os::system_data_dir())
-            .is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
-        {
-            return Err(CliError::not_found(format!("this machine's backups belong to {SYSTEM_OWNER}"))
-                .hint(format!("Run `nuthatch status` {AS_ADMIN}.")));
+        if let Some(agent) = data.agent() {
+            return local_user::status(&agent, output).await;
         }
     }
     Box::pin(cluster::status::run(args, output)).await

@@ -13,7 +13,7 @@ use node_host::{SystemClock, os};
 use node_session::error::CliError;
 use tokio::process::Command;
 
-use super::{CONFIG, LOG, NAME, install_program};
+use super::{CONFIG, LOG, NAME, install_program, macos_desktop};
 
 /// The daemon runs a copy of the program here, because `/usr/local/bin` often belongs to an ordinary user.
 const PROGRAM: &str = "/Library/PrivilegedHelperTools/nuthatch";
@@ -32,12 +32,18 @@ pub async fn start() -> Result<(), CliError> {
     write().map_err(|error| CliError::file("write", Path::new(PLIST), &error))?;
     unload().await?;
     launchctl(&["enable", &format!("system/{NAME}")]).await?;
-    launchctl(&["bootstrap", "system", PLIST]).await
+    launchctl(&["bootstrap", "system", PLIST]).await?;
+    // Backups do not need these, so they come last.
+    macos_desktop::install(Path::new("/"), PROGRAM).map_err(|error| {
+        CliError::new("internal", format!("the agent is running, but My Backups cannot be installed: {error}"))
+    })
 }
 
 /// Stops the daemon and removes it, if it is installed.
 pub async fn remove() -> Result<(), CliError> {
     unload().await?;
+    macos_desktop::remove(Path::new("/"))
+        .map_err(|error| CliError::new("internal", format!("cannot remove My Backups: {error}")))?;
     [PLIST, PROGRAM].into_iter().try_for_each(|path| match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(CliError::file("remove", Path::new(path), &error)),
         _ => Ok(()),

@@ -1,5 +1,7 @@
 //! The agent's registration with the system's service manager: systemd, launchd or that of Windows.
 
+#[cfg(any(target_os = "macos", all(test, unix)))]
+mod macos_desktop;
 #[cfg_attr(target_os = "linux", path = "systemd.rs")]
 #[cfg_attr(target_os = "macos", path = "launchd.rs")]
 #[cfg_attr(windows, path = "windows.rs")]

@@ -38,7 +38,7 @@ use crate::{
 };
 
 /// The anchor and the title of each group of fields, and the field in `FIELDS` with which it starts.
-const GROUPS: [(&str, &str, &str); 9] = [
+const GROUPS: [(&str, &str, &str); 10] = [
     ("files", "Files", "sources"),
     ("schedule", "Schedule", "schedule"),
     ("runs", "Resources", "bandwidth"),
@@ -47,6 +47,7 @@ const GROUPS: [(&str, &str, &str); 9] = [
     ("checks", "Verification and age limit", "verify"),
     ("retention", "Retention", "keep_last"),
     ("limits", "Quotas and alerts", "quota"),
+    ("users", "Local users", "local_users"),
     ("versions", "Versions and tags", "least_version"),
 ];
 const CONFLICT: &str = "someone else changed this policy at the same moment; nothing was saved, so try again";

@@ -137,6 +137,7 @@ pub async fn start_agent(me: &Player<Script>) -> anyhow::Result<System> {
             refresh: REFRESH,
             duties: AgentDuties::Schedule(None),
             restore_dir: None,
+            local: None,
             metrics: Default::default(),
         },
     )?;

@@ -51,7 +51,13 @@ pub async fn reside(me: Player<Script>) -> anyhow::Result<()> {
     person::join(&me, &token.to_text(), &format!("resident {}", me.info.node)).await?;
     let (_, role) = agent(
         &me.env,
-        AgentSettings { refresh: REFRESH, duties: AgentDuties::None, restore_dir: None, metrics: Default::default() },
+        AgentSettings {
+            refresh: REFRESH,
+            duties: AgentDuties::None,
+            restore_dir: None,
+            local: None,
+            metrics: Default::default(),
+        },
     )?;
     let _system = System::start(&me.env, vec![role]).await?;
     let domain = me.wait_for_value(|script| script.domain.clone()).await;

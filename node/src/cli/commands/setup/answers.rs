@@ -108,7 +108,9 @@ fn first_policy(sources: &[String], storage: Option<&Path>) -> Result<Layer, Cli
         sources.iter().enumerate().map(|(at, path)| format!("sources{}={path}", if at == 0 { "" } else { "+" }));
     let escaped = |c: char| ["\\*?[]{}".contains(c).then_some('\\'), Some(c)].into_iter().flatten();
     let own = storage.map(|path| path.to_string_lossy().chars().flat_map(escaped).collect::<String>());
-    let texts = texts.chain(own.map(|pattern| format!("exclude+={pattern}"))).chain(["fs_snapshot=auto".into()]);
+    let texts = texts
+        .chain(own.map(|pattern| format!("exclude+={pattern}")))
+        .chain(["fs_snapshot=auto".into(), "local_users+=restore".into()]);
     let changes = texts.map(|text| Change::parse(&text)).collect::<Result<Vec<_>, _>>().map_err(CliError::usage)?;
     Change::apply_all(&changes, &mut layer, None, None);
     policy::check(&Selector::Cluster, &layer, None).map_err(CliError::usage)?;
@@ -223,9 +225,9 @@ fn local_address() -> Option<String> {
 pub fn free_port(
     port: u16,
     flag: &str,
-    bind: impl FnOnce((Ipv4Addr, u16)) -> std::io::Result<std::net::SocketAddr>,
+    bind: impl FnOnce(std::net::SocketAddr) -> std::io::Result<std::net::SocketAddr>,
 ) -> Result<u16, CliError> {
-    bind((Ipv4Addr::UNSPECIFIED, port)).map(|address| address.port()).map_err(|error| {
+    bind((std::net::Ipv6Addr::UNSPECIFIED, port).into()).map(|address| address.port()).map_err(|error| {
         CliError::invalid(format!("port {port} cannot be used: {error}"))
             .hint(format!("Stop the program that uses it, or choose another with {flag}."))
     })

@@ -12,6 +12,7 @@ use actors_client::{
     BackupRequest, Contention, JobLimits, RetryPolicy,
     policy::{Followed, path_rules},
 };
+use clap::FromArgMatches as _;
 use control::policy::{Change, Resolved};
 use env::Clock;
 use node_host::{host_name, human, text};
@@ -167,6 +168,14 @@ struct Report {
     overridden: Vec<String>,
     #[serde(flatten)]
     failure: Option<JobFailure>,
+}
+
+/// Runs `snapshot create` without options, which makes the policy's backup.
+pub async fn by_policy(data: DataArgs, output: Output) -> Result<Exit, CliError> {
+    let command = <Args as clap::Args>::augment_args(clap::Command::new("create"));
+    let defaults = command.try_get_matches_from(["create"]).and_then(|found| Args::from_arg_matches(&found));
+    let defaults = defaults.map_err(|error| CliError::usage(error.to_string()))?;
+    Box::pin(run(Args { data, ..defaults }, output)).await
 }
 
 /// Runs `snapshot create`.

@@ -1,0 +1,235 @@
+//! The agent's answers to the users of its machine, who have no access to its keys.
+//!
+//! Invariant: the policy's `local_users` is checked for every request, so a withdrawn right also ends on a connection
+//! that is open.
+
+mod connections;
+mod files;
+mod saved;
+mod user_backup;
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use actors_net::Link;
+use control::local_users::{self, Terms};
+use env::{
+    Env,
+    local::{Account, LocalListener, UserId},
+    run_blocking,
+};
+use protocol::{
+    failure::Failure,
+    local::{self, Request, Right, Status},
+    time::UnixMillis,
+};
+use repo::LocalUser;
+use serde::Serialize;
+
+use self::files::OwnFiles;
+pub(crate) use self::saved::keep_last_complete;
+pub use self::saved::{end_user_pause, rights, user_pause};
+pub(super) use self::user_backup::UserBackup;
+use super::{run_log::RunLog, scheduler::News};
+use crate::LocalBackup;
+
+/// The least time between two changes of the pause, because each is flushed to the disk.
+const PAUSE_CHANGE_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The state that all connections share.
+pub(super) struct Server {
+    env: Env,
+    /// Shared with the agent.
+    link: Link,
+    policy: News,
+    listener: Arc<dyn LocalListener>,
+    terms: Mutex<Terms>,
+    /// `None` if the agent does not follow the schedule.
+    user_backup: Option<Arc<UserBackup>>,
+    /// The time at which a user last started a backup. Its lock also keeps two status requests from testing the lock
+    /// of the progress file at once, where each would take the other for a backup.
+    last_user_backup: Mutex<Option<UnixMillis>>,
+    pause_turn: tokio::sync::Mutex<()>,
+    files: OwnFiles,
+}
+
+/// The user of one connection.
+struct Caller {
+    user: UserId,
+    /// Looked up at the first request for files.
+    account: Option<Account>,
+}
+
+impl Caller {
+    fn new(user: UserId) -> Self {
+        Self { user, account: None }
+    }
+}
+
+/// The frame of a successful answer.
+fn success<T: Serialize>(value: &T) -> Vec<u8> {
+    local::frame(&Ok::<&T, Failure>(value))
+}
+
+impl Server {
+    pub(super) fn new(
+        env: Env,
+        link: Link,
+        policy: News,
+        listener: Arc<dyn LocalListener>,
+        user_backup: Option<Arc<UserBackup>>,
+    ) -> Self {
+        Self {
+            terms: Mutex::new(saved::terms(&env)),
+            files: OwnFiles::new(env.clone()),
+            env,
+            link,
+            policy,
+            listener,
+            user_backup,
+            last_user_backup: Mutex::default(),
+            pause_turn: Default::default(),
+        }
+    }
+
+    /// Answers the machine's users until it is dropped.
+    pub(super) async fn run(self) {
+        let server = Arc::new(self);
+        tokio::join!(server.follow_policy(), connections::accept_all(server.clone()));
+    }
+
+    fn terms(&self) -> MutexGuard<'_, Terms> {
+        self.terms.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Applies and saves the users' part of each policy that arrives.
+    async fn follow_policy(&self) {
+        let mut news = self.policy.clone();
+        loop {
+            let followed = news.borrow_and_update().clone();
+            if let Some(followed) = followed {
+                let terms = self.terms().updated(&followed.layers.resolve(), self.env.clock.now());
+                self.terms().clone_from(&terms);
+                if let Err(failure) = self.save(terms).await {
+                    tracing::warn!(%failure, "cannot save what the policy lets this machine's users do");
+                }
+            }
+            if news.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn save(&self, terms: Terms) -> Result<(), Failure> {
+        let may_pause = terms.rights.allows(Right::Pause);
+        if saved::terms(&self.env) != terms {
+            saved::save_terms(&self.env, terms).await?;
+        }
+        if may_pause { Ok(()) } else { end_user_pause(&self.env).await }
+    }
+
+    /// Returns the frame that answers a request.
+    async fn answer(&self, caller: &mut Caller, request: Request) -> Result<Vec<u8>, Failure> {
+        if let Some(right) = request.right() {
+            self.terms().check(right)?;
+        }
+        match request {
+            Request::Hello => Ok(success(&())),
+            Request::Status => {
+                let _turn = self.last_user_backup();
+                Ok(success(&self.status()))
+            }
+            Request::BackUp => self.back_up(caller).map(|()| success(&())),
+            Request::Pause { secs } => self.pause(secs).await.map(|until| success(&until)),
+            Request::Resume => self.resume().await.map(|remaining| success(&remaining)),
+            Request::Files(request) => {
+                let account = match caller.account.clone() {
+                    Some(account) => account,
+                    None => caller.account.insert(self.account(&caller.user).await?).clone(),
+                };
+                self.files.answer(&LocalUser { name: account.name, home: account.home }, request).await
+            }
+        }
+    }
+
+    /// Looks up a caller's name and home directory.
+    async fn account(&self, user: &UserId) -> Result<Account, Failure> {
+        let listener = self.listener.clone();
+        let user = user.clone();
+        let found = run_blocking(&*self.env.blocking, move || listener.account(&user)).await;
+        found.map_err(|error| Failure::denied(format!("cannot look up your account: {error}")))
+    }
+
+    fn last_user_backup(&self) -> MutexGuard<'_, Option<UnixMillis>> {
+        self.last_user_backup.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn status(&self) -> Status {
+        let terms = self.terms().clone();
+        let log = RunLog::load(&self.env);
+        let backup = log.backup.as_ref().map(|last| last.run);
+        let last_complete = saved::last_complete(&self.env, backup);
+        let is_scheduled = self.user_backup.is_some();
+        let outlook = if is_scheduled { log.outlook } else { Default::default() };
+        Status {
+            rights: terms.rights,
+            is_scheduled,
+            is_connected: self.link.report().connected.is_some(),
+            last_complete,
+            late_from: terms.late_from(last_complete),
+            folders: terms.folders,
+            backup,
+            running: LocalBackup::load(&self.env).map(|running| running.progress),
+            is_requested: self.user_backup.as_ref().is_some_and(|backup| backup.is_requested()),
+            next_run: outlook.next_run,
+            waits: outlook.waits,
+            paused_by_admin: self.admins_pause(&log),
+            paused_by_user: user_pause(&self.env),
+            more: Default::default(),
+        }
+    }
+
+    fn admins_pause(&self, log: &RunLog) -> Option<UnixMillis> {
+        log.paused.filter(|_| log.is_paused(self.env.clock.now()))
+    }
+
+    fn back_up(&self, caller: &Caller) -> Result<(), Failure> {
+        let mut last = self.last_user_backup();
+        let status = self.status();
+        if status.is_requested {
+            return Ok(());
+        }
+        // The wall clock also counts the time in which a laptop sleeps.
+        let now = self.env.clock.now();
+        let since_last = last.filter(|at| *at <= now).map(|at| Duration::from_millis(now.since(at)));
+        local_users::check_backup(&status, since_last)?;
+
+        tracing::info!(user = caller.user.0, "a user has asked for a backup");
+        *last = Some(now);
+        self.user_backup.iter().for_each(|backup| backup.request());
+        Ok(())
+    }
+
+    async fn pause(&self, secs: u64) -> Result<UnixMillis, Failure> {
+        let _turn = self.pause_turn().await;
+        let until = local_users::pause_end(secs, self.env.clock.now())?;
+        saved::save_user_pause(&self.env, until).await?;
+        self.user_backup.iter().for_each(|backup| backup.withdraw());
+        Ok(until)
+    }
+
+    /// Returns the end of an admin's pause, which stays.
+    async fn resume(&self) -> Result<Option<UnixMillis>, Failure> {
+        let _turn = self.pause_turn().await;
+        end_user_pause(&self.env).await?;
+        Ok(self.admins_pause(&RunLog::load(&self.env)))
+    }
+
+    async fn pause_turn(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        let turn = self.pause_turn.lock().await;
+        self.env.clock.sleep(PAUSE_CHANGE_INTERVAL).await;
+        turn
+    }
+}

@@ -1,0 +1,69 @@
+//! The small files behind the users' status. They are apart from `runs`, whose format older programs must still read.
+//!
+//! Invariant: each file holds one value that is replaced whole, so none needs a lock. A lost file grants no right
+//! beyond the status.
+
+use actors_net::small_file;
+use control::local_users::{self, Terms};
+use env::{Env, run_blocking};
+use protocol::{failure::Failure, local::Rights, replicated::Run, time::UnixMillis};
+use serde::{Serialize, de::DeserializeOwned};
+
+const TERMS: &str = "local-users";
+const PAUSE: &str = "user-pause";
+const LAST_COMPLETE: &str = "last-complete";
+
+fn load<T: DeserializeOwned>(env: &Env, name: &'static str) -> Option<T> {
+    small_file::read(&*env.disk, name).ok().flatten()
+}
+
+async fn save<T: Serialize + Send + 'static>(env: &Env, name: &'static str, value: T) -> Result<(), Failure> {
+    let disk = env.disk.clone();
+    run_blocking(&*env.blocking, move || small_file::write(&*disk, name, &value)).await
+}
+
+pub(super) fn terms(env: &Env) -> Terms {
+    load(env, TERMS).unwrap_or_default()
+}
+
+pub(super) async fn save_terms(env: &Env, terms: Terms) -> Result<(), Failure> {
+    save(env, TERMS, terms).await
+}
+
+/// What the last policy that the agent received lets the machine's users do.
+pub fn rights(env: &Env) -> Rights {
+    terms(env).rights
+}
+
+/// The end of a user's pause, if one is in force.
+pub fn user_pause(env: &Env) -> Option<UnixMillis> {
+    load(env, PAUSE).filter(|until| local_users::is_paused(*until, env.clock.now()))
+}
+
+pub(super) async fn save_user_pause(env: &Env, until: UnixMillis) -> Result<(), Failure> {
+    save(env, PAUSE, until).await
+}
+
+/// Ends a user's pause, if there is one.
+pub async fn end_user_pause(env: &Env) -> Result<(), Failure> {
+    if user_pause(env).is_some() { save_user_pause(env, UnixMillis(0)).await } else { Ok(()) }
+}
+
+/// A backup without files protects nothing, as when the disk with its sources is not mounted.
+fn is_complete(run: &Run) -> bool {
+    run.failed.is_none() && run.files > 0
+}
+
+/// The start of the last complete backup by policy. `last` is the last run, which covers those of older programs.
+pub(super) fn last_complete(env: &Env, last: Option<Run>) -> Option<UnixMillis> {
+    last.filter(is_complete).map(|run| run.at).or_else(|| load(env, LAST_COMPLETE))
+}
+
+/// Keeps the time of a complete backup when the run log replaces it with one that is not.
+pub(crate) async fn keep_last_complete(env: &Env, replaced: Option<Run>, new: &Run) {
+    if let Some(run) = replaced.filter(|run| is_complete(run) && !is_complete(new))
+        && let Err(failure) = save(env, LAST_COMPLETE, run.at).await
+    {
+        tracing::warn!(%failure, "cannot save the time of the last complete backup");
+    }
+}

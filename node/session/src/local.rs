@@ -1,0 +1,56 @@
+//! The way of an ordinary user's command to the machine's agent, which holds the keys.
+
+use std::time::Duration;
+
+use actors_client::LocalLink;
+pub use node_host::local::is_system_enrolled;
+use protocol::{
+    failure::{Code, Failure},
+    local::{Request, Status},
+};
+use serde::de::DeserializeOwned;
+
+use crate::{
+    error::CliError,
+    options::args::DataArgs,
+    platform::{AS_ADMIN, START_AGENT, SYSTEM_OWNER},
+};
+
+/// The agent answers from local state, so a longer wait means that it hangs.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl DataArgs {
+    /// A link to the machine's agent, if this user has no client of their own and has named no data directory.
+    pub fn agent(&self) -> Option<LocalLink> {
+        let has_own_client = || self.path().is_ok_and(|directory| directory.join("client").exists());
+        let uses_agent = self.data_dir.is_none() && !has_own_client() && is_system_enrolled();
+        uses_agent.then(|| LocalLink::new(node_host::local::dialer()))
+    }
+}
+
+/// Sends a request that the agent answers at once.
+pub async fn ask<T: DeserializeOwned>(agent: &LocalLink, request: &Request) -> Result<T, Failure> {
+    let answered = tokio::time::timeout(ANSWER_TIMEOUT, agent.call(request)).await;
+    answered.unwrap_or_else(|_| Err(Failure::new(Code::Unavailable, "this machine's backup agent does not answer")))
+}
+
+/// Asks for the state of the machine's backups.
+pub async fn status(agent: &LocalLink) -> Result<Status, Failure> {
+    ask(agent, &Request::Status).await
+}
+
+/// Converts the failure of a call to the agent, with advice for its user.
+pub fn explain(failure: Failure) -> CliError {
+    let hint = match failure.code {
+        Code::Unavailable => format!("To start the agent, run `{START_AGENT}` {AS_ADMIN}."),
+        Code::Denied => format!("Ask your admin, or run the command {AS_ADMIN}."),
+        _ => return CliError { hint: None, ..failure.into() },
+    };
+    CliError::from(failure).hint(hint)
+}
+
+/// The error of a command that needs the machine's keys, for a user who cannot read them.
+pub fn needs_keys() -> CliError {
+    CliError::invalid(format!("this command needs the machine's keys, which belong to {SYSTEM_OWNER}"))
+        .hint(format!("Run it {AS_ADMIN}."))
+}

@@ -1,0 +1,149 @@
+//! The state of a machine's backups in words for its users: on their page, in a terminal and in a notification.
+
+use node_host::human;
+use protocol::{local::Status, replicated::Cause, time::UnixMillis};
+
+use super::cause::CauseText;
+
+/// The overall state of a machine's backups.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    /// The last backup is complete and recent enough.
+    BackedUp,
+    /// The last backup failed, but backups are not late yet.
+    Failed,
+    /// The last complete backup is older than the policy allows.
+    Late,
+    /// There is no complete backup, and none is overdue.
+    NotYet,
+}
+
+impl Verdict {
+    /// Judges a status.
+    pub fn of(status: &Status, now: UnixMillis) -> Self {
+        if status.is_late(now) {
+            Self::Late
+        } else if status.backup.is_some_and(|run| run.failed.is_some() || run.files == 0) {
+            Self::Failed
+        } else if status.last_complete.is_some() {
+            Self::BackedUp
+        } else {
+            Self::NotYet
+        }
+    }
+
+    /// The verdict as a heading.
+    pub fn title(self) -> &'static str {
+        match self {
+            Self::BackedUp => "This computer is backed up",
+            Self::Failed => "The last backup did not succeed",
+            Self::Late => "Backups are late",
+            Self::NotYet => "This computer has no backup yet",
+        }
+    }
+}
+
+/// A length of time in its largest unit, such as `3 hours`.
+fn length(ms: u64) -> String {
+    match ms / 60_000 {
+        0 => "less than a minute".into(),
+        minutes @ 1..120 => human::counted(minutes, "minute"),
+        minutes @ 120..2880 => human::counted(minutes / 60, "hour"),
+        minutes => human::counted(minutes / 1440, "day"),
+    }
+}
+
+/// A cause, without the terms that only an admin knows.
+fn reason(cause: Cause) -> String {
+    match cause {
+        Cause::UNREACHABLE => "the backup server cannot be reached".into(),
+        Cause::PAUSED => "backups are paused".into(),
+        Cause::WINDOW => "backups are not allowed at this time".into(),
+        Cause::BATTERY => "the computer is on battery power".into(),
+        Cause::SOURCE_MISSING => "a folder that should be backed up is missing".into(),
+        cause => CauseText(cause).to_string(),
+    }
+}
+
+/// The age of the last complete backup, as a sentence.
+pub fn last_backup(status: &Status, now: UnixMillis) -> String {
+    match status.last_complete {
+        Some(at) => format!("The last complete backup was {} ago.", length(now.since(at))),
+        None => "No backup has been completed.".into(),
+    }
+}
+
+/// What went wrong in the last backup, if anything did.
+pub fn problem(status: &Status) -> Option<String> {
+    let run = status.backup?;
+    let time = human::time(run.at);
+    match run.failed {
+        Some(cause) => Some(format!("The backup of {time} failed, because {}.", reason(cause))),
+        None if run.files == 0 => Some(format!("The backup of {time} found no files.")),
+        None if run.problems > 0 => {
+            Some(format!("The last backup had problems with {}.", human::counted(run.problems, "file")))
+        }
+        None => None,
+    }
+}
+
+/// What the agent is doing or waiting for, as a sentence.
+pub fn activity(status: &Status, now: UnixMillis) -> String {
+    if let Some(backup) = status.running {
+        let done = format!("{}, {}", human::counted(backup.files, "file"), human::bytes(backup.bytes));
+        return match backup.waits {
+            Some((cause, _)) => format!("The backup is waiting, because {} ({done} so far).", reason(cause)),
+            None => format!("Backing up: {done} so far."),
+        };
+    }
+    if status.is_requested {
+        return "A backup is starting.".into();
+    }
+    if let Some(until) = status.paused_by_admin {
+        return format!("An admin has paused backups until {}.", human::time(until));
+    }
+    if let Some(until) = status.paused_by_user {
+        return format!("Backups are paused until {}.", human::time(until));
+    }
+    if status.is_scheduled && !status.is_connected {
+        return "The backup server cannot be reached. Backups continue when it can.".into();
+    }
+    // The scheduler notices the end of a pause a few seconds later.
+    match (status.next_run, status.waits.filter(|cause| *cause != Cause::PAUSED)) {
+        (Some(_), Some(cause)) => format!("The next backup is waiting, because {}.", reason(cause)),
+        (Some(at), None) if at <= now => "A backup is starting.".into(),
+        (Some(at), None) => format!("The next backup starts in {}.", length(at.since(now))),
+        (None, _) => "No backup is scheduled.".into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::replicated::Run;
+
+    use super::*;
+
+    const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
+
+    #[test]
+    fn only_a_complete_and_recent_backup_reassures() {
+        let run = Run { at: NOW, files: 3, ..Run::default() };
+        let good = Status { last_complete: Some(NOW), backup: Some(run), late_from: Some(NOW), ..Status::default() };
+        assert_eq!(Verdict::of(&good, NOW), Verdict::BackedUp);
+        assert_eq!(problem(&good), None);
+        assert_eq!(Verdict::of(&good, NOW.plus_secs(1)), Verdict::Late);
+        assert_eq!(Verdict::of(&Status::default(), NOW), Verdict::NotYet);
+        for run in [Run { failed: Some(Cause::BEFORE), ..run }, Run { files: 0, ..run }] {
+            let status = Status { backup: Some(run), ..good.clone() };
+            assert_eq!(Verdict::of(&status, NOW), Verdict::Failed);
+            assert!(problem(&status).is_some());
+        }
+    }
+
+    #[test]
+    fn offline_machine_does_not_promise_a_backup() {
+        let offline = Status { is_scheduled: true, next_run: Some(NOW.plus_secs(7200)), ..Status::default() };
+        assert!(activity(&offline, NOW).contains("cannot be reached"));
+        assert_eq!(activity(&Status { is_connected: true, ..offline }, NOW), "The next backup starts in 2 hours.");
+    }
+}

@@ -1,0 +1,172 @@
+//! `status` and `schedule` for a user without the machine's keys, who asks the agent instead.
+
+use std::{path::Path, time::Duration};
+
+use actors_client::LocalLink;
+use control::local_users;
+use env::Clock as _;
+use node_host::{SystemClock, desktop, human, os};
+use node_session::{
+    error::{CliError, Exit},
+    local::{self, ask, explain},
+    platform::AS_ADMIN,
+    render::{
+        activity::RunningJson,
+        cause::CauseText,
+        local_status::{self, Verdict},
+    },
+    terminal::output::Output,
+};
+use protocol::{
+    failure::Code,
+    local::{Request, Right, Status},
+    time::UnixMillis,
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// Holds the time of the last notification. It lies beside the user's data directory, which means a client if it exists.
+const NOTIFIED_FILE: &str = "nuthatch-notified";
+
+/// A key that the root user's report also has means the same here.
+#[derive(Serialize)]
+struct StatusReport<'a> {
+    resident: bool,
+    connected: bool,
+    late: bool,
+    last_complete_ms: Option<u64>,
+    running: Option<RunningJson>,
+    next_run_ms: Option<u64>,
+    waits: Option<CauseText>,
+    paused_ms: Option<u64>,
+    backup: Option<RunReport>,
+    folders: &'a [String],
+    allowed: Vec<&'static str>,
+}
+
+#[derive(Serialize)]
+struct RunReport {
+    at_ms: u64,
+    failed: Option<CauseText>,
+    files: u64,
+    problems: u64,
+    missed: u32,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub struct StartReport {
+    started: bool,
+}
+
+#[derive(Serialize)]
+struct NotifyReport {
+    notified: bool,
+}
+
+/// Prints the state of the machine's backups.
+pub async fn status(agent: &LocalLink, output: Output) -> Result<Exit, CliError> {
+    let status = local::status(agent).await.map_err(explain)?;
+    let now = SystemClock::new().now();
+    let report = StatusReport {
+        resident: status.is_scheduled,
+        connected: status.is_connected,
+        late: status.is_late(now),
+        last_complete_ms: status.last_complete.map(|at| at.0),
+        running: status.running.map(Into::into),
+        next_run_ms: status.next_run.map(|at| at.0),
+        waits: status.waits.map(CauseText),
+        paused_ms: status.paused().map(|until| until.0),
+        backup: status.backup.map(|run| RunReport {
+            at_ms: run.at.0,
+            failed: run.failed.map(CauseText),
+            files: run.files,
+            problems: run.problems,
+            missed: run.missed,
+        }),
+        folders: &status.folders,
+        allowed: Right::ALL.into_iter().filter(|right| status.rights.allows(*right)).map(Right::name).collect(),
+    };
+    output.result(report, || status_text(&status, now));
+    Ok(Exit::Success)
+}
+
+fn status_text(status: &Status, now: UnixMillis) -> String {
+    let last = status.last_complete.map_or_else(|| "none".into(), human::time);
+    let mut rows = vec![vec!["Last complete backup".into(), last]];
+    rows.extend(local_status::problem(status).map(|problem| vec!["Problem".into(), problem]));
+    rows.push(vec!["Now".into(), local_status::activity(status, now)]);
+    if !status.folders.is_empty() {
+        rows.push(vec!["Folders".into(), status.folders.join(", ")]);
+    }
+    format!("{}.\n\n{}", Verdict::of(status, now).title(), human::columns(&rows, &[]))
+}
+
+/// Has the agent start the policy's backup.
+pub async fn back_up(agent: &LocalLink, output: Output) -> Result<(), CliError> {
+    ask::<()>(agent, &Request::BackUp).await.map_err(explain)?;
+    output
+        .result(StartReport { started: true }, || "A backup is starting. `nuthatch status` shows its progress.".into());
+    Ok(())
+}
+
+/// Pauses scheduled runs for this long, or resumes them. Returns the end of the pause.
+pub async fn pause(agent: &LocalLink, lasts: Option<Duration>) -> Result<Option<UnixMillis>, CliError> {
+    if let Some(lasts) = lasts {
+        return ask(agent, &Request::Pause { secs: lasts.as_secs() }).await.map(Some).map_err(explain);
+    }
+    let admins_pause: Option<UnixMillis> = ask(agent, &Request::Resume).await.map_err(explain)?;
+    match admins_pause.map(human::time) {
+        Some(until) => Err(CliError::new("denied", format!("an admin has paused backups until {until}"))
+            .hint(format!("Ask your admin, or run the command {AS_ADMIN}."))),
+        None => Ok(None),
+    }
+}
+
+/// Shows a desktop notification if backups are late or the agent is absent, at most once a day.
+pub async fn notify(output: Output) -> Result<Exit, CliError> {
+    let now = SystemClock::new().now();
+    let record = os::user_data_dir().map(|directory| directory.with_file_name(NOTIFIED_FILE));
+    let last = record.as_ref().and_then(|path| std::fs::read_to_string(path).ok()?.trim().parse().ok());
+    let is_allowed = local::is_system_enrolled() && local_users::may_notify(last.map(UnixMillis), now);
+    let warning = if is_allowed { warning(now).await? } else { None };
+
+    if let Some(Warning { title, text }) = &warning {
+        let shown = desktop::notify(title, text).await;
+        shown
+            .map_err(|error| CliError::new("internal", format!("cannot show the notification \"{title}\": {error}")))?;
+        if let Some(path) = &record {
+            record_notification(path, now).map_err(|error| CliError::file("write", path, &error))?;
+        }
+    }
+    output.object(NotifyReport { notified: warning.is_some() });
+    Ok(Exit::Success)
+}
+
+struct Warning {
+    title: &'static str,
+    text: String,
+}
+
+async fn warning(now: UnixMillis) -> Result<Option<Warning>, CliError> {
+    match local::status(&LocalLink::new(node_host::local::dialer())).await {
+        Ok(status) => Ok(local_users::needs_warning(&status, now).then(|| {
+            let cause = local_status::problem(&status).unwrap_or_else(|| local_status::activity(&status, now));
+            Warning {
+                title: Verdict::Late.title(),
+                text: format!("{} {cause}", local_status::last_backup(&status, now)),
+            }
+        })),
+        Err(failure) if failure.code == Code::Unavailable => Ok(Some(Warning {
+            title: "Backups have stopped",
+            text: "The backup service is not running. Restart the computer, and tell your admin if this stays.".into(),
+        })),
+        // The admin has chosen to keep the state of backups from users.
+        Err(failure) if failure.code == Code::Denied => Ok(None),
+        Err(failure) => Err(explain(failure)),
+    }
+}
+
+fn record_notification(path: &Path, now: UnixMillis) -> std::io::Result<()> {
+    path.parent().map(std::fs::create_dir_all).transpose()?;
+    std::io::Write::write_all(&mut std::fs::File::create(path)?, format!("{}\n", now.0).as_bytes())
+}

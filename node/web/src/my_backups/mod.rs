@@ -1,0 +1,137 @@
+//! The page "My backups", which shows an ordinary user the state of the machine's backups.
+//!
+//! The user's own process serves it, and asks the agent over the local socket. `browser` opens it from the menu entry.
+
+pub(super) mod browser;
+mod not_enrolled;
+
+use actors_client::LocalLink;
+use askama::Template;
+use axum::{
+    Router,
+    http::StatusCode,
+    response::{IntoResponse as _, Redirect, Response},
+    routing::{get, post},
+};
+use env::Clock as _;
+use node_host::{SystemClock, human, text::safe};
+use node_session::{
+    error::CliError,
+    local::{self, ask},
+    platform::{AS_ADMIN, START_AGENT},
+    render::local_status::{self, Verdict},
+};
+use protocol::{
+    failure::{Code, Failure},
+    local::{Request, Right, Status},
+    time::UnixMillis,
+};
+use serde::de::DeserializeOwned;
+
+use super::{
+    error::PageError,
+    page::{Page, Prose, render},
+};
+
+const PAUSE_HOURS: u64 = 4;
+
+#[derive(Template)]
+#[template(path = "my_backups/home.html")]
+struct Home {
+    page: Page,
+    tone: &'static str,
+    title: &'static str,
+    subtitle: Prose,
+    /// `None` if the agent does not give the status.
+    details: Option<Details>,
+}
+
+struct Details {
+    problem: Option<String>,
+    activity: String,
+    is_running: bool,
+    percent: Option<u64>,
+    last_complete: Option<String>,
+    folders: Vec<String>,
+    may_restore: bool,
+    may_back_up: bool,
+    may_pause: bool,
+    may_resume: bool,
+}
+
+pub(super) fn router() -> Router {
+    Router::new()
+        .route("/my-backups", get(show))
+        .route("/my-backups/run", post(|page: Page| act::<()>(page, Request::BackUp)))
+        .route(
+            "/my-backups/pause",
+            post(|page: Page| act::<UnixMillis>(page, Request::Pause { secs: PAUSE_HOURS * 3600 })),
+        )
+        .route("/my-backups/resume", post(|page: Page| act::<Option<UnixMillis>>(page, Request::Resume)))
+        .merge(not_enrolled::routes())
+}
+
+/// A connection for one request, so that a page which stays open holds none.
+fn agent() -> LocalLink {
+    LocalLink::new(node_host::local::dialer())
+}
+
+async fn show(page: Page) -> Result<Response, PageError> {
+    if !local::is_system_enrolled() {
+        return not_enrolled::page(page).await;
+    }
+    match local::status(&agent()).await {
+        Ok(status) => render(&Home::of(page, &status, SystemClock::new().now())),
+        Err(failure) => render(&Home::without_status(page, &failure)),
+    }
+}
+
+/// Sends a request, and returns to the page, which shows its effect.
+async fn act<T: DeserializeOwned>(page: Page, request: Request) -> Result<Response, PageError> {
+    ask::<T>(&agent(), &request).await.map_err(|failure| PageError {
+        status: StatusCode::CONFLICT,
+        title: "That is not possible now",
+        ..CliError::invalid(failure.message).into()
+    })?;
+    Ok(Redirect::to(&format!("{}/my-backups", page.base)).into_response())
+}
+
+impl Home {
+    fn of(page: Page, status: &Status, now: UnixMillis) -> Self {
+        let verdict = Verdict::of(status, now);
+        let tone = match verdict {
+            Verdict::BackedUp => "good",
+            Verdict::Failed => "warning",
+            Verdict::Late => "critical",
+            Verdict::NotYet => "info",
+        };
+        let is_busy = status.running.is_some() || status.is_requested;
+        let is_usable = |right| status.rights.allows(right) && status.is_scheduled && status.paused_by_admin.is_none();
+        let details = Details {
+            problem: local_status::problem(status),
+            activity: local_status::activity(status, now),
+            is_running: is_busy && status.running.is_none_or(|backup| backup.waits.is_none()),
+            percent: status.running.and_then(|backup| backup.percent()),
+            last_complete: status.last_complete.map(human::time),
+            folders: status.folders.iter().map(|folder| safe(folder).into_owned()).collect(),
+            may_restore: page.has_restore() && status.rights.allows(Right::Restore),
+            may_back_up: is_usable(Right::Backup) && !is_busy,
+            may_pause: is_usable(Right::Pause) && status.paused_by_user.is_none(),
+            may_resume: is_usable(Right::Pause) && status.paused_by_user.is_some(),
+        };
+        let subtitle = Prose::new(&local_status::last_backup(status, now));
+        Self { page, tone, title: verdict.title(), subtitle, details: Some(details) }
+    }
+
+    fn without_status(page: Page, failure: &Failure) -> Self {
+        if failure.code == Code::Unavailable {
+            let advice = format!(
+                "Restart the computer. If that does not help, ask your admin to run `{START_AGENT}` {AS_ADMIN}."
+            );
+            let title = "The backup service is not running";
+            return Self { page, tone: "critical", title, subtitle: Prose::new(&advice), details: None };
+        }
+        let subtitle = PageError::from(CliError::invalid(&failure.message)).hint("Ask your admin.").prose();
+        Self { page, tone: "neutral", title: "The state of backups is not available", subtitle, details: None }
+    }
+}
