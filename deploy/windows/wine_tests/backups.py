@@ -107,9 +107,10 @@ def recover(fleet):
 def self_test(fleet):
     report = fleet.windows.nuthatch("self-test")
     results = {check["name"]: check["result"] for check in report["checks"]}
-    passed = ["contents", "names", "attributes", "hard-links", "changes", "overwrite"]
+    passed = ["contents", "names", "attributes", "hard-links", "changes", "overwrite", "pipe-caller"]
     unsupported = ["symbolic-links", "unfinished-files", "permissions", "link-in-target", "link-above-target",
-                   "junctions", "invalid-unicode", "preserved-times", "open-files", "shadow-copies", "delete"]
+                   "junctions", "invalid-unicode", "preserved-times", "open-files", "shadow-copies", "delete",
+                   "pipe-guards"]
     assert results == dict.fromkeys(passed, "passed") | dict.fromkeys(unsupported, "unsupported"), report
     assert not report["all_passed"]
     assert not list(fleet.windows.path(r"C:\Users").rglob("nuthatch-self-test-*")), "the self-test left its files"

@@ -32,7 +32,7 @@ class Windows:
     def path(self, path):
         """The Linux path of a path on drive C."""
         first, *rest = PureWindowsPath(path).parts[1:]
-        return self.prefix.joinpath("drive_c", "users" if first == "Users" else first, *rest)
+        return self.prefix.joinpath("drive_c", "users" if first.lower() == "users" else first, *rest)
 
     def write(self, path, content):
         self.path(path).parent.mkdir(parents=True, exist_ok=True)

@@ -16,6 +16,8 @@ use super::{
 /// Runs a parsed command line.
 pub fn run(cli: Cli) -> ExitCode {
     let output = Output::new(cli.json);
+    #[cfg(windows)]
+    let has_no_console = is_menu_entry() && node_sys::windows::desktop::close_own_console();
     if !cli.json {
         human::use_local_time();
     }
@@ -43,10 +45,21 @@ pub fn run(cli: Cli) -> ExitCode {
         Ok(exit) if is_node => exit.into(),
         Ok(exit) => output.finish(exit).into(),
         Err(error) => {
+            #[cfg(windows)]
+            if has_no_console && error.code != "cancelled" {
+                node_sys::windows::desktop::show_error(&error.to_string());
+            }
             output.error(&error);
             output.finish(error.exit()).into()
         }
     }
+}
+
+/// Whether the command is one that the Start menu runs. It shows a web page, and needs no console window.
+#[cfg(windows)]
+fn is_menu_entry() -> bool {
+    let words: Vec<_> = std::env::args_os().skip(1).take(2).collect();
+    words == ["web", "--open"] || words == ["enroll", "--web"]
 }
 
 /// Disables core dumps, because memory holds keys.

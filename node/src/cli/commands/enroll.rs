@@ -70,6 +70,13 @@ pub struct Args {
     /// Without the service, run the agent in the foreground until Ctrl-C.
     #[arg(long, conflicts_with = "no_start")]
     run: bool,
+    /// Take the token and show the recovery kit on a web page. On Windows, this asks for an administrator's consent.
+    #[arg(long, conflicts_with_all = ["token_file", "name", "owner", "no_escrow", "no_start", "run"])]
+    web: bool,
+    /// Send the page's link to the process that has started this one.
+    #[cfg(windows)]
+    #[arg(long, hide = true, requires = "web")]
+    link_pipe: Option<u128>,
     #[command(flatten)]
     data: DataArgs,
 }
@@ -100,6 +107,14 @@ struct Outcome {
 
 /// Runs `enroll`.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+    #[cfg(windows)]
+    if let Some(pipe) = args.link_pipe {
+        return super::enroll_elevated::serve(pipe).await.map(|()| Exit::Success);
+    }
+    if args.web {
+        return super::enroll_page::run(&args.data, output).await.map(|()| Exit::Success);
+    }
+    refuse_second_client(&args.data)?;
     if args.no_escrow && args.owner == Some(Owner::Company) {
         return Err(CliError::usage("a company machine always uses its domain's escrow key")
             .hint("Leave out --no-escrow or --owner company."));
@@ -145,6 +160,17 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         return Err(go_on_as(Command::new(program).args(["node", "run", "--config"]).arg(path.join(CONFIG))));
     }
     Ok(Exit::Success)
+}
+
+/// Refuses to enroll an ordinary user of a Windows machine that is enrolled already. No service would run that client.
+pub(super) fn refuse_second_client(data: &DataArgs) -> Result<(), CliError> {
+    if cfg!(windows) && !os::is_elevated() && data.agent().is_some() {
+        return Err(CliError::invalid("this machine already has a client, whose keys belong to the system").hint(format!(
+            "`nuthatch status` shows its backups. To finish or confirm its enrollment, run this command {AS_ADMIN}. For \
+             a separate client of your own, add --data-dir DIR."
+        )));
+    }
+    Ok(())
 }
 
 /// Reads an enrollment token from a file or from standard input.

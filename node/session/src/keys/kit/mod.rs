@@ -13,7 +13,7 @@ use protocol::kit_words::KitWords;
 
 pub use self::{
     input::{is_stdin_on_disk_of, read, read_for_token, read_openers},
-    page::page,
+    page::{page, page_body},
     recovery_key::RecoveryKey,
     sheet::Sheet,
 };

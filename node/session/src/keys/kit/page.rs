@@ -25,6 +25,23 @@ pre { font-size: 9.5pt; white-space: pre-wrap; overflow-wrap: anywhere }
 /// Renders a sheet as HTML.
 pub fn page(sheet: &Sheet) -> Result<String, CliError> {
     let name = escape(&sheet.client.name);
+    let body = page_body(sheet)?;
+    Ok(format!(
+        "<!DOCTYPE html>
+<html lang=\"en\">
+<meta charset=\"utf-8\">
+<title>Nuthatch recovery kit for {name}</title>
+<style>
+{STYLE}
+</style>
+{body}</html>
+"
+    ))
+}
+
+/// The content of [`page`], without its styles.
+pub fn page_body(sheet: &Sheet) -> Result<String, CliError> {
+    let name = escape(&sheet.client.name);
     let client = sheet.client.client;
     let location = match sheet.storage {
         Ok(_) => String::new(),
@@ -40,14 +57,7 @@ pub fn page(sheet: &Sheet) -> Result<String, CliError> {
     let earlier = sheet.earlier.iter().map(|kit| Ok(format!("<p>{}:</p>\n{}", about_earlier(kit), words(kit)?)));
     let earlier = earlier.collect::<Result<String, CliError>>()?;
     Ok(format!(
-        "<!DOCTYPE html>
-<html lang=\"en\">
-<meta charset=\"utf-8\">
-<title>Nuthatch recovery kit for {name}</title>
-<style>
-{STYLE}
-</style>
-<h1>Nuthatch recovery kit for {name}</h1>
+        "<h1>Nuthatch recovery kit for {name}</h1>
 <p>These fifteen words decrypt all past and future backups of {name}. <b>Anyone who has them can read the backups and
 take over the machine's identity.</b> Keep this page in a safe place, away from the machine.</p>
 {}{earlier}<p>{ABOUT_RECOVER}</p>
@@ -64,7 +74,6 @@ orchestrators get new addresses.</p>
 <div class=\"blank\"></div>
 {ca}<pre>{copies}</pre>
 <p>Client {client}, enrolled {}.</p>
-</html>
 ",
         words(&sheet.kit)?,
         escape(sheet.recover_command()),
