@@ -29,9 +29,12 @@ use protocol::{
     record::{Location, Slot},
     wire::{CheckStorage, GetView, MintCopyGets, MintGets, MintPuts, PutRequest, PutTicket, ReadTicket, Report},
 };
-use repo::{ExpectedObject, Kind, Objects, Progress, RepoError, not_found};
+use repo::{ExpectedObject, Kind, Objects, Progress, RepoError, Transfer, not_found};
 
-use super::damage::read_failures::{ReadFailures, out_of_order};
+use super::{
+    damage::read_failures::{ReadFailures, out_of_order},
+    metered_upload,
+};
 
 /// Attempts at one object before the storage is given up: about a minute of pauses.
 pub(super) const ATTEMPTS_MAX: u32 = 10;
@@ -122,16 +125,26 @@ impl TicketedObjects {
         self.persist_for(tries, || self.get_once(key, range.clone())).await.map_err(Attempt::error)
     }
 
-    async fn put_once(&self, lease: LeaseId, key: ObjectKey, body: &Bytes) -> Result<(), Attempt> {
+    async fn upload(&self, key: ObjectKey, body: Bytes, transfer: Option<&Transfer>) -> Result<(), RepoError> {
+        let unwritable = || Failure::internal("cannot upload without a lease");
+        let lease = self.writing.as_ref().ok_or_else(unwritable)?.lease;
+        self.persist(|| self.put_once(lease, key, &body, transfer)).await
+    }
+
+    async fn put_once(
+        &self,
+        lease: LeaseId,
+        key: ObjectKey,
+        body: &Bytes,
+        transfer: Option<&Transfer>,
+    ) -> Result<(), Attempt> {
         let objects = vec![PutRequest { key, len: body.len() as u64 }];
         let call = MintPuts { lease, repository: self.repository, objects };
         let tickets = self.link.call_checked(call, |tickets| self.check(&key, body.len(), tickets)).await;
         let tickets = tickets.map_err(|failure| self.failed(failure))?;
         let ticket = tickets.first().ok_or_else(|| self.failed(no_ticket()))?;
-        let stored = match self.writing.as_ref().and_then(|writing| writing.throttle.clone()) {
-            Some(throttle) => self.ticketed.put_throttled(ticket, body.clone(), throttle).await,
-            None => self.ticketed.put(ticket, body.clone()).await,
-        };
+        let throttle = self.writing.as_ref().and_then(|writing| writing.throttle.clone());
+        let stored = metered_upload::put(&*self.ticketed, ticket, body.clone(), throttle, transfer).await;
         if let (Some(writing), Err(error)) = (&self.writing, &stored) {
             writing.progress.set_wait_cause(match error {
                 StoreError::Full { .. } => Some(protocol::replicated::Cause::STORAGE_FULL),
@@ -417,9 +430,11 @@ fn no_ticket() -> Failure {
 #[async_trait]
 impl Objects for TicketedObjects {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
-        let unwritable = || Failure::internal("cannot upload without a lease");
-        let lease = self.writing.as_ref().ok_or_else(unwritable)?.lease;
-        self.persist(|| self.put_once(lease, key, &body)).await
+        self.upload(key, body, None).await
+    }
+
+    async fn put_metered(&self, key: ObjectKey, body: Bytes, transfer: &Transfer) -> Result<(), RepoError> {
+        self.upload(key, body, Some(transfer)).await
     }
 
     async fn get(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError> {

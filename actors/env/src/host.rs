@@ -1,6 +1,6 @@
 //! The host as policies see it: its properties, and the hooks that its owner has installed.
 
-use std::{io, time::Duration};
+use std::{convert::Infallible, io, time::Duration};
 
 use async_trait::async_trait;
 use jiff::tz::TimeZone;
@@ -24,6 +24,11 @@ pub trait Host: Send + Sync {
     async fn is_metered(&self) -> bool;
     /// Sets this process's nice value (0 to 19), as far as it is permitted to.
     fn set_nice(&self, nice: u8);
+    /// Keeps a machine on mains power from sleeping for idleness, until the future is dropped. The system may show
+    /// `reason`. A job for which `is_waiting` stays true for minutes lets the machine sleep.
+    async fn keep_awake(&self, _reason: &str, _is_waiting: &(dyn Fn() -> bool + Sync)) -> Infallible {
+        std::future::pending().await
+    }
     /// Runs a hook to completion. The error is a message for the user.
     async fn run(&self, action: Hook<'_>) -> Result<(), String>;
     /// Empties the private scratch directory and returns its path. Blocks.

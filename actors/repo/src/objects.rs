@@ -7,7 +7,10 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use protocol::names::ObjectKey;
 
-use crate::error::{Kind, RepoError};
+use crate::{
+    backup::Transfer,
+    error::{Kind, RepoError},
+};
 
 /// The number of objects checked concurrently. Each request reads one byte.
 const CHECKS_IN_FLIGHT: usize = 32;
@@ -19,6 +22,10 @@ pub trait Objects: Send + Sync {
     /// Stores an object. The key's name carries the SHA-256 of `body`. An object
     /// that exists already under that name is a success.
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError>;
+    /// The same, reporting each attempt's bytes to `transfer` as they are sent. The caller may abandon it.
+    async fn put_metered(&self, key: ObjectKey, body: Bytes, _transfer: &Transfer) -> Result<(), RepoError> {
+        self.put(key, body).await
+    }
     /// Reads an object, or the bytes `range` of it. The result has exactly the
     /// length of the range, or is shorter only if the object is.
     async fn get(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError>;

@@ -60,6 +60,8 @@ pub struct Progress {
     pub is_watched: bool,
     /// Zero if nothing is known.
     bytes_expected: AtomicU64,
+    /// The bytes that running uploads have sent.
+    bytes_in_flight: AtomicU64,
     waiting: Mutex<Option<String>>,
     wait_cause: Mutex<Option<Cause>>,
     warnings: Mutex<BTreeSet<String>>,
@@ -88,6 +90,27 @@ impl Progress {
 
     pub(crate) fn expect(&self, bytes: u64) {
         self.bytes_expected.fetch_max(bytes, Ordering::Relaxed);
+    }
+
+    /// The bytes stored or fetched, and those of running uploads. It falls when an upload has to be repeated.
+    pub fn bytes_transferred(&self) -> u64 {
+        self.bytes_moved.get() + self.bytes_in_flight.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn add_in_flight(&self, bytes: u64) {
+        self.bytes_in_flight.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn remove_in_flight(&self, bytes: u64) {
+        self.bytes_in_flight.fetch_sub(bytes, Ordering::Relaxed);
+    }
+
+    /// Ends a wait for the network, because bytes are flowing. A full or refusing storage may read an upload before it
+    /// answers, so a wait with such a cause goes on.
+    pub(crate) fn resume(&self) {
+        if self.wait_cause() == Cause::UNREACHABLE {
+            self.wait_for(None);
+        }
     }
 
     /// Records a restart of the walk, so that entries are not counted twice.
@@ -151,6 +174,17 @@ impl Progress {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn flowing_bytes_end_a_wait_for_the_network_but_not_for_space() {
+        for (cause, is_waiting) in [(None, false), (Some(Cause::STORAGE_FULL), true)] {
+            let progress = Progress::default();
+            progress.set_wait_cause(cause);
+            progress.wait_for(Some("an upload failed".into()));
+            progress.resume();
+            assert_eq!(progress.waiting().is_some(), is_waiting);
+        }
+    }
 
     #[test]
     fn restarted_walk_is_not_counted_twice() {

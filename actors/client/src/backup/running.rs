@@ -52,15 +52,21 @@ struct Publisher {
 impl Guard for Publisher {}
 
 impl Client {
-    /// Publishes the progress until the returned guard, which takes over the backup lock, is dropped.
+    /// Publishes the progress and keeps the machine awake until the returned guard, which takes over the backup lock, is
+    /// dropped.
     pub(super) fn publish_progress(&self, lock: Box<dyn Guard>, progress: Arc<Progress>) -> Box<dyn Guard> {
         let tasks = Tasks::new();
         let (sender, samples) = watch::channel(RunningBackup::default());
+        tasks.spawn(keep_awake(self.env.clone(), progress.clone()));
         // The tasks are separate, so that the file stays current while no orchestrator answers.
         tasks.spawn(sample(self.env.clone(), progress, sender));
         tasks.spawn(report(self.link.clone(), self.enrollment.client, samples));
         Box::new(Publisher { _tasks: tasks, _lock: lock })
     }
+}
+
+async fn keep_awake(env: Env, progress: Arc<Progress>) {
+    env.host.keep_awake("A backup is running", &|| progress.waiting().is_some()).await;
 }
 
 async fn sample(env: Env, progress: Arc<Progress>, samples: watch::Sender<RunningBackup>) {
@@ -75,7 +81,7 @@ async fn sample(env: Env, progress: Arc<Progress>, samples: watch::Sender<Runnin
             files: progress.files.get(),
             bytes: progress.bytes.get(),
             bytes_expected: progress.bytes_expected(),
-            uploaded: progress.bytes_moved.get(),
+            uploaded: progress.bytes_transferred(),
             waits: error.is_some().then(|| (progress.wait_cause(), since)),
         };
         samples.send_replace(last);

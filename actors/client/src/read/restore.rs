@@ -47,7 +47,10 @@ impl PreparedRestore {
         context.objects = Arc::new(RetryingObjects { objects, clock, progress: progress.clone() });
         let distrust = context.damaged.clone();
         let cancel = job.cancel.clone();
+        let host = context.host.clone();
+        let is_waiting = || progress.waiting().is_some();
         let done = tokio::select! {
+            never = host.keep_awake("A restore is running", &is_waiting) => match never {},
             done = repo::restore(context, job, progress.clone()) => done,
             () = cancel.cancelled() => Err(RepoError::cancelled()),
         };

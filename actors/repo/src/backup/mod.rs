@@ -36,6 +36,7 @@ mod sources;
 mod stream;
 mod supervisor;
 mod tool_data;
+mod uplink;
 mod upload;
 mod worker_pool;
 mod writer;
@@ -78,6 +79,7 @@ pub use self::{
     size_estimate::count,
     stream::Stream,
     tool_data::is_unnamed_snapshot,
+    uplink::{Transfer, UploadMeter},
 };
 use crate::{
     chunker::Cutter,
@@ -113,7 +115,7 @@ pub struct BackupJob {
     pub started: UnixMillis,
     /// The memory budget for file data in flight; at least `limits::MEMORY_BYTES_MIN`.
     pub memory_bytes: usize,
-    /// Objects uploaded at the same time.
+    /// Objects uploaded at the same time. A slow link gets fewer.
     pub uploads: usize,
     /// Uncommitted packs of earlier leases. They are reused if the lease's view allows it.
     pub left: Vec<StoredPack>,

@@ -9,6 +9,9 @@ use protocol::format::{
 };
 use tokio::sync::OwnedSemaphorePermit;
 
+/// Enough for a pack's tail, apart from its rows.
+const TAIL_BYTES: usize = 256;
+
 /// An object ready to be written.
 pub struct Ready {
     pub kind: ReadyKind,
@@ -29,6 +32,43 @@ pub enum ReadyKind {
     },
     /// An index segment.
     Segment,
+}
+
+impl Ready {
+    /// Whether it is a pack of several chunks.
+    pub(super) fn can_split(&self) -> bool {
+        matches!(&self.kind, ReadyKind::Pack { rows, .. } if rows.len() > 1)
+    }
+
+    /// Moves the chunks beyond the first `len` bytes into a new pack. Each of the two gets at least one chunk.
+    pub(super) fn split_off(&mut self, len: usize, index: &IndexKeys) -> Option<Self> {
+        let ReadyKind::Pack { rows, trees, .. } = &self.kind else { return None };
+        let end = |row: &Row| row.offset as usize + row.len as usize;
+        let fitting = rows.iter().take_while(|row| end(row) <= len).count();
+        let (front, back) = rows.split_at(fitting.max(1).min(rows.len().saturating_sub(1)));
+        if front.is_empty() {
+            return None;
+        }
+        let pack_of = |rows: &[Row]| {
+            let mut writer =
+                PackWriter::new(rows.iter().map(|row| row.len as usize + size_of::<Row>()).sum::<usize>() + TAIL_BYTES);
+            rows.iter().for_each(|row| writer.push(row.id, &self.bytes[row.offset as usize..end(row)]));
+            Self::pack(writer, index, *trees)
+        };
+        let mut front = pack_of(front);
+        let mut back = pack_of(back);
+        back.credit = self.credit.take();
+        front.credit = back.credit.as_mut().and_then(|all| all.split(front.bytes.len().min(all.num_permits())));
+        *self = front;
+        Some(back)
+    }
+
+    /// Finishes a pack that has no credit yet.
+    fn pack(writer: PackWriter, index: &IndexKeys, trees: bool) -> Self {
+        let finished = writer.finish(index);
+        let kind = ReadyKind::Pack { rows: finished.rows, tail: finished.tail, trees };
+        Self { kind, bytes: finished.bytes.into(), credit: None }
+    }
 }
 
 /// A pack that chunks are added to.
@@ -82,8 +122,6 @@ impl OpenPack {
     pub(super) fn close(&mut self, index: &IndexKeys, trees: bool) -> Ready {
         let credit = self.closing_credit();
         let writer = std::mem::replace(&mut self.writer, PackWriter::new(0));
-        let finished = writer.finish(index);
-        let kind = ReadyKind::Pack { rows: finished.rows, tail: finished.tail, trees };
-        Ready { kind, bytes: finished.bytes.into(), credit }
+        Ready { credit, ..Ready::pack(writer, index, trees) }
     }
 }

@@ -1,4 +1,4 @@
-//! The upload actors, each with one object in flight.
+//! The upload actors, each with one object in flight. They split a pack that is too large for the link.
 
 use std::sync::Arc;
 
@@ -17,6 +17,7 @@ use crate::{
     backup::{
         journal::{Journal, StoredPack},
         pending_objects::{Ready, ReadyKind},
+        uplink::Uplink,
         worker_pool::Load,
         writer::WriterMessage,
     },
@@ -30,6 +31,7 @@ pub struct UploadArguments {
     pub journal: Arc<dyn Journal>,
     pub writer: ActorRef<WriterMessage>,
     pub load: Load,
+    pub uplink: Arc<Uplink>,
 }
 
 /// An object that is stored.
@@ -73,35 +75,85 @@ impl Actor for Upload {
         ready: Ready,
         state: &mut UploadArguments,
     ) -> Result<(), ActorProcessingErr> {
+        // The pieces of one pack, with the next one last.
+        let mut pieces = vec![ready];
+        while let Some(piece) = pieces.pop() {
+            state.upload(piece, &mut pieces).await?;
+        }
+        Ok(())
+    }
+}
+
+impl UploadArguments {
+    /// Uploads an object, or the front of it. What is left goes into `pieces`.
+    async fn upload(&self, mut ready: Ready, pieces: &mut Vec<Ready>) -> Result<(), ActorProcessingErr> {
+        let turn = self.uplink.turn().await;
+        if let Some(size) = turn.smaller_size(ready.bytes.len()) {
+            ready = self.split(ready, size, pieces).await?;
+        }
+        let len = ready.bytes.len();
+        let name = name(&self.context, self.lease, ready.bytes.clone()).await;
+        let transfer = turn.transfer(len);
+        let put =
+            self.context.objects.put_metered(key(&self.context, &ready.kind, name), ready.bytes.clone(), &transfer);
+        let put = tokio::select! {
+            biased;
+            put = put => Some(put),
+            () = transfer.too_large(), if ready.can_split() => None,
+        };
+        let Some(put) = put else {
+            // The pack gets smaller each time, so this ends even if the measured rate jumps up and down.
+            let size = turn.smaller_size(len).unwrap_or(len).min(len / 2);
+            let front = self.split(ready, size, pieces).await?;
+            pieces.push(front);
+            self.uplink.abandoned();
+            return Ok(());
+        };
+        drop(turn);
+        self.load.done(len as u64);
+        match put {
+            Ok(()) => self.stored(ready, name),
+            // Return the object, so that the next lease uploads it.
+            Err(error) if error.kind == Kind::Fenced => self.notify_writer(WriterMessage::Unstored(ready, error)),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Returns the first `size` bytes of a pack as a pack of their own, and adds the rest to `pieces`.
+    async fn split(&self, mut ready: Ready, size: usize, pieces: &mut Vec<Ready>) -> Result<Ready, ActorProcessingErr> {
+        let len = ready.bytes.len();
+        let keys = self.context.keys.clone();
+        let split = move || {
+            let rest = ready.split_off(size, &keys.secrets.index);
+            (ready, rest)
+        };
+        let (front, rest) = self.context.run(split).await;
+        if let Some(rest) = rest {
+            self.load.add((front.bytes.len() + rest.bytes.len()) as u64);
+            self.load.done(len as u64);
+            self.notify_writer(WriterMessage::Split)?;
+            pieces.push(rest);
+        }
+        Ok(front)
+    }
+
+    fn stored(&self, ready: Ready, name: ObjectName) -> Result<(), ActorProcessingErr> {
         let Ready { kind, bytes, credit } = ready;
         let len = bytes.len() as u64;
-        let name = name(&state.context, state.lease, bytes.clone()).await;
-        let put = state.context.objects.put(key(&state.context, &kind, name), bytes.clone()).await;
-        state.load.done(len);
-        if let Err(error) = put {
-            if error.kind != Kind::Fenced {
-                return Err(error.into());
-            }
-            // Return the object, so that the next lease uploads it.
-            let ready = Ready { kind, bytes, credit };
-            return state.notify_writer(WriterMessage::Unstored(ready, error));
-        }
         let kind = match kind {
             ReadyKind::Pack { rows, tail, trees } => {
                 // Journal the pack here, because another upload's failure may stop the writer first.
                 let pack = StoredPack { pack: pack_row(name, len, tail), trees };
-                state.journal.stored(pack);
+                self.journal.stored(pack);
                 StoredKind::Pack { rows, pack }
             }
             ReadyKind::Segment => StoredKind::Segment(bytes),
         };
         // What was written is not in memory any more.
         drop(credit);
-        state.notify_writer(WriterMessage::Stored(Stored { name, len, kind }))
+        self.notify_writer(WriterMessage::Stored(Stored { name, len, kind }))
     }
-}
 
-impl UploadArguments {
     fn notify_writer(&self, message: WriterMessage) -> Result<(), ActorProcessingErr> {
         self.writer.send_message(message).map_err(|_| RepoError::internal("the backup's writer has stopped").into())
     }

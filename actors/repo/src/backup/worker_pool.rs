@@ -16,6 +16,11 @@ use crate::error::RepoError;
 pub struct Load(Arc<AtomicU64>);
 
 impl Load {
+    /// Adds work.
+    pub fn add(&self, len: u64) {
+        self.0.fetch_add(len, Ordering::Relaxed);
+    }
+
     /// Subtracts finished work.
     pub fn done(&self, len: u64) {
         self.0.fetch_sub(len, Ordering::Relaxed);
@@ -42,7 +47,7 @@ impl<M: Message> WorkerPool<M> {
             .iter()
             .min_by_key(|(_, load)| load.0.load(Ordering::Relaxed))
             .ok_or_else(|| RepoError::internal("the backup has no workers"))?;
-        load.0.fetch_add(len, Ordering::Relaxed);
+        load.add(len);
         // A stopped worker has failed. Its supervisor reports the cause, which is more useful than this error.
         let _ = worker.send_message(message);
         Ok(())

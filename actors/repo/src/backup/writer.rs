@@ -31,6 +31,7 @@ use crate::{
         pending_objects::{Ready, ReadyKind},
         segments::{self, PackContents},
         supervisor::{Ended, RootMessage},
+        uplink::Uplink,
         upload::{self, Stored, StoredKind, Upload, UploadArguments},
         worker_pool::{self, Load, WorkerPool},
     },
@@ -53,6 +54,8 @@ const LOST_MORE: &str = "the storage has lost more objects than can be tracked, 
 pub enum WriterMessage {
     Encrypted(EncryptedBatch),
     Stored(Stored),
+    /// A pack has become two, each of which will be reported.
+    Split,
     /// An upload failed because the lease has ended.
     Unstored(Ready, RepoError),
 }
@@ -123,7 +126,9 @@ impl Actor for Writer {
         let WriterArguments { context, job, index, assembly, next, unstored, recovered, parent, progress, root } =
             arguments;
         let mut uploads = WorkerPool::new();
-        for _ in 0..job.uploads.clamp(1, limits::TRANSFERS_MAX) {
+        let uploads_max = job.uploads.clamp(1, limits::TRANSFERS_MAX);
+        let uplink = Uplink::new(context.clock.clone(), progress.clone(), uploads_max);
+        for _ in 0..uploads_max {
             let load = Load::default();
             let arguments = UploadArguments {
                 context: context.clone(),
@@ -131,6 +136,7 @@ impl Actor for Writer {
                 journal: job.journal.clone(),
                 writer: myself.clone(),
                 load: load.clone(),
+                uplink: uplink.clone(),
             };
             let (upload, _) = Actor::spawn_linked(None, Upload, arguments, myself.get_cell()).await?;
             uploads.add(upload, load);
@@ -179,6 +185,7 @@ impl Actor for Writer {
                 }
             }
             WriterMessage::Stored(stored) => state.stored(stored)?,
+            WriterMessage::Split => state.in_flight += 1,
             WriterMessage::Unstored(ready, error) => {
                 state.in_flight -= 1;
                 state.unstored.push(ready);

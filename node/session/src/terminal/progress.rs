@@ -119,7 +119,7 @@ impl View {
             human::counted(progress.files.get(), "file"),
             human::bytes(done),
             human::speed(done, (now - self.started).as_secs_f64()),
-            human::bytes(progress.bytes_moved.get()),
+            human::bytes(progress.bytes_transferred()),
         );
         let problems = progress.problems.get();
         if problems > 0 {
