@@ -33,6 +33,10 @@ impl std::fmt::Display for TunnelError {
 pub trait TunnelDialer: Send + Sync {
     /// Returns a socket that reaches only `PEER`. Dropping it closes the tunnel. The caller sets the timeout.
     async fn dial(&self, url: &TunnelUrl) -> Result<Arc<dyn AsyncUdpSocket>, TunnelError>;
+    /// The `host:port` of the HTTP proxy that `dial` tries first, for messages.
+    fn proxy(&self, _url: &TunnelUrl) -> Option<String> {
+        None
+    }
 }
 
 /// Accepts tunnels.

@@ -165,7 +165,7 @@ impl Connections {
     pub fn from(&self, key: &PublicKey) -> Option<SocketAddr> {
         self.with(|listing| {
             let newest = listing.by_key.get(key)?.iter().rfind(|entry| entry.connection.close_reason().is_none());
-            newest.map(|entry| entry.connection.remote_address())
+            newest.map(|entry| crate::canonical(entry.connection.remote_address()))
         })
     }
 

@@ -25,6 +25,11 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// about 0.1 s even on loopback, and only repeats a lost frame. A server that misses it times the connection out.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(5);
 
+/// The head start of each of a name's addresses over the next.
+const ADDRESS_HEAD_START: Duration = Duration::from_millis(100);
+/// The addresses of one name that are tried.
+const ADDRESSES_MAX: u32 = 8;
+
 /// A connection's keep-alive interval and idle timeout. The shorter timeout of the two sides applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pace {
@@ -186,7 +191,7 @@ impl Endpoint {
             Err(failure) => return Err(failure),
         };
         if to.ip().is_unspecified() {
-            to.set_ip(peer.connection().remote_address().ip());
+            to.set_ip(peer.connection().remote_address().ip().to_canonical());
         }
         peer.close();
         let dialed = tokio::time::timeout(timeout, self.dial_one(to, Some(*peer.key()), pace)).await;
@@ -199,7 +204,7 @@ impl Endpoint {
         Peer::of(connection, peer.address())
     }
 
-    /// Dials `host:port`, trying each of its addresses, no longer than `timeout` in all.
+    /// Dials `host:port`, racing its addresses, no longer than `timeout` in all.
     pub(super) async fn dial_single(
         &self,
         address: &str,
@@ -209,10 +214,20 @@ impl Endpoint {
     ) -> Result<Peer, Failure> {
         let unreachable = |reason: &str| Failure::retry(format!("cannot reach {address}: {reason}"));
         let dial = async {
-            let candidates = self.env.net.resolve(address).await.map_err(|error| unreachable(&error.to_string()))?;
+            let mut candidates =
+                self.env.net.resolve(address).await.map_err(|error| unreachable(&error.to_string()))?;
+            // IPv4 goes first, because many servers listen on nothing else.
+            candidates.sort_by_key(SocketAddr::is_ipv6);
+            let attempts = (0..ADDRESSES_MAX).zip(candidates).map(|(position, candidate)| async move {
+                if position > 0 {
+                    self.env.clock.sleep(ADDRESS_HEAD_START * position).await;
+                }
+                self.dial_one(candidate, expected, pace).await
+            });
+            let mut attempts: FuturesUnordered<_> = attempts.collect();
             let mut last = unreachable("the host name resolves to no address");
-            for candidate in candidates {
-                match self.dial_one(candidate, expected, pace).await {
+            while let Some(attempt) = attempts.next().await {
+                match attempt {
                     Ok(connection) => return Peer::of(connection, address),
                     Err(reason) => last = unreachable(&reason),
                 }

@@ -78,7 +78,7 @@ impl Endpoint {
             };
             let timeout = if is_public { timeout + PUBLIC_TUNNEL_TIME } else { timeout };
             let dialed = tokio::time::timeout(timeout, dial).await;
-            match dialed.unwrap_or_else(|_| Err(TunnelError::Unreachable("no answer on this TCP port".into()))) {
+            match dialed.unwrap_or_else(|_| Err(no_answer(dialer, &url))) {
                 Ok(peer) => Ok(peer),
                 Err(TunnelError::Unreachable(_)) if !is_public => Err(None),
                 Err(error) => Err(Some(error)),
@@ -144,4 +144,12 @@ impl Endpoint {
             Ok(None) | Err(_) => Ok(peer),
         }
     }
+}
+
+/// The error for a tunnel that has timed out.
+fn no_answer(dialer: &dyn TunnelDialer, url: &TunnelUrl) -> TunnelError {
+    TunnelError::Unreachable(match dialer.proxy(url) {
+        Some(proxy) => format!("no answer on this TCP port, with the proxy {proxy} set in HTTPS_PROXY"),
+        None => "no answer on this TCP port".into(),
+    })
 }

@@ -78,7 +78,7 @@ impl Handshakes {
         is_peer: impl Fn(SocketAddr) -> bool,
         now: Duration,
     ) -> Option<Handshake> {
-        let from = incoming.remote_address();
+        let from = crate::canonical(incoming.remote_address());
         let crowded = self.slots().taken() >= self.validation_threshold;
         if crowded && !incoming.remote_address_validated() {
             // It fails only for addresses that were validated.

@@ -14,13 +14,14 @@ pub mod peers;
 pub mod role;
 pub mod server;
 pub mod shared;
+mod slow_dns;
 pub mod small_file;
 pub mod tasks;
 pub mod throttle;
 pub mod tls;
 pub mod unreadable;
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
 
 pub use connections::{Connections, Rank, Ranks};
 pub use endpoint::{Endpoint, Pace};
@@ -33,11 +34,31 @@ pub use server::{Incoming, Meter, Service};
 /// This program and its version, as it introduces itself.
 pub const AGENT: &str = concat!("nuthatch/", env!("CARGO_PKG_VERSION"));
 
-/// Any port, in the address family of the first address that is literal.
+/// Any port from which all of these addresses can be reached. A name may lead to either address family.
 pub fn any_port(addresses: &[String]) -> SocketAddr {
-    let singles = addresses.iter().flat_map(|address| control::network::addresses::each(address));
-    match singles.filter_map(|address| address.parse::<SocketAddr>().ok()).next() {
-        Some(SocketAddr::V6(_)) => (Ipv6Addr::UNSPECIFIED, 0).into(),
-        _ => (Ipv4Addr::UNSPECIFIED, 0).into(),
+    let mut singles = addresses.iter().flat_map(|address| control::network::addresses::each(address));
+    if singles.all(|address| address.parse::<SocketAddrV4>().is_ok()) {
+        (Ipv4Addr::UNSPECIFIED, 0).into()
+    } else {
+        (Ipv6Addr::UNSPECIFIED, 0).into()
+    }
+}
+
+/// The address with IPv4 in its own form. A socket for both families shows it as `::ffff:192.0.2.1`.
+fn canonical(mut address: SocketAddr) -> SocketAddr {
+    address.set_ip(address.ip().to_canonical());
+    address
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_or_an_ipv6_address_needs_a_socket_for_both_families() {
+        assert!(any_port(&["192.0.2.1:7300,192.0.2.2:7300".into()]).is_ipv4());
+        for list in ["nas.example:7300", "192.0.2.1:7300,[2001:db8::1]:7300", "ws://nas.example:443,192.0.2.1:7300"] {
+            assert!(any_port(&[list.into()]).is_ipv6(), "{list}");
+        }
     }
 }

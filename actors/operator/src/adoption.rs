@@ -99,7 +99,8 @@ pub(super) async fn meet(
     root: &PublicKey,
 ) -> Result<(Orchestrator, Option<Record>), Failure> {
     // Dial without pinning a key, so that a wrong key is not reported as an unreachable node.
-    let dialed = endpoint.dial(&candidate.address, None, Pace::Busy, TIMEOUT).await;
+    let dial = || endpoint.dial(&candidate.address, None, Pace::Busy, TIMEOUT);
+    let dialed = endpoint.despite_slow_dns(&candidate.address, dial).await;
     let peer = dialed.map_err(|failure| about(candidate, failure))?;
     let hello = peer.call(wire::Hello { agent: AGENT.into() }, TIMEOUT).await;
     let welcome = hello.map_err(|failure| about(candidate, failure))?;

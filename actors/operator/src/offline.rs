@@ -51,7 +51,9 @@ impl Operator {
     }
 
     async fn dial_until_timeout(&self, node: &Orchestrator) -> Result<Peer, Failure> {
-        self.endpoint.dial(&addresses::with_public(node), Some(node.key), Pace::Busy, DIAL_TIMEOUT).await
+        let address = addresses::with_public(node);
+        let dial = || self.endpoint.dial(&address, Some(node.key), Pace::Busy, DIAL_TIMEOUT);
+        self.endpoint.despite_slow_dns(&address, dial).await
     }
 
     async fn until_offline(&self, node: NodeId) {

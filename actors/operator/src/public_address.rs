@@ -37,6 +37,7 @@ impl Operator {
         // An address with a path is never tried over UDP.
         let address = if address.is_direct() { format!("{address}/") } else { address.to_string() };
         let endpoint = self.endpoint.clone().of_client();
-        endpoint.dial(&address, Some(key), Pace::Busy, TIMEOUT / 2).await.map(|peer| peer.close())
+        let dial = || endpoint.dial(&address, Some(key), Pace::Busy, TIMEOUT / 2);
+        endpoint.despite_slow_dns(&address, dial).await.map(|peer| peer.close())
     }
 }

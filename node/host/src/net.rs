@@ -9,7 +9,7 @@ use std::{
 use ::env::Net;
 use async_trait::async_trait;
 use quinn::{AsyncUdpSocket, Runtime, TokioRuntime};
-use socket2::{Domain, Socket, Type};
+use socket2::{SockRef, Socket};
 
 /// Bytes that the kernel should hold for a socket, each way: a burst of gossip and
 /// calls from many clients fits while this process is not running.
@@ -25,15 +25,10 @@ pub struct UdpNet;
 #[async_trait]
 impl Net for UdpNet {
     fn bind(&self, address: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        let socket = Socket::new(Domain::for_address(address), Type::DGRAM, None)?;
-        if cfg!(windows) && address.is_ipv6() {
-            // On other systems, an IPv6 socket reaches IPv4 peers by default.
-            socket.set_only_v6(false)?;
-        }
-        socket.bind(&address.into())?;
-        socket.set_nonblocking(true)?;
-        enlarge_buffers(&socket);
-        TokioRuntime.wrap_udp_socket(socket.into())
+        crate::sockets::udp_socket(address, |socket| {
+            enlarge_buffers(&SockRef::from(&socket));
+            TokioRuntime.wrap_udp_socket(socket)
+        })
     }
 
     fn runtime(&self) -> Arc<dyn Runtime> {

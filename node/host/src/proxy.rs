@@ -1,16 +1,22 @@
 //! The HTTP proxy that `HTTPS_PROXY`, `HTTP_PROXY`, `ALL_PROXY` and `NO_PROXY` choose for a server.
 
-use std::sync::Once;
+use std::{sync::Once, time::Duration};
 
 use hyper::{Uri, header::HeaderValue};
 use hyper_util::client::proxy::matcher::Matcher;
 use reqx::ClientBuilder;
 
+/// The time that a proxy has to accept a connection. It allows for one lost packet.
+const REACH_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// The proxy for one server, with its login; or none.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Proxy(pub(crate) Option<(Uri, Option<HeaderValue>)>);
 
 impl Proxy {
+    /// A direct connection.
+    pub const NONE: Self = Self(None);
+
     /// Reads the environment for `scheme://host[:port]`.
     pub fn for_origin(origin: &str) -> Self {
         Self::choose(&Matcher::from_env(), origin)
@@ -34,6 +40,19 @@ impl Proxy {
             return Self(None);
         }
         Self(Some((proxy.uri().clone(), proxy.basic_auth().cloned())))
+    }
+
+    /// Its `host:port`, which never includes the login.
+    pub fn address(&self) -> Option<String> {
+        let (uri, _) = self.0.as_ref()?;
+        Some(format!("{}:{}", uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(80)))
+    }
+
+    /// Whether it accepts a connection. An office's proxy does not at home.
+    pub async fn is_reachable(&self) -> bool {
+        let Some(address) = self.address() else { return false };
+        let connected = tokio::time::timeout(REACH_TIMEOUT, crate::tunnel::tcp::connect_directly(&address)).await;
+        matches!(connected, Ok(Ok(_)))
     }
 
     /// Makes a client use it.

@@ -1,6 +1,7 @@
 //! Tests of public addresses and of the WebSocket fallback. `deploy/roaming-lab` also covers NAT, nginx and proxies.
 
 use std::{
+    io::{BufRead as _, BufReader, Write as _},
     net::{Shutdown, TcpStream},
     path::Path,
 };
@@ -16,9 +17,69 @@ use super::{
 
 /// Runs a command line in the directory of a server and its client.
 fn command(site: &Path, line: &str) -> Done {
+    run(&mut prepare(site, line))
+}
+
+fn prepare(site: &Path, line: &str) -> std::process::Command {
     let mut command = nuthatch();
     command.args(line.split(' ')).arg("--json").current_dir(site);
-    run(command.env("NUTHATCH_HOME", site.join("home")).env("NUTHATCH_DATA_DIR", site.join("client")))
+    command.env("NUTHATCH_HOME", site.join("home")).env("NUTHATCH_DATA_DIR", site.join("client"));
+    command
+}
+
+/// Sets up and starts a server at `host`, and enrolls a client. Returns the server and its port.
+fn server_and_client(site: &Path, host: &str) -> (Node, String) {
+    put(&site.join("pass"), "correct horse battery staple\n");
+    let source = site.join("source");
+    plant(&source, 1, 1);
+    let flags = format!("--no-service --address {host} --port 0 --storage-port 0 --passphrase-file pass");
+    let made = command(site, &format!("setup --dir disk {flags} --source {}", source.display())).well();
+    let server = Node::start(&site.join("home/server.toml"), &["serving "]);
+    put(&site.join("token"), made["token"].as_str().unwrap());
+    command(site, "enroll --token-file token --name a").well();
+    let (_, port) = made["address"].as_str().unwrap().rsplit_once(':').unwrap();
+    (server, port.to_owned())
+}
+
+#[test]
+fn an_unreachable_proxy_is_bypassed_and_a_refusing_one_is_named() {
+    let dir = tempfile::tempdir().unwrap();
+    let site = dir.path();
+    // Requests to 127.0.0.1 never use a proxy.
+    let _server = server_and_client(site, "127.0.0.2");
+    let with_proxy = |proxy: &str, line: &str| {
+        let mut command = prepare(site, line);
+        run(command
+            .env("HTTPS_PROXY", format!("http://ada:secret@{proxy}"))
+            .env_remove("NO_PROXY")
+            .env_remove("no_proxy"))
+    };
+
+    with_proxy("127.0.0.1:1", "snapshot create").well();
+    with_proxy("127.0.0.1:1", &format!("restore latest:{} back", site.join("source").display())).well();
+    assert_same_content(&site.join("source"), &site.join("back"));
+
+    let refusing = testkit::proxy::serve(|mut client| {
+        BufReader::new(&client).lines().map_while(Result::ok).find(String::is_empty);
+        let _ = client.write_all(b"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n");
+    });
+    let refusing = refusing.unwrap().to_string();
+    put(&site.join("key"), "never-sent-to-the-storage\n");
+    let refused = with_proxy(&refusing, "storage check --access-key-file key --secret-key-file key");
+    refused.fails(1, "retry", &[&format!("through the proxy {refusing}")]);
+}
+
+#[test]
+#[ignore = "needs IPv6 on loopback"]
+fn a_new_server_answers_on_both_address_families() {
+    let dir = tempfile::tempdir().unwrap();
+    let site = dir.path();
+    let (_server, port) = server_and_client(site, "localhost");
+    for host in ["127.0.0.1", "[::1]"] {
+        TcpStream::connect(format!("{host}:{port}")).unwrap();
+        command(site, &format!("reconnect {host}:{port}")).well();
+    }
+    command(site, "snapshot create").well();
 }
 
 /// Forwards a free TCP port to `server`, as a router would, and returns its address.

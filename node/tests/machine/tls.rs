@@ -66,9 +66,11 @@ async fn failure(storage: &Storage) -> String {
     let store = storages().store(storage, &credential()).unwrap();
     let ticketed = storages().ticketed(storage).unwrap();
     let ticket = store.mint_put("a", 10, &conformance::hash(&body(10, 1)), suite::now()).unwrap();
-    let errors = [
+    let client_errors = [
         ticketed.put(&ticket, body(10, 1)).await.unwrap_err(),
         ticketed.get(&store.mint_get("a", suite::now()).unwrap(), None).await.unwrap_err(),
+    ];
+    let errors = [
         store.head("a").await.unwrap_err(),
         store.list("").await.unwrap_err(),
         store.put_new("a", body(10, 1)).await.unwrap_err(),
@@ -77,6 +79,11 @@ async fn failure(storage: &Storage) -> String {
     // Trying again would not help.
     assert!(errors.iter().all(|error| matches!(error, StoreError::Invalid { .. })), "{errors:?}");
     assert!(errors.iter().all(|error| *error == errors[0]), "{errors:?}");
+    // A client may be behind a captive portal, and tries again.
+    for error in client_errors {
+        let StoreError::Unclear { reason, .. } = &error else { panic!("{error:?}") };
+        assert!(reason.contains("captive portal") && reason.contains(&errors[0].to_string()), "{reason}");
+    }
     errors[0].to_string()
 }
 

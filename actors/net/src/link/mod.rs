@@ -430,7 +430,7 @@ impl Link {
 
     /// Verifies that an orchestrator is at `address`, and remembers the address.
     pub async fn find(&self, address: &str) -> Result<Orchestrator, Failure> {
-        let (peer, orchestrator) = self.introduce(address).await?;
+        let (peer, orchestrator) = self.0.endpoint.despite_slow_dns(address, || self.introduce(address)).await?;
         peer.close();
         Ok(orchestrator)
     }

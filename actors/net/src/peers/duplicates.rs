@@ -35,7 +35,7 @@ pub struct Process {
 
 impl Process {
     pub(crate) fn of(connection: &Connection) -> Self {
-        Self { id: ProcessId::of(connection), address: connection.remote_address() }
+        Self { id: ProcessId::of(connection), address: crate::canonical(connection.remote_address()) }
     }
 
     /// Connects to this process. Returns nothing if another one, or none, answers at its address.
@@ -85,7 +85,7 @@ impl Peers {
             let address = self.with_slot(other.id(), |slot| {
                 slot.copy.as_ref().filter(|copy| *copy.is_running.borrow()).map(|copy| copy.process.address)
             })?;
-            Some((other, SocketAddr::new(address.ip().to_canonical(), address.port())))
+            Some((other, address))
         };
         self.others().into_iter().filter_map(running).collect()
     }

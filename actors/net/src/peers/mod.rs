@@ -246,7 +246,7 @@ impl Peers {
                 None => Err(Failure::denied(format!("{node} is not an orchestrator of this cluster"))),
             };
             if let Ok(peer) = &dialed {
-                let at = peer.connection().remote_address();
+                let at = crate::canonical(peer.connection().remote_address());
                 this.with_slot(node, |slot| slot.at = Some(at));
             }
             done.send_replace(dialed.map_or_else(Dial::Failed, Dial::Ready));

@@ -29,7 +29,7 @@ impl<'a> Download<'a> {
     pub async fn begin(address: &'a str, len_max: u64) -> Result<Self, String> {
         let origin = http_client::origin(address)?;
         let total = STALL + Duration::from_secs(len_max / BYTES_PER_SEC_MIN);
-        let client = http_client::client(&origin, RedirectPolicy::limited(REDIRECTS_MAX))?;
+        let client = http_client::client(&origin, RedirectPolicy::limited(REDIRECTS_MAX)).await?;
         let request = client.get(address).timeout(total).total_timeout(total);
         let response = timeout(STALL, request.send_response_stream()).await.map_err(|_| silent(address))?;
         let response = response.map_err(|error| http_client::failed(&origin, &error))?;

@@ -8,7 +8,7 @@ use std::{
 
 use ::env::tunnel::{PEER, TunnelDialer, TunnelError};
 use async_trait::async_trait;
-use hyper::header::{HeaderValue, SEC_WEBSOCKET_PROTOCOL};
+use hyper::header::{HeaderValue, SEC_WEBSOCKET_PROTOCOL, USER_AGENT};
 use protocol::record::TunnelUrl;
 use quinn::AsyncUdpSocket;
 use rustls::{ClientConfig, RootCertStore, pki_types::ServerName};
@@ -25,12 +25,16 @@ use super::{
     tcp,
 };
 
-const PORTAL_ADVICE: &str = "if this network has a captive portal, sign in with a browser";
+/// The advice for an answer that does not come from the server that was asked.
+pub const PORTAL_ADVICE: &str = "if this network has a captive portal, sign in with a browser";
+/// CDNs challenge a request without one.
+const PROGRAM: &str = concat!("nuthatch/", env!("CARGO_PKG_VERSION"));
 
 /// The machine's CAs, or those in `SSL_CERT_FILE`.
 static ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    roots.add_parsable_certificates(crate::tls_roots::additional().iter().cloned());
     Arc::new(roots)
 });
 
@@ -41,15 +45,25 @@ pub struct WebSocketDialer;
 #[async_trait]
 impl TunnelDialer for WebSocketDialer {
     async fn dial(&self, url: &TunnelUrl) -> Result<Arc<dyn AsyncUdpSocket>, TunnelError> {
-        let stream = tcp::connect(&url.authority).await?;
-        if !url.is_tls {
-            return upgrade(url, stream).await;
-        }
-        let stream = start_tls(url, stream)
-            .await
-            .map_err(|error| TunnelError::Obstructed(format!("TLS failed ({error}): {PORTAL_ADVICE}")))?;
-        upgrade(url, Box::new(stream)).await
+        let tcp::Connected { stream, proxy } = tcp::connect(&url.authority).await?;
+        let opened = open(url, stream).await;
+        let Some(proxy) = proxy else { return opened };
+        opened.map_err(|error| TunnelError::Obstructed(format!("through the proxy {proxy}, {error}")))
     }
+
+    fn proxy(&self, url: &TunnelUrl) -> Option<String> {
+        tcp::proxy_for(&url.authority).address()
+    }
+}
+
+async fn open(url: &TunnelUrl, stream: TcpStream) -> Result<Arc<dyn AsyncUdpSocket>, TunnelError> {
+    if !url.is_tls {
+        return upgrade(url, stream).await;
+    }
+    let stream = start_tls(url, stream)
+        .await
+        .map_err(|error| TunnelError::Obstructed(format!("TLS failed ({error}): {PORTAL_ADVICE}")))?;
+    upgrade(url, Box::new(stream)).await
 }
 
 async fn start_tls(url: &TunnelUrl, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
@@ -69,6 +83,7 @@ where
     let text = if url.path.is_empty() { format!("{url}/") } else { url.to_string() };
     let mut request = text.into_client_request().map_err(|error| explain(url, &error))?;
     request.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(SUBPROTOCOL));
+    request.headers_mut().insert(USER_AGENT, HeaderValue::from_static(PROGRAM));
     let upgraded = tokio_tungstenite::client_async_with_config(request, stream, Some(config())).await;
     let (websocket, _) = upgraded.map_err(|error| explain(url, &error))?;
     let mut socket = TunnelSocket::new((Ipv4Addr::UNSPECIFIED, 0).into());
@@ -78,11 +93,17 @@ where
 }
 
 fn explain(url: &TunnelUrl, error: &Error) -> TunnelError {
-    use tokio_tungstenite::tungstenite::error::ProtocolError::WrongHttpVersion;
+    use tokio_tungstenite::tungstenite::error::ProtocolError::{HttparseError, WrongHttpVersion};
     let status = match error {
         Error::Http(response) => response.status().as_u16(),
         Error::Protocol(WrongHttpVersion) => {
             return TunnelError::Obstructed(format!("a web page answers instead: {PORTAL_ADVICE}"));
+        }
+        // A TLS server answers a plain request with an alert.
+        Error::Protocol(HttparseError(_)) if !url.is_tls => {
+            return TunnelError::Obstructed(format!(
+                "another server answers instead: {PORTAL_ADVICE}; otherwise check the address"
+            ));
         }
         _ => return TunnelError::Unreachable(format!("the server did not open a WebSocket ({error})")),
     };
@@ -93,6 +114,17 @@ fn explain(url: &TunnelUrl, error: &Error) -> TunnelError {
             "the reverse proxy gets no answer from the orchestrator (HTTP {status}): check that it runs with \
              `tcp_listen`, and that the proxy passes WebSockets"
         ),
+        525 | 526 => format!(
+            "the CDN cannot set up TLS with the server behind it (HTTP {status}): check that server's certificate"
+        ),
+        520..=530 => format!(
+            "the CDN gets no answer from the server behind it (HTTP {status}): check that the server runs, and that \
+             the CDN can reach its port"
+        ),
+        // A portal on port 443 expects TLS, and refuses a plain request.
+        _ if !url.is_tls => {
+            format!("a web server answers instead (HTTP {status}): {PORTAL_ADVICE}; otherwise check the address")
+        }
         _ => format!("a web server answers instead (HTTP {status}): check the address"),
     })
 }

@@ -10,7 +10,10 @@ pub mod tcp;
 #[cfg(test)]
 mod tests;
 
-pub use self::{dialer::WebSocketDialer, listener::WebSocketListener};
+pub use self::{
+    dialer::{PORTAL_ADVICE, WebSocketDialer},
+    listener::WebSocketListener,
+};
 
 /// The WebSocket subprotocol, which both sides must name.
 const SUBPROTOCOL: &str = "nuthatch.quic.1";

@@ -1,9 +1,13 @@
 //! Outgoing TCP connections, direct or through the proxy in `HTTPS_PROXY`, with errors that name the cause.
 
-use std::{io, time::Duration};
+use std::{io, pin::pin, time::Duration};
 
 use ::env::{Clock as _, tunnel::TunnelError};
-use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use futures_util::{
+    StreamExt as _,
+    future::{Either, select},
+    stream::FuturesUnordered,
+};
 use hyper::header::HeaderValue;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
@@ -15,7 +19,10 @@ use crate::{SystemClock, proxy::Proxy};
 
 /// The head start of each of a name's addresses over the next (RFC 8305).
 const HEAD_START: Duration = Duration::from_millis(250);
-/// Shorter than the dial of a public address, so that its error blames DNS and not the server.
+/// The head start of a proxy over a direct connection. A proxy is close by, so it needs much less.
+const PROXY_HEAD_START: Duration = Duration::from_millis(500);
+/// Shorter than the dial of a public address, so that its error blames DNS and not the server. A later answer serves the
+/// next attempt.
 const DNS_TIMEOUT: Duration = Duration::from_secs(3);
 /// The addresses of one name that are tried.
 const ADDRESSES_MAX: u32 = 8;
@@ -30,17 +37,51 @@ const LINGER: Duration = Duration::from_millis(500);
 /// The buffer for each direction of a relayed connection.
 const RELAY_BUFFER_BYTES: usize = 64 << 10;
 
-/// Connects to `host:port`. The name is resolved anew each time. The caller sets the timeout.
-pub async fn connect(authority: &str) -> Result<TcpStream, TunnelError> {
-    let Some((proxy, login)) = Proxy::for_origin(&format!("https://{authority}")).0 else {
-        return connect_directly(authority).await.map_err(TunnelError::Unreachable);
-    };
-    let proxy = format!("{}:{}", proxy.host().unwrap_or_default(), proxy.port_u16().unwrap_or(80));
-    let connected = connect_through(&proxy, login, authority).await;
-    connected.map_err(|reason| TunnelError::Obstructed(format!("the proxy {proxy} {reason}")))
+/// A TCP connection to a server.
+#[derive(Debug)]
+pub struct Connected {
+    /// The connection.
+    pub stream: TcpStream,
+    /// The `host:port` of the proxy through which it leads.
+    pub proxy: Option<String>,
 }
 
-async fn connect_directly(authority: &str) -> Result<TcpStream, String> {
+/// The proxy that the environment chooses for `host:port`.
+pub fn proxy_for(authority: &str) -> Proxy {
+    Proxy::for_origin(&format!("https://{authority}"))
+}
+
+/// Connects to `host:port`. The name is resolved anew each time. The caller sets the timeout.
+pub async fn connect(authority: &str) -> Result<Connected, TunnelError> {
+    connect_with(proxy_for(authority), authority).await
+}
+
+/// Connects through the proxy, or directly if the proxy accepts no connection. A proxy's refusal is final.
+pub(super) async fn connect_with(proxy: Proxy, authority: &str) -> Result<Connected, TunnelError> {
+    let directly = async { connect_directly(authority).await.map(|stream| Connected { stream, proxy: None }) };
+    let (Some(address), Some((_, login))) = (proxy.address(), proxy.0) else {
+        return directly.await.map_err(TunnelError::Unreachable);
+    };
+    let obstructed = |reason: String| TunnelError::Obstructed(format!("the proxy {address} {reason}"));
+    let neither =
+        |proxy: String, direct: String| obstructed(format!("cannot be reached ({proxy}), and without it: {direct}"));
+
+    let mut to_proxy = pin!(connect_directly(&address));
+    let stream = match tokio::time::timeout(PROXY_HEAD_START, &mut to_proxy).await {
+        Ok(Ok(stream)) => stream,
+        Ok(Err(reason)) => return directly.await.map_err(|direct| neither(reason, direct)),
+        Err(_) => match select(to_proxy, pin!(directly)).await {
+            Either::Left((Ok(stream), _)) => stream,
+            Either::Left((Err(reason), directly)) => return directly.await.map_err(|direct| neither(reason, direct)),
+            Either::Right((Ok(connected), _)) => return Ok(connected),
+            Either::Right((Err(direct), to_proxy)) => to_proxy.await.map_err(|reason| neither(reason, direct))?,
+        },
+    };
+    let stream = ask_proxy(stream, login, authority).await.map_err(obstructed)?;
+    Ok(Connected { stream, proxy: Some(address.clone()) })
+}
+
+pub(crate) async fn connect_directly(authority: &str) -> Result<TcpStream, String> {
     let mut reason = "the host name does not resolve".to_owned();
     let addresses = match tokio::time::timeout(DNS_TIMEOUT, crate::dns::lookup(authority)).await {
         Ok(Ok(addresses)) => addresses,
@@ -65,9 +106,8 @@ async fn connect_directly(authority: &str) -> Result<TcpStream, String> {
     Err(reason)
 }
 
-/// The error completes a sentence about the proxy.
-pub(super) async fn connect_through(proxy: &str, login: Option<HeaderValue>, to: &str) -> Result<TcpStream, String> {
-    let mut stream = connect_directly(proxy).await.map_err(|reason| format!("cannot be reached: {reason}"))?;
+/// Has a proxy connect to `to`. The error completes a sentence about the proxy.
+async fn ask_proxy(mut stream: TcpStream, login: Option<HeaderValue>, to: &str) -> Result<TcpStream, String> {
     let login = login.and_then(|login| Some(format!("Proxy-Authorization: {}\r\n", login.to_str().ok()?)));
     let request = format!("CONNECT {to} HTTP/1.1\r\nHost: {to}\r\n{}\r\n", login.unwrap_or_default());
     let broken = |error: io::Error| format!("did not answer: {error}");
@@ -100,6 +140,18 @@ pub(super) fn prepare(stream: &TcpStream) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     rustix::net::sockopt::set_tcp_user_timeout(stream, DEAD_PEER_MS)?;
     SockRef::from(stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(ALIVE).with_interval(ALIVE))
+}
+
+/// Limits what the kernel buffers for the loopback connections of a relay's listener, from over 4 MB to about 1 MB each.
+/// Buffered bytes make an upload seem faster than it is, and are still sent after it has been abandoned.
+#[cfg(target_os = "linux")]
+pub fn limit_loopback_buffers(listener: &tokio::net::TcpListener) -> io::Result<()> {
+    // The sender's buffer grows with both of these. They still allow a gigabyte per second.
+    const WINDOW_BYTES: usize = 32 << 10;
+    const SEGMENT_BYTES: u32 = 15_000;
+    let socket = SockRef::from(listener);
+    socket.set_recv_buffer_size(WINDOW_BYTES)?;
+    socket.set_tcp_mss(SEGMENT_BYTES)
 }
 
 /// Copies bytes both ways until either side ends, so that the other cannot hold a half-closed connection.

@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use super::{SUBPROTOCOL, WebSocketDialer, WebSocketListener, socket::PACKET_BYTES_MAX, tcp};
-use crate::SystemClock;
+use crate::{SystemClock, proxy::Proxy};
 
 /// Shorter than a tunnel's idle timeout, which must not be what closes a connection in these tests.
 const TIMEOUT: Duration = Duration::from_secs(25);
@@ -91,23 +91,65 @@ async fn browsers_text_and_oversized_frames_are_refused() {
     }
 }
 
-async fn answer(server: &TcpListener, status: u16) {
+/// Answers one request, and returns its head.
+async fn answer_with(server: &TcpListener, response: &[u8]) -> String {
     let (mut stream, _) = server.accept().await.unwrap();
-    tcp::read_head(&mut stream).await.unwrap();
-    stream.write_all(format!("HTTP/1.1 {status} X\r\nContent-Length: 0\r\n\r\n").as_bytes()).await.unwrap();
+    let head = tcp::read_head(&mut stream).await.unwrap();
+    stream.write_all(response).await.unwrap();
+    head
+}
+
+async fn answer(server: &TcpListener, status: u16) -> String {
+    answer_with(server, format!("HTTP/1.1 {status} X\r\nContent-Length: 0\r\n\r\n").as_bytes()).await
+}
+
+fn proxy_at(address: SocketAddr) -> Proxy {
+    Proxy(Some((format!("http://{address}").parse().unwrap(), None)))
+}
+
+/// A socket whose port refuses connections.
+fn closed_port() -> TcpSocket {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    socket
+}
+
+#[tokio::test]
+async fn unreachable_proxy_is_bypassed_and_named() {
+    let (_listener, server) = listen().await;
+    let closed = closed_port();
+    let closed = closed.local_addr().unwrap();
+    let connected = tcp::connect_with(proxy_at(closed), &server.to_string()).await.unwrap();
+    assert_eq!((connected.stream.peer_addr().unwrap(), connected.proxy), (server, None));
+    let error = tcp::connect_with(proxy_at(closed), &closed.to_string()).await.unwrap_err().to_string();
+    assert!(error.contains(&format!("the proxy {closed} cannot be reached")), "{error}");
 }
 
 #[tokio::test]
 async fn errors_name_portals_and_proxies() {
     let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = url(server.local_addr().unwrap());
-    for (status, words) in [(302, "captive portal"), (502, "reverse proxy"), (404, "check the address")] {
-        let (dialed, ()) = tokio::join!(WebSocketDialer.dial(&url), answer(&server, status));
+    for (status, words) in [
+        (302, "captive portal"),
+        (400, "captive portal"),
+        (404, "check the address"),
+        (502, "reverse proxy"),
+        (521, "CDN gets no answer"),
+        (526, "certificate"),
+    ] {
+        let (dialed, request) = tokio::join!(WebSocketDialer.dial(&url), answer(&server, status));
         assert!(dialed.unwrap_err().to_string().contains(words), "{status}");
+        assert!(request.to_lowercase().contains("user-agent: nuthatch/"), "{request}");
     }
+    let tls_alert = [0x15, 3, 1, 0, 2, 2, 70];
+    let (dialed, _) = tokio::join!(WebSocketDialer.dial(&url), answer_with(&server, &tls_alert));
+    assert!(dialed.unwrap_err().to_string().contains("captive portal"));
+
+    let closed = closed_port();
+    let behind_proxy = closed.local_addr().unwrap().to_string();
     for (status, words) in [(403, "refuses"), (407, "login"), (503, "could not connect")] {
-        let connect = tcp::connect_through(&url.authority, None, "home.example:443");
-        let (connected, ()) = tokio::join!(connect, answer(&server, status));
-        assert!(connected.unwrap_err().contains(words), "{status}");
+        let connect = tcp::connect_with(proxy_at(server.local_addr().unwrap()), &behind_proxy);
+        let (connected, _) = tokio::join!(connect, answer(&server, status));
+        assert!(connected.unwrap_err().to_string().contains(words), "{status}");
     }
 }

@@ -1,7 +1,8 @@
 //! The HTTP client that this process uses for all requests to one storage.
 //!
-//! Invariant: each attempt is answered or given up within a time that follows from its length, and only a read is ever
-//! repeated here. Redirects are not followed. Over TLS, only the storage's own authorities are trusted, if it has any.
+//! Invariant: each attempt is answered or given up within a time that follows from its length, and only a read or a request
+//! without a connection is ever repeated here. Redirects are not followed. Over TLS, only the storage's own
+//! authorities are trusted, if it has any.
 
 use std::{
     pin::pin,
@@ -12,10 +13,10 @@ use std::{
     time::Duration,
 };
 
-use ::env::{Clock, store::StoreError};
+use ::env::{Clock, Net as _, store::StoreError};
 use futures_util::future::{Either, select};
 use hyper::{HeaderMap, Method, StatusCode};
-use node_host::proxy::Proxy;
+use node_host::{UdpNet, proxy::Proxy, tunnel::PORTAL_ADVICE};
 use protocol::limits::{STORE_BYTES_PER_SEC_MIN, STORE_STALL_SECS_MAX};
 use reqx::{
     RequestBuilder, ResponseStream, TlsRootStore, TransportErrorKind,
@@ -26,6 +27,7 @@ use super::{
     certificate_errors,
     lifecycle::EXPIRATION_HEADER,
     location::{BucketLocation, invalid},
+    proxy_fallback::ProxyFallback,
     response::unclear,
 };
 
@@ -42,13 +44,18 @@ const STALL: Duration = Duration::from_secs(STORE_STALL_SECS_MAX);
 /// The bytes of a body that HTTP, TLS and the kernel may buffer before any reach the server.
 const BUFFERED_BYTES_MAX: usize = 1 << 20;
 
+/// The interval at which an upload checks this machine's address.
+const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
 /// The longest `Retry-After` that is obeyed. A request waits for it with its ticket in hand, which must not expire.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(120);
 
 /// The connection pool for one storage.
 pub struct StorageConnection {
     pub place: Arc<BucketLocation>,
-    pub http: Client,
+    http: Client,
+    /// Present if the environment names a proxy.
+    fallback: Option<ProxyFallback>,
     /// Whether a wrong certificate may only mean that this machine has moved to another network.
     pub is_roaming: bool,
     clock: Arc<dyn Clock>,
@@ -60,10 +67,25 @@ pub struct StorageConnection {
 impl StorageConnection {
     /// Connects when there is something to send, and keeps up to `pool_max` unused connections.
     pub fn new(place: Arc<BucketLocation>, clock: Arc<dyn Clock>, pool_max: usize) -> Result<Self, StoreError> {
-        Self::through(&Proxy::for_origin(&place.origin), place, clock, pool_max)
+        Self::preferring(Proxy::for_origin(&place.origin), place, clock, pool_max)
     }
 
-    /// The same with a given proxy.
+    /// The same with a given proxy, which is bypassed while it cannot be reached.
+    pub fn preferring(
+        proxy: Proxy,
+        place: Arc<BucketLocation>,
+        clock: Arc<dyn Clock>,
+        pool_max: usize,
+    ) -> Result<Self, StoreError> {
+        let mut connection = Self::through(&proxy, place.clone(), clock.clone(), pool_max)?;
+        if proxy.address().is_some() {
+            let direct = Self::through(&Proxy::NONE, place, clock.clone(), pool_max)?.http;
+            connection.fallback = Some(ProxyFallback::new(proxy, direct, clock));
+        }
+        Ok(connection)
+    }
+
+    /// The same with a proxy that is always used.
     pub fn through(
         proxy: &Proxy,
         place: Arc<BucketLocation>,
@@ -82,6 +104,7 @@ impl StorageConnection {
             Ok(http) => Ok(Self {
                 place,
                 http,
+                fallback: None,
                 is_roaming: false,
                 clock,
                 not_before: Mutex::default(),
@@ -89,6 +112,27 @@ impl StorageConnection {
             }),
             Err(error) => invalid(format!("cannot create an HTTP client for {}: {error}", place.endpoint)),
         }
+    }
+
+    /// The HTTP client for the next request.
+    pub fn http(&self) -> &Client {
+        self.fallback.as_ref().and_then(ProxyFallback::direct).unwrap_or(&self.http)
+    }
+
+    /// Whether requests bypass the proxy now.
+    pub fn bypasses_proxy(&self) -> bool {
+        self.fallback.as_ref().is_some_and(|fallback| fallback.direct().is_some())
+    }
+
+    /// Tests the proxy, if there is one, and returns whether it is bypassed from now on.
+    pub async fn test_proxy(&self) -> bool {
+        let Some(fallback) = &self.fallback else { return false };
+        Box::pin(fallback.test()).await
+    }
+
+    /// Whether a request got no connection, and should be repeated with the proxy if it bypassed it, or else without.
+    pub async fn has_other_route(&self, bypassed_proxy: bool, error: &reqx::Error) -> bool {
+        is_connect_failure(error) && self.test_proxy().await != bypassed_proxy
     }
 
     /// Sends a request that has no body worth watching and whose answer has at most `len` bytes.
@@ -102,22 +146,43 @@ impl StorageConnection {
         len: u64,
     ) -> Result<ResponseStream, StoreError> {
         let mut may_repeat = true;
+        let mut may_reroute = true;
         loop {
-            let request = request()?.timeout(time_for(len)).total_timeout(time_for(len));
             self.wait_for_turn().await;
+            let bypassed_proxy = self.bypasses_proxy();
+            let request = request()?.timeout(time_for(len)).total_timeout(time_for(len));
             match self.soon(what, request.send_response_stream()).await? {
                 Ok(response) => {
                     self.note_retry_after(response.status(), response.headers());
+                    self.check_proxy_status(what, response.status())?;
                     return Ok(response);
                 }
                 Err(error) if may_repeat && is_unanswered_read(&error) => may_repeat = false,
-                Err(error) => return Err(self.broken(what, &error)),
+                Err(error) => {
+                    if !may_reroute || !self.has_other_route(bypassed_proxy, &error).await {
+                        return Err(self.broken(what, &error));
+                    }
+                    may_reroute = false;
+                }
             }
         }
     }
 
-    /// Waits until the time that the storage has named in `Retry-After`.
+    /// Fails if a status is that of a proxy which cannot reach the storage. Within TLS, only the storage can answer.
+    pub fn check_proxy_status(&self, what: &str, status: StatusCode) -> Result<(), StoreError> {
+        let is_proxied = self.fallback.is_some() && !self.bypasses_proxy();
+        if is_proxied && !self.place.tls && matches!(status.as_u16(), 502 | 504) {
+            let reason = format!("no answer from {} (HTTP {})", self.place.origin, status.as_u16());
+            return Err(self.with_route(StoreError::Unclear { what: what.to_string(), reason }));
+        }
+        Ok(())
+    }
+
+    /// Waits until the time that the storage has named in `Retry-After`, and returns to a proxy that is back.
     pub async fn wait_for_turn(&self) {
+        if let Some(fallback) = &self.fallback {
+            fallback.retest().await;
+        }
         let not_before = *self.not_before.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(left) = not_before.checked_sub(self.clock.monotonic()) {
             self.clock.sleep(left).await;
@@ -149,14 +214,17 @@ impl StorageConnection {
     pub async fn soon<T>(&self, what: &str, wait: impl Future<Output = T>) -> Result<T, StoreError> {
         match select(pin!(wait), self.clock.sleep(STALL)).await {
             Either::Left((done, _)) => Ok(done),
-            Either::Right(_) => Err(silent(what)),
+            Either::Right(_) => Err(self.with_route(silent(what))),
         }
     }
 
     /// Converts a transport error.
     pub fn broken(&self, what: &str, error: &(dyn std::error::Error + 'static)) -> StoreError {
-        match certificate_errors::reason(&self.place, error) {
-            Some(reason) if self.is_roaming => StoreError::Unclear { what: what.to_string(), reason },
+        let error = match certificate_errors::reason(&self.place, error) {
+            Some(reason) if self.is_roaming => {
+                let reason = format!("TLS failed: {PORTAL_ADVICE}. Otherwise: {reason}");
+                StoreError::Unclear { what: what.to_string(), reason }
+            }
             Some(reason) => StoreError::Invalid { reason },
             None if is_connect_failure(error) => {
                 // The outer errors only name the layers of the HTTP client.
@@ -165,6 +233,30 @@ impl StorageConnection {
                 unclear(what, &std::io::Error::other(reason))
             }
             None => unclear(what, error),
+        };
+        self.with_route(error)
+    }
+
+    /// Names the proxy in a transport error, if there is one.
+    pub fn with_route(&self, mut error: StoreError) -> StoreError {
+        if let (Some(fallback), StoreError::Unclear { reason, .. } | StoreError::Invalid { reason }) =
+            (&self.fallback, &mut error)
+        {
+            *reason = format!("{reason} ({})", fallback.describe());
+        }
+        error
+    }
+
+    /// Returns when this machine has another address, and `progress` stands still. The connection is then dead, which
+    /// nothing else would show for minutes.
+    pub async fn moved(&self, progress: &AtomicUsize) {
+        let own_ip = UdpNet.own_ip();
+        loop {
+            let before = progress.load(Relaxed);
+            self.clock.sleep(ADDRESS_CHECK_INTERVAL).await;
+            if progress.load(Relaxed) == before && UdpNet.own_ip() != own_ip {
+                return;
+            }
         }
     }
 
@@ -223,6 +315,7 @@ fn client(place: &BucketLocation, roots: TlsRootStore, proxy: &Proxy, pool_max: 
         .pool_idle_timeout(IDLE)
         .pool_max_idle_per_host(pool_max)
         .tls_root_store(roots);
+    let builder = if roots == TlsRootStore::System { node_host::tls_roots::trust_system(builder) } else { builder };
     place.authorities.iter().fold(builder, |builder, authority| builder.tls_root_ca_der(authority.clone())).build()
 }
 

@@ -18,6 +18,7 @@ mod object_store;
 mod policy;
 mod probe;
 mod provision;
+mod proxy_fallback;
 pub mod region;
 mod response;
 mod roaming;
@@ -158,11 +159,10 @@ impl S3Storages {
 
 impl Storages for S3Storages {
     fn ticketed(&self, storage: &Storage) -> Result<Arc<dyn TicketedStore>, StoreError> {
-        let store = S3TicketedStore(Arc::new(StorageConnection::new(
-            Arc::new(BucketLocation::of(storage)?),
-            self.clock.clone(),
-            connection::CLIENT_POOL_MAX,
-        )?));
+        let location = Arc::new(BucketLocation::of(storage)?);
+        let mut connection = StorageConnection::new(location, self.clock.clone(), connection::CLIENT_POOL_MAX)?;
+        connection.is_roaming = true;
+        let store = S3TicketedStore(Arc::new(connection));
         match storage.public_address().filter(|_| store.0.place.tls) {
             Some(public) => Ok(Arc::new(roaming::RoamingStore::new(store, public, self.clock.clone()))),
             None => Ok(Arc::new(store)),

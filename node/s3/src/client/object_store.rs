@@ -138,7 +138,7 @@ impl S3ObjectStore {
         len: u64,
     ) -> Result<ResponseStream, StoreError> {
         let url = self.presigned(what, &method, key, query)?;
-        self.send(what, || self.line.http.request(method.clone(), url.clone()), len).await
+        self.send(what, || self.line.http().request(method.clone(), url.clone()), len).await
     }
 
     /// Tries to overwrite an object, and returns whether that was allowed.

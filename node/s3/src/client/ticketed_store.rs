@@ -15,7 +15,6 @@ use ::env::{
 };
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures_util::future::{Either, select};
 use protocol::{
     limits::{OBJECT_BYTES_MAX, STORE_ERROR_BYTES_MAX},
     wire::{PutTicket, ReadTicket},
@@ -45,7 +44,7 @@ impl S3TicketedStore {
             return Ok(Bytes::new());
         }
         let request = || {
-            let request = self.0.http.get(ticket.url.clone());
+            let request = self.0.http().get(ticket.url.clone());
             let Some(range) = &range else { return Ok(request) };
             let value = format!("bytes={}-{}", range.start, range.end - 1);
             request.try_header("range", &value).map_err(|error| unclear(what, &error))
@@ -90,10 +89,34 @@ impl S3TicketedStore {
         throttle: Option<Arc<dyn Throttle>>,
     ) -> Result<(), StoreError> {
         self.0.wait_for_turn().await;
+        let bypassed_proxy = self.0.bypasses_proxy();
+        let mut answer = self.attempt(what, ticket, body.clone(), throttle.clone()).await?;
+        if let Err(error) = &answer
+            && self.0.has_other_route(bypassed_proxy, error).await
+        {
+            answer = self.attempt(what, ticket, body, throttle).await?;
+        }
+        let response = answer.map_err(|error| self.0.broken(what, &error))?;
+        self.0.note_retry_after(response.status(), response.headers());
+        self.0.check_proxy_status(what, response.status())?;
+        match response.status() {
+            status if status.is_success() => Ok(()),
+            status => Err(upload_failure(what, status.as_u16(), response.body())),
+        }
+    }
+
+    /// Sends one request, and gives it up if it stalls. The inner error is the HTTP library's.
+    async fn attempt(
+        &self,
+        what: &str,
+        ticket: &PutTicket,
+        body: Bytes,
+        throttle: Option<Arc<dyn Throttle>>,
+    ) -> Result<reqx::Result<reqx::Response>, StoreError> {
         let time = time_for(ticket.len);
         let mut request = self
             .0
-            .http
+            .http()
             .put(ticket.path.clone())
             .timeout(time)
             .total_timeout(time)
@@ -107,14 +130,13 @@ impl S3TicketedStore {
         let sent = Arc::new(AtomicUsize::new(0));
         let len = body.len();
         let send = request.body_stream(slices(body, sent.clone(), throttle)).send_response();
-        let response = match select(Box::pin(send), Box::pin(self.0.stalled(&sent, len))).await {
-            Either::Left((response, _)) => response.map_err(|error| self.0.broken(what, &error))?,
-            Either::Right(_) => return Err(silent(what)),
-        };
-        self.0.note_retry_after(response.status(), response.headers());
-        match response.status() {
-            status if status.is_success() => Ok(()),
-            status => Err(upload_failure(what, status.as_u16(), response.body())),
+        tokio::select! {
+            biased;
+            answer = Box::pin(send) => Ok(answer),
+            () = self.0.stalled(&sent, len) => Err(self.0.with_route(silent(what))),
+            () = self.0.moved(&sent) => {
+                Err(StoreError::Unclear { what: what.to_string(), reason: "the network has changed".into() })
+            }
         }
     }
 

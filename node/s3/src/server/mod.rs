@@ -29,7 +29,7 @@ use ::env::{Blocking, Clock, run_blocking};
 use node_host::ThreadPool;
 use protocol::{limits::STORAGE_CONNECTIONS_MAX, record::StorageCredential};
 use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
-use tokio::{net::TcpListener, sync::watch, task::JoinSet, time::timeout};
+use tokio::{sync::watch, task::JoinSet, time::timeout};
 
 #[cfg(fuzzing)]
 pub use self::admission::check as check_request;
@@ -114,7 +114,7 @@ impl Actor for StorageActor {
         let path = settings.directory.clone();
         let trash_clock = clock.clone();
         let trash = Arc::new(run_blocking(&*blocking, move || Trash::open(&path, trash_clock)).await?);
-        let listener = TcpListener::bind(settings.listen).await.map_err(|error| {
+        let listener = node_host::sockets::async_tcp_listener(settings.listen).map_err(|error| {
             io::Error::new(error.kind(), format!("it cannot listen on {}: {error}", settings.listen))
         })?;
         let address = listener.local_addr()?;

@@ -61,7 +61,7 @@ impl Listener {
             CliError::invalid(format!("cannot listen on {}: {error}", settings.socket()))
                 .hint("The service may be running already. Otherwise, run `nuthatch web init` with another port.")
         };
-        let socket = TcpListener::bind(settings.socket()).await.map_err(refuse)?;
+        let socket = node_host::sockets::async_tcp_listener(settings.socket()).map_err(refuse)?;
         let url = settings.url.to_string();
         let redirect = Router::new().fallback(move || std::future::ready(Redirect::to(&url)));
         Ok(Self { address: socket.local_addr().map_err(refuse)?, socket, tls, directory: directory.into(), redirect })

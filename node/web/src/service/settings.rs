@@ -147,8 +147,8 @@ impl Settings {
             (Some(given), _) => given,
             _ if self.behind_proxy => (Ipv4Addr::LOCALHOST, DEFAULT_PORT).into(),
             (_, Some(ip)) if ip.is_loopback() => (ip, self.url.port).into(),
-            (_, Some(IpAddr::V6(_))) => (Ipv6Addr::UNSPECIFIED, self.url.port).into(),
-            _ => (Ipv4Addr::UNSPECIFIED, self.url.port).into(),
+            (_, Some(IpAddr::V4(_))) => (Ipv4Addr::UNSPECIFIED, self.url.port).into(),
+            _ => (Ipv6Addr::UNSPECIFIED, self.url.port).into(),
         }
     }
 

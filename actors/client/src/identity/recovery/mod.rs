@@ -165,7 +165,8 @@ impl Recovery {
 
     async fn ask(endpoint: &Endpoint, address: &str, words: &KitWords, known: Option<&Trust>) -> Result<Self, Failure> {
         let kit = words.kit();
-        let peer = endpoint.dial(address, None, Pace::Busy, DIAL_TIMEOUT).await?;
+        let peer =
+            endpoint.despite_slow_dns(address, || endpoint.dial(address, None, Pace::Busy, DIAL_TIMEOUT)).await?;
         let proof = KitProof { client: words.beginning(), exporter: peer.exporter(wire::KIT_EXPORTER)? };
         let found = peer.call(wire::FindClient { proof: kit.sign(sign::KIT_PROOF, &proof) }, REDEEM_TIMEOUT).await;
         peer.close();

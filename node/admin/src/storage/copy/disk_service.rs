@@ -4,7 +4,7 @@
 
 use std::{
     fs, io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, ToSocketAddrs as _, UdpSocket},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs as _, UdpSocket},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -312,14 +312,14 @@ fn own_address(session: &OperatorSession) -> Option<String> {
 fn choose_port(disk: &Disk, host: &str, configs: &Path, known: &[Storage]) -> Result<SocketAddr, CliError> {
     let ip = match host.parse::<IpAddr>() {
         Ok(ip) if ip.is_loopback() => ip,
-        Ok(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
-        _ => Ipv4Addr::UNSPECIFIED.into(),
+        Ok(IpAddr::V4(_)) => Ipv4Addr::UNSPECIFIED.into(),
+        _ => Ipv6Addr::UNSPECIFIED.into(),
     };
     let used: Vec<String> = known.iter().flat_map(Storage::locations).map(|it| it.storage.endpoint).collect();
     let usable = |port: u16| match DiskService::load(config_path(configs, port)) {
         _ if used.contains(&endpoint(host, port)) => None,
         Ok(left) => (left.role.dir == disk.directory && !used.contains(&left.endpoint())).then(|| (ip, port).into()),
-        Err(_) => TcpListener::bind((ip, port)).and_then(|listener| listener.local_addr()).ok(),
+        Err(_) => node_host::sockets::tcp_listener((ip, port).into()).and_then(|listener| listener.local_addr()).ok(),
     };
     let chosen = match disk.options.port {
         Some(port) => usable(port),

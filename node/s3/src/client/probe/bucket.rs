@@ -159,7 +159,7 @@ pub async fn anyone_reads(probe: &Probe<'_>, path: &str) -> Result<bool, StoreEr
     let line = &probe.store.line;
     let path = line.place.request_path(&line.place.key(path)?);
     let response =
-        probe.store.send("a test object", || line.http.get(path.clone()), STORE_ERROR_BYTES_MAX as u64).await?;
+        probe.store.send("a test object", || line.http().get(path.clone()), STORE_ERROR_BYTES_MAX as u64).await?;
     match response.status().as_u16() {
         status if is_transient(status) => probe.store.well("a test object", response).await.map(|_| false),
         status => Ok((200..300).contains(&status)),

@@ -121,7 +121,7 @@ impl Admin<'_> {
             || self
                 .store
                 .line
-                .send(WHAT, || Ok(self.store.line.http.get(minio::HEALTH)), 0)
+                .send(WHAT, || Ok(self.store.line.http().get(minio::HEALTH)), 0)
                 .await
                 .is_ok_and(|it| it.status() == 200);
         Ok((exists, is_minio))
@@ -175,7 +175,7 @@ impl Admin<'_> {
         let headers =
             store.signer.authorize(service, (method.as_str(), &url), headers, &body, self.storages.clock.now())?;
         let request = || {
-            let mut request = store.line.http.request(method.clone(), url.clone()).body(body.clone());
+            let mut request = store.line.http().request(method.clone(), url.clone()).body(body.clone());
             for (name, value) in &headers {
                 request = request.try_header(name, value).or_else(|error| invalid(error.to_string()))?;
             }

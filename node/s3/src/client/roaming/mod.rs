@@ -167,20 +167,25 @@ impl Prober {
 
     /// Sends an unsigned request over a new connection. Any response will do, since TLS has identified the server.
     async fn probe(&self, relay: Option<Relay>) -> Result<Route, String> {
-        let usual = Proxy::for_origin(&self.location.origin);
-        let (proxy, address) = match &relay {
-            Some(relay) => (&relay.proxy, &self.public),
-            None => (&usual, &self.location.host),
+        let location = self.location.clone();
+        let clock = self.clock.clone();
+        let connection = match &relay {
+            Some(relay) => StorageConnection::through(&relay.proxy, location, clock, CLIENT_POOL_MAX),
+            None => StorageConnection::new(location, clock, CLIENT_POOL_MAX),
         };
-        let mut connection =
-            StorageConnection::through(proxy, self.location.clone(), self.clock.clone(), CLIENT_POOL_MAX)
-                .map_err(|error| error.to_string())?;
+        let mut connection = connection.map_err(|error| error.to_string())?;
         connection.is_roaming = true;
-        let answer = timeout(PROBE_TIMEOUT, Box::pin(connection.http.request(Method::HEAD, "/").send_response())).await;
+        connection.test_proxy().await;
+        let address = if relay.is_some() { &self.public } else { &self.location.host };
+        let answer =
+            timeout(PROBE_TIMEOUT, Box::pin(connection.http().request(Method::HEAD, "/").send_response())).await;
         let reason = match answer.map(|answer| answer.map_err(|error| connection.broken("a probe", &error))) {
             Ok(Ok(_)) => return Ok(Route { store: S3TicketedStore(Arc::new(connection)), relay }),
             Ok(Err(StoreError::Unclear { reason, .. })) => reason,
-            Ok(Err(_)) | Err(_) => "no answer".into(),
+            Ok(Err(_)) | Err(_) => match Proxy::for_origin(&format!("https://{address}")).address() {
+                Some(proxy) => format!("no answer, with the proxy {proxy} set in HTTPS_PROXY"),
+                None => "no answer".into(),
+            },
         };
         Err(format!("{address}: {}", relay.as_ref().and_then(Relay::error).unwrap_or(reason)))
     }
@@ -190,6 +195,8 @@ impl S3Storages {
     /// Tests whether `host:port` leads to a storage's server. The error names the address and the cause.
     pub async fn test_public_address(&self, storage: &Storage, address: &str) -> Result<(), String> {
         let location = BucketLocation::of(storage).map_err(|error| error.to_string())?;
+        // A slow lookup would fail the one probe. Its answer is kept, and the probe reports any error.
+        let _ = UdpNet.resolve(address).await;
         Prober::new(Arc::new(location), address.into(), self.clock.clone()).probe_public().await.map(drop)
     }
 }

@@ -39,6 +39,8 @@ impl Relay {
     /// Starts a relay to `host:port`.
     pub async fn start(address: &str) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+        #[cfg(target_os = "linux")]
+        tcp::limit_loopback_buffers(&listener)?;
         let login = format!("Bearer {}", data_encoding::HEXLOWER.encode(&(&OsRandom as &dyn Rng).array::<16>()));
         let uri: Uri = format!("http://{}", listener.local_addr()?).parse().map_err(io::Error::other)?;
         let proxy = Proxy::at(uri, HeaderValue::from_str(&login).map_err(io::Error::other)?);
@@ -76,5 +78,5 @@ async fn serve(mut client: TcpStream, target: Arc<Target>) -> io::Result<()> {
     target.error.send_replace(connected.as_ref().err().map(ToString::to_string));
     let Ok(storage) = connected else { return Ok(()) };
     client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await?;
-    tcp::relay(client, storage).await
+    tcp::relay(client, storage.stream).await
 }

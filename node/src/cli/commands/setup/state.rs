@@ -101,12 +101,11 @@ impl State {
         if self.is_ipv6() { format!("[{}]:{port}", self.address) } else { format!("{}:{port}", self.address) }
     }
 
-    /// The address to listen on: all interfaces, unless this machine is reached on loopback only.
+    /// The address to listen on: all of both families, unless this machine is reached on loopback only.
     pub fn listen(&self, port: u16) -> String {
         match self.address.parse::<std::net::IpAddr>() {
             Ok(address) if address.is_loopback() => self.socket(port),
-            _ if self.is_ipv6() => format!("[::]:{port}"),
-            _ => format!("0.0.0.0:{port}"),
+            _ => format!("[::]:{port}"),
         }
     }
 

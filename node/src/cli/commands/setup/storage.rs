@@ -1,6 +1,6 @@
 //! The choice of a setup's storage, a directory or a bucket, from flags or from the terminal.
 
-use std::{net::TcpListener, os::unix::fs::MetadataExt as _, path::Path};
+use std::{os::unix::fs::MetadataExt as _, path::Path};
 
 use env::{Storages as _, store::StoreError};
 use node_s3::client::{Address, S3Storages};
@@ -87,7 +87,7 @@ fn claim(args: &Args, state: &mut State, path: &Path, output: Output) -> Result<
         node_session::systemd::check_mountable(&own)?;
     }
     state.storage_port = free_port(args.storage_port.unwrap_or(STORAGE_PORT), "--storage-port", |at| {
-        TcpListener::bind(at)?.local_addr()
+        node_host::sockets::tcp_listener(at)?.local_addr()
     })
     .map_err(Rejected::Fatal)?;
     let made =

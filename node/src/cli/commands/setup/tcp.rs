@@ -1,11 +1,8 @@
 //! The TCP port that a new server opens for machines that cannot use UDP.
 
-use std::{
-    io,
-    net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket},
-    path::Path,
-};
+use std::{io, net::SocketAddr, path::Path};
 
+use node_host::sockets::{tcp_listener, udp_socket};
 use node_session::{error::CliError, settings::Settings, terminal::input::read_file};
 
 use super::{
@@ -13,14 +10,15 @@ use super::{
     state::State,
 };
 
-/// The configuration that the package installs. It opens no TCP port, because an upgrade installs it too.
+/// The configuration that the package installs. It opens no TCP port and none for IPv6, because an upgrade installs it
+/// too.
 const PACKAGED: &str = include_str!("../../../../../deploy/examples/orchestrator.toml");
 /// The attempts to find a random port that is free for both protocols.
 const ATTEMPTS_MAX: usize = 16;
 
 /// Checks that a port is free for both UDP and TCP, or chooses one for port 0.
-pub fn bind_both(address: (Ipv4Addr, u16)) -> io::Result<SocketAddr> {
-    let attempt = || UdpSocket::bind(TcpListener::bind(address)?.local_addr()?)?.local_addr();
+pub fn bind_both(address: SocketAddr) -> io::Result<SocketAddr> {
+    let attempt = || udp_socket(tcp_listener(address)?.local_addr()?, |socket| socket.local_addr());
     (1..ATTEMPTS_MAX).find_map(|_| attempt().ok()).map_or_else(attempt, Ok)
 }
 
@@ -36,9 +34,11 @@ pub fn settings(state: &State) -> String {
 /// Adds the settings to the packaged configuration, unless somebody has edited it.
 pub fn add_to_packaged(state: &State, path: &Path) -> Result<(), CliError> {
     let is_from_setup = |line: &str| line == HEADING.trim_end() || line.starts_with("tcp_");
-    match read_file(path)?.strip_suffix(PACKAGED) {
+    let for_both_families = PACKAGED.replace("\nlisten = \"0.0.0.0:", "\nlisten = \"[::]:");
+    let text = read_file(path)?;
+    match text.strip_suffix(PACKAGED).or_else(|| text.strip_suffix(&for_both_families)) {
         Some(head) if head.is_empty() || head.starts_with(HEADING) && head.lines().all(is_from_setup) => {
-            write_config(state, path, &format!("{HEADING}{}{PACKAGED}", settings(state)))
+            write_config(state, path, &format!("{HEADING}{}{for_both_families}", settings(state)))
         }
         _ => Ok(()),
     }

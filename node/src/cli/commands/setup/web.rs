@@ -1,9 +1,6 @@
 //! The optional step that sets up the fleet page as a service.
 
-use std::{
-    net::TcpListener,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
 use node_session::{
     error::CliError,
@@ -65,7 +62,8 @@ pub async fn ask(args: &WebArgs, state: &State, home: &Path, output: Output) -> 
 }
 
 fn new_settings(state: &State, port: u16) -> Result<Settings, CliError> {
-    let free = TcpListener::bind(state.listen(port)).and_then(|listener| listener.local_addr()).map_err(|error| {
+    let listener = state.listen(port).parse().map_err(std::io::Error::other).and_then(node_host::sockets::tcp_listener);
+    let free = listener.and_then(|listener| listener.local_addr()).map_err(|error| {
         CliError::invalid(format!("the fleet page cannot use TCP port {port}: {error}"))
             .hint("Choose another with --web-port.")
     })?;
