@@ -117,7 +117,7 @@ mod tests {
         let accepts = |message: &[Alert]| message.iter().all(|alert| alert.entry != 3 || alert.over.is_some());
         let mut refusals = Refusals::default();
         let mut owed: Vec<Alert> = (0..64).map(alert).collect();
-        deliver(&mut refusals, &mut owed, 14, accepts);
+        deliver(&mut refusals, &mut owed, 20, accepts);
         assert_eq!(owed, [alert(3)]);
 
         owed.extend((100..110).map(alert));

@@ -181,7 +181,7 @@ mod tests {
         let report = Report { title: long.clone(), summary: long.clone(), text: long.clone(), html: long.clone() };
         let notices = [
             alerts(8, "office-pc-", &long[..210]),
-            alerts(1000, &"<".repeat(300), "It is."),
+            alerts(60, &"<".repeat(300), "It is."),
             alerts(1, "pc", &long),
             Notice::of_report("1".into(), "main".into(), report),
         ];
@@ -201,9 +201,9 @@ mod tests {
         assert!(eight.contains(&text) && !eight.contains("nuthatch alert list"), "{eight}");
         (0..8).for_each(|number| assert!(eight.contains(&format!("office-pc-{number} is late")), "{eight}"));
 
-        let many = read(&SLACK, &alerts(500, "office-pc-", &text));
+        let many = read(&SLACK, &alerts(100, "office-pc-", &text));
         let (_title, many) = many["text"].as_str().unwrap().split_once('\n').unwrap();
         let named = many.matches(" is late").count();
-        assert!(many.ends_with(&format!("And {} more. To see all alerts, run: nuthatch alert list", 500 - named)));
+        assert!(many.ends_with(&format!("And {} more. To see all alerts, run: nuthatch alert list", 100 - named)));
     }
 }

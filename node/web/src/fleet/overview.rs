@@ -346,7 +346,8 @@ mod tests {
             (0..500).map(|number| client(&format!("host-{number:03}"), Some(NOW), None)).collect();
         clients.push(client("zulu<b>", Some(NOW), Some(("late", Severity::Critical))));
         let html = fleet_html(&clients, "", NOW).unwrap();
-        assert!(html.find("zulu").unwrap() < html.find("host-000").unwrap());
+        let (_, table) = html.split_once("<tbody>").unwrap();
+        assert!(table.find("zulu").unwrap() < table.find("host-000").unwrap());
         assert!(html.contains("1–50 of 501") && !html.contains("host-049") && !html.contains("zulu<b>"));
         let found = fleet_html(&clients, "HOST 499", NOW).unwrap();
         assert!(found.contains("host-499") && found.contains("1–1 of 1"));
