@@ -60,6 +60,7 @@ struct Report<'a> {
 pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
     let path = match &args.home {
         Some(home) => absolute(home)?,
+        None if args.data.agent().is_some() => return Err(node_session::local::needs_keys()),
         None => args.data.path()?,
     };
     let refused = |error: io::Error| CliError::file("use the directory", &path, &error);
