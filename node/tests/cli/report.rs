@@ -65,7 +65,7 @@ fn weekly_report_is_not_sent_again_by_the_next_leader() {
     let names = cluster.names();
     names.iter().for_each(|name| cluster.stop(name));
     names.iter().for_each(|name| cluster.again_at(name, "+7d"));
-    web.wait_for(&[" /first ", "Weekly report: The machine is not protected", "<!doctype html>", "laptop"], 1);
+    web.wait_for(&[" /first ", "Weekly report: The machine is not protected", "doctype html", "laptop"], 1);
 
     // The leader records one round's deliveries before it starts the next round.
     add(&cluster.fleet, "second", &["--weekly-report"]);
