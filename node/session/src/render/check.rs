@@ -43,9 +43,13 @@ pub fn cell(check: Option<&PassedCheck>, now: UnixMillis) -> String {
     }
 }
 
-/// The share that a check read, if it is known.
+/// The share that a check read, if it is known. A test restore reads none, so its files are counted instead.
 pub fn share_text(check: &PassedCheck) -> Option<String> {
-    check.scope.as_ref().map(|scope| format!("{} read", scope.share()))
+    let scope = check.scope.as_ref()?;
+    if scope.bytes_read == 0 && scope.files_restored > 0 {
+        return Some(format!("{} restored", human::counted(scope.files_restored, "file")));
+    }
+    Some(format!("{} read", scope.share()))
 }
 
 /// The time of a check, and what it read.
@@ -87,6 +91,7 @@ mod tests {
         let now = UnixMillis(600_000);
         assert_eq!(cell(Some(&check(3, 0)), now), "10 min ago, 1% read");
         assert_eq!(cell(Some(&PassedCheck { at: UnixMillis(0), scope: None }), now), "10 min ago");
+        assert_eq!(cell(Some(&check(0, 8)), now), "10 min ago, 8 files restored");
         assert_eq!(cell(None, now), "never");
     }
 }
