@@ -100,11 +100,11 @@ fn text(record: &SnapshotRecord, snapshot: &Snapshot, growth: Option<&Growth>, i
     ];
     let paths = manifest.paths.iter().enumerate();
     rows.extend(paths.map(|(number, path)| (if number == 0 { "Paths" } else { "" }, escaped(path))));
-    for (number, reading) in readings::of_manifest(manifest, record.imported().is_some()).iter().enumerate() {
-        rows.push((if number == 0 { "Read" } else { "" }, readings::text(reading)));
-    }
-    // The statistics describe the whole machine, so a user's part of a snapshot has none.
+    // The readings and statistics describe the whole machine, so a user's part of a snapshot has none.
     if !is_excerpt {
+        for (number, reading) in readings::of_manifest(manifest, record.imported().is_some()).iter().enumerate() {
+            rows.push((if number == 0 { "Read" } else { "" }, readings::text(reading)));
+        }
         let stored = format!("{} for {} of new data", human::bytes(stats.bytes_stored), human::bytes(stats.bytes_new));
         rows.extend([("Contents", contents_text(stats)), ("Stored", stored)]);
     }
@@ -138,7 +138,7 @@ fn text(record: &SnapshotRecord, snapshot: &Snapshot, growth: Option<&Growth>, i
     let rows: Vec<Vec<String>> = rows.into_iter().map(|(name, value)| vec![name.into(), value]).collect();
     let facts = human::columns(&rows, &[]);
     match growth.and_then(Growth::table) {
-        Some(table) => format!("{facts}\n\n{table}"),
+        Some(table) => format!("{facts}\n{table}"),
         None => facts,
     }
 }
