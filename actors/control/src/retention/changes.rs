@@ -161,6 +161,18 @@ impl Change {
         self.lost > 0 && self.lost >= self.before.div_ceil(NOTABLE_PARTS)
     }
 
+    /// The part of the loss that counts towards a hold. A slice counts without the usual loss that came with it, or
+    /// two monthly updates of a busy disk image would add up to most of it.
+    fn unusual_loss(&self, usual: u64) -> u64 {
+        if !self.is_notable_loss() || is_similar(usual, self.lost) {
+            0
+        } else if self.lost > self.before / 2 {
+            self.lost
+        } else {
+            self.lost - usual
+        }
+    }
+
     /// The same share of another size.
     fn lost_of(&self, size: u64) -> u64 {
         let scaled = u128::from(self.lost) * u128::from(size) / u128::from(self.before.max(1));
@@ -324,10 +336,7 @@ impl Tracker {
             let Some(missing) = Self::missing(self.measure, step, base) else { continue };
             base.missing = missing;
             if let State::Watched(watch) = &mut base.state {
-                if change.is_notable_loss() && !is_similar(watch.usual, change.lost) {
-                    watch.lost = watch.lost.saturating_add(change.lost);
-                }
-                watch.lost = watch.lost.min(missing);
+                watch.lost = watch.lost.saturating_add(change.unusual_loss(watch.usual)).min(missing);
             }
             if step.is_good && missing <= base.size / 10 {
                 back.push(base.sequence);
