@@ -86,7 +86,7 @@ def profile(windows: Windows) -> str:
 
 @contextmanager
 def ordinary_user(windows: Windows) -> Iterator[None]:
-    """Takes the administrator's rights from programs that do not ask for them, and records what a browser would open."""
+    """Runs programs without elevation unless they ask for it, and records what a browser would open."""
     command = rf"C:\windows\system32\cmd.exe /c echo %1 >{OPENED}"
     windows.run("reg", "add", r"HKCR\http\shell\open\command", "/ve", "/d", command, "/f")
     windows.env["WINE_ORDINARY_USER"] = "1"

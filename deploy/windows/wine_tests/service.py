@@ -42,7 +42,8 @@ def policy(fleet):
     windows.write(r"C:\Projects\plan.txt", "kept")
     windows.write(r"C:\Projects\DISK.ISO", "excluded")
     before = fleet.client()["snapshots"]
-    fleet.set_policy(r"sources=c:\projects", "exclude+=*.iso", "schedule=cron * * * * *")
+    # Wine reports every network as unmetered.
+    fleet.set_policy(r"sources=c:\projects", "exclude+=*.iso", "schedule=cron * * * * *", "on_metered=false")
     try:
         eventually(fleet.client, lambda client: client["snapshots"] > before)
         listing = windows.run(PROGRAM, "snapshot", "ls", "latest", r"C:\Projects")

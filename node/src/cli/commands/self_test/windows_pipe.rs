@@ -30,14 +30,12 @@ fn block_on(check: impl Future<Output = CheckResult>) -> CheckResult {
     result.unwrap_or_else(|_| Err(CheckError::Failed("the pipe does not answer".into())))
 }
 
-/// The agent must learn its caller's SID and profile, and must not share a pipe that already exists.
+/// The agent must learn its caller's SID and profile.
 pub(super) fn caller(_: &mut Repository) -> CheckResult {
     require_elevation()?;
     block_on(async {
         let address = address("caller");
         let listener = local::listen(&address)?;
-        ensure(local::listen(&address).is_err(), "a second agent can listen on the same pipe")?;
-
         let mut caller = local::dialer_of(address).dial().await?;
         let mut agent = listener.accept().await?;
         caller.write(b"?").await?;
@@ -61,6 +59,8 @@ pub(super) fn guards(_: &mut Repository) -> CheckResult {
     block_on(async {
         let agent = address("guards");
         let _listener = local::listen(&agent)?;
+        ensure(local::listen(&agent).is_err(), "an agent adds itself to a pipe that already exists")?;
+
         let as_user =
             |attempt: &dyn Fn() -> io::Result<()>| security::as_ordinary_user(attempt).map_err(CheckError::setup);
         let added = as_user(&|| ServerOptions::new().create(&agent).map(drop))?;

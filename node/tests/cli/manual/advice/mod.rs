@@ -17,8 +17,8 @@ use self::{
     texts::Text,
 };
 
-/// The flags of other programs that messages name outside of backticks.
-const FOREIGN_FLAGS: [&str; 2] = ["--sparse", "--showformat"];
+/// The flags of other programs that messages name outside of backticks, and those that only the Windows program has.
+const FOREIGN_FLAGS: [&str; 3] = ["--sparse", "--showformat", "--link-pipe"];
 
 struct Checker {
     program: Command,
