@@ -17,6 +17,7 @@ use protocol::{
     names::ObjectName,
     share::Excerpt,
     system::System,
+    time::UnixMillis,
 };
 use repo::{Context, Keys, Kind, ListJob, LocalUser, Relay, RepoError, RestoreJob, Segments, View};
 
@@ -133,6 +134,21 @@ async fn user_sees_only_what_they_own_in_their_home() {
     ] {
         assert!(agent(&world, name, home).await.is_none(), "{name} at {home}");
     }
+}
+
+#[tokio::test]
+async fn namesake_on_an_imported_host_is_somebody_else() {
+    let mut world = machine();
+    world.backup(&["/"]).await;
+    let view = View::new(world.context.clone(), world.segments());
+    let mut snapshot = view.snapshot(world.history.last().unwrap().facts.object).await.unwrap();
+    snapshot.commit = snapshot.commit.with_imported(Some(UnixMillis(1)));
+    let ann = LocalUser { name: "user-1000".into(), home: "/home/ann".into() };
+
+    snapshot.manifest.host = "another-host".into();
+    assert!(ann.excerpt(&view, &snapshot).await.unwrap().is_none());
+    snapshot.manifest.host = world.context.host.name().to_uppercase();
+    assert!(ann.excerpt(&view, &snapshot).await.unwrap().is_some());
 }
 
 #[tokio::test]

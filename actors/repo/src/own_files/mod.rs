@@ -46,6 +46,9 @@ pub struct LocalUser {
 impl LocalUser {
     /// Reduces a snapshot to this user's home directory. Returns `None` if it has none that belongs to them.
     pub async fn excerpt(&self, view: &View, snapshot: &Snapshot) -> Result<Option<OwnExcerpt>, RepoError> {
+        if is_foreign_import(snapshot, &view.context.host.name()) {
+            return Ok(None);
+        }
         let Some(filter) = Filter::of(self, &snapshot.manifest) else { return Ok(None) };
         let Some((home, mut way)) = self.find_home(view, snapshot).await? else { return Ok(None) };
         let keys = &view.context.keys;
@@ -127,6 +130,14 @@ pub async fn encrypted_chunks(view: &View, ids: &[ChunkId]) -> Result<Vec<Result
         });
     }
     Ok(chunks)
+}
+
+/// Whether a snapshot was imported from another host, where the same account name may be another person's.
+fn is_foreign_import(snapshot: &Snapshot, own_host: &str) -> bool {
+    let host = &snapshot.manifest.host;
+    // Kopia stores the name in lower case, and without its domain.
+    let short = own_host.split_once('.').map_or(own_host, |(short, _)| short);
+    snapshot.commit.imported().is_some() && !host.eq_ignore_ascii_case(own_host) && !host.eq_ignore_ascii_case(short)
 }
 
 /// The home directory if a source contains it, and otherwise the sources in it that the user may see.

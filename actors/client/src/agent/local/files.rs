@@ -153,6 +153,10 @@ async fn listing(catalog: &Catalog) -> Result<Listing, RepoError> {
 async fn excerpt(catalog: &Catalog, user: &LocalUser, id: SnapshotId) -> Result<Option<OwnExcerpt>, RepoError> {
     let listing = listing(catalog).await?;
     let listed = listing.iter().find(|listed| listed.record.id == id).ok_or_else(no_snapshot)?;
+    // The clones of one image have the same account names, but other people may use them.
+    if !listed.is_own {
+        return Ok(None);
+    }
     let view = catalog.view(&listed.record).await?;
     let snapshot = listed.contents.as_ref().map_err(RepoError::clone)?;
     Box::pin(user.excerpt(&view, snapshot)).await

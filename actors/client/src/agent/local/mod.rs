@@ -30,7 +30,7 @@ use serde::Serialize;
 
 use self::files::OwnFiles;
 pub(crate) use self::saved::keep_last_complete;
-pub use self::saved::{end_user_pause, rights, user_pause};
+pub use self::saved::{end_user_pause, user_pause};
 pub(super) use self::user_backup::UserBackup;
 use super::{run_log::RunLog, scheduler::News};
 use crate::LocalBackup;

@@ -6,7 +6,7 @@
 use actors_net::small_file;
 use control::local_users::{self, Terms};
 use env::{Env, run_blocking};
-use protocol::{failure::Failure, local::Rights, replicated::Run, time::UnixMillis};
+use protocol::{failure::Failure, replicated::Run, time::UnixMillis};
 use serde::{Serialize, de::DeserializeOwned};
 
 const TERMS: &str = "local-users";
@@ -28,11 +28,6 @@ pub(super) fn terms(env: &Env) -> Terms {
 
 pub(super) async fn save_terms(env: &Env, terms: Terms) -> Result<(), Failure> {
     save(env, TERMS, terms).await
-}
-
-/// What the last policy that the agent received lets the machine's users do.
-pub fn rights(env: &Env) -> Rights {
-    terms(env).rights
 }
 
 /// The end of a user's pause, if one is in force.
