@@ -206,6 +206,8 @@ impl Judge {
             let is_snapshot_optional = values.fs_snapshot != FsSnapshot::Required;
             let central = fields.filter_map(|name| match name.as_str() {
                 retention::HOLDS_FIELD => Some(semver::Version::new(0, 3, 0)),
+                // An older client serves no local user, and its backups are the same.
+                "local_users" => Some(semver::Version::new(0, 4, 0)),
                 "fs_snapshot" => is_snapshot_optional.then(|| semver::Version::new(0, 3, 0)),
                 _ => (retention::is_field(name) || quota::is_field(name)).then(|| semver::Version::new(0, 2, 0)),
             });

@@ -114,6 +114,15 @@ fn an_old_client_may_ignore_optional_file_system_snapshots_but_not_required_ones
 }
 
 #[test]
+fn an_old_client_may_ignore_the_rights_of_local_users() {
+    for (not_understood, is_reported) in [(1, false), (2, true)] {
+        let mut machine = Machine::new(&["local_users+=restore", "fs_snapshot=auto"]);
+        machine.report(1, ClientReport { agent: "nuthatch/0.3.0".into(), not_understood, ..Default::default() });
+        assert_eq!(machine.issue(1, IssueKind::Policy).is_some(), is_reported, "{not_understood}");
+    }
+}
+
+#[test]
 fn every_cause_has_a_description_of_its_own() {
     let numbers = (Cause::OTHER.0..=Cause::STORAGE_FULL.0).chain([Cause::FS_SNAPSHOT.0, Cause::NOT_SELF_TESTED.0]);
     let mut descriptions = BTreeSet::new();
