@@ -80,16 +80,19 @@ fn user_sees_starts_and_pauses_backups_as_far_as_the_policy_allows() {
     assert_eq!(fleet.stored("c"), ["note"]);
     eventually(|| user(&fleet, &["schedule", "run"]).stdout, |said| said.contains("one backup in 15 minutes"));
 
-    // The admin sees a user's pause, and can end it.
+    // The admin sees a user's pause.
     user(&fleet, &["schedule", "pause", "--for", "2d"]).fails(1, "invalid", &["24 hours"]);
     user(&fleet, &["schedule", "pause"]).well();
     fleet.shown_once("c", |shown| shown["concerns"].to_string().contains("paused"));
-    fleet.operator(&["order", "resume", "client:c"]).well();
-    status_once(&fleet, |status| status["ok"] == true && status["paused_ms"].is_null());
 
     let paused = fleet.client("c", &["schedule", "pause"]).well();
     user(&fleet, &["schedule", "resume"]).fails(1, "denied", &["an admin has paused"]);
     assert_eq!(user(&fleet, &["schedule", "status"]).well()["paused_ms"], paused["paused_ms"]);
+
+    // An order ends both pauses.
+    user(&fleet, &["schedule", "pause"]).well();
+    fleet.operator(&["order", "resume", "client:c"]).well();
+    status_once(&fleet, |status| status["ok"] == true && status["paused_ms"].is_null());
 
     fleet.set("cluster", &["local_users="]);
     status_once(&fleet, |status| status["code"] == "denied");
