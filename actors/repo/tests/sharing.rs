@@ -420,20 +420,6 @@ async fn starting_costs_the_same_whatever_the_domain_holds() {
     assert!(among_many <= alone + 2 * chunks, "{among_many} requests, {alone} without them");
 }
 
-#[derive(Debug)]
-struct NoFallback;
-
-#[async_trait]
-impl repo::FallbackIndex for NoFallback {
-    async fn names(&self) -> Result<Vec<ObjectName>, RepoError> {
-        Ok(Vec::new())
-    }
-
-    async fn published(&self, _: bool) -> Result<Vec<SharedSegment>, RepoError> {
-        Ok(Vec::new())
-    }
-}
-
 #[tokio::test]
 async fn a_former_identity_finds_no_damage_in_the_unpublished_segments_of_its_successor() {
     let mut former = world();
@@ -444,7 +430,7 @@ async fn a_former_identity_finds_no_damage_in_the_unpublished_segments_of_its_su
     let own = [first.facts.segments.clone(), second.facts.segments].concat();
     let job = repo::VerifyJob {
         snapshots: vec![first.facts.object],
-        segments: Segments { own, ..Segments::default() }.reading(Arc::new(NoFallback)),
+        segments: Segments { own, ..Segments::default() }.reading(Arc::new(Names(Vec::new()))),
         read: repo::ReadData::All,
         memory_bytes: 96 << 20,
         downloads: 4,

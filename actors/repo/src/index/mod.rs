@@ -149,9 +149,10 @@ impl Index {
         Ok(self.homes_of(self.search(std::slice::from_ref(id), true).await?))
     }
 
-    /// A chunk's locations according to the packs' own tables, which can be slow to read.
-    pub async fn locations_from_packs(&self, id: &ChunkId) -> Result<Vec<Home>, RepoError> {
+    /// A chunk's locations according to the copies' segments and the packs' own tables, which can be slow to read.
+    pub async fn last_locations(&self, id: &ChunkId) -> Result<Vec<Home>, RepoError> {
         let mut wanted = Wanted::new(std::slice::from_ref(id), true);
+        self.ask_copies(&mut wanted).await?;
         self.ask_packs(&mut wanted).await?;
         Ok(self.homes_of(wanted.found))
     }
@@ -271,6 +272,16 @@ impl Index {
             self.ask_all(&named, wanted).await?;
         }
         Ok(())
+    }
+
+    /// Searches the segments of the storage's copies, and the others that have appeared since the job started.
+    async fn ask_copies(&self, wanted: &mut Wanted<'_>) -> Result<(), RepoError> {
+        let Some(fallback_index) = &self.segments.fallback_index else { return Ok(()) };
+        let mut published = self.published.lock().await;
+        published.named.extend(fallback_index.of_copies().await?.iter().map(Named::shared));
+        let named = published.named.clone();
+        drop(published);
+        self.ask_all(&named, wanted).await
     }
 
     /// Searches the packs' own tables, for readers without an orchestrator to repair the index.

@@ -22,6 +22,12 @@ pub trait FallbackIndex: fmt::Debug + Send + Sync {
     /// The index can be temporarily incomplete while a cluster republishes it after a rebuild or the loss of a segment.
     async fn published(&self, wait: bool) -> Result<Vec<SharedSegment>, RepoError>;
 
+    /// The segments of the storage's copies, unless `published` or an earlier call has returned them. A copy that has
+    /// missed a prune holds chunks in packs that the primary's index no longer names.
+    async fn of_copies(&self) -> Result<Vec<SharedSegment>, RepoError> {
+        Ok(Vec::new())
+    }
+
     /// All packs of the domain, newest first, whose tables are searched for unindexed chunks. Empty if orchestrators
     /// maintain the index.
     async fn packs(&self) -> Result<Vec<ListedPack>, RepoError> {

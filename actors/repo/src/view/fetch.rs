@@ -183,9 +183,9 @@ impl Fetcher {
     ) -> Result<Option<(Bytes, ObjectName)>, RepoError> {
         if unread.is_none()
             && self.context.objects.find_intact(&self.context.keys.pack(home.pack.name)).await
-            && let Some(found) = self.first_whole(reference, &[home]).await?
+            && let Some(plain) = self.read_chunk(reference, &home).await?
         {
-            return Ok(Some(found));
+            return Ok(Some((plain, home.pack.name)));
         }
         let mut homes = self.index.homes(&reference.id).await?;
         // One index entry may have a false offset while another for the same pack is correct.
@@ -199,7 +199,7 @@ impl Fetcher {
         if let Some(found) = self.first_whole(reference, &homes).await? {
             return Ok(Some(found));
         }
-        let mut more = self.index.locations_from_packs(&reference.id).await?;
+        let mut more = self.index.last_locations(&reference.id).await?;
         more.retain(|other| *other != home && !homes.contains(other));
         self.first_whole(reference, &more).await
     }
@@ -210,21 +210,29 @@ impl Fetcher {
         reference: &ChunkRef,
         homes: &[Home],
     ) -> Result<Option<(Bytes, ObjectName)>, RepoError> {
-        let mut opener = ChunkDecryptor::new()?;
         for home in homes {
-            let range = u64::from(home.offset)..u64::from(home.offset) + u64::from(home.len);
-            match self.context.objects.get(&self.context.keys.pack(home.pack.name), Some(range)).await {
-                Ok(sealed) => {
-                    let mut plain = Vec::new();
-                    if open_into(&mut opener, self.keys.as_deref(), &sealed, reference, &mut plain).is_ok() {
-                        return Ok(Some((plain.into(), home.pack.name)));
-                    }
-                }
-                Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {}
-                Err(error) => return Err(error),
+            let mut plain = self.read_chunk(reference, home).await?;
+            if plain.is_none() && self.context.objects.find_intact(&self.context.keys.pack(home.pack.name)).await {
+                plain = self.read_chunk(reference, home).await?;
+            }
+            if let Some(plain) = plain {
+                return Ok(Some((plain, home.pack.name)));
             }
         }
         Ok(None)
+    }
+
+    /// Reads a chunk from one location. Returns None if it is missing or damaged there.
+    async fn read_chunk(&self, reference: &ChunkRef, home: &Home) -> Result<Option<Bytes>, RepoError> {
+        let range = u64::from(home.offset)..u64::from(home.offset) + u64::from(home.len);
+        let sealed = match self.context.objects.get(&self.context.keys.pack(home.pack.name), Some(range)).await {
+            Ok(sealed) => sealed,
+            Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        let mut plain = Vec::new();
+        let opened = open_into(&mut ChunkDecryptor::new()?, self.keys.as_deref(), &sealed, reference, &mut plain);
+        Ok(opened.is_ok().then(|| plain.into()))
     }
 }
 

@@ -110,9 +110,8 @@ impl TreeReader {
             Err(damage) => damage,
         };
         let mut tried = vec![first];
-        for asks_packs in [false, true] {
-            let homes =
-                if asks_packs { self.index.locations_from_packs(id).await? } else { self.index.homes(id).await? };
+        for is_last in [false, true] {
+            let homes = if is_last { self.index.last_locations(id).await? } else { self.index.homes(id).await? };
             for home in homes {
                 if tried.contains(&home) {
                     continue;

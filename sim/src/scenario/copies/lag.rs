@@ -41,6 +41,7 @@ const ACCIDENTS: &[(&str, Episode)] = &[
     ("the first backup is copied at once", first_backup_is_copied_at_once),
     ("the older disk refills the primary first", older_disk_refills_first),
     ("a commit is absent while its snapshot is attested", commit_is_absent_during_attestation),
+    ("a restore reads the pruned pack of a disk", restore_reads_pruned_pack),
 ];
 
 /// The time in which attestation notices a change, in seconds.
@@ -119,6 +120,22 @@ fn older_disk_refills_first(director: &mut Director<'_>, member: Member) -> anyh
 
 /// The repacked pack is lost before the disk returns, and a deletion record names the old one.
 fn only_pruned_pack_has_lost_data(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
+    harm_repacked_data(director, member)?;
+    director.visit(USB)?;
+    director.check_copied(&[USB])?;
+    director.restore_from_each(&[MAIN, USB])
+}
+
+/// The index names only the damaged pack, and no round has repaired it.
+fn restore_reads_pruned_pack(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
+    harm_repacked_data(director, member)?;
+    director.plug_in(USB);
+    director.check_restorable(&director.whole_in(&[USB]))?;
+    director.visit(USB)
+}
+
+/// Lets the disk miss a prune, and damages the packs that the prune has written.
+fn harm_repacked_data(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
     director.make_half_used_pack(member)?;
     director.add_disk(USB)?;
     director.prune()?;
@@ -126,9 +143,7 @@ fn only_pruned_pack_has_lost_data(director: &mut Director<'_>, member: Member) -
     for path in new_data_packs(director, &director.intact(USB))? {
         director.harm(MAIN, &path, harm)?;
     }
-    director.visit(USB)?;
-    director.check_copied(&[USB])?;
-    director.restore_from_each(&[MAIN, USB])
+    Ok(())
 }
 
 /// The leader's own attempts at the repair have become rare by the time the disk arrives.

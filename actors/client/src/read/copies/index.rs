@@ -96,11 +96,19 @@ impl FallbackIndex for CopyIndex {
         }
     }
 
+    async fn of_copies(&self) -> Result<Vec<SharedSegment>, RepoError> {
+        if self.is_listed.load(Relaxed) {
+            return Ok(Vec::new());
+        }
+        let listed = self.list().await?;
+        self.is_listed.store(true, Relaxed);
+        Ok(listed)
+    }
+
     async fn published(&self, wait: bool) -> Result<Vec<SharedSegment>, RepoError> {
         let is_offline = self.primary.is_none() || self.outage.is_recent(self.clock.monotonic());
-        if (wait || is_offline) && !self.is_listed.load(Relaxed) {
-            let listed = self.list().await?;
-            self.is_listed.store(true, Relaxed);
+        if wait || is_offline {
+            let listed = self.of_copies().await?;
             if !listed.is_empty() {
                 return Ok(listed);
             }
