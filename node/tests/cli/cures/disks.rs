@@ -62,6 +62,9 @@ fn advice_cures_the_wrong_disk_no_disk_and_a_lost_disk() {
     plug("odd");
     none.command("storage copy run odd").run();
     assert_disk_is_current(&fleet);
+    let primary = fleet.file("storage.toml");
+    let foreign_trash = fleet.operator(&["storage", "copy", "free", "odd", "--config", &primary, "--yes"]);
+    foreign_trash.fails(1, "invalid", &["does not serve the storage"]);
     unplug("odd");
 
     plug("even");
