@@ -276,6 +276,8 @@ impl Scheduler {
                     Some(Cause::INTERRUPTED) => return RETRY_DELAY,
                     Some(Cause::NO_SNAPSHOT) => {}
                     None | Some(Cause::DAMAGED) => retry = None,
+                    // Only the sample has failed, as on a full disk. Each retry would download another share.
+                    Some(Cause::OTHER) if checked.run.files > 0 => retry = None,
                     Some(_) => retry = Some(values.retry),
                 }
             }

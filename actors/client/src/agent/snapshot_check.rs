@@ -42,6 +42,11 @@ impl Check {
         }
     }
 
+    /// Whether its result replaces one that found damage. An order that reads no pack has not seen the damaged one.
+    fn replaces_damage(self) -> bool {
+        !matches!(self, Self::Restore | Self::Verify(0))
+    }
+
     fn sample_size(self) -> Option<SampleSize> {
         match self {
             Self::Restore => Some(SampleSize::LARGE),
@@ -109,7 +114,7 @@ impl Checker<'_> {
         let mut finished = self.check_location(snapshot, &storage.primary(), false).await;
         self.record_run(&finished).await;
 
-        if matches!(self.check, Check::Verify(_)) && finished.run.failed.is_none() {
+        if matches!(self.check, Check::Verify(1..)) && finished.run.failed.is_none() {
             for copy in self.log.damaged_copies(storage) {
                 if let Some(failed) = self.check_copy(&copy).await.filter(|it| it.run.failed.is_some()) {
                     finished = failed;
@@ -201,7 +206,7 @@ impl Checker<'_> {
         if matches!(finished.run.failed, Some(Cause::INTERRUPTED | Cause::NO_SNAPSHOT)) {
             return;
         }
-        let replaces_damage = is_complete(finished) && self.check != Check::Restore;
+        let replaces_damage = is_complete(finished) && self.check.replaces_damage();
         let record = |log: &mut RunLog| {
             let is_damaged = log.check.as_ref().is_some_and(|last| last.run.failed == Some(Cause::DAMAGED));
             if replaces_damage || !is_damaged {
