@@ -239,3 +239,19 @@ fn replaced_files_raise_an_issue_whose_command_restores_them() {
     admin(&fleet, "snapshot retention a --release-holds --yes").well();
     assert_eq!((kept(&fleet, ""), is_reported(&fleet)), (vec![false, false, true], false));
 }
+
+#[test]
+fn a_snapshot_that_is_kept_for_a_loss_of_a_third_can_be_released() {
+    let fleet = fleet(&["source"]);
+    let file = |number: u8| fleet.path(&format!("source/{number}"));
+    (0..60).for_each(|number| put_noise(&file(number), [0, number], 5000));
+    (0..2).for_each(|_| back_up(&fleet));
+    (0..20).for_each(|number| fs::remove_file(file(number)).unwrap());
+    back_up(&fleet);
+
+    let reason = || admin(&fleet, "snapshot retention a").well()["snapshots"][1]["reasons"][0].clone();
+    eventually(reason, |reason| reason == "later backups lack much of its data");
+    assert!(!is_reported(&fleet));
+    admin(&fleet, "snapshot retention a --release-holds --yes").well();
+    eventually(|| kept(&fleet, ""), |kept| *kept == [false, false, true]);
+}

@@ -13,9 +13,10 @@ pub fn is_held(snapshot: &ReviewedSnapshot) -> bool {
     [Reason::BeforeShrinking, Reason::BeforeMissingSource, Reason::BeforeChange].iter().any(|it| it.keeps(snapshot))
 }
 
-/// The held snapshots of a review in words, if there are any.
+/// The held snapshots of a review in words, if there are any. Those at risk count too, because a release ends their
+/// watch. Otherwise only a later backup would, which a full disk may never take.
 fn held(review: &SnapshotReview) -> Option<String> {
-    let count = review.snapshots.items.iter().filter(|it| is_held(it)).count();
+    let count = review.snapshots.items.iter().filter(|it| is_held(it) || Reason::AtRisk.keeps(it)).count();
     (count > 0).then(|| human::counted(count as u64, "hold"))
 }
 
