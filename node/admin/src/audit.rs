@@ -118,7 +118,8 @@ impl Log {
             Some(Change { at: entry.entry.at, who, action, details })
         };
         let entries = self.describe(start..self.count());
-        entries.iter().filter(|entry| period.contains(entry.entry.at)).filter_map(change).collect()
+        let kept = entries.iter().filter(|entry| period.contains(entry.entry.at)).filter_map(change);
+        Change::of_lost_entries(self.entries.iter(), period).into_iter().chain(kept).collect()
     }
 
     /// The table's rows for a range of entries that is counted from the newest.

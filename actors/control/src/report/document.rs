@@ -2,9 +2,12 @@
 
 use jiff::tz::TimeZone;
 use protocol::{
-    replicated::{HealthIssue, Severity},
+    replicated::{
+        HealthIssue, Severity,
+        audit::{Act, AuditEntry},
+    },
     time::UnixMillis,
-    wire::{FleetReport, MachineReport},
+    wire::{FleetReport, MachineReport, ReportPeriod},
 };
 
 use super::tables::{Table, Tables, Tone, size};
@@ -24,6 +27,23 @@ pub struct Change {
     pub action: String,
     /// The details, which may be empty.
     pub details: String,
+}
+
+impl Change {
+    /// Stands for the changes of a period that the audit log has lost, so that a report does not deny them. The log
+    /// drops its oldest entries, and starts afresh in a rebuild. `entries` is the whole log, oldest first.
+    pub fn of_lost_entries<'a>(entries: impl Iterator<Item = &'a AuditEntry>, period: ReportPeriod) -> Option<Self> {
+        let mut entries = entries.peekable();
+        let after_dropped = entries.peek().filter(|oldest| oldest.number > 1).map(|oldest| oldest.at);
+        let rebuilds = entries.filter(|entry| matches!(entry.act, Act::Rebuilt(_))).map(|entry| entry.at);
+        let complete_from = rebuilds.chain(after_dropped).max().filter(|at| *at > period.from)?;
+        Some(Self {
+            at: period.from,
+            who: "unknown".into(),
+            action: "changes may be missing".into(),
+            details: format!("the audit log is complete only from {complete_from}"),
+        })
+    }
 }
 
 /// The sums over all machines.

@@ -227,6 +227,20 @@ fn weekly_changes_are_grouped_by_author_and_kind() {
     assert_eq!(found, [(13 * DAY, "policies changed", "the last of 2 times")]);
 }
 
+#[test]
+fn a_period_that_the_audit_log_does_not_cover_is_not_called_unchanged() {
+    use protocol::replicated::audit::{Act, AuditEntry};
+
+    let entry = |number, at, act| AuditEntry { number, at, act };
+    let is_lost = |entries: &[AuditEntry]| Change::of_lost_entries(entries.iter(), WEEK).is_some();
+    let first = entry(1, UnixMillis(0), Act::ClusterVersion(9));
+    assert!(!is_lost(&[]) && !is_lost(&[entry(1, WEEK.until, Act::ClusterVersion(9))]));
+    assert!(is_lost(&[entry(2, WEEK.until, Act::ClusterVersion(9))]));
+    assert!(!is_lost(&[entry(2, WEEK.from, Act::ClusterVersion(9))]));
+    assert!(is_lost(&[first.clone(), entry(2, WEEK.until, Act::Rebuilt(2))]));
+    assert!(!is_lost(&[first, entry(2, WEEK.from, Act::Rebuilt(2))]));
+}
+
 fn issue(kind: IssueKind, severity: Severity, text: &str) -> HealthIssue {
     HealthIssue { kind, severity, text: text.into(), advice: String::new() }
 }

@@ -70,7 +70,8 @@ pub fn changes(ledger: &Ledger, period: ReportPeriod) -> Vec<Change> {
         action: action.into(),
         details: if times.len() > 1 { format!("the last of {} times", times.len()) } else { String::new() },
     };
-    let mut changes: Vec<Change> = times.into_iter().map(change).collect();
+    let lost = Change::of_lost_entries(ledger.audit(0), period);
+    let mut changes: Vec<Change> = lost.into_iter().chain(times.into_iter().map(change)).collect();
     changes.sort_by_key(|change| change.at);
     changes
 }

@@ -93,7 +93,7 @@ pub async fn add(target: Option<Target>, home: &HomeArgs, output: Output) -> Str
         }
         Err(error) => {
             output.note(&format!("Warning: the alert target is not ready: {error}"));
-            format!("not ready; correct the target with `nuthatch alert add {NAME} --help`")
+            format!("not ready; add the target {NAME:?} again with --weekly-report; see `nuthatch alert add --help`")
         }
     }
 }
