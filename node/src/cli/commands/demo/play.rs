@@ -219,7 +219,7 @@ impl Player {
         let mut client = Client::open(&env, Pace::Busy)?;
         let link = client.link().clone();
         let started = env.clock.monotonic();
-        let shown = Shown { verb: "backing up", moved: "stored", bytes_total: None };
+        let shown = Shown { verb: "backing up", moved: "uploaded", bytes_total: None };
         let mut loss = None;
         let outcome = {
             let job = client.backup(request(sources, "first"), progress.clone(), CancellationToken::new());
@@ -241,7 +241,7 @@ impl Player {
         let clock = self.env.clock.clone();
         let progress = Arc::new(Progress::default());
         let started = clock.monotonic();
-        let shown = Shown { verb: "backing up", moved: "stored", bytes_total: None };
+        let shown = Shown { verb: "backing up", moved: "uploaded", bytes_total: None };
         let job = client.backup(request(sources, description), progress.clone(), CancellationToken::new());
         let Outcome { stats, problems, .. } =
             watch(self.output, clock.clone(), shown, &progress, Box::pin(job)).await?;

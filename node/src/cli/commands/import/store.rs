@@ -47,7 +47,7 @@ pub async fn store(
         ..BackupRequest::by_policy(host)
     };
     let progress = Arc::new(Progress::new(!output.is_json()));
-    let shown = Shown { verb: "importing", moved: "stored", bytes_total: bytes.filter(|bytes| *bytes > 0) };
+    let shown = Shown { verb: "importing", moved: "uploaded", bytes_total: bytes.filter(|bytes| *bytes > 0) };
     let backup = Box::pin(client.backup(request, progress.clone(), cancel.clone()));
     let done = watch(output, clock, shown, &progress, backup).await;
     done.map_err(stopped("import", "Run the same command again. It reuses the data that was already uploaded."))

@@ -295,7 +295,7 @@ async fn follow_backup<F: Future>(
     cancel: &CancellationToken,
     job: F,
 ) -> Result<F::Output, CliError> {
-    let shown = Shown { verb: "backing up", moved: "stored", bytes_total: None };
+    let shown = Shown { verb: "backing up", moved: "uploaded", bytes_total: None };
     // The output for scripts shows no progress.
     follow(output.unwrap_or(Output::new(true)), clock, shown, progress, cancel, job).await
 }
