@@ -213,6 +213,8 @@ impl Endpoint {
         timeout: Duration,
     ) -> Result<Peer, Failure> {
         let unreachable = |reason: &str| Failure::retry(format!("cannot reach {address}: {reason}"));
+        // Only the first address's error is reported. The others may be of a family that this machine or the server lacks.
+        let mut failure = unreachable("no answer on this UDP port");
         let dial = async {
             let mut candidates =
                 self.env.net.resolve(address).await.map_err(|error| unreachable(&error.to_string()))?;
@@ -222,19 +224,23 @@ impl Endpoint {
                 if position > 0 {
                     self.env.clock.sleep(ADDRESS_HEAD_START * position).await;
                 }
-                self.dial_one(candidate, expected, pace).await
+                (position, self.dial_one(candidate, expected, pace).await)
             });
             let mut attempts: FuturesUnordered<_> = attempts.collect();
-            let mut last = unreachable("the host name resolves to no address");
-            while let Some(attempt) = attempts.next().await {
+            if attempts.is_empty() {
+                return Err(unreachable("the host name resolves to no address"));
+            }
+            while let Some((position, attempt)) = attempts.next().await {
                 match attempt {
                     Ok(connection) => return Peer::of(connection, address),
-                    Err(reason) => last = unreachable(&reason),
+                    Err(reason) if position == 0 => failure = unreachable(&reason),
+                    Err(_) => {}
                 }
             }
-            Err(last)
+            Err(failure.clone())
         };
-        tokio::time::timeout(timeout, dial).await.map_err(|_| unreachable("no answer on this UDP port"))?
+        let dialed = tokio::time::timeout(timeout, dial).await;
+        dialed.unwrap_or(Err(failure))
     }
 
     pub(super) async fn dial_one(

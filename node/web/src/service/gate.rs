@@ -82,7 +82,7 @@ impl Gate {
 
     /// The browser's address. Only the last entry of `X-Forwarded-For` is the proxy's own.
     fn address(&self, request: &Request) -> IpAddr {
-        let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|peer| peer.0.ip());
+        let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|peer| peer.0.ip().to_canonical());
         let header = request.headers().get_all("x-forwarded-for").iter().next_back();
         let forwarded = header.and_then(|it| it.to_str().ok()?.rsplit(',').next()?.trim().parse::<IpAddr>().ok());
         forwarded.filter(|_| self.settings.behind_proxy).or(peer).unwrap_or(Ipv4Addr::UNSPECIFIED.into())
