@@ -8,11 +8,15 @@ use protocol::{
     failure::{Code, Failure},
     limits,
     local::{Right, Rights, Status},
+    replicated::{ClientAttest, SnapshotRecord},
     time::UnixMillis,
 };
 use serde::{Deserialize, Serialize};
 
-use crate::policy::{Resolved, shown_value};
+use crate::{
+    policy::{Resolved, shown_value},
+    snapshots::DataState,
+};
 
 /// The least time between two notifications. It is under a day, so that an hourly job does not drift later each day.
 const NOTIFY_INTERVAL_SECS: u64 = 23 * 3600 + 1800;
@@ -68,6 +72,50 @@ impl Terms {
         Err(Failure::denied(format!(
             "the policy does not let this machine's users {action}: its field local_users lacks the item {name}"
         )))
+    }
+}
+
+/// A reason why completed backups may not protect a machine. Variants may only be appended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Concern {
+    /// A hold keeps data that later backups lack.
+    Held,
+    /// A snapshot has missing chunks.
+    Damaged,
+    /// The last check failed.
+    CheckFailed,
+}
+
+impl Concern {
+    /// The extension of a status that has its concern.
+    const EXTENSION: u32 = 2;
+
+    /// The concern of a status.
+    pub fn of(status: &Status) -> Option<Self> {
+        status.more.read("status", Self::EXTENSION).ok().flatten()
+    }
+
+    /// The same status, with a concern if one is given.
+    pub fn attach(concern: Option<Self>, mut status: Status) -> Status {
+        concern.iter().for_each(|concern| status.more.set(Self::EXTENSION, concern));
+        status
+    }
+
+    /// The most urgent concern about a machine's snapshots.
+    pub fn of_snapshots(snapshots: &[SnapshotRecord], attests: &[ClientAttest]) -> Option<Self> {
+        if snapshots.iter().any(SnapshotRecord::is_held) {
+            return Some(Self::Held);
+        }
+        snapshots.iter().any(|snapshot| DataState::of(snapshot, attests).missing_chunks() > 0).then_some(Self::Damaged)
+    }
+
+    /// The stable name that scripts match on, which is that of the health issue.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Held => "held",
+            Self::Damaged => "damaged",
+            Self::CheckFailed => "check_failed",
+        }
     }
 }
 

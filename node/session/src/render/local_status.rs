@@ -1,9 +1,13 @@
 //! The state of a machine's backups in words for its users: on their page, in a terminal and in a notification.
 
+use control::local_users::Concern;
 use node_host::human;
 use protocol::{local::Status, replicated::Cause, time::UnixMillis};
 
 use super::cause::CauseText;
+
+/// The age from which a backup does not reassure, if the policy has no limit.
+const OLD_AFTER_SECS: u64 = 30 * 86_400;
 
 /// The overall state of a machine's backups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -12,6 +16,10 @@ pub enum Verdict {
     BackedUp,
     /// The last backup failed, but backups are not late yet.
     Failed,
+    /// There is a hold, damage or a failed check.
+    NeedsAttention,
+    /// The policy has no limit, and the last complete backup is very old.
+    Old,
     /// The last complete backup is older than the policy allows.
     Late,
     /// There is no complete backup, and none is overdue.
@@ -21,10 +29,15 @@ pub enum Verdict {
 impl Verdict {
     /// Judges a status.
     pub fn of(status: &Status, now: UnixMillis) -> Self {
+        let is_old = status.last_complete.is_some_and(|at| at.plus_secs(OLD_AFTER_SECS) < now);
         if status.is_late(now) {
             Self::Late
+        } else if Concern::of(status).is_some() {
+            Self::NeedsAttention
         } else if status.backup.is_some_and(|run| run.failed.is_some() || run.files == 0) {
             Self::Failed
+        } else if is_old && status.late_from.is_none() {
+            Self::Old
         } else if status.last_complete.is_some() {
             Self::BackedUp
         } else {
@@ -37,6 +50,8 @@ impl Verdict {
         match self {
             Self::BackedUp => "This computer is backed up",
             Self::Failed => "The last backup did not succeed",
+            Self::NeedsAttention => "The backups of this computer need attention",
+            Self::Old => "The last backup is more than 30 days old",
             Self::Late => "Backups are late",
             Self::NotYet => "This computer has no backup yet",
         }
@@ -73,8 +88,25 @@ pub fn last_backup(status: &Status, now: UnixMillis) -> String {
     }
 }
 
-/// What went wrong in the last backup, if anything did.
+/// What is wrong with the stored backups and with the last one, if anything is.
 pub fn problem(status: &Status) -> Option<String> {
+    let concern = Concern::of(status).map(|concern| concern_text(concern).to_owned());
+    let problems: Vec<String> = concern.into_iter().chain(backup_problem(status)).collect();
+    (!problems.is_empty()).then(|| problems.join(" "))
+}
+
+fn concern_text(concern: Concern) -> &'static str {
+    match concern {
+        Concern::Held => {
+            "Files have suddenly changed or disappeared, which can mean ransomware or a missing disk. Their older \
+             versions are kept. Tell your admin now."
+        }
+        Concern::Damaged => "Some backed-up data is damaged or missing, and may not be restorable. Tell your admin.",
+        Concern::CheckFailed => "The last test of the backups failed, so they may not be restorable. Tell your admin.",
+    }
+}
+
+fn backup_problem(status: &Status) -> Option<String> {
     let run = status.backup?;
     let time = human::time(run.at);
     match run.failed {
@@ -138,6 +170,14 @@ mod tests {
             assert_eq!(Verdict::of(&status, NOW), Verdict::Failed);
             assert!(problem(&status).is_some());
         }
+        for concern in [Concern::Held, Concern::Damaged, Concern::CheckFailed] {
+            let status = Concern::attach(Some(concern), good.clone());
+            assert_eq!(Verdict::of(&status, NOW), Verdict::NeedsAttention);
+            assert!(problem(&status).unwrap().contains("Tell your admin"));
+        }
+        let unlimited = Status { late_from: None, ..good };
+        assert_eq!(Verdict::of(&unlimited, NOW.plus_secs(OLD_AFTER_SECS)), Verdict::BackedUp);
+        assert_eq!(Verdict::of(&unlimited, NOW.plus_secs(OLD_AFTER_SECS + 1)), Verdict::Old);
     }
 
     #[test]

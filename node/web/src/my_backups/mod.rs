@@ -101,8 +101,8 @@ impl Home {
         let verdict = Verdict::of(status, now);
         let tone = match verdict {
             Verdict::BackedUp => "good",
-            Verdict::Failed => "warning",
-            Verdict::Late => "critical",
+            Verdict::Failed | Verdict::Old => "warning",
+            Verdict::Late | Verdict::NeedsAttention => "critical",
             Verdict::NotYet => "info",
         };
         let is_busy = status.running.is_some() || status.is_requested;

@@ -3,6 +3,7 @@
 //! Invariant: the policy's `local_users` is checked for every request, so a withdrawn right also ends on a connection
 //! that is open.
 
+mod concern;
 mod connections;
 mod files;
 mod saved;
@@ -14,7 +15,7 @@ use std::{
 };
 
 use actors_net::Link;
-use control::local_users::{self, Terms};
+use control::local_users::{self, Concern, Terms};
 use env::{
     Env,
     local::{Account, LocalListener, UserId},
@@ -53,6 +54,7 @@ pub(super) struct Server {
     last_user_backup: Mutex<Option<UnixMillis>>,
     pause_turn: tokio::sync::Mutex<()>,
     files: OwnFiles,
+    inquiry: concern::Inquiry,
 }
 
 /// The user of one connection.
@@ -91,6 +93,7 @@ impl Server {
             user_backup,
             last_user_backup: Mutex::default(),
             pause_turn: Default::default(),
+            inquiry: Default::default(),
         }
     }
 
@@ -138,6 +141,7 @@ impl Server {
         match request {
             Request::Hello => Ok(success(&())),
             Request::Status => {
+                self.inquiry.refresh(&self.env, &self.link).await;
                 let _turn = self.last_user_backup();
                 Ok(success(&self.status()))
             }
@@ -173,7 +177,9 @@ impl Server {
         let last_complete = saved::last_complete(&self.env, backup);
         let is_scheduled = self.user_backup.is_some();
         let outlook = if is_scheduled { log.outlook } else { Default::default() };
-        Status {
+        let has_check_failed = log.check.as_ref().is_some_and(|last| last.run.failed.is_some());
+        let concern = saved::concern(&self.env).or(has_check_failed.then_some(Concern::CheckFailed));
+        let status = Status {
             rights: terms.rights,
             is_scheduled,
             is_connected: self.link.report().connected.is_some(),
@@ -188,7 +194,8 @@ impl Server {
             paused_by_admin: self.admins_pause(&log),
             paused_by_user: user_pause(&self.env),
             more: Default::default(),
-        }
+        };
+        Concern::attach(concern, status)
     }
 
     fn admins_pause(&self, log: &RunLog) -> Option<UnixMillis> {

@@ -4,7 +4,7 @@
 //! beyond the status.
 
 use actors_net::small_file;
-use control::local_users::{self, Terms};
+use control::local_users::{self, Concern, Terms};
 use env::{Env, run_blocking};
 use protocol::{failure::Failure, replicated::Run, time::UnixMillis};
 use serde::{Serialize, de::DeserializeOwned};
@@ -12,6 +12,7 @@ use serde::{Serialize, de::DeserializeOwned};
 const TERMS: &str = "local-users";
 const PAUSE: &str = "user-pause";
 const LAST_COMPLETE: &str = "last-complete";
+const CONCERN: &str = "concern";
 
 fn load<T: DeserializeOwned>(env: &Env, name: &'static str) -> Option<T> {
     small_file::read(&*env.disk, name).ok().flatten()
@@ -28,6 +29,15 @@ pub(super) fn terms(env: &Env) -> Terms {
 
 pub(super) async fn save_terms(env: &Env, terms: Terms) -> Result<(), Failure> {
     save(env, TERMS, terms).await
+}
+
+/// The hold or damage that the orchestrators last reported.
+pub(super) fn concern(env: &Env) -> Option<Concern> {
+    load::<Option<Concern>>(env, CONCERN).flatten()
+}
+
+pub(super) async fn save_concern(env: &Env, concern: Option<Concern>) -> Result<(), Failure> {
+    save(env, CONCERN, concern).await
 }
 
 /// The end of a user's pause, if one is in force.
