@@ -92,6 +92,8 @@ fn machine_sees_its_holds_until_an_admin_releases_them() {
     assert_eq!(list()["snapshots"][1]["held"], false);
     assert_eq!(larger(), json!([full]));
     assert_page_has(&fleet, &["is held", " · held"]);
+    let shown = fleet.client("a", &["snapshot", "show", "latest"]).well();
+    assert!(shown["notes"].to_string().contains("is held"), "{shown}");
 
     admin(&fleet, "snapshot retention a --release-holds --yes").well();
     assert_eq!(list()["snapshots"][0]["held"], false);

@@ -35,7 +35,8 @@ fn ls_diff_and_show_lead_to_the_exclusion_that_shrinks_a_backup() {
     let added = &fleet.client("c", &["snapshot", "show", "latest"]).well()["added"];
     assert_eq!((&added["bytes"], added["largest"].as_array().unwrap().len()), (&json!(300_005), 1));
     let pattern = added["largest"][0]["exclude"].as_str().unwrap();
-    assert!(text(&["snapshot", "show", "latest"]).contains(pattern));
+    let shown = text(&["snapshot", "show", "latest"]);
+    assert!(shown.contains(pattern) && shown.contains("'exclude+=PATTERN'"), "{shown}");
 
     // The pattern works in both places that the advice names.
     fleet.client("c", &["snapshot", "create", &source, "--exclude", pattern]).well();

@@ -220,12 +220,20 @@ impl Tables<'_> {
             }
         }
 
+        // After a sudden change, the newest snapshot may hold the work of ransomware. The issue names the good one.
+        let mut issues = health.iter().flat_map(|health| &health.issues);
+        let newest_good = if issues.any(|issue| issue.kind == IssueKind::Held && issue.severity == Severity::Critical) {
+            Cell::new("see the hold")
+        } else {
+            self.time_or(health.and_then(|health| health.newest), absent)
+        };
+
         let mut cells = vec![
             Cell::new(&machine.name),
             Cell::status(&status, Tone::of_machine(machine)),
             Cell::new(count(machine.backups)),
             Cell::new(machine.missed.map_or_else(|| "-".into(), count)),
-            self.time_or(health.and_then(|health| health.newest), absent),
+            newest_good,
         ];
         cells.extend(has_copies.then(|| self.time_or(health.and_then(Health::newest_copied).flatten(), absent)));
         cells.extend([

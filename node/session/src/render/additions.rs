@@ -3,8 +3,9 @@
 use repo::Addition;
 
 /// Says where the patterns of the additions can be used.
-pub const EXCLUSION_ADVICE: &str = "To leave a path out of future backups, add its pattern to the policy's `exclude` \
-     field, or pass it to `--exclude`. That also leaves out the older data at that path.";
+pub const EXCLUSION_ADVICE: &str = "To leave a path out of future backups, pass its pattern to `--exclude`, or as an \
+     admin run `nuthatch policy set client:NAME 'exclude+=PATTERN'` with this machine's name. The += keeps the other \
+     exclusions. Later backups also lack the older data at that path, so a large exclusion may raise a hold.";
 
 /// What happened at the path.
 pub fn change(addition: &Addition) -> &'static str {

@@ -55,6 +55,14 @@ async fn try_find(
     Ok(with_path)
 }
 
+/// The newest held one of `all` snapshots that precedes `chosen` in its series. It reads no manifest.
+pub fn hold_before<'a>(all: impl Iterator<Item = &'a SnapshotRecord>, chosen: &SnapshotRecord) -> Option<Shrinkage> {
+    let in_series = all.filter(|snapshot| snapshot.commit.lineage == chosen.commit.lineage);
+    let held = in_series.filter(|snapshot| snapshot.is_held() && snapshot.taken_at() < chosen.taken_at());
+    let earlier = held.max_by_key(|snapshot| snapshot.taken_at())?;
+    Some(Shrinkage { earlier: earlier.clone(), before: None, after: None })
+}
+
 /// The description of a finding, followed by the command that restores the earlier snapshot.
 pub fn warning(chosen: &SnapshotRecord, shrinkage: &Shrinkage) -> String {
     format!(
@@ -64,16 +72,30 @@ pub fn warning(chosen: &SnapshotRecord, shrinkage: &Shrinkage) -> String {
     )
 }
 
+/// Whether no source, no file and little data seems to be gone, so that only replaced data explains a hold.
+fn is_as_large(before: &Contents, after: &Contents) -> bool {
+    after.sources == before.sources && after.files >= before.files && after.bytes >= before.bytes.div_ceil(2)
+}
+
 /// Names the earlier snapshot, and says why it matters.
 pub fn describe(chosen: &SnapshotRecord, shrinkage: &Shrinkage) -> String {
-    let size = |contents: Option<&Contents>| match contents {
+    // A user's part of a snapshot has no statistics, so it seems to have no files.
+    let has_figures = shrinkage.before.iter().chain(&shrinkage.after).any(|contents| contents.files > 0);
+    let size = |contents: Option<&Contents>| match contents.filter(|_| has_figures) {
         Some(contents) => format!(" ({}, {})", human::counted(contents.files, "file"), human::bytes(contents.bytes)),
         None => String::new(),
     };
     let earlier = &shrinkage.earlier;
     let reason = if earlier.is_held() { "is held, because it has data that later ones lack" } else { "is much larger" };
+    let loss = match shrinkage.before.as_ref().zip(shrinkage.after.as_ref()).filter(|_| has_figures) {
+        Some((before, after)) if earlier.is_held() && is_as_large(before, after) => {
+            "Most of the data seems to have been replaced in"
+        }
+        Some(_) => "Files may be missing from",
+        None => "Files may be missing or replaced in",
+    };
     format!(
-        "Files may be missing from snapshot {}{}. Snapshot {} from {}{} {reason}.",
+        "{loss} snapshot {}{}. Snapshot {} from {}{} {reason}.",
         chosen.id.short(),
         size(shrinkage.after.as_ref()),
         earlier.id.short(),

@@ -136,9 +136,13 @@ fn displaced_sources(setting: &Setting, previous: &Setting) -> Option<String> {
     })
 }
 
-/// Whether the text after a backslash suggests that it was meant to separate directories.
-fn looks_like_name(rest: &str) -> bool {
-    rest.starts_with(char::is_alphanumeric) || rest.starts_with(['*', '.', '$', '_'])
+/// Whether a backslash in a pattern seems meant to separate directories.
+fn has_backslash_separator(pattern: &str) -> bool {
+    // The patterns that Nuthatch suggests are absolute paths, in which backslashes and asterisks are escaped.
+    let pattern = if pattern.starts_with('/') { pattern.replace(r"\\", "").replace(r"\*", "") } else { pattern.into() };
+    let looks_like_name =
+        |rest: &str| rest.starts_with(char::is_alphanumeric) || rest.starts_with(['*', '.', '$', '_']);
+    pattern.split('\\').skip(1).any(looks_like_name)
 }
 
 /// Returns the name of a `%VARIABLE%` that takes the place of a whole name in a path.
@@ -163,7 +167,7 @@ fn pitfall(field: &str, text: &str) -> Option<&'static str> {
             Some("a policy does not expand variables. Write the path in full, with * for the name of each user.")
         }
         "sources" if text.contains("**") => Some("in a source, ** matches one name only, as * does."),
-        _ if Field::has_patterns(field) && text.split('\\').skip(1).any(looks_like_name) => {
+        _ if Field::has_patterns(field) && has_backslash_separator(text) => {
             Some("a backslash escapes the next character. Separate directories with /.")
         }
         "sources" if systems::is_windows(text) && text.matches(':').count() > 1 => {

@@ -133,6 +133,7 @@ fn valid_values_that_are_probably_mistakes_get_a_warning() {
     }
     let plain = ["bandwidth=sat,sun 10MB/s", "exclude=*.{iso,tmp}", "sources=/Smith, J", "schedule=08:00, 12:00,20:00"];
     assert_eq!(warnings(&layer(&plain), None), [""; 0]);
+    assert_eq!(warnings(&layer(&[r"exclude+=/home/a\ b/\[1\]\*/c\\d/"]), None), [""; 0]);
 }
 
 #[test]

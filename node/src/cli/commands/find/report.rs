@@ -9,6 +9,7 @@ use node_host::{
 use node_session::{
     error::{CliError, Exit},
     reader::ReadArgs,
+    selection::shrinkage,
     terminal::output::Output,
 };
 use protocol::{format::tree::What, path::Path};
@@ -141,5 +142,20 @@ pub fn restore_commands(found: &SearchResults, path: &Path, version: &Version, r
     } else if read.is_share() {
         text += "\nAdd --share-file as in this command.";
     }
+    text.extend(hold_warning(found, version));
     text
+}
+
+/// A further line, if a version was first backed up after a held snapshot. It may be the work of ransomware.
+fn hold_warning(found: &SearchResults, version: &Version) -> Option<String> {
+    let source = &found.source_of(version)?.record;
+    let hold = shrinkage::hold_before(found.listing.iter().map(|listed| &listed.record), source)?;
+    let is_unchanged = found.snapshots_of(version).any(|listed| listed.record.id == hold.earlier.id);
+    (!is_unchanged).then(|| {
+        format!(
+            "\nWarning: {} If this version is not the one you want, give {} as the snapshot.",
+            shrinkage::describe(source, &hold),
+            hold.earlier.id.short()
+        )
+    })
 }

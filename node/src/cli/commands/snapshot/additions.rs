@@ -2,7 +2,10 @@
 
 use actors_client::{Reader, snapshots::predecessor};
 use node_host::{human, text::listed_path};
-use node_session::render::additions::{EXCLUSION_ADVICE, change};
+use node_session::{
+    render::additions::{EXCLUSION_ADVICE, change},
+    selection::shrinkage,
+};
 use protocol::{ids::SnapshotId, replicated::SnapshotRecord};
 use repo::{Additions, RepoError, Snapshot, View};
 use schemars::JsonSchema;
@@ -12,6 +15,10 @@ use serde::Serialize;
 pub struct Growth {
     since: SnapshotId,
     additions: Additions,
+    /// Whether the earlier snapshot is held. The additions may then be encrypted files, which must not be excluded.
+    follows_hold: bool,
+    /// The warning about a held snapshot earlier in the series.
+    pub hold_warning: Option<String>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -42,7 +49,9 @@ impl Growth {
         let context = reader.reading(record).await?;
         let view = View::new(context, reader.segments(record).await?);
         let before = view.snapshot(previous.commit.object).await?;
-        Ok(Some(Self { since: previous.id, additions: repo::additions(&view, &before, snapshot).await? }))
+        let additions = repo::additions(&view, &before, snapshot).await?;
+        let hold_warning = shrinkage::hold_before(records.iter(), record).map(|hold| shrinkage::warning(record, &hold));
+        Ok(Some(Self { since: previous.id, additions, follows_hold: previous.is_held(), hold_warning }))
     }
 
     pub fn json(&self) -> GrowthInfo {
@@ -61,7 +70,7 @@ impl Growth {
         format!("{} since snapshot {}", human::bytes(self.additions.bytes), self.since.short())
     }
 
-    /// The table of the largest additions, if there are any.
+    /// The table of the largest additions, if there are any and they have not raised a hold.
     pub fn table(&self) -> Option<String> {
         let mut rows = vec![["ADDED", "CHANGE", "PATTERN THAT EXCLUDES IT"].map(String::from).to_vec()];
         for addition in &self.additions.largest {
@@ -69,6 +78,6 @@ impl Growth {
             let pattern = addition.exclusion().unwrap_or_else(unspellable);
             rows.push(vec![human::bytes(addition.bytes), change(addition).into(), pattern]);
         }
-        (rows.len() > 1).then(|| format!("{}\n{EXCLUSION_ADVICE}", human::columns(&rows, &[0])))
+        (rows.len() > 1 && !self.follows_hold).then(|| format!("{}\n{EXCLUSION_ADVICE}", human::columns(&rows, &[0])))
     }
 }

@@ -86,6 +86,9 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         added: growth.as_ref().map(Growth::json),
     };
     output.result(report, || text(&record, &snapshot, growth.as_ref(), args.read.is_through_agent()));
+    if let Some(warning) = growth.and_then(|growth| growth.hold_warning) {
+        output.note(&warning);
+    }
     Ok(Exit::Success)
 }
 
