@@ -49,6 +49,18 @@ pub fn location_options(location: &Storage) -> String {
     options + " --credentials-file FILE"
 }
 
+/// The sentence, without its full stop, that says how to fill an empty primary from its copies.
+pub fn refill(storage: &Storage) -> String {
+    // A built-in storage makes a new CA on a new disk.
+    let ca_file = if storage.authorities.is_empty() { "" } else { " --ca-file CA_FILE" };
+    format!(
+        "If its data is permanently lost and an empty disk or bucket has taken its place, `nuthatch storage add {} \
+         --refill {}{ca_file}` lets its copies fill it again",
+        word(&storage.name),
+        location_options(storage)
+    )
+}
+
 /// The sentence that says how to bring back the objects that were deleted from a bucket.
 pub fn undelete(location: &str) -> String {
     format!(
@@ -92,6 +104,26 @@ mod tests {
     #[test]
     fn a_name_stays_one_word() {
         assert_eq!(["usb-1", "my disk", "a';b", ""].map(word), ["usb-1", "'my disk'", r"'a'\'';b'", "''"]);
+    }
+
+    #[test]
+    fn the_refill_command_names_the_storage_its_address_and_its_own_ca() {
+        let mut storage = Storage {
+            repository: protocol::ids::RepositoryId([1; 16]),
+            name: "main".into(),
+            endpoint: "https://nas.lan:9300".into(),
+            region: DEFAULT_REGION.into(),
+            bucket: "nuthatch".into(),
+            prefix: "repository".into(),
+            virtual_host: false,
+            authorities: Vec::new(),
+            credential: Default::default(),
+            more: Default::default(),
+        };
+        let command = "add main --refill --endpoint https://nas.lan:9300/nuthatch/repository --credentials-file FILE";
+        assert!(refill(&storage).contains(&format!("{command}`")), "{}", refill(&storage));
+        storage.authorities.push(vec![1]);
+        assert!(refill(&storage).contains(&format!("{command} --ca-file CA_FILE`")), "{}", refill(&storage));
     }
 
     #[test]

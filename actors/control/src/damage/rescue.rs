@@ -13,6 +13,9 @@ const DELETED: &str = "Deleted objects may still be in the built-in storage's tr
     --config FILE --since 14d`) or among a bucket's old versions (`nuthatch storage undelete --since 14d \
     --credentials-file FILE`).";
 
+/// Ends the advice to run a round, which would otherwise be followed again and again.
+const ONE_ROUND: &str = "A second round of the same copy brings back nothing more. ";
+
 /// The places that may still have data which a location has lost. It displays as whole sentences.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Rescue {
@@ -46,16 +49,19 @@ impl fmt::Display for Rescue {
             Self::AnyCopy => write!(
                 f,
                 "A copy of the storage may still have the data: `nuthatch storage copy list` names the copies, and \
-                 `nuthatch storage copy run NAME` repairs the storage from one. "
+                 `nuthatch storage copy run NAME` repairs the storage from one. {ONE_ROUND}"
             )?,
             Self::Copies(names) => {
                 for name in names {
                     let word = advice::word(name);
                     write!(
                         f,
-                        "The copy {name:?} may still have the data: connect it, and run `nuthatch storage copy run \
-                         {word}`. "
+                        "The copy {name:?} may still have the data, unless it has had a round since the loss was found: \
+                         connect it, and run `nuthatch storage copy run {word}` once. "
                     )?;
+                }
+                if !names.is_empty() {
+                    f.write_str(ONE_ROUND)?;
                 }
             }
             Self::Primary(copy) => {
@@ -87,5 +93,14 @@ mod tests {
             .map(|words| text.find(words).unwrap_or_else(|| panic!("{words} is not in {text}")));
         assert!(positions.is_sorted(), "{text}");
         assert_eq!(Rescue::Copies(Vec::new()).to_string(), DELETED);
+    }
+
+    #[test]
+    fn the_advice_to_run_a_round_says_when_to_stop() {
+        let named = Rescue::Copies(vec!["usb".into()]).to_string();
+        assert!(named.contains("unless it has had a round since the loss was found"), "{named}");
+        for text in [named, Rescue::AnyCopy.to_string()] {
+            assert_eq!(text.matches(ONE_ROUND).count(), 1, "{text}");
+        }
     }
 }

@@ -53,6 +53,8 @@ pub struct LocationStore {
     pub location: Location,
     pub is_primary: bool,
     pub objects: Arc<VerifiedStore>,
+    /// For a primary, the advice on filling it from its copies.
+    refill: Option<String>,
     /// The bandwidth limit, and the connection whose uploads obey it.
     throttled: Option<(Arc<dyn Throttle>, Arc<dyn TicketedStore>)>,
     /// For a copy it has a scrubber of its own, so that the copy's failures never count against the primary.
@@ -72,7 +74,8 @@ impl LocationStore {
         }
         let is_primary = slot == storage.primary().slot;
         let scrubber = if is_primary { context.scrubber.clone() } else { Scrubber::default() };
-        Ok(Self { location, is_primary, objects, throttled, context: Context { scrubber, ..context.clone() } })
+        let refill = (is_primary && !storage.copies().is_empty()).then(|| control::advice::refill(storage));
+        Ok(Self { location, is_primary, objects, refill, throttled, context: Context { scrubber, ..context.clone() } })
     }
 
     pub fn name(&self) -> &str {
@@ -111,14 +114,25 @@ impl LocationStore {
 
     /// Fails unless the location holds the repository.
     pub async fn check_marker(&self) -> Result<(), Failure> {
-        let holds = match self.request(|| self.objects.marker()).await? {
+        let marker = match self.request(|| self.objects.marker()).await {
+            // A built-in storage on a new disk has a new CA and credential, so its marker cannot even be asked for.
+            Err(failure) if failure.code == Code::Invalid => return Err(self.with_refill(failure)),
+            answer => answer?,
+        };
+        let holds = match marker {
             Marker::Ours => return Ok(()),
             Marker::Missing => "does not hold the repository's marker",
             Marker::Foreign(_) => "holds another repository",
         };
         let advice = "check that the right disk is mounted, and that the bucket has not been emptied. If it has, \
                       `nuthatch storage undelete` may bring its objects back: see `nuthatch status`";
-        Err(Failure::new(Code::Unavailable, format!("{} {holds}: {advice}", self.name())))
+        let failure = Failure::new(Code::Unavailable, format!("{} {holds}: {advice}", self.name()));
+        Err(if marker == Marker::Missing { self.with_refill(failure) } else { failure })
+    }
+
+    fn with_refill(&self, failure: Failure) -> Failure {
+        let Some(refill) = &self.refill else { return failure };
+        Failure::new(failure.code, format!("{}. {refill}", failure.message.trim_end_matches('.')))
     }
 
     /// Fails if a rebuilt cluster has taken over the location. Returns the heads of its ledger backups.

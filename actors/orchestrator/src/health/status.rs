@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 
 use control::{Ledger, Standing, advice, health::issues};
-use env::run_blocking;
+use env::{run_blocking, store::StoreError};
 use futures_util::{StreamExt as _, stream};
 use protocol::{ids::ClientId, record::Storage, wire};
 
@@ -90,6 +90,10 @@ async fn reach(context: &Context, storage: &Storage) -> Result<(), String> {
     match tokio::time::timeout(STORAGE_TIMEOUT, store.marker()).await {
         Ok(Ok(Marker::Missing)) => Err(marker_missing(storage)),
         Ok(Ok(marker)) => marker.objection().map_or(Ok(()), Err),
+        // A built-in storage on a new disk has a new CA and credential, so its marker cannot even be asked for.
+        Ok(Err(error @ (StoreError::Invalid { .. } | StoreError::Refused { .. }))) if !storage.copies().is_empty() => {
+            Err(format!("{}. {}", error.to_string().trim_end_matches('.'), advice::refill(storage)))
+        }
         Ok(Err(error)) => Err(error.to_string()),
         Err(_) => Err("the request timed out".into()),
     }
@@ -97,15 +101,20 @@ async fn reach(context: &Context, storage: &Storage) -> Result<(), String> {
 
 /// Explains a primary without its marker, and names the ways back with the least destructive first.
 fn marker_missing(storage: &Storage) -> String {
-    let last_resort = if storage.copies().is_empty() { "--start-over" } else { "--refill" };
+    let last_resort = if storage.copies().is_empty() {
+        format!(
+            "If its data is permanently lost, run `nuthatch storage add {} --start-over {}`",
+            advice::word(&storage.name),
+            advice::location_options(storage)
+        )
+    } else {
+        advice::refill(storage)
+    };
     format!(
-        "its marker is missing: check that its disk is mounted and that the bucket is right. {}{} {} If its data is \
-         permanently lost, run `nuthatch storage add {} {last_resort} {}`",
+        "its marker is missing: check that its disk is mounted and that the bucket is right. {}{} {} {last_resort}",
         control::damage::Rescue::without_primary(storage),
         advice::undelete(&storage.name),
-        advice::RESTORE_TRASH,
-        advice::word(&storage.name),
-        advice::location_options(storage)
+        advice::RESTORE_TRASH
     )
 }
 

@@ -43,7 +43,7 @@ const SENTENCES: &[(&str, &str)] = &[
     ("copy_late", "The copy {} is out of date"),
     ("copy_failing", "The copy {} cannot be updated"),
     ("copy_damaged", "The copy {} has failed its check"),
-    ("repaired", "Damaged data in {} was repaired"),
+    ("repaired", "The storage location {} had damaged data, which was repaired"),
     ("no_copy", "The storage {} has no second copy"),
     ("no_quorum", "The cluster has no quorum"),
     ("no_leader", "The cluster has no leader"),
@@ -65,8 +65,10 @@ const SENTENCES: &[(&str, &str)] = &[
 
 /// Says what an alert is about, and whether it is resolved.
 pub fn headline(alert: &Alert) -> String {
-    let about = safe(&alert.condition.about);
     let kind = alert.condition.issue.kind.name();
+    // A repair is about `STORAGE/LOCATION`, and the location's name is unique by itself.
+    let location = alert.condition.about.split_once('/').filter(|_| kind == "repaired");
+    let about = safe(location.map_or(alert.condition.about.as_str(), |(_, name)| name));
     let sentence = match SENTENCES.iter().find(|(known, _)| *known == kind) {
         Some((_, sentence)) => sentence.replace("{}", &about),
         // A later release may have raised it.
@@ -109,6 +111,14 @@ mod tests {
         for kind in IssueKind::NAMES {
             assert!(SENTENCES.iter().any(|(known, _)| *known == kind), "add a sentence for {kind}");
         }
+    }
+
+    #[test]
+    fn a_repair_names_its_location_once() {
+        let mut alert = sample().alerts.remove(0);
+        alert.condition.issue.kind = IssueKind::Repaired;
+        alert.condition.about = "main/main".into();
+        assert_eq!(headline(&alert), "The storage location main had damaged data, which was repaired");
     }
 
     #[test]

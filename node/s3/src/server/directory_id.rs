@@ -46,8 +46,8 @@ fn refusal(path: &Path, disk: &dyn Disk, is_other_storage: bool) -> String {
     let access = Access::of(path);
     format!(
         "{shown} {what} that this node served before: is its disk mounted? If that disk is lost, remove \
-         {}/{REMEMBERED} and start the node again. A primary is then filled from its copies with `nuthatch storage add \
-         NAME --refill --endpoint URL --ca-file {} --credentials-file {}`",
+         {}/{REMEMBERED} and start the node again. For a primary that has copies, `nuthatch status` then prints \
+         the command with --refill that fills it again. In that command, CA_FILE is {} and FILE is {}",
         disk.location(),
         word(&access.ca_file().to_string_lossy()),
         word(&access.credentials_file().to_string_lossy())

@@ -31,6 +31,8 @@ fn an_emptied_primary_is_read_around_and_refilled() {
     sites.assert_restores(1, "");
     assert_eq!(sites.fleet.client("a", &["verify", "latest"]).code, 1, "a verification never falls back");
     sites.fleet.add_storage("main", &["--start-over", "--yes"]).fails(1, "invalid", &["--refill"]);
+    let status = sites.fleet.operator(&["cluster", "status"]);
+    assert!(status.stdout.contains("storage add main --refill --endpoint http"), "{status:?}");
     sites.fleet.add_storage("main", &["--refill"]).well();
     sites.copy("run far").well();
     assert_eq!(sites.copy("list").well()["primaries"][0]["repaired"], 0, "the new disk is not blamed");

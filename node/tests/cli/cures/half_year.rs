@@ -137,10 +137,9 @@ impl Home {
         run(self.program().args(line.split_whitespace()).arg("--json"))
     }
 
-    /// Starts the server, and returns the address of its storage.
-    fn start(&mut self) -> String {
+    fn start(&mut self) {
         let words = ["serving ", "listening on ", "code "];
-        self.server.insert(Node::start_as(self.program(), &self.path("home/server.toml"), &words)).said[0].clone()
+        self.server = Some(Node::start_as(self.program(), &self.path("home/server.toml"), &words));
     }
 
     fn back_up(&mut self) {
@@ -244,9 +243,18 @@ impl Home {
         let refusal = run(self.program().args(["node", "run", "--config", "home/server.toml"])).stderr;
         let file = refusal.split_once("remove ").and_then(|(_, rest)| rest.split(' ').next());
         fs::remove_file(self.dir.path().join(file.expect(&refusal))).unwrap();
-        let url = format!("{}/nuthatch/repository", self.start());
-        let fill = |arg: &String| arg.replace("NAME", "main").replace("URL", &url);
-        let refill: Vec<String> = commands(&refusal, |_| false)[0].iter().map(fill).collect();
+        self.start();
+        assert!(refusal.contains("`nuthatch status`"), "{refusal}");
+        let advised = || {
+            let issues = self.issues();
+            let mut all = issues.iter().flat_map(|issue| commands(issue["text"].as_str().unwrap(), |_| false));
+            all.find(|args| args.iter().any(|arg| arg == "--refill"))
+        };
+        let fill = |arg: String| match refusal.split_once(&format!(" {arg} is ")) {
+            Some((_, rest)) if is_placeholder(&arg) => rest.split_whitespace().next().unwrap().to_owned(),
+            _ => arg,
+        };
+        let refill: Vec<String> = eventually(advised, Option::is_some).unwrap().into_iter().map(fill).collect();
         let said = self.follow(&refill);
         for next in commands(&said, |word| word == "storage") {
             self.follow(&next);
