@@ -1,0 +1,140 @@
+//! The scheduler's status reports, and the orders that it answers at once, also while a long job runs.
+
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+
+use actors_net::AGENT;
+use control::health;
+use protocol::{
+    crypto::{encryption, sign},
+    ids::PublicKey,
+    limits,
+    record::Task,
+    replicated::{DETAILS, OrderAnswer},
+    wire,
+};
+
+use super::{POLL_INTERVAL, RETRY_DELAY, Scheduler, open_orders, work_of};
+use crate::{
+    agent::{
+        local,
+        run_log::{Finished, RunLog},
+        upgrade,
+    },
+    policy::Followed,
+};
+
+impl Scheduler {
+    /// Waits for the policy, then sends a status report, retrying until it is accepted.
+    pub async fn report_once(&self) {
+        loop {
+            let followed = self.policy.borrow().clone();
+            if let Some(followed) = followed {
+                match self
+                    .link
+                    .call(wire::RecordRuns { report: Box::new(RunLog::report(&self.env, Some(&followed))) })
+                    .await
+                {
+                    Ok(()) => return,
+                    Err(failure) => tracing::warn!(%failure, "cannot send the status report to the orchestrators"),
+                }
+            }
+            self.env.clock.sleep(Duration::from_secs(1)).await;
+        }
+    }
+
+    /// Executes instant orders and reports status changes, concurrently with long-running jobs.
+    pub(super) async fn report_status(&self) {
+        let mut news = self.policy.clone();
+        let mut last_reported = None;
+        let mut has_changed = false;
+        let mut next_poll = self.env.clock.monotonic() + self.env.rng.jitter(POLL_INTERVAL);
+        loop {
+            let followed = news.borrow_and_update().clone();
+            let now = self.env.clock.monotonic();
+            // A policy change reaches all agents at once, so each reports it at its own jittered poll.
+            let is_time = has_changed || next_poll <= now;
+            if next_poll <= now {
+                next_poll = now + POLL_INTERVAL;
+            }
+            if let Some(followed) = followed {
+                self.execute_instant_orders(&followed).await;
+                let state = (
+                    RunLog::report(&self.env, Some(&followed)),
+                    self.link.report().failovers,
+                    self.attempts.load(Relaxed),
+                );
+                let is_known = last_reported.as_ref().is_some_and(|(known, until)| *known == state && now < *until);
+                if is_time && !is_known && self.is_connected() {
+                    let done = self.link.call(wire::RecordRuns { report: Box::new(state.0.clone()) }).await;
+                    let done = done.inspect_err(
+                        |failure| tracing::debug!(%failure, "cannot send the status report to the orchestrators"),
+                    );
+                    last_reported =
+                        Some((state, now + if done.is_ok() { health::REPORT_INTERVAL } else { RETRY_DELAY }));
+                }
+            }
+            has_changed = tokio::select! {
+                () = self.env.clock.sleep(next_poll.saturating_sub(self.env.clock.monotonic())) => false,
+                Ok(()) = news.changed() => false,
+                () = self.changed.notified() => true,
+            };
+        }
+    }
+
+    async fn execute_instant_orders(&self, followed: &Followed) {
+        let log = RunLog::load(&self.env);
+        let now = self.env.clock.now();
+        for (order, author) in open_orders(followed, &log, now).filter(|(order, _)| work_of(order).is_none()) {
+            if order.task == Task::Resume
+                && let Err(failure) = local::end_user_pause(&self.env).await
+            {
+                tracing::warn!(%failure, "cannot end a user's pause");
+            }
+            let details = (order.task == Task::Diagnose).then(|| self.diagnose(&log, author)).flatten();
+            self.update_run_log(|log| {
+                let pause = match order.task {
+                    Task::Pause(until) => Some(Some(until.min(now.plus_secs(limits::ORDER_SECS_MAX)))),
+                    task => (task == Task::Resume).then_some(None),
+                };
+                if log.begin(order) {
+                    if let Some(pause) = pause.filter(|_| log.pause_ordered <= order.given) {
+                        log.paused = pause;
+                        log.pause_ordered = order.given.min(now);
+                    }
+                    log.answer(OrderAnswer { order: order.id, run: Finished::at(now).run, details });
+                }
+            })
+            .await;
+        }
+    }
+
+    /// Describes the latest runs and errors, encrypted to the author of the order.
+    fn diagnose(&self, log: &RunLog, author: &PublicKey) -> Option<encryption::EncryptedBox> {
+        let host = &self.env.host;
+        let now = self.env.clock.now();
+        let zone = host.time_zone().iana_name().unwrap_or("unnamed").to_owned();
+        let mut text = format!("{AGENT} on {}. Its clock shows {now}; time zone {zone}.\n", host.name());
+        text.extend(
+            self.env
+                .disk
+                .space()
+                .ok()
+                .map(|room| format!("{} MB are free for {}.\n", room.free / 1_000_000, self.env.disk.location())),
+        );
+        for (what, last) in [("backup", &log.backup), ("check", &log.check)] {
+            let Some(Finished { run, details }) = last else { continue };
+            let how = run.failed.map_or("it succeeded", |cause| health::words(cause).0);
+            text += &format!(
+                "Last {what} at {}: {how}; files: {}, errors: {}.\n{details}",
+                run.at, run.files, run.problems
+            );
+        }
+        if let Some((failed, details)) = upgrade::remembered(&*self.env.disk).failure() {
+            text += &format!("Upgrade to {}: {}.\n{details}\n", failed.version, health::words(failed.cause).0);
+        }
+        encryption::seal_to(&sign::to_x25519(author).ok()?, DETAILS, text.as_bytes(), &mut |bytes| {
+            self.env.rng.fill(bytes)
+        })
+        .ok()
+    }
+}
