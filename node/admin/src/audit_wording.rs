@@ -13,7 +13,7 @@ use protocol::{
 /// The words for one entry.
 #[derive(Debug, Clone)]
 pub struct Wording {
-    /// Who acted, if the entry's own name says too little.
+    /// The author, if the entry's own name says too little.
     pub who: Option<String>,
     pub action: &'static str,
     pub details: String,

@@ -43,7 +43,7 @@ Examples:
     --smtp smtps://mail.example.org --user nuthatch --password-file password
   nuthatch alert add phone --webhook https://ntfy.example.org/backups \\
     --template ntfy --severity critical
-  nuthatch alert add chat --webhook-file url --template discord --weekly-report
+  nuthatch alert add chat --webhook-file url --template slack --weekly-report
   nuthatch alert add pager --command page --kind late
   nuthatch alert add alive --heartbeat https://status.example.org/ping/1234
 

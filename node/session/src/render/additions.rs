@@ -7,7 +7,7 @@ pub const EXCLUSION_ADVICE: &str = "To leave a path out of future backups, pass 
      admin run `nuthatch policy set client:NAME 'exclude+=PATTERN'` with this machine's name. The += keeps the other \
      exclusions. Later backups also lack the older data at that path, so a large exclusion may raise a hold.";
 
-/// What happened at the path.
+/// The kind of change at the path.
 pub fn change(addition: &Addition) -> &'static str {
     match (addition.is_new, addition.is_directory) {
         (true, true) => "new directory",
