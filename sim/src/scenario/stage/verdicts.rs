@@ -106,7 +106,8 @@ pub fn invariant_verdicts_are_true(world: &mut World) -> anyhow::Result<()> {
     }
     ensure!(are_done(), "I14: only {:?} of {clients:?} have restored their snapshots", lock(&script).done);
     if let Some((target, bytes)) = lost {
-        world.store().disk(|disk| disk.put(world.wall_ms(), &target, bytes));
+        // This is no upload, so it must not be judged as one: the object may have been rotten before it was lost.
+        world.store().disk(|disk| disk.revive(world.wall_ms(), &target, bytes));
     }
     Ok(())
 }
