@@ -42,6 +42,7 @@ mod roots;
 mod rotation;
 mod separate;
 mod shares;
+mod stamp;
 #[cfg(test)]
 mod tests;
 mod time;
@@ -86,6 +87,7 @@ use results::Results;
 pub use roots::{MarkInput, MemberRoots, Root, StrayCommits};
 use rotation::Rotation;
 use shares::Shares;
+pub use stamp::ClientStamp;
 use time::Time;
 
 /// The state that results from applying the committed log.

@@ -1,0 +1,30 @@
+//! Stamps, which show in constant time whether a client's part of the ledger has changed.
+
+use std::sync::{Arc, Weak};
+
+use protocol::ids::ClientId;
+
+use super::{Client, Ledger};
+
+/// Identifies one state of a client: its enrollment, chains, marks, extents, attestations, statements and report.
+/// Equal stamps mean equal states, also across clones of the ledger. Different stamps may belong to equal states.
+///
+/// Every change goes through `Arc::make_mut`, which moves the client to a new allocation while a weak reference exists.
+/// That reference also keeps the old address from being reused. It does not keep the client's records in memory.
+#[derive(Debug, Clone)]
+pub struct ClientStamp(Weak<Client>);
+
+impl PartialEq for ClientStamp {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.ptr_eq(&other.0)
+    }
+}
+
+impl Eq for ClientStamp {}
+
+impl Ledger {
+    /// The stamp of a client's present state. None if it is not enrolled.
+    pub fn stamp(&self, client: &ClientId) -> Option<ClientStamp> {
+        self.clients.get(client).map(|client| ClientStamp(Arc::downgrade(client)))
+    }
+}
