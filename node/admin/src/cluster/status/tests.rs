@@ -63,7 +63,7 @@ fn headline_is_healthy_only_if_every_machine_is_protected() {
         headline("c", ClusterIssues::default().verdict(coverage), coverage)
     };
     assert_eq!(of(3, 3, 0), "Cluster \"c\" is healthy; it protects 3 of 3 machines.");
-    assert_eq!(of(0, 1, 0), "Cluster \"c\" is ready and waits for first backups; its machine is not protected.");
+    assert_eq!(of(0, 1, 0), "Cluster \"c\" is ready and waits for first backups; it protects 0 of 1 machine.");
     assert!(of(3, 3, 1).contains("No backup is scheduled on 1 machine"));
     assert!(of(0, 0, 0).contains("no machines"));
     assert_eq!(headline("c", Verdict::NeedsAttention, None), "Cluster \"c\" works but needs attention.");

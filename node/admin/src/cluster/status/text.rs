@@ -42,9 +42,6 @@ pub(super) fn headline(name: &str, verdict: Verdict, coverage: Option<Coverage>)
     match coverage {
         None => format!("Cluster {name:?} {health}."),
         Some(Coverage { total: 0, .. }) => format!("Cluster {name:?} {health}; it has no machines to protect."),
-        Some(Coverage { protected: 0, total: 1, .. }) => {
-            format!("Cluster {name:?} {health}; its machine is not protected.")
-        }
         Some(Coverage { protected, total, manual, .. }) => {
             let protected = human::count(protected);
             let total = human::counted(total, "machine");
