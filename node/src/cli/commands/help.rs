@@ -9,35 +9,21 @@ use protocol::system::System;
 
 use crate::cli::{Cli, linux_only};
 
-/// The headings of the top-level help, and the commands under each.
+/// The headings of the top-level help, and the commands of an ordinary day under each.
 const GROUPS: &[(&str, &[&str])] = &[
     ("Get started", &["demo", "setup", "enroll", "web"]),
     (
         "Back up and restore, on an enrolled machine",
-        &[
-            "backup",
-            "snapshots",
-            "ls",
-            "find",
-            "versions",
-            "restore",
-            "dump",
-            "mount",
-            "verify",
-            "snapshot",
-            "import",
-            "schedule",
-            "share",
-        ],
+        &["backup", "snapshots", "ls", "find", "restore", "mount", "verify", "schedule", "key", "recover"],
     ),
-    ("Protect and recover a machine's keys", &["key", "recover", "reconnect", "separate"]),
     (
         "Manage the fleet, as an administrator",
-        &["status", "report", "client", "token", "policy", "order", "alert", "storage", "forget", "prune", "domain"],
+        &["status", "report", "client", "token", "policy", "order", "alert", "storage", "cluster"],
     ),
-    ("Run the cluster", &["cluster", "orchestrator", "node", "admin", "person", "audit", "release", "escrow"]),
-    ("Other commands", &["self-test", "help", "version", "completions", "man"]),
 ];
+
+/// The width of the paragraph that names the other commands.
+const COLUMNS: usize = 78;
 
 /// Show the help of a command.
 #[derive(Debug, clap::Args)]
@@ -82,7 +68,32 @@ pub fn grouped() -> clap::Command {
             template += &format!("  {literal}{:<13}{literal:#} {about}\n", command.get_name());
         }
     }
+    template += &format!("\n{header}Less common commands, each with its own --help:{header:#}\n");
+    template += &paragraph(&less_common(&root));
     root.help_template(format!("{template}\n{header}Options:{header:#}\n{{options}}{{after-help}}"))
+}
+
+/// Returns the names of the commands that are in no group, in alphabetical order.
+fn less_common(root: &clap::Command) -> Vec<&str> {
+    let is_grouped = |name: &str| GROUPS.iter().any(|(_, names)| names.contains(&name));
+    let mut names: Vec<&str> = root.get_subcommands().map(clap::Command::get_name).collect();
+    names.retain(|name| !is_grouped(name));
+    names.sort_unstable();
+    names
+}
+
+/// Fills indented lines with the names.
+fn paragraph(names: &[&str]) -> String {
+    let mut text = String::new();
+    let mut line = String::from(" ");
+    for word in names.join(", ").split(' ') {
+        if line.len() + 1 + word.len() > COLUMNS {
+            text += &format!("{line}\n");
+            line = String::from(" ");
+        }
+        line += &format!(" {word}");
+    }
+    format!("{text}{line}\n")
 }
 
 #[cfg(test)]
@@ -90,13 +101,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_command_is_in_exactly_one_group() {
-        let mut listed: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+    fn every_grouped_command_exists() {
         let root = Cli::command();
-        let mut all: Vec<&str> = root.get_subcommands().map(clap::Command::get_name).collect();
-        listed.sort_unstable();
-        all.sort_unstable();
-        assert_eq!(listed, all);
+        for name in GROUPS.iter().flat_map(|(_, names)| names.iter()) {
+            assert!(root.find_subcommand(name).is_some(), "{name}");
+        }
+    }
+
+    #[test]
+    fn rare_commands_are_named_after_the_groups_without_a_description() {
+        let help = grouped().render_help().to_string();
+        let (groups, rest) = help.split_once("Less common commands").unwrap();
+        let (paragraph, _) = rest.split_once("Options:").unwrap();
+        assert!(groups.contains("\n  restore ") && !groups.contains("\n  separate "), "{help}");
+        assert!(paragraph.contains(" separate,") && !paragraph.contains(" restore,"), "{help}");
     }
 
     #[test]
