@@ -1,4 +1,4 @@
-//! What the users of a machine may ask of its agent, and when they are warned about its backups.
+//! The rights of a machine's users at its agent, and the rules for warning them about its backups.
 //!
 //! Invariant: a user cannot end or override an admin's pause.
 

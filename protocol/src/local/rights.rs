@@ -1,4 +1,4 @@
-//! What the policy field `local_users` lets the users of a machine do.
+//! The rights that the policy field `local_users` gives to the users of a machine.
 
 use serde::{Deserialize, Serialize};
 

@@ -15,7 +15,7 @@ use crate::{
 /// The answer to `Request::Status`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
-    /// What the caller may do.
+    /// The caller's rights.
     pub rights: Rights,
     /// Whether the agent follows the schedule. Its configuration can turn that off.
     pub is_scheduled: bool,

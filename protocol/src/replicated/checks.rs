@@ -17,7 +17,7 @@ const DAMAGED_COPY: u32 = 36;
 pub struct PassedCheck {
     /// Its start time.
     pub at: UnixMillis,
-    /// What it read. Clients before 0.4.0 do not report that.
+    /// The data that it read. Clients before 0.4.0 do not report that.
     pub scope: Option<CheckScope>,
 }
 

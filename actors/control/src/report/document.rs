@@ -23,7 +23,7 @@ pub struct Change {
     pub at: UnixMillis,
     /// Its author.
     pub who: String,
-    /// What was done.
+    /// Its kind.
     pub action: String,
     /// The details, which may be empty.
     pub details: String,

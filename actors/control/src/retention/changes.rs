@@ -59,7 +59,7 @@ impl Step<'_> {
     }
 }
 
-/// What later steps need to know about a snapshot.
+/// The facts about a snapshot that later steps need.
 #[derive(Debug, Clone, Copy)]
 struct Seen {
     sequence: u64,

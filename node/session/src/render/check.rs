@@ -57,7 +57,7 @@ pub fn line(check: &PassedCheck) -> String {
     format!("{}: {}", human::time(check.at), scope_text(check))
 }
 
-/// What a check read, and from where.
+/// Describes the data that a check read, and its source.
 pub fn scope_text(check: &PassedCheck) -> String {
     let Some(scope) = &check.scope else { return "this client's version does not report how much it read".into() };
     let CheckScope { location, is_copy, bytes_read, bytes_total, files_restored } = scope;

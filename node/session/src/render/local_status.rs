@@ -88,7 +88,7 @@ pub fn last_backup(status: &Status, now: UnixMillis) -> String {
     }
 }
 
-/// What is wrong with the stored backups and with the last one, if anything is.
+/// Describes the problems of the stored backups and of the last one, if there are any.
 pub fn problem(status: &Status) -> Option<String> {
     let concern = Concern::of(status).map(|concern| concern_text(concern).to_owned());
     let problems: Vec<String> = concern.into_iter().chain(backup_problem(status)).collect();
@@ -119,7 +119,7 @@ fn backup_problem(status: &Status) -> Option<String> {
     }
 }
 
-/// What the agent is doing or waiting for, as a sentence.
+/// Describes the agent's activity, or the reason for its wait, in a sentence.
 pub fn activity(status: &Status, now: UnixMillis) -> String {
     if let Some(backup) = status.running {
         let done = format!("{}, {}", human::counted(backup.files, "file"), human::bytes(backup.bytes));

@@ -1,4 +1,4 @@
-//! What the users of a Mac see: the application "My Backups", and the LaunchAgent that warns about late backups.
+//! The desktop entries of a Mac: the application "My Backups", and the LaunchAgent that warns about late backups.
 
 use std::{
     fs::{self, File, Permissions},

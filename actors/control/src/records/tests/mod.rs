@@ -285,7 +285,7 @@ fn large_records_are_fetched_in_parts() {
 }
 
 #[test]
-fn sifting_decides_what_to_write_and_what_to_drop() {
+fn merge_separates_records_to_write_from_records_to_drop() {
     let token = |author, counter, id, uses| record(author, counter, Payload::Token(terms(id, uses, 1)));
     let domain = |author, counter, id, uses: u32| domain(author, counter, id, &uses.to_string());
     let makes: [&dyn Fn(u8, u64, u8, u32) -> Record; 2] = [&token, &domain];

@@ -11,7 +11,7 @@ use repo::{Additions, RepoError, Snapshot, View};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// What a snapshot has added to an earlier one.
+/// The additions of a snapshot to an earlier one.
 pub struct Growth {
     since: SnapshotId,
     additions: Additions,
