@@ -146,6 +146,8 @@ kinds! {
     Versions = "versions",
     /// The ledger backup fails.
     LedgerBackup = "ledger_backup",
+    /// The cluster approaches a limit, or its background work does not keep up.
+    Limit = "limit",
     /// Leases stay open after they have expired.
     LeasesOverdue = "leases_overdue",
     /// Too many machines have presented one token.

@@ -56,6 +56,7 @@ const SENTENCES: &[(&str, &str)] = &[
     ("clocks", "A clock in the cluster is wrong"),
     ("versions", "The orchestrators run different versions"),
     ("ledger_backup", "The cluster's ledger is not being backed up"),
+    ("limit", "The cluster is approaching a limit"),
     ("leases_overdue", "Expired leases are still open"),
     ("token_overused", "Too many machines have presented one token"),
     ("unreached", "Alerts cannot be delivered to a target"),
