@@ -53,11 +53,11 @@ impl Notifier for Notifiers {
             Channel::Webhook { url, headers, template } => {
                 // A custom template can fail for some alerts only.
                 let request = services::request(url, headers, template, notice).map_err(SendError::Refused)?;
-                webhook::send(request, &notice.id, target.certificates()).await
+                webhook::send(request, &notice.id, target.certificates(), services::advice(template)).await
             }
             Channel::Heartbeat { url, .. } => {
                 let request = Request { url: url.clone(), headers: Vec::new(), body: None };
-                webhook::send(request, &notice.id, target.certificates()).await
+                webhook::send(request, &notice.id, target.certificates(), "check the address").await
             }
             Channel::Command(name) => {
                 let text = message::text(notice);

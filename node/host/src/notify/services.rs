@@ -20,8 +20,8 @@ pub struct Service {
 
 const JSON: Service = Service { name: "json", template: "{{ notice | tojson }}", body_bytes_max: usize::MAX };
 
-/// ntfy turns a longer message into an attachment, or refuses it.
-pub(super) const NTFY: Service = Service { name: "ntfy", template: ntfy::TEMPLATE, body_bytes_max: 4096 };
+/// ntfy turns a message of 4,096 bytes or more into an attachment, or refuses it.
+pub(super) const NTFY: Service = Service { name: "ntfy", template: ntfy::TEMPLATE, body_bytes_max: 4095 };
 
 const GOTIFY: Service = Service {
     name: "gotify",
@@ -110,6 +110,15 @@ pub(super) fn request(
     Ok(Request { url, headers: headers.to_vec(), body: Some(body) })
 }
 
+/// What to check when a service refuses a message. Services also answer so if the address names an unknown chat.
+pub(super) fn advice(template: &str) -> &'static str {
+    if template == TELEGRAM.template {
+        "check the chat_id, and start the bot in that chat or add it to that group"
+    } else {
+        "check the address and the template"
+    }
+}
+
 /// Copies the chat from the URL into the body, because Telegram does not document a mix of the two.
 fn with_chat(url: &str, body: &str) -> Result<String, String> {
     let chat = parameter(url, "chat_id").filter(|chat| !chat.is_empty());
@@ -190,8 +199,10 @@ mod tests {
             assert!((200..=2000).contains(&length(&DISCORD, "content")));
             assert!((200..=2000).contains(&length(&SLACK, "text")));
             assert!((200..=4096).contains(&length(&TELEGRAM, "text")));
-            assert!((200..=4096).contains(&body(&NTFY, notice).len()));
+            assert!((200..4096).contains(&body(&NTFY, notice).len()));
         }
+        let one_line = alerts(1, "pc", &"a".repeat(5000));
+        assert_eq!(body(&NTFY, &one_line).len(), 4095);
     }
 
     #[test]

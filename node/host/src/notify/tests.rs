@@ -170,6 +170,40 @@ async fn only_a_rejection_of_the_message_is_a_refusal() {
     }
 }
 
+/// Sends to a server without TLS that gives this answer.
+async fn answered(channel: impl Fn(String) -> Channel, status: u16, body: &str) -> Result<(), SendError> {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}/ping?chat_id=1", listener.local_addr().unwrap());
+    let serve = async {
+        let mut stream = listener.accept().await.unwrap().0;
+        stream.read_u8().await.unwrap();
+        let answer =
+            format!("HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+        stream.write_all(answer.as_bytes()).await.unwrap();
+        let _ = stream.read_to_end(&mut Vec::new()).await;
+    };
+    let notice = message::sample();
+    tokio::join!(send(channel(url), None, &notice), serve).0
+}
+
+#[tokio::test]
+async fn an_ignored_heartbeat_fails_despite_its_status() {
+    let heartbeat = |url| Channel::Heartbeat { url, every_secs: 60 };
+    assert_eq!(answered(heartbeat, 200, "OK").await, Ok(()));
+    for (body, reason) in [("OK (not found)", "has no check"), ("OK (rate limited)", "too many")] {
+        let error = answered(heartbeat, 200, body).await.unwrap_err();
+        assert!(error.to_string().contains(reason), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_refusal_by_telegram_points_to_the_chat() {
+    let service = services::SERVICES.iter().find(|service| service.name == "telegram").unwrap();
+    let telegram = |url| Channel::Webhook { url, headers: Vec::new(), template: service.template.into() };
+    let error = answered(telegram, 400, "").await.unwrap_err();
+    assert!(error.to_string().contains("check the chat_id"), "{error}");
+}
+
 #[tokio::test]
 async fn a_refused_report_is_sent_as_its_summary() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -6,7 +6,7 @@ use ::env::notifier::SendError;
 use futures_util::future::{Either, select};
 use hyper::{
     HeaderMap, Method, StatusCode, Uri,
-    header::{CONTENT_TYPE, HOST, HeaderName, HeaderValue, USER_AGENT},
+    header::{CONTENT_LENGTH, CONTENT_TYPE, HOST, HeaderName, HeaderValue, USER_AGENT},
 };
 use hyper_util::rt::TokioIo;
 use reqx::prelude::RedirectPolicy;
@@ -23,6 +23,14 @@ use crate::{http_client, tunnel::tcp};
 const REFUSALS: [StatusCode; 3] =
     [StatusCode::BAD_REQUEST, StatusCode::PAYLOAD_TOO_LARGE, StatusCode::UNPROCESSABLE_ENTITY];
 
+/// The bodies with which healthchecks.io answers HTTP 200 to a ping that it has ignored, each with its explanation.
+const IGNORED_PINGS: [(&str, &str); 2] = [
+    ("OK (not found)", "has no check with this address: copy the ping URL again"),
+    ("OK (rate limited)", "has ignored the request, because it gets too many: use a longer --every"),
+];
+/// A longer body is none of those, and is not read.
+const BODY_BYTES_MAX: usize = 64;
+
 /// A request that is ready to be sent.
 struct Outgoing {
     origin: String,
@@ -32,8 +40,14 @@ struct Outgoing {
     body: Option<String>,
 }
 
-/// Sends the request for the message `id`. `certificates` are those that the target trusts.
-pub(super) async fn send(request: Request, id: &str, certificates: Vec<Vec<u8>>) -> Result<(), SendError> {
+/// Sends the request for the message `id`. `certificates` are those that the target trusts, and `advice` ends the
+/// message of a refusal.
+pub(super) async fn send(
+    request: Request,
+    id: &str,
+    certificates: Vec<Vec<u8>>,
+    advice: &str,
+) -> Result<(), SendError> {
     let outgoing = Outgoing::new(request, id)?;
     let origin = outgoing.origin.clone();
     let status = if certificates.is_empty() {
@@ -47,7 +61,7 @@ pub(super) async fn send(request: Request, id: &str, certificates: Vec<Vec<u8>>)
     if status.is_success() {
         Ok(())
     } else if REFUSALS.contains(&status) {
-        Err(SendError::Refused(format!("{origin} refused the message with HTTP {status}: check the template")))
+        Err(SendError::Refused(format!("{origin} refused the message with HTTP {status}: {advice}")))
     } else {
         Err(SendError::Failed(format!("{origin} responded with HTTP {status}")))
     }
@@ -96,10 +110,19 @@ impl Outgoing {
         if let Some(body) = self.body {
             request = request.body(body);
         }
-        match request.send_response_stream().await {
-            Ok(response) => Ok(response.status()),
-            Err(error) => Err(untrusted(origin, &error).unwrap_or_else(|| http_client::failed(origin, &error))),
+        let response = request.send_response_stream().await;
+        let response = response
+            .map_err(|error| untrusted(origin, &error).unwrap_or_else(|| http_client::failed(origin, &error)))?;
+
+        let status = response.status();
+        let length = response.headers().get(CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok());
+        if length.is_some_and(|length: usize| length <= BODY_BYTES_MAX) {
+            let body = response.into_bytes_limited(BODY_BYTES_MAX).await.unwrap_or_default();
+            if let Some((_, reason)) = IGNORED_PINGS.iter().find(|(text, _)| body.starts_with(text.as_bytes())) {
+                return Err(format!("{origin} {reason}"));
+            }
         }
+        Ok(status)
     }
 
     /// Sends over a connection of its own, because the usual HTTP client cannot be given a verifier.
