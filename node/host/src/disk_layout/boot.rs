@@ -36,7 +36,8 @@ impl Boot {
                 ("GRUB", vec![format!("in_new_system grub-install --efi-directory={}", quote(partition))])
             }
             // Fedora and its relatives refuse `grub2-install` here. Their fallback loader adds the boot entry.
-            Some(_) if exists("/boot/grub2/grub.cfg") => (
+            // RHEL 8 has this directory too, but keeps `grub.cfg` on the EFI partition.
+            Some(_) if exists("/boot/grub2") => (
                 "GRUB",
                 vec!["echo 'The restored EFI partition has the boot loader. Choose its disk in the firmware.'".into()],
             ),

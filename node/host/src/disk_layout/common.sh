@@ -60,6 +60,19 @@ create_subvolume() { # DEVICE PATH
     umount "$root"
 }
 
+set_default_subvolume() { # DEVICE PATH
+    mount_at / -t btrfs "$1"
+    btrfs subvolume set-default "$root$2"
+    umount "$root"
+}
+
+# New subvolumes have other ids, except for the top level, which is 5 or 0. A mount by an old id stops the boot.
+check_subvolume_ids() {
+    ! grep -Eqs '^[^#]*subvolid=[0-9]{2}' "$root/etc/fstab" ||
+        incomplete "The ids of the Btrfs subvolumes have changed. Before you reboot, remove each option subvolid= from" \
+            "$root/etc/fstab, and name the subvolume with subvol= instead, as \`findmnt -R $root\` shows it."
+}
+
 mount_at() { # MOUNT_POINT ARGUMENT...
     point=$root$1
     shift
@@ -133,6 +146,7 @@ esac
 [ ! -f "$root/etc/lvm/devices/system.devices" ] || mv "$root/etc/lvm/devices/system.devices" "$root/etc/lvm/devices/system.devices.old"
 [ ! -f "$root/etc/selinux/config" ] || : >"$root/.autorelabel"
 make_bootable
+check_subvolume_ids
 in_new_system findmnt --verify >/dev/null 2>&1 ||
     echo "Warning: /etc/fstab may name a disk that this machine lacks. Add the option nofail to its line in $root/etc/fstab." >&2
 rm "$unfinished"

@@ -109,6 +109,11 @@ impl Inventory {
     }
 }
 
+/// The id of the Btrfs subvolume that a mount lies in.
+pub fn subvolume_id(mount: &Mount) -> Option<&str> {
+    mount.shared_options.split(',').find_map(|option| option.strip_prefix("subvolid="))
+}
+
 /// The absolute path of the Btrfs subvolume that a mount lies in.
 pub fn subvolume(mount: &Mount) -> Option<&str> {
     mount.shared_options.split(',').find_map(|option| option.strip_prefix("subvol="))

@@ -9,7 +9,8 @@ use std::{
 use super::{
     Machine,
     devices::{Device, LogicalVolume},
-    inventory::{Inventory, subvolume},
+    inventory::{Inventory, subvolume, subvolume_id},
+    mount_table::Mount,
     script::quote,
 };
 use crate::text::safe;
@@ -92,6 +93,7 @@ impl<'a> Steps<'a> {
             "btrfs" if is_spread() => self.note(&format!("{} is left empty: its Btrfs has several devices.", old.path)),
             "btrfs" | "ext2" | "ext3" | "ext4" | "swap" | "vfat" | "xfs" if !old.uuid.is_empty() => {
                 self.add_file_system(old, new);
+                self.add_subvolumes(old, new)?;
             }
             format => self.note(&format!("{} is left empty: it held {format}.", old.path)),
         }
@@ -116,13 +118,32 @@ impl<'a> Steps<'a> {
         let program = if old.format == "swap" { "mkswap".into() } else { format!("mkfs.{}", old.format) };
         self.run(&program, format!("{options}{label} {new}"));
         self.file_systems.insert(&old.path, new.into());
+    }
 
+    /// Creates the mounted subvolumes of a Btrfs. SUSE's boot loader and `/etc/fstab` rely on the default one.
+    fn add_subvolumes(&mut self, old: &Device, new: &str) -> io::Result<()> {
         let mounts = self.inventory.mounts();
         let own = mounts.iter().filter(|(_, device)| device.path == old.path);
-        let subvolumes: BTreeSet<&str> = own.filter_map(|(mount, _)| subvolume(mount)).collect();
-        for path in subvolumes.into_iter().filter(|path| *path != "/") {
-            self.programs.insert("btrfs".into());
-            self.commands.push(format!("create_subvolume {new} {}", quote(path)));
+        let mut subvolumes: BTreeMap<&str, &Mount> =
+            own.filter_map(|(mount, _)| Some((subvolume(mount)?, *mount))).collect();
+        subvolumes.remove("/");
+        let Some(mount) = subvolumes.values().next() else { return Ok(()) };
+        let default = self.default_subvolume_id(mount)?;
+
+        self.programs.insert("btrfs".into());
+        self.commands.extend(subvolumes.keys().map(|path| format!("create_subvolume {new} {}", quote(path))));
+        let is_default = |mount: &Mount| default.is_some() && subvolume_id(mount) == default.as_deref();
+        if let Some((path, _)) = subvolumes.iter().find(|(_, mount)| is_default(mount)) {
+            self.commands.push(format!("set_default_subvolume {new} {}", quote(path)));
+        }
+        Ok(())
+    }
+
+    /// The answer starts with `ID 268`. A machine without the program is taken to have no default subvolume.
+    fn default_subvolume_id(&self, mount: &Mount) -> io::Result<Option<String>> {
+        match self.machine.output("btrfs", &["subvolume", "get-default", &mount.point.to_string_lossy()]) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            answer => Ok(answer?.split_whitespace().nth(1).map(String::from)),
         }
     }
 

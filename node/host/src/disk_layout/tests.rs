@@ -13,6 +13,8 @@ struct Described {
     mounts: &'static str,
     pvs: &'static str,
     lvs: &'static str,
+    /// The output of `btrfs subvolume get-default`.
+    default_subvolume: &'static str,
     files: &'static [&'static str],
     lacks_sfdisk: bool,
 }
@@ -29,6 +31,7 @@ impl Machine for Described {
             "lsblk" => Ok(self.devices.lines().map(row).collect()),
             "pvs" => Ok(self.pvs.into()),
             "lvs" => Ok(self.lvs.into()),
+            "btrfs" => Ok(self.default_subvolume.into()),
             _ if self.lacks_sfdisk => Err(io::Error::other("the program sfdisk is not installed")),
             _ => Ok(format!(
                 "label: gpt\ndevice: {0}\nlast-lba: 9999\n\n{0}1 : start=  2048, size=  4096, name=\"$(a)\"\n",
@@ -52,7 +55,7 @@ impl Machine for Described {
     fn exists(&self, path: &Path) -> bool {
         let name = path.strip_prefix("/dev").ok().and_then(Path::to_str);
         let is_device = self.devices.lines().any(|line| line.split_whitespace().next() == name);
-        is_device || self.files.iter().any(|file| Path::new(file) == path)
+        is_device || self.files.iter().any(|file| Path::new(file).starts_with(path))
     }
 }
 
@@ -155,6 +158,9 @@ fn lvm_on_luks_is_created_from_all_disks_of_its_group() {
         ["in_new_system grub-install --efi-directory=/boot/efi", r#"add_key_file crypt "$(partition "$disk1" 12)""#];
     assert_eq!(body(&script, "make_bootable"), last);
 
+    let rhel_8 = Described { files: &["/sys/firmware/efi", "/boot/grub2/grubenv"], ..machine }.script(&["/"]);
+    assert!(body(&rhel_8, "make_bootable")[0].contains("The restored EFI partition has the boot loader"));
+
     if cfg!(target_arch = "x86_64") {
         let script = Described { files: &["/boot/grub/grub.cfg"], ..machine }.script(&["/"]);
         let on_first_disk = r#"install_boot_code grub-install "$disk1""#;
@@ -169,6 +175,7 @@ fn mounted_btrfs_subvolumes_are_created() {
         mounts: "0:31 /@     /     btrfs /dev/sda rw,compress=zstd:1,subvolid=256,subvol=/@
                  0:31 /@home /home btrfs /dev/sda rw,subvolid=257,subvol=/@home
                  0:31 /@/usr /usr  btrfs /dev/sda rw,subvolid=256,subvol=/@",
+        default_subvolume: "ID 5 (FS_TREE)\n",
         ..Described::default()
     };
     let script = machine.script(&["/"]);
@@ -177,6 +184,30 @@ fn mounted_btrfs_subvolumes_are_created() {
     let root = r#"mount_at / -t btrfs -o compress=zstd:1,subvol=/@ "$disk1""#;
     assert_eq!(body(&script, "mount_layout"), [root, r#"mount_at /home -t btrfs -o subvol=/@home "$disk1""#]);
     assert!(body(&script, "make_bootable")[0].starts_with("incomplete "));
+
+    let script = Described { default_subvolume: "ID 256 gen 9 top level 5 path @\n", ..machine }.script(&["/"]);
+    assert_eq!(body(&script, "create_layout")[3..], [r#"set_default_subvolume "$disk1" /@"#]);
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the test imitates a restored system")]
+fn mount_by_an_old_subvolume_id_makes_the_restore_incomplete() {
+    let script = plain().script(&["/"]);
+    let functions = ["incomplete", "check_subvolume_ids"].map(|name| {
+        let lines = body(&script, name).join("\n");
+        format!("{name}() {{\n{lines}\n}}\n")
+    });
+    let check = format!("set -eu; root=$0; status=0\n{}check_subvolume_ids; exit $status", functions.concat());
+    let root = tempfile::tempdir().unwrap();
+    fs::create_dir(root.path().join("etc")).unwrap();
+    for (fstab, status) in [
+        ("UUID=a /home btrfs rw,subvolid=257,subvol=/@home 0 0\n", 3),
+        ("UUID=a /home btrfs subvol=/@home 0 0\nUUID=a /top btrfs subvolid=5 0 0\n# subvolid=257\n", 0),
+    ] {
+        fs::write(root.path().join("etc/fstab"), fstab).unwrap();
+        let output = Command::new("sh").args(["-c", &check]).arg(root.path()).output().unwrap();
+        assert_eq!(output.status.code(), Some(status), "{fstab}");
+    }
 }
 
 #[test]
