@@ -118,6 +118,14 @@ mysql() {
     refuses "delete $to/mysql/var/lib/mysql/second.tar $to/mysql/var/lib/mysql.tar"
     rm $to/mysql/var/lib/mysql/second.tar $to/mysql/var/lib/mysql.tar
     "$hook"
+
+    # Other distributions have other directories.
+    umount /var/lib/mysql
+    mv /var/lib/mysql /var/lib/mariadb
+    mv /var/lib/postgresql /var/lib/pgsql
+    "$hook"
+    tar -tf $to/mysql/var/lib/mariadb.tar | grep var/lib/mariadb/shop/items
+    tar -tf $to/postgresql/var/lib/pgsql/main.tar | grep pg_control
 }
 
 "$2"
