@@ -381,8 +381,20 @@ pub const COVERAGE_MAX: usize = 256;
 pub const HOLDS_MAX: usize = 5;
 /// Earlier snapshots that one is compared with. Each comparison reads the tree nodes in which the two differ.
 pub const LOSSES_MAX: usize = 16;
-/// Packs in one prune batch: a terabyte of data, and 3 MB in the ledger.
+/// Names in one prune or deletion record, and packs in one prune batch below cluster version 9.
 pub const PRUNE_BATCH_MAX: usize = 65_536;
+/// Packs in one prune batch from cluster version 9: a day's backups of 20,000 hourly machines, and 50 MB in the ledger.
+pub const PRUNE_BATCH_LARGE_MAX: usize = 1 << 20;
+/// Age from which a purged snapshot's record is dropped, in seconds: the fleet page shows the backups of 30 days, and an
+/// interrupted commit stays in doubt for as long.
+pub const DROP_AGE_SECS: u64 = 30 * 86_400;
+/// Time for which the record stays after the purge, in seconds: integrity checks judge a purge for as long as the
+/// storage keeps its data.
+pub const DROP_PURGED_SECS: u64 = 15 * 86_400;
+/// Bytes in the summary of a series: its remembered changes take at most 6 kB, and the rest suffices for 300 holds.
+pub const SUMMARY_BYTES_MAX: usize = 16 << 10;
+/// Steps that drop records and are proposed at once. The log applies them together, which bounds how long it is busy.
+pub const DROPS_IN_FLIGHT: usize = 8;
 /// Bytes that repacking copies for one batch: the storage needs this much spare room until the batch is deleted.
 pub const PRUNE_COPY_BYTES_MAX: u64 = 64 << 30;
 /// Time between the fence and the deletion, in seconds, in which running restores can finish.
@@ -451,3 +463,14 @@ pub const REPORT_PAGE_SLOTS_MAX: usize = 200_000;
 pub const REPORT_SLOTS_MAX: usize = 20_000;
 /// Rows of each table in the weekly report, which keep a mail below about a megabyte.
 pub const REPORT_MESSAGE_ROWS_MAX: usize = 500;
+
+/// Clients of one storage that attestation serves at once, and retention as many. They mostly wait for the storage.
+pub const JOB_CLIENTS_PER_STORAGE_MAX: usize = 12;
+/// The same for all storages together. Two storages that hang still leave room for the others.
+pub const JOB_CLIENTS_MAX: usize = 32;
+/// Bytes of tree nodes and ids that such a job reads of one snapshot. A client that needs more is served alone.
+pub const JOB_SHARE_BYTES_MAX: usize = 8 << 20;
+/// Bytes in the cache that attestation and retention share: the index heads of 40 million chunks, and some trees.
+pub const READ_CACHE_BYTES_MAX: usize = 64 << 20;
+/// The age of an entry in that cache, in seconds. It spans the attestation and the measuring of one backup.
+pub const READ_CACHE_SECS_MAX: u64 = 60;

@@ -19,14 +19,42 @@ const SHARE_PPM_MAX: u64 = 500_000;
 /// The probability that a seed shrinks limits. Such a seed shrinks about half of them.
 const SHRUNK_PPM: u32 = 400_000;
 
+/// The probability that a scenario which allows it drops records early, and the periods that then apply, in seconds.
+const EARLY_DROPS_PPM: u32 = 300_000;
+const DROP_PERIOD_SECS: Range<u64> = 1..10;
+
 /// Configures this process's rare paths and shrunk limits from the seed.
 pub fn loosen(seed: u64) {
-    let mut stream = Stream::new(seed, "rare", 0);
-    let shares: Vec<u32> = Point::ALL.iter().map(|_| share_ppm(&mut stream)).collect();
-    probe::loosen(seed, |point| shares.get(point as usize).copied().unwrap_or_default());
+    enable_points(seed, None);
     let mut stream = Stream::new(seed, "limits", 0);
     let shrinks = stream.chance(SHRUNK_PPM);
     probe::shrink(|limit| (shrinks && stream.chance(500_000)).then(|| stream.within(&small(limit)) as usize));
+}
+
+/// From now on, the product always takes this rare path. The others keep their rates.
+pub fn take_always(seed: u64, point: Point) {
+    enable_points(seed, Some(point));
+}
+
+/// In some seeds, lets prunes drop records seconds after their purge. A scenario calls this if none of its checks
+/// expects the record of a purged snapshot.
+pub fn allow_early_drops(seed: u64) {
+    let mut stream = Stream::new(seed, "early drops", 0);
+    if stream.chance(EARLY_DROPS_PPM) {
+        probe::shrink(|limit| match limit {
+            Limit::DropAgeSecs | Limit::DropPurgedSecs => Some(stream.within(&DROP_PERIOD_SECS) as usize),
+            _ => Some(probe::limit(limit, usize::MAX)),
+        });
+    }
+}
+
+fn enable_points(seed: u64, always: Option<Point>) {
+    let mut stream = Stream::new(seed, "rare", 0);
+    let mut shares: Vec<u32> = Point::ALL.iter().map(|_| share_ppm(&mut stream)).collect();
+    if let Some(point) = always {
+        shares[point as usize] = probe::ALWAYS_PPM;
+    }
+    probe::loosen(seed, |point| shares.get(point as usize).copied().unwrap_or_default());
 }
 
 /// The values that a shrunk limit takes. They suit trees of about a hundred files and a few megabytes.
@@ -40,6 +68,9 @@ fn small(limit: Limit) -> Range<u64> {
         Limit::OpenIndexBlocks | Limit::AttestBatchIds | Limit::PageItems => 1..5,
         Limit::IntegrityPauseSecs => 30..600,
         Limit::MarkMemoryBytes => 1..512,
+        // Most checks expect the record of every snapshot, so only `allow_early_drops` shortens these.
+        Limit::DropAgeSecs | Limit::DropPurgedSecs => u64::from(u32::MAX) - 1..u64::from(u32::MAX),
+        Limit::JobShareBytes => 1 << 10..64 << 10,
     }
 }
 

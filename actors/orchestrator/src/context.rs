@@ -2,7 +2,10 @@
 //!
 //! Requests and jobs depend on this module, and never on each other.
 
-use std::sync::{Arc, atomic::AtomicBool};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::AtomicBool},
+};
 
 use actors_net::{Connections, Meter, Peers, identity::Identity, shared::Shared};
 use control::{Ledger, Standing, health::issues, retention::SignedDates};
@@ -10,7 +13,7 @@ use env::Env;
 use protocol::{
     crypto::sign::Signed,
     failure::Failure,
-    ids::{DomainId, Hash, NodeId, PublicKey, RepositoryId},
+    ids::{ClientId, DomainId, Hash, NodeId, PublicKey, RepositoryId},
     record::SignedRecord,
     replicated::{HealthIssue, cluster_version::ClusterVersions},
     time::UnixMillis,
@@ -86,7 +89,7 @@ pub struct Context {
     /// Held while index segments are written and published, so that the publisher and a prune run take turns.
     pub publishing: Arc<tokio::sync::Mutex<()>>,
     /// A cache of the dates in commit objects whose signatures this node has verified.
-    pub signed_dates: Shared<SignedDates>,
+    pub signed_dates: Shared<BTreeMap<ClientId, SignedDates>>,
     /// The confirmed finding of this node's integrity check of retention and pruning.
     pub integrity_issue: Shared<Option<HealthIssue>>,
 }

@@ -23,6 +23,7 @@ mod jobs;
 mod marker_check;
 mod metrics;
 mod prune;
+mod reads;
 mod records;
 mod referral;
 mod report;

@@ -1,6 +1,6 @@
 //! Applies the retention policy to one client: reads the dates that it signed, and proposes the marks that follow.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use control::retention::{History, SignedDates};
 use env::store::StoreError;
@@ -8,7 +8,7 @@ use futures_util::{StreamExt as _, stream};
 use protocol::{
     failure::Failure,
     format::commit::{CommitBody, CommitObject},
-    ids::{ClientId, Sha256},
+    ids::{ClientId, Sha256, SnapshotId},
     limits,
     names::ObjectPrefix,
     replicated::{Command, SnapshotRecord},
@@ -18,10 +18,9 @@ use super::{
     context::Context,
     extents,
     index::store::{READS_IN_FLIGHT, unanswered},
+    reads::Reads,
 };
 
-/// Signed dates that are cached: about 100 MB.
-const DATES_CACHED_MAX: usize = 2 << 20;
 /// The time for measuring one client. The first snapshot of a series is read whole, as in an attestation.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(3600);
 
@@ -39,71 +38,112 @@ pub async fn measured_history(
     client: &ClientId,
     overrides: &[(String, String)],
     timeout: Duration,
+    reads: &Reads,
 ) -> Result<History, Failure> {
     let known = history(context, client, overrides)?;
     if !known.needs_measuring() {
         return Ok(known);
     }
-    let measured = tokio::time::timeout(timeout, Box::pin(extents::measure_new(context, client))).await;
+    let measured = tokio::time::timeout(timeout, Box::pin(extents::measure_new(context, client, reads))).await;
     if let Err(failure) = measured.unwrap_or_else(|_| Err(Failure::retry("it takes too long"))) {
+        if reads.is_exceeded() {
+            return Err(failure);
+        }
         tracing::warn!(client = client.short(), %failure, "cannot measure snapshots, so they do not expire yet");
     }
     context.log.sync().await?;
     history(context, client, overrides)
 }
 
-/// Brings a client's marks in line with its policy. Returns the history that was evaluated.
-pub async fn apply(context: &Context, client: &ClientId) -> Result<History, Failure> {
+/// The result of applying the policy.
+pub struct Evaluation {
+    /// The history that was evaluated.
+    pub history: History,
+    /// The number of snapshots that were proposed to expire.
+    pub expired: usize,
+}
+
+/// Brings a client's marks in line with its policy.
+pub async fn apply(context: &Context, client: &ClientId, reads: &Reads) -> Result<Evaluation, Failure> {
     context.serve_committed().await?;
-    let history = measured_history(context, client, &[], MEASURE_TIMEOUT).await?;
-    for expiry in history.expiries(&judged_dates(context, &history).await?) {
+    let history = measured_history(context, client, &[], MEASURE_TIMEOUT, reads).await?;
+    let mut expired = 0;
+    for expiry in history.expiries(&judged_dates(context, &history, reads).await?) {
         tracing::info!(
             client = client.short(),
             expired = expiry.expire.len(),
             restored = expiry.restore.len(),
             "applied retention"
         );
+        expired += expiry.expire.len();
         context.log.propose(Command::ExpireSnapshots { expiry }).await?;
     }
-    Ok(history)
+    Ok(Evaluation { history, expired })
 }
 
 /// The signed dates that an evaluation needs. Without rules it needs none.
-pub async fn judged_dates(context: &Context, history: &History) -> Result<SignedDates, Failure> {
+pub async fn judged_dates(context: &Context, history: &History, reads: &Reads) -> Result<SignedDates, Failure> {
     let judged = history.judged().filter(|_| !history.keep.is_off());
     let snapshots: Vec<SnapshotRecord> = judged.map(|(snapshot, _)| snapshot.clone()).collect();
-    signed_dates(context, snapshots).await
+    signed_dates(context, &history.client, snapshots, reads).await
 }
 
-/// The dates in the commit objects of these snapshots. Fails if a storage does not answer.
-pub async fn signed_dates(context: &Context, snapshots: Vec<SnapshotRecord>) -> Result<SignedDates, Failure> {
+/// The dates in the commit objects of these snapshots of one client. Fails if a storage does not answer.
+pub async fn signed_dates(
+    context: &Context,
+    client: &ClientId,
+    snapshots: Vec<SnapshotRecord>,
+    reads: &Reads,
+) -> Result<SignedDates, Failure> {
+    forget_dropped_dates(context, client);
     let mut dates = SignedDates::new();
     let mut unread = Vec::new();
     for snapshot in snapshots {
-        let cached = context.signed_dates.read().get(&snapshot.id).copied();
+        let cached = context.signed_dates.read().get(client).and_then(|dates| dates.get(&snapshot.id)).copied();
         match cached {
             Some(at) => _ = dates.insert(snapshot.id, at),
             None => unread.push(snapshot),
         }
     }
-    let reads =
-        stream::iter(unread).map(|snapshot| async move { (snapshot.id, read_commit(context, &snapshot).await) });
-    let mut reads = reads.buffer_unordered(READS_IN_FLIGHT);
-    while let Some((id, commit)) = reads.next().await {
+    let commits =
+        stream::iter(unread).map(|snapshot| async move { (snapshot.id, read_commit(context, &snapshot, reads).await) });
+    let mut commits = commits.buffer_unordered(READS_IN_FLIGHT);
+    while let Some((id, commit)) = commits.next().await {
         let Some(at) = commit?.map(|body| body.taken_at()) else { continue };
         dates.insert(id, at);
-        context.signed_dates.write(|cache| {
-            if cache.len() >= DATES_CACHED_MAX {
-                cache.clear();
-            }
-            cache.insert(id, at);
-        });
+        context.signed_dates.write(|cache| cache.entry(*client).or_default().insert(id, at));
     }
     Ok(dates)
 }
 
+/// Drops the cached dates of records that have left the ledger. A date takes less memory than its record, so the cache
+/// needs no other limit.
+fn forget_dropped_dates(context: &Context, client: &ClientId) {
+    let recorded: BTreeSet<SnapshotId> =
+        context.log.ledger().read().history(client).into_iter().map(|snapshot| snapshot.id).collect();
+    context.signed_dates.write(|cache| {
+        if let Some(dates) = cache.get_mut(client) {
+            dates.retain(|id, _| recorded.contains(id));
+        }
+    });
+}
+
 /// None if the commit is lost, damaged, or not the one that the ledger describes.
-pub async fn read_commit(context: &Context, snapshot: &SnapshotRecord) -> Result<Option<CommitBody>, Failure> {
+pub async fn read_commit(
+    context: &Context,
+    snapshot: &SnapshotRecord,
+    reads: &Reads,
+) -> Result<Option<Arc<CommitBody>>, Failure> {
+    let body = match reads.cached_commit(context, snapshot).await {
+        Some(body) => Some(body),
+        None => read_stored_commit(context, snapshot).await?.map(Arc::new),
+    };
+    let body = body.filter(|body| body.imported() == snapshot.imported());
+    Ok(body.filter(|body| body.facts(snapshot.commit.object) == snapshot.commit))
+}
+
+/// None if the commit is lost or damaged.
+async fn read_stored_commit(context: &Context, snapshot: &SnapshotRecord) -> Result<Option<CommitBody>, Failure> {
     let path = ObjectPrefix::Snapshot(snapshot.client).object(snapshot.commit.object).to_string();
     let bytes = match context.secrets.store(&snapshot.repository)?.get(&path, limits::COMMIT_BYTES_MAX).await {
         Ok(bytes) if Sha256::of(&bytes) == snapshot.commit.object.hash => bytes,
@@ -111,7 +151,5 @@ pub async fn read_commit(context: &Context, snapshot: &SnapshotRecord) -> Result
         Err(error) => return Err(unanswered(&error)),
     };
     let keys = context.log.ledger().read().commit_keys(&snapshot.client);
-    let body = CommitObject::open(&bytes, &keys).ok();
-    let body = body.filter(|body| body.imported() == snapshot.imported());
-    Ok(body.filter(|body| body.facts(snapshot.commit.object) == snapshot.commit))
+    Ok(CommitObject::open(&bytes, &keys).ok())
 }

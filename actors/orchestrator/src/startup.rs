@@ -137,6 +137,8 @@ impl State {
             signed_dates: Shared::new(BTreeMap::new()),
             integrity_issue: Shared::new(None),
         };
+        // Only attestation and retention get it, because every other reader must notice a loss at once.
+        let read_cache = crate::reads::ReadCache::new(env.clock.clone());
         let start = |name, work| background::start(name, &supervisor, work);
         start("the record watcher", Box::pin(upkeep::follow_records(context.clone(), self.gate.clone()))).await?;
         start("the delivery of changes", Box::pin(upkeep::serve_committed(context.clone()))).await?;
@@ -144,12 +146,12 @@ impl State {
         start("the maintenance job", Box::pin(upkeep::run(context.clone(), self.gate.clone()))).await?;
         start("the index publisher", Box::pin(index::run(context.clone()))).await?;
         start("the ledger backup job", Box::pin(ledger_backup::run(context.clone(), report))).await?;
-        start("the attestation job", Box::pin(jobs::attest::run(context.clone()))).await?;
+        start("the attestation job", Box::pin(jobs::attest::run(context.clone(), read_cache.clone()))).await?;
         start("the address job", Box::pin(jobs::address::run(context.clone()))).await?;
         start("the health checks", Box::pin(jobs::health::run(context.clone()))).await?;
         start("the alert job", Box::pin(jobs::alerts::run(context.clone(), self.seen.clone()))).await?;
         start("the weekly report", Box::pin(jobs::weekly_report::run(context.clone()))).await?;
-        start("retention", Box::pin(jobs::retention::run(context.clone()))).await?;
+        start("retention", Box::pin(jobs::retention::run(context.clone(), read_cache))).await?;
         start("pruning", Box::pin(jobs::prune::run(context.clone()))).await?;
         start("copying", Box::pin(jobs::copies::run(context.clone()))).await?;
         start("the audit of pruning", Box::pin(jobs::integrity_check::run(context.clone()))).await?;

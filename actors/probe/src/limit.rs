@@ -35,5 +35,11 @@ named! {
         IntegrityPauseSecs,
         /// Bytes that a mark keeps in memory before it uses a temporary file.
         MarkMemoryBytes,
+        /// Seconds after its commit from which the record of a purged snapshot is dropped.
+        DropAgeSecs,
+        /// Seconds for which that record stays after the purge.
+        DropPurgedSecs,
+        /// Bytes of one snapshot that attestation or measuring reads before its client is served alone.
+        JobShareBytes,
     }
 }

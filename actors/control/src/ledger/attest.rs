@@ -46,6 +46,11 @@ impl Keeping {
         *self == Self::default()
     }
 
+    /// The sequence number up to which snapshots were attested, in whichever suspect epoch.
+    pub fn attested_through(&self, repository: &RepositoryId) -> u64 {
+        self.attests.get(repository).map_or(0, |attest| attest.through)
+    }
+
     /// Stops reporting that a forgotten snapshot lacks data.
     pub fn forget(&mut self, repository: &RepositoryId, snapshot: &SnapshotId) {
         self.attests.get_mut(repository).into_iter().for_each(|it| it.lacking.retain(|it| it.snapshot != *snapshot));
@@ -138,12 +143,12 @@ impl Ledger {
         let newest = chain.and_then(Chain::newest).map_or(0, |newest| newest.commit.sequence);
         let lacking: BTreeSet<SnapshotId> = found.lacking.iter().map(|lacking| lacking.snapshot).collect();
         let known = chain.into_iter().flat_map(|chain| chain.snapshots.values());
-        let known = known.filter(|snapshot| lacking.contains(&snapshot.id)).count();
+        let known = known.filter(|snapshot| lacking.contains(&snapshot.id)).take(lacking.len()).count();
         if known < found.lacking.len() || found.through > newest || found.epoch > epoch.unwrap_or(0) {
             return Err(Failure::invalid("the attestation result refers to snapshots that this client does not have"));
         }
         let visible = chain.into_iter().flat_map(Chain::visible).map(|snapshot| snapshot.id);
-        let visible: BTreeSet<SnapshotId> = visible.filter(|id| lacking.contains(id)).collect();
+        let visible: BTreeSet<SnapshotId> = visible.filter(|id| lacking.contains(id)).take(lacking.len()).collect();
         let known = holder.keeping.attests.entry(*repository).or_default();
         if (found.epoch, found.through) >= (known.epoch, known.through) {
             known.clone_from(found);
@@ -321,14 +326,16 @@ impl Ledger {
         }
         let known = holder.keeping.attests.get(repository).filter(|attest| attest.epoch >= epoch);
         let mut found = known.cloned().unwrap_or(Attest { epoch: reuse.epoch, ..Attest::default() });
+        let covered: Vec<&SnapshotRecord> = attestable(chain).collect();
+        let covered = || covered.iter().copied();
         // Snapshots after `through` are attested again: an undelete may have lowered it.
-        let attested = attestable(chain).filter(|snapshot| snapshot.commit.sequence <= found.through);
+        let attested = covered().filter(|snapshot| snapshot.commit.sequence <= found.through);
         let there: BTreeSet<SnapshotId> = attested.map(|snapshot| snapshot.id).collect();
         found.lacking.retain(|lacking| there.contains(&lacking.snapshot));
         let lacking: BTreeSet<SnapshotId> = found.lacking.iter().map(|lacking| lacking.snapshot).collect();
         let is_new = |snapshot: &&SnapshotRecord| snapshot.commit.sequence > found.through;
-        let fresh: Vec<SnapshotRecord> = attestable(chain).filter(is_new).take(AT_ONCE).cloned().collect();
-        let again = attestable(chain).rev().filter(|snapshot| lacking.contains(&snapshot.id));
+        let fresh: Vec<SnapshotRecord> = covered().filter(is_new).take(AT_ONCE).cloned().collect();
+        let again = covered().rev().filter(|snapshot| lacking.contains(&snapshot.id));
         let mut again: Vec<SnapshotRecord> =
             if found.again && fresh.is_empty() { again.cloned().collect() } else { Vec::new() };
         // Always check the newest, and rotate through the older ones.
@@ -338,7 +345,7 @@ impl Ledger {
         // No returned data completes a snapshot without its commit, so those must not use up the checks.
         again.sort_by_key(|snapshot| reuse.is_suspect(&ObjectPrefix::Snapshot(*client).object(snapshot.commit.object)));
         again.truncate(AT_ONCE);
-        let mut whole = attestable(chain).rev().filter(|one| !is_new(one) && !lacking.contains(&one.id));
+        let mut whole = covered().rev().filter(|one| !is_new(one) && !lacking.contains(&one.id));
         let base = whole.next().cloned();
         Some(Unattested { domain, keepers: holder.keeping.keepers.clone(), base, fresh, again, found })
     }

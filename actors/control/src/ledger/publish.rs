@@ -115,7 +115,7 @@ impl Reuse {
     }
 
     /// A client's own segments, the oldest first.
-    pub(super) fn own_of(&self, client: &ClientId) -> impl Iterator<Item = &ObjectName> {
+    pub fn own_of(&self, client: &ClientId) -> impl Iterator<Item = &ObjectName> {
         let least = ObjectName { lease: LeaseId { incarnation: 0, index: 0 }, hash: protocol::ids::Sha256([0; 32]) };
         self.own.range((*client, least)..).take_while(move |(holder, _)| holder == client).map(|(_, name)| name)
     }
@@ -183,6 +183,8 @@ impl Reuse {
             | Item::Custody(..)
             | Item::Disposition { .. }
             | Item::Pruned { .. }
+            | Item::Floor { .. }
+            | Item::Summary { .. }
             | Item::Snapshot(_)
             | Item::Left { .. }
             | Item::Leap { .. }

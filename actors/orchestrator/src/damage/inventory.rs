@@ -43,6 +43,8 @@ const SEGMENTS: usize = 2;
 const SEGMENT_TIMEOUT: Duration = Duration::from_secs(15);
 /// The number of packs checked per segment.
 pub(super) const PACKS: usize = 8;
+/// The time between two checks of a crowded domain's shared objects. Members wait for the next one, and share it.
+const CROWDED_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Fails if the storage does not hold the repository.
 pub async fn require_marker(context: &Context, repository: &RepositoryId) -> Result<(), Failure> {
@@ -73,17 +75,19 @@ struct Wanted {
     key: ObjectKey,
     /// Its expected length, if known.
     len: Option<u32>,
+    /// Whether this check has read a part of it, which proves more than asking for its length.
+    was_read: bool,
 }
 
 impl From<ObjectKey> for Wanted {
     fn from(key: ObjectKey) -> Self {
-        Self { key, len: None }
+        Self { key, len: None, was_read: false }
     }
 }
 
 impl Wanted {
     fn pack(store: &DomainStore, pack: &PackRow) -> Self {
-        Self { key: store.pack(pack.name), len: Some(pack.len) }
+        Self { key: store.pack(pack.name), len: Some(pack.len), was_read: false }
     }
 
     /// Whether `len` is plausible. A power loss can leave an object truncated or empty.
@@ -103,6 +107,10 @@ pub async fn check(
 ) -> Result<(), Failure> {
     if compared.checked_at.is_some_and(|began| began > asked) {
         return Ok(());
+    }
+    if let Some(last) = compared.checked_at.filter(|_| early.is_crowded) {
+        let clock = &context.env.clock;
+        clock.sleep((last + CROWDED_INTERVAL).saturating_sub(clock.monotonic())).await;
     }
     let began = early.began().unwrap_or_else(|| context.env.clock.monotonic());
     let store = DomainStore::open(context, repository, domain)?;
@@ -129,7 +137,8 @@ pub async fn check_own(
     let (commits, segments) = newest_own(context, &store, client);
     let mut newest = segments_and_packs(&store, newest_published(&store, Some(client)), early).await?;
     // Ignore the lengths in the client's own segments, which are unverified.
-    newest.extend(segments_and_packs(&store, segments, early).await?.iter().map(|wanted| Wanted::from(wanted.key)));
+    let own = segments_and_packs(&store, segments, early).await?;
+    newest.extend(own.into_iter().map(|wanted| Wanted { len: None, ..wanted }));
     newest.extend(commits.into_iter().map(Wanted::from));
     let private = || {
         let published = store.published(|scope| *scope == Some(client));
@@ -212,7 +221,12 @@ async fn segments_and_packs(
 ) -> Result<Vec<Wanted>, Failure> {
     let packs = stream::iter(segments.clone()).map(|segment| packs_of(store, segment, early)).buffered(READS_IN_FLIGHT);
     let packs: Vec<Vec<Wanted>> = packs.try_collect().await?;
-    Ok(segments.into_iter().map(|segment| store.segment(segment).into()).chain(packs.into_iter().flatten()).collect())
+    let mut wanted = Vec::new();
+    for (segment, packs) in segments.into_iter().zip(&packs) {
+        wanted.push(Wanted { key: store.segment(segment), len: None, was_read: !packs.is_empty() });
+    }
+    wanted.extend(packs.into_iter().flatten());
+    Ok(wanted)
 }
 
 async fn packs_of(store: &DomainStore, segment: ObjectName, early: &Prefetched) -> Result<Vec<Wanted>, Failure> {
@@ -246,7 +260,7 @@ async fn check_newest(
     let (known, mut unknown): (Vec<Wanted>, Vec<Wanted>) =
         newest.into_iter().partition(|wanted| suspect_keys.contains(&wanted.key));
     let now = store.env.clock.monotonic();
-    unknown.retain(|wanted| !early.length(&wanted.key, now).is_some_and(|len| wanted.may_be(len)));
+    unknown.retain(|wanted| !wanted.was_read && !early.length(&wanted.key, now).is_some_and(|len| wanted.may_be(len)));
     let CheckResult { bad, unclear } = check_objects(store, unknown).await?;
     // An earlier check may have marked objects as suspect without finishing the full comparison.
     if bad.is_empty() && compared.covers(store, &known) {

@@ -5,16 +5,19 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     sync::atomic::{AtomicBool, Ordering::Relaxed},
 };
 
+use bytes::Bytes;
 use control::ledger::Published;
-use futures_util::{StreamExt as _, stream};
+use futures_util::{StreamExt as _, future::try_join, stream};
 use probe::Limit;
 use protocol::{
     failure::Failure,
     format::{
         chunk,
+        index::PackRow,
         keys::KeeperKey,
         node::{self, Needs},
     },
@@ -23,10 +26,13 @@ use protocol::{
 };
 use repo::packs::{RangeLimits, join_ranges};
 
-use crate::index::{
-    lookup,
-    lookup::Heads,
-    store::{DomainStore, Location},
+use crate::{
+    index::{
+        heads::Heads,
+        lookup,
+        store::{DomainStore, Location},
+    },
+    reads::{Loaded, Part, Reads},
 };
 
 /// The number of nodes per index lookup.
@@ -37,6 +43,14 @@ pub const CHUNKS_AT_ONCE: usize = 256 << 10;
 const IDS_MAX: usize = 4 << 20;
 /// Ranges that are read at the same time.
 const RANGES_IN_FLIGHT: usize = 4;
+/// The nodes of a level that are read together with the base's. Their references are held until those arrive.
+const NODES_WITH_BASE: usize = 16;
+/// The memory that an id takes in the sets of a walk, with its location.
+const ID_BYTES: usize = 128;
+/// A pack up to this length is cached whole, because a small backup has the nodes of all its levels in one such pack.
+const SMALL_PACK_BYTES: u32 = 128 << 10;
+/// The longest range of a larger pack that is cached.
+const CACHED_RANGE_BYTES: u64 = 1 << 20;
 
 /// The missing data of a snapshot.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -57,6 +71,13 @@ enum Read {
     Other,
 }
 
+/// The references of one level of the base.
+#[derive(Default)]
+struct BaseLevel {
+    nodes: BTreeSet<ChunkId>,
+    chunks: BTreeSet<ChunkId>,
+}
+
 /// The locations of chunks in packs that are not suspect.
 type Homes = BTreeMap<ChunkId, Vec<Location>>;
 
@@ -66,6 +87,7 @@ pub struct MissingChunkFinder<'a> {
     keepers: Vec<KeeperKey>,
     published: Vec<(ObjectName, Published)>,
     heads: Heads,
+    reads: Reads,
     /// Whether every consulted segment was readable.
     all_read: AtomicBool,
     /// Whether `published` includes segments that only the client vouches for. Then no pack is marked as suspect.
@@ -73,7 +95,7 @@ pub struct MissingChunkFinder<'a> {
 }
 
 impl<'a> MissingChunkFinder<'a> {
-    pub fn new(store: &'a DomainStore, client: ClientId, keepers: Vec<KeeperKey>) -> Self {
+    pub fn new(store: &'a DomainStore, client: ClientId, keepers: Vec<KeeperKey>, reads: &Reads) -> Self {
         // A backup that began before a prune's fence may have reused a chunk that only a replaced segment still names.
         let published = store.reuse(|reuse| {
             let all = reuse.published().iter().chain(reuse.pruning().replaced());
@@ -84,17 +106,18 @@ impl<'a> MissingChunkFinder<'a> {
             store,
             keepers,
             published,
-            heads: Heads::default(),
+            heads: Heads::new(reads.clone()),
+            reads: reads.clone(),
             all_read: AtomicBool::new(true),
             has_own_segments: false,
         }
     }
 
     /// A finder that also searches the client's unpublished segments, so that it can read a snapshot at once.
-    pub fn with_own_segments(store: &'a DomainStore, client: ClientId, keepers: Vec<KeeperKey>) -> Self {
+    pub fn with_own_segments(store: &'a DomainStore, client: ClientId, keepers: Vec<KeeperKey>, reads: &Reads) -> Self {
         // These come first, so that a segment which is published meanwhile is not missed.
         let own = store.own_segments(&client);
-        let mut finder = Self { has_own_segments: true, ..Self::new(store, client, keepers) };
+        let mut finder = Self { has_own_segments: true, ..Self::new(store, client, keepers, reads) };
         let any_id = |run| Published { scope: Some(client), run, rows: 0, first: 0, last: u32::MAX };
         finder.published.extend(own.into_iter().map(|name| (name, any_id(name.lease))));
         finder
@@ -121,42 +144,71 @@ impl<'a> MissingChunkFinder<'a> {
             if fresh.is_empty() {
                 break;
             }
-            let mut below_known = BTreeSet::new();
-            let mut needed_known = BTreeSet::new();
-            // Ignore unreadable nodes of the base, which only serves to save work.
-            let mut unread = Missing::default();
-            for some in known.into_iter().collect::<Vec<_>>().chunks(probe::limit(Limit::AttestBatchIds, NODES_AT_ONCE))
-            {
-                self.needs(some, &mut unread, &mut |_, needs| {
-                    // Use only as much of a large base as fits in half the memory budget.
-                    if below_known.len() + needed_known.len() + needs.nodes.len() + needs.chunks.len() <= IDS_MAX / 2 {
-                        below_known.extend(needs.nodes);
-                        needed_known.extend(needs.chunks);
-                    }
-                    Ok(())
-                })
-                .await?;
-            }
+            let level: Vec<ChunkId> = fresh.into_iter().collect();
+            let at_once = probe::limit(Limit::AttestBatchIds, NODES_AT_ONCE);
+            let (first, rest) = level.split_at(level.len().min(at_once).min(NODES_WITH_BASE));
+            let (of_base, of_first) = try_join(self.base_level(known), self.references(first, &mut missing)).await?;
+
             let mut below = BTreeSet::new();
-            for some in fresh.into_iter().collect::<Vec<_>>().chunks(probe::limit(Limit::AttestBatchIds, NODES_AT_ONCE))
-            {
-                let held = seen.len() + needed_known.len();
+            below.extend(of_first.nodes);
+            chunks.extend(of_first.chunks.into_iter().filter(|id| !of_base.chunks.contains(id)));
+            let held = seen.len() + of_base.chunks.len();
+            check(held + below.len() + chunks.len())?;
+            self.count_if_many(&mut chunks, &mut missing).await?;
+            for some in rest.chunks(at_once) {
                 self.needs(some, &mut missing, &mut |_, needs| {
                     below.extend(needs.nodes);
-                    chunks.extend(needs.chunks.into_iter().filter(|id| !needed_known.contains(id)));
+                    chunks.extend(needs.chunks.into_iter().filter(|id| !of_base.chunks.contains(id)));
                     check(held + below.len() + chunks.len())
                 })
                 .await?;
-                if chunks.len() >= probe::limit(Limit::AttestBatchIds, CHUNKS_AT_ONCE) {
-                    self.count(std::mem::take(&mut chunks), &mut missing).await?;
-                }
+                self.count_if_many(&mut chunks, &mut missing).await?;
             }
             fresh = below;
-            known = below_known;
+            known = of_base.nodes;
         }
         self.count(chunks, &mut missing).await?;
         missing.never_stored &= self.all_read.load(Relaxed);
         Ok(missing)
+    }
+
+    /// Reads nodes of the base. Unreadable ones are ignored, because the base only serves to save work.
+    async fn base_level(&self, nodes: BTreeSet<ChunkId>) -> Result<BaseLevel, Failure> {
+        let nodes: Vec<ChunkId> = nodes.into_iter().collect();
+        let mut level = BaseLevel::default();
+        let mut unread = Missing::default();
+        for some in nodes.chunks(probe::limit(Limit::AttestBatchIds, NODES_AT_ONCE)) {
+            self.needs(some, &mut unread, &mut |_, needs| {
+                // Use only as much of a large base as fits in half the memory budget.
+                if level.nodes.len() + level.chunks.len() + needs.nodes.len() + needs.chunks.len() <= IDS_MAX / 2 {
+                    level.nodes.extend(needs.nodes);
+                    level.chunks.extend(needs.chunks);
+                }
+                Ok(())
+            })
+            .await?;
+        }
+        Ok(level)
+    }
+
+    /// Returns the references of a few nodes, and adds nodes without an intact copy to `missing`.
+    async fn references(&self, nodes: &[ChunkId], missing: &mut Missing) -> Result<Needs, Failure> {
+        let mut all = Needs::default();
+        self.needs(nodes, missing, &mut |_, needs| {
+            all.nodes.extend(needs.nodes);
+            all.chunks.extend(needs.chunks);
+            check(all.nodes.len() + all.chunks.len())
+        })
+        .await?;
+        Ok(all)
+    }
+
+    /// Counts and empties `chunks` once they are enough for a lookup.
+    async fn count_if_many(&self, chunks: &mut BTreeSet<ChunkId>, missing: &mut Missing) -> Result<(), Failure> {
+        if chunks.len() < probe::limit(Limit::AttestBatchIds, CHUNKS_AT_ONCE) {
+            return Ok(());
+        }
+        self.count(std::mem::take(chunks), missing).await
     }
 
     /// Adds the chunks without a usable location to `missing`.
@@ -208,6 +260,7 @@ impl<'a> MissingChunkFinder<'a> {
                     match needs {
                         Read::Needs(needs) => {
                             homes.remove(&home.id);
+                            self.reads.spend((needs.nodes.len() + needs.chunks.len()) * ID_BYTES)?;
                             on_chunk(home.id, needs)?;
                         }
                         // Any other copy has the same bytes, so do not try it.
@@ -242,10 +295,39 @@ impl<'a> MissingChunkFinder<'a> {
         let Some((first, last)) = homes.first().zip(homes.last()) else { return Ok(Vec::new()) };
         let start = first.offset;
         let end = last.offset.saturating_add(last.len);
-        let bytes = self.store.part(self.store.pack(first.pack.name), u64::from(start)..u64::from(end)).await?;
+        let range = u64::from(start)..u64::from(end);
+        self.reads.spend((end - start) as usize)?;
+        if let Some(bytes) = self.cached_range(first.pack, range.clone()).await
+            && let Ok(nodes) = self.open(&homes, start, Some(&bytes))
+            && nodes.iter().all(|(_, read)| !matches!(read, Read::Other))
+        {
+            return Ok(nodes);
+        }
+        let bytes = self.store.part(self.store.pack(first.pack.name), range).await?;
+        self.open(&homes, start, bytes.as_ref())
+    }
+
+    /// Reads a range of a pack through the cache. The bytes are not verified, and None says nothing about the pack.
+    async fn cached_range(&self, pack: PackRow, range: Range<u64>) -> Option<Bytes> {
+        let Range { start, end } = if pack.len <= SMALL_PACK_BYTES { 0..u64::from(pack.len) } else { range.clone() };
+        if start == end || end - start > CACHED_RANGE_BYTES {
+            return None;
+        }
+        let key = self.store.pack(pack.name);
+        let load = async {
+            let bytes = self.store.peek(key, start..end).await?;
+            Some(Loaded { bytes: bytes.len(), value: Bytes::copy_from_slice(&bytes) })
+        };
+        let bytes = self.reads.cached(self.store.cache_key(key, Part::Bytes { start, end }), load).await?;
+        let wanted = bytes.get((range.start - start) as usize..(range.end - start) as usize)?;
+        Some(bytes.slice_ref(wanted))
+    }
+
+    /// Verifies and decrypts nodes, given the bytes of their pack from `start` on.
+    fn open(&self, homes: &[Location], start: u32, bytes: Option<&Bytes>) -> Result<Vec<(Location, Read)>, Failure> {
         let open = |home: &Location| {
             let at = (home.offset - start) as usize;
-            let sealed = bytes.as_ref().and_then(|bytes| bytes.get(at..at + home.len as usize));
+            let sealed = bytes.and_then(|bytes| bytes.get(at..at + home.len as usize));
             let Some(sealed) = sealed.filter(|sealed| chunk::id_of(sealed) == home.id) else { return Ok(Read::Other) };
             let mut ours = None;
             for keeper in &self.keepers {
@@ -257,7 +339,7 @@ impl<'a> MissingChunkFinder<'a> {
             // A newer program wrote it: nothing is lost.
             ours.map_or(Ok(Read::Closed), |error| Err(Failure::invalid(error.to_string())))
         };
-        homes.into_iter().map(|home| Ok((home, open(&home)?))).collect()
+        homes.iter().map(|home| Ok((*home, open(home)?))).collect()
     }
 }
 

@@ -4,6 +4,7 @@
 //! `client::damage` is the client's side, and `control::damage` holds the resulting set of suspect objects.
 
 pub mod client_reports;
+mod crowds;
 pub mod in_copies;
 pub mod inventory;
 pub mod missing_chunks;

@@ -21,7 +21,10 @@ use protocol::{
 };
 use tokio::sync::Semaphore;
 
-use super::inventory::{self, PACKS};
+use super::{
+    crowds::Crowds,
+    inventory::{self, PACKS},
+};
 use crate::{
     context::Context,
     index::{lookup, lookup::NewestPacks, store::DomainStore},
@@ -44,6 +47,8 @@ pub struct Prefetched {
     period: Option<Range<Duration>>,
     lengths: BTreeMap<ObjectKey, u64>,
     packs: BTreeMap<ObjectName, Vec<PackRow>>,
+    /// Whether so many members ask for checks that they should share the domain's part.
+    pub(super) is_crowded: bool,
 }
 
 impl Prefetched {
@@ -73,11 +78,12 @@ pub struct Prefetcher {
     requests: Arc<Semaphore>,
     /// The result of the last reading of each segment, which predicts the next one.
     segments: Arc<Mutex<BTreeMap<ObjectName, NewestPacks>>>,
+    crowds: Arc<Mutex<Crowds>>,
 }
 
 impl Default for Prefetcher {
     fn default() -> Self {
-        Self { requests: Arc::new(Semaphore::new(REQUESTS_MAX)), segments: Arc::default() }
+        Self { requests: Arc::new(Semaphore::new(REQUESTS_MAX)), segments: Arc::default(), crowds: Arc::default() }
     }
 }
 
@@ -86,7 +92,13 @@ impl Prefetcher {
     /// clients share the steps of their checks instead.
     pub async fn run(&self, context: &Context, repository: RepositoryId, client: ClientId) -> Prefetched {
         let domain = context.log.ledger().read().enrollment(&client).map(|enrollment| enrollment.domain);
-        let store = domain.and_then(|domain| DomainStore::open(context, repository, domain).ok());
+        let Some(domain) = domain else { return Prefetched::default() };
+        let now = context.env.clock.monotonic();
+        let is_crowded = self.crowds().record((repository, domain), client, now);
+        if is_crowded {
+            return Prefetched { is_crowded, ..Prefetched::default() };
+        }
+        let store = DomainStore::open(context, repository, domain).ok();
         let Some(store) = store.filter(|_| self.requests.available_permits() > 0) else {
             return Prefetched::default();
         };
@@ -103,7 +115,6 @@ impl Prefetcher {
         let mut reads = Vec::new();
         for name in segments {
             let known = self.segments().get(&name).cloned();
-            predicted.insert(store.segment(name));
             predicted.extend(known.iter().flat_map(|known| &known.packs).map(|pack| store.pack(pack.name)));
             reads.push(self.read_segment(store, name, known));
         }
@@ -116,7 +127,7 @@ impl Prefetcher {
         };
         let ((more, packs), mut lengths) = join(rest, self.lengths(store, first)).await;
         lengths.extend(more);
-        Prefetched { period: Some(began..store.env.clock.monotonic() + LIFETIME), lengths, packs }
+        Prefetched { period: Some(began..store.env.clock.monotonic() + LIFETIME), lengths, packs, is_crowded: false }
     }
 
     /// Returns the newest packs of a segment. A segment that is `known` is read again all the same, because the check
@@ -163,6 +174,10 @@ impl Prefetcher {
         join_all(heads).await.into_iter().flatten().collect()
     }
 
+    fn crowds(&self) -> MutexGuard<'_, Crowds> {
+        self.crowds.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn segments(&self) -> MutexGuard<'_, BTreeMap<ObjectName, NewestPacks>> {
         self.segments.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -187,6 +202,7 @@ mod tests {
             period: Some(began..expired),
             lengths: BTreeMap::from([(key(1), 10)]),
             packs: BTreeMap::from([(name(1), Vec::new())]),
+            is_crowded: false,
         };
         assert_eq!(prefetched.began(), Some(began));
         for (index, now, is_used) in [(1, began, true), (2, began, false), (1, expired, false)] {

@@ -17,7 +17,10 @@ use protocol::{
 
 use self::difference::{Identity, OnNode, Trees, compare};
 use super::{context::Context, index::store::DomainStore, retention::read_commit};
-use crate::damage::missing_chunks::{Missing, MissingChunkFinder};
+use crate::{
+    damage::missing_chunks::{Missing, MissingChunkFinder},
+    reads::Reads,
+};
 
 /// The last measured snapshot of a series.
 #[derive(Debug, Clone, Copy)]
@@ -29,6 +32,7 @@ struct Predecessor {
 /// The trees of one chain in the storage.
 struct StoredTrees<'a> {
     context: &'a Context,
+    reads: &'a Reads,
     finder: MissingChunkFinder<'a>,
     /// The snapshots that retention judges, with their sizes if they are known.
     chain: &'a [(SnapshotRecord, Option<TreeSize>)],
@@ -39,7 +43,7 @@ impl Trees for StoredTrees<'_> {
     async fn roots(&self, sequence: u64) -> Result<Option<Vec<ChunkId>>, Failure> {
         let found = self.chain.binary_search_by_key(&sequence, |(snapshot, _)| snapshot.commit.sequence);
         let Ok(index) = found else { return Ok(None) };
-        Ok(read_commit(self.context, &self.chain[index].0).await?.map(|commit| commit.nodes))
+        Ok(read_commit(self.context, &self.chain[index].0, self.reads).await?.map(|commit| commit.nodes.clone()))
     }
 
     async fn needs(&self, nodes: &[ChunkId], on_node: OnNode<'_>) -> Result<bool, Failure> {
@@ -54,7 +58,7 @@ impl Trees for StoredTrees<'_> {
 }
 
 /// Measures and records the snapshots of a client that have no extent. It skips those that have lost data.
-pub async fn measure_new(context: &Context, client: &ClientId) -> Result<(), Failure> {
+pub async fn measure_new(context: &Context, client: &ClientId, reads: &Reads) -> Result<(), Failure> {
     let (domain, keepers, snapshots) = {
         let records = context.records.set().read();
         let ledger = context.log.ledger().read();
@@ -68,8 +72,8 @@ pub async fn measure_new(context: &Context, client: &ClientId) -> Result<(), Fai
     let generation = context.records.set().read().domain(&domain).map_or(0, |domain| domain.generation);
     for chain in snapshots.chunk_by(|(one, _), (next, _)| one.repository == next.repository) {
         let store = DomainStore::open(context, chain[0].0.repository, domain)?;
-        let finder = MissingChunkFinder::with_own_segments(&store, *client, keepers.clone());
-        let trees = StoredTrees { context, finder, chain };
+        let finder = MissingChunkFinder::with_own_segments(&store, *client, keepers.clone(), reads);
+        let trees = StoredTrees { context, reads, finder, chain };
         let mut predecessors = BTreeMap::new();
         for (snapshot, known) in chain {
             let mut size = *known;
@@ -93,9 +97,11 @@ async fn record(
     generation: u32,
 ) -> Result<Option<TreeSize>, Failure> {
     let context = trees.context;
-    let Some(commit) = read_commit(context, snapshot).await.or_else(skip_if_permanent)? else { return Ok(None) };
-    // The comparison of the predecessor may have been proposed a moment ago.
-    context.log.sync().await?;
+    trees.reads.begin_snapshot();
+    let Some(commit) = read_commit(context, snapshot, trees.reads).await.or_else(skip_if_permanent)? else {
+        return Ok(None);
+    };
+    // The ledger has the comparison of the predecessor, because a proposal returns only after this node has applied it.
     let changes = {
         let records = context.records.set().read();
         let ledger = context.log.ledger().read();

@@ -3,10 +3,9 @@
 use std::{
     collections::{BTreeMap, btree_map::Entry},
     ops::Range,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
-use bytes::Bytes;
 use control::ledger::Published;
 use futures_util::{StreamExt as _, stream};
 use protocol::{
@@ -16,35 +15,16 @@ use protocol::{
     names::ObjectName,
 };
 
-use super::store::{DomainStore, Location, READS_IN_FLIGHT};
+use super::{
+    heads::{self, HEAD_GUESS, Heads, Opened, open, part_of},
+    store::{DomainStore, Location, READS_IN_FLIGHT},
+};
+use crate::reads::{Loaded, Part, Reads};
 
-/// The size of the first read of a segment.
-const HEAD_GUESS: u64 = 64 << 10;
 /// Blocks of a table that are read at once: some megabytes.
 const BLOCKS_AT_ONCE: usize = 64;
-
-/// A cache of segment heads, for repeated lookups.
-#[derive(Default)]
-pub struct Heads(Mutex<BTreeMap<ObjectName, Arc<Opened>>>);
-
-/// A segment whose head was read.
-struct Opened {
-    head: IndexObject,
-    /// All of it, if it is so short that it came with the head.
-    whole: Option<Bytes>,
-}
-
-impl Heads {
-    async fn get(&self, store: &DomainStore, name: ObjectName) -> Result<Option<Arc<Opened>>, Failure> {
-        let heads = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = heads().get(&name).cloned() {
-            return Ok(Some(known));
-        }
-        let read = open(store, name).await?.map(Arc::new);
-        heads().extend(read.iter().map(|read| (name, read.clone())));
-        Ok(read)
-    }
-}
+/// The same for work with a share of memory. Longer reads bypass the cache, because they would displace the heads.
+const BLOCKS_CACHED: usize = 4;
 
 /// Finds the locations of the sorted `ids`, and returns whether all segments were readable. Unreadable segments are
 /// skipped; a later merge detects them.
@@ -82,15 +62,22 @@ async fn seek_in(
     blocks.sort_unstable();
     blocks.dedup();
     let mut packs = BTreeMap::new();
-    let neighbours = blocks.chunk_by(|one, next| one + 1 == *next).flat_map(|some| some.chunks(BLOCKS_AT_ONCE));
+    let reads = &heads.reads;
+    let at_once = if reads.has_share() { BLOCKS_CACHED } else { BLOCKS_AT_ONCE };
+    let neighbours: Vec<&[usize]> =
+        blocks.chunk_by(|one, next| one + 1 == *next).flat_map(|some| some.chunks(at_once)).collect();
     for some in neighbours {
         let Some((first, last)) = some.first().zip(some.last()) else { continue };
-        let found: Option<Vec<ChunkRow>> = rows(store, name, &segment, *first..last + 1).await?;
+        let found = cached_rows::<ChunkRow>(store, name, &segment, *first..last + 1, reads).await?;
         let Some(found) = found else { return Ok(None) };
-        for row in found.into_iter().filter(|row| ids.binary_search(&row.id).is_ok()) {
+        for row in found.iter() {
+            if ids.binary_search(&row.id).is_err() {
+                continue;
+            }
             let Some((table, at)) = segment.head.block_at::<PackRow>(row.pack) else { continue };
             if let Entry::Vacant(entry) = packs.entry(table) {
-                entry.insert(rows(store, name, &segment, table..table + 1).await?.unwrap_or_default());
+                let rows = cached_rows::<PackRow>(store, name, &segment, table..table + 1, reads).await?;
+                entry.insert(rows.unwrap_or_default());
             }
             if let Some(pack) = packs[&table].get(at) {
                 locations.push(Location { id: row.id, pack: *pack, offset: row.offset, len: row.len });
@@ -174,18 +161,31 @@ pub async fn named(
     Ok(Some(named))
 }
 
-async fn open(store: &DomainStore, name: ObjectName) -> Result<Option<Opened>, Failure> {
-    let Some(mut bytes) = get(store, name, 0..HEAD_GUESS).await? else { return Ok(None) };
-    let Ok(end) = index::head_end(&bytes) else { return Ok(None) };
-    if (bytes.len() as u64) < end {
-        match get(store, name, 0..end).await? {
-            Some(more) => bytes = more,
-            None => return Ok(None),
+/// The same as [`rows`], through the cache if that succeeds.
+async fn cached_rows<R: Row>(
+    store: &DomainStore,
+    name: ObjectName,
+    segment: &Opened,
+    blocks: Range<usize>,
+    reads: &Reads,
+) -> Result<Option<Arc<Vec<R>>>, Failure> {
+    if blocks.len() <= BLOCKS_CACHED {
+        let key = store.segment(name);
+        let load = async {
+            let range = byte_range::<R>(&segment.head, &blocks)?;
+            let bytes = match segment.part(&range) {
+                Some(bytes) => bytes,
+                None => store.peek(key, range).await?,
+            };
+            let rows = decrypt::<R>(&segment.head, &blocks, &bytes)?;
+            Some(Loaded { bytes: rows.capacity() * size_of::<R>(), value: rows })
+        };
+        let part = Part::Rows { table: R::KIND, start: blocks.start, end: blocks.end };
+        if let Some(rows) = reads.cached(store.cache_key(key, part), load).await {
+            return Ok(Some(rows));
         }
     }
-    let head = IndexObject::open(&bytes, &store.index).ok();
-    let whole = ((bytes.len() as u64) < HEAD_GUESS).then_some(bytes);
-    Ok(head.map(|head| Opened { head, whole }))
+    Ok(rows(store, name, segment, blocks).await?.map(Arc::new))
 }
 
 /// The rows in neighbouring blocks of a table; None if they cannot be read.
@@ -195,32 +195,30 @@ async fn rows<R: Row>(
     segment: &Opened,
     blocks: Range<usize>,
 ) -> Result<Option<Vec<R>>, Failure> {
-    let ranges: Vec<Range<u64>> = blocks.clone().filter_map(|block| segment.head.block_range::<R>(block)).collect();
-    let Some((first, last)) = ranges.first().zip(ranges.last()) else { return Ok(Some(Vec::new())) };
-    let range = first.start..last.end;
-    let read = match segment.whole.as_ref().and_then(|whole| part_of(whole, &range)) {
-        Some(read) => Some(read),
-        None => get(store, name, range).await?,
-    };
-    let Some(bytes) = read else { return Ok(None) };
-    let rows = blocks.zip(&ranges).map(|(block, range)| {
-        let sealed = bytes.get((range.start - first.start) as usize..(range.end - first.start) as usize)?;
-        segment.head.open_block(block, sealed).ok()
-    });
-    Ok(rows.collect::<Option<Vec<Vec<R>>>>().map(|rows| rows.concat()))
-}
-
-fn part_of(whole: &Bytes, range: &Range<u64>) -> Option<Bytes> {
-    let start = usize::try_from(range.start).ok()?;
-    let end = usize::try_from(range.end).ok()?;
-    whole.get(start..end).map(|part| whole.slice_ref(part))
-}
-
-async fn get(store: &DomainStore, name: ObjectName, range: Range<u64>) -> Result<Option<Bytes>, Failure> {
-    // A damaged segment's rows are republished from other sources.
-    let key = store.segment(name);
-    if store.is_damaged(&key) {
-        return Ok(None);
+    let Some(range) = byte_range::<R>(&segment.head, &blocks) else { return Ok(Some(Vec::new())) };
+    // The bytes that came with the head may have been damaged in transit, so only a new read can fail.
+    if let Some(rows) = segment.part(&range).and_then(|bytes| decrypt(&segment.head, &blocks, &bytes)) {
+        return Ok(Some(rows));
     }
-    store.part(key, range).await
+    let bytes = heads::read(store, name, range).await?;
+    Ok(bytes.and_then(|bytes| decrypt(&segment.head, &blocks, &bytes)))
+}
+
+/// The position of neighbouring blocks in their segment. None if there are no such blocks.
+fn byte_range<R: Row>(head: &IndexObject, blocks: &Range<usize>) -> Option<Range<u64>> {
+    let first = head.block_range::<R>(blocks.clone().next()?)?;
+    let last = head.block_range::<R>(blocks.end - 1)?;
+    Some(first.start..last.end)
+}
+
+/// Decrypts neighbouring blocks, given the bytes of their [`byte_range`].
+fn decrypt<R: Row>(head: &IndexObject, blocks: &Range<usize>, mut bytes: &[u8]) -> Option<Vec<R>> {
+    let mut rows = Vec::new();
+    for block in blocks.clone() {
+        let range = head.block_range::<R>(block)?;
+        let (sealed, rest) = bytes.split_at_checked((range.end - range.start) as usize)?;
+        rows.extend(head.open_block::<R>(block, sealed).ok()?);
+        bytes = rest;
+    }
+    Some(rows)
 }

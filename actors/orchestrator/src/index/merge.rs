@@ -5,11 +5,12 @@
 
 use std::{collections::BTreeSet, vec};
 
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use protocol::{failure::Failure, ids::ClientId, names::ObjectName, replicated::Suspect};
 
 use super::{
     run_writer::RunWriter,
-    store::{DomainStore, Location, Publisher, Read, Whole},
+    store::{DomainStore, Location, Publisher, READS_IN_FLIGHT, Read, Whole},
 };
 
 /// The number of rows to merge before yielding.
@@ -29,11 +30,9 @@ pub async fn merge_without(
 ) -> Result<(), Failure> {
     probe::sometimes("index segments are merged");
     let covers = runs.concat();
-    let mut cursors = Vec::with_capacity(runs.len());
-    let mut lost = Vec::new();
-    for run in runs {
-        cursors.push(Cursor::begin(publisher, run, &mut lost).await?);
-    }
+    let begun = stream::iter(runs).map(|run| Cursor::begin(publisher, run)).buffered(READS_IN_FLIGHT);
+    let (mut cursors, lost): (Vec<Cursor>, Vec<Vec<Suspect>>) = begun.try_collect().await?;
+    let mut lost = lost.concat();
     let mut writer = RunWriter::new(publisher);
     let mut rows = 0;
     while lost.is_empty()
@@ -68,10 +67,12 @@ struct Cursor {
 }
 
 impl Cursor {
-    async fn begin(store: &DomainStore, run: Vec<ObjectName>, lost: &mut Vec<Suspect>) -> Result<Self, Failure> {
+    /// Returns a cursor at the first row, and the segments before it that cannot be read.
+    async fn begin(store: &DomainStore, run: Vec<ObjectName>) -> Result<(Self, Vec<Suspect>), Failure> {
         let mut cursor = Self { names: run.into_iter(), whole: None, rows: Vec::new().into_iter(), location: None };
-        cursor.advance(store, lost).await?;
-        Ok(cursor)
+        let mut lost = Vec::new();
+        cursor.advance(store, &mut lost).await?;
+        Ok((cursor, lost))
     }
 
     /// Goes to the next row. A segment that cannot be read is added to `lost`.

@@ -7,9 +7,12 @@
 //! Invariant: a row is published only if it matches the pack's table of contents, or the pack is suspect. In an
 //! untrusting domain, it is published to other members only after this node has hashed the chunk against its id (I11).
 
+pub mod heads;
 pub mod lookup;
 pub mod merge;
 mod own_segments;
+mod publications;
+mod read_ahead;
 mod read_retries;
 pub mod reindex;
 pub(crate) mod repair;
@@ -20,7 +23,7 @@ mod tables;
 pub mod unindexed;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Mutex, PoisonError},
     time::Duration,
 };
@@ -36,10 +39,13 @@ use probe::Point;
 use protocol::{
     backoff::Backoff,
     failure::{Code, Failure},
-    ids::{DomainId, RepositoryId},
+    ids::{ClientId, DomainId, RepositoryId},
+    limits,
+    names::ObjectName,
 };
 
 use self::{
+    heads::Heads,
     read_retries::Round,
     store::{DomainStore, Publisher},
 };
@@ -60,9 +66,12 @@ const REST_MAX: Duration = Duration::from_secs(600);
 /// Pieces of work in one domain before the next has its turn.
 const CHORES_PER_TURN: usize = 16;
 
+/// Clients' segments that wait to be published.
+type Waiting = BTreeSet<(ClientId, ObjectName)>;
+
 /// Runs the publisher.
 pub async fn run(context: Context) {
-    let work = Work { context, memory: Mutex::default() };
+    let work = Work { context, memory: Mutex::default(), heads: Heads::default() };
     loop {
         if work.context.log.leads() {
             work.round().await;
@@ -90,6 +99,8 @@ struct Memory {
 struct Work {
     context: Context,
     memory: Mutex<Memory>,
+    /// The heads of published segments among strangers, in whose filters each publication looks for common chunks.
+    heads: Heads,
 }
 
 impl Work {
@@ -153,12 +164,16 @@ impl Work {
     }
 
     async fn chores(&self, repository: RepositoryId, domain: DomainId) -> Result<(), Failure> {
+        let waiting = {
+            let ledger = self.context.log.ledger().read();
+            ledger.reuse(&repository, &domain).and_then(few_waiting).cloned()
+        };
         for _ in 0..CHORES_PER_TURN {
             if probe::buggify(Point::PublisherRests) {
                 return Ok(());
             }
             let _publishing = self.context.publishing.lock().await;
-            let Some(chore) = self.next(&repository, &domain) else { return Ok(()) };
+            let Some(chore) = self.next(&repository, &domain, waiting.as_ref()) else { return Ok(()) };
             let store = Publisher::open(&self.context, repository, domain).await?;
             let mut round = Round::new(&store);
             let done = self.carry_out(chore, &store, &mut round).await;
@@ -171,7 +186,9 @@ impl Work {
     async fn carry_out(&self, chore: Chore, store: &Publisher, round: &mut Round<'_>) -> Result<(), Failure> {
         let mut charged = self.memory(|memory| memory.charged.clone());
         let done = match chore {
-            Chore::Publish { scope, own } => own_segments::publish(store, scope, own, &mut charged, round).await,
+            Chore::Publish { scope, own } => {
+                Box::pin(own_segments::publish(store, scope.is_some(), own, &mut charged, round, &self.heads)).await
+            }
             Chore::Merge { scope, runs } => {
                 let first = runs.iter().flatten().next().copied();
                 match (merge::merge(store, scope, runs).await, first) {
@@ -185,14 +202,30 @@ impl Work {
         done
     }
 
-    fn next(&self, repository: &RepositoryId, domain: &DomainId) -> Option<Chore> {
+    /// Segments that were not `waiting` when the turn began are left to the next one. A steady stream of backups then
+    /// makes one publication in each round, and leaves time for merges.
+    fn next(&self, repository: &RepositoryId, domain: &DomainId, waiting: Option<&Waiting>) -> Option<Chore> {
         let trust = self.context.records.set().read().domain(domain)?.trust;
         let ledger = self.context.log.ledger().read();
         let reuse = ledger.reuse(repository, domain)?;
         let now = self.context.env.clock.monotonic();
-        self.memory(|memory| {
+        let mut aside = self.memory(|memory| {
             memory.aside.forget(now);
-            publishing::next(reuse, trust, &memory.aside, now)
-        })
+            memory.aside.clone()
+        });
+        if let Some((present, earlier)) = few_waiting(reuse).zip(waiting) {
+            present.difference(earlier).for_each(|(client, name)| aside.never(Piece::Own(*client, *name)));
+        }
+        let mut chore = publishing::next(reuse, trust, &aside, now)?;
+        if let Chore::Publish { scope: Some(client), own } = &mut chore {
+            own.extend(publishing::of_other_members(reuse, client, &aside, now));
+            own.truncate(limits::PUBLISH_OWN_MAX);
+        }
+        Some(chore)
     }
+}
+
+/// The segments that wait to be published, unless there are more than one turn can take.
+fn few_waiting(reuse: &Reuse) -> Option<&Waiting> {
+    Some(reuse.own()).filter(|own| own.len() <= CHORES_PER_TURN * limits::PUBLISH_OWN_MAX)
 }

@@ -15,9 +15,10 @@ use protocol::{
 };
 
 use super::{
+    heads::Heads,
+    publications::{self, Validated},
+    read_ahead::{OwnSegment, Tables, read_ahead},
     read_retries::{Attempts, Round},
-    run_writer::RunWriter,
-    share_packs,
     store::{DomainStore, Location, Publisher, READS_IN_FLIGHT, Read, Whole},
     tables::{Table, table},
 };
@@ -39,23 +40,26 @@ enum Own {
 }
 
 /// Replaces these segments with their valid rows. Defers those that are unreadable, too new for this program, or name
-/// too many missing packs.
+/// too many missing packs. If `is_private`, only a segment's owner may use its rows.
 pub async fn publish(
     publisher: &Publisher,
-    scope: Option<ClientId>,
+    is_private: bool,
     own: Vec<(ClientId, ObjectName)>,
     charged: &mut Charged,
     round: &mut Round<'_>,
+    heads: &Heads,
 ) -> Result<(), Failure> {
-    let mut publication = publisher.publication(scope);
-    let mut rows = Vec::new();
+    let mut by_scope: BTreeMap<Option<ClientId>, Validated> = BTreeMap::new();
+    let mut rows_total = 0;
     let mut lost = BTreeMap::new();
     let mut lossy = Vec::new();
-    for (client, name) in own {
+    let reads = own.into_iter().map(|(client, name)| async move { (client, name, read_ahead(publisher, name).await) });
+    let mut reads = stream::iter(reads).buffered(READS_IN_FLIGHT);
+    while let Some((client, name, early)) = reads.next().await {
         round.begin();
         let piece = Piece::Own(client, name);
         let mut fresh = BTreeMap::new();
-        let read = read(publisher, &client, name, &mut fresh).await;
+        let read = read(publisher, &client, name, early, &mut fresh).await;
         if let Ok(Own::Bad(suspect)) = read {
             fresh.insert(name, suspect);
         }
@@ -71,10 +75,10 @@ pub async fn publish(
         }
         lossy.extend((!fresh.is_empty()).then_some(piece));
         lost.extend(fresh);
-        match read {
-            Ok(Own::Rows(more)) => rows.extend(more),
+        let rows = match read {
+            Ok(Own::Rows(rows)) => rows,
             Ok(Own::Bad(_)) => continue,
-            Ok(Own::False) => {}
+            Ok(Own::False) => Vec::new(),
             Ok(Own::Unknown) => {
                 round.aside.never(piece);
                 continue;
@@ -86,12 +90,16 @@ pub async fn publish(
                     break;
                 }
             }
-        }
-        publication.covers_own.push((client, name));
-        if rows.len() >= limits::SEGMENT_ROWS_MAX {
+        };
+        rows_total += rows.len();
+        let validated = by_scope.entry(is_private.then_some(client)).or_default();
+        validated.rows.extend(rows);
+        validated.covers_own.push((client, name));
+        if rows_total >= limits::SEGMENT_ROWS_MAX {
             break;
         }
     }
+    drop(reads);
     // Mark lost packs as suspect first, so that no view has their rows without the mark.
     match publisher.mark_suspect(&lost.into_values().collect::<Vec<_>>()).await {
         // The suspect set is full. Segments without lost packs are published in the next round.
@@ -103,45 +111,33 @@ pub async fn publish(
         }
         done => done?,
     }
-    let mut rows = publisher.run(move || sorted(rows)).await;
-    if let Some(client) = scope {
-        rows = share_packs::share_packs(publisher, client, rows).await?;
-    }
-    let mut writer = RunWriter::new(publisher);
-    for row in rows {
-        writer.push(row).await?;
-    }
-    publication.segments = writer.finish().await?;
-    if !publication.covers_own.is_empty() {
-        publisher.publish(publication).await?;
-    }
-    Ok(())
+    publications::publish(publisher, by_scope, heads).await
 }
 
-fn sorted(mut rows: Vec<Location>) -> Vec<Location> {
-    rows.sort_unstable();
-    rows
-}
-
-/// Reads one segment, and compares it with its packs' tables. Packs that turn out to be
-/// lost are added to `lost`.
+/// Reads one segment unless it was read `early`, and compares it with its packs' tables. Packs that turn out to be lost
+/// are added to `lost`.
 async fn read(
     store: &DomainStore,
     client: &ClientId,
     name: ObjectName,
+    early: Option<OwnSegment>,
     lost: &mut BTreeMap<ObjectName, Suspect>,
 ) -> Result<Own, Failure> {
     let key = store.segment(name);
-    let bytes = match store.read(key).await? {
-        Read::Sound(bytes) => bytes,
-        Read::Bad { suspect, reason } => {
-            tracing::warn!(%key, reason, "an index segment is suspect; rebuilding it from its packs");
-            return Ok(Own::Bad(suspect));
-        }
+    let opened = match early {
+        Some(early) => Ok(early),
+        None => match store.read(key).await? {
+            Read::Sound(bytes) => {
+                let index = store.index.clone();
+                store.run(move || open(bytes, &index)).await
+            }
+            Read::Bad { suspect, reason } => {
+                tracing::warn!(%key, reason, "an index segment is suspect; rebuilding it from its packs");
+                return Ok(Own::Bad(suspect));
+            }
+        },
     };
-    let index = store.index.clone();
-    let opened = store.run(move || open(bytes, &index)).await;
-    let (whole, mut rows) = match opened {
+    let OwnSegment { whole, mut rows, tables } = match opened {
         Ok(opened) => opened,
         // This orchestrator may not have heard of a rotation yet.
         Err(error @ DecodeError::MissingKey { .. }) => return Err(Failure::invalid(format!("{key}: {error}"))),
@@ -170,19 +166,16 @@ async fn read(
             "a client's index segment names packs of other leases; ignoring those rows"
         );
     }
-    match compare(store, client, rows, lost).await? {
+    match compare(store, client, rows, tables, lost).await? {
         Some(rows) => Ok(Own::Rows(rows)),
         None => Ok(denied(&key, client, "it describes too many packs incorrectly")),
     }
 }
 
-fn open(bytes: bytes::Bytes, index: &IndexKeys) -> Result<(Whole, Vec<Location>), DecodeError> {
+fn open(bytes: bytes::Bytes, index: &IndexKeys) -> Result<OwnSegment, DecodeError> {
     let whole = Whole::open(bytes, index)?;
-    let mut rows = Vec::new();
-    for block in 0..whole.blocks() {
-        rows.extend(whole.locations(block)?);
-    }
-    Ok((whole, rows))
+    let rows = whole.all_locations()?;
+    Ok(OwnSegment { whole, rows, tables: Tables::new() })
 }
 
 /// Logs an invalid segment and its author.
@@ -197,6 +190,7 @@ async fn compare(
     store: &DomainStore,
     client: &ClientId,
     rows: Vec<Location>,
+    mut early: Tables,
     lost: &mut BTreeMap<ObjectName, Suspect>,
 ) -> Result<Option<Vec<Location>>, Failure> {
     let mut by_pack: BTreeMap<PackRow, Vec<Location>> = BTreeMap::new();
@@ -207,9 +201,14 @@ async fn compare(
     let mut tables = stream::iter(by_pack)
         .map(|(pack, rows)| {
             let known = suspect_keys.contains(&store.pack(pack.name));
+            let early = early.remove(&pack);
             async move {
                 // Keep a suspect pack's rows: readers still try it, and it may return.
-                let table = if known { Table::Suspect } else { table(store, &pack).await? };
+                let table = match early {
+                    _ if known => Table::Suspect,
+                    Some(table) => Table::Rows(table),
+                    None => table(store, &pack).await?,
+                };
                 Ok::<_, Failure>((pack, rows, table))
             }
         })

@@ -16,7 +16,8 @@ use protocol::{
 };
 
 use super::{
-    lookup::{Heads, seek},
+    heads::Heads,
+    lookup::seek,
     read_retries::Attempts,
     run_writer::RunWriter,
     store::{DomainStore, Location, Publisher, Read},
@@ -26,19 +27,21 @@ use super::{
 /// again when this leader dies.
 const PACKS_PER_PUBLICATION: usize = 64;
 
-/// Shares other members' packs that share chunks with this client's sorted rows. Returns the rows.
+/// Shares other members' packs that share chunks with this client's sorted rows. `heads` may be old, because
+/// they only select the packs that are then read and hashed.
 pub async fn share_packs(
     publisher: &Publisher,
     client: ClientId,
-    rows: Vec<Location>,
-) -> Result<Vec<Location>, Failure> {
+    rows: &[Location],
+    heads: &Heads,
+) -> Result<(), Failure> {
     let mut ids: Vec<ChunkId> = rows.iter().map(|row| row.id).collect();
     ids.dedup();
-    let met = match in_common(publisher, client, ids).await {
+    let met = match in_common(publisher, client, ids, heads).await {
         Ok(met) => met,
         Err(failure) => {
             tracing::warn!(%failure, "cannot search for chunks that members have in common");
-            return Ok(rows);
+            return Ok(());
         }
     };
     let suspect_keys = publisher.suspect_keys();
@@ -52,20 +55,24 @@ pub async fn share_packs(
             break;
         }
     }
-    Ok(rows)
+    Ok(())
 }
 
 /// The locations of these chunks in other members' packs, except for chunks that are already shared.
-async fn in_common(publisher: &Publisher, client: ClientId, mut ids: Vec<ChunkId>) -> Result<Vec<Location>, Failure> {
-    let heads = Heads::default();
-    let (shared, _) = seek(publisher, publisher.published(Option::is_none), &ids, &heads).await?;
+async fn in_common(
+    publisher: &Publisher,
+    client: ClientId,
+    mut ids: Vec<ChunkId>,
+    heads: &Heads,
+) -> Result<Vec<Location>, Failure> {
+    let (shared, _) = seek(publisher, publisher.published(Option::is_none), &ids, heads).await?;
     // Ignore suspect copies, so that a surviving copy is shared.
     let suspect_keys = publisher.suspect_keys();
     let is_sound = |location: &Location| !suspect_keys.contains(&publisher.pack(location.pack.name));
     let shared: BTreeSet<ChunkId> = shared.into_iter().filter(is_sound).map(|location| location.id).collect();
     ids.retain(|id| !shared.contains(id));
     let others = publisher.published(|scope| scope.is_some_and(|scope| scope != client));
-    seek(publisher, others, &ids, &heads).await.map(|(found, _)| found)
+    seek(publisher, others, &ids, heads).await.map(|(found, _)| found)
 }
 
 /// Publishes these packs' chunks, and returns whether to continue. An unreadable pack stays private until another

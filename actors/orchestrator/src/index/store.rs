@@ -30,6 +30,7 @@ use crate::{
     consensus::{Log, unexpected},
     context::Context,
     damage::scrub::{TIMEOUT, Verdict},
+    reads::{Key, Part},
 };
 
 /// Tables, heads or blocks that are read at the same time.
@@ -144,6 +145,11 @@ impl DomainStore {
         self.log().ledger().read().commit_keys(client)
     }
 
+    /// The number of packs that one prune batch can hold.
+    pub fn prune_batch_max(&self) -> usize {
+        self.log().ledger().read().prune_batch_max()
+    }
+
     /// The leases whose packs one of a client's own segments may name.
     pub fn pack_sources(&self, client: &ClientId, segment: &ObjectName) -> PackSources {
         self.log().ledger().read().pack_sources(client, &self.repository, segment.lease)
@@ -190,8 +196,8 @@ impl DomainStore {
     /// A client's own segments that wait to be published.
     pub fn own_segments(&self, client: &ClientId) -> Vec<ObjectName> {
         let ledger = self.log().ledger().read();
-        let own = ledger.reuse(&self.repository, &self.domain).into_iter().flat_map(|reuse| reuse.own());
-        own.filter(|(holder, _)| holder == client).map(|(_, name)| *name).collect()
+        let reuse = ledger.reuse(&self.repository, &self.domain);
+        reuse.map(|reuse| reuse.own_of(client).copied().collect()).unwrap_or_default()
     }
 
     /// The segments that a client may rely on: published ones and its own, but not others' unvalidated ones.
@@ -246,6 +252,16 @@ impl DomainStore {
                 reason: "its content does not match the hash in its name".into(),
             })
         }
+    }
+
+    /// The name under which a part of an object may be cached. None if the object is suspect.
+    pub fn cache_key(&self, object: ObjectKey, part: Part) -> Option<Key> {
+        Key::of(&self.log().ledger().read(), (self.repository, self.domain), object, part)
+    }
+
+    /// Reads a range without side effects. None says nothing about the object.
+    pub async fn peek(&self, key: ObjectKey, range: Range<u64>) -> Option<Bytes> {
+        self.objects.get_range(&key.to_string(), range).await.ok()
     }
 
     /// Reads a range. Returns None if the object is missing or unreadable; an unreadable one becomes suspect.
@@ -406,6 +422,15 @@ impl Whole {
     /// The number of blocks in the chunk table.
     pub fn blocks(&self) -> usize {
         self.segment.blocks::<ChunkRow>()
+    }
+
+    /// The chunks in all blocks.
+    pub fn all_locations(&self) -> Result<Vec<Location>, DecodeError> {
+        let mut rows = Vec::new();
+        for block in 0..self.blocks() {
+            rows.extend(self.locations(block)?);
+        }
+        Ok(rows)
     }
 
     /// The chunks in a block.

@@ -16,14 +16,13 @@ use protocol::{
     replicated::{Applied, Command, IncompleteSnapshot, SnapshotRecord},
 };
 
+use super::turns::Turns;
 use crate::{
     consensus::unexpected,
     context::Context,
-    damage::{
-        inventory,
-        missing_chunks::{Missing, MissingChunkFinder},
-    },
+    damage::missing_chunks::{Missing, MissingChunkFinder},
     index::store::{DomainStore, unanswered},
+    reads::{ReadCache, Reads},
     rounds,
 };
 
@@ -36,56 +35,67 @@ const TIMEOUT: Duration = Duration::from_secs(3600);
 const TURN: Duration = Duration::from_secs(600);
 /// Rechecking stops after this many snapshots that still have missing chunks, unless one has become complete.
 const AGAIN_IN_VAIN: u32 = 2;
-
-/// Runs the job. It attests one client at a time, to limit the load on the storage.
-pub async fn run(context: Context) {
-    let clock = context.env.clock.clone();
-    let mut work = Work { context, rests: BTreeMap::new(), last: None };
-    loop {
-        let began = clock.monotonic();
-        work.rests.retain(|_, until| *until > began);
-        let Some(whose) = work.next() else {
-            rounds::wait(&*clock, INTERVAL).await;
-            continue;
-        };
-        let done = tokio::time::timeout(TIMEOUT, work.attest(&whose.0, &whose.1)).await;
-        // Leave at least half of the time to other clients.
-        let mut rest = clock.monotonic().saturating_sub(began);
-        if let Err(failure) = done.unwrap_or_else(|_| Err(Failure::retry("the check timed out"))) {
-            tracing::warn!(client = whose.0.short(), %failure, "cannot check snapshots for missing data; will retry");
-            rest = rest.max(REST);
-        }
-        work.last = Some(whose);
-        work.rests.insert(whose, clock.monotonic() + rest);
-        // An attestation can finish without waiting, and must not starve other tasks.
-        tokio::task::yield_now().await;
-    }
-}
+/// The age up to which a reading of the storage's marker serves. The absence of an object is confirmed by a new one.
+const MARKER_AGE: Duration = Duration::from_secs(2);
 
 type Whose = (ClientId, RepositoryId);
 
+/// Runs the job.
+pub async fn run(context: Context, cache: ReadCache) {
+    let clock = context.env.clock.clone();
+    let for_turns = context.clone();
+    let mut turns =
+        Turns::new(cache, move |whose: Whose, reads| Box::pin(Work { context: for_turns.clone(), reads }.turn(whose)));
+    // The earliest time of each client's next attestation.
+    let mut rests: BTreeMap<Whose, Duration> = BTreeMap::new();
+    // The last log entry, if nobody was due after it. There may be 100,000 clients, so an idle job does not scan them.
+    let mut idle_at = None;
+    loop {
+        let now = clock.monotonic();
+        rests.retain(|_, until| *until > now);
+        let applied = context.log.ledger().read().applied();
+        if context.log.leads() && idle_at != Some(applied) {
+            let due = due(&context);
+            idle_at = due.is_empty().then_some(applied);
+            for whose in due.into_iter().filter(|whose| !rests.contains_key(whose)) {
+                turns.push(whose, Some(whose.1));
+            }
+        }
+        rests.extend(turns.run_during(rounds::wait(&*clock, INTERVAL)).await);
+    }
+}
+
+/// The clients with snapshots to attest.
+fn due(context: &Context) -> Vec<Whose> {
+    let records = context.records.set().read();
+    let ledger = context.log.ledger().read();
+    ledger.unattested(None).filter(|(client, _)| !records.client_revoked(client)).collect()
+}
+
+/// One turn of one client.
 struct Work {
     context: Context,
-    /// The earliest time of each client's next attestation.
-    rests: BTreeMap<Whose, Duration>,
-    /// The round-robin cursor.
-    last: Option<Whose>,
+    reads: Reads,
 }
 
 impl Work {
-    /// The next client that is due.
-    fn next(&self) -> Option<Whose> {
-        let context = &self.context;
-        if !context.log.leads() {
-            return None;
+    /// Attests a client, and returns the earliest time of its next turn.
+    async fn turn(self, (client, repository): Whose) -> Duration {
+        let clock = &self.context.env.clock;
+        let began = clock.monotonic();
+        if !self.context.log.leads() {
+            return began;
         }
-        let ledger = context.log.ledger().read();
-        let records = context.records.set().read();
-        let is_due = |whose: &Whose| !self.rests.contains_key(whose) && !records.client_revoked(&whose.0);
-        // Resume at the cursor, because there may be 100,000 clients.
-        let from_last = ledger.unattested(self.last.map(|(client, _)| client));
-        let after_last = from_last.filter(|whose| Some(*whose) > self.last);
-        after_last.chain(ledger.unattested(None)).find(is_due)
+        let done = tokio::time::timeout(TIMEOUT, Box::pin(self.attest(&client, &repository))).await;
+        // Leave at least half of the time to other clients.
+        let mut rest = clock.monotonic().saturating_sub(began);
+        if let Err(failure) = done.unwrap_or_else(|_| Err(Failure::retry("the check timed out")))
+            && !self.reads.is_exceeded()
+        {
+            tracing::warn!(client = client.short(), %failure, "cannot check snapshots for missing data; will retry");
+            rest = rest.max(REST);
+        }
+        clock.monotonic() + rest
     }
 
     /// Attests a client's pending snapshots, and commits the result.
@@ -96,7 +106,8 @@ impl Work {
         };
         let clock = &self.context.env.clock;
         let began = clock.monotonic();
-        inventory::require_marker(&self.context, repository).await?;
+        let storage = self.context.secrets.verified_store(repository)?;
+        storage.check_marker(MARKER_AGE).await.map_err(|error| unanswered(&error))?;
         let store = DomainStore::open(&self.context, *repository, domain)?;
         let indexed =
             || (store.suspect_keys(), store.published(|_| true).into_iter().map(|(name, _)| name).collect::<Vec<_>>());
@@ -108,7 +119,7 @@ impl Work {
                 .reuse(|reuse| (reuse.pruning().batch().map(|batch| (batch.id, batch.phase)), reuse.pruning().totals()))
         };
         let batch_before = batch();
-        let finder = MissingChunkFinder::new(&store, *client, keepers);
+        let finder = MissingChunkFinder::new(&store, *client, keepers, &self.reads);
         let mut whole = match &base {
             Some(base) => self.nodes(&store, base).await?.unwrap_or_default(),
             None => Vec::new(),
@@ -176,6 +187,7 @@ impl Work {
         snapshot: &SnapshotRecord,
         whole: &[ChunkId],
     ) -> Result<(Option<Missing>, Vec<ChunkId>), Failure> {
+        self.reads.begin_snapshot();
         let Some(nodes) = self.nodes(store, snapshot).await? else {
             return Ok((Some(Missing { chunks: 1, never_stored: false }), Vec::new()));
         };
@@ -189,6 +201,9 @@ impl Work {
         // One unreadable commit must not keep the client's other snapshots from being attested.
         if store.is_damaged(&key) {
             return Ok(None);
+        }
+        if let Some(body) = self.reads.cached_commit(&self.context, snapshot).await {
+            return Ok(Some([body.nodes.as_slice(), body.held.as_slice()].concat()));
         }
         let bytes = match store.objects.get(&key.to_string(), limits::COMMIT_BYTES_MAX).await {
             Ok(bytes) => bytes,

@@ -19,6 +19,7 @@ use crate::{
     context::Context,
     index::store::DomainStore,
     prune::{Activity, census, is_archive},
+    reads::Reads,
     retention::{history, signed_dates},
 };
 
@@ -109,7 +110,8 @@ async fn check_expiries(context: &Context) -> Result<Option<String>, Failure> {
             let history = history(context, &client, &[])?;
             let now = context.env.clock.now();
             let checkable: Vec<_> = history.checkable(now).map(|(snapshot, _)| snapshot.clone()).collect();
-            Ok::<_, Failure>(history.unjustified(&signed_dates(context, checkable).await?, now))
+            let dates = signed_dates(context, &client, checkable, &Reads::direct()).await?;
+            Ok::<_, Failure>(history.unjustified(&dates, now))
         };
         match found.await.as_deref() {
             Ok([]) => {}

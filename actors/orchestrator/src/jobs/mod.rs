@@ -13,5 +13,6 @@ pub mod lifecycle;
 pub mod prune;
 pub mod retention;
 pub mod roster;
+mod turns;
 pub mod upkeep;
 pub mod weekly_report;

@@ -3,14 +3,20 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use control::{Ledger, RecordSet, retention};
+use control::{Ledger, RecordSet, ledger::ClientStamp, retention};
 use protocol::{
-    ids::{ClientId, Hash, LeaseId},
+    ids::{ClientId, Hash, LeaseId, RepositoryId},
     record::Subject,
     replicated::cluster_version,
 };
 
-use crate::{context::Context, retention::apply, rounds};
+use super::turns::Turns;
+use crate::{
+    context::Context,
+    reads::{ReadCache, Reads},
+    retention::apply,
+    rounds,
+};
 
 /// The pause between two rounds: about this long, or this many times as long as a round took if that is longer.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -23,6 +29,24 @@ const RETRY_FACTOR: u32 = 20;
 /// Clients that are compared without letting the log go on.
 const AT_ONCE: usize = 500;
 
+/// The inputs of an evaluation that take a pass over a client's records.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Counts {
+    visible: usize,
+    expired: usize,
+}
+
+impl Counts {
+    fn of(ledger: &Ledger, client: &ClientId) -> Self {
+        let expired = ledger.forgotten(client).filter(|it| retention::is_expired(it)).count();
+        Self { visible: ledger.snapshots_count(client), expired }
+    }
+
+    fn after_expiry(self, snapshots: usize) -> Self {
+        Self { visible: self.visible.saturating_sub(snapshots), expired: self.expired + snapshots }
+    }
+}
+
 /// The inputs of an evaluation, as far as is needed to see that they changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Inputs {
@@ -30,34 +54,52 @@ struct Inputs {
     accepted_imports: Option<LeaseId>,
     released_holds: Option<LeaseId>,
     cluster_version: u8,
-    visible: usize,
-    expired: usize,
+    counts: Counts,
     statements: u64,
     missing_data: usize,
 }
 
 impl Inputs {
-    fn of((records, ledger): (&RecordSet, &Ledger), client: &ClientId, policies: Option<Hash>) -> Self {
+    fn of((records, ledger): (&RecordSet, &Ledger), client: &ClientId, counts: Counts) -> Self {
         Self {
-            policies,
+            policies: records.winner(&Subject::Policies).map(|record| *record.hash()),
             accepted_imports: records.accepted_imports(client),
             released_holds: records.released_holds(client),
             cluster_version: ledger.cluster_version(),
-            visible: ledger.snapshots_count(client),
-            expired: ledger.forgotten(client).filter(|it| retention::is_expired(it)).count(),
+            counts,
             statements: ledger.statements(client),
             missing_data: ledger.lacking_snapshots(client).len(),
         }
     }
+
+    fn read(context: &Context, client: &ClientId) -> Self {
+        let records = context.records.set().read();
+        let ledger = context.log.ledger().read();
+        Self::of((&records, &ledger), client, Counts::of(&ledger, client))
+    }
 }
 
-/// The inputs of each client's last evaluation, and the time of its next one.
-type Evaluated = BTreeMap<ClientId, (Inputs, Duration)>;
+/// A client's last evaluation.
+struct Evaluated {
+    inputs: Inputs,
+    /// The time of the next one, if nothing changes.
+    next: Duration,
+}
+
+/// The job's in-memory state, which is safe to lose.
+#[derive(Default)]
+struct Memory {
+    evaluated: BTreeMap<ClientId, Evaluated>,
+    /// Each client's counts, with the state of the client for which they are valid.
+    counts: BTreeMap<ClientId, (Option<ClientStamp>, Counts)>,
+}
 
 /// Runs for as long as the orchestrator does.
-pub async fn run(context: Context) {
+pub async fn run(context: Context, cache: ReadCache) {
     let clock = context.env.clock.clone();
-    let mut evaluated = Evaluated::new();
+    let for_turns = context.clone();
+    let mut turns = Turns::new(cache, move |client, reads| Box::pin(evaluate(for_turns.clone(), client, reads)));
+    let mut memory = Memory::default();
     let mut last = None;
     loop {
         let began = clock.monotonic();
@@ -69,50 +111,83 @@ pub async fn run(context: Context) {
         };
         if state.is_some() && state != last && context.log.leads() {
             last = state;
-            let due = due(&context, &evaluated).await;
-            rest = rest.max((clock.monotonic() - began) * REST_FACTOR);
-            for (client, inputs) in due.into_iter().take_while(|_| context.log.leads()) {
-                let began = clock.monotonic();
-                let applied = apply(&context, &client).await;
-                if let Err(failure) = &applied {
-                    tracing::warn!(client = client.short(), %failure, "cannot apply retention; will retry");
-                }
-                let is_final = applied.is_ok_and(|history| !history.needs_measuring());
-                let pause = if is_final { AGAIN } else { RETRY + (clock.monotonic() - began) * RETRY_FACTOR };
-                evaluated.insert(client, (inputs, clock.monotonic() + pause.min(AGAIN)));
+            for (client, storage) in memory.due(&context).await {
+                turns.push(client, storage);
             }
+            rest = rest.max((clock.monotonic() - began) * REST_FACTOR);
         }
-        rounds::wait(&*clock, rest).await;
+        for (client, evaluated) in turns.run_during(rounds::wait(&*clock, rest)).await {
+            memory.evaluated.extend(evaluated.map(|evaluated| (client, evaluated)));
+            // The client may have changed during its turn, when it could not be queued.
+            last = None;
+        }
     }
 }
 
-/// The clients that have to be evaluated.
-async fn due(context: &Context, evaluated: &Evaluated) -> Vec<(ClientId, Inputs)> {
-    let (has_rules, policies) = {
-        let records = context.records.set().read();
-        let policies = records.winner(&Subject::Policies).map(|record| *record.hash());
-        (retention::any_policy_sets(&records, retention::is_field), policies)
-    };
-    let now = context.env.clock.monotonic();
-    let mut due = Vec::new();
-    let mut after = None;
-    loop {
-        let before = after;
-        {
-            let records = context.records.set().read();
-            let ledger = context.log.ledger().read();
-            for client in ledger.enrollments_after(before).take(AT_ONCE).map(|enrollment| enrollment.client) {
-                after = Some(client);
-                let inputs = Inputs::of((&records, &ledger), &client, policies);
-                let is_current = evaluated.get(&client).is_some_and(|(last, next)| *last == inputs && now < *next);
-                if !is_current && (has_rules && inputs.visible > 1 || inputs.expired > 0) {
-                    due.push((client, inputs));
-                }
+/// Applies a client's policy. None if this node no longer leads, or the turn has to be repeated.
+async fn evaluate(context: Context, client: ClientId, reads: Reads) -> Option<Evaluated> {
+    if !context.log.leads() {
+        return None;
+    }
+    let clock = &context.env.clock;
+    let began = clock.monotonic();
+    let mut inputs = Inputs::read(&context, &client);
+    let applied = Box::pin(apply(&context, &client, &reads)).await;
+    match &applied {
+        // Its own expiries are no reason to evaluate the client again.
+        Ok(evaluation) if evaluation.expired > 0 => {
+            let expected = Inputs { counts: inputs.counts.after_expiry(evaluation.expired), ..inputs };
+            if Inputs::read(&context, &client) == expected {
+                inputs = expected;
             }
         }
-        if after == before {
-            return due;
+        Ok(_) => {}
+        Err(_) if reads.is_exceeded() => return None,
+        Err(failure) => tracing::warn!(client = client.short(), %failure, "cannot apply retention; will retry"),
+    }
+    let is_final = applied.is_ok_and(|evaluation| !evaluation.history.needs_measuring());
+    let pause = if is_final { AGAIN } else { RETRY + (clock.monotonic() - began) * RETRY_FACTOR };
+    Some(Evaluated { inputs, next: clock.monotonic() + pause.min(AGAIN) })
+}
+
+impl Memory {
+    /// The clients that have to be evaluated, each with the storage of its newest snapshot.
+    async fn due(&mut self, context: &Context) -> Vec<(ClientId, Option<RepositoryId>)> {
+        let has_rules = retention::any_policy_sets(&context.records.set().read(), retention::is_field);
+        let now = context.env.clock.monotonic();
+        let mut due = Vec::new();
+        let mut after = None;
+        loop {
+            let before = after;
+            {
+                let records = context.records.set().read();
+                let ledger = context.log.ledger().read();
+                for client in ledger.enrollments_after(before).take(AT_ONCE).map(|enrollment| enrollment.client) {
+                    after = Some(client);
+                    let counts = self.counts(&ledger, client);
+                    let inputs = Inputs::of((&records, &ledger), &client, counts);
+                    let last = self.evaluated.get(&client);
+                    let is_current = last.is_some_and(|last| last.inputs == inputs && now < last.next);
+                    if !is_current && (has_rules && counts.visible > 1 || counts.expired > 0) {
+                        due.push((client, ledger.snapshot_newest(&client).map(|snapshot| snapshot.repository)));
+                    }
+                }
+            }
+            if after == before {
+                return due;
+            }
+            tokio::task::yield_now().await;
         }
-        tokio::task::yield_now().await;
+    }
+
+    /// Counts a client's records only if it has changed.
+    fn counts(&mut self, ledger: &Ledger, client: ClientId) -> Counts {
+        let stamp = ledger.stamp(&client);
+        if let Some((_, counts)) = self.counts.get(&client).filter(|(counted, _)| *counted == stamp) {
+            return *counts;
+        }
+        let counts = Counts::of(ledger, &client);
+        self.counts.insert(client, (stamp, counts));
+        counts
     }
 }

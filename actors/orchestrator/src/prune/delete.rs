@@ -21,7 +21,8 @@ use super::{
     strays,
 };
 use crate::index::{
-    lookup::{Heads, seek},
+    heads::Heads,
+    lookup::seek,
     store::{unanswered, with_retries},
 };
 

@@ -13,6 +13,7 @@ use protocol::{
 use crate::{
     context::Context,
     prune::check_deletion,
+    reads::Reads,
     requests::{Caller, await_cluster_version, propose_when_supported},
     retention::{judged_dates, measured_history},
 };
@@ -30,8 +31,9 @@ pub async fn review(context: &Context, call: wire::ReviewSnapshots) -> Result<wi
     let mut reasons = BTreeMap::new();
     if let Some(overrides) = &call.retention {
         context.serve_committed().await?;
-        let history = measured_history(context, &call.client, overrides, MEASURE_TIMEOUT).await?;
-        reasons = history.reasons(&judged_dates(context, &history).await?);
+        let reads = Reads::direct();
+        let history = measured_history(context, &call.client, overrides, MEASURE_TIMEOUT, &reads).await?;
+        reasons = history.reasons(&judged_dates(context, &history, &reads).await?);
         rules = history.keep.texts();
         hold = history.pause;
     }
@@ -147,4 +149,10 @@ pub async fn usage_history(context: &Context, call: &wire::GetUsageHistory) -> R
     context.log.sync().await?;
     let now = context.now();
     Ok(context.log.ledger().read().usage_history(&call.repository, now))
+}
+
+/// The number of snapshot records that the ledger has, and has dropped, for a repository.
+pub async fn count_records(context: &Context, call: &wire::CountRecords) -> Result<wire::RecordCounts, Failure> {
+    context.log.sync().await?;
+    Ok(context.log.ledger().read().record_counts(&call.repository))
 }

@@ -74,11 +74,27 @@ pub fn next(reuse: &Reuse, trust: Trust, aside: &Deferred, now: Duration) -> Opt
             Turn::Last(since) => last.push((since, piece)),
             Turn::Later => {}
         }
+        // After the loss of a published segment, every segment that was ever committed waits here.
+        if due.len() == limits::PUBLISH_OWN_MAX {
+            break;
+        }
     }
     last.sort_unstable();
     together(due, trust)
         .or_else(|| merge(reuse, limits::RUNS_PER_CLASS_MAX, may_merge))
         .or_else(|| together(last.into_iter().map(|(_, piece)| piece).collect(), trust))
+}
+
+/// Due segments of other members than `client`. Among strangers, they can be validated together with its own.
+pub fn of_other_members(
+    reuse: &Reuse,
+    client: &ClientId,
+    aside: &Deferred,
+    now: Duration,
+) -> Vec<(ClientId, ObjectName)> {
+    let others = reuse.own().iter().filter(|(holder, _)| holder != client);
+    let due = others.filter(|(holder, name)| aside.turn(Piece::Own(*holder, *name), now) == Turn::Now);
+    due.take(limits::PUBLISH_OWN_MAX).copied().collect()
 }
 
 /// The first of these pieces, with those that may be published together with it.

@@ -89,6 +89,18 @@ fn only_trusting_members_are_published_in_one_run() {
 }
 
 #[test]
+fn other_members_join_a_validation_unless_they_are_deferred() {
+    let mut ledger = enrolled(3);
+    let segments = [0, 1, 2].map(|number| commit(&mut ledger, number));
+    let mut aside = Deferred::default();
+    segments[1].iter().for_each(|name| aside.failed(Piece::Own(client(1), *name), Duration::ZERO, Duration::ZERO));
+
+    let others = of_other_members(reuse(&ledger), &client(0), &aside, Duration::ZERO);
+    assert!(!others.is_empty());
+    assert_eq!(others, segments[2].iter().map(|name| (client(2), *name)).collect::<Vec<_>>());
+}
+
+#[test]
 fn too_many_runs_are_merged_though_something_waits() {
     let mut ledger = enrolled(1);
     let claim = claim(&mut ledger);

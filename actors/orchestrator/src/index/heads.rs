@@ -1,0 +1,164 @@
+//! Opens the heads of index segments, and keeps them for repeated lookups.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use bytes::Bytes;
+use protocol::{
+    failure::Failure,
+    format::index::{self, IndexObject},
+    ids::RepositoryId,
+    limits,
+    names::{ObjectKey, ObjectName, ObjectPrefix},
+};
+
+use super::store::DomainStore;
+use crate::reads::{Loaded, Part, Reads};
+
+/// The size of the first read of a segment.
+pub(super) const HEAD_GUESS: u64 = 64 << 10;
+/// The memory that an open head takes apart from its filter and its list of blocks.
+const OPENED_BYTES: u64 = 1024;
+
+/// A segment whose head was read.
+#[derive(Clone)]
+pub(super) struct Opened {
+    pub head: Arc<IndexObject>,
+    /// All of it, if it is so short that it came with the head. Its blocks are not verified yet.
+    whole: Option<Bytes>,
+}
+
+impl Opened {
+    fn new(store: &DomainStore, bytes: &[u8]) -> Option<Self> {
+        let head = Arc::new(IndexObject::open(bytes, &store.index).ok()?);
+        // A copy does not keep a larger buffer of the connection alive.
+        let whole = ((bytes.len() as u64) < HEAD_GUESS).then(|| Bytes::copy_from_slice(bytes));
+        Some(Self { head, whole })
+    }
+
+    /// A range of the segment, if it came with the head.
+    pub fn part(&self, range: &Range<u64>) -> Option<Bytes> {
+        part_of(self.whole.as_ref()?, range)
+    }
+
+    fn bytes(&self) -> u64 {
+        OPENED_BYTES + self.head.head_end() + self.whole.as_ref().map_or(0, |whole| whole.len() as u64)
+    }
+}
+
+#[derive(Default)]
+struct Kept {
+    segments: BTreeMap<(RepositoryId, ObjectKey), Opened>,
+    bytes: u64,
+}
+
+/// The heads that a series of lookups has opened, up to `INDEX_HEADS_BYTES_MAX`.
+pub struct Heads {
+    kept: Mutex<Kept>,
+    pub(super) reads: Reads,
+}
+
+impl Default for Heads {
+    fn default() -> Self {
+        Self::new(Reads::direct())
+    }
+}
+
+impl Heads {
+    pub fn new(reads: Reads) -> Self {
+        Self { kept: Mutex::default(), reads }
+    }
+
+    /// Drops the heads of a domain's segments that are suspect or no longer published.
+    pub(super) fn retain_published(&self, store: &DomainStore) {
+        let mut sound: BTreeSet<ObjectName> = store.published(|_| true).into_iter().map(|(name, _)| name).collect();
+        for suspect in store.suspects() {
+            sound.remove(&suspect.key.name);
+        }
+        let mut kept = self.kept();
+        kept.segments.retain(|(repository, key), _| {
+            let is_of_domain = *repository == store.repository && key.place == ObjectPrefix::Index(store.domain);
+            !is_of_domain || sound.contains(&key.name)
+        });
+        kept.bytes = kept.segments.values().map(Opened::bytes).sum();
+    }
+
+    /// None if the segment cannot be read.
+    pub(super) async fn get(&self, store: &DomainStore, name: ObjectName) -> Result<Option<Opened>, Failure> {
+        let key = store.segment(name);
+        let kept = self.kept().segments.get(&(store.repository, key)).cloned();
+        if kept.is_some() {
+            return Ok(kept);
+        }
+        let cached = self.reads.cached(store.cache_key(key, Part::Head), peek(store, key)).await;
+        let opened = match cached {
+            Some(cached) => Some(Opened::clone(&cached)),
+            None => open(store, name).await?,
+        };
+        // Work with a share relies on the cache instead, because there are many of its kind.
+        if let Some(opened) = opened.as_ref().filter(|_| !self.reads.has_share()) {
+            self.keep((store.repository, key), opened.clone());
+        }
+        Ok(opened)
+    }
+
+    /// Keeps a head if there is room. Lookups pass over all heads in turn, so replacing old ones would gain nothing.
+    fn keep(&self, key: (RepositoryId, ObjectKey), mut opened: Opened) {
+        let mut kept = self.kept();
+        // Leave half of the room to the filters, which save the most requests.
+        if kept.bytes > limits::INDEX_HEADS_BYTES_MAX / 2 {
+            opened.whole = None;
+        }
+        if kept.bytes + opened.bytes() <= limits::INDEX_HEADS_BYTES_MAX && !kept.segments.contains_key(&key) {
+            kept.bytes += opened.bytes();
+            kept.segments.insert(key, opened);
+        }
+    }
+
+    fn kept(&self) -> MutexGuard<'_, Kept> {
+        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Reads a segment's head from the storage. None if it cannot be read.
+pub(super) async fn open(store: &DomainStore, name: ObjectName) -> Result<Option<Opened>, Failure> {
+    let Some(mut bytes) = read(store, name, 0..HEAD_GUESS).await? else { return Ok(None) };
+    let Ok(end) = index::head_end(&bytes) else { return Ok(None) };
+    if (bytes.len() as u64) < end {
+        match read(store, name, 0..end).await? {
+            Some(more) => bytes = more,
+            None => return Ok(None),
+        }
+    }
+    Ok(Opened::new(store, &bytes))
+}
+
+/// The same as [`open`], but without side effects: any failure gives None, and marks nothing as suspect.
+async fn peek(store: &DomainStore, key: ObjectKey) -> Option<Loaded<Opened>> {
+    let mut bytes = store.peek(key, 0..HEAD_GUESS).await?;
+    let end = index::head_end(&bytes).ok()?;
+    if (bytes.len() as u64) < end {
+        bytes = store.peek(key, 0..end).await?;
+    }
+    let opened = Opened::new(store, &bytes)?;
+    Some(Loaded { bytes: opened.bytes() as usize, value: opened })
+}
+
+/// Reads a range of a segment from the storage. None if it cannot be read.
+pub(super) async fn read(store: &DomainStore, name: ObjectName, range: Range<u64>) -> Result<Option<Bytes>, Failure> {
+    // A damaged segment's rows are republished from other sources.
+    let key = store.segment(name);
+    if store.is_damaged(&key) {
+        return Ok(None);
+    }
+    store.part(key, range).await
+}
+
+pub(super) fn part_of(whole: &Bytes, range: &Range<u64>) -> Option<Bytes> {
+    let start = usize::try_from(range.start).ok()?;
+    let end = usize::try_from(range.end).ok()?;
+    whole.get(start..end).map(|part| whole.slice_ref(part))
+}

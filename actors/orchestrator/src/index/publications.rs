@@ -1,0 +1,78 @@
+//! Writes and publishes the validated rows of clients' segments. Among strangers each member has a publication of its
+//! own, and several are written at once.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use protocol::{failure::Failure, ids::ClientId, names::ObjectName};
+
+use super::{
+    heads::Heads,
+    run_writer::RunWriter,
+    share_packs::share_packs,
+    store::{Location, Publisher},
+};
+
+/// Publications that are written at the same time.
+const WRITES_IN_FLIGHT: usize = 8;
+
+/// The valid rows of some segments, which become one publication.
+#[derive(Default)]
+pub struct Validated {
+    pub rows: Vec<Location>,
+    /// The segments that the publication replaces.
+    pub covers_own: Vec<(ClientId, ObjectName)>,
+}
+
+impl Validated {
+    /// Whether the two have a chunk in common. The rows of `other` are sorted.
+    fn overlaps(&self, other: &Self) -> bool {
+        self.rows.iter().any(|row| other.rows.binary_search_by_key(&row.id, |theirs| theirs.id).is_ok())
+    }
+}
+
+/// The only client that may use a publication, or `None` for all members.
+type Scope = Option<ClientId>;
+
+/// Publishes the rows of each scope.
+pub async fn publish(publisher: &Publisher, all: BTreeMap<Scope, Validated>, heads: &Heads) -> Result<(), Failure> {
+    if all.keys().any(Option::is_some) {
+        heads.retain_published(publisher);
+    }
+    let mut ready: Vec<(Scope, Validated)> = Vec::new();
+    for (scope, Validated { rows, covers_own }) in all {
+        let validated = Validated { rows: publisher.run(move || sorted(rows)).await, covers_own };
+        // Members find their common chunks only in published segments.
+        let must_wait = ready.iter().any(|(_, earlier)| validated.overlaps(earlier));
+        if must_wait || ready.len() == WRITES_IN_FLIGHT {
+            write_all(publisher, std::mem::take(&mut ready)).await?;
+        }
+        if let Some(client) = scope {
+            share_packs(publisher, client, &validated.rows, heads).await?;
+        }
+        ready.push((scope, validated));
+    }
+    write_all(publisher, ready).await
+}
+
+fn sorted(mut rows: Vec<Location>) -> Vec<Location> {
+    rows.sort_unstable();
+    rows
+}
+
+/// A publication that fails does not cancel the others.
+async fn write_all(publisher: &Publisher, all: Vec<(Scope, Validated)>) -> Result<(), Failure> {
+    let writes = all.into_iter().map(|(scope, validated)| write(publisher, scope, validated));
+    join_all(writes).await.into_iter().collect()
+}
+
+async fn write(publisher: &Publisher, scope: Scope, validated: Validated) -> Result<(), Failure> {
+    let mut writer = RunWriter::new(publisher);
+    for row in validated.rows {
+        writer.push(row).await?;
+    }
+    let mut publication = publisher.publication(scope);
+    publication.covers_own = validated.covers_own;
+    publication.segments = writer.finish().await?;
+    publisher.publish(publication).await
+}

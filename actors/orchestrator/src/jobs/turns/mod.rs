@@ -1,0 +1,131 @@
+//! Runs a job's work for many clients at once.
+//!
+//! Invariant: a client has at most one turn, and a storage never has all turns, so a slow client or storage delays only
+//! itself. Each turn has a share of memory. One that exceeds it is repeated later without a share, and only one such
+//! turn runs at a time.
+
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    pin::pin,
+};
+
+use futures_util::{
+    StreamExt as _,
+    future::{BoxFuture, Either, select},
+    stream::FuturesUnordered,
+};
+use protocol::{ids::RepositoryId, limits};
+
+use crate::reads::{ReadCache, Reads};
+
+/// The queue in which a client waits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Lane {
+    /// It has exceeded its share.
+    Alone,
+    /// It reads from this storage, or from none.
+    Storage(Option<RepositoryId>),
+}
+
+impl Lane {
+    fn turns_max(self) -> usize {
+        match self {
+            Self::Alone => 1,
+            Self::Storage(_) => limits::JOB_CLIENTS_PER_STORAGE_MAX,
+        }
+    }
+}
+
+struct Queue<K> {
+    waiting: VecDeque<K>,
+    running: usize,
+}
+
+/// A turn that has ended.
+struct Ended<K, T> {
+    key: K,
+    lane: Lane,
+    /// None if it has exceeded its share.
+    result: Option<T>,
+}
+
+type Work<K, T> = Box<dyn Fn(K, Reads) -> BoxFuture<'static, T> + Send>;
+
+/// The waiting and running turns of one job. `K` names a client's work, and `T` is its result.
+pub struct Turns<K, T> {
+    cache: ReadCache,
+    work: Work<K, T>,
+    queues: BTreeMap<Lane, Queue<K>>,
+    running: FuturesUnordered<BoxFuture<'static, Ended<K, T>>>,
+    /// The keys that wait or run.
+    pending: BTreeSet<K>,
+}
+
+impl<K: Copy + Ord + Send + 'static, T: Send + 'static> Turns<K, T> {
+    pub fn new(cache: ReadCache, work: impl Fn(K, Reads) -> BoxFuture<'static, T> + Send + 'static) -> Self {
+        let running = FuturesUnordered::new();
+        Self { cache, work: Box::new(work), queues: BTreeMap::new(), running, pending: BTreeSet::new() }
+    }
+
+    /// Queues a turn, unless one with this key waits or runs.
+    pub fn push(&mut self, key: K, storage: Option<RepositoryId>) {
+        if self.pending.insert(key) {
+            self.queue(Lane::Storage(storage)).waiting.push_back(key);
+        }
+    }
+
+    /// Runs turns until `pause` is over, and returns the results of those that have ended.
+    pub async fn run_during(&mut self, pause: impl Future<Output = ()>) -> Vec<(K, T)> {
+        self.cache.evict();
+        let mut pause = pin!(pause);
+        let mut results = Vec::new();
+        loop {
+            self.start_waiting();
+            let Ended { key, lane, result } = match select(pause.as_mut(), self.running.next()).await {
+                Either::Left(_) => return results,
+                Either::Right((Some(ended), _)) => ended,
+                Either::Right((None, pause)) => {
+                    pause.await;
+                    return results;
+                }
+            };
+            self.queue(lane).running -= 1;
+            if let Some(result) = result {
+                self.pending.remove(&key);
+                results.push((key, result));
+            } else {
+                self.queue(Lane::Alone).waiting.push_back(key);
+            }
+            // A turn can end without waiting, and must not starve other tasks.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    fn queue(&mut self, lane: Lane) -> &mut Queue<K> {
+        self.queues.entry(lane).or_insert_with(|| Queue { waiting: VecDeque::new(), running: 0 })
+    }
+
+    /// Starts turns while there is room, each from the queue that has the fewest running.
+    fn start_waiting(&mut self) {
+        while self.running.len() < limits::JOB_CLIENTS_MAX {
+            let queues = self.queues.iter_mut();
+            let ready = queues.filter(|(lane, queue)| !queue.waiting.is_empty() && queue.running < lane.turns_max());
+            let Some((&lane, queue)) = ready.min_by_key(|(_, queue)| queue.running) else { return };
+            let Some(key) = queue.waiting.pop_front() else { return };
+            queue.running += 1;
+
+            let reads = match lane {
+                Lane::Alone => Reads::alone(self.cache.clone()),
+                Lane::Storage(_) => Reads::with_share(self.cache.clone()),
+            };
+            let work = (self.work)(key, reads.clone());
+            self.running.push(Box::pin(async move {
+                let result = work.await;
+                Ended { key, lane, result: (!reads.is_exceeded()).then_some(result) }
+            }));
+        }
+    }
+}

@@ -1,0 +1,68 @@
+use std::{
+    future::pending,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+};
+
+use testkit::FakeClock;
+
+use super::*;
+
+fn cache() -> ReadCache {
+    ReadCache::new(Arc::new(FakeClock::default()))
+}
+
+fn storage(number: u8) -> Option<RepositoryId> {
+    Some(RepositoryId([number; 16]))
+}
+
+/// A pause in which all turns end that can.
+async fn pause() {
+    for _ in 0..1000 {
+        tokio::task::yield_now().await;
+    }
+}
+
+#[tokio::test]
+async fn storages_that_hang_delay_only_their_own_clients() {
+    let started = Arc::new(AtomicUsize::new(0));
+    let counter = started.clone();
+    let mut turns = Turns::new(cache(), move |client: u32, _| {
+        counter.fetch_add(1, Relaxed);
+        Box::pin(async move {
+            if client < 200 {
+                pending::<()>().await;
+            }
+        })
+    });
+    for client in (0..250).chain(0..250) {
+        turns.push(client, storage((client / 100) as u8));
+    }
+    let ended: Vec<u32> = turns.run_during(pause()).await.into_iter().map(|(client, ())| client).collect();
+    assert_eq!(ended, (200..250).collect::<Vec<_>>());
+    assert_eq!(started.load(Relaxed), 2 * limits::JOB_CLIENTS_PER_STORAGE_MAX + 50);
+
+    turns.push(0, storage(0));
+    turns.push(200, storage(2));
+    assert_eq!(turns.run_during(pause()).await, [(200, ())]);
+}
+
+#[tokio::test]
+async fn clients_that_exceed_their_share_are_repeated_one_at_a_time_and_do_not_delay_small_ones() {
+    let mut turns = Turns::new(cache(), |client: u32, reads: Reads| {
+        Box::pin(async move {
+            let is_large = client < 40;
+            let spent = reads.spend(limits::JOB_SHARE_BYTES_MAX + usize::from(is_large));
+            if client == 2 && spent.is_ok() {
+                pending::<()>().await;
+            }
+            spent.is_ok()
+        })
+    });
+    (0..42).for_each(|client| turns.push(client, storage(1)));
+    let mut ended = turns.run_during(pause()).await;
+    ended.sort_unstable();
+    assert_eq!(ended, [(0, true), (1, true), (40, true), (41, true)]);
+}

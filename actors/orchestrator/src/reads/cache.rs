@@ -1,0 +1,225 @@
+//! A cache of recent reads, in which concurrent readers share one request.
+//!
+//! Invariant: it holds only successful reads, for at most `READ_CACHE_SECS_MAX`, and only of objects that are not
+//! suspect. A key contains the domain's suspect epoch, so nothing that was read before a loss became known is used
+//! after it.
+
+use std::{
+    any::Any,
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use control::Ledger;
+use env::Clock;
+use protocol::{
+    ids::{DomainId, RepositoryId},
+    limits,
+    names::ObjectKey,
+};
+use tokio::sync::OnceCell;
+
+const LIFETIME: Duration = Duration::from_secs(limits::READ_CACHE_SECS_MAX);
+/// After this time a reader stops waiting and asks the storage itself, which also judges an object that hangs.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// The memory that an entry takes apart from its value.
+const ENTRY_BYTES: usize = 512;
+
+/// The part of an object that an entry holds. Each kind has one type of value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Part {
+    /// The verified body of a commit.
+    Commit,
+    /// The verified head of an index segment.
+    Head,
+    /// The decrypted rows in a range of blocks of one of a segment's tables.
+    Rows { table: u32, start: usize, end: usize },
+    /// A range of a pack. The reader verifies each chunk against its id.
+    Bytes { start: u64, end: u64 },
+}
+
+/// The name of an entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Key {
+    repository: RepositoryId,
+    epoch: u64,
+    object: ObjectKey,
+    part: Part,
+}
+
+impl Key {
+    /// None if the object is suspect, because only the storage can show that it is back.
+    pub fn of(
+        ledger: &Ledger,
+        (repository, domain): (RepositoryId, DomainId),
+        object: ObjectKey,
+        part: Part,
+    ) -> Option<Self> {
+        let reuse = ledger.reuse(&repository, &domain)?;
+        (!reuse.is_suspect(&object)).then_some(Self { repository, epoch: reuse.epoch(), object, part })
+    }
+}
+
+/// The result of a read, and the memory that it takes.
+pub struct Loaded<T> {
+    pub value: T,
+    pub bytes: usize,
+}
+
+type Cell = Arc<OnceCell<Option<Arc<dyn Any + Send + Sync>>>>;
+
+struct Entry {
+    key: Key,
+    cell: Cell,
+    /// The time before its read began, by the monotonic clock.
+    created: Duration,
+    bytes: usize,
+}
+
+#[derive(Default)]
+struct Entries {
+    /// The entries by their serial numbers, and so the oldest first.
+    by_age: BTreeMap<u64, Entry>,
+    serials: BTreeMap<Key, u64>,
+    last_serial: u64,
+    bytes: usize,
+}
+
+impl Entries {
+    fn find_or_insert(&mut self, key: Key, now: Duration) -> (u64, Cell) {
+        let serial = *self.serials.entry(key).or_insert_with(|| {
+            self.last_serial += 1;
+            self.last_serial
+        });
+        let entry = self.by_age.entry(serial).or_insert_with(|| {
+            self.bytes += ENTRY_BYTES;
+            Entry { key, cell: Cell::default(), created: now, bytes: ENTRY_BYTES }
+        });
+        (serial, entry.cell.clone())
+    }
+
+    fn add_bytes(&mut self, serial: u64, bytes: usize) {
+        if let Some(entry) = self.by_age.get_mut(&serial) {
+            entry.bytes += bytes;
+            self.bytes += bytes;
+        }
+    }
+
+    fn remove(&mut self, serial: u64) {
+        if let Some(entry) = self.by_age.remove(&serial) {
+            self.serials.remove(&entry.key);
+            self.bytes -= entry.bytes;
+        }
+    }
+
+    fn evict(&mut self, now: Duration) {
+        while let Some((&serial, oldest)) = self.by_age.first_key_value()
+            && (self.bytes > limits::READ_CACHE_BYTES_MAX || now >= oldest.created + LIFETIME)
+        {
+            self.remove(serial);
+        }
+    }
+}
+
+/// The cache. Clones share it.
+#[derive(Clone)]
+pub struct ReadCache {
+    clock: Arc<dyn Clock>,
+    entries: Arc<Mutex<Entries>>,
+}
+
+impl ReadCache {
+    pub fn new(clock: Arc<dyn Clock>) -> Self {
+        Self { clock, entries: Arc::default() }
+    }
+
+    /// Drops the entries that have expired, and the oldest ones while there are too many.
+    pub fn evict(&self) {
+        self.entries().evict(self.clock.monotonic());
+    }
+
+    /// Returns the value of an entry, and runs `load` if no other reader has. None if that fails or is slow.
+    pub(super) async fn get<T>(&self, key: Key, load: impl Future<Output = Option<Loaded<T>>>) -> Option<Arc<T>>
+    where
+        T: Any + Send + Sync,
+    {
+        self.evict();
+        let (serial, cell) = self.entries().find_or_insert(key, self.clock.monotonic());
+        let load_and_count = move || async move {
+            let Some(Loaded { value, bytes }) = load.await else {
+                self.entries().remove(serial);
+                return None;
+            };
+            self.entries().add_bytes(serial, bytes);
+            self.evict();
+            let value: Arc<dyn Any + Send + Sync> = Arc::new(value);
+            Some(value)
+        };
+        let value = tokio::time::timeout(TIMEOUT, cell.get_or_init(load_and_count)).await.ok()?;
+        value.clone()?.downcast().ok()
+    }
+
+    fn entries(&self) -> MutexGuard<'_, Entries> {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::future::join;
+    use protocol::{
+        ids::{LeaseId, Sha256},
+        names::{ObjectName, ObjectPrefix},
+    };
+    use testkit::FakeClock;
+
+    use super::*;
+
+    fn key(index: u64) -> Key {
+        let name = ObjectName { lease: LeaseId { incarnation: 1, index }, hash: Sha256([0; 32]) };
+        let object = ObjectPrefix::Index(DomainId([1; 16])).object(name);
+        Key { repository: RepositoryId([1; 16]), epoch: 0, object, part: Part::Head }
+    }
+
+    /// Reads an entry while the storage would answer with `stored`, which takes a third of the cache.
+    async fn read(cache: &ReadCache, key: Key, stored: Option<u8>) -> Option<u8> {
+        let load = async {
+            tokio::task::yield_now().await;
+            stored.map(|value| Loaded { value, bytes: limits::READ_CACHE_BYTES_MAX / 3 })
+        };
+        cache.get(key, load).await.map(|value| *value)
+    }
+
+    #[tokio::test]
+    async fn readers_share_a_read_until_it_expires_or_a_loss_is_known() {
+        let clock = Arc::new(FakeClock::default());
+        let cache = ReadCache::new(clock.clone());
+        assert_eq!(join(read(&cache, key(1), Some(1)), read(&cache, key(1), Some(2))).await, (Some(1), Some(1)));
+        assert_eq!(read(&cache, Key { epoch: 1, ..key(1) }, None).await, None);
+
+        clock.advance_ms(limits::READ_CACHE_SECS_MAX * 1000 - 1);
+        assert_eq!(read(&cache, key(1), None).await, Some(1));
+        clock.advance_ms(1);
+        assert_eq!(read(&cache, key(1), None).await, None);
+        assert_eq!(cache.entries().bytes, 0);
+    }
+
+    #[tokio::test]
+    async fn a_failed_read_is_not_kept() {
+        let cache = ReadCache::new(Arc::new(FakeClock::default()));
+        assert_eq!(read(&cache, key(1), None).await, None);
+        assert_eq!(read(&cache, key(1), Some(1)).await, Some(1));
+    }
+
+    #[tokio::test]
+    async fn a_full_cache_drops_its_oldest_entry() {
+        let cache = ReadCache::new(Arc::new(FakeClock::default()));
+        for index in 1..=3 {
+            read(&cache, key(index), Some(7)).await;
+        }
+        assert_eq!(read(&cache, key(1), None).await, None);
+        assert_eq!(read(&cache, key(2), None).await, Some(7));
+        assert_eq!(read(&cache, key(3), None).await, Some(7));
+    }
+}

@@ -1,0 +1,107 @@
+//! How attestation and measuring read: through a shared cache, and within a share of memory.
+//!
+//! Invariant: only the attestation and retention jobs are given the cache. It is not in `Context`, so storage checks,
+//! marks, audits, scrubs and requests cannot reach it. A read through the cache decides nothing unless it succeeds and
+//! verifies. Otherwise the caller repeats it at the storage, and only that answer can make an object suspect or a
+//! snapshot incomplete.
+
+mod cache;
+
+use std::{
+    any::Any,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+};
+
+use probe::Limit;
+use protocol::{
+    failure::Failure,
+    format::commit::{CommitBody, CommitObject},
+    ids::Sha256,
+    limits,
+    names::ObjectPrefix,
+    replicated::SnapshotRecord,
+};
+
+pub use self::cache::{Key, Loaded, Part, ReadCache};
+use crate::context::Context;
+
+/// The way in which the work for one client reads. Clones have the same share.
+#[derive(Clone)]
+pub struct Reads {
+    cache: Option<ReadCache>,
+    /// The bytes that were read of the current snapshot. None if the work has no share to keep within.
+    spent: Option<Arc<AtomicUsize>>,
+}
+
+impl Reads {
+    /// Sends every read to the storage.
+    pub fn direct() -> Self {
+        Self { cache: None, spent: None }
+    }
+
+    /// For work that runs beside that of other clients.
+    pub fn with_share(cache: ReadCache) -> Self {
+        Self { cache: Some(cache), spent: Some(Arc::default()) }
+    }
+
+    /// For work that may use all of its job's memory.
+    pub fn alone(cache: ReadCache) -> Self {
+        Self { cache: Some(cache), spent: None }
+    }
+
+    pub fn has_share(&self) -> bool {
+        self.spent.is_some()
+    }
+
+    /// Counts memory against the share, and fails if that is exceeded.
+    pub fn spend(&self, bytes: usize) -> Result<(), Failure> {
+        if let Some(spent) = &self.spent {
+            spent.fetch_add(bytes, Relaxed);
+        }
+        if self.is_exceeded() { Err(Failure::retry("a large snapshot waits for its turn")) } else { Ok(()) }
+    }
+
+    /// Whether the work has to be repeated alone.
+    pub fn is_exceeded(&self) -> bool {
+        let share = || probe::limit(Limit::JobShareBytes, limits::JOB_SHARE_BYTES_MAX);
+        self.spent.as_ref().is_some_and(|spent| spent.load(Relaxed) > share())
+    }
+
+    /// Renews the share, because the memory of the previous snapshot is free again.
+    pub fn begin_snapshot(&self) {
+        if let Some(spent) = &self.spent {
+            spent.store(0, Relaxed);
+        }
+    }
+
+    /// Reads through the cache, if there is one. `load` must have no side effects. None says nothing about the object.
+    pub async fn cached<T>(&self, key: Option<Key>, load: impl Future<Output = Option<Loaded<T>>>) -> Option<Arc<T>>
+    where
+        T: Any + Send + Sync,
+    {
+        self.cache.as_ref()?.get(key?, load).await
+    }
+
+    /// Reads and verifies a snapshot's commit through the cache. None says nothing about the commit.
+    pub async fn cached_commit(&self, context: &Context, snapshot: &SnapshotRecord) -> Option<Arc<CommitBody>> {
+        let object = ObjectPrefix::Snapshot(snapshot.client).object(snapshot.commit.object);
+        let key = {
+            let ledger = context.log.ledger().read();
+            let domain = ledger.enrollment(&snapshot.client)?.domain;
+            Key::of(&ledger, (snapshot.repository, domain), object, Part::Commit)
+        };
+        let load = async {
+            let store = context.secrets.store(&snapshot.repository).ok()?;
+            let bytes = store.get(&object.to_string(), limits::COMMIT_BYTES_MAX).await.ok()?;
+            if Sha256::of(&bytes) != object.name.hash {
+                return None;
+            }
+            let keys = context.log.ledger().read().commit_keys(&snapshot.client);
+            Some(Loaded { value: CommitObject::open(&bytes, &keys).ok()?, bytes: bytes.len() })
+        };
+        self.cached(key, load).await
+    }
+}
