@@ -48,6 +48,11 @@ ledger *ARGS:
     cargo build --profile dist -p node
     cargo run --profile dist -p benches --bin ledger -- {{ARGS}}
 
+# The rate of backups, and the costs that grow with age, beside another release: `just history --against PROGRAM`.
+history *ARGS:
+    cargo build --profile dist -p node
+    cargo run --profile dist -p benches --bin history -- {{ARGS}}
+
 # The commands that read snapshots: `just everyday find --files 100000`.
 everyday *ARGS:
     cargo build --profile dist -p node

@@ -1,4 +1,4 @@
-//! Three orchestrators and a storage, as processes of the release program on 127.0.0.1.
+//! Up to three orchestrators and a storage, as processes of the release program on 127.0.0.1.
 //!
 //! Invariant: a restarted orchestrator keeps its address, so that the others can reach it.
 
@@ -17,6 +17,8 @@ use protocol::{
 use crate::{
     error::BenchError,
     node::{self, Node},
+    operator::words,
+    relay::Relay,
 };
 
 /// The orchestrators' names. Three are the fewest that survive the loss of one.
@@ -43,7 +45,12 @@ struct Orchestrator {
 impl Nodes {
     /// Starts them, with their data in `work`. The orchestrators wait to be adopted.
     pub fn start(program: &Path, work: &Path) -> Result<Self, BenchError> {
-        let started = NAMES.iter().map(|name| {
+        Self::with_orchestrators(program, work, NAMES.len())
+    }
+
+    /// Like `start`, with only the first `count` orchestrators.
+    pub fn with_orchestrators(program: &Path, work: &Path, count: usize) -> Result<Self, BenchError> {
+        let started = NAMES.iter().take(count).map(|name| {
             let (node, candidate) = start(program, work, name, ANY_PORT)?;
             Ok(Orchestrator { candidate, node: Some(node) })
         });
@@ -59,6 +66,27 @@ impl Nodes {
         let program = program.to_owned();
         let work = work.to_owned();
         Ok(Self { program, work, orchestrators, endpoint, _storage: storage })
+    }
+
+    /// Puts a relay without delay in front of the storage. `storage` names the relay from then on.
+    pub fn add_relay(&mut self) -> Result<Relay, BenchError> {
+        let relay = Relay::start(&self.endpoint)?;
+        self.endpoint = relay.endpoint();
+        Ok(relay)
+    }
+
+    /// The orchestrators' names.
+    pub fn names(&self) -> &'static [&'static str] {
+        &NAMES[..self.orchestrators.len()]
+    }
+
+    /// The arguments that name the storage and its credential, with `option` before its address.
+    pub fn storage_arguments(&self, option: &str) -> Vec<String> {
+        let mut arguments = words(&[option, &self.endpoint, "--bucket", BUCKET, "--prefix", PREFIX]);
+        for (word, file) in [("--access-key-file", "access-key"), ("--secret-key-file", "secret-key")] {
+            arguments.extend([word.into(), self.work.join(file).display().to_string()]);
+        }
+        arguments
     }
 
     /// The orchestrators' names, addresses and adoption codes.
@@ -122,6 +150,18 @@ impl Nodes {
 /// The file in which the built-in storage under `work` keeps an object.
 pub fn object(work: &Path, key: &ObjectKey) -> PathBuf {
     work.join(format!("objects/buckets/{BUCKET}/{PREFIX}/{key}="))
+}
+
+/// Creates the file of an object in the built-in storage under `work`, without a request.
+pub fn create_object(work: &Path, key: &ObjectKey) -> Result<fs::File, BenchError> {
+    let path = object(work, key);
+    let created = path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::File::create(&path));
+    created.map_err(|error| BenchError::about("write", &path, &error))
+}
+
+/// An orchestrator as commands name it.
+pub fn argument(candidate: &Candidate) -> String {
+    format!("{}={}#{}", candidate.name, candidate.address, candidate.code)
 }
 
 /// The storage's credential.

@@ -9,6 +9,8 @@
 //! `just ledger` rebuilds a cluster from a large synthetic ledger backup, then restarts one orchestrator and replaces
 //! another.
 //!
+//! `just history` measures the rate of backups that a cluster completes, and the costs that grow with its age.
+//!
 //! The results are in `docs/performance.md`.
 
 #![allow(
@@ -21,11 +23,18 @@
 
 pub mod cluster;
 pub mod error;
+pub mod ledger_backup;
 pub mod machine;
 pub mod node;
+pub mod operator;
 pub mod process;
+pub mod relay;
+pub mod requests;
 pub mod setting;
+pub mod site;
+pub mod synthetic;
 pub mod target;
+pub mod web;
 
 use protocol::{
     crypto::{aead::Cipher, sign::Signer},

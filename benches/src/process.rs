@@ -72,6 +72,18 @@ pub fn raise_descriptors(sockets: u64) -> Result<(), BenchError> {
     Ok(())
 }
 
+/// The bytes of memory that the machine can still give to processes.
+pub fn available_memory() -> Option<u64> {
+    let info = fs::read_to_string("/proc/meminfo").ok()?;
+    let value = info.lines().find_map(|line| line.strip_prefix("MemAvailable:"))?;
+    value.trim().trim_end_matches(" kB").parse::<u64>().ok().map(|kib| kib << 10)
+}
+
+/// A number of bytes in MiB.
+pub fn mib(bytes: u64) -> f64 {
+    bytes as f64 / f64::from(1 << 20)
+}
+
 /// The number of available cores.
 pub fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)

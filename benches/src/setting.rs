@@ -36,6 +36,11 @@ pub trait Report {
 }
 
 impl Setting {
+    /// Whether the data is to stay after the run.
+    pub fn keeps_data(&self) -> bool {
+        self.keep
+    }
+
     /// Runs `measure` with the program's path and a working directory, and prints its report or error. SIGINT and
     /// SIGTERM cancel it.
     pub fn run<R: Report>(

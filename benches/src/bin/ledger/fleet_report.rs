@@ -2,10 +2,8 @@
 
 use std::{fmt::Display, time::Duration};
 
-use benches::{error::BenchError, setting};
+use benches::{error::BenchError, operator::Operator, setting, synthetic::Fleet};
 use serde_json::json;
-
-use crate::{backup::Fleet, operator::Operator};
 
 /// The week in which all synthetic snapshots lie. Every machine has missed its later backups and has open issues, which
 /// is the most work for a report.

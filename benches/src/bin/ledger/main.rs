@@ -11,13 +11,12 @@
     reason = "a benchmark measures the real machine"
 )]
 
-mod backup;
 mod fleet_report;
+mod hourly;
 mod measure;
-mod operator;
 mod report;
 
-use std::process::ExitCode;
+use std::{process::ExitCode, time::Duration};
 
 use benches::setting::Setting;
 use clap::Parser;
@@ -57,12 +56,33 @@ struct Arguments {
     /// Measure only `nuthatch report`, on the rebuilt cluster.
     #[arg(long)]
     report: bool,
+    /// Measure the steady state of hourly machines instead, with so many records for each client: about 1000.
+    #[arg(
+        long,
+        value_name = "RECORDS",
+        value_parser = clap::value_parser!(u64).range(1..=100_000),
+        conflicts_with_all = ["snapshots", "listed", "backups", "report"],
+    )]
+    hourly: Option<u64>,
+    /// How many orchestrators hold the ledger of --hourly. Each takes the memory for all of it.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=3), requires = "hourly")]
+    orchestrators: u8,
     #[command(flatten)]
     setting: Setting,
 }
 
+impl Arguments {
+    fn timeout(&self) -> Duration {
+        Duration::from_secs(60 * self.minutes)
+    }
+}
+
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
+    if let Some(records) = arguments.hourly {
+        let measure = async |nuthatch: &_, work: &_| hourly::measure(&arguments, records, nuthatch, work).await;
+        return arguments.setting.run("ledger", measure);
+    }
     if arguments.report {
         return arguments
             .setting

@@ -1,34 +1,26 @@
 //! The steps of the ledger benchmark, and the measurements of each.
 
 use std::{
-    fs::{self, File},
+    fs,
     path::Path,
-    sync::Arc,
     time::{Duration, Instant},
 };
 
-use actors_net::identity::Identity;
-use actors_operator::Candidate;
 use benches::{
-    cluster::{NAMES, Nodes, credential, object},
+    cluster::{NAMES, Nodes, argument, create_object},
     error::BenchError,
-    machine::{Machine, Seeded},
+    ledger_backup::{Backups, Found},
+    operator::{Operator, words},
     process::{Reading, read, read_all},
+    site::{REBUILT, Site},
+    synthetic::{Fleet, History},
 };
-use node_host::{DataDir, passphrase::Passphrase};
-use node_session::home::Home;
-use protocol::{
-    format::ledger::Head,
-    ids::{ClusterId, RepositoryId},
-    names::ObjectKey,
-};
-use serde_json::{Value, json};
+use protocol::{names::ObjectKey, record::Trust};
+use serde_json::Value;
 
 use crate::{
     Arguments,
-    backup::{Backups, Fleet, Found},
     fleet_report::{self, FleetReportTimes},
-    operator::Operator,
     report::{Report, Step},
 };
 
@@ -42,83 +34,52 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const SMALL: Duration = Duration::from_secs(60);
 /// The number of backups made in the small cluster.
 const SMALL_BACKUPS: u64 = 50;
-/// The incarnation after the first loss.
-const REBUILT: u32 = 2;
 
 /// A cluster whose ledger is large.
 struct Stage {
-    nodes: Nodes,
-    operator: Operator,
+    site: Site,
     backups: Backups,
-    timeout: Duration,
 }
 
 /// Founds a small cluster, loses its orchestrators, and writes the backup of a large ledger in its name.
-async fn lost_cluster(
-    arguments: &Arguments,
-    machine: &Machine,
-    nuthatch: &Path,
-    work: &Path,
-) -> Result<(Stage, Fleet), BenchError> {
+async fn lost_cluster(arguments: &Arguments, nuthatch: &Path, work: &Path) -> Result<(Stage, Fleet), BenchError> {
     eprintln!("founding a small cluster in {}", work.display());
-    let env = machine.env();
     let nodes = Nodes::start(nuthatch, work)?;
-    let operator = Operator::new(nuthatch, work)?;
-    found(&nodes, &operator, work).await?;
-    let home = DataDir::open(&operator.home()).map_err(|error| BenchError::about("open", &operator.home(), &error))?;
-    let root = Home::on(Arc::new(home)).open_root_key(&Passphrase::new(operator.passphrase()))?;
-    let cluster = ClusterId::of_root(&root.public());
-    let storage = nodes.storage(RepositoryId([0; 16]));
-    let store = env.storages.store(&storage, &credential());
-    let store = store.map_err(|error| BenchError(format!("the storage cannot be used: {error}")))?;
-    let timeout = Duration::from_secs(60 * arguments.minutes);
-    let mut stage = Stage { nodes, operator, backups: Backups::new(store, root), timeout };
+    let mut site = Site::found(nuthatch, work, nodes, Trust::Trusting, arguments.timeout()).await?;
+    let backups = site.backups()?;
+    let (before, domain) = backups.await_domain(SMALL).await?;
+    let fleet = Fleet::new(&domain, arguments.clients, arguments.snapshots, History::Unmarked);
+    let author = site.lose_orchestrators()?;
 
-    let (before, fleet) = stage.small_backup(&cluster, arguments).await?;
-    let author = Identity::load_or_create(&disk(&stage.nodes, NAMES[0])?, &*env.rng)?;
-    for name in NAMES {
-        stage.nodes.lose(name)?;
-    }
     eprintln!("writing a backup of {} clients and {} snapshots", fleet.clients, fleet.snapshots);
     // The rebuild only checks that known commits are listed, so empty files are enough.
     let mut listed = 0;
     let stored = |key: &ObjectKey| {
         listed += 1;
-        if listed > arguments.listed {
-            return Ok(());
-        }
-        let path = object(work, key);
-        let made = path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| File::create(&path));
-        made.map(drop).map_err(|error| BenchError::about("write", &path, &error))
+        if listed > arguments.listed { Ok(()) } else { create_object(work, key).map(drop) }
     };
-    stage.backups.inflate(&env, &before, &author, &fleet, stored).await?;
-    for name in NAMES {
-        stage.nodes.again(name)?;
-    }
-    Ok((stage, fleet))
+    backups.inflate(&site.env, &before, &author, &fleet, stored).await?;
+    Ok((Stage { site, backups }, fleet))
 }
 
 /// Rebuilds the cluster, and times the report about its fleet.
 pub async fn report(arguments: &Arguments, nuthatch: &Path, work: &Path) -> Result<FleetReportTimes, BenchError> {
-    let machine = Machine::open(work, Seeded::new(1, "ledger")).await?;
-    let (stage, fleet) = lost_cluster(arguments, &machine, nuthatch, work).await?;
+    let (mut stage, fleet) = lost_cluster(arguments, nuthatch, work).await?;
     eprintln!("rebuilding the cluster from it");
-    stage.rebuild(work, &fleet).await?;
+    stage.rebuild(&fleet).await?;
     stage.await_backup(&fleet).await?;
     eprintln!("timing the report");
-    fleet_report::measure(&stage.operator, &fleet, stage.timeout).await
+    fleet_report::measure(&stage.site.operator, &fleet, stage.site.timeout).await
 }
 
 /// Runs all other steps of the benchmark.
 pub async fn measure(arguments: &Arguments, nuthatch: &Path, work: &Path) -> Result<Report, BenchError> {
-    let machine = Machine::open(work, Seeded::new(1, "ledger")).await?;
-    let (mut stage, fleet) = lost_cluster(arguments, &machine, nuthatch, work).await?;
-    let timeout = stage.timeout;
+    let (mut stage, fleet) = lost_cluster(arguments, nuthatch, work).await?;
 
     eprintln!("rebuilding the cluster from it");
-    let rebuild = stage.rebuild(work, &fleet).await?;
+    let rebuild = stage.rebuild(&fleet).await?;
     let backup = stage.await_backup(&fleet).await?;
-    let rebuilt = read_all(&stage.nodes.orchestrators())?;
+    let rebuilt = read_all(&stage.site.nodes.orchestrators())?;
     tokio::time::sleep(SETTLE).await;
     let settled = stage.readings()?;
 
@@ -136,13 +97,13 @@ pub async fn measure(arguments: &Arguments, nuthatch: &Path, work: &Path) -> Res
     tokio::time::sleep(SETTLE).await;
     eprintln!("watching the idle orchestrators for {} s", arguments.idle);
     let began = Instant::now();
-    let before = read_all(&stage.nodes.orchestrators())?;
+    let before = read_all(&stage.site.nodes.orchestrators())?;
     tokio::time::sleep(Duration::from_secs(arguments.idle)).await;
-    let after = read_all(&stage.nodes.orchestrators())?;
+    let after = read_all(&stage.site.nodes.orchestrators())?;
     let idle = after.cpu.saturating_sub(before.cpu).as_secs_f64() / began.elapsed().as_secs_f64();
     let (image, log) = stage.files(&leader)?;
     eprintln!("backing up {} times", arguments.backups);
-    let Written { bytes, entries } = back_up((&stage.nodes, &stage.operator), work, arguments.backups, timeout).await?;
+    let Written { bytes, entries } = back_up(&stage.site, arguments.backups).await?;
     let written = bytes.checked_div(entries).unwrap_or_default();
     eprintln!("backing up {SMALL_BACKUPS} times in a small cluster");
     let entries = entries_for_a_backup(nuthatch, &work.join("small")).await?;
@@ -167,46 +128,6 @@ pub async fn measure(arguments: &Arguments, nuthatch: &Path, work: &Path) -> Res
     })
 }
 
-fn words(words: &[&str]) -> Vec<String> {
-    words.iter().map(ToString::to_string).collect()
-}
-
-fn named(candidate: &Candidate) -> String {
-    format!("{}={}#{}", candidate.name, candidate.address, candidate.code)
-}
-
-fn disk(nodes: &Nodes, name: &str) -> Result<DataDir, BenchError> {
-    let path = nodes.directory(name);
-    DataDir::open(&path).map_err(|error| BenchError::about("open", &path, &error))
-}
-
-/// The arguments that name the storage and its credential.
-fn place(nodes: &Nodes, work: &Path) -> Vec<String> {
-    let storage = nodes.storage(RepositoryId([0; 16]));
-    let mut place = words(&["--endpoint", &storage.endpoint, "--bucket", &storage.bucket]);
-    place.extend(words(&["--prefix", &storage.prefix]));
-    for (word, file) in [("--access-key-file", "access-key"), ("--secret-key-file", "secret-key")] {
-        place.extend([word.into(), work.join(file).display().to_string()]);
-    }
-    place
-}
-
-fn orchestrators(nodes: &Nodes) -> impl Iterator<Item = String> {
-    nodes.candidates().into_iter().flat_map(|candidate| ["--orchestrator".into(), named(&candidate)])
-}
-
-/// Makes a cluster with one storage and one domain.
-async fn found(nodes: &Nodes, operator: &Operator, work: &Path) -> Result<(), BenchError> {
-    let mut init = words(&["cluster", "init", "--name", "large"]);
-    init.extend(operator.root().into_iter().chain(orchestrators(nodes)));
-    operator.run(&init, SMALL).await?;
-    let mut storage = words(&["storage", "add", "main"]);
-    storage.extend(place(nodes, work));
-    operator.run(&storage, SMALL).await?;
-    operator.run(&words(&["domain", "create", "fleet", "--storage", "main"]), SMALL).await?;
-    Ok(())
-}
-
 /// The disk and log writes that a series of backups caused.
 struct Written {
     /// Bytes that each orchestrator has written.
@@ -216,12 +137,9 @@ struct Written {
 }
 
 /// Enrolls new clients and makes `count` small backups with them.
-async fn back_up(
-    (nodes, operator): (&Nodes, &Operator),
-    work: &Path,
-    count: u64,
-    timeout: Duration,
-) -> Result<Written, BenchError> {
+async fn back_up(site: &Site, count: u64) -> Result<Written, BenchError> {
+    let Site { nodes, operator, work, .. } = site;
+    let timeout = site.timeout;
     let machines: Vec<String> = (0..count.div_ceil(BACKUPS_EACH)).map(|number| format!("client-{number}")).collect();
     let uses = machines.len().to_string();
     let made = operator.run(&words(&["token", "create", "--domain", "fleet", "--uses", &uses]), timeout).await?;
@@ -258,36 +176,14 @@ async fn applied(operator: &Operator, timeout: Duration) -> Result<u64, BenchErr
 async fn entries_for_a_backup(nuthatch: &Path, work: &Path) -> Result<f64, BenchError> {
     fs::create_dir_all(work).map_err(|error| BenchError::about("make", work, &error))?;
     let nodes = Nodes::start(nuthatch, work)?;
-    let operator = Operator::new(nuthatch, work)?;
-    found(&nodes, &operator, work).await?;
-    let written = back_up((&nodes, &operator), work, SMALL_BACKUPS, SMALL).await?;
+    let site = Site::found(nuthatch, work, nodes, Trust::Trusting, SMALL).await?;
+    let written = back_up(&site, SMALL_BACKUPS).await?;
     Ok(written.entries as f64 / SMALL_BACKUPS as f64)
 }
 
 impl Stage {
-    /// Waits for a ledger backup that contains the domain, and defines a fleet in it.
-    async fn small_backup(&self, cluster: &ClusterId, arguments: &Arguments) -> Result<(Head, Fleet), BenchError> {
-        let began = Instant::now();
-        while began.elapsed() < SMALL {
-            if let Some(Found { head, .. }) = self.backups.newest(1).await? {
-                let kept = self.backups.read(&head).await?;
-                if let Some(fleet) = Fleet::of(&kept, cluster, arguments.clients, arguments.snapshots) {
-                    return Ok((head, fleet));
-                }
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        Err(BenchError(format!("the small cluster has not backed up its ledger within {} s", SMALL.as_secs())))
-    }
-
-    async fn rebuild(&self, work: &Path, fleet: &Fleet) -> Result<Step, BenchError> {
-        let mut rebuild = words(&["cluster", "rebuild", "--yes"]);
-        rebuild.extend(place(&self.nodes, work));
-        rebuild.extend(self.operator.root().into_iter().chain(orchestrators(&self.nodes)));
-        let done = self.operator.run(&rebuild, self.timeout).await?;
-        if (&done.output["clients"], &done.output["snapshots"]) != (&json!(fleet.clients), &json!(fleet.snapshots)) {
-            return Err(BenchError(format!("the cluster began again with something else: {}", done.output)));
-        }
+    async fn rebuild(&mut self, fleet: &Fleet) -> Result<Step, BenchError> {
+        let done = self.site.rebuild(fleet).await?;
         Ok(Step { took: done.took, peak: done.peak, bytes: 0 })
     }
 
@@ -295,7 +191,7 @@ impl Stage {
     async fn await_backup(&self, fleet: &Fleet) -> Result<Step, BenchError> {
         eprintln!("waiting for the next backup");
         let began = Instant::now();
-        while began.elapsed() < self.timeout {
+        while began.elapsed() < self.site.timeout {
             if let Some(Found { head, bytes }) = self.backups.newest(REBUILT).await?
                 && (head.clients, head.snapshots) == (fleet.clients, fleet.snapshots)
             {
@@ -307,18 +203,18 @@ impl Stage {
     }
 
     fn readings(&self) -> Result<[Reading; 3], BenchError> {
-        let all: Vec<Reading> = self.nodes.orchestrators().into_iter().filter_map(read).collect();
+        let all: Vec<Reading> = self.site.nodes.orchestrators().into_iter().filter_map(read).collect();
         all.try_into().map_err(|_| BenchError("an orchestrator has ended: see its log".into()))
     }
 
     fn resident(&self, name: &str) -> Result<u64, BenchError> {
-        let reading = self.nodes.orchestrator(name).and_then(read);
+        let reading = self.site.nodes.orchestrator(name).and_then(read);
         reading.map(|reading| reading.resident).ok_or_else(|| BenchError(format!("{name} has ended: see its log")))
     }
 
     /// Times `cluster status`, and returns the leader's name.
     async fn status(&self) -> Result<(Step, String), BenchError> {
-        let done = self.operator.run(&words(&["cluster", "status"]), self.timeout).await?;
+        let done = self.site.operator.run(&words(&["cluster", "status"]), self.site.timeout).await?;
         let nodes = done.output["orchestrators"].as_array().cloned().unwrap_or_default();
         let leader = nodes.iter().find(|node| node["leader"] == true).and_then(|node| node["name"].as_str());
         let leader = leader.ok_or_else(|| BenchError(format!("nobody leads: {}", done.output)))?.to_owned();
@@ -326,11 +222,7 @@ impl Stage {
     }
 
     async fn list(&self, clients: u64) -> Result<Step, BenchError> {
-        let done = self.operator.run(&words(&["client", "list"]), self.timeout).await?;
-        let listed = done.output["clients"].as_array().map_or(0, Vec::len) as u64;
-        if listed != clients {
-            return Err(BenchError(format!("{listed} of {clients} clients are listed")));
-        }
+        let done = self.site.list_clients(clients).await?;
         Ok(Step { took: done.took, peak: done.peak, bytes: done.output_bytes as u64 })
     }
 
@@ -338,11 +230,11 @@ impl Stage {
     async fn await_whole(&self) -> Result<(), BenchError> {
         let began = Instant::now();
         loop {
-            let (done, well) = self.operator.attempt(&words(&["cluster", "status"]), self.timeout).await?;
+            let (done, well) = self.site.operator.attempt(&words(&["cluster", "status"]), self.site.timeout).await?;
             if well && is_whole(&done.output) {
                 return Ok(());
             }
-            if began.elapsed() > self.timeout {
+            if began.elapsed() > self.site.timeout {
                 return Err(BenchError(format!("the cluster is not whole again: {}", done.output)));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -350,31 +242,31 @@ impl Stage {
     }
 
     async fn restart(&mut self, name: &str) -> Result<Step, BenchError> {
-        self.nodes.stop(name);
+        self.site.nodes.stop(name);
         let began = Instant::now();
-        self.nodes.again(name)?;
+        self.site.nodes.again(name)?;
         self.await_whole().await?;
         Ok(Step { took: began.elapsed(), peak: 0, bytes: self.resident(name)? })
     }
 
     async fn replace(&mut self, name: &str) -> Result<Step, BenchError> {
-        self.nodes.lose(name)?;
-        self.nodes.again(name)?;
+        self.site.nodes.lose(name)?;
+        self.site.nodes.again(name)?;
         let began = Instant::now();
-        let candidates = self.nodes.candidates();
+        let candidates = self.site.nodes.candidates();
         let Some(candidate) = candidates.iter().find(|candidate| candidate.name == name) else {
             return Err(BenchError(format!("there is no orchestrator {name}")));
         };
-        let mut add = words(&["orchestrator", "add", &named(candidate), "--replace", name, "--yes"]);
-        add.extend(self.operator.root());
-        self.operator.run(&add, self.timeout).await?;
+        let mut add = words(&["orchestrator", "add", &argument(candidate), "--replace", name, "--yes"]);
+        add.extend(self.site.operator.root());
+        self.site.operator.run(&add, self.site.timeout).await?;
         self.await_whole().await?;
         Ok(Step { took: began.elapsed(), peak: 0, bytes: self.resident(name)? })
     }
 
     /// The sizes of an orchestrator's Raft snapshot and log files.
     fn files(&self, name: &str) -> Result<(u64, u64), BenchError> {
-        let path = self.nodes.directory(name);
+        let path = self.site.nodes.directory(name);
         let failed = |error| BenchError::about("look into", &path, &error);
         let mut image = 0;
         let mut log = 0;

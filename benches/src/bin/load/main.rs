@@ -14,7 +14,6 @@
 mod cluster;
 mod fleet;
 mod report;
-mod web;
 
 use std::{
     path::Path,
@@ -26,6 +25,7 @@ use benches::{
     error::BenchError,
     process::{self, Reading, read_all},
     setting::Setting,
+    web,
 };
 use clap::Parser;
 use protocol::limits;

@@ -104,7 +104,7 @@ async fn mark(
     }
     let found = walk.finish().await?.concat();
     let sample = sample.report("walk", storage)?;
-    let plan = mark.plan(REPACKING).await?;
+    let plan = mark.plan(REPACKING, protocol::limits::PRUNE_BATCH_LARGE_MAX).await?;
     let sources = mark.select(plan.sources, Selection::Useful).await?;
     sample.report("plan", storage)?;
     start.report("total", storage)?;

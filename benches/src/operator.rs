@@ -1,4 +1,4 @@
-//! Runs the operator's commands for the ledger benchmark.
+//! Runs the operator's commands as processes.
 //!
 //! Invariant: every command has a timeout, and none outlives this program.
 
@@ -10,8 +10,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use benches::{error::BenchError, process};
 use serde_json::Value;
+
+use crate::{error::BenchError, node, process};
 
 const PASSPHRASE: &str = "correct horse battery staple";
 /// The polling interval.
@@ -32,6 +33,7 @@ pub struct Done {
     pub output: Value,
     /// The length of its output.
     pub output_bytes: usize,
+    /// The time from its start to its end.
     pub took: Duration,
     /// Its peak resident memory in bytes, as last sampled.
     pub peak: u64,
@@ -39,7 +41,9 @@ pub struct Done {
 
 /// A finished command whose output was not parsed.
 pub struct Printed {
+    /// Its standard output.
     pub text: String,
+    /// The time from its start to its end.
     pub took: Duration,
     peak: u64,
     status: ExitStatus,
@@ -59,7 +63,7 @@ impl Drop for Running {
 impl Operator {
     /// Creates an operator whose keys will be in `work`.
     pub fn new(program: &Path, work: &Path) -> Result<Self, BenchError> {
-        let passphrase = benches::node::write(work, "passphrase", PASSPHRASE)?;
+        let passphrase = node::write(work, "passphrase", PASSPHRASE)?;
         Ok(Self { program: program.to_owned(), work: work.to_owned(), passphrase })
     }
 
@@ -155,6 +159,11 @@ impl Operator {
         let text = fs::read_to_string(&said).map_err(|error| BenchError::about("read", &said, &error))?;
         Ok(Printed { text, took, peak, status })
     }
+}
+
+/// The arguments of a command.
+pub fn words(words: &[&str]) -> Vec<String> {
+    words.iter().map(ToString::to_string).collect()
 }
 
 fn beginning(path: &Path) -> String {

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use benches::error::BenchError;
+use crate::error::BenchError;
 
 const REQUESTS: usize = 5;
 

@@ -1,0 +1,73 @@
+//! Counts of the requests to a storage, by kind of object and method.
+
+use std::collections::BTreeMap;
+
+const METHODS: [&str; 5] = ["GET", "HEAD", "PUT", "POST", "DELETE"];
+/// The directories of a repository, each with the kind of its objects. The first that a path contains counts.
+const KINDS: [(&str, &str); 7] = [
+    ("/pack", "pack"),
+    ("/index", "index"),
+    ("/client", "commit"),
+    ("/pruned", "prune record"),
+    ("/deleted", "deletion record"),
+    ("/cluster", "ledger backup"),
+    ("/nuthatch", "marker"),
+];
+
+/// The number of requests for each kind of object and method. A page of a listing has the method `LIST`.
+#[derive(Debug, Clone, Default)]
+pub struct Requests(BTreeMap<(&'static str, &'static str), u64>);
+
+impl Requests {
+    /// Counts the request that these bytes begin, if any. An HTTP/1.1 client sends a request only after the answer to
+    /// the previous one, so each begins a piece.
+    pub fn count(&mut self, piece: &[u8]) {
+        let mut words = piece.splitn(3, |byte| *byte == b' ');
+        let first = words.next().unwrap_or_default();
+        let Some(method) = METHODS.into_iter().find(|method| method.as_bytes() == first) else { return };
+        let Some(target) = words.next().filter(|target| target.starts_with(b"/")) else { return };
+
+        let target = String::from_utf8_lossy(target).replace("%2F", "/");
+        let method = if target.contains("list-type=") { "LIST" } else { method };
+        let kind = KINDS.into_iter().find(|(directory, _)| target.contains(directory));
+        *self.0.entry((kind.map_or("other", |(_, kind)| kind), method)).or_default() += 1;
+    }
+
+    /// The number of all requests.
+    pub fn total(&self) -> u64 {
+        self.0.values().sum()
+    }
+
+    /// The counts in one line, each divided by `divisor`.
+    pub fn breakdown(&self, divisor: usize) -> String {
+        let decimals = usize::from(divisor > 1);
+        let counts = self.0.iter().map(|((kind, method), count)| {
+            let share = *count as f64 / divisor as f64;
+            format!("{kind} {method} {share:.decimals$}")
+        });
+        counts.collect::<Vec<_>>().join(", ")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_are_counted_by_kind_and_method_and_bodies_are_not() {
+        let mut requests = Requests::default();
+        for piece in [
+            "GET /bench/repository/domain/01/pack/02 HTTP/1.1\r\n",
+            "GET /bench/repository/domain/01/pack/03 HTTP/1.1\r\n",
+            "PUT /bench/repository/client/04/snapshot/05 HTTP/1.1\r\n",
+            "GET on with the body",
+            "GET /bench?list-type=2&prefix=repository%2Fclient%2F HTTP/1.1\r\n",
+            "HEAD /bench HTTP/1.1\r\n",
+        ] {
+            requests.count(piece.as_bytes());
+        }
+        assert_eq!(requests.total(), 5);
+        assert_eq!(requests.breakdown(1), "commit LIST 1, commit PUT 1, other HEAD 1, pack GET 2");
+        assert!(requests.breakdown(4).ends_with("pack GET 0.5"));
+    }
+}
