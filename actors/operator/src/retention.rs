@@ -92,6 +92,15 @@ impl Operator {
         }
     }
 
+    /// The number of snapshot records that the ledger has, and has dropped, for a storage. None if the orchestrator is
+    /// too old to know the call.
+    pub async fn record_counts(&self, repository: RepositoryId) -> Result<Option<wire::RecordCounts>, Failure> {
+        match self.call(wire::CountRecords { repository }).await {
+            Err(failure) if failure.code == Code::Invalid => Ok(None),
+            answer => answer.map(Some),
+        }
+    }
+
     /// The measured usage of each client in a storage.
     pub async fn usage(&self, repository: RepositoryId) -> Result<Vec<wire::NamedUsage>, Failure> {
         let page =

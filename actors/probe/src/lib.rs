@@ -71,6 +71,8 @@ pub const PATHS: &[&str] = &[
     "a machine separates again, with the same keys",
     "a mark uses a temporary file",
     "a cached table is dropped",
+    "the records of purged snapshots are dropped",
+    "a voter accepts that records were dropped",
 ];
 
 /// A path that no simulation may reach, because simulated leaders are honest.

@@ -14,8 +14,8 @@
 //!   which backups failed and the space used on each day.
 //! - Level 7: `RecordExtent`, from which retention derives its holds. A leap of the clock postpones grace periods.
 //! - Level 8: `RequestCopy`, `ClaimLocation`, `Copy`. A storage can have copies, and prunes store deletion records.
-//! - Level 9: `ReplaceKeysByToken`, `AdmitReader`, `RecordComparison`, `AlertChange::ReportSent`, and the terms of
-//!   recovery tokens.
+//! - Level 9: `ReplaceKeysByToken`, `AdmitReader`, `RecordComparison`, `AlertChange::ReportSent`, `PruneStep::Drop`,
+//!   floors in `ImportItems`, larger prune batches, and the terms of recovery tokens.
 
 use std::fmt;
 
@@ -47,6 +47,8 @@ pub const COPIES: u8 = 8;
 pub const RECOVERY: u8 = 9;
 /// The level from which the ledger keeps how much of earlier snapshots each one lacks.
 pub const COMPARISONS: u8 = 9;
+/// The level from which the ledger drops the records of old purged snapshots, and prune batches are larger.
+pub const FLOORS: u8 = 9;
 
 /// The inclusive range of cluster versions that a program supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

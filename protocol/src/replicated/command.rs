@@ -382,6 +382,10 @@ impl Command {
     /// The lowest cluster version that allows this command.
     pub fn level(&self) -> u8 {
         match self {
+            Self::Prune { step: PruneStep::Drop { .. }, .. } => cluster_version::FLOORS,
+            Self::ImportItems { items, .. } if items.iter().any(Item::is_about_dropped_records) => {
+                cluster_version::FLOORS
+            }
             Self::NoteBackup { .. } => cluster_version::BACKUPS_NOTED,
             Self::DepositKeyRing { .. }
             | Self::ReplaceKeys { .. }

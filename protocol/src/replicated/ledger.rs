@@ -11,7 +11,7 @@ use crate::{
     format::keys::KeeperKey,
     ids::{ClientId, ClusterId, DomainId, Hash, LeaseId, PublicKey, RepositoryId},
     names::ObjectName,
-    replicated::{Custody, Disposition, Enrollment, NewSegment, SnapshotRecord, Suspect, Tenure},
+    replicated::{Custody, Disposition, Enrollment, Floor, NewSegment, SeriesSummary, SnapshotRecord, Suspect, Tenure},
     time::UnixMillis,
 };
 
@@ -124,6 +124,24 @@ pub enum Item {
         /// Whether its packs have to be indexed again.
         reindex: bool,
     },
+    /// The floor of a chain whose snapshots were named before. Cluster version 9.
+    Floor {
+        /// The client.
+        client: ClientId,
+        /// The repository.
+        repository: RepositoryId,
+        /// The floor.
+        floor: Floor,
+    },
+    /// The summary of a series in such a chain. Cluster version 9.
+    Summary {
+        /// The client.
+        client: ClientId,
+        /// The repository.
+        repository: RepositoryId,
+        /// The summary.
+        summary: SeriesSummary,
+    },
 }
 
 impl Item {
@@ -134,6 +152,11 @@ impl Item {
     /// Whether it needs cluster version 5.
     pub fn is_about_retention(&self) -> bool {
         matches!(self, Self::Disposition { .. } | Self::Pruned { .. })
+    }
+
+    /// Whether it needs cluster version 9.
+    pub fn is_about_dropped_records(&self) -> bool {
+        matches!(self, Self::Floor { .. } | Self::Summary { .. })
     }
 
     /// Whether it needs cluster version 6.

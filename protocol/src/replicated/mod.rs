@@ -16,6 +16,7 @@ mod cloud_only;
 mod command;
 mod copy;
 mod custody;
+mod floor;
 mod index;
 mod issue_kind;
 mod lease;
@@ -37,6 +38,7 @@ pub use self::{
         DeleteProtection, LocationState,
     },
     custody::{Custody, Deposition, KitProof, Ownership, Succession, Tenure},
+    floor::{Floor, SeriesSummary},
     index::{NewSegment, Publication, Suspect},
     issue_kind::IssueKind,
     lease::{Lease, ParentSnapshot, SharedSegment, SuspectObject, View},

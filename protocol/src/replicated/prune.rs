@@ -4,6 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::SeriesSummary;
 use crate::{
     codec::{self, DecodeError, extensions::Extensions},
     crypto::sign::{self, Signed, Signer},
@@ -137,6 +138,16 @@ pub enum PruneStep {
     },
     /// Reports how far the run has come.
     Progress(PruneProgress),
+    /// Drops the records of old purged snapshots, except those that the ledger still needs. Cluster version 9.
+    Drop {
+        /// Their client.
+        client: ClientId,
+        /// Their sequence numbers.
+        #[serde(deserialize_with = "codec::at_most::<{ limits::MARKS_AT_ONCE }, _, _>")]
+        snapshots: Vec<u64>,
+        /// The summary of their series, if they have comparisons that the stored one does not include.
+        summary: Option<SeriesSummary>,
+    },
 }
 
 /// The current activity of a run.

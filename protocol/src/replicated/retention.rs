@@ -1,7 +1,7 @@
 //! Dispositions of snapshots: pinned, forgotten and purged.
 //!
-//! Invariant: a snapshot's record and commit object are never removed. Only its disposition changes, so the
-//! client's signed chain and its key rings stay complete.
+//! Invariant: a snapshot's commit object is never removed, so the client's signed chain and its key rings stay complete.
+//! Its record stays until weeks after it was purged.
 
 use serde::{Deserialize, Serialize};
 

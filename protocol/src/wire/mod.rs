@@ -267,6 +267,8 @@ calls! {
     AdmitReader => ReaderAdmitted(()),
     /// The report about a period. From an admin, an operator or a viewer.
     GetReport => FleetReported(Box<FleetReport>),
+    /// The number of snapshot records that the ledger has and has dropped. From an admin, an operator or a viewer.
+    CountRecords => CountedRecords(RecordCounts),
 }
 
 /// One page of a list. Its last item is the cursor for the next page.

@@ -93,6 +93,23 @@ pub struct MachineReport {
     pub more: Extensions,
 }
 
+impl MachineReport {
+    /// The extension that holds the result of `complete_from`.
+    const COMPLETE_FROM: u32 = 2;
+
+    /// The time from which the figures about the period are complete, if the ledger has dropped records from before it.
+    /// `backups` and `bytes_added` are then too low, and `missed` counts only from that time.
+    pub fn complete_from(&self) -> Option<UnixMillis> {
+        self.more.read("machine in a report", Self::COMPLETE_FROM).ok().flatten()
+    }
+
+    /// The same report, marked as complete only from this time if one is given.
+    pub fn with_complete_from(mut self, from: Option<UnixMillis>) -> Self {
+        from.iter().for_each(|from| self.more.set(Self::COMPLETE_FROM, from));
+        self
+    }
+}
+
 /// One storage in a report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StorageReport {

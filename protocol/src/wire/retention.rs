@@ -135,6 +135,22 @@ pub struct PruneWait {
     pub backups_until: UnixMillis,
 }
 
+/// Asks how many snapshot records the ledger has for one repository.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CountRecords {
+    /// The repository.
+    pub repository: RepositoryId,
+}
+
+/// The answer to `CountRecords`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordCounts {
+    /// The records that the ledger has, including those of forgotten and purged snapshots.
+    pub records: u64,
+    /// The records that it has dropped so far.
+    pub dropped: u64,
+}
+
 /// Asks for the usage of each client in one repository.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListUsage {

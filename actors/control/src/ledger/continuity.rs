@@ -52,6 +52,8 @@ impl Client {
             Some("has a different enrollment")
         } else if !self.has_snapshots_of(was) {
             Some("has different snapshots")
+        } else if !self.has_floors_after(was) {
+            Some("has a floor that no dropped records explain")
         } else if !self.has_tenures_of(was) {
             Some("has different key rings")
         } else if level >= cluster_version::FLEET && !self.has_keys_after(was, is_approved) {
@@ -63,12 +65,19 @@ impl Client {
 
     fn has_snapshots_of(&self, was: &Self) -> bool {
         let is_there = |then: &SnapshotRecord| {
-            let now = self.chains.get(&then.repository).and_then(|chain| chain.snapshots.get(&then.commit.sequence));
-            now.is_some_and(|now| {
-                now == then || now.at < then.at && *now == SnapshotRecord { at: now.at, ..then.clone() }
-            })
+            let Some(chain) = self.chains.get(&then.repository) else { return false };
+            match chain.snapshots.get(&then.commit.sequence) {
+                Some(now) => now == then || now.at < then.at && *now == SnapshotRecord { at: now.at, ..then.clone() },
+                // `disposition_contradiction` checks that it can have been purged.
+                None => chain.floor.is_some_and(|floor| floor.covers(then.commit.lease)),
+            }
         };
         was.chains.values().flat_map(|chain| chain.snapshots.values()).all(is_there)
+    }
+
+    fn has_floors_after(&self, was: &Self) -> bool {
+        let earlier = |repository| was.chains.get(repository).and_then(|chain| chain.floor);
+        self.chains.iter().all(|(repository, chain)| chain.has_floor_after(earlier(repository)))
     }
 
     /// Ignores the escrow boxes, which may be added and evicted.

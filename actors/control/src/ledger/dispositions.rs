@@ -58,6 +58,35 @@ impl Chain {
         complete.map(|snapshot| (series(snapshot), snapshot.commit.sequence)).collect()
     }
 
+    /// The same with the forgotten ones.
+    fn newest_committed(&self) -> BTreeMap<Series, u64> {
+        let complete = self.snapshots.values().filter(|snapshot| snapshot.commit.complete);
+        complete.map(|snapshot| (series(snapshot), snapshot.commit.sequence)).collect()
+    }
+
+    /// Whether each record that only an earlier state has can have been purged and then dropped.
+    fn may_have_dropped(&self, before: &Self, actions: &BTreeMap<SnapshotId, Vec<DispositionAction>>) -> bool {
+        let is_gone = |snapshot: &&SnapshotRecord| !self.snapshots.contains_key(&snapshot.commit.sequence);
+        let mut gone = before.snapshots.values().filter(is_gone).peekable();
+        if gone.peek().is_none() {
+            return true;
+        }
+        let newest = self.newest_committed();
+        let last = self.newest().map_or(0, |last| last.commit.sequence);
+        let is_explained = gone.all(|snapshot| {
+            let sequence = snapshot.commit.sequence;
+            let is_followed = newest.get(&series(snapshot)).is_some_and(|newest| *newest > sequence);
+            let is_newest = sequence > last || snapshot.commit.complete && !is_followed;
+            let actions = actions.get(&snapshot.id).map_or(&[][..], Vec::as_slice);
+            let was_purged = may_be_purged(before.dispositions.get(&sequence), actions, is_followed);
+            was_purged && !is_newest && snapshot.imported().is_none()
+        });
+        if is_explained {
+            probe::sometimes("a voter accepts that records were dropped");
+        }
+        is_explained
+    }
+
     /// Whether a later complete snapshot of the same lineage follows this one.
     fn is_followed(&self, sequence: u64, newest: &BTreeMap<Series, u64>) -> bool {
         let lineage = self.snapshots.get(&sequence).map(series);
@@ -327,8 +356,7 @@ impl Ledger {
             if before == Some(&chain.dispositions) {
                 return true;
             }
-            let complete = chain.snapshots.values().filter(|snapshot| snapshot.commit.complete);
-            let newest = complete.map(|snapshot| (series(snapshot), snapshot.commit.sequence)).collect();
+            let newest = chain.newest_committed();
             chain.snapshots.iter().all(|(sequence, snapshot)| {
                 let dispositions =
                     (before.and_then(|dispositions| dispositions.get(sequence)), chain.dispositions.get(sequence));
@@ -336,7 +364,16 @@ impl Ledger {
                 may_follow(dispositions, actions, chain.is_followed(*sequence, &newest))
             })
         };
-        (!now.chains.iter().all(is_explained)).then_some("has a snapshot that was forgotten without a signed statement")
+        let has_dropped_rightly = |(repository, chain): (&RepositoryId, &Chain)| {
+            was.chains.get(repository).is_none_or(|before| chain.may_have_dropped(before, &actions))
+        };
+        if !now.chains.iter().all(is_explained) {
+            Some("has a snapshot that was forgotten without a signed statement")
+        } else if !now.chains.iter().all(has_dropped_rightly) {
+            Some("lacks the record of a snapshot that cannot have been purged and dropped")
+        } else {
+            None
+        }
     }
 
     /// Whether the author of a statement had the role for it in this ledger, in the `earlier` one, or possibly between.
@@ -358,6 +395,17 @@ impl Ledger {
                 || earlier.is_admin(record.author())
                 || number(self) > number(earlier) + 1)
     }
+}
+
+/// Whether these signed actions, expiry and purging can lead from a mark to a purge by any authority.
+fn may_be_purged(was: Option<&Disposition>, actions: &[DispositionAction], is_followed: bool) -> bool {
+    let earlier = was.and_then(Disposition::forgotten).map(|forgotten| forgotten.by);
+    let mut authorities =
+        [ForgottenBy::Policy(0), ForgottenBy::Admin, ForgottenBy::AdminNow].into_iter().chain(earlier);
+    authorities.any(|by| {
+        let now = Disposition::Forgotten(Forgotten { at: UnixMillis(0), by, purged: None });
+        may_follow((was, Some(&now)), actions, is_followed)
+    })
 }
 
 /// Whether these signed actions, expiry and purging can turn one mark into another.

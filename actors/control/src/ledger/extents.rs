@@ -34,7 +34,12 @@ impl Chain {
         record
     }
 
-    fn extent(&self, snapshot: &SnapshotRecord) -> Option<Cow<'_, Extent>> {
+    pub(super) fn comparison(&self, snapshot: &SnapshotRecord) -> Option<Cow<'_, Comparison>> {
+        let carried = || snapshot.more.read("snapshot", CARRIED_COMPARISON).ok().flatten().map(Cow::Owned);
+        self.comparisons.get(&snapshot.commit.sequence).map(Cow::Borrowed).or_else(carried)
+    }
+
+    pub(super) fn extent(&self, snapshot: &SnapshotRecord) -> Option<Cow<'_, Extent>> {
         let carried = || snapshot.more.read("snapshot", CARRIED_EXTENT).ok().flatten().map(Cow::Owned);
         self.extents.get(&snapshot.commit.sequence).map(Cow::Borrowed).or_else(carried)
     }
@@ -62,9 +67,7 @@ impl Ledger {
 
     /// The comparison of a snapshot with earlier ones, if it has one.
     pub fn comparison(&self, snapshot: &SnapshotRecord) -> Option<Cow<'_, Comparison>> {
-        let chain = self.clients.get(&snapshot.client)?.chains.get(&snapshot.repository)?;
-        let carried = || snapshot.more.read("snapshot", CARRIED_COMPARISON).ok().flatten().map(Cow::Owned);
-        chain.comparisons.get(&snapshot.commit.sequence).map(Cow::Borrowed).or_else(carried)
+        self.clients.get(&snapshot.client)?.chains.get(&snapshot.repository)?.comparison(snapshot)
     }
 
     /// A client's complete backups with their marks and extents, in the order of each chain. Imports are left out.

@@ -2,8 +2,8 @@
 //!
 //! Invariant: a client has at most one open lease in a repository. A lease ends
 //! once, by `Commit`, by `Close` or by the next `Grant`; its expiry only prompts
-//! others to close it. The record of a snapshot never disappears, and the snapshots
-//! of one client in one repository are a chain without gaps. An attempt at a lease
+//! others to close it. The snapshots of one client in one repository are a chain,
+//! which has gaps only where records were dropped (`floor`). An attempt at a lease
 //! has one answer, however often and however late its command comes.
 
 use std::{
@@ -18,7 +18,8 @@ use protocol::{
     limits,
     names::ObjectName,
     replicated::{
-        ClientUsage, Comparison, Disposition, Extent, Lease, ParentSnapshot, SnapshotRecord, View, cluster_version,
+        ClientUsage, Comparison, Disposition, Extent, Floor, Lease, ParentSnapshot, SeriesSummary, SnapshotRecord,
+        View, cluster_version,
     },
     time::UnixMillis,
 };
@@ -91,6 +92,10 @@ pub(super) struct Chain {
     pub extents: BTreeMap<u64, Extent>,
     /// The comparisons that were recorded with extents, by sequence number. Level 9.
     pub comparisons: BTreeMap<u64, Comparison>,
+    /// The bounds of the dropped records. Level 9.
+    pub floor: Option<Floor>,
+    /// The summaries of the series whose earlier comparisons were dropped. Level 9.
+    pub summaries: BTreeMap<LineageId, SeriesSummary>,
 }
 
 impl Chain {

@@ -3,8 +3,8 @@
 //! Invariant: `apply` reads nothing but this state and the entry, so replicas
 //! that applied the same entries are equal, serialized or not. A decision that
 //! was given out is never taken back: a token stays redeemed by the keys that
-//! came first, a lease ends once, the record of a snapshot stays. Voters hold their
-//! leader to that (`continuity`).
+//! came first, a lease ends once, the record of a snapshot stays until it is purged. Voters hold
+//! their leader to that (`continuity`).
 //!
 //! Proposers check the facts that the log cannot know: that the caller is not revoked (signed records), that the
 //! repository belongs to the client's domain, that a redemption arrived over the TLS session it names, and that a
@@ -12,6 +12,7 @@
 
 mod attest;
 mod audit;
+mod backlog;
 pub mod backup;
 mod caller;
 mod clones;
@@ -21,11 +22,13 @@ pub mod difference;
 mod dispositions;
 mod extents;
 mod fleet;
+mod floor;
 mod history;
 mod key_rings;
 mod keysets;
 mod known_damage;
 mod lease;
+mod listed;
 mod locations;
 mod pack_sources;
 mod parts;
@@ -58,6 +61,7 @@ use cluster_version::Later;
 use dispositions::Holds;
 use fleet::Fleet;
 pub use fleet::{KeptOrder, RESTORE_PATH_BYTES_MAX, Reported, check_report};
+pub use floor::DropTimes;
 use history::{FailedDays, UsageDays};
 use keysets::Admitted;
 pub use known_damage::KnownDamage;
@@ -65,7 +69,7 @@ pub use lease::OpenLease;
 use lease::{Chain, LeaseRequest};
 pub use locations::PruneGeneration;
 pub use pack_sources::PackSources;
-pub use parts::PartKey;
+pub use parts::{OfClient, PartKey};
 use protocol::{
     codec::DecodeError,
     failure::Failure,
@@ -77,7 +81,7 @@ use protocol::{
 };
 use prune_orders::PruneOrders;
 pub use prune_orders::PruneTask;
-pub use pruning::{Batch, Phase, Pruning};
+pub use pruning::{Batch, Phase, Pruning, Withdrawn};
 pub use publish::{Published, Reuse};
 use readers::Readers;
 use rebuild::Import;

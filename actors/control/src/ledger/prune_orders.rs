@@ -90,7 +90,7 @@ impl Ledger {
                 PruneAction::Reindex => {
                     state.is_pruned = true;
                     state.reindex = Some(position);
-                    reuse.pruning.condemned.clear();
+                    reuse.pruning.condemned = Default::default();
                 }
             }
         }

@@ -4,14 +4,17 @@
 //! condemned only after every lease that could see its packs in the index has ended. No snapshot is purged while it is
 //! open. `docs/design/pruning.md` gives the reasons.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use protocol::{
     failure::Failure,
     ids::{ClientId, DomainId, LeaseId, RepositoryId},
     limits,
     names::{ObjectKey, ObjectName, ObjectPrefix},
-    replicated::{PruneOptions, PruneProgress, PruneReport, PruneStep, PruneTotals},
+    replicated::{PruneOptions, PruneProgress, PruneReport, PruneStep, PruneTotals, cluster_version},
     time::UnixMillis,
 };
 use serde::{Deserialize, Serialize};
@@ -28,12 +31,12 @@ const TEXT_CHARS_MAX: usize = 2000;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Pruning {
     pub(super) state: State,
-    /// The packs of the open batch.
-    pub(super) retired: BTreeSet<ObjectName>,
+    /// The packs of the open batch. It and `condemned` are copy-on-write, because they may have a million names.
+    pub(super) retired: Arc<BTreeSet<ObjectName>>,
     /// Packs that left the open batch. Their rows are published again before it closes.
     pub(super) spared: BTreeSet<ObjectName>,
     /// The packs of the last condemned batch. A deposed leader may still delete them.
-    pub(super) condemned: BTreeSet<ObjectName>,
+    pub(super) condemned: Arc<BTreeSet<ObjectName>>,
     /// Segments from before the open batch that were replaced since. They serve for reading only.
     pub(super) replaced: BTreeMap<ObjectName, Published>,
     /// Segments that were in use at the fence. Later leases may know them, so this batch does not delete them.
@@ -79,6 +82,17 @@ pub struct Batch {
     pub(super) open: BTreeSet<LeaseId>,
 }
 
+/// The packs that no new segment may name, at one log position. Taking them copies no names.
+#[derive(Debug, Clone, Default)]
+pub struct Withdrawn([Arc<BTreeSet<ObjectName>>; 2]);
+
+impl Withdrawn {
+    /// Whether a pack is one of them.
+    pub fn contains(&self, pack: &ObjectName) -> bool {
+        self.0.iter().any(|packs| packs.contains(pack))
+    }
+}
+
 /// The phase of a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
@@ -117,8 +131,8 @@ impl Pruning {
     }
 
     /// Packs that no new segment may name.
-    pub fn withdrawn(&self) -> BTreeSet<ObjectName> {
-        self.retired.union(&self.condemned).copied().collect()
+    pub fn withdrawn(&self) -> Withdrawn {
+        Withdrawn([self.retired.clone(), self.condemned.clone()])
     }
 
     /// Whether the last run deleted this pack, and ended without a problem. If the storage lists it again, the run may
@@ -167,14 +181,14 @@ impl Pruning {
         self.batch().map(|batch| batch.phase)
     }
 
-    fn retire(&mut self, packs: &[ObjectName], more: bool, position: LeaseId) -> Result<(), Failure> {
+    fn retire(&mut self, packs: &[ObjectName], more: bool, position: LeaseId, packs_max: usize) -> Result<(), Failure> {
         if !matches!(self.phase(), None | Some(Phase::Retired)) {
             return Err(Failure::invalid("a batch cannot grow after its fence"));
         }
-        if self.retired.len() + packs.iter().filter(|it| !self.retired.contains(it)).count() > limits::PRUNE_BATCH_MAX {
-            return Err(Failure::invalid(format!("a batch holds at most {} packs", limits::PRUNE_BATCH_MAX)));
+        if self.retired.len() + packs.iter().filter(|it| !self.retired.contains(it)).count() > packs_max {
+            return Err(Failure::invalid(format!("a batch holds at most {packs_max} packs")));
         }
-        self.retired.extend(packs);
+        Arc::make_mut(&mut self.retired).extend(packs);
         self.state.batch = Some(Batch { id: position, phase: Phase::Retired, more, open: BTreeSet::new() });
         Ok(())
     }
@@ -267,7 +281,7 @@ impl Reuse {
         self.pruning.in_use = self.segments_in_use();
         let Pruning { state, retired, condemned, .. } = &mut self.pruning;
         // The rest of the last batch was not in this run's listing, so its deletion is over.
-        condemned.retain(|name| retired.contains(name));
+        *condemned = Arc::new(condemned.intersection(retired).copied().collect());
         state.fence = Some(position);
         state.batch = state.batch.take().map(|batch| Batch { phase: Phase::Fenced(at), open, ..batch });
         Ok(())
@@ -283,7 +297,7 @@ impl Reuse {
         }
         batch.phase = Phase::Condemned;
         retired.iter().for_each(|name| _ = self.suspects.remove(&ObjectPrefix::Pack(domain).object(*name)));
-        condemned.append(retired);
+        Arc::make_mut(condemned).append(Arc::make_mut(retired));
         replaced.clear();
         Ok(())
     }
@@ -313,6 +327,15 @@ impl Ledger {
         Ok(claim)
     }
 
+    /// The number of packs that one batch can hold.
+    pub fn prune_batch_max(&self) -> usize {
+        if self.cluster_version() >= cluster_version::FLOORS {
+            limits::PRUNE_BATCH_LARGE_MAX
+        } else {
+            limits::PRUNE_BATCH_MAX
+        }
+    }
+
     /// Takes one step of a run.
     pub(super) fn prune(
         &mut self,
@@ -324,12 +347,17 @@ impl Ledger {
         let position = self.lease_id(place)?;
         let at = self.cluster_time();
         let is_ordered = self.prune_options(repository, domain).is_some();
+        let packs_max = self.prune_batch_max();
         let open: BTreeSet<LeaseId> = self.domain_leases(repository, domain).map(|lease| lease.id).collect();
         let reuse = self.pruned_mut(repository, domain)?;
         if reuse.pruning.run() != Some(*run) {
             return Err(Failure::fenced("another prune run has taken over"));
         }
-        if !is_ordered && matches!(step, PruneStep::Purge { .. } | PruneStep::Retire { .. } | PruneStep::Condemn) {
+        let removes = matches!(
+            step,
+            PruneStep::Purge { .. } | PruneStep::Drop { .. } | PruneStep::Retire { .. } | PruneStep::Condemn
+        );
+        if !is_ordered && removes {
             return Err(Failure::fenced("pruning was disabled"));
         }
         let pruning = &mut reuse.pruning;
@@ -341,6 +369,10 @@ impl Ledger {
                 self.check_member(client, domain)?;
                 let count = self.purge((client, repository), *policy, snapshots, position)?;
                 self.pruned_mut(repository, domain)?.pruning.state.totals.snapshots += count;
+            }
+            PruneStep::Drop { client, snapshots, summary } => {
+                self.check_member(client, domain)?;
+                self.drop_records((client, repository), snapshots, summary.as_ref())?;
             }
             PruneStep::Abandon { clients, commits } => {
                 pruning.ignored.extend(commits);
@@ -354,14 +386,15 @@ impl Ledger {
                 }
             }
             PruneStep::Retire { packs, copied, more } => {
-                pruning.retire(packs, *more, position)?;
+                pruning.retire(packs, *more, position, packs_max)?;
                 pruning.state.totals.bytes_copied = pruning.state.totals.bytes_copied.saturating_add(*copied);
                 // A publication that was prepared before now may name these packs.
                 reuse.claim = None;
             }
             PruneStep::Fence => reuse.fence(position, at, open)?,
             PruneStep::Spare { packs } => {
-                pruning.spared.extend(packs.iter().filter(|pack| pruning.retired.remove(pack)));
+                let retired = Arc::make_mut(&mut pruning.retired);
+                pruning.spared.extend(packs.iter().filter(|pack| retired.remove(pack)));
                 // A publication that was prepared before now leaves these packs out.
                 reuse.claim = None;
             }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use protocol::{
     crypto::sign::Signed,
     failure::Failure,
-    ids::{Hash, LeaseId},
+    ids::{ClientId, Hash, LeaseId, RepositoryId},
     limits,
     replicated::{
         Disposition, Forgotten, ForgottenBy,
@@ -20,7 +20,12 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Client, Ledger, attest::Keeping, lease::keep_newest, refused};
+use super::{
+    Client, Ledger,
+    attest::Keeping,
+    lease::{Chain, keep_newest},
+    refused,
+};
 
 /// Low bits of a suspect epoch, which count within one incarnation.
 const EPOCH_BITS: u32 = 32;
@@ -188,10 +193,19 @@ impl Ledger {
                 state.fence = Some(start);
                 state.reindex = state.reindex.or(reindex.then_some(start));
             }
+            Item::Floor { client, repository, floor } => self.imported_chain(client, repository)?.floor = Some(*floor),
+            Item::Summary { client, repository, summary } => {
+                self.imported_chain(client, repository)?.summaries.insert(summary.lineage, summary.clone());
+            }
             Item::Leap { from, to } => self.time.take_leap(*from, *to),
             Item::Reading { decided, clock } => self.time.take_reading(*decided, *clock),
         }
         Ok(())
+    }
+
+    fn imported_chain(&mut self, client: &ClientId, repository: &RepositoryId) -> Result<&mut Chain, Failure> {
+        let chain = self.holder(client)?.chains.get_mut(repository);
+        chain.ok_or_else(|| Failure::invalid("a floor or summary was imported before the snapshots of its client"))
     }
 
     /// Exports the ledger for a rebuild. Omits tokens and shares, which become void, and exports open leases as closed.
@@ -210,7 +224,11 @@ impl Ledger {
                     disposition: *disposition,
                 });
                 let snapshots = chain.snapshots.values().map(|snapshot| Item::Snapshot(chain.exported(snapshot)));
-                snapshots.chain(dispositions).chain(left)
+                let floor = chain.floor.map(|floor| Item::Floor { client: *id, repository: *repository, floor });
+                let summaries = chain.summaries.values().cloned();
+                let summaries =
+                    summaries.map(|summary| Item::Summary { client: *id, repository: *repository, summary });
+                snapshots.chain(dispositions).chain(left).chain(floor).chain(summaries)
             });
             let tenures = client.tenures.iter().map(|tenure| Item::Tenure(*id, tenure.clone()));
             let custody = client.custody.map(|custody| Item::Custody(*id, custody));

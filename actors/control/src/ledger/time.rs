@@ -253,7 +253,8 @@ fn correct(client: &mut Arc<Client>, time: &Time) {
     let dates = client.chains.values().flat_map(|chain| {
         let snapshots = chain.snapshots.values().map(|snapshot| snapshot.at);
         let forgotten = chain.dispositions.values().filter_map(Disposition::forgotten).map(|forgotten| forgotten.at);
-        snapshots.chain(forgotten).chain(chain.lease.iter().map(|lease| lease.granted))
+        let dropped = chain.summaries.values().map(|summary| summary.at).chain(chain.floor.map(|floor| floor.at));
+        snapshots.chain(forgotten).chain(dropped).chain(chain.lease.iter().map(|lease| lease.granted))
     });
     let dates = dates.chain(client.holds.recovered);
     if dates.chain([client.enrollment.at]).chain(client.machines.last()).all(|date| time.corrected(date) == date) {
@@ -271,6 +272,10 @@ fn correct(client: &mut Arc<Client>, time: &Time) {
         }
         for snapshot in chain.snapshots.values_mut() {
             snapshot.at = time.corrected(snapshot.at);
+        }
+        let summaries = chain.summaries.values_mut().map(|summary| &mut summary.at);
+        for at in summaries.chain(chain.floor.as_mut().map(|floor| &mut floor.at)) {
+            *at = time.corrected(*at);
         }
         if let Some(lease) = &mut chain.lease {
             let granted = time.corrected(lease.granted);

@@ -131,8 +131,8 @@ impl Tallies {
         }
     }
 
-    /// Plans a batch, once all chunks are counted.
-    pub fn plan(self, packs: &[Pack], repacking: Repacking) -> Plan {
+    /// Plans a batch of at most `packs_max` packs, once all chunks are counted.
+    pub fn plan(self, packs: &[Pack], repacking: Repacking, packs_max: usize) -> Plan {
         let Self { tallies, mut plan } = self;
         let usage = &mut plan.usage;
         let mut partial = Vec::new();
@@ -154,8 +154,8 @@ impl Tallies {
                 }
             }
         }
-        plan.more = plan.dead.len() > limits::PRUNE_BATCH_MAX;
-        plan.dead.truncate(limits::PRUNE_BATCH_MAX);
+        plan.more = plan.dead.len() > packs_max;
+        plan.dead.truncate(packs_max);
         // The emptiest packs free the most for each byte that is copied.
         partial.sort_unstable();
         let mut copied = 0;
@@ -169,8 +169,7 @@ impl Tallies {
             usage.unused -= tally.unused();
             usage.freeable += tally.unused();
             usage.to_copy += tally.useful();
-            if plan.dead.len() + plan.sources.len() >= limits::PRUNE_BATCH_MAX || copied >= limits::PRUNE_COPY_BYTES_MAX
-            {
+            if plan.dead.len() + plan.sources.len() >= packs_max || copied >= limits::PRUNE_COPY_BYTES_MAX {
                 plan.more = true;
                 continue;
             }

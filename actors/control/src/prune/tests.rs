@@ -30,7 +30,7 @@ impl Domain {
     fn plan_with(&self, repacking: Repacking) -> Plan {
         let mut tallies = Tallies::new(&self.packs, &self.client_bytes);
         tallies.add(&self.chunks, &self.packs);
-        tallies.plan(&self.packs, repacking)
+        tallies.plan(&self.packs, repacking, protocol::limits::PRUNE_BATCH_MAX)
     }
 
     /// The number of each pack to repack, with the positions of the chunks to copy.

@@ -11,7 +11,7 @@ use super::{health_word, recovery};
 use crate::text::safe;
 
 const HEADER: &str = "name,client,tags,health,backups,missed,newest_utc,newest_copied_utc,check_utc,check_location,\
-                      check_bytes_read,check_bytes_total,recovery,bytes,bytes_added,issues";
+                      check_bytes_read,check_bytes_total,recovery,bytes,bytes_added,issues,complete_from_utc";
 
 /// The machines, sorted by name. Unknown values are empty.
 pub fn csv(report: &FleetReport) -> String {
@@ -22,7 +22,7 @@ pub fn csv(report: &FleetReport) -> String {
     csv
 }
 
-fn row(machine: &MachineReport) -> [String; 16] {
+fn row(machine: &MachineReport) -> [String; 17] {
     let health = machine.health.as_ref();
     let scope = machine.check.as_ref().and_then(|check| check.scope.as_ref());
     let kinds: Vec<&str> = health.iter().flat_map(|health| &health.issues).map(|issue| issue.kind.name()).collect();
@@ -43,6 +43,7 @@ fn row(machine: &MachineReport) -> [String; 16] {
         machine.bytes.to_string(),
         machine.bytes_added.to_string(),
         text(&kinds.join(" ")),
+        time(machine.complete_from()),
     ]
 }
 

@@ -182,18 +182,28 @@ impl Document {
         };
         let from = tables.time(report.period.from);
         let until = tables.time(report.period.until);
+        let mut period = format!("{from} to {until} ({})", zone.iana_name().unwrap_or("local time"));
+        let mut footnote = format!(
+            "Backups, missed backups, added data, growth and changes are those of the period. Everything else is the \
+             state at {}.",
+            tables.time(report.at)
+        );
+        if let Some(complete_from) = report.machines.items.iter().filter_map(MachineReport::complete_from).max() {
+            let complete_from = tables.time(complete_from);
+            period += &format!(", incomplete before {complete_from}");
+            footnote += &format!(
+                " The cluster keeps no record of purged snapshots that are over 30 days old, so the counts of backups, \
+                 missed backups and added data are too low before {complete_from}."
+            );
+        }
         Self {
             title: format!("Backup report for {}", safe(&report.cluster)),
             headline: totals.headline(),
             tone,
-            period: format!("{from} to {until} ({})", zone.iana_name().unwrap_or("local time")),
+            period,
             figures: totals.figures(),
             tables: tables.all(changes),
-            footnote: format!(
-                "Backups, missed backups, added data, growth and changes are those of the period. Everything else is \
-                 the state at {}.",
-                tables.time(report.at)
-            ),
+            footnote,
         }
     }
 

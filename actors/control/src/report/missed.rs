@@ -65,14 +65,14 @@ impl<'a> Schedules<'a> {
         self.work
     }
 
-    /// The runs that a machine has missed. `backups` are in ascending order, and include the last one before the
-    /// period. None if nothing was scheduled, or too much to count.
-    pub fn missed(&mut self, enrollment: &Enrollment, enrolled: UnixMillis, backups: &[UnixMillis]) -> Option<u64> {
+    /// The runs that a machine has missed among those due from `known_from` on. `backups` are in ascending order, and
+    /// include the last one before the period. None if nothing was scheduled, or too much to count.
+    pub fn missed(&mut self, enrollment: &Enrollment, known_from: UnixMillis, backups: &[UnixMillis]) -> Option<u64> {
         let mut total = None;
         for Stretch { since, until, values } in self.stretches(enrollment) {
             let Some(values) = values.filter(|values| !values.schedule.is_manual()) else { continue };
             let margin = if values.time_zone.is_some() { 0 } else { OFFSET_MS_MAX };
-            let scope = Scope { since: since.max(enrolled), from: self.period.from, until, margin };
+            let scope = Scope { since: since.max(known_from), from: self.period.from, until, margin };
             let slots = scope.slots(&values.backups(&enrollment.client, TimeZone::UTC));
             self.work += slots.len();
             if slots.len() > limits::REPORT_SLOTS_MAX {

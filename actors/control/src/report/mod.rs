@@ -83,6 +83,7 @@ impl<'a> Reporter<'a> {
             }
         }
         let count = backups.len() as u64;
+        let complete_from = ledger.complete_from(client);
 
         let mut health = self.judge.health(self.records, ledger, enrollment, self.now).map(|(health, _)| health);
         let mut missed = None;
@@ -90,23 +91,28 @@ impl<'a> Reporter<'a> {
             health.report = None;
             backups.extend(ledger.last_backup_before(client, self.period.from));
             backups.sort_unstable();
-            missed = self.schedules.missed(enrollment, ledger.corrected(enrollment.at), &backups);
+            // Without its record, a backup would look like a missed one.
+            let known_from = ledger.corrected(enrollment.at).max(complete_from.unwrap_or_default());
+            if complete_from.is_none_or(|from| from < self.period.until) {
+                missed = self.schedules.missed(enrollment, known_from, &backups);
+            }
         } else if count == 0 {
             return None;
         }
 
-        Some(MachineReport {
+        let report = MachineReport {
             client: *client,
             name: self.records.client_name(enrollment).to_owned(),
             backups: count,
             missed,
-            bytes: ledger.bytes_of_client(client),
+            bytes: self.judge.summaries().totals(ledger, client).bytes,
             bytes_added,
             custody: ledger.custody(client),
             check: ledger.last_passed_check(client),
             health,
             more: Default::default(),
-        })
+        };
+        Some(report.with_complete_from(complete_from.filter(|from| *from > self.period.from)))
     }
 }
 

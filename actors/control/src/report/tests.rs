@@ -341,7 +341,7 @@ fn names_stay_text_in_spreadsheets() {
     }
     let table = csv(&report(vec![machine("=a", vec![issue(IssueKind::Late, Severity::Critical, "")])]));
     let time = "1970-01-12 00:00:00";
-    let row = format!(r#""'=a",{},"'=a","late",7,1,{time},,{time},"'=a",1,3,"no kit",2000,1000,"late""#, client(0));
+    let row = format!(r#""'=a",{},"'=a","late",7,1,{time},,{time},"'=a",1,3,"no kit",2000,1000,"late","#, client(0));
     assert_eq!(table.lines().nth(1), Some(&*row));
     assert_eq!(table.lines().next().unwrap().split(',').count(), row.split(',').count());
 }

@@ -5,13 +5,17 @@
 //! changes daily does not hide the loss of many documents.
 //!
 //! Invariant: the result depends only on the recorded comparisons, in their order. It needs no clock and no storage.
+//! A `SeriesSummary` stores the state after the older ones, so the types in `Memory` are a stored format.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use protocol::{
-    replicated::{Comparison, Loss, TreeSize},
+    codec::{self, blob::Blob},
+    ids::LeaseId,
+    replicated::{Comparison, Loss, SeriesSummary, TreeSize},
     time::UnixMillis,
 };
+use serde::{Deserialize, Serialize};
 
 use super::holds::TINY;
 
@@ -73,18 +77,44 @@ struct Seen {
 pub struct Changes {
     seen: Vec<Seen>,
     trackers: [Tracker; 2],
+    /// The last sequence number that the trackers knew from a summary.
+    summarized: u64,
 }
 
 impl Default for Changes {
     fn default() -> Self {
-        Self { seen: Vec::new(), trackers: [Tracker::new(|size| size.bytes), Tracker::new(|size| size.chunks)] }
+        Self {
+            seen: Vec::new(),
+            summarized: 0,
+            trackers: [Tracker::new(|size| size.bytes), Tracker::new(|size| size.chunks)],
+        }
     }
 }
 
 impl Changes {
+    /// Continues from a summary. `released` is the last lease whose losses an admin has confirmed by now.
+    pub(super) fn resume(summary: &SeriesSummary, released: Option<LeaseId>) -> Option<Self> {
+        let memories: [Memory; 2] = codec::decode("summary of a series", &summary.changes.0).ok()?;
+        let mut changes = Self { summarized: summary.through, ..Self::default() };
+        for (tracker, memory) in changes.trackers.iter_mut().zip(memories) {
+            tracker.resume(memory, summary.at);
+            if Some(summary.lease) <= released {
+                tracker.release();
+            }
+        }
+        Some(changes)
+    }
+
+    /// The `changes` of a summary that ends with the last snapshot that was added.
+    pub(super) fn encode(self) -> Blob {
+        let memory = |Tracker { has_history, changes, run, bases, .. }| Memory { has_history, changes, run, bases };
+        Blob(codec::encode(&self.trackers.map(memory)))
+    }
+
     /// Adds the next snapshot.
     pub fn add(&mut self, step: &Step<'_>) {
-        if let Some(loss) = step.losses().first()
+        if step.sequence > self.summarized
+            && let Some(loss) = step.losses().first()
             && let Some(before) = self.find(loss.base)
         {
             for tracker in &mut self.trackers {
@@ -143,7 +173,7 @@ impl Changes {
 }
 
 /// The difference between a snapshot and its predecessor, by one measure.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 struct Change {
     /// The size of the predecessor.
     before: u64,
@@ -186,7 +216,7 @@ fn is_similar(earlier: u64, amount: u64) -> bool {
 }
 
 /// An earlier snapshot that later ones are compared with.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 struct Base {
     sequence: u64,
     /// The time of the first backup that lacked some of its data.
@@ -203,7 +233,7 @@ impl Base {
     }
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 enum State {
     /// An unusual loss followed it.
     Watched(Watch),
@@ -213,7 +243,7 @@ enum State {
     Passed,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 struct Watch {
     /// The loss that was usual when the watch began. The slices of one attack must not make each other usual.
     usual: u64,
@@ -239,9 +269,38 @@ struct Tracker {
     bases: Vec<Base>,
 }
 
+/// The fields of a `Tracker` that a summary stores.
+#[derive(Serialize, Deserialize)]
+struct Memory {
+    has_history: bool,
+    changes: VecDeque<(UnixMillis, Change)>,
+    run: Option<(UnixMillis, Change)>,
+    bases: Vec<Base>,
+}
+
 impl Tracker {
     fn new(measure: fn(TreeSize) -> u64) -> Self {
         Self { measure, has_history: false, changes: VecDeque::new(), run: None, bases: Vec::new() }
+    }
+
+    /// Takes over a stored state. Dates after `latest` come from a clock that has been corrected since.
+    fn resume(&mut self, Memory { has_history, changes, run, bases }: Memory, latest: UnixMillis) {
+        *self = Self { measure: self.measure, has_history, changes, run, bases };
+        let changed_at = self.changes.iter_mut().chain(&mut self.run).map(|(at, _)| at);
+        for at in changed_at.chain(self.bases.iter_mut().map(|base| &mut base.left_at)) {
+            *at = latest.min(*at);
+        }
+    }
+
+    /// Confirms all losses so far.
+    fn release(&mut self) {
+        for base in &mut self.bases {
+            match &mut base.state {
+                State::Watched(watch) => watch.is_released = true,
+                State::Held { .. } => base.state = State::Passed,
+                State::Passed => {}
+            }
+        }
     }
 
     fn change(&self, before: TreeSize, after: TreeSize, loss: &Loss) -> Change {

@@ -14,7 +14,10 @@ use protocol::{
     ids::{ClientId, LeaseId, LineageId, RepositoryId, SnapshotId},
     limits,
     record::{Payload, Subject},
-    replicated::{Comparison, Coverage, Disposition, Extent, ForgottenBy, SnapshotRecord, TreeSize, cluster_version},
+    replicated::{
+        Comparison, Coverage, Disposition, Extent, ForgottenBy, SeriesSummary, SnapshotRecord, TreeSize,
+        cluster_version,
+    },
 };
 
 use super::{Changes, Reason, Step, is_judged};
@@ -23,7 +26,7 @@ use crate::{Ledger, RecordSet};
 /// A series that was smaller than this by one measure gets no hold for shrinking by that measure.
 pub(super) const TINY: TreeSize = TreeSize { chunks: 20, bytes: 100_000 };
 /// A loss is sudden if it happens within this many backups, because one may run in the middle of a deletion.
-const SUDDEN_BACKUPS: usize = 3;
+pub(crate) const SUDDEN_BACKUPS: usize = 3;
 
 /// The holds of one client.
 #[derive(Debug, Clone, Default)]
@@ -39,20 +42,29 @@ pub struct Holds {
 }
 
 /// A snapshot whose extent is known.
-struct Measured<'a> {
-    record: &'a SnapshotRecord,
-    extent: Cow<'a, Extent>,
-    comparison: Option<Cow<'a, Comparison>>,
+pub(super) struct Measured<'a> {
+    pub record: &'a SnapshotRecord,
+    pub extent: Cow<'a, Extent>,
+    pub comparison: Option<Cow<'a, Comparison>>,
     /// False if a person has forgotten it, or it was purged.
     is_judged: bool,
     /// False if a person has forgotten it, or it is damaged. Its size then does not show that lost data is back.
-    is_good: bool,
+    pub is_good: bool,
     /// Whether it differs from its predecessor only by new default exclusions. A series has at most one such snapshot.
     is_correction: bool,
 }
 
 impl Measured<'_> {
-    fn has_corrected_defaults(&self) -> bool {
+    pub fn sequence(&self) -> u64 {
+        self.record.commit.sequence
+    }
+
+    /// The stored summary of its series.
+    pub fn summary<'l>(&self, ledger: &'l Ledger) -> Option<&'l SeriesSummary> {
+        ledger.summary(&self.record.client, &self.record.repository, &self.record.commit.lineage)
+    }
+
+    pub fn has_corrected_defaults(&self) -> bool {
         self.extent.coverage.mounted.contains(&Coverage::CORRECTED_DEFAULTS)
     }
 }
@@ -95,11 +107,12 @@ impl Changes {
         let mut all = Holds::default().measured_series(ledger, &snapshot.client);
         let mut series = all.remove(&(snapshot.repository, snapshot.commit.lineage)).unwrap_or_default();
         series.retain(|earlier| earlier.record.commit.sequence < snapshot.commit.sequence);
-        Self::of(&series, records.released_holds(&snapshot.client))
+        Self::of(ledger, &series, records.released_holds(&snapshot.client))
     }
 
-    fn of(series: &[Measured<'_>], released: Option<LeaseId>) -> Self {
-        let mut changes = Self::default();
+    pub(super) fn of(ledger: &Ledger, series: &[Measured<'_>], released: Option<LeaseId>) -> Self {
+        let summary = series.first().and_then(|first| first.summary(ledger));
+        let mut changes = summary.and_then(|summary| Self::resume(summary, released)).unwrap_or_default();
         for snapshot in series {
             changes.add(&Step {
                 sequence: snapshot.record.commit.sequence,
@@ -128,13 +141,13 @@ impl Holds {
             holds.add_shrunk(series, released);
             holds.add_lost_disks(series, released);
             holds.add_replaced_disks(series, released);
-            holds.add_changed(series, released);
+            holds.add_changed(series, &Changes::of(ledger, series, released));
         }
         holds
     }
 
     /// Sorts the measured snapshots into their series, and adds the others to `pending`.
-    fn measured_series<'a>(
+    pub(super) fn measured_series<'a>(
         &mut self,
         ledger: &'a Ledger,
         client: &'a ClientId,
@@ -171,8 +184,7 @@ impl Holds {
     }
 
     /// A snapshot that is held already keeps its reason, which says more. Beyond the limit the oldest holds stay.
-    fn add_changed(&mut self, series: &[Measured<'_>], released: Option<LeaseId>) {
-        let changes = Changes::of(series, released);
+    fn add_changed(&mut self, series: &[Measured<'_>], changes: &Changes) {
         let judged = |sequences: BTreeSet<u64>| {
             let named = series.iter().filter(move |it| it.is_judged && sequences.contains(&it.record.commit.sequence));
             named.map(|it| it.record.id)
@@ -261,10 +273,10 @@ fn measures(before: TreeSize, after: TreeSize) -> impl Iterator<Item = (u64, u64
     chunks.into_iter().chain((before.bytes >= TINY.bytes).then_some((before.bytes, after.bytes)))
 }
 
-fn has_halved(before: TreeSize, after: TreeSize) -> bool {
+pub(super) fn has_halved(before: TreeSize, after: TreeSize) -> bool {
     measures(before, after).any(|(before, after)| after < before.div_ceil(2))
 }
 
-fn is_about_as_large(before: TreeSize, after: TreeSize) -> bool {
+pub(super) fn is_about_as_large(before: TreeSize, after: TreeSize) -> bool {
     measures(before, after).all(|(before, after)| after >= before - before / 10)
 }

@@ -7,6 +7,7 @@
 //! admin has accepted it, and it never displaces an ordinary snapshot.
 
 mod changes;
+mod evidence;
 mod holds;
 mod rules;
 #[cfg(test)]
@@ -14,6 +15,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use probe::Limit;
 use protocol::{
     failure::Failure,
     ids::{ClientId, LeaseId, SnapshotId},
@@ -28,6 +30,10 @@ pub use self::{
     holds::Holds,
     rules::{Dated, Keep, Reason},
 };
+pub(crate) use self::{
+    evidence::{Unneeded, unneeded},
+    holds::SUDDEN_BACKUPS,
+};
 use crate::{
     Ledger, RecordSet,
     policy::{self, Selection, Values},
@@ -39,11 +45,14 @@ const FIELD_PREFIX: &str = "keep_";
 pub const HOLDS_FIELD: &str = "retention_holds";
 /// The override by which a preview treats all imports as accepted. It is not a policy field.
 pub const ACCEPT_IMPORTS: &str = "accept_imports";
-/// The age up to which an integrity check checks purged snapshots, in seconds: after it, the storage has let their data go.
-const INTEGRITY_CHECK_SECS: u64 = 15 * 86_400;
 
 /// The dates in commit objects whose signatures were verified. A commit that is lost or damaged has none.
 pub type SignedDates = BTreeMap<SnapshotId, UnixMillis>;
+
+/// The time after a purge for which integrity checks judge it, and for which its record therefore stays.
+pub(crate) fn purged_memory_secs() -> u64 {
+    probe::limit(Limit::DropPurgedSecs, limits::DROP_PURGED_SECS as usize) as u64
+}
 
 /// Whether any policy sets a field that `is_wanted` names.
 pub fn any_policy_sets(records: &RecordSet, is_wanted: impl Fn(&str) -> bool) -> bool {
@@ -221,7 +230,7 @@ impl History {
 
     /// The snapshots that an integrity check at `now` compares: every one that can have justified a recent expiry.
     pub fn checkable(&self, now: UnixMillis) -> impl Iterator<Item = &(SnapshotRecord, Option<Disposition>)> {
-        let is_recent = move |it: &Forgotten| it.purged.is_none() || it.at.plus_secs(INTEGRITY_CHECK_SECS) > now;
+        let is_recent = move |it: &Forgotten| it.purged.is_none() || it.at.plus_secs(purged_memory_secs()) > now;
         self.snapshots
             .iter()
             .filter(move |(_, disposition)| disposition.as_ref().and_then(Disposition::forgotten).is_none_or(is_recent))

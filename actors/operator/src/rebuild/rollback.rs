@@ -4,24 +4,30 @@
 //! name may belong to the abandoned history.
 //!
 //! Invariant: a later date alone never overrules the names, because clocks can be wrong. The later backup must also
-//! lead to a snapshot or a client that the other does not, which no earlier state of the same history can.
+//! lead to a snapshot or a client that the other neither has nor has dropped, which no earlier state of the same
+//! history can.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use actors_net::listings::purged;
 use env::{Env, ObjectStore};
 use futures_util::future::join_all;
 use protocol::{
     crypto::sign::Signer,
     failure::{Code, Failure},
     format::ledger::Head,
-    ids::{ClientId, ClusterId, RepositoryId, SnapshotId},
+    ids::{ClientId, ClusterId, LeaseId, RepositoryId, SnapshotId},
     limits,
     names::ObjectName,
     replicated::ledger::Item,
     time::UnixMillis,
 };
 
-use super::{INCARNATIONS_LATER_MAX, Remains, Without, backup, objects::named, roots};
+use super::{
+    INCARNATIONS_LATER_MAX, Remains, Without, backup,
+    objects::{named, unusable},
+    roots,
+};
 
 /// The most heads whose dates are read. They pile up in a storage that refuses deletions.
 const HEADS_READ_MAX: usize = 256;
@@ -39,11 +45,11 @@ pub struct Backups<'a> {
     pub heads: &'a [(String, u64)],
 }
 
-/// Something that a rebuild recovers, and that never leaves a ledger.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+/// Something that a rebuild recovers, and that leaves a ledger only by being dropped.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Recovered {
     Client(ClientId),
-    Snapshot(SnapshotId),
+    Snapshot { id: SnapshotId, client: ClientId, repository: RepositoryId, lease: LeaseId },
 }
 
 impl Backups<'_> {
@@ -61,7 +67,8 @@ impl Backups<'_> {
             let floor = last.keyset.0;
             match backup::read(self.store, path, &*env.clock, (cluster, root), floor, &nobody, &mut spoilt).await {
                 Ok(Some((_, later))) => {
-                    let is_fork = !self.recovered(env, &later).await?.is_subset(&self.recovered(env, last).await?);
+                    let only_later = &self.recovered(env, &later).await? - &self.recovered(env, last).await?;
+                    let is_fork = !self.has_dropped(last, &only_later).await?;
                     return Ok(is_fork.then_some(later));
                 }
                 Err(failure) if failure.code == Code::Retry => return Err(failure),
@@ -69,6 +76,20 @@ impl Backups<'_> {
             }
         }
         Ok(None)
+    }
+
+    /// Whether a backup has dropped all of these. A rolled-back log grants leases below the floor again, so in this
+    /// storage a prune record must name them too.
+    async fn has_dropped(&self, remains: &Remains, absent: &BTreeSet<Recovered>) -> Result<bool, Failure> {
+        let Some(mut unconfirmed) = below_floors(&remains.items, self.repository, absent) else { return Ok(false) };
+        let domains: Vec<_> = remains.records.domains().map(|domain| domain.id).collect();
+        for domain in domains {
+            if !unconfirmed.is_empty() {
+                let recorded = purged(self.store, &domain).await.map_err(unusable)?.unwrap_or_default();
+                unconfirmed.retain(|id| !recorded.contains(id));
+            }
+        }
+        Ok(unconfirmed.is_empty())
     }
 
     /// The heads that have an earlier name than `last` and a later date, the latest first.
@@ -105,9 +126,56 @@ impl Backups<'_> {
         let roots = roots::find(self.store, self.repository, &remains.items, &*env.clock, last).await?;
         let recovered = remains.items.iter().chain(roots.items()).filter_map(|item| match item {
             Item::Client { enrollment, .. } => Some(Recovered::Client(enrollment.client)),
-            Item::Snapshot(snapshot) => Some(Recovered::Snapshot(snapshot.id)),
+            Item::Snapshot(snapshot) => Some(Recovered::Snapshot {
+                id: snapshot.id,
+                client: snapshot.client,
+                repository: snapshot.repository,
+                lease: snapshot.commit.lease,
+            }),
             _ => None,
         });
         Ok(recovered.collect())
+    }
+}
+
+/// The snapshots among these that are in one repository. None unless the floors in `items` cover all of `absent`.
+fn below_floors(items: &[Item], wanted: RepositoryId, absent: &BTreeSet<Recovered>) -> Option<Vec<SnapshotId>> {
+    let mut floors = BTreeMap::new();
+    for item in items {
+        if let Item::Floor { client, repository, floor } = item {
+            floors.insert((*client, *repository), *floor);
+        }
+    }
+    let mut ids = Vec::new();
+    for recovered in absent {
+        let Recovered::Snapshot { id, client, repository, lease } = *recovered else { return None };
+        if !floors.get(&(client, repository))?.covers(lease) {
+            return None;
+        }
+        ids.extend((repository == wanted).then_some(id));
+    }
+    Some(ids)
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::replicated::Floor;
+
+    use super::*;
+
+    #[test]
+    fn only_snapshots_below_the_floor_of_their_own_chain_can_have_been_dropped() {
+        let client = ClientId([1; 16]);
+        let repository = RepositoryId([2; 16]);
+        let id = SnapshotId([3; 32]);
+        let lease = |index| LeaseId { incarnation: 1, index };
+        let floor = Floor { lease: lease(5), at: UnixMillis(1), dropped: 1 };
+        let items = [Item::Floor { client, repository, floor }];
+        let below = |absent: Recovered| below_floors(&items, repository, &[absent].into());
+
+        assert_eq!(below(Recovered::Snapshot { id, client, repository, lease: lease(5) }), Some(vec![id]));
+        assert_eq!(below(Recovered::Snapshot { id, client, repository, lease: lease(6) }), None);
+        assert_eq!(below(Recovered::Snapshot { id, client: ClientId([9; 16]), repository, lease: lease(5) }), None);
+        assert_eq!(below(Recovered::Client(client)), None);
     }
 }

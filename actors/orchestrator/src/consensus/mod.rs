@@ -99,6 +99,8 @@ pub struct Core {
     versions: ClusterVersions,
     /// The last term against whose leader this node has started an early election.
     contested_term: Arc<AtomicU64>,
+    /// Signals that the ledger may have dropped records.
+    drops: Arc<tokio::sync::Notify>,
 }
 
 /// This node's view of the Raft state.
@@ -137,6 +139,7 @@ impl Log {
         let forgeries = Forgeries::open(env)?;
         let machine = Machine::restore(store.clone(), forgeries.clone(), env.clock.clone(), progress);
         let ledger = machine.ledger();
+        let drops = machine.drops();
         let (entries_per_snapshot, entries_kept) =
             if probe::buggify(Point::SnapshotEarly) { (8, 2) } else { (ENTRIES_PER_SNAPSHOT, ENTRIES_KEPT) };
         let config = Config {
@@ -167,6 +170,7 @@ impl Log {
             voter,
             versions: levels,
             contested_term: Arc::default(),
+            drops,
         };
         let (actor, _) = Actor::spawn_linked(None, Proposer, core.clone(), supervisor.clone())
             .await

@@ -74,6 +74,7 @@ impl Actor for Proposer {
             };
             let _ = myself.cast(Message::Died(died.unwrap_or_else(|| "it panicked".to_owned())));
         });
+        tasks.spawn(compact_after_drops(core.clone()));
         Ok(State { core, waiting: VecDeque::new(), busy: false, tasks })
     }
 
@@ -116,6 +117,19 @@ impl Actor for Proposer {
         state.waiting.clear();
         state.tasks.abort_all();
         Ok(())
+    }
+}
+
+/// Writes a Raft snapshot soon after records were dropped. Until then the last one holds them in memory and on disk.
+async fn compact_after_drops(core: Core) {
+    /// The steps of one run follow each other closely, and share a snapshot.
+    const PAUSE: std::time::Duration = std::time::Duration::from_secs(10);
+    loop {
+        core.drops.notified().await;
+        core.env.clock.sleep(PAUSE).await;
+        if core.raft.trigger().snapshot().await.is_err() {
+            return;
+        }
     }
 }
 

@@ -12,8 +12,8 @@ use openraft::{
     storage::{RaftLogStorage as _, RaftStateMachine, Snapshot},
 };
 use probe::Point;
-use protocol::replicated::Outcome;
-use tokio::sync::watch;
+use protocol::replicated::{Command, Outcome, PruneStep};
+use tokio::sync::{Notify, watch};
 
 use super::{
     forgery::Forgeries,
@@ -31,6 +31,7 @@ pub struct Machine {
     store: Store,
     clock: Arc<dyn Clock>,
     forgeries: Forgeries,
+    drops: Arc<Notify>,
 }
 
 impl Machine {
@@ -41,7 +42,7 @@ impl Machine {
             None => (None, Membership::default(), store.images().empty()),
         };
         let ledger = Shared::new(Ledger::clone(&image.0));
-        let machine = Self { ledger, applied, membership, progress, store, clock, forgeries };
+        let machine = Self { ledger, applied, membership, progress, store, clock, forgeries, drops: Arc::default() };
         machine.publish_progress();
         machine
     }
@@ -49,6 +50,11 @@ impl Machine {
     /// The ledger, for readers.
     pub fn ledger(&self) -> Shared<Ledger> {
         self.ledger.clone()
+    }
+
+    /// Signals that an entry may have dropped records.
+    pub fn drops(&self) -> Arc<Notify> {
+        self.drops.clone()
     }
 
     /// Records the voters in the audit trail once a membership change is complete.
@@ -101,7 +107,14 @@ impl RaftStateMachine<TypeConfig> for Machine {
         for entry in entries {
             outcomes.push(match entry.payload {
                 EntryPayload::Blank => Vec::new(),
-                EntryPayload::Normal(decided) => self.ledger.write(|ledger| ledger.apply(entry.log_id.index, &decided)),
+                EntryPayload::Normal(decided) => {
+                    let is_drop =
+                        |command: &Command| matches!(command, Command::Prune { step: PruneStep::Drop { .. }, .. });
+                    if decided.commands.iter().any(is_drop) {
+                        self.drops.notify_one();
+                    }
+                    self.ledger.write(|ledger| ledger.apply(entry.log_id.index, &decided))
+                }
                 EntryPayload::Membership(membership) => {
                     self.membership = Membership::new(Some(entry.log_id), membership);
                     self.note_voters();

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use control::ledger::Withdrawn;
 use env::store::StoreError;
 use probe::Limit;
 use protocol::{
@@ -22,7 +23,7 @@ pub struct RunWriter<'a> {
     /// a last resort for reads.
     suspects: BTreeSet<ObjectKey>,
     /// Packs that pruning has retired. Every publication passes here, so nothing offers them again.
-    withdrawn: BTreeSet<ObjectName>,
+    withdrawn: Withdrawn,
     /// The locations of the current chunk.
     homes: Vec<Location>,
     /// The numbers of suspect and sound locations among them.

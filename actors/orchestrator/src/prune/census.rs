@@ -280,7 +280,7 @@ impl Census {
     /// Plans a batch. The plan's usage is complete.
     pub async fn plan(&self, store: &DomainStore, options: PruneOptions) -> Result<Plan, Failure> {
         let repacking = Repacking::new(options, is_bucket(store).await);
-        let mut plan = self.mark.plan(repacking).await?;
+        let mut plan = self.mark.plan(repacking, store.prune_batch_max()).await?;
         let (segments, stale) = self.segments;
         let Usage { stored, live, forgotten, freeable, to_copy, unused, pending, .. } = plan.usage;
         let stored = stored + self.usage.unreadable + segments;

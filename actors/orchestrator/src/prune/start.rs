@@ -1,4 +1,4 @@
-//! The first half of a run: purge, mark, repack and retire.
+//! The first half of a run: purge, drop old records, mark, repack and retire.
 
 use control::retention::is_expired;
 use protocol::{
@@ -10,7 +10,7 @@ use protocol::{
 };
 
 use super::{Ending, Run, census, check_deletion, mark::Selection, repack::Copies, strays};
-use crate::{damage::inventory, retention};
+use crate::{damage::inventory, reads::Reads, retention};
 
 /// The problem of a run that frees nothing because the storage refuses its copies.
 const NO_SPACE: &str = "the storage is too full to repack, and no pack can be deleted without that. Free a little space \
@@ -24,12 +24,17 @@ impl Run<'_> {
         let store = &self.store;
         self.activity.begin("checking the storage", 0);
         check_deletion(context, &store.repository, options).await?;
+        let drop_times = self.drop_times();
         let strays = strays::find(context, store).await?;
         strays::check_known(context, &strays, options)?;
         self.purge().await?;
         self.write_records(&strays, false).await?;
+        Box::pin(self.merge_records()).await;
         let commits = strays.names().map(|name| name.lease);
         self.abandon(commits.collect(), census::abandonable(context, store, options)).await?;
+        if let Some(times) = drop_times {
+            self.drop_records(times).await?;
+        }
 
         let census = census::take(context, store, None, self.activity).await?;
         if !census.missing_data.is_empty()
@@ -73,14 +78,14 @@ impl Run<'_> {
         };
         self.activity.begin("purging forgotten snapshots", clients.len());
         for client in clients {
-            let evaluated = retention::apply(context, &client).await.inspect_err(|failure| {
+            let evaluated = retention::apply(context, &client, &Reads::direct()).await.inspect_err(|failure| {
                 tracing::warn!(
                     client = client.short(),
                     %failure,
                     "expired snapshots stay until retention can be evaluated"
                 );
             });
-            let confirmed = evaluated.ok().and_then(|history| history.purge_policy());
+            let confirmed = evaluated.ok().and_then(|evaluation| evaluation.history.purge_policy());
             let (policy, due): (u64, Vec<u64>) = {
                 let ledger = context.log.ledger().read();
                 let mut due = ledger.purgeable(&client, repository, now);

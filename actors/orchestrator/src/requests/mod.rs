@@ -170,6 +170,7 @@ impl Requests {
             Request::OrderPrune(call) => retention::order_prune(context, call).await.map(Reply::OrderedPrune),
             Request::GetPruning(_) => retention::status(context).await.map(Reply::Pruning),
             Request::ListUsage(call) => retention::list_usage(context, &call).await.map(Reply::Usages),
+            Request::CountRecords(call) => retention::count_records(context, &call).await.map(Reply::CountedRecords),
             Request::GetUsageHistory(call) => retention::usage_history(context, &call).await.map(Reply::UsageHistory),
             Request::GetReport(call) => {
                 crate::report::page(context, &call).await.map(Box::new).map(Reply::FleetReported)
@@ -336,6 +337,7 @@ pub fn domain_of(context: &Context, client: &ClientId) -> Result<DomainId, Failu
 }
 
 pub fn client_status(
+    summaries: &control::health::Summaries,
     records: &RecordSet,
     ledger: &Ledger,
     enrollment: &Enrollment,
@@ -346,7 +348,7 @@ pub fn client_status(
         enrollment: Enrollment { name: records.client_name(enrollment).into(), ..enrollment.clone() },
         revoked: records.keys_revoked(client, enrollment.authority),
         connected,
-        snapshots: ledger.snapshots_count(client) as u64,
+        snapshots: summaries.totals(ledger, client).snapshots,
         newest: ledger.last_taken(client),
         lease: ledger.leases(client).next().map(|lease| lease.id),
         machines: ledger.machines(client),

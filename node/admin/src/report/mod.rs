@@ -22,8 +22,9 @@ use crate::audit;
 /// passed check, its way of recovery and its size. The storages, their copies and the open issues follow, and for
 /// admins the administrative changes. CSV has only the machines.
 ///
-/// A scheduled backup is missed if the next one comes due before a backup completes. The command succeeds whatever the
-/// report says. To receive the report every week, give `--weekly-report` to `alert add`.
+/// A scheduled backup is missed if the next one comes due before a backup completes. Prunes drop the records of purged
+/// snapshots after 30 days, so a report about an earlier time may be incomplete, and then says so. The command succeeds
+/// whatever the report says. To receive the report every week, give `--weekly-report` to `alert add`.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<ReportJson<'_>>("\
 Examples:

@@ -21,7 +21,7 @@ use node_session::{
 use protocol::{
     ids::{DomainId, RepositoryId},
     replicated::{PruneAction, PruneOptions, PruneTotals},
-    wire::{DomainPruning, StoragePruning},
+    wire::{DomainPruning, RecordCounts, StoragePruning},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -102,6 +102,8 @@ struct Report {
     bytes_downloaded: u64,
     bytes_freed: u64,
     waiting_until_ms: Option<u64>,
+    records_dropped: Option<u64>,
+    records: Option<u64>,
 }
 
 /// The result of `--enable` and `--disable`.
@@ -174,7 +176,13 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
             return schedule(session, &args, &before, options, output).await.map(|()| Exit::Success);
         }
         let damage = super::damage::DamageWatch::begin(session, before.repository).await?;
-        report(&before, &run_once(session, before.repository, options, output).await?, options, output)?;
+        let records_before = session.operator.record_counts(before.repository).await?;
+        let after = run_once(session, before.repository, options, output).await?;
+        let records_after = session.operator.record_counts(before.repository).await?;
+        let records = records_before
+            .zip(records_after)
+            .map(|(before, after)| RecordCounts { dropped: after.dropped.saturating_sub(before.dropped), ..after });
+        report(&before, &after, records, options, output)?;
         let Some(found) = damage.found(session).await? else { return Ok(Exit::Success) };
         output.note(&format!("Warning: The prune has finished, but {found}"));
         Ok(Exit::FileErrors)
@@ -267,10 +275,11 @@ async fn schedule(
     Ok(())
 }
 
-/// Says what a run did, what it waits for, and what stays.
+/// Says what a run did, what it waits for, and what stays. `records` counts those that this run has dropped.
 fn report(
     before: &StoragePruning,
     after: &StoragePruning,
+    records: Option<RecordCounts>,
     options: PruneOptions,
     output: Output,
 ) -> Result<(), CliError> {
@@ -287,12 +296,18 @@ fn report(
         bytes_downloaded: repack_download(sum.bytes_copied),
         bytes_freed: sum.bytes_freed(),
         waiting_until_ms: waiting.map(|until| until.0),
+        records_dropped: records.map(|records| records.dropped),
+        records: records.map(|records| records.records),
     };
     output.result(report, || {
         lines.extend(after.domains.is_empty().then(|| format!("Nothing is stored in {:?} yet.", after.name)));
         lines.extend(
             waiting.map(|_| "The leader continues automatically. It waits so that running restores can finish.".into()),
         );
+        if let Some(RecordCounts { dropped, .. }) = records.filter(|records| records.dropped > 0) {
+            let dropped = human::counted(dropped, "record");
+            lines.push(format!("The cluster dropped {dropped} of snapshots that were purged over 15 days ago."));
+        }
         if sum.objects > 0 && !options.irreversible && !after.schedule.is_some_and(|it| it.irreversible) {
             lines.push(
                 "The storage keeps deleted objects for a while, so that a prune can be undone, and frees their space \

@@ -162,7 +162,10 @@ impl From<NoMatch> for CliError {
                     false if prefix.starts_with('/') => {
                         "Name the snapshot before the path. `latest` selects the newest."
                     }
-                    false => "`nuthatch snapshot list` shows all snapshots, and `latest` selects the newest.",
+                    false => {
+                        "`nuthatch snapshot list` shows all snapshots, and `latest` selects the newest. The id of a \
+                         snapshot that was purged over 15 days ago may no longer be known."
+                    }
                 })
             }
             NoMatch::AmbiguousId(prefix) => {

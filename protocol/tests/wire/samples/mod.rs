@@ -2,6 +2,7 @@
 
 mod copies;
 mod fleet;
+mod floors;
 mod health;
 mod history;
 mod holds;
@@ -708,6 +709,7 @@ pub fn calls() -> Vec<(Request, Reply)> {
         health::calls(),
         recovery::calls(),
         report::calls(),
+        floors::calls(),
     ]
     .concat()
 }
@@ -752,6 +754,7 @@ pub fn all() -> Vec<(String, Vec<u8>)> {
         copies::others(),
         health::others(),
         recovery::others(),
+        floors::others(),
     ]
     .concat()
     {

@@ -210,6 +210,7 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
         | Request::GetCopies(_)
         | Request::ListUsage(_)
         | Request::GetUsageHistory(_)
+        | Request::CountRecords(_)
         | Request::GetReport(_)
         | Request::ListAlerts(_) => (may_view, "admins, operators and viewers"),
         Request::Submit(_)
@@ -250,7 +251,9 @@ fn purpose(request: &Request) -> &'static str {
         Request::GetReport(_) => "see the report",
         Request::TestAlert(_) => "send a test alert",
         Request::Status(_) | Request::Inspect(_) | Request::GetDiagnostics(_) => "see the cluster's status",
-        Request::GetPruning(_) | Request::ListUsage(_) | Request::GetUsageHistory(_) => "see storage usage",
+        Request::GetPruning(_) | Request::ListUsage(_) | Request::GetUsageHistory(_) | Request::CountRecords(_) => {
+            "see storage usage"
+        }
         Request::OrderPrune(_) => "prune or measure a storage",
         Request::ListTokens(_) => "list tokens",
         Request::PutEnrollmentSecret(_) => "create tokens",

@@ -158,6 +158,7 @@ fn table() -> Vec<(Request, &'static str)> {
         (GetPruning {}.into(), "AVU"),
         (ListUsage { repository, after: None }.into(), "AVU"),
         (protocol::wire::GetUsageHistory { repository }.into(), "AVU"),
+        (protocol::wire::CountRecords { repository }.into(), "AVU"),
         (protocol::wire::GetCopies {}.into(), "AVU"),
         (run_copy(false), "AU"),
         (run_copy(true), "A"),

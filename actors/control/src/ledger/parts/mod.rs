@@ -13,7 +13,7 @@ use std::{
 
 use protocol::{
     codec::{self, DecodeError},
-    ids::{ClientId, ClusterId, DomainId, Hash, LeaseId, OrderId, RepositoryId, TokenId},
+    ids::{ClientId, ClusterId, DomainId, Hash, LeaseId, LineageId, OrderId, RepositoryId, TokenId},
     names::ObjectName,
     record::Slot,
     replicated::{Comparison, Disposition, Enrollment, Extent, SnapshotRecord, audit::AuditEntry, cluster_version},
@@ -119,6 +119,10 @@ pub enum OfClient {
     Results,
     /// Comparisons of its snapshots in a repository, grouped as the extents are. Level 9.
     Comparisons(RepositoryId, u64),
+    /// The floor of its chain in a repository. Level 9.
+    Floor(RepositoryId),
+    /// The summary of one of its series in a repository. Level 9.
+    Summary(RepositoryId, LineageId),
 }
 
 /// The parts of a domain's deduplication state. Objects are sharded by the first byte of their SHA-256, and lost leases
@@ -262,6 +266,12 @@ impl Ledger {
             PartKey::Client(id, OfClient::Comparisons(repository, _)) => {
                 self.chain_mut(&id, &repository)?.comparisons.extend(read::<Vec<(u64, Comparison)>>(bytes)?);
             }
+            PartKey::Client(id, OfClient::Floor(repository)) => {
+                self.chain_mut(&id, &repository)?.floor = Some(read(bytes)?);
+            }
+            PartKey::Client(id, OfClient::Summary(repository, lineage)) => {
+                self.chain_mut(&id, &repository)?.summaries.insert(lineage, read(bytes)?);
+            }
             PartKey::UsageDays(repository, domain) => _ = self.usage_days.insert((repository, domain), read(bytes)?),
             PartKey::Location(repository, slot) => _ = self.locations.insert((repository, slot), read(bytes)?),
             PartKey::PruneOrders(repository) => _ = self.prune_orders.insert(repository, read(bytes)?),
@@ -345,9 +355,13 @@ impl Client {
         parts.extend((*holds != Holds::default()).then(|| part(OfClient::Holds, codec::encode(holds))));
         let has_failed = *failed_days != FailedDays::default();
         parts.extend(has_failed.then(|| part(OfClient::FailedDays, codec::encode(failed_days))));
-        for (repository, Chain { lease, snapshots, left, attempts, dispositions, usage, extents, comparisons }) in
-            chains
-        {
+        for (repository, chain) in chains {
+            let Chain { lease, snapshots, left, attempts, dispositions, usage, extents, comparisons, floor, summaries } =
+                chain;
+            parts.extend(floor.iter().map(|floor| part(OfClient::Floor(*repository), codec::encode(floor))));
+            for (lineage, summary) in summaries {
+                parts.insert(PartKey::Client(id, OfClient::Summary(*repository, *lineage)), codec::encode(summary));
+            }
             let comparisons = gathered(comparisons.iter().map(|entry| (entry.0 / EXTENTS_PER_PART, entry)));
             parts
                 .extend(encoded(comparisons, |number| PartKey::Client(id, OfClient::Comparisons(*repository, number))));
@@ -388,9 +402,9 @@ impl Reuse {
         parts.extend(encoded(gathered(lost), |number| key(OfReuse::Lost(number))));
         let Pruning { state, retired, spared, condemned, replaced, in_use, ignored } = &self.pruning;
         let sets = [
-            (retired, OfReuse::Retired as fn(u8) -> OfReuse),
+            (&**retired, OfReuse::Retired as fn(u8) -> OfReuse),
             (spared, OfReuse::Spared),
-            (condemned, OfReuse::Condemned),
+            (&**condemned, OfReuse::Condemned),
             (in_use, OfReuse::InUse),
         ];
         for (names, of) in sets {
@@ -415,9 +429,9 @@ impl Reuse {
             }
             OfReuse::Lost(_) => self.lost.extend(read::<BTreeSet<(ClientId, LeaseId)>>(bytes)?),
             OfReuse::Pruning => self.pruning.state = read(bytes)?,
-            OfReuse::Retired(_) => self.pruning.retired.extend(read::<Vec<ObjectName>>(bytes)?),
+            OfReuse::Retired(_) => Arc::make_mut(&mut self.pruning.retired).extend(read::<Vec<ObjectName>>(bytes)?),
             OfReuse::Spared(_) => self.pruning.spared.extend(read::<Vec<ObjectName>>(bytes)?),
-            OfReuse::Condemned(_) => self.pruning.condemned.extend(read::<Vec<ObjectName>>(bytes)?),
+            OfReuse::Condemned(_) => Arc::make_mut(&mut self.pruning.condemned).extend(read::<Vec<ObjectName>>(bytes)?),
             OfReuse::InUse(_) => self.pruning.in_use.extend(read::<Vec<ObjectName>>(bytes)?),
             OfReuse::Replaced(_) => self.pruning.replaced.extend(read::<Vec<(ObjectName, Published)>>(bytes)?),
             OfReuse::Ignored => self.pruning.ignored = read(bytes)?,

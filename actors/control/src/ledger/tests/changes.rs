@@ -20,9 +20,9 @@ use crate::{
 const HOUR: u64 = 3_600_000;
 
 /// A machine whose files are chunks of one megabyte, and a leader that compares its snapshots.
-struct Series {
-    machine: Machine,
-    files: Vec<u64>,
+pub struct Series {
+    pub machine: Machine,
+    pub files: Vec<u64>,
     last_chunk: u64,
     interval: u64,
     snapshots: BTreeMap<u64, BTreeSet<u64>>,
@@ -33,20 +33,20 @@ fn size(chunks: usize) -> TreeSize {
 }
 
 impl Series {
-    fn new(files: u64, interval_hours: u64) -> Self {
+    pub fn new(files: u64, interval_hours: u64) -> Self {
         let machine = Machine::new();
         let interval = interval_hours * HOUR;
         Self { machine, files: (0..files).collect(), last_chunk: files, interval, snapshots: BTreeMap::new() }
     }
 
     /// Ninety files, backed up on three days without a change.
-    fn calm() -> Self {
+    pub fn calm() -> Self {
         let mut series = Self::new(90, 24);
         series.back_up(3);
         series
     }
 
-    fn replace(&mut self, files: Range<usize>) -> &mut Self {
+    pub fn replace(&mut self, files: Range<usize>) -> &mut Self {
         for file in &mut self.files[files] {
             self.last_chunk += 1;
             *file = self.last_chunk;
@@ -55,7 +55,7 @@ impl Series {
     }
 
     /// Returns the sequence numbers that are held after the last of these backups.
-    fn back_up(&mut self, count: usize) -> Vec<u64> {
+    pub fn back_up(&mut self, count: usize) -> Vec<u64> {
         for _ in 0..count {
             let next = self.machine.ledger.cluster_time().0 + self.interval;
             run_until(&mut self.machine.ledger, next);
@@ -88,7 +88,7 @@ impl Series {
         self.snapshots.insert(sequence, chunks);
     }
 
-    fn kept(&mut self) -> Vec<u64> {
+    pub fn kept(&mut self) -> Vec<u64> {
         self.machine.retain().iter().map(|it| it.commit.sequence).collect()
     }
 

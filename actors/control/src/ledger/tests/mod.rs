@@ -6,6 +6,8 @@ mod continuity;
 mod events;
 mod expiry;
 mod fleet;
+mod floor;
+mod floor_holds;
 mod history;
 mod holds;
 mod imports;
@@ -19,8 +21,10 @@ mod retention;
 mod separate;
 mod sharing;
 mod strays;
+mod summaries;
 mod time;
 mod verdicts;
+mod warnings;
 
 use protocol::{
     codec,

@@ -17,7 +17,7 @@ use protocol::{
     format::commit::{CommitBody, CommitObject},
     ids::{ClientId, LeaseId, PublicKey, RepositoryId, SnapshotId},
     names::{ObjectKey, ObjectName, ObjectPrefix},
-    replicated::{Enrollment, SnapshotRecord, ledger::Item},
+    replicated::{Enrollment, Floor, SnapshotRecord, ledger::Item},
     time::UnixMillis,
 };
 
@@ -77,6 +77,7 @@ pub async fn find(
     let mut clients: BTreeMap<ClientId, &Enrollment> = BTreeMap::new();
     let mut tips: BTreeMap<ClientId, &SnapshotRecord> = BTreeMap::new();
     let mut known = BTreeSet::new();
+    let mut floors: BTreeMap<ClientId, Floor> = BTreeMap::new();
     let mut left: BTreeMap<ClientId, Vec<LeaseId>> = BTreeMap::new();
     let mut earlier: BTreeMap<ClientId, Vec<PublicKey>> = BTreeMap::new();
     for item in items {
@@ -87,6 +88,7 @@ pub async fn find(
                 known.insert(ObjectPrefix::Snapshot(snapshot.client).object(snapshot.commit.object));
                 tips.insert(snapshot.client, snapshot);
             }
+            Item::Floor { client, repository: at, floor } if *at == repository => _ = floors.insert(*client, *floor),
             Item::Left { client, repository: at, lease } if *at == repository => {
                 left.entry(*client).or_default().push(*lease);
             }
@@ -106,7 +108,8 @@ pub async fn find(
             roots.unknown.insert(client);
             continue;
         };
-        if !known.contains(&key) {
+        let is_below_floor = floors.get(&client).is_some_and(|floor| floor.covers(key.name.lease));
+        if !known.contains(&key) && !is_below_floor {
             later.push((path, key.name, enrollment));
         }
     }

@@ -356,3 +356,20 @@ async fn found_commit_keeps_uncommitted_leases_of_other_repositories() {
     let [_, Item::Left { repository, .. }, Item::Snapshot(snapshot)] = &items[..] else { panic!("{items:?}") };
     assert_eq!((*repository, &snapshot.adopted[..]), (other, &[lease][..]));
 }
+
+#[tokio::test]
+async fn commits_below_the_floor_are_not_read_and_later_ones_are() {
+    let mut shelf = Shelf::default();
+    let member = Member::new(1);
+    (1..=5).fold(None, |previous, sequence| Some(shelf.commit(&member, sequence, previous)));
+    let mut items = vec![member.item()];
+    find(&shelf, REPOSITORY, &items, &FakeClock::at(9), 1000).await.unwrap().add_to(&mut items);
+    // The backup has the fourth snapshot, and has dropped the three before it.
+    items.retain(|item| !matches!(item, Item::Snapshot(snapshot) if snapshot.commit.sequence != 4));
+    let floor = Floor { lease: LeaseId { incarnation: 1, index: 3 }, at: UnixMillis(7), dropped: 3 };
+    items.push(Item::Floor { client: member.id(), repository: REPOSITORY, floor });
+    shelf.objects.values_mut().take(3).for_each(Vec::clear);
+
+    let found = find(&shelf, REPOSITORY, &items, &FakeClock::at(9), 1000).await.unwrap();
+    assert_eq!((found.snapshots, found.damaged.len()), (1, 0));
+}

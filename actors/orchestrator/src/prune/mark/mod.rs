@@ -117,14 +117,14 @@ impl Mark {
         self.run(move |data| ids.into_iter().map(|id| data.homes(&id).map(|homes| (id, homes))).collect()).await
     }
 
-    /// Plans a batch.
-    pub async fn plan(&self, repacking: Repacking) -> Result<Plan, Failure> {
+    /// Plans a batch of at most `packs_max` packs.
+    pub async fn plan(&self, repacking: Repacking, packs_max: usize) -> Result<Plan, Failure> {
         let tallies = self.run(|data| Tallies::new(&data.packs.states, &data.client_bytes)).await;
         let count = |data: &mut Partitions, number: usize, tallies: &mut Tallies| {
             data.chunks(number).map(|chunks| tallies.add(&chunks, &data.packs.states))
         };
         let tallies = self.pass(tallies, count).await?;
-        Ok(self.run(move |data| tallies.plan(&data.packs.states, repacking)).await)
+        Ok(self.run(move |data| tallies.plan(&data.packs.states, repacking, packs_max)).await)
     }
 
     /// The packs with these numbers from a plan, in the order of their names.

@@ -99,7 +99,7 @@ impl Domain {
             walk.client(self, std::slice::from_ref(self.keys.keeper()), trees).await.unwrap();
         }
         let found = walk.finish().await.unwrap();
-        let plan = mark.plan(Repacking { max_unused: 0, spares_mostly_needed: false }).await.unwrap();
+        let plan = mark.plan(Repacking { max_unused: 0, spares_mostly_needed: false }, usize::MAX).await.unwrap();
         let sources = mark.select(plan.sources.clone(), Selection::Useful).await.unwrap();
         let sources = sources.into_iter().map(|pack| (pack.row, pack.offsets)).collect();
         (Outcome { found, plan, sources }, self.table_reads.swap(0, Ordering::Relaxed))

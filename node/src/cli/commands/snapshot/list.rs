@@ -297,7 +297,7 @@ async fn list_forgotten(args: &ReadArgs, output: Output) -> Result<Exit, CliErro
     };
     let forgotten = async {
         let mut forgotten = session.reader.forgotten().await?;
-        // The ledger remembers every purged snapshot for ever, and only a copy's delay keeps one readable.
+        // The ledger remembers a purged snapshot for weeks, but only a copy's delay keeps one readable.
         forgotten.retain(|(_, details)| details.is_none_or(|it| it.purged.is_none() || retaining(&it).is_some()));
         let records = forgotten.iter().map(|(record, _)| record.clone()).collect();
         let matching: BTreeSet<_> = session.narrow(records).await?.iter().map(|record| record.id).collect();

@@ -59,7 +59,8 @@ pub fn find<'a>(
     let hint = format!("`nuthatch snapshot retention {}` lists its snapshots.", client.client.short());
     find_reviewed(&review.snapshots.items, wanted).map_err(|reason| match reason {
         NoMatch::UnknownId(_) => {
-            CliError::not_found(format!("the client {:?} has no snapshot {wanted:?}", client.name)).hint(hint)
+            CliError::not_found(format!("the client {:?} has no snapshot {wanted:?}", client.name))
+                .hint(format!("{hint} The id of a snapshot that was purged over 15 days ago may no longer be known."))
         }
         NoMatch::InvalidId(_) => CliError::from(reason).hint(hint),
         _ => reason.into(),

@@ -1,0 +1,62 @@
+//! Plans the steps by which a run drops the records of old purged snapshots.
+//!
+//! Invariant: a record stays for as long as a copy may hold its snapshot without knowing of the purge, or keeps its data
+//! on purpose. A rebuild from such a copy lists the snapshot again, and a restore from it finds the snapshot by its record.
+
+use protocol::{
+    ids::{ClientId, RepositoryId},
+    limits,
+    record::Storage,
+    replicated::{PruneStep, cluster_version},
+    time::UnixMillis,
+};
+
+use crate::{
+    Ledger, RecordSet,
+    ledger::DropTimes,
+    retention::{Unneeded, unneeded},
+};
+
+impl DropTimes {
+    /// The times for a run in a repository. None if nothing may be dropped there.
+    ///
+    /// A round also returns the commits that only its copy has. So a run takes these times before it looks for unknown
+    /// commits, and none that a copy holds can end up below a floor unseen.
+    pub fn of(records: &RecordSet, ledger: &Ledger, repository: &RepositoryId, now: UnixMillis) -> Option<Self> {
+        if ledger.cluster_version() < cluster_version::FLOORS {
+            return None;
+        }
+        let mut times = Self::at(now);
+        for copy in records.storage(repository).map(Storage::copies)? {
+            let round = ledger.location_state(repository, copy.slot).round?;
+            times.purged = times.purged.min(round.began);
+            if copy.settings.delay_secs > limits::DROP_PURGED_SECS {
+                let delay_ms = copy.settings.delay_secs.saturating_mul(1000);
+                times.purged = times.purged.min(UnixMillis(now.0.saturating_sub(delay_ms)));
+            }
+        }
+        Some(times)
+    }
+}
+
+/// The steps that drop a client's records. Any of them may be lost or repeated, and their order does not matter.
+pub fn drops(
+    records: &RecordSet,
+    ledger: &Ledger,
+    client: &ClientId,
+    repository: &RepositoryId,
+    times: DropTimes,
+) -> Vec<PruneStep> {
+    let droppable = ledger.droppable(client, repository, times);
+    if droppable.is_empty() {
+        return Vec::new();
+    }
+    let mut steps = Vec::new();
+    for Unneeded { snapshots, summary } in unneeded((records, ledger), (client, repository), &droppable) {
+        let snapshots: Vec<u64> = snapshots.into_iter().collect();
+        for some in snapshots.chunks(limits::MARKS_AT_ONCE) {
+            steps.push(PruneStep::Drop { client: *client, snapshots: some.to_vec(), summary: summary.clone() });
+        }
+    }
+    steps
+}
