@@ -179,11 +179,14 @@ fn newest_copied_snapshot_is_complete_undamaged_and_older_than_the_round() {
         apply(&mut ledger, secs * 1000, Command::Commit { client: client(0), commit: commit.clone() }).unwrap();
         commit.object
     });
+    let summaries = crate::health::Summaries::default();
     let newest = |ledger: &Ledger| {
         let primary = copy_status(&empty());
         let copies = vec![copy_status(ledger)];
         let storages = [StorageCopies { repository: repository(1), name: "main".into(), primary, copies }];
-        newest_copied(&storages, ledger, &client(0)).map(|snapshot| snapshot.commit.object)
+        let snapshot = newest_copied(&storages, ledger, &client(0));
+        assert_eq!(summaries.newest_copied(&storages, ledger, &client(0)), snapshot.map(SnapshotRecord::taken_at));
+        snapshot.map(|snapshot| snapshot.commit.object)
     };
     assert_eq!(newest(&ledger), None);
     let claim = claim(&mut ledger);

@@ -1,6 +1,6 @@
 //! The health checks of a client's keys and stored data, which the ledger answers without a report from the client.
 
-use protocol::replicated::{ForgottenBy, HealthIssue, IssueKind, Severity};
+use protocol::replicated::{HealthIssue, IssueKind, Severity};
 
 use super::Case;
 use crate::{Ledger, RecordSet, quota};
@@ -42,15 +42,16 @@ impl Case<'_> {
 
     pub(super) fn over_quota(&self, records: &RecordSet, ledger: &Ledger) -> Option<HealthIssue> {
         let values = &self.terms.values;
-        let exceeded = quota::exceeded((records, ledger), self.enrollment, values.quota, values.domain_quota)?;
+        // The cached size spares a pass over the records of each client that is within its quota.
+        let reached = values.quota.filter(|limit| self.totals.bytes >= *limit);
+        let exceeded = quota::exceeded((records, ledger), self.enrollment, reached, values.domain_quota)?;
         let text = format!("{} New backups are refused.", exceeded.text);
         Some(HealthIssue { kind: IssueKind::Quota, severity: Severity::Critical, text, advice: exceeded.advice })
     }
 
     pub(super) fn forgotten_by_owner(&self, ledger: &Ledger) -> Option<HealthIssue> {
-        let forgotten = ledger.forgotten(&self.enrollment.client);
-        let by_owner = forgotten.filter(|it| it.by == ForgottenBy::Owner && it.purged.is_none());
-        let recent = by_owner.filter(|it| ledger.corrected(it.at).plus_secs(OWNER_ALERT_SECS) > self.now).count();
+        let times = self.totals.forgotten_by_owner.iter();
+        let recent = times.filter(|at| ledger.corrected(**at).plus_secs(OWNER_ALERT_SECS) > self.now).count();
         if recent == 0 {
             return None;
         }

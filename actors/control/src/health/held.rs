@@ -2,29 +2,21 @@
 
 use protocol::{
     limits,
-    replicated::{HealthIssue, IssueKind, Severity, SnapshotRecord},
+    replicated::{HealthIssue, IssueKind, Severity},
 };
 
-use super::Case;
-use crate::{
-    Ledger,
-    retention::{Holds, Reason},
-};
+use super::{Case, summaries::Held};
+use crate::{Ledger, retention::Reason};
 
 impl Case<'_> {
     /// Names each hold with its date. Replaced data comes first and is critical, because ransomware may be at work.
-    pub(super) fn held(&self, ledger: &Ledger, holds: &Holds) -> Option<HealthIssue> {
-        if holds.held.is_empty() {
-            return None;
-        }
-        let history = ledger.history(&self.enrollment.client);
-        let mut held: Vec<(&SnapshotRecord, Reason)> =
-            history.into_iter().filter_map(|snapshot| Some((snapshot, *holds.held.get(&snapshot.id)?))).collect();
-        held.sort_by_key(|(_, reason)| *reason != Reason::BeforeChange);
-        let ((first, reason), others) = held.split_first()?;
+    pub(super) fn held(&self, ledger: &Ledger, held: &[Held]) -> Option<HealthIssue> {
+        let mut held: Vec<&Held> = held.iter().collect();
+        held.sort_by_key(|snapshot| snapshot.reason != Reason::BeforeChange);
+        let (first, others) = held.split_first()?;
 
-        let date = |snapshot: &SnapshotRecord| ledger.corrected(snapshot.at).utc();
-        let loss = match reason {
+        let date = |snapshot: &Held| ledger.corrected(snapshot.at).utc();
+        let loss = match first.reason {
             Reason::BeforeChange => "lack most of the earlier data, which is unusual for this machine",
             Reason::BeforeMissingSource => "lack a source or disk that earlier ones have",
             _ => "have shrunk to less than half",
@@ -34,12 +26,11 @@ impl Case<'_> {
             format!("The backups after {} {loss}. A hold keeps the data from expiring, in snapshot {id}.", date(first));
         if !others.is_empty() {
             let named = others.iter().take(limits::HOLDS_MAX);
-            let named: Vec<String> =
-                named.map(|(other, _)| format!("{} of {}", other.id.short(), date(other))).collect();
+            let named: Vec<String> = named.map(|other| format!("{} of {}", other.id.short(), date(other))).collect();
             text += &format!(" Also held: {}.", named.join(", "));
         }
 
-        let is_replaced = *reason == Reason::BeforeChange;
+        let is_replaced = first.reason == Reason::BeforeChange;
         let severity = if is_replaced { Severity::Critical } else { Severity::Warning };
         let check = if is_replaced {
             "Check the machine for ransomware and for deleted files."

@@ -11,6 +11,7 @@ pub mod issues;
 mod observed;
 mod reported;
 pub mod sighting;
+mod summaries;
 #[cfg(test)]
 mod tests;
 
@@ -18,7 +19,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use protocol::{
     failure::Failure,
-    ids::{ClientId, Hash, SnapshotId},
+    ids::Hash,
     record::Silence,
     replicated::{Cause, ClientReport, Enrollment, HealthIssue, IssueKind, Severity},
     system::System,
@@ -29,16 +30,15 @@ use protocol::{
 pub use self::{
     causes::words,
     observed::{Observed, StorageState, is_of_storage},
+    summaries::{Summaries, Totals},
 };
 use crate::{
     Ledger, RecordSet,
     advice::client_word,
-    copies,
     damage::Rescue,
     ledger::Protection,
     policy::{self, FsSnapshot, Layers, Selection, Values},
-    quota,
-    retention::{self, Holds},
+    quota, retention,
     units::duration_text,
 };
 
@@ -61,6 +61,7 @@ pub struct Terms {
 pub struct Judge {
     cache: BTreeMap<Vec<Hash>, Arc<Terms>>,
     observed: Observed,
+    summaries: Summaries,
 }
 
 /// The inputs of one client's health checks.
@@ -69,6 +70,7 @@ struct Case<'a> {
     enrollment: &'a Enrollment,
     terms: &'a Terms,
     protection: Protection,
+    totals: Arc<Totals>,
     /// Its latest report.
     report: Option<&'a ClientReport>,
     /// The time of that report.
@@ -87,6 +89,16 @@ struct Case<'a> {
 }
 
 impl Judge {
+    /// A judge that shares these summaries with others.
+    pub fn new(summaries: Summaries) -> Self {
+        Self { summaries, ..Self::default() }
+    }
+
+    /// The summaries of the clients' records.
+    pub fn summaries(&self) -> &Summaries {
+        &self.summaries
+    }
+
     /// Replaces the observations by which clients are judged.
     pub fn observe(&mut self, observed: Observed) {
         self.observed = observed;
@@ -116,7 +128,7 @@ impl Judge {
         issues.extend(case.reported());
         issues.extend(case.checks(ledger));
         if retention::wants_holds(&terms.values) {
-            issues.extend(case.held(ledger, &Holds::of((records, ledger), client)));
+            issues.extend(case.held(ledger, &self.summaries.held((records, ledger), client)));
         }
         issues.extend(case.without_kit(ledger));
         issues.extend(case.cloned(ledger));
@@ -145,7 +157,7 @@ impl Judge {
         };
         let locations = &self.observed.copies;
         let copied = (!locations.is_empty())
-            .then(|| copies::newest_copied(locations, ledger, client).map(|it| ledger.corrected(it.taken_at())));
+            .then(|| self.summaries.newest_copied(locations, ledger, client).map(|at| ledger.corrected(at)));
         let health = health.with_silence(silence).with_running(case.running).with_newest_copied(copied);
         Some((health, terms))
     }
@@ -166,6 +178,7 @@ impl Judge {
             let has_later_snapshot = ledger.snapshot_newest(client).map(|newest| newest.id) != reported.newest;
             has_later_snapshot && !is_of_policy(&reported.report)
         });
+        let totals = self.summaries.totals(ledger, client);
         Case {
             name: records.client_name(enrollment),
             enrollment,
@@ -173,7 +186,8 @@ impl Judge {
             protection: ledger.protection(client),
             report: reported.map(|reported| &reported.report),
             reported_at: reported.map(|it| ledger.corrected(it.at)),
-            by_policy: reported.and_then(|it| overtaken(ledger, client, it.newest?)),
+            by_policy: totals.overtaken.map(|at| ledger.corrected(at)),
+            totals,
             has_recovered,
             failing: reported.and_then(|it| it.failing).map(|since| ledger.corrected(since)),
             joined: ledger.corrected(enrollment.at),
@@ -230,14 +244,6 @@ fn is_of_policy(report: &ClientReport) -> bool {
     let own =
         [Cause::SOURCE_MISSING, Cause::FILE_ERRORS, Cause::BEFORE, Cause::AFTER, Cause::STALLED, Cause::FS_SNAPSHOT];
     report.next_run.is_some() && report.backup.and_then(|run| run.failed).is_some_and(|cause| own.contains(&cause))
-}
-
-/// The time of a snapshot, if several complete ones followed it.
-fn overtaken(ledger: &Ledger, client: &ClientId, id: SnapshotId) -> Option<UnixMillis> {
-    ledger.snapshot_newest(client).filter(|newest| newest.id != id)?;
-    let complete =
-        ledger.snapshots(client).into_iter().rev().filter(|it| it.commit.complete && it.imported().is_none());
-    complete.skip(2).find(|snapshot| snapshot.id == id).map(|snapshot| ledger.corrected(snapshot.at))
 }
 
 /// Summarizes a client's health in one word.

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
-use protocol::ids::ClientId;
+use protocol::ids::{ClientId, RepositoryId};
 
 use super::{Client, Ledger};
 
@@ -26,5 +26,15 @@ impl Ledger {
     /// The stamp of a client's present state. None if it is not enrolled.
     pub fn stamp(&self, client: &ClientId) -> Option<ClientStamp> {
         self.clients.get(client).map(|client| ClientStamp(Arc::downgrade(client)))
+    }
+
+    /// A value that stays equal for as long as `corrected` gives the same results.
+    pub fn correction_stamp(&self) -> Option<u64> {
+        self.applied.filter(|_| self.time.is_ahead())
+    }
+
+    /// The repositories in which a client has had a lease.
+    pub fn repositories_of(&self, client: &ClientId) -> impl Iterator<Item = RepositoryId> {
+        self.clients.get(client).into_iter().flat_map(|client| client.chains.keys().copied())
     }
 }

@@ -94,11 +94,13 @@ pub async fn list_clients(
     let records = context.records.set().read();
     let ledger = context.log.ledger().read();
     let status = |enrollment: &Enrollment| {
-        let mut status = client_status(&records, &ledger, enrollment, connected.contains(&enrollment.keys.tls));
+        let summaries = &context.health.summaries;
+        let is_connected = connected.contains(&enrollment.keys.tls);
+        let mut status = client_status(summaries, &records, &ledger, enrollment, is_connected);
         if let Some((health, _)) = judge.health(&records, &ledger, enrollment, now) {
             status.more.set(wire::ClientStatus::HEALTH, &health);
         }
-        status.more.set(wire::ClientStatus::ACTIVITY, &ledger.activity(&enrollment.client, now));
+        status.more.set(wire::ClientStatus::ACTIVITY, &summaries.activity(&ledger, &enrollment.client, now));
         status.set_passed_checks(&ledger.passed_checks(&enrollment.client));
         status
     };

@@ -88,7 +88,7 @@ pub fn predecessor(
     to_send.extend(records.winner(&Subject::MemberSecrets(*client)).map(|record| record.signed().clone()));
     let copies = ledger.copies(client).filter(|copy| !records.client_revoked(&copy.client));
     Ok(wire::Predecessor {
-        status: client_status(records, ledger, enrollment, false),
+        status: client_status(&Default::default(), records, ledger, enrollment, false),
         ring,
         records: to_send,
         machine: ledger.last_machine(client).cloned(),

@@ -33,6 +33,10 @@ use crate::{context::Context, health::observed, rounds};
 /// The pause between two rounds: about this long, or this many times as long as a round took if that is longer.
 const INTERVAL: Duration = Duration::from_secs(3);
 const REST_FACTOR: u32 = 20;
+/// In a large fleet the pause is at least this long for each client, which takes microseconds unless it has changed.
+const REST_PER_CLIENT: Duration = Duration::from_millis(1);
+/// The limit on that pause, because a full storage must be alerted within a minute.
+const FLEET_REST_MAX: Duration = Duration::from_secs(30);
 /// The number of clients evaluated under one lock of the ledger.
 const AT_ONCE: usize = 500;
 /// The delivery timeout.
@@ -48,7 +52,8 @@ pub struct Seen(Arc<Mutex<reminders::State>>);
 
 /// Runs the job.
 pub async fn run(context: Context, seen: Seen) {
-    let mut watch = Watch { context, judge: Judge::default(), backlogs: Vec::new() };
+    let judge = Judge::new(context.health.summaries.clone());
+    let mut watch = Watch { context, judge, backlogs: Vec::new() };
     let mut seen = seen.0.lock().await;
     loop {
         let rest = watch.round(&mut seen).await.inspect_err(|failure| tracing::warn!(%failure, "cannot update alerts"));
@@ -136,7 +141,8 @@ impl Watch {
         self.commit(&changes).await?;
         self.deliver().await;
         self.end_reminders(seen).await;
-        Ok(took * REST_FACTOR)
+        let clients = context.log.ledger().read().enrollments().len() as u32;
+        Ok((took * REST_FACTOR).max(FLEET_REST_MAX.min(REST_PER_CLIENT * clients)))
     }
 
     /// Judges all clients.
@@ -182,7 +188,8 @@ impl Watch {
         });
         let mut unknown = Vec::new();
         if context.backups.borrow().as_ref().is_none_or(|status| status.at.is_none() || status.trouble.is_some()) {
-            unknown.push(IssueKind::LedgerBackup);
+            // The size of the ledger backup is one of the limits.
+            unknown.extend([IssueKind::LedgerBackup, IssueKind::Limit]);
         }
         if context.secrets.stores().iter().any(|store| !store.is_expiry_known()) {
             unknown.push(IssueKind::Lifecycle);

@@ -1,0 +1,179 @@
+//! A cache of the results that take a pass over a client's records, so that a check of the fleet follows the number of
+//! clients.
+//!
+//! Invariant: a result is reused only while the client's stamp and all other inputs are equal, so the cache changes no
+//! answer. Results hold uncorrected times, which their users compare with the present.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use protocol::{
+    ids::{ClientId, LeaseId, RepositoryId, SnapshotId},
+    replicated::{CopyRound, ForgottenBy},
+    time::UnixMillis,
+    wire::{Activity, StorageCopies},
+};
+
+use crate::{
+    Ledger, RecordSet, copies,
+    ledger::ClientStamp,
+    retention::{Holds, Reason},
+};
+
+/// The summaries of all clients. Clones share them. There is at most one of each kind for an enrolled client.
+#[derive(Debug, Clone, Default)]
+pub struct Summaries {
+    totals: Cache<(), Arc<Totals>>,
+    held: Cache<HoldInputs, Arc<[Held]>>,
+    activity: Cache<ActivityInputs, Activity>,
+    copied: Cache<CopyInputs, Option<UnixMillis>>,
+}
+
+/// The figures that follow from a client's part of the ledger alone.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Totals {
+    /// The number of its snapshots, without the forgotten ones.
+    pub snapshots: u64,
+    /// The bytes that count against its quota.
+    pub bytes: u64,
+    /// The time of its last snapshot by policy, if several complete ones followed it.
+    pub(super) overtaken: Option<UnixMillis>,
+    /// The times at which its owner forgot the snapshots that are not purged yet.
+    pub(super) forgotten_by_owner: Vec<UnixMillis>,
+}
+
+/// A held snapshot.
+#[derive(Debug)]
+pub(crate) struct Held {
+    pub id: SnapshotId,
+    pub at: UnixMillis,
+    pub reason: Reason,
+}
+
+/// The inputs of `Holds::of` that a stamp does not cover.
+#[derive(Debug, Clone, PartialEq)]
+struct HoldInputs {
+    cluster_version: u8,
+    released: Option<LeaseId>,
+    lacking: BTreeSet<SnapshotId>,
+    removed_storages: Vec<RepositoryId>,
+}
+
+/// The same for `Ledger::activity`.
+#[derive(Debug, Clone, PartialEq)]
+struct ActivityInputs {
+    today: u32,
+    correction: Option<u64>,
+}
+
+/// The same for `copies::newest_copied`.
+#[derive(Debug, Clone, PartialEq)]
+struct CopyInputs {
+    /// Each copy's last round, with the suspect epoch of the client's domain in that repository.
+    rounds: Vec<(RepositoryId, CopyRound, Option<u64>)>,
+    lacking: BTreeSet<SnapshotId>,
+    correction: Option<u64>,
+}
+
+impl Summaries {
+    /// A client's totals.
+    pub fn totals(&self, ledger: &Ledger, client: &ClientId) -> Arc<Totals> {
+        self.totals.get(ledger, client, (), || {
+            let by_owner = ledger.forgotten(client).filter(|it| it.by == ForgottenBy::Owner && it.purged.is_none());
+            Arc::new(Totals {
+                snapshots: ledger.snapshots_count(client) as u64,
+                bytes: ledger.bytes_of_client(client),
+                overtaken: overtaken(ledger, client),
+                forgotten_by_owner: by_owner.map(|forgotten| forgotten.at).collect(),
+            })
+        })
+    }
+
+    /// The result of `Ledger::activity`.
+    pub fn activity(&self, ledger: &Ledger, client: &ClientId, now: UnixMillis) -> Activity {
+        let inputs = ActivityInputs { today: now.day(), correction: ledger.correction_stamp() };
+        self.activity.get(ledger, client, inputs, || ledger.activity(client, now))
+    }
+
+    /// A client's held snapshots, oldest first. The caller checks that the policy asks for holds.
+    pub(crate) fn held(&self, (records, ledger): (&RecordSet, &Ledger), client: &ClientId) -> Arc<[Held]> {
+        let inputs = HoldInputs {
+            cluster_version: ledger.cluster_version(),
+            released: records.released_holds(client),
+            lacking: ledger.lacking_snapshots(client),
+            removed_storages: ledger.repositories_of(client).filter(|it| records.is_storage_removed(it)).collect(),
+        };
+        self.held.get(ledger, client, inputs, || {
+            let reasons = Holds::of((records, ledger), client).held;
+            let history = if reasons.is_empty() { Vec::new() } else { ledger.history(client) };
+            let held = history.into_iter().filter_map(|snapshot| {
+                reasons.get(&snapshot.id).map(|reason| Held { id: snapshot.id, at: snapshot.at, reason: *reason })
+            });
+            held.collect()
+        })
+    }
+
+    /// The time at which the snapshot that `copies::newest_copied` finds was taken.
+    pub(crate) fn newest_copied(
+        &self,
+        storages: &[StorageCopies],
+        ledger: &Ledger,
+        client: &ClientId,
+    ) -> Option<UnixMillis> {
+        let domain = ledger.enrollment(client)?.domain;
+        let mut rounds = Vec::new();
+        for StorageCopies { repository, copies, .. } in storages {
+            let epoch = ledger.reuse(repository, &domain).map(|reuse| reuse.epoch());
+            rounds.extend(copies.iter().filter_map(|copy| Some((*repository, copy.state.round?, epoch))));
+        }
+        let lacking = ledger.lacking_snapshots(client);
+        let inputs = CopyInputs { rounds, lacking, correction: ledger.correction_stamp() };
+        let find = || copies::newest_copied(storages, ledger, client).map(|snapshot| snapshot.taken_at());
+        self.copied.get(ledger, client, inputs, find)
+    }
+}
+
+/// The time of the snapshot that a client's report is about, if several complete ones followed it.
+fn overtaken(ledger: &Ledger, client: &ClientId) -> Option<UnixMillis> {
+    let id = ledger.reported(client)?.newest?;
+    ledger.snapshot_newest(client).filter(|newest| newest.id != id)?;
+    let complete =
+        ledger.snapshots(client).into_iter().rev().filter(|it| it.commit.complete && it.imported().is_none());
+    complete.skip(2).find(|snapshot| snapshot.id == id).map(|snapshot| snapshot.at)
+}
+
+/// One result for each client.
+#[derive(Debug, Clone)]
+struct Cache<I, R>(Arc<Mutex<BTreeMap<ClientId, Entry<I, R>>>>);
+
+#[derive(Debug)]
+struct Entry<I, R> {
+    stamp: ClientStamp,
+    inputs: I,
+    result: R,
+}
+
+impl<I, R> Default for Cache<I, R> {
+    fn default() -> Self {
+        Self(Arc::default())
+    }
+}
+
+impl<I: PartialEq, R: Clone> Cache<I, R> {
+    /// The cached result, or else a new one. The lock is not held while `compute` runs.
+    fn get(&self, ledger: &Ledger, client: &ClientId, inputs: I, compute: impl FnOnce() -> R) -> R {
+        let Some(stamp) = ledger.stamp(client) else { return compute() };
+        if let Some(entry) = self.entries().get(client).filter(|it| it.stamp == stamp && it.inputs == inputs) {
+            return entry.result.clone();
+        }
+        let result = compute();
+        self.entries().insert(*client, Entry { stamp, inputs, result: result.clone() });
+        result
+    }
+
+    fn entries(&self) -> MutexGuard<'_, BTreeMap<ClientId, Entry<I, R>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,87 @@
+//! The cache of results about a client's records.
+
+use std::sync::Arc;
+
+use protocol::{
+    names::ObjectPrefix,
+    replicated::{Command, DispositionAction, Extent, IssueKind, Suspect, TreeSize},
+    time::UnixMillis,
+};
+
+use super::{holds::Machine, retention::change_disposition};
+use crate::{
+    health::{Judge, Summaries},
+    testing::*,
+};
+
+const DAY: u64 = 86_400_000;
+
+fn back_up(machine: &mut Machine, megabytes: u64) {
+    let extent = Extent { size: TreeSize { chunks: 1, bytes: megabytes << 20 }, ..Extent::default() };
+    machine.commit((1, 1, false), Some(extent));
+}
+
+/// Whether the machine has an issue of this kind. The judge must agree with one that has no cache.
+fn has(judge: &mut Judge, Machine { ledger, records }: &Machine, kind: &IssueKind, now: u64) -> bool {
+    let enrollment = ledger.enrollment(&client(0)).unwrap();
+    let now = UnixMillis(now);
+    let (health, _) = judge.health(records, ledger, enrollment, now).unwrap();
+    assert_eq!(health, Judge::default().health(records, ledger, enrollment, now).unwrap().0);
+    assert_eq!(judge.summaries().activity(ledger, &client(0), now), ledger.activity(&client(0), now));
+    assert_eq!(judge.summaries().totals(ledger, &client(0)), Summaries::default().totals(ledger, &client(0)));
+    health.issues.iter().any(|issue| issue.kind == *kind)
+}
+
+#[test]
+fn only_a_client_that_has_changed_is_summarized_again() {
+    let Machine { records, .. } = Machine::new();
+    let mut ledger = enrolled(2);
+    raise(&mut ledger);
+    let summaries = Summaries::default();
+    let totals = [0, 1].map(|number| summaries.totals(&ledger, &client(number)));
+    let held = [0, 1].map(|number| summaries.held((&records, &ledger), &client(number)));
+
+    // A clone, as for a ledger backup, shares the clients that do not change.
+    let clone = ledger.clone();
+    grant(&mut ledger, 1, 1);
+    for (number, is_reused) in [(0, true), (1, false)] {
+        let id = client(number as u8);
+        assert_eq!(Arc::ptr_eq(&totals[number], &summaries.totals(&ledger, &id)), is_reused);
+        assert_eq!(Arc::ptr_eq(&held[number], &summaries.held((&records, &ledger), &id)), is_reused);
+    }
+
+    drop(clone);
+    let stamp = ledger.stamp(&client(0));
+    grant(&mut ledger, 0, 1);
+    assert_ne!(ledger.stamp(&client(0)), stamp, "a client that nothing else shares changes its stamp too");
+}
+
+#[test]
+fn a_cached_hold_follows_suspect_commits_and_releases() {
+    let mut machine = Machine::new();
+    let mut judge = Judge::default();
+    for (megabytes, is_held) in [(100, false), (1, true), (100, false)] {
+        back_up(&mut machine, megabytes);
+        assert_eq!(has(&mut judge, &machine, &IssueKind::Held, 1), is_held);
+    }
+
+    // Neither of these changes the client's part of the ledger.
+    let newest = machine.ledger.snapshot_newest(&client(0)).unwrap().commit.object;
+    let objects = vec![Suspect { key: ObjectPrefix::Snapshot(client(0)).object(newest), is_missing: true }];
+    machine.apply(Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects });
+    assert!(has(&mut judge, &machine, &IssueKind::Held, 1));
+    machine.release();
+    assert!(!has(&mut judge, &machine, &IssueKind::Held, 1));
+}
+
+#[test]
+fn cached_results_age_without_a_change() {
+    let mut machine = Machine::new();
+    let mut judge = Judge::default();
+    back_up(&mut machine, 1);
+    assert!(!has(&mut judge, &machine, &IssueKind::Forgotten, 1));
+    let id = machine.ledger.snapshot_newest(&client(0)).unwrap().id;
+    change_disposition(&mut machine.ledger, 50, DispositionAction::Forget, &[id]).unwrap();
+    assert!(has(&mut judge, &machine, &IssueKind::Forgotten, 1));
+    assert!(!has(&mut judge, &machine, &IssueKind::Forgotten, 2 * DAY));
+}
