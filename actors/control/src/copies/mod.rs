@@ -2,10 +2,12 @@
 //!
 //! `docs/design/copies.md` gives the reasons for the rules.
 
+mod copied_leases;
 mod delay;
 mod deletions;
 pub mod full;
 mod listing;
+mod old_commits;
 mod schedule;
 #[cfg(test)]
 mod sweep_tests;
@@ -23,9 +25,11 @@ use protocol::{
 };
 
 pub use self::{
+    copied_leases::CopiedLeases,
     delay::RetainingCopy,
     deletions::Deletions,
     listing::{Difference, Directory, Listing, Object, Stages},
+    old_commits::{Digests, NewestLeases},
     schedule::{Due, Facts, PREFIXES, is_just_promoted},
 };
 use crate::{Ledger, RecordSet};

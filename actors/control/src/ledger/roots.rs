@@ -139,11 +139,12 @@ impl Ledger {
         given_up.map(|(client, _)| client.enrollment.client).collect()
     }
 
-    /// Finds the commit objects that are not snapshots. The listing must be older than this state of the ledger.
+    /// Finds the commit objects that are not snapshots. The listing must be older than this state of the ledger. A commit
+    /// at or below its chain's floor is none: it was known or given up when the floor rose.
     pub fn stray_commits(&self, repository: &RepositoryId, domain: &DomainId, listed: &[ObjectKey]) -> StrayCommits {
         let ignored = self.reuse(repository, domain).map(|reuse| &reuse.pruning.ignored);
         // A ledger that went back in time grants the same lease ids again, so a lease counts only with its client.
-        let mut snapshots = BTreeSet::new();
+        let mut unmatched: BTreeSet<ObjectName> = listed.iter().map(|key| key.name).collect();
         let mut open = BTreeSet::new();
         let mut left = BTreeSet::new();
         for (holder, chain) in self.members(repository, domain) {
@@ -155,12 +156,12 @@ impl Ledger {
             for snapshot in chain.snapshots.values() {
                 uncommitted.remove(&snapshot.commit.lease);
                 uncommitted.extend(&snapshot.adopted);
-                snapshots.insert(snapshot.commit.object);
+                unmatched.remove(&snapshot.commit.object);
             }
             left.extend(uncommitted.into_iter().map(|lease| (client, lease)));
         }
         let mut strays = StrayCommits::default();
-        for key in listed.iter().filter(|key| !snapshots.contains(&key.name)) {
+        for key in listed.iter().filter(|key| unmatched.contains(&key.name) && !self.is_below_floor(repository, key)) {
             let ObjectPrefix::Snapshot(client) = key.place else { continue };
             // The domain of an unknown client is unknown too.
             let is_foreign = self.enrollment(&client).is_some_and(|enrollment| enrollment.domain != *domain);

@@ -36,7 +36,7 @@ pub struct CopiedDomain<'a> {
     task: &'a Task,
     domain: DomainId,
     index: IndexKeys,
-    /// The copy's objects.
+    /// The copy's objects. The commits whose records the ledger has dropped may be left out.
     listing: &'a Listing,
     /// The objects that may be the cause of a failed read.
     questionable: Shared<BTreeSet<Object>>,
@@ -84,7 +84,7 @@ impl<'a> CopiedDomain<'a> {
 
     /// Finds the chunks that the copy's snapshots need.
     pub async fn mark(&self) -> Result<Marked, Failure> {
-        let members = self.members(&self.hidden().await?);
+        let members = self.members(&self.unhidden().await?);
         let mark = self.load().await?;
         let mut walk = Walk::new(&mark);
         let mut visited = Vec::new();
@@ -113,21 +113,25 @@ impl<'a> CopiedDomain<'a> {
         Ok(mark)
     }
 
-    /// The snapshots that the copy's prune records hide.
-    async fn hidden(&self) -> Result<BTreeSet<SnapshotId>, Failure> {
+    /// The listed commits that the copy's prune records do not hide. The records name every backup that was ever purged,
+    /// so only one is in memory at a time.
+    async fn unhidden(&self) -> Result<BTreeSet<SnapshotId>, Failure> {
+        let commits = self.listing.iter().filter(|(object, _)| matches!(object.directory, Directory::Snapshot(_)));
+        let mut unhidden: BTreeSet<SnapshotId> = commits.map(|(commit, _)| SnapshotId(commit.name.hash.0)).collect();
         let directory = Directory::Pruned(self.domain);
-        let mut hidden = BTreeSet::new();
         for (name, _) in self.listing.names_in(directory) {
             if let Content::Intact(bytes) = self.task.own.read(Object { directory, name }).await? {
-                hidden.extend(pruned::decode(&bytes).unwrap_or_default());
+                for id in pruned::decode(&bytes).unwrap_or_default() {
+                    unhidden.remove(&id);
+                }
             }
         }
-        Ok(hidden)
+        Ok(unhidden)
     }
 
     /// The commits in the copy that are unpurged in the ledger, or that the copy's own prune records do not hide. After a
     /// failed round, snapshots that the ledger has purged may be the only ones in the copy.
-    fn members(&self, hidden: &BTreeSet<SnapshotId>) -> Vec<MemberRoots> {
+    fn members(&self, unhidden: &BTreeSet<SnapshotId>) -> Vec<MemberRoots> {
         let context = &self.task.context;
         let repository = self.task.repository();
         let records = context.records.set().read();
@@ -139,7 +143,7 @@ impl<'a> CopiedDomain<'a> {
             let unpurged: BTreeSet<ObjectName> = member.roots.iter().map(|root| root.object).collect();
             for (object, _) in self.listing.names_in(directory) {
                 let id = SnapshotId(object.hash.0);
-                if !unpurged.contains(&object) && !hidden.contains(&id) {
+                if !unpurged.contains(&object) && unhidden.contains(&id) {
                     member.roots.push(Root { id, sequence: 0, object, is_forgotten: true, was_purged: true });
                 }
             }

@@ -9,6 +9,7 @@ pub mod backups;
 mod concurrent;
 mod deletions;
 mod mark;
+mod old_commits;
 mod progress;
 mod pruned_suspects;
 mod repair;

@@ -236,6 +236,7 @@ impl Task {
         for domain in self.domains() {
             Box::pin(inventory::check_all(&self.context, self.repository(), domain)).await?;
         }
-        self.check_required(&required, &[&self.primary.list_all().await?]).await.map(drop)
+        let listed = self.primary.list_all(|object| object.key().is_none_or(|key| !required.contains(&key))).await?;
+        self.check_required(&required, &[&listed.objects]).await.map(drop)
     }
 }

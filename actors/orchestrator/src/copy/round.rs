@@ -2,22 +2,24 @@
 //!
 //! Invariant: commits are listed first and stored last, and not at all if a prune may have moved data since the listing
 //! began. Every snapshot in the copy is therefore complete (I21).
+//!
+//! Commits are never deleted, so the listings hold only a digest of each client's old ones: see `old_commits`.
 
 use std::{collections::BTreeSet, time::Duration};
 
 use control::{
-    copies::{Difference, Directory, Listing, Object, Stages, is_just_promoted},
+    copies::{CopiedLeases, Difference, Directory, Listing, NewestLeases, Object, Stages, is_just_promoted},
     ledger::{KnownDamage, PruneGeneration},
 };
 use protocol::{
     failure::Failure,
-    ids::{DomainId, LeaseId},
+    ids::{ClientId, DomainId},
     names::ObjectKey,
     replicated::{CopyPhase, CopyRound, CopyStep},
     time::UnixMillis,
 };
 
-use super::{Memory, Task, concurrent, transfer::Sent};
+use super::{Memory, Task, concurrent, store::Listed, transfer::Sent};
 use crate::index::{store::DomainStore, unindexed};
 
 /// The number of interruptions that end a round. Each attempt keeps what it has copied, so the later ones are short.
@@ -41,12 +43,28 @@ pub struct LastRound {
 }
 
 /// The state of the ledger before a listing.
-struct Start {
+pub(super) struct Start {
     at: UnixMillis,
-    generation: PruneGeneration,
+    pub generation: PruneGeneration,
     /// The objects that the primary must have. Packs are added after the listing.
     required: BTreeSet<ObjectKey>,
     damage: KnownDamage,
+    newest: NewestLeases,
+}
+
+impl Start {
+    /// Whether an object is a commit that no unpurged snapshot has, that a later one follows, and that is not suspect.
+    pub(super) fn is_old_commit(&self, object: Object) -> bool {
+        let is_tracked = |key: ObjectKey| self.required.contains(&key) || self.damage.suspects.contains(&key);
+        self.newest.follow(&object) && !object.key().is_some_and(is_tracked)
+    }
+}
+
+/// The objects that one location may lack.
+struct Missing {
+    objects: Listing,
+    /// The clients whose old commits differ.
+    clients: Vec<ClientId>,
 }
 
 impl Task {
@@ -61,26 +79,31 @@ impl Task {
         while interruptions < ATTEMPTS_MAX {
             let mut start = self.start().await?;
             let began = clock.monotonic();
-            let listings =
-                async { tokio::try_join!(self.own.check_owner(), self.primary.list_all(), self.list_copy()) };
+            let listings = async {
+                let primary = self.primary.list_all(|object| start.is_old_commit(object));
+                tokio::try_join!(self.own.check_owner(), primary, self.list_copy(&start))
+            };
             let (heads, primary, copy) = Box::pin(listings).await?;
             let listing = clock.monotonic().saturating_sub(began);
             self.request_backup(&heads);
 
-            let packs = Box::pin(self.required_packs(&start, &copy)).await?;
+            let packs = Box::pin(self.required_packs(&start, &copy.objects)).await?;
             start.required.extend(packs);
-            let unlisted = self.check_required(&start.required, &[&primary, &copy]).await?;
+            let unlisted = self.check_required(&start.required, &[&primary.objects, &copy.objects]).await?;
             // A loss may mean that the disk was swapped between the listings of the commits and the data.
             if unlisted.present > 0 || unlisted.missing > 0 && interruptions == 0 {
                 self.pause_after_interruption(&mut interruptions).await;
                 continue;
             }
 
-            let is_in_copy = |key: &ObjectKey| copy.contains(&Object::from(*key));
+            let is_in_copy = |key: &ObjectKey| copy.objects.contains(&Object::from(*key));
             let (repairable, mut omitted): (Vec<_>, Vec<_>) = self.suspects().into_keys().partition(is_in_copy);
             let stored = copy.bytes();
             let sent_before = sent.bytes;
-            let Difference { only_primary, only_copy, unequal } = Difference::between(primary, copy);
+            let Difference { only_primary, only_copy, unequal } = Difference::between(primary.objects, copy.objects);
+            let only_primary =
+                Missing { objects: only_primary, clients: primary.omitted.differing_from(&copy.omitted) };
+            let only_copy = Missing { objects: only_copy, clients: copy.omitted.differing_from(&primary.omitted) };
             // A primary that is full must not keep new snapshots from the copy.
             let repaired = Box::pin(self.repair_primary(&start, only_copy, repairable, &mut returned, memory)).await;
             concurrent::select(&unequal, self.own.bytes_in_flight(), |object, _| self.repair_both(object)).await?;
@@ -133,6 +156,7 @@ impl Task {
             generation: ledger.prune_generation(&repository),
             required: ledger.required_objects(&repository),
             damage,
+            newest: NewestLeases::of(&ledger, &repository),
         })
     }
 
@@ -160,7 +184,7 @@ impl Task {
     async fn repair_primary(
         &self,
         start: &Start,
-        only_copy: Listing,
+        only_copy: Missing,
         repairable: Vec<ObjectKey>,
         returned: &mut Sent,
         memory: &mut Memory,
@@ -215,26 +239,29 @@ impl Task {
         }
     }
 
-    async fn list_copy(&self) -> Result<Listing, Failure> {
+    async fn list_copy(&self, start: &Start) -> Result<Listed, Failure> {
+        let is_omitted = |object| start.is_old_commit(object);
         // Clients may still be writing to a former primary.
         if is_just_promoted(&self.primary.location, self.context.now()) {
-            self.own.list_all().await
+            self.own.list_all(is_omitted).await
         } else {
-            self.own.list_all_unordered().await
+            self.own.list_all_unordered(is_omitted).await
         }
     }
 
     /// Sends the copy what it lacks. Returns false if the round must start again.
-    async fn send_forward(&self, start: &Start, objects: Listing, sent: &mut Sent) -> Result<bool, Failure> {
+    async fn send_forward(&self, start: &Start, missing: Missing, sent: &mut Sent) -> Result<bool, Failure> {
+        let Missing { objects, clients } = missing;
         sent.damaged = 0;
         sent.damaged_data = 0;
         sent.suspects.clear();
-        if objects.is_empty() {
+        if objects.is_empty() && clients.is_empty() {
             return Ok(true);
         }
         self.progress.begin(CopyPhase::Copying, objects.count(), objects.bytes());
-        let copied = self.copied_leases()?;
-        let was_lost = |object: Object| copied.contains(&object.name.lease);
+        let last_round = self.last_round()?;
+        let copied = CopiedLeases::of(&self.context.log.ledger().read(), &self.repository(), last_round);
+        let was_lost = |object: Object| copied.contains(object.name.lease);
         let direction = (&self.primary, &self.own);
         let Stages { data, commits } = Stages::of(objects, &start.required);
         self.transfer(direction, data, &start.generation, was_lost, sent).await?;
@@ -248,12 +275,14 @@ impl Task {
         // A prune record must not hide a snapshot whose successor could not be copied.
         if sent.damaged == damaged_before {
             self.transfer(direction, purged, &start.generation, was_lost, sent).await?;
+            Box::pin(self.send_old_commits(direction, start, &clients, was_lost, sent)).await?;
         }
         Ok(true)
     }
 
     /// Sends the primary what it lacks, apart from the objects that a prune has deleted.
-    async fn send_back(&self, start: &Start, mut objects: Listing, returned: &mut Sent) -> Result<(), Failure> {
+    async fn send_back(&self, start: &Start, missing: Missing, returned: &mut Sent) -> Result<(), Failure> {
+        let Missing { mut objects, clients } = missing;
         let domains: BTreeSet<DomainId> = objects.iter().filter_map(|(object, _)| object.prunable_in()).collect();
         for domain in domains {
             // A pack that was indexed again after its return is needed, whatever an old deletion record says.
@@ -266,23 +295,15 @@ impl Task {
         // The last writes to a former primary are no sign of a failing disk.
         let is_loss = self.last_round()?.is_some() && !is_just_promoted(&self.primary.location, self.context.now());
         let Stages { data, commits } = Stages::of(objects, &start.required);
+        let direction = (&self.own, &self.primary);
         for stages in [data, commits] {
-            self.transfer((&self.own, &self.primary), stages, &start.generation, |_| is_loss, returned).await?;
+            self.transfer(direction, stages, &start.generation, |_| is_loss, returned).await?;
         }
-        Ok(())
+        Box::pin(self.send_old_commits(direction, start, &clients, |_| is_loss, returned)).await
     }
 
     /// The last complete round between this copy and the current primary.
     fn last_round(&self) -> Result<Option<CopyRound>, Failure> {
         Ok(self.state()?.round.filter(|round| round.began > self.primary.location.since))
-    }
-
-    /// The leases whose objects an earlier round has copied, so that the copy must have lost any that it lacks.
-    fn copied_leases(&self) -> Result<BTreeSet<LeaseId>, Failure> {
-        let Some(round) = self.last_round()?.filter(|round| round.damaged == 0) else { return Ok(BTreeSet::new()) };
-        let ledger = self.context.log.ledger().read();
-        let repository = self.repository();
-        let snapshots = ledger.enrollments().flat_map(|enrollment| ledger.history_in(&enrollment.client, &repository));
-        Ok(snapshots.filter(|snapshot| snapshot.at < round.began).map(|snapshot| snapshot.commit.lease).collect())
     }
 }

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use control::copies::{Listing, Object, PREFIXES};
+use control::copies::{Object, PREFIXES};
 use protocol::{
     failure::Failure,
     format::{deleted, pruned},
@@ -26,8 +26,12 @@ impl Task {
             offsets.contains(&u16::from(object.name.hash.0[0].wrapping_sub(first)))
         };
         self.progress.begin_listing();
-        let mut objects = if count == 1 { self.list_prefix(first).await? } else { self.own.list_all().await? };
-        objects.remove(|object| !is_within(object, 0..count));
+        let is_omitted = |object: Object| !is_within(&object, 0..count);
+        let mut objects = if count == 1 {
+            self.own.list_except(&self.directories_with(first), is_omitted).await?.objects
+        } else {
+            self.own.list_all(is_omitted).await?.objects
+        };
         self.progress.begin(CopyPhase::Reading, objects.count(), objects.bytes());
         for start in (0..count).step_by(PREFIXES_PER_STEP.into()) {
             let end = count.min(start + PREFIXES_PER_STEP);
@@ -50,13 +54,13 @@ impl Task {
         Ok(is_replaced)
     }
 
-    /// Lists the packs with one prefix, and all other objects, whose paths do not show their prefix.
-    async fn list_prefix(&self, prefix: u8) -> Result<Listing, Failure> {
+    /// The directories of the packs with one prefix, and of all other objects, whose paths do not show their prefix.
+    fn directories_with(&self, prefix: u8) -> Vec<String> {
         let mut directories = vec![COMMITS.to_owned()];
         for domain in self.domains() {
             directories.extend([format!("domain/{domain}/pack/{prefix:02x}"), format!("domain/{domain}/index")]);
             directories.extend([pruned::directory(&domain), deleted::directory(&domain)]);
         }
-        self.own.list(&directories).await
+        directories
     }
 }

@@ -7,7 +7,7 @@ use std::{ops::Range, sync::Arc, time::Duration};
 
 use actors_net::{shared::Shared, throttle::FixedRate};
 use bytes::Bytes;
-use control::copies::{Directory, Listing, Object};
+use control::copies::{Digests, Directory, Listing, Object};
 use env::{
     ObjectStore as _, TicketedStore, run_blocking,
     store::{StoreError, Throttle},
@@ -32,7 +32,7 @@ use crate::{
 /// The directory of all commits.
 pub const COMMITS: &str = "client";
 /// The directory of all packs, segments and records.
-const DATA: &str = "domain";
+pub const DATA: &str = "domain";
 /// Uploads rely on a reading of the marker that is at most this old. `Task::transfer` confirms them afterwards.
 const MARKER_AGE_MAX: Duration = Duration::from_secs(1);
 /// The time for which the objects in flight may fill a limited line. More would only bring each closer to its timeout.
@@ -46,6 +46,20 @@ pub enum Content {
     Corrupt,
     /// The location works, but cannot read this object.
     Unreadable,
+}
+
+/// A listing from which some objects were left out.
+#[derive(Default)]
+pub struct Listed {
+    pub objects: Listing,
+    pub omitted: Digests,
+}
+
+impl Listed {
+    /// The length of all objects, including the omitted ones.
+    pub fn bytes(&self) -> u64 {
+        self.objects.bytes().saturating_add(self.omitted.bytes())
+    }
 }
 
 /// Access to one location.
@@ -143,40 +157,61 @@ impl LocationStore {
 
     /// Lists these directories concurrently, between two readings of the marker.
     pub async fn list(&self, directories: &[String]) -> Result<Listing, Failure> {
-        self.request(|| self.try_list(directories)).await
+        Ok(self.list_except(directories, |_| false).await?.objects)
     }
 
-    async fn try_list(&self, directories: &[String]) -> Result<Listing, StoreError> {
-        let listing = &Shared::new(Listing::default());
+    /// The same, with only digests of the objects for which `is_omitted` is true.
+    pub async fn list_except(
+        &self,
+        directories: &[String],
+        is_omitted: impl Fn(Object) -> bool + Sync,
+    ) -> Result<Listed, Failure> {
+        self.request(|| async {
+            let listed = Shared::new(Listed::default());
+            self.try_list(directories, &is_omitted, &listed).await?;
+            Ok(listed.write(std::mem::take))
+        })
+        .await
+    }
+
+    async fn try_list(
+        &self,
+        directories: &[String],
+        is_omitted: &(impl Fn(Object) -> bool + Sync),
+        listed: &Shared<Listed>,
+    ) -> Result<(), StoreError> {
         let list = |directory: String| async move {
             let mut insert = |path: &str, len: u64| {
-                if let Some(object) = Object::parse(path) {
-                    listing.write(|listing| listing.insert(object, len));
+                let Some(object) = Object::parse(path) else { return };
+                if is_omitted(object) {
+                    listed.write(|listed| listed.omitted.add(object, len));
+                } else {
+                    listed.write(|listed| listed.objects.insert(object, len));
                 }
             };
             self.objects.unchecked().list_each(&directory, &mut insert).await
         };
         self.objects.check_marker(MARKER_AGE_MAX).await?;
-        let listed = stream::iter(directories.to_vec()).map(list).buffer_unordered(limits::COPY_OBJECTS_IN_FLIGHT);
-        listed.try_collect::<()>().await?;
+        let lists = stream::iter(directories.to_vec()).map(list).buffer_unordered(limits::COPY_OBJECTS_IN_FLIGHT);
+        lists.try_collect::<()>().await?;
         self.objects.check_marker(Duration::ZERO).await?;
-        Ok(listing.write(std::mem::take))
+        Ok(())
     }
 
     /// Lists every object. The commits come first, so the listing has all data that was stored before any of them.
-    pub async fn list_all(&self) -> Result<Listing, Failure> {
+    pub async fn list_all(&self, is_omitted: impl Fn(Object) -> bool + Sync) -> Result<Listed, Failure> {
         self.request(|| async {
-            let commits = self.try_list(&[COMMITS.into()]).await?;
-            let mut listing = self.try_list(&[DATA.into()]).await?;
-            commits.iter().for_each(|(commit, len)| listing.insert(commit, len));
-            Ok(listing)
+            let listed = Shared::new(Listed::default());
+            self.try_list(&[COMMITS.into()], &is_omitted, &listed).await?;
+            self.try_list(&[DATA.into()], &is_omitted, &listed).await?;
+            Ok(listed.write(std::mem::take))
         })
         .await
     }
 
     /// Lists every object of a location to which no client writes, so that the order does not matter.
-    pub async fn list_all_unordered(&self) -> Result<Listing, Failure> {
-        self.list(&[COMMITS.into(), DATA.into()]).await
+    pub async fn list_all_unordered(&self, is_omitted: impl Fn(Object) -> bool + Sync) -> Result<Listed, Failure> {
+        self.list_except(&[COMMITS.into(), DATA.into()], is_omitted).await
     }
 
     /// The length of an object, if it exists.

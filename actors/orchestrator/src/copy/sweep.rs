@@ -10,7 +10,7 @@ use protocol::{
     replicated::{CopyPhase, CopyRequest, CopyRound, CopyStep, CopySweep},
 };
 
-use super::{Memory, Task, concurrent, mark::CopiedDomain};
+use super::{Memory, Task, concurrent, mark::CopiedDomain, store::DATA};
 use crate::prune::census::named;
 
 /// Objects that are deleted between two checks of the claim and the record.
@@ -26,11 +26,17 @@ impl Task {
         Box::pin(self.apply_waiver(request)).await?;
         let (objects, bytes) = memory.deleted;
         let mut sweep = CopySweep { at: self.context.now(), objects, bytes, ..CopySweep::default() };
-        let (primary, copy) = tokio::try_join!(self.primary.list_all(), self.own.list_all())?;
-        let mut only_copy: Listing = copy.iter().filter(|(object, _)| !primary.contains(object)).collect();
+        // Records are dropped only after a round that began after their purge. If that round had to omit objects, it may
+        // have held back the prune records too, and the copy's own records must decide.
+        let trusts_floors = self.state()?.round.is_some_and(|round| round.damaged == 0);
+        let data = [DATA.to_owned()];
+        let is_omitted = |object: Object| trusts_floors && self.is_dropped_commit(object);
+        let (primary, copy) = tokio::try_join!(self.primary.list(&data), self.own.list_all(is_omitted))?;
+        let prunable = copy.objects.iter().filter(|(object, _)| object.prunable_in().is_some());
+        let mut only_copy: Listing = prunable.filter(|(object, _)| !primary.contains(object)).collect();
         drop(primary);
         for domain in self.domains() {
-            let swept = Box::pin(self.sweep_domain(domain, &copy, &mut only_copy, request, &mut sweep)).await;
+            let swept = Box::pin(self.sweep_domain(domain, &copy.objects, &mut only_copy, request, &mut sweep)).await;
             let Err(failure) = swept else { continue };
             if failure.code != Code::Invalid {
                 memory.failed_sweeps += 1;
@@ -50,6 +56,10 @@ impl Task {
         tracing::info!(copy = self.own.name(), objects, bytes, kept, problem, "copy sweep finished");
         self.step(CopyStep::Sweep(sweep)).await?;
         problem.filter(|_| request.prune || request.read).map_or(Ok(()), |problem| Err(Failure::invalid(problem)))
+    }
+
+    fn is_dropped_commit(&self, object: Object) -> bool {
+        object.key().is_some_and(|key| self.context.log.ledger().read().is_dropped_commit(&self.repository(), &key))
     }
 
     async fn sweep_domain(

@@ -24,8 +24,9 @@ use protocol::{
 use super::Run;
 use crate::index::store::{DomainStore, READS_IN_FLIGHT, unanswered, with_retries};
 
-/// The commits that the domain's records name. A record that cannot be read names none, so they are recorded again.
-pub async fn read(store: &DomainStore) -> Result<BTreeSet<SnapshotId>, Failure> {
+/// Those of these commits that the domain's records do not name. A record that cannot be read names none, so they are
+/// recorded again. The records name every backup that was ever purged, so only a few are in memory at once.
+pub async fn unrecorded(store: &DomainStore, mut ids: BTreeSet<SnapshotId>) -> Result<BTreeSet<SnapshotId>, Failure> {
     let directory = pruned::directory(&store.domain);
     let list = || async { store.objects.list(&directory).await.map_err(|error| unanswered(&error)) };
     let reads = stream::iter(with_retries(&store.env, list).await?).map(|(path, _)| async move {
@@ -33,11 +34,14 @@ pub async fn read(store: &DomainStore) -> Result<BTreeSet<SnapshotId>, Failure> 
         with_retries(&store.env, get).await.ok().and_then(|bytes| pruned::decode(&bytes).ok())
     });
     let mut reads = reads.buffered(READS_IN_FLIGHT);
-    let mut recorded = BTreeSet::new();
-    while let Some(ids) = reads.next().await {
-        recorded.extend(ids.unwrap_or_default());
+    while !ids.is_empty()
+        && let Some(named) = reads.next().await
+    {
+        for id in named.unwrap_or_default() {
+            ids.remove(&id);
+        }
     }
-    Ok(recorded)
+    Ok(ids)
 }
 
 impl Run<'_> {
@@ -45,11 +49,10 @@ impl Run<'_> {
     /// if there are none: a rebuild learns from it that something was deleted.
     pub(super) async fn write_records(&self, strays: &StrayCommits, always: bool) -> Result<(), Failure> {
         let DomainStore { repository, domain, .. } = &self.store;
-        let recorded = read(&self.store).await?;
         let mut purged = self.context.log.ledger().read().purged_snapshots(repository, domain);
         purged.extend(strays.names().map(|name| SnapshotId(name.hash.0)));
         purged.extend(strays.abandoned.iter().map(|key| SnapshotId(key.name.hash.0)));
-        purged.retain(|id| !recorded.contains(id));
+        let purged = Vec::from_iter(unrecorded(&self.store, purged.into_iter().collect()).await?);
         let mut records: Vec<Vec<u8>> = purged.chunks(limits::PRUNE_BATCH_MAX).map(pruned::encode).collect();
         records.extend((always && purged.is_empty()).then(|| pruned::encode(&[])));
         self.store_records(&pruned::directory(domain), records).await
@@ -77,7 +80,7 @@ impl Run<'_> {
         if has_copies { stored } else { Ok(()) }
     }
 
-    async fn store_records(&self, directory: &str, records: Vec<Vec<u8>>) -> Result<(), Failure> {
+    pub(super) async fn store_records(&self, directory: &str, records: Vec<Vec<u8>>) -> Result<(), Failure> {
         let DomainStore { objects, env, .. } = &self.store;
         for record in records.into_iter().map(bytes::Bytes::from) {
             let path = format!("{directory}/{}", ObjectName { lease: self.claim, hash: Sha256::of(&record) });

@@ -2,6 +2,8 @@
 //!
 //! Invariant: a commit that may be a snapshot which the ledger has lost stops a run, unless an admin gives it up.
 
+use std::collections::BTreeSet;
+
 use control::ledger::StrayCommits;
 use protocol::{
     failure::Failure,
@@ -20,9 +22,7 @@ use crate::{
 
 /// Finds the stray commits. A run may give up all but the unknown ones.
 pub async fn find(context: &Context, store: &DomainStore) -> Result<StrayCommits, Failure> {
-    let list = || async { store.objects.list("client").await.map_err(|error| unanswered(&error)) };
-    let listed = with_retries(&store.env, list).await?;
-    let listed: Vec<ObjectKey> = listed.into_iter().filter_map(|(path, _)| path.parse().ok()).collect();
+    let listed = with_retries(&store.env, || list_unmatched(context, store)).await?;
     context.log.sync().await?;
     let mut strays = context.log.ledger().read().stray_commits(&store.repository, &store.domain, &listed);
     for key in std::mem::take(&mut strays.interrupted) {
@@ -34,10 +34,24 @@ pub async fn find(context: &Context, store: &DomainStore) -> Result<StrayCommits
     }
     if !strays.unknown.is_empty() {
         // A rebuilt ledger does not remember the commits that earlier runs gave up.
-        let recorded = records::read(store).await?;
-        strays.abandoned.extend(strays.unknown.extract_if(.., |key| recorded.contains(&SnapshotId(key.name.hash.0))));
+        let id = |key: &ObjectKey| SnapshotId(key.name.hash.0);
+        let unrecorded = records::unrecorded(store, strays.unknown.iter().map(id).collect()).await?;
+        strays.abandoned.extend(strays.unknown.extract_if(.., |key| !unrecorded.contains(&id(key))));
     }
     Ok(strays)
+}
+
+/// Lists the commits of all domains, and keeps only those that the ledger does not explain yet.
+async fn list_unmatched(context: &Context, store: &DomainStore) -> Result<Vec<ObjectKey>, Failure> {
+    let mut unmatched = BTreeSet::new();
+    let mut visit = |path: &str, _: u64| {
+        let Ok(key) = path.parse::<ObjectKey>() else { return };
+        if context.log.ledger().read().may_be_stray(&store.repository, &store.domain, &key) {
+            unmatched.insert(key);
+        }
+    };
+    store.objects.list_each("client", &mut visit).await.map_err(|error| unanswered(&error))?;
+    Ok(unmatched.into_iter().collect())
 }
 
 /// Judges a commit whose lease ended without it. One that cannot be read at present may be complete.

@@ -30,6 +30,28 @@ fn each_side_is_repaired_from_the_other() {
 }
 
 #[test]
+fn the_commits_of_purged_snapshots_are_copied_and_repaired_too() {
+    let sites = Sites::new();
+    let ids = [1, 2, 3, 4].map(|seed| sites.back_up(seed).as_str().unwrap().to_owned());
+    admin(&sites.fleet, &format!("snapshot forget --client a {} --now --yes", ids[..3].join(" "))).well();
+    admin(&sites.fleet, "storage prune --now").well();
+    sites.copy(&format!("add far --endpoint {}", sites.far_location())).well();
+    sites.copy("run far").well();
+    let commits =
+        |node| -> Vec<PathBuf> { BTreeSet::from_iter(objects(&sites, node, "snapshot")).into_iter().collect() };
+    let contents = |node| -> Vec<Vec<u8>> { commits(node).iter().map(|path| fs::read(path).unwrap()).collect() };
+    let intact = contents("storage");
+    assert!(intact.len() == 4 && contents("far") == intact);
+
+    let [primary, copy] = ["storage", "far"].map(commits);
+    fs::remove_file(&primary[0]).unwrap();
+    fs::remove_file(&copy[1]).unwrap();
+    fs::write(&copy[2], &intact[2][..100]).unwrap();
+    sites.copy("run far").well();
+    assert!(contents("storage") == intact && contents("far") == intact);
+}
+
+#[test]
 fn pruned_packs_leave_the_copy_only_after_the_delay() {
     let sites = Sites::new();
     let old = sites.back_up(1);

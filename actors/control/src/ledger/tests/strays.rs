@@ -1,11 +1,15 @@
 //! Commits in the storage that are not snapshots in the ledger.
 
 use protocol::{
-    format::commit::CommitFacts, ids::LineageId, limits::ABANDON_SECS, names::ObjectPrefix, replicated::Command,
+    format::commit::CommitFacts,
+    ids::LineageId,
+    limits::ABANDON_SECS,
+    names::{ObjectKey, ObjectPrefix},
+    replicated::{Command, CopyRound, Floor},
     time::UnixMillis,
 };
 
-use crate::{Ledger, testing::*};
+use crate::{Ledger, copies::CopiedLeases, testing::*};
 
 /// A ledger, and a complete commit of its first client whose lease has ended without it.
 fn with_stray() -> (Ledger, CommitFacts) {
@@ -47,4 +51,49 @@ fn an_adopted_lease_hides_no_commit_and_explains_none_of_another_client() {
     let [own, other] = [0, 1].map(|number| ObjectPrefix::Snapshot(client(number)).object(stray.object));
     let strays = ledger.stray_commits(&repository(1), &DOMAIN, &[own, other]);
     assert_eq!((strays.interrupted, strays.unknown), (vec![own], vec![other]));
+}
+
+/// A ledger whose first client has made nine commits. The records of the second to fourth and the sixth were dropped.
+fn with_floor() -> (Ledger, Vec<ObjectKey>) {
+    let mut ledger = enrolled(2);
+    (0..9).for_each(|_| back_up(&mut ledger, 0, true));
+    let commits = ledger.history(&client(0)).into_iter().map(|snapshot| snapshot.commit.object);
+    let commits: Vec<ObjectKey> = commits.map(|name| ObjectPrefix::Snapshot(client(0)).object(name)).collect();
+    let chain = ledger.holder(&client(0)).unwrap().chains.get_mut(&repository(1)).unwrap();
+    chain.snapshots.retain(|sequence, _| ![2, 3, 4, 6].contains(sequence));
+    chain.floor = Some(Floor { lease: commits[5].name.lease, at: UnixMillis(1), dropped: 4 });
+    (ledger, commits)
+}
+
+#[test]
+fn a_floor_explains_the_dropped_commits_of_its_own_chain_and_no_later_one() {
+    let (mut ledger, mut listed) = with_floor();
+    let dropped: Vec<usize> = (0..9).filter(|it| ledger.is_dropped_commit(&repository(1), &listed[*it])).collect();
+    assert_eq!(dropped, [1, 2, 3, 5]);
+
+    // The ledger loses a record above the floor, and never knew a second commit under a recorded lease.
+    ledger.holder(&client(0)).unwrap().chains.get_mut(&repository(1)).unwrap().snapshots.remove(&8);
+    let twin = listed[8].place.object(object(listed[8].name.lease, 7));
+    let of_other_client = ObjectPrefix::Snapshot(client(1)).object(listed[1].name);
+    listed.extend([twin, of_other_client]);
+    let strays = ledger.stray_commits(&repository(1), &DOMAIN, &listed);
+    assert_eq!((strays.interrupted, strays.unknown), (vec![listed[7]], vec![twin, of_other_client]));
+
+    let open = listed.iter().copied().filter(|key| ledger.may_be_stray(&repository(1), &DOMAIN, key));
+    assert_eq!(open.collect::<Vec<_>>(), [listed[7], twin, of_other_client]);
+}
+
+#[test]
+fn a_round_vouches_for_the_leases_of_dropped_records() {
+    let (ledger, commits) = with_floor();
+    let dropped = commits[2].name.lease;
+    let copied = |began, damaged| {
+        let round = CopyRound { began: UnixMillis(began), damaged, ..CopyRound::default() };
+        CopiedLeases::of(&ledger, &repository(1), Some(round))
+    };
+    let day = 86_400_000;
+    assert!(copied(day, 0).contains(dropped));
+    assert!(!copied(day, 0).contains(dropped.of_claim()));
+    assert!(!copied(day, 1).contains(dropped));
+    assert!(!copied(2, 0).contains(dropped), "another client's earlier lease may still have been uploading");
 }
