@@ -7,6 +7,7 @@ mod configuration;
 mod consensus;
 mod issue;
 mod ledger;
+pub mod limits;
 mod locations;
 mod orchestrators;
 pub mod quorum;

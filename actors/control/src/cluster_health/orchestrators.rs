@@ -65,6 +65,11 @@ pub(super) fn reported(view: &ClusterView<'_>, issues: &mut ClusterIssues) {
         // A lifecycle rule is an issue of its storage, and is repeated here only for older programs.
         let own = status.health_issues().into_iter().filter(|it| it.kind != IssueKind::Lifecycle || !has_storages);
         for issue in own.take(REPORTED_MAX) {
+            // Whichever orchestrator leads reports the limits of the cluster, and a new leader must keep their alert.
+            if issue.kind == IssueKind::Limit {
+                issues.add(issue.kind, issue.severity, issue.text, issue.advice);
+                continue;
+            }
             let text = format!("{}: {}", node.name, issue.text);
             issues.add(issue.kind, issue.severity, text, issue.advice).about(&node.name);
         }

@@ -11,6 +11,7 @@ use protocol::{
 };
 
 use super::{
+    limits,
     locations::{Findings, LocationCase},
     space,
 };
@@ -61,6 +62,8 @@ fn describe(
         issues: stopped_prunes((records, ledger), locations),
         more: Default::default(),
     };
+
+    storage.issues.extend(record.into_iter().flat_map(|record| limits::of_storage((records, ledger), record)));
 
     for status in std::iter::once(&locations.primary).chain(&locations.copies) {
         let Some(location) = &record.and_then(|record| record.location(status.slot)) else { continue };

@@ -155,6 +155,7 @@ pub fn status(context: &Context) -> wire::NodeStatus {
     let mut own: Vec<_> = context.forgery().into_iter().collect();
     own.extend(context.peers.copies().iter().map(|(node, at)| issues::cloned_orchestrator(&node.name, at)));
     own.extend((*context.health.clocks_disagree.read() && now.is_none()).then(issues::clocks_disagree));
+    own.extend(super::limit_issues(context));
     own.extend(context.integrity_issue.read().clone());
     own.extend(context.scrubber.archived(context.env.clock.monotonic()).map(|key| issues::archived(&key.to_string())));
     own.extend(context.secrets.stores().iter().filter_map(|store| store.expiry_issue()).map(|(_, issue)| issue));

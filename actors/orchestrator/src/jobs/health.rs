@@ -13,7 +13,7 @@ use protocol::{
 use crate::{
     context::Context,
     health::{
-        progress, status,
+        self, progress, status,
         storages::{self, Scope},
     },
     rounds,
@@ -53,6 +53,7 @@ async fn check_regularly(context: &Context) {
         let log = &context.log;
         let clocks_disagree = log.leads() && log.time().is_none() && log.sync().await.is_ok() && log.time().is_none();
         context.health.clocks_disagree.write(|known| *known = clocks_disagree);
+        health::update_backlog(context);
         check(context).await;
     }
 }

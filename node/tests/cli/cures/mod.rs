@@ -7,6 +7,7 @@ mod checks;
 mod damage;
 mod disks;
 mod half_year;
+mod limits;
 mod locations;
 mod machines;
 mod space;

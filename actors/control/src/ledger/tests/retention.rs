@@ -92,7 +92,7 @@ fn states(ledger: &Ledger) -> String {
     ledger.history(&client(0)).into_iter().map(letter).collect()
 }
 
-fn order(ledger: &mut Ledger, author: u8, action: PruneAction) -> Outcome {
+pub(super) fn order(ledger: &mut Ledger, author: u8, action: PruneAction) -> Outcome {
     let repository = repository(1);
     let more = Default::default();
     let number = ledger.prune_schedule(&repository).0 + 1;
@@ -100,7 +100,7 @@ fn order(ledger: &mut Ledger, author: u8, action: PruneAction) -> Outcome {
     decide(ledger, 1, Command::OrderPrune { statement: statement.sign(&signer(author)) })
 }
 
-fn begin(ledger: &mut Ledger) -> Outcome {
+pub(super) fn begin(ledger: &mut Ledger) -> Outcome {
     decide(ledger, 1, Command::BeginPrune { repository: repository(1), domain: DOMAIN })
 }
 
@@ -112,7 +112,7 @@ fn run(ledger: &mut Ledger, options: PruneOptions) -> LeaseId {
     }
 }
 
-fn step(ledger: &mut Ledger, at: u64, run: LeaseId, step: PruneStep) -> Outcome {
+pub(super) fn step(ledger: &mut Ledger, at: u64, run: LeaseId, step: PruneStep) -> Outcome {
     decide(ledger, at, Command::Prune { repository: repository(1), domain: DOMAIN, run, step })
 }
 

@@ -121,6 +121,7 @@ impl BackupTarget {
             Ok(written) => {
                 let Head { at, applied, clients, snapshots, .. } = content.head;
                 tracing::debug!(applied, bytes = written.bytes, "backed up the ledger");
+                context.health.ledger_volumes.write(|volumes| *volumes = written.whole_volumes());
                 self.last = Some(Newest { of: content.of, began, written });
                 (self, Done::Written(LedgerBackup { at, applied, clients, snapshots }, content.of.records))
             }

@@ -153,6 +153,11 @@ impl Written {
         if is_whole && self.whole.1 > self.small { 0 } else { self.bytes }
     }
 
+    /// The number of volumes in the full backup.
+    pub fn whole_volumes(&self) -> usize {
+        self.whole.0
+    }
+
     /// Frees the copy of the ledger once the chain has ended, since a storage may be offline for long.
     pub fn forget(&mut self, now: Duration) {
         if self.ledger.is_some() && self.ends(now) {
@@ -344,7 +349,8 @@ async fn put_changes(
         }
         if volumes.len() >= limits::LEDGER_VOLUMES_MAX {
             return Err(Reason::from(format!(
-                "the ledger backup needs more than the limit of {} volumes: please report this as a bug",
+                "the ledger backup needs more than the limit of {} volumes: prune every storage, keep fewer \
+                 snapshots, or divide the fleet between two clusters",
                 limits::LEDGER_VOLUMES_MAX
             )));
         }

@@ -1,0 +1,228 @@
+//! The health issue `limit`: bounds that a growing or ageing cluster approaches, and work that does not keep up.
+//!
+//! A limit that only refuses an admin's command with its own advice, such as that on orders, needs no issue.
+
+use std::time::Duration;
+
+use protocol::{
+    codec,
+    ids::{ClientId, RepositoryId},
+    limits,
+    record::{Storage, StorageFlag},
+    replicated::{HealthIssue, IssueKind, Severity, cluster_version},
+    time::UnixMillis,
+};
+
+use crate::{
+    Ledger, RecordSet,
+    advice::{client_word, word},
+    units::duration_text,
+};
+
+/// The age from which a snapshot should have been published and attested, in seconds. Both usually take seconds.
+const OVERDUE_SECS: u64 = 3600;
+/// The time for which there must always be such snapshots, so that catching up after an outage raises no issue.
+const BACKLOG_GRACE: Duration = Duration::from_secs(3 * 3600);
+/// The batches after which a scheduled prune is behind. Each waits a day, so two more runs are due by then.
+const PRUNE_BATCHES_MAX: u64 = 2 * limits::PRUNE_INTERVAL_SECS / limits::PRUNE_WAIT_SECS;
+/// The number of domains that are reported for a storage.
+const DOMAINS_MAX: usize = 8;
+
+const DIVIDE: &str = "divide the fleet between two clusters, as docs/cluster.md describes";
+
+fn warning(text: String, advice: String) -> HealthIssue {
+    HealthIssue { kind: IssueKind::Limit, severity: Severity::Warning, text, advice }
+}
+
+/// Whether three quarters of a limit are used.
+fn is_near(used: usize, limit: usize) -> bool {
+    used >= limit - limit / 4
+}
+
+/// The issues of the cluster as a whole. `volumes` is the size of the last full ledger backup.
+pub fn of_cluster((records, ledger): (&RecordSet, &Ledger), volumes: usize) -> Vec<HealthIssue> {
+    let issues = [
+        ledger_backup((records, ledger), volumes),
+        policies(records),
+        signed_records(records.count()),
+        alerts(ledger.alerts(None).count()),
+        key_certificates((records, ledger)),
+    ];
+    issues.into_iter().flatten().collect()
+}
+
+/// Every record, import and statement takes space in the ledger backup, so this covers their growth too.
+fn ledger_backup((records, ledger): (&RecordSet, &Ledger), volumes: usize) -> Option<HealthIssue> {
+    let limit = limits::LEDGER_VOLUMES_MAX;
+    if volumes < limit / 2 {
+        return None;
+    }
+    let text = format!(
+        "The ledger backup uses {volumes} of its {limit} volumes. At the limit, the ledger is no longer backed up."
+    );
+
+    let mut steps = Vec::new();
+    if ledger.cluster_version() < cluster_version::FLOORS {
+        steps.push("Upgrade every orchestrator, so that prunes can drop the records of old snapshots.".to_owned());
+    }
+    let is_used = |storage: &&Storage| ledger.reuses().any(|((repository, _), _)| *repository == storage.repository);
+    let mut used = records.storages().filter(is_used);
+    if let Some(storage) = used.find(|storage| ledger.prune_schedule(&storage.repository).1.is_none()) {
+        steps.push(format!(
+            "Run `nuthatch storage prune {} --enable`: a storage that is never pruned keeps a record of every backup.",
+            word(&storage.name)
+        ));
+    }
+    // A pruned ledger stays the same size, so a large fleet may stay above the half for good.
+    let is_steady = steps.is_empty();
+    steps.push(format!(
+        "A prune drops a record 15 days after it has purged the snapshot, once every copy has had a round. If the \
+         number still grows, back up less often, keep fewer snapshots, or {DIVIDE}."
+    ));
+    let severity = if is_steady && !is_near(volumes, limit) { Severity::Info } else { Severity::Warning };
+    Some(HealthIssue { severity, ..warning(text, steps.join(" ")) })
+}
+
+/// One signed record lists all policies.
+fn policies(records: &RecordSet) -> Option<HealthIssue> {
+    let index = records.policy_index().ok()??;
+    let bytes = codec::encode(index).len();
+    is_near(bytes, limits::RECORD_BYTES_MAX).then(|| {
+        let text = format!(
+            "The {} policies use {}% of the space in their index. At the limit, no policy can be added.",
+            index.policies.len(),
+            bytes * 100 / limits::RECORD_BYTES_MAX
+        );
+        let advice = "Run `nuthatch policy export policies`, move the settings that machines share into the file of a \
+                      tag or domain, and delete the files that are no longer needed. Then run `nuthatch policy apply \
+                      policies --yes`.";
+        warning(text, advice.into())
+    })
+}
+
+fn signed_records(count: usize) -> Option<HealthIssue> {
+    let limit = limits::LIST_ITEMS_MAX;
+    is_near(count, limit).then(|| {
+        let text = format!("The cluster has {count} signed records. Commands cannot list more than {limit}.");
+        warning(text, format!("Each token is a record, so enroll many machines with one token, or {DIVIDE}."))
+    })
+}
+
+fn alerts(count: usize) -> Option<HealthIssue> {
+    let limit = limits::ALERTS_MAX;
+    is_near(count, limit).then(|| {
+        let text = format!("The cluster keeps {count} of at most {limit} alerts. At the limit, new ones are not sent.");
+        let advice = "Fix the issues that `nuthatch client list` shows, and revoke the machines that are gone.";
+        warning(text, advice.into())
+    })
+}
+
+/// A recovery takes a key certificate too, so the refusal would come at the worst time.
+fn key_certificates((records, ledger): (&RecordSet, &Ledger)) -> Option<HealthIssue> {
+    let limit = limits::KEY_CERTIFICATES_MAX as usize;
+    let near = ledger.enrollments().filter(|enrollment| is_near(enrollment.authority as usize, limit));
+    let worst = near.filter(|it| !records.client_revoked(&it.client)).max_by_key(|it| it.authority)?;
+    let name = records.client_name(worst);
+    let text = format!(
+        "The machine {name:?} has had {} of at most {limit} sets of keys. At the limit, it can be neither recovered \
+         nor given new keys.",
+        worst.authority
+    );
+    let advice = format!(
+        "Keep its recovery kit for the old snapshots, and enroll it again with a new token and data directory. Once \
+         it has backed up, run `nuthatch client revoke {}`.",
+        client_word(name, &worst.client)
+    );
+    Some(warning(text, advice))
+}
+
+/// The issues of a storage's domains, each with the name of its subject.
+pub(super) fn of_storage((records, ledger): (&RecordSet, &Ledger), storage: &Storage) -> Vec<(String, HealthIssue)> {
+    let repository = &storage.repository;
+    let is_scheduled = ledger.prune_schedule(repository).1.is_some();
+    let mut issues = Vec::new();
+    for ((_, id), reuse) in ledger.reuses().filter(|((stored_in, _), _)| stored_in == repository) {
+        let Some(domain) = records.domain(id) else { continue };
+        let about = format!("{}/{}", storage.name, domain.name);
+
+        // A run with --now does not wait between its batches.
+        let waits = is_scheduled && ledger.prune_options(repository, id).is_some_and(|options| !options.now);
+        if waits && ledger.batches_of_unfinished_prune(repository, id) >= PRUNE_BATCHES_MAX {
+            let text = format!("The scheduled prunes of {about} do not keep up: they delete one batch a day.");
+            let advice = format!(
+                "Run `nuthatch storage prune {} --now` while no restore is running, to catch up. If this returns, \
+                 back up less often, or enroll machines in another domain.",
+                word(&storage.name)
+            );
+            issues.push((about.clone(), warning(text, advice)));
+        }
+
+        let limit = limits::SHARED_SEGMENTS_MAX;
+        let shared = reuse.published().values().filter(|segment| segment.scope.is_none()).count();
+        if is_near(shared, limit) {
+            let text = format!(
+                "The index of {about} has {shared} of at most {limit} segments. At the limit, new backups are no \
+                 longer published or attested."
+            );
+            issues.push((about, warning(text, "Keep fewer snapshots, or enroll machines in another domain.".into())));
+        }
+    }
+    issues.truncate(DOMAINS_MAX);
+    issues
+}
+
+/// Follows the snapshots that wait too long for the leader. Times are by the local monotonic clock.
+#[derive(Debug, Clone, Default)]
+pub struct Backlog {
+    /// The time since which there always were some.
+    since: Option<Duration>,
+    issue: Option<HealthIssue>,
+}
+
+impl Backlog {
+    /// Counts them again. `time` is the cluster's time.
+    pub fn update(&mut self, (records, ledger): (&RecordSet, &Ledger), time: UnixMillis, now: Duration) {
+        let overdue = UnixMillis(time.0.saturating_sub(OVERDUE_SECS * 1000));
+        let is_served = |(client, repository): &(ClientId, RepositoryId)| {
+            let is_readable = records.storage(repository).is_some_and(|it| !it.has(StorageFlag::Archive));
+            is_readable && !records.is_storage_removed(repository) && !records.client_revoked(client)
+        };
+        let unpublished = ledger.unpublished_before(overdue).into_iter().filter(is_served).count();
+        let unattested = ledger.unattested_before(overdue).into_iter().filter(is_served).count();
+        if unpublished + unattested == 0 {
+            *self = Self::default();
+            return;
+        }
+
+        let since = *self.since.get_or_insert(now);
+        self.issue = (since + BACKLOG_GRACE <= now).then(|| {
+            let text = format!(
+                "The leader does not keep up with the backups, so damage is found late. Machines whose backups have \
+                 waited for over {}: {unpublished} for publishing, and {unattested} for attestation.",
+                duration_text(Duration::from_secs(OVERDUE_SECS))
+            );
+            let advice = format!(
+                "After a rebuild or a large import, this ends by itself. Otherwise read the leader's log for errors. \
+                 If it has none, move the orchestrators closer to the storage, back up less often, or {DIVIDE}."
+            );
+            warning(text, advice)
+        });
+    }
+
+    /// The issue, if the backlog has lasted.
+    pub fn issue(&self) -> Option<HealthIssue> {
+        self.issue.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_are_reported_from_three_quarters_of_their_limits() {
+        assert!(alerts(14_999).is_none() && signed_records(749_999).is_none());
+        assert!(alerts(15_000).unwrap().text.contains("15000 of at most 20000"));
+        assert!(signed_records(750_000).unwrap().text.contains("750000"));
+    }
+}
