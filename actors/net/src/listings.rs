@@ -20,12 +20,32 @@ pub async fn review(
     client: ClientId,
     retention: Option<Vec<(String, String)>>,
 ) -> Result<wire::SnapshotReview, Failure> {
-    let mut review = link.call(wire::ReviewSnapshots { client, after: None, retention: retention.clone() }).await?;
-    while review.snapshots.more && review.snapshots.items.len() <= limits::LIST_ITEMS_MAX {
-        let after = review.snapshots.items.last().map(|last| last.record.id);
-        let page = link.call(wire::ReviewSnapshots { client, after, retention: retention.clone() }).await?.snapshots;
-        review.snapshots.more = page.more && !page.items.is_empty();
-        review.snapshots.items.extend(page.items);
+    let page = |after| link.call(wire::ReviewSnapshots { client, after, retention: retention.clone() });
+    all_pages(page, limits::LIST_ITEMS_MAX).await
+}
+
+/// Joins the pages of a review. It fails beyond `items_max`, because a part would lack the newest snapshots.
+async fn all_pages<F: Future<Output = Result<wire::SnapshotReview, Failure>>>(
+    page: impl Fn(Option<SnapshotId>) -> F,
+    items_max: usize,
+) -> Result<wire::SnapshotReview, Failure> {
+    let mut review = page(None).await?;
+    let mut known: BTreeSet<SnapshotId> = review.snapshots.items.iter().map(|item| item.record.id).collect();
+    let mut after = review.snapshots.items.last().map(|last| last.record.id);
+    let mut received = review.snapshots.items.len();
+    while review.snapshots.more {
+        if received >= items_max {
+            return Err(Failure::invalid(format!(
+                "the cluster has records of more than {items_max} snapshots of this client, which is too many to \
+                 review. `nuthatch storage prune` removes the records of snapshots that were purged long ago"
+            )));
+        }
+        let next = page(after).await?.snapshots;
+        review.snapshots.more = next.more && !next.items.is_empty();
+        after = next.items.last().map(|last| last.record.id);
+        received += next.items.len();
+        // The pages begin again if a prune has dropped the record after which they should continue.
+        review.snapshots.items.extend(next.items.into_iter().filter(|item| known.insert(item.record.id)));
     }
     Ok(review)
 }
@@ -51,4 +71,74 @@ pub async fn attests(link: &Link, lacking: bool) -> Result<Vec<ClientAttest>, Fa
         wire::ListAttests { after, lacking }
     };
     link.list(page).await
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::{
+        format::commit::CommitFacts,
+        ids::{LeaseId, LineageId, RepositoryId, Sha256},
+        names::ObjectName,
+        replicated::SnapshotRecord,
+        time::UnixMillis,
+    };
+
+    use super::*;
+
+    fn item(number: u8) -> wire::ReviewedSnapshot {
+        let lease = LeaseId { incarnation: 1, index: number.into() };
+        let commit = CommitFacts {
+            lease,
+            object: ObjectName { lease, hash: Sha256([number; 32]) },
+            sequence: number.into(),
+            previous: None,
+            lineage: LineageId([1; 16]),
+            complete: true,
+            segments: Vec::new(),
+            bytes_stored: 0,
+        };
+        let record = SnapshotRecord {
+            id: SnapshotId([number; 32]),
+            client: ClientId([1; 16]),
+            repository: RepositoryId([1; 16]),
+            at: UnixMillis(0),
+            epoch: 0,
+            commit,
+            adopted: Vec::new(),
+            more: Default::default(),
+        };
+        wire::ReviewedSnapshot { record, disposition: None, keep: None }
+    }
+
+    /// Reviews snapshots 1 to 5 in pages of two. From the second page on, the ledger has only the `later` ones.
+    async fn review_of(later: &[u8], items_max: usize) -> Result<Vec<u8>, Failure> {
+        let page = |after: Option<SnapshotId>| async move {
+            let all: &[u8] = if after.is_some() { later } else { &[1, 2, 3, 4, 5] };
+            let known = after.and_then(|after| all.iter().position(|number| *number == after.0[0]));
+            let rest = &all[known.map_or(0, |position| position + 1)..];
+            Ok(wire::SnapshotReview {
+                incarnation: 1,
+                statements: 0,
+                rules: Vec::new(),
+                hold: None,
+                shares: 0,
+                separated: Vec::new(),
+                snapshots: wire::Page { items: rest.iter().copied().take(2).map(item).collect(), more: rest.len() > 2 },
+            })
+        };
+        let review = all_pages(page, items_max).await?;
+        Ok(review.snapshots.items.iter().map(|item| item.record.id.0[0]).collect())
+    }
+
+    #[tokio::test]
+    async fn review_that_is_too_long_fails_instead_of_omitting_the_newest() {
+        assert_eq!(review_of(&[1, 2, 3, 4, 5], 5).await.unwrap(), [1, 2, 3, 4, 5]);
+        let failure = review_of(&[1, 2, 3, 4, 5], 3).await.unwrap_err();
+        assert!(failure.message.contains("more than 3 snapshots"), "{failure}");
+    }
+
+    #[tokio::test]
+    async fn review_has_each_snapshot_once_if_a_record_is_dropped_between_pages() {
+        assert_eq!(review_of(&[1, 3, 4, 5], 100).await.unwrap(), [1, 2, 3, 4, 5]);
+    }
 }
