@@ -8,6 +8,7 @@
 )]
 
 mod catalog;
+mod from_storage;
 mod identity;
 mod profile;
 #[path = "../../repo/tests/support/mod.rs"]

@@ -109,8 +109,16 @@ pub trait Reader: Send + Sync {
 
     /// The snapshots that `snapshots` leaves out because they are forgotten, oldest first. Only orchestrators know the
     /// details; a storage shows the purged ones without.
-    async fn forgotten(&self) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, Failure> {
+    async fn forgotten(&mut self) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, Failure> {
         Ok(Vec::new())
+    }
+
+    /// At least those of `forgotten` whose ids begin with `prefix`. They can then be read, if they have no details.
+    async fn forgotten_matching(
+        &mut self,
+        _prefix: &str,
+    ) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, RepoError> {
+        Ok(self.forgotten().await?)
     }
 
     /// The copies that `--from-copy` could read a purged snapshot from. Empty without orchestrators.
@@ -336,9 +344,17 @@ impl Reader for Client {
         Client::is_shared(self)
     }
 
-    async fn forgotten(&self) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, Failure> {
+    async fn forgotten(&mut self) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, Failure> {
         let forgotten = list_forgotten(&self.link, self.enrollment.client).await?;
         self.locations.reveal_purged(forgotten).await
+    }
+
+    async fn forgotten_matching(
+        &mut self,
+        prefix: &str,
+    ) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, RepoError> {
+        let matching = list_forgotten_matching(&self.link, self.enrollment.client, prefix).await;
+        Ok(self.locations.reveal_purged(matching).await?)
     }
 
     async fn copies(&mut self) -> Vec<protocol::record::Location> {
@@ -362,6 +378,18 @@ async fn list_snapshots(link: &Link) -> Result<Vec<SnapshotRecord>, Failure> {
 async fn list_forgotten(link: &Link, client: ClientId) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, Failure> {
     let all = actors_net::listings::review(link, client, None).await?.snapshots.items;
     Ok(all.into_iter().filter_map(|it| Some((it.record, Some(*it.disposition?.forgotten()?)))).collect())
+}
+
+/// Those of them whose ids begin with `prefix`. Each purged one costs a request if a copy is read.
+async fn list_forgotten_matching(
+    link: &Link,
+    client: ClientId,
+    prefix: &str,
+) -> Vec<(SnapshotRecord, Option<Forgotten>)> {
+    // An outdated orchestrator cannot answer, and has forgotten nothing.
+    let mut forgotten = list_forgotten(link, client).await.unwrap_or_default();
+    forgotten.retain(|(snapshot, _)| snapshot.id.to_string().starts_with(prefix));
+    forgotten
 }
 
 /// Asks the orchestrators for a snapshot's index segments.

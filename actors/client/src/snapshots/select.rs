@@ -88,7 +88,7 @@ pub async fn select(
         SnapshotRef::IdPrefix(prefix) => {
             let selected = match find_by_prefix(snapshots.iter().chain(uncommitted), prefix) {
                 Err(NoMatch::UnknownId(_)) => {
-                    let forgotten = reader.forgotten().await.unwrap_or_default();
+                    let forgotten = reader.forgotten_matching(prefix).await.map_err(SelectError::Access)?;
                     find_forgotten(&forgotten, prefix)?.clone()
                 }
                 found => found?.clone(),

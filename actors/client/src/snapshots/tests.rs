@@ -88,7 +88,7 @@ impl Reader for FakeReader {
         vec![ClientAttest { client: CLIENT, repository: RepositoryId([1; 16]), attest }]
     }
 
-    async fn forgotten(&self) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, Failure> {
+    async fn forgotten(&mut self) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, Failure> {
         Ok(vec![(snapshot(4), Some(Forgotten { at: UnixMillis(9), by: ForgottenBy::Admin, purged: None }))])
     }
 }

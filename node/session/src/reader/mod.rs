@@ -132,6 +132,14 @@ struct ChainGaps {
     newer: BTreeSet<String>,
 }
 
+/// The kind of command that a reader is opened for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Read,
+    Serve,
+    Verify,
+}
+
 impl ReadArgs {
     /// Whether the snapshots are read directly from a storage.
     pub fn is_from_storage(&self) -> bool {
@@ -175,15 +183,20 @@ impl ReadArgs {
 
     /// Opens the reader that the options select.
     pub async fn open(&self, output: Output) -> Result<ReaderSession, CliError> {
-        Box::pin(self.open_with(true, output)).await
+        Box::pin(self.open_with(Purpose::Read, output)).await
     }
 
     /// Like [`Self::open`], for a command that runs for hours. It leaves the cache directory to backups.
     pub async fn open_without_disk_cache(&self, output: Output) -> Result<ReaderSession, CliError> {
-        Box::pin(self.open_with(false, output)).await
+        Box::pin(self.open_with(Purpose::Serve, output)).await
     }
 
-    async fn open_with(&self, uses_disk_cache: bool, output: Output) -> Result<ReaderSession, CliError> {
+    /// Like [`Self::open`]. Directly from a storage, it also reads the commits of purged snapshots, to check the chain.
+    pub async fn open_to_verify(&self, output: Output) -> Result<ReaderSession, CliError> {
+        Box::pin(self.open_with(Purpose::Verify, output)).await
+    }
+
+    async fn open_with(&self, purpose: Purpose, output: Output) -> Result<ReaderSession, CliError> {
         let filter = self.filter.resolve()?;
         let location = self.storage.location()?;
         if let Some(agent) = self.agent() {
@@ -208,7 +221,7 @@ impl ReadArgs {
                 return session.unless_failed(chosen).await;
             }
             let path = self.data.path()?;
-            let (real, mut client) = if uses_disk_cache || !path.is_dir() {
+            let (real, mut client) = if purpose != Purpose::Serve || !path.is_dir() {
                 ClientSession::open(&path).await?.into_parts()
             } else {
                 ClientSession::of(reader_env(&path).await?)?.into_parts()
@@ -234,15 +247,16 @@ impl ReadArgs {
         };
         let storages = S3Storages::new(real.env().clock.clone(), real.env().blocking.clone()).with_directories();
         let env = &Env { storages: Arc::new(storages), ..real.env().clone() };
-        let stored = |reader: StorageReader| (ChainGaps::of(&reader), Box::new(reader) as Box<dyn Reader>);
         let opened = match (&share, &source, &openers) {
             (Some(share), ..) => {
                 Guest::open(real.env(), share).await.map(|guest| (ChainGaps::default(), Box::new(guest) as _))
             }
             (_, Some((storage, credential)), Some(openers)) => {
-                open_with_kit(env, storage, credential, openers, output).await.map(stored)
+                with_gaps(open_with_kit(env, storage, credential, openers, output).await, purpose).await
             }
-            (_, Some((storage, credential)), None) => StorageReader::open(env, storage, credential).await.map(stored),
+            (_, Some((storage, credential)), None) => {
+                with_gaps(StorageReader::open(env, storage, credential).await, purpose).await
+            }
             (None, None, _) => Err(RepoError::internal("there is nothing to read from")),
         };
         match opened {
@@ -256,6 +270,18 @@ impl ReadArgs {
             }
         }
     }
+}
+
+/// The irregularities that a reader of a storage has found, and the reader.
+async fn with_gaps(
+    opened: Result<StorageReader, RepoError>,
+    purpose: Purpose,
+) -> Result<(ChainGaps, Box<dyn Reader>), RepoError> {
+    let mut reader = Box::new(opened?);
+    if purpose == Purpose::Verify {
+        reader.read_all_commits().await?;
+    }
+    Ok((ChainGaps::of(&reader), reader))
 }
 
 /// Reads a share from a file that may hold other text too, or from standard input if the path is `-`.

@@ -143,7 +143,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     if args.read.is_through_agent() {
         return Err(node_session::local::needs_keys());
     }
-    let mut session = args.read.open(output).await?;
+    let mut session = args.read.open_to_verify(output).await?;
     let done = verify(&mut session, &args, output).await;
     session.close(done).await
 }

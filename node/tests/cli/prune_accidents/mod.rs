@@ -1,5 +1,6 @@
 //! Pruning and rebuilding when objects are missing, the storage goes back in time or is full, or the server is lost.
 
+mod kit_reading;
 mod server;
 mod table_cache;
 

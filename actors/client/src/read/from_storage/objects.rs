@@ -1,9 +1,10 @@
 //! Reads the data plane's objects with a storage credential.
 
 use std::{
+    collections::BTreeMap,
     ops::Range,
     sync::{
-        Arc,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
@@ -12,8 +13,9 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use env::{Env, ObjectStore, store::StoreError};
 use protocol::{
+    ids::Sha256,
     limits,
-    names::{MARKER, ObjectKey},
+    names::{MARKER, ObjectKey, ObjectPrefix},
 };
 use repo::{Kind, Objects, RepoError};
 
@@ -22,23 +24,56 @@ use crate::{
     ticketed_objects::{ATTEMPTS_MAX, TIMEOUT, pause},
 };
 
+/// Commits that are read at the same time: they are small, and a client has thousands.
+pub const COMMITS_IN_FLIGHT: usize = 16;
+/// Bytes of commits that are kept: those of seven years of hourly backups. Further ones are fetched for each use.
+const COMMIT_BYTES_MAX: usize = 64 << 20;
+
+/// The intact commits that have been fetched. A reader needs each for its key ring, its manifest and its tree.
+#[derive(Default)]
+struct FetchedCommits {
+    by_key: BTreeMap<ObjectKey, Bytes>,
+    bytes: usize,
+}
+
 /// Reads objects of one repository.
 pub struct StoredObjects {
     env: Env,
     store: Arc<dyn ObjectStore>,
     readable: ReadFailures,
+    commits: Mutex<FetchedCommits>,
     /// Whether the current outage has been logged.
     is_logged: AtomicBool,
 }
 
 impl StoredObjects {
     pub fn new(env: &Env, store: Arc<dyn ObjectStore>) -> Self {
-        Self { env: env.clone(), store, readable: ReadFailures::default(), is_logged: AtomicBool::new(false) }
+        Self {
+            env: env.clone(),
+            store,
+            readable: ReadFailures::default(),
+            commits: Mutex::default(),
+            is_logged: AtomicBool::new(false),
+        }
     }
 
-    /// The store itself.
-    pub fn store(&self) -> &dyn ObjectStore {
-        &*self.store
+    fn commits(&self) -> MutexGuard<'_, FetchedCommits> {
+        self.commits.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The bytes of a commit that has been fetched and matches its name.
+    pub fn fetched_commit(&self, key: &ObjectKey) -> Option<Bytes> {
+        self.commits().by_key.get(key).cloned()
+    }
+
+    fn keep_commit(&self, key: &ObjectKey, bytes: &[u8]) {
+        let is_intact = Sha256::of(bytes) == key.name.hash;
+        let mut commits = self.commits();
+        if is_intact && commits.bytes + bytes.len() <= COMMIT_BYTES_MAX {
+            commits.bytes += bytes.len();
+            // A copy does not keep the response's larger buffer alive.
+            commits.by_key.insert(*key, Bytes::copy_from_slice(bytes));
+        }
     }
 
     /// Paths and lengths of all objects below a path.
@@ -104,6 +139,19 @@ impl Objects for StoredObjects {
     }
 
     async fn get(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError> {
+        if range.is_some() || !matches!(key.place, ObjectPrefix::Snapshot(_)) {
+            return self.fetch(key, range).await;
+        }
+        if let Some(bytes) = self.fetched_commit(key) {
+            return Ok(bytes);
+        }
+        self.fetch(key, None).await.inspect(|bytes| self.keep_commit(key, bytes))
+    }
+}
+
+impl StoredObjects {
+    /// Reads an object, and tells a failure of this one from an outage.
+    async fn fetch(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError> {
         if let Some(error) = self.readable.given_up(key, self.env.clock.monotonic()) {
             return Err(error);
         }

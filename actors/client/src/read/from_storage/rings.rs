@@ -5,23 +5,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::{StreamExt as _, stream};
+use futures_util::{StreamExt as _, future::join_all, stream};
 use protocol::{
     format::{
         commit::CommitBody,
         escrow::OpenRing,
         kit::{KeyCertificate, Ring, RingKey},
     },
-    ids::{ClientId, PublicKey},
+    ids::{ClientId, LeaseId, PublicKey},
     kit_words::KitWords,
     names::{ObjectName, ObjectPrefix},
 };
 use repo::{Keys, Kind, Objects as _, RepoError};
 
-use super::objects::StoredObjects;
-
-/// Commits that are read at the same time: they are small, and a client has thousands.
-const IN_FLIGHT: usize = 16;
+use super::objects::{COMMITS_IN_FLIGHT, StoredObjects};
 
 const OTHER_KIT: &str = "this location has no backup that was made with this recovery kit. If the kit is new, read \
     through the cluster: give --orchestrator instead of --from-storage. Or make one backup on the machine, and then \
@@ -29,6 +26,7 @@ const OTHER_KIT: &str = "this location has no backup that was made with this rec
     you typed the kit, compare each word with your written copy";
 
 /// A secret that decrypts a client's key rings.
+#[derive(Clone)]
 pub enum RingOpener {
     /// Its recovery kit.
     Kit(KitWords),
@@ -113,6 +111,32 @@ impl RingOpener {
         }
     }
 
+    /// The newest key ring that it opens, and the lease of that commit. The commits are in the order of their names.
+    pub(super) async fn newest_ring(
+        &self,
+        objects: &StoredObjects,
+        client: ClientId,
+        commits: &[ObjectName],
+    ) -> Result<Option<(LeaseId, Ring)>, RepoError> {
+        let (older, newest) = commits.split_at(commits.len().saturating_sub(1));
+        let batches: Vec<&[ObjectName]> = std::iter::once(newest).chain(older.rchunks(COMMITS_IN_FLIGHT)).collect();
+        for batch in batches {
+            let keys: Vec<_> = batch.iter().rev().map(|name| ObjectPrefix::Snapshot(client).object(*name)).collect();
+            let reads = join_all(keys.iter().map(|key| objects.get(key, None))).await;
+            for (key, read) in keys.iter().zip(reads) {
+                match read.map(|bytes| self.open(&bytes, &client)) {
+                    Ok(Some((_, ring))) => return Ok(Some((key.name.lease, ring))),
+                    Ok(None) => {}
+                    Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {}
+                    // The storage may deny all, which `keys` finds out.
+                    Err(error) if error.kind == Kind::Denied => return Ok(None),
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        Ok(None)
+    }
+
     /// The keys that it finds for these commits, which are in the order of their names.
     pub(super) async fn keys(
         &self,
@@ -129,7 +153,7 @@ impl RingOpener {
             (name, objects.get(&ObjectPrefix::Snapshot(client).object(name), None).await)
         };
         let commit_count = commits.len();
-        let mut commits = stream::iter(commits.to_vec()).map(get).buffered(IN_FLIGHT);
+        let mut commits = stream::iter(commits.to_vec()).map(get).buffered(COMMITS_IN_FLIGHT);
         while let Some((name, commit)) = commits.next().await {
             match commit {
                 Ok(bytes) => {

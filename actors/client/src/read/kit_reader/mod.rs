@@ -218,9 +218,17 @@ impl Reader for KitReader {
         Ok(())
     }
 
-    async fn forgotten(&self) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, Failure> {
+    async fn forgotten(&mut self) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, Failure> {
         let forgotten = super::list_forgotten(&self.link, self.certificate.client).await?;
         self.locations.reveal_purged(forgotten).await
+    }
+
+    async fn forgotten_matching(
+        &mut self,
+        prefix: &str,
+    ) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, RepoError> {
+        let matching = super::list_forgotten_matching(&self.link, self.certificate.client, prefix).await;
+        Ok(self.locations.reveal_purged(matching).await?)
     }
 
     async fn copies(&mut self) -> Vec<protocol::record::Location> {

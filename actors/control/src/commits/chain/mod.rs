@@ -9,6 +9,7 @@
 //! what is deleted.
 
 mod order;
+mod skipped;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,7 +18,10 @@ use std::{
 
 use protocol::{format::commit::CommitFacts, ids::SnapshotId, replicated::SnapshotRecord};
 
-pub use self::order::{Dates, sorted};
+pub use self::{
+    order::{Dates, sorted},
+    skipped::{CommitState, commits_to_read},
+};
 
 /// A client's commits, ordered and classified.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -82,5 +86,7 @@ fn gaps(numbers: BTreeSet<u64>) -> Vec<RangeInclusive<u64>> {
     apart.map(|(before, number)| before + 1..=number - 1).collect()
 }
 
+#[cfg(test)]
+mod skipped_tests;
 #[cfg(test)]
 mod tests;

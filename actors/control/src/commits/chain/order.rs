@@ -22,6 +22,14 @@ pub struct Dates {
 }
 
 impl Dates {
+    /// Whether dates and leases put commits into the same order, so that other commits cannot change it.
+    pub fn agree_with_leases(&self, commits: &[SnapshotRecord]) -> bool {
+        let mut commits = commits.to_vec();
+        commits.sort_by_key(|commit| commit.commit.lease);
+        let incarnations = commits.iter().map(|commit| commit.commit.lease.incarnation);
+        incarnations.zip(self.of(&commits)).is_sorted()
+    }
+
     /// The dates of commits that are sorted by lease. One from the future gets the date of the commit before it.
     fn of(&self, commits: &[SnapshotRecord]) -> Vec<UnixMillis> {
         let date = |commit: &SnapshotRecord| self.granted.get(&commit.id).copied().unwrap_or(commit.at);

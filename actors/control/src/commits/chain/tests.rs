@@ -9,7 +9,7 @@ use protocol::{
 use super::*;
 
 /// The commit of a lease, after another.
-fn commit(lease: u64, after: Option<&SnapshotRecord>) -> SnapshotRecord {
+pub(super) fn commit(lease: u64, after: Option<&SnapshotRecord>) -> SnapshotRecord {
     let lease_id = LeaseId { incarnation: 1, index: lease };
     let hash = Sha256(*blake3::hash(&lease.to_le_bytes()).as_bytes());
     SnapshotRecord {
@@ -34,7 +34,7 @@ fn commit(lease: u64, after: Option<&SnapshotRecord>) -> SnapshotRecord {
 }
 
 /// One commit for each lease, with whether the cluster accepted it.
-fn stored(decided: &[bool]) -> Vec<(SnapshotRecord, bool)> {
+pub(super) fn stored(decided: &[bool]) -> Vec<(SnapshotRecord, bool)> {
     let mut stored: Vec<(SnapshotRecord, bool)> = Vec::new();
     for (lease, decided) in decided.iter().enumerate() {
         let last = stored.iter().rev().find(|(_, decided)| *decided).map(|(commit, _)| commit);
@@ -47,7 +47,7 @@ fn chain_of(commits: Vec<SnapshotRecord>) -> Chain {
     Chain::of(commits, &Dates::default())
 }
 
-fn ids(commits: &[SnapshotRecord]) -> Vec<SnapshotId> {
+pub(super) fn ids(commits: &[SnapshotRecord]) -> Vec<SnapshotId> {
     commits.iter().map(|commit| commit.id).collect()
 }
 
@@ -147,7 +147,7 @@ fn read_on(number: u32) -> Dates {
 }
 
 /// One backup a day from day 100 on: a shared snapshot, then two histories whose leases advance by these steps.
-fn rolled_back(lost: &[u64], later: &[u64]) -> Vec<SnapshotRecord> {
+pub(super) fn rolled_back(lost: &[u64], later: &[u64]) -> Vec<SnapshotRecord> {
     let mut all = vec![dated(1, None, 100)];
     for steps in [lost, later] {
         let mut last = all[0].clone();

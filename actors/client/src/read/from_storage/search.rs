@@ -1,0 +1,354 @@
+//! Finds a client's commits in a storage, decrypts them with its keys, and orders them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use control::commits::chain::{Chain, Dates};
+use env::Env;
+use protocol::{
+    failure::{Code, Failure},
+    format::{
+        commit::{CommitBody, CommitObject},
+        kit::KeyCertificate,
+    },
+    ids::{ClientId, RepositoryId},
+    limits,
+    names::{MARKER, ObjectKey, ObjectName, ObjectPrefix},
+    record::{Chunker, Codec, Domain, Storage, Trust},
+    replicated::{Enrollment, SnapshotRecord},
+    token::Welcome,
+};
+use repo::{Context, Keys, Kind, RepoError};
+
+use super::{
+    objects::StoredObjects,
+    rings::{Opened, RingOpener},
+    selection::{Choice, Selection},
+};
+use crate::{Profile, identity::clone_detection::Memory, read::record};
+
+/// The secrets with which a reader finds and decrypts commits.
+pub(super) enum Secrets {
+    /// A secret that opens the key rings in the commits of one of these clients.
+    Rings { opener: RingOpener, clients: Vec<ClientId> },
+    /// The client's own keys.
+    Own(Box<OwnKeys>),
+}
+
+/// The contents of a client's data directory that a reader needs.
+pub(super) struct OwnKeys {
+    pub profile: Profile,
+    pub enrollment: Enrollment,
+    pub welcome: Welcome,
+    pub memory: Memory,
+}
+
+/// The result of a search.
+#[derive(Default)]
+pub(super) struct Found {
+    /// The job context for each commit.
+    pub contexts: BTreeMap<ObjectName, Context>,
+    pub chain: Chain,
+    /// Commits that cannot be read, and why.
+    pub damaged: Vec<(ObjectKey, RepoError)>,
+    /// The commits that were made after the recovery kit was replaced.
+    pub newer: BTreeSet<ObjectName>,
+    /// Snapshots that a prune record names. They are left out of the chain, and can still be read by their ids.
+    pub purged: Vec<SnapshotRecord>,
+    /// The other commits that a prune record names, which have not been read.
+    pub skipped: Vec<ObjectName>,
+}
+
+/// One pass over the commits that a selection chooses.
+pub(super) struct Search<'a> {
+    env: &'a Env,
+    storage: &'a Storage,
+    pub objects: &'a Arc<StoredObjects>,
+    pub selection: &'a mut Selection,
+    pub found: Found,
+    dates: Dates,
+    /// Whether a skipped commit could have a key that is lacking, or change the order of the snapshots.
+    is_doubtful: bool,
+}
+
+impl<'a> Search<'a> {
+    pub fn new(
+        env: &'a Env,
+        storage: &'a Storage,
+        objects: &'a Arc<StoredObjects>,
+        selection: &'a mut Selection,
+    ) -> Self {
+        let dates = Dates { now: env.clock.now(), ..Dates::default() };
+        Self { env, storage, objects, selection, found: Found::default(), dates, is_doubtful: false }
+    }
+
+    /// Searches the chosen commits, and then all of them if skipping may have changed the result.
+    pub async fn run(mut self, secrets: &Secrets) -> Result<Found, RepoError> {
+        let searched = self.search(secrets).await;
+        let may_differ = match &searched {
+            Ok(()) => self.is_doubtful,
+            Err(error) => matches!(error.kind, Kind::Corrupt | Kind::Invalid),
+        };
+        if may_differ && !self.found.skipped.is_empty() {
+            tracing::info!("the unpurged commits leave keys or their order in doubt, so all commits are read");
+            self.selection.want_all();
+            self.found = Found::default();
+            self.search(secrets).await?;
+        } else {
+            searched?;
+        }
+        self.hide_purged().await;
+        Ok(self.found)
+    }
+
+    async fn search(&mut self, secrets: &Secrets) -> Result<(), RepoError> {
+        match secrets {
+            Secrets::Rings { opener, clients } => Box::pin(self.by_rings(opener, clients)).await,
+            Secrets::Own(keys) => Box::pin(self.by_own_keys(keys)).await,
+        }
+    }
+
+    async fn by_rings(&mut self, opener: &RingOpener, clients: &[ClientId]) -> Result<(), RepoError> {
+        let mut failed = None;
+        for client in clients {
+            match self.open_rings(opener, *client).await {
+                Ok((Opened { groups, merged, newer }, skipped)) => {
+                    self.found.newer = newer;
+                    let mut commits = Vec::new();
+                    for (keys, names) in groups {
+                        commits.extend(self.read(keys, &names).await?);
+                    }
+                    self.found.chain = self.chain(commits, &skipped);
+                    return self.prepend_former(&merged.former(), &merged.domain, &merged.welcome()).await;
+                }
+                // Others may have ids that begin like this one's.
+                Err(error) => failed = Some(error),
+            }
+        }
+        const TYPO: &str = "if you typed the kit, compare each word with your written copy";
+        Err(match failed {
+            Some(error) if error.kind == Kind::Corrupt => {
+                let message = format!(
+                    "this recovery kit decrypts none of its client's snapshots in the storage: {TYPO}. If the kit is \
+                     new, use the previous kit for older snapshots"
+                );
+                RepoError::new(Kind::Corrupt, message).because(error)
+            }
+            Some(error) => error,
+            None => {
+                let lacks = format!(
+                    "no snapshot of client {}..., to which this recovery kit belongs: {TYPO}. A copy of a storage \
+                     must include its directory `client`",
+                    opener.client()
+                );
+                nothing(self.objects, self.storage, &lacks).await
+            }
+        })
+    }
+
+    /// The keys in the rings of a client's chosen commits, and the commits that are skipped.
+    async fn open_rings(
+        &mut self,
+        opener: &RingOpener,
+        client: ClientId,
+    ) -> Result<(Opened, Vec<ObjectName>), RepoError> {
+        let commits = self.selection.commits(client).await?;
+        let choice = match opener.newest_ring(self.objects, client, &commits).await? {
+            Some((lease, ring)) => self.selection.choose(client, ring.domain.id, commits, lease).await?,
+            None => Choice::all(commits),
+        };
+        self.found.skipped.extend(&choice.skipped);
+        Ok((opener.keys(self.objects, client, &choice.read).await?, choice.skipped))
+    }
+
+    async fn by_own_keys(&mut self, keys: &OwnKeys) -> Result<(), RepoError> {
+        let OwnKeys { profile, enrollment, welcome, memory } = keys;
+        let mut failed = None;
+        for own in profile.all() {
+            let client = own.client();
+            let author = own.author();
+            let commits = match self.commits(client).await {
+                Ok(commits) => commits,
+                // One of this machine's client ids may have no commits.
+                Err(error) if error.kind == Kind::NotFound => {
+                    failed = Some(error);
+                    continue;
+                }
+                Err(error) => return Err(error),
+            };
+            let authority = KeyCertificate::open(&author.authority).map_err(Failure::from)?;
+            let open = |commit: &[u8]| CommitObject::open(commit, &authority.commit_keys());
+            let keys_as_of = |commit: &CommitBody| {
+                // These keys may be an old copy, and the domain have got secrets since.
+                let mut secrets = welcome.clone();
+                if let Ok(ring) = authority.open_ring(&author.ring_key, &commit.ring.0) {
+                    secrets.add(&ring.welcome());
+                }
+                // What the client signed says which repository this is, whatever became of its marker.
+                let domain = domain(enrollment, commit.repository, secrets.generation());
+                Keys::new(domain, own.author(), &secrets.generations, secrets.index.clone())
+            };
+            let last = from_newest(self.objects, client, &commits, open).await?;
+            let choice = self.selection.choose(client, enrollment.domain, commits, last.lease).await?;
+            self.found.skipped.extend(&choice.skipped);
+            let found = self.read(keys_as_of(&last)?, &choice.read).await?;
+            let mut chain = self.chain(found, &choice.skipped);
+            // After a rollback, the last lease is not the newest, and its key ring may lack secrets.
+            if let Some(newest) = chain.snapshots.last().filter(|newest| newest.commit.lease != last.lease) {
+                let commit = from_newest(self.objects, client, &[newest.commit.object], open).await?;
+                let context = Context::new(self.env, self.objects.clone(), Arc::new(keys_as_of(&commit)?));
+                let later = chain.snapshots.iter().rev().take_while(|snapshot| snapshot.commit.lease != last.lease);
+                self.found.contexts.extend(later.map(|snapshot| (snapshot.commit.object, context.clone())));
+            }
+            if client != profile.client() {
+                // Another machine has kept this former client id.
+                let until = enrollment.former.filter(|former| former.client == client).map(|former| former.until);
+                let is_own = |snapshot: &SnapshotRecord| {
+                    until.is_none_or(|until| snapshot.commit.lease < until) && memory.made(snapshot)
+                };
+                chain.snapshots.retain(is_own);
+                chain.undecided.retain(is_own);
+                chain.missing.clear();
+            }
+            self.found.chain.snapshots.extend(chain.snapshots);
+            self.found.chain.undecided.extend(chain.undecided);
+            self.found.chain.missing.extend(chain.missing);
+        }
+        let domain = domain(enrollment, self.storage.repository, welcome.generation());
+        self.prepend_former(&profile.inherited_identities(), &domain, welcome).await?;
+        failed.filter(|_| self.found.contexts.is_empty()).map_or(Ok(()), Err)
+    }
+
+    /// The names of the client's commits.
+    async fn commits(&mut self, client: ClientId) -> Result<Vec<ObjectName>, RepoError> {
+        let names = self.selection.commits(client).await?;
+        if !names.is_empty() {
+            return Ok(names);
+        }
+        let lacks = format!(
+            "no snapshot of client {client}: either these are the wrong keys, or the client never backed up to this \
+             storage"
+        );
+        Err(nothing(self.objects, self.storage, &lacks).await)
+    }
+
+    /// Reads commits with these keys, and keeps the keys for them.
+    pub async fn read(&mut self, keys: Keys, commits: &[ObjectName]) -> Result<Vec<SnapshotRecord>, RepoError> {
+        let client = keys.client();
+        let context = Context::new(self.env, self.objects.clone(), Arc::new(keys));
+        let mut found = Vec::new();
+        for (object, shown) in commits.iter().zip(repo::show_all(&context, commits).await) {
+            self.found.contexts.insert(*object, context.clone());
+            match shown {
+                Ok(snapshot) => {
+                    self.dates.granted.extend(snapshot.manifest.granted().map(|granted| (snapshot.id, granted)));
+                    found.push(record(snapshot));
+                }
+                Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound | Kind::Invalid) => {
+                    self.note_damaged(client, *object, error);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(found)
+    }
+
+    fn note_damaged(&mut self, client: ClientId, object: ObjectName, error: RepoError) {
+        let key = ObjectPrefix::Snapshot(client).object(object);
+        if self.found.newer.contains(&object) {
+            self.found.damaged.push((key, RepoError::invalid("it needs a newer recovery kit")));
+            return;
+        }
+        // If the commit is intact, it is the keys that are lacking.
+        let bytes = self.objects.fetched_commit(&key);
+        self.is_doubtful |= bytes.is_some_and(|bytes| CommitBody::with_authority(&bytes, &client).is_ok());
+        self.found.damaged.push((key, error));
+    }
+
+    /// Orders one client's commits.
+    pub fn chain(&mut self, commits: Vec<SnapshotRecord>, skipped: &[ObjectName]) -> Chain {
+        self.is_doubtful |= !skipped.is_empty() && !self.dates.agree_with_leases(&commits);
+        Chain::with_skipped(commits, skipped, &self.dates)
+    }
+
+    /// Takes the snapshots that prune records name out of the chain.
+    async fn hide_purged(&mut self) {
+        let keys = self.found.contexts.values().map(|context| &context.keys);
+        let owners: BTreeSet<_> = keys.map(|keys| (keys.domain().id, keys.client())).collect();
+        for (domain, client) in owners {
+            self.selection.search_records(domain, client).await;
+        }
+        let Found { chain, purged, .. } = &mut self.found;
+        purged.extend(chain.snapshots.extract_if(.., |it| self.selection.is_purged(&it.id)));
+        purged.extend(chain.undecided.extract_if(.., |it| self.selection.is_purged(&it.id)));
+    }
+}
+
+/// Builds an error that explains why no commits were found.
+async fn nothing(objects: &StoredObjects, storage: &Storage, lacks: &str) -> RepoError {
+    let place = format!("{}/{}", storage.bucket, storage.prefix);
+    let place = place.trim_end_matches('/');
+    match objects.whole(MARKER, limits::MARKER_BYTES_MAX).await {
+        Ok(_) => RepoError::new(Kind::NotFound, format!("{place} has {lacks}")),
+        Err(error) if error.kind == Kind::NotFound => RepoError::new(
+            Kind::NotFound,
+            format!(
+                "{place} holds no repository: use --prefix to name the part of the bucket that contains `client` and \
+                 `domain`. If the prefix is right, the storage currently appears empty. If its objects were deleted, \
+                 `nuthatch storage undelete` brings them back on a versioned bucket, and `nuthatch node restore-trash` \
+                 on the built-in storage"
+            ),
+        ),
+        Err(error) => error,
+    }
+}
+
+/// The number of denied commits after which the storage is assumed to deny all.
+const REFUSED_MAX: usize = 64;
+
+/// Extracts a value from the client's newest readable commit.
+pub(super) async fn from_newest<T, E: std::error::Error + Send + Sync + 'static>(
+    objects: &StoredObjects,
+    client: ClientId,
+    commits: &[ObjectName],
+    open: impl Fn(&[u8]) -> Result<T, E>,
+) -> Result<T, RepoError> {
+    let mut failed = RepoError::from(Failure::new(Code::NotFound, "there is no commit"));
+    let mut refused = 0;
+    for name in commits.iter().rev() {
+        let key = ObjectPrefix::Snapshot(client).object(*name);
+        match repo::Objects::get(objects, &key, None).await {
+            Ok(bytes) => match open(&bytes) {
+                Ok(found) => return Ok(found),
+                Err(error) => failed = RepoError::corrupt(format!("{key} cannot be read")).because(error),
+            },
+            // A single object may be denied because it is archived.
+            Err(error) if error.kind == Kind::Denied && refused < REFUSED_MAX => {
+                (failed, refused) = (error, refused + 1)
+            }
+            Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => failed = error,
+            Err(error) => return Err(error),
+        }
+    }
+    if failed.kind == Kind::Denied {
+        return Err(failed);
+    }
+    Err(RepoError::corrupt("none of the client's snapshots can be read").because(failed))
+}
+
+/// A domain record sufficient for reading. Only orchestrators have the real chunking and compression settings.
+fn domain(enrollment: &Enrollment, repository: RepositoryId, generation: u32) -> Domain {
+    Domain {
+        id: enrollment.domain,
+        name: enrollment.domain.to_string(),
+        repository,
+        trust: Trust::Trusting,
+        chunker: Chunker::default(),
+        codec: Codec::default(),
+        generation,
+        more: Default::default(),
+        index: Default::default(),
+    }
+}

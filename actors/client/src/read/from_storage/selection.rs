@@ -1,0 +1,190 @@
+//! Chooses the commits that a reader fetches. Nearly all commits of an old client are purged, and need not be.
+//!
+//! Invariant: a prune record, which may be false, only postpones the reading of a commit until it is asked for.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use control::{
+    commits::chain::{CommitState, commits_to_read},
+    prune::RecordReading,
+};
+use futures_util::{StreamExt as _, future::join_all, stream};
+use protocol::{
+    format::{commit::CommitBody, pruned},
+    ids::{ClientId, DomainId, LeaseId, SnapshotId},
+    names::{ObjectKey, ObjectName, ObjectPrefix},
+};
+use repo::{Kind, Objects as _, RepoError};
+
+use super::objects::{COMMITS_IN_FLIGHT, StoredObjects};
+
+/// The listed commits, and those of them that prune records name. Each is fetched from the storage once.
+pub(super) struct Selection {
+    objects: Arc<StoredObjects>,
+    /// Each client's commits, in ascending order.
+    listed: BTreeMap<ClientId, Vec<ObjectName>>,
+    /// Only ids of listed commits are kept, because the records cover a whole domain.
+    purged: BTreeSet<SnapshotId>,
+    /// The domains whose records have been searched, and for whose commits.
+    searched: BTreeSet<(DomainId, ClientId)>,
+    /// The commits that are read even if they are purged.
+    wanted: BTreeSet<ObjectName>,
+    wants_all: bool,
+}
+
+/// One client's commits, each part in ascending order.
+pub(super) struct Choice {
+    pub read: Vec<ObjectName>,
+    pub skipped: Vec<ObjectName>,
+}
+
+impl Choice {
+    /// Skips nothing.
+    pub fn all(commits: Vec<ObjectName>) -> Self {
+        Self { read: commits, skipped: Vec::new() }
+    }
+}
+
+fn id(commit: &ObjectName) -> SnapshotId {
+    SnapshotId(commit.hash.0)
+}
+
+impl Selection {
+    pub fn new(objects: Arc<StoredObjects>) -> Self {
+        Self {
+            objects,
+            listed: BTreeMap::new(),
+            purged: BTreeSet::new(),
+            searched: BTreeSet::new(),
+            wanted: BTreeSet::new(),
+            wants_all: false,
+        }
+    }
+
+    /// Lists the commits of the clients whose ids begin with `prefix`, and returns those clients.
+    pub async fn list_clients(&mut self, prefix: &str) -> Result<Vec<ClientId>, RepoError> {
+        let listed = by_client(self.objects.list_beginning(&format!("client/{prefix}")).await?);
+        let clients = listed.keys().copied().collect();
+        self.listed.extend(listed);
+        Ok(clients)
+    }
+
+    /// A client's commits, in ascending order.
+    pub async fn commits(&mut self, client: ClientId) -> Result<Vec<ObjectName>, RepoError> {
+        if let Some(commits) = self.listed.get(&client) {
+            return Ok(commits.clone());
+        }
+        let listed = self.objects.list(&format!("client/{client}/snapshot")).await?;
+        let commits = by_client(listed).remove(&client).unwrap_or_default();
+        self.listed.insert(client, commits.clone());
+        Ok(commits)
+    }
+
+    /// Whether a prune record that has been read names a snapshot.
+    pub fn is_purged(&self, snapshot: &SnapshotId) -> bool {
+        self.purged.contains(snapshot)
+    }
+
+    /// Makes later choices skip nothing.
+    pub fn want_all(&mut self) {
+        self.wants_all = true;
+    }
+
+    /// Makes later choices include these commits.
+    pub fn want(&mut self, commits: Vec<ObjectName>) {
+        self.wanted.extend(commits);
+    }
+
+    /// Chooses among a client's commits. `newest` is the lease of the newest one that the reader's keys open.
+    pub async fn choose(
+        &mut self,
+        client: ClientId,
+        domain: DomainId,
+        commits: Vec<ObjectName>,
+        newest: LeaseId,
+    ) -> Result<Choice, RepoError> {
+        if self.wants_all {
+            return Ok(Choice::all(commits));
+        }
+        self.search_records(domain, client).await;
+        // The newest key ring has the later keys, and the oldest has those that malware may have left out since.
+        let is_needed = |name: &ObjectName| {
+            let has_keys = name.lease >= newest || commits.first() == Some(name);
+            has_keys || !self.is_purged(&id(name)) || self.wanted.contains(name)
+        };
+        let mut next: Vec<ObjectName> = commits.iter().copied().filter(is_needed).collect();
+        if next.len() == commits.len() {
+            return Ok(Choice::all(commits));
+        }
+
+        let mut states: BTreeMap<_, _> = commits.iter().map(|name| (*name, CommitState::Skipped)).collect();
+        while !next.is_empty() {
+            let mut reads = stream::iter(next).map(|name| self.state(client, name)).buffered(COMMITS_IN_FLIGHT);
+            while let Some((name, state)) = reads.next().await.transpose()? {
+                match state {
+                    Some(state) => states.insert(name, state),
+                    None => states.remove(&name),
+                };
+            }
+            next = commits_to_read(&states);
+        }
+        let (skipped, read) = commits.into_iter().partition(|name| states.get(name) == Some(&CommitState::Skipped));
+        Ok(Choice { read, skipped })
+    }
+
+    /// Fetches a commit for its sequence number. It has no state if it is unreadable, which is reported later.
+    async fn state(&self, client: ClientId, name: ObjectName) -> Result<(ObjectName, Option<CommitState>), RepoError> {
+        let commit = match self.objects.get(&ObjectPrefix::Snapshot(client).object(name), None).await {
+            Ok(bytes) => CommitBody::with_authority(&bytes, &client).ok(),
+            Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound | Kind::Denied | Kind::Invalid) => None,
+            Err(error) => return Err(error),
+        };
+        let is_purged = self.is_purged(&id(&name));
+        Ok((name, commit.map(|(commit, _)| CommitState::Read { sequence: commit.sequence, is_purged })))
+    }
+
+    /// Searches a domain's prune records for a client's commits. Records that cannot be read name nothing.
+    pub async fn search_records(&mut self, domain: DomainId, client: ClientId) {
+        if self.searched.insert((domain, client))
+            && let Err(error) = self.read_records(domain, client).await
+        {
+            tracing::warn!(%error, "the prune records cannot be read, so purged snapshots may be listed");
+        }
+    }
+
+    async fn read_records(&mut self, domain: DomainId, client: ClientId) -> Result<(), RepoError> {
+        let listed: BTreeSet<SnapshotId> = self.listed.get(&client).into_iter().flatten().map(id).collect();
+        let mut reading = RecordReading::new(self.objects.list(&pruned::directory(&domain)).await?);
+        let mut refusal = None;
+        while let Some(paths) = reading.next_batch() {
+            let reads = join_all(paths.iter().map(|path| self.objects.whole(path, pruned::BYTES_MAX))).await;
+            for (path, read) in paths.iter().zip(reads) {
+                match read {
+                    Ok(bytes) => {
+                        let named = reading.accept(path, &bytes).map(|fetched| fetched.record.purged);
+                        self.purged.extend(named.into_iter().flatten().filter(|id| listed.contains(id)));
+                    }
+                    Err(error) if error.kind == Kind::NotFound => {}
+                    // Each further record could take as long to fail.
+                    Err(error) if error.kind == Kind::Retry => return Err(error),
+                    Err(error) => refusal = Some(error),
+                }
+            }
+        }
+        refusal.map_or(Ok(()), Err)
+    }
+}
+
+fn by_client(listed: Vec<(String, u64)>) -> BTreeMap<ClientId, Vec<ObjectName>> {
+    let mut clients: BTreeMap<ClientId, Vec<ObjectName>> = BTreeMap::new();
+    for key in listed.into_iter().filter_map(|(path, _)| path.parse::<ObjectKey>().ok()) {
+        if let ObjectPrefix::Snapshot(client) = key.place {
+            clients.entry(client).or_default().push(key.name);
+        }
+    }
+    clients.values_mut().for_each(|commits| commits.sort_unstable());
+    clients
+}

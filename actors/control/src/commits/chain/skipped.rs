@@ -1,0 +1,88 @@
+//! Lets a reader skip the commits that prune records name, and still order and check the others.
+//!
+//! A commit's name tells its lease, so a listing shows how many skipped commits lie between two that were read. In a
+//! history without forks, that count explains the gap between their sequence numbers. Where it does not, more commits
+//! are read. An abandoned commit can make up for a lost one in a count, so only reading all of them is an exact check.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use protocol::{names::ObjectName, replicated::SnapshotRecord};
+
+use super::{Chain, Dates, gaps};
+
+/// What a reader knows about a listed commit. One that it has failed to read is left out, like a lost one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CommitState {
+    /// A prune record names it, and it has not been read.
+    Skipped,
+    /// It has been read.
+    Read {
+        /// Its sequence number.
+        sequence: u64,
+        /// Whether a prune record names it.
+        is_purged: bool,
+    },
+}
+
+/// The skipped commits to read next. Repeat the call with their results until it returns none.
+pub fn commits_to_read(commits: &BTreeMap<ObjectName, CommitState>) -> Vec<ObjectName> {
+    let mut wanted = Vec::new();
+    let mut between: Vec<ObjectName> = Vec::new();
+    let mut previous = 0;
+    let mut is_previous_listed = false;
+    for (name, state) in commits {
+        let CommitState::Read { sequence, is_purged } = *state else {
+            between.push(*name);
+            continue;
+        };
+        let Some(distance) = sequence.checked_sub(previous) else {
+            // After a rebuild or a rollback, any commit may decide about the order of the others.
+            let skipped = commits.iter().filter(|(_, state)| **state == CommitState::Skipped);
+            return skipped.map(|(name, _)| *name).collect();
+        };
+        let expected = distance.saturating_sub(1);
+        let count = between.len() as u64;
+        if count < expected {
+            // A binary search finds the numbers of the lost commits.
+            wanted.extend(between.get(between.len() / 2));
+        } else if count > expected && is_previous_listed {
+            // Some commit was abandoned. The next one shows whether it is the one that would be listed.
+            wanted.extend(between.first());
+        }
+        between.clear();
+        previous = sequence;
+        is_previous_listed = !is_purged;
+    }
+    wanted.extend(between.last());
+    wanted
+}
+
+impl Chain {
+    /// Like [`Self::of`], for commits that [`commits_to_read`] has chosen. The `skipped` ones are in ascending order.
+    pub fn with_skipped(mut commits: Vec<SnapshotRecord>, skipped: &[ObjectName], dates: &Dates) -> Self {
+        commits.sort_by_key(|commit| commit.commit.object);
+        let mut explained = Vec::new();
+        let mut previous = 0;
+        let mut counted = 0;
+        for commit in commits.iter().map(|commit| &commit.commit) {
+            let earlier = skipped.partition_point(|name| *name < commit.object);
+            let expected = commit.sequence.saturating_sub(previous).saturating_sub(1);
+            let count = (earlier - counted) as u64;
+            if count >= expected {
+                explained.extend((1..=expected).map(|step| previous + step));
+            }
+            if count > expected {
+                // The previous commit may have been abandoned, and its retry skipped.
+                explained.push(previous);
+            }
+            previous = commit.sequence;
+            counted = earlier;
+        }
+
+        let mut chain = Self::of(commits, dates);
+        let mut numbers: BTreeSet<u64> = chain.snapshots.iter().map(|snapshot| snapshot.commit.sequence).collect();
+        numbers.extend(explained);
+        chain.missing = gaps(numbers);
+        chain
+    }
+}
