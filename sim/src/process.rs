@@ -133,7 +133,7 @@ fn play(scenario: &Scenario, run: &Run) -> anyhow::Result<Report> {
         failure.get_or_insert_with(|| format!("a node panicked: {panic}"));
     }
     failure = invariant_promises_are_kept(&world, failure);
-    if probe::reached().iter().any(|(path, _)| *path == probe::FORGERY) {
+    if !world.is_forgery_expected() && probe::reached().iter().any(|(path, _)| *path == probe::FORGERY) {
         failure = Some(format!("I3: {}", probe::FORGERY));
     }
     Ok(Report {

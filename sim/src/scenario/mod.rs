@@ -6,6 +6,7 @@
 pub mod cluster;
 pub mod copies;
 pub mod decay;
+pub mod drops;
 pub mod excess;
 pub mod fleet;
 pub mod hostile;
@@ -84,6 +85,7 @@ pub const ALL: &[&Scenario] = &[
     &copies::recovery::SCENARIO,
     &copies::lag::SCENARIO,
     &copies::disks::SCENARIO,
+    &drops::SCENARIO,
 ];
 
 /// Negative controls, which must fail to show that the checks work.

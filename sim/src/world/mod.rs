@@ -66,6 +66,7 @@ pub struct World {
     watched_changes: usize,
     violation: Option<String>,
     has_ended: bool,
+    is_forgery_expected: bool,
     _journal: tracing::subscriber::DefaultGuard,
 }
 
@@ -95,6 +96,7 @@ impl World {
             watched_changes: 0,
             violation: None,
             has_ended: false,
+            is_forgery_expected: false,
             _journal: journal,
         };
         checked.map_err(anyhow::Error::msg)?;
@@ -240,6 +242,16 @@ impl World {
     /// Whether `end` was called.
     pub fn has_ended(&self) -> bool {
         self.has_ended
+    }
+
+    /// Notes that the play has forged a ledger, so that a voter's report of that does not fail the run.
+    pub fn expect_forgery(&mut self) {
+        self.is_forgery_expected = true;
+    }
+
+    /// Whether `expect_forgery` was called.
+    pub fn is_forgery_expected(&self) -> bool {
+        self.is_forgery_expected
     }
 
     /// A stream for decisions of a scenario.

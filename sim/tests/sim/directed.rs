@@ -62,6 +62,11 @@ fn every_episode_of_repack_passes() {
     assert!(play_every_episode("repack") >= 4);
 }
 
+#[test]
+fn every_episode_of_drops_passes() {
+    assert!(play_every_episode("drops") >= 6);
+}
+
 /// Every seed of these scenarios plays their whole story.
 #[test]
 #[ignore = "needs a minute of processor time"]

@@ -5,6 +5,7 @@
 
 mod clients;
 mod copies;
+mod drops;
 mod orchestrators;
 mod pruning;
 
@@ -25,7 +26,7 @@ pub struct Fault {
 
 /// All faults.
 pub fn all() -> impl Iterator<Item = &'static Fault> {
-    [orchestrators::FAULTS, clients::FAULTS, pruning::FAULTS, copies::FAULTS].into_iter().flatten()
+    [orchestrators::FAULTS, clients::FAULTS, pruning::FAULTS, copies::FAULTS, drops::FAULTS].into_iter().flatten()
 }
 
 /// The fault of this name.

@@ -25,22 +25,22 @@ impl Director<'_> {
     }
 
     /// A member's snapshots that are not forgotten, oldest first.
-    pub(super) fn listed(&mut self, member: Member) -> anyhow::Result<Vec<SnapshotId>> {
+    pub(in crate::scenario) fn listed(&mut self, member: Member) -> anyhow::Result<Vec<SnapshotId>> {
         let snapshots = self.review(member)?.snapshots.items.into_iter();
         let listed = snapshots.filter(|it| it.disposition.is_none_or(|disposition| disposition.forgotten().is_none()));
         Ok(listed.map(|it| it.record.id).collect())
     }
 
-    pub(super) fn plug_in(&self, disk: Site) {
+    pub(in crate::scenario) fn plug_in(&self, disk: Site) {
         self.set_outage(disk, None);
     }
 
-    pub(super) fn unplug(&self, disk: Site) {
+    pub(in crate::scenario) fn unplug(&self, disk: Site) {
         self.set_outage(disk, Some(Outage::Offline));
     }
 
     /// Adds a disk as a copy, fills it and unplugs it.
-    pub(super) fn add_disk(&mut self, disk: Site) -> anyhow::Result<()> {
+    pub(in crate::scenario) fn add_disk(&mut self, disk: Site) -> anyhow::Result<()> {
         self.add_complete_copy(disk)?;
         self.unplug(disk);
         Ok(())

@@ -64,7 +64,7 @@ impl Director<'_> {
     }
 
     /// Requests a run, and does not wait for it.
-    pub(super) fn request_run(&mut self, site: Site, request: CopyRequest) -> anyhow::Result<()> {
+    pub(in crate::scenario) fn request_run(&mut self, site: Site, request: CopyRequest) -> anyhow::Result<()> {
         let repository = self.domain.repository;
         self.admin("requesting a run", move |it| async move {
             let slot = status(&it, site).await?.slot;
@@ -129,7 +129,7 @@ impl Director<'_> {
     }
 
     /// Starts the orchestrators, whose disks must be empty, and rebuilds the cluster on them from a copy.
-    pub(super) fn rebuild_from(&mut self, site: Site) -> anyhow::Result<()> {
+    pub(in crate::scenario) fn rebuild_from(&mut self, site: Site) -> anyhow::Result<()> {
         self.set_primary(site);
         self.switch_on();
         let home = self.home.clone();
@@ -226,7 +226,7 @@ impl Director<'_> {
     }
 
     /// Ends the run, and restores every snapshot from each of these locations alone.
-    pub(super) fn restore_from_each(&mut self, sites: &[Site]) -> anyhow::Result<()> {
+    pub(in crate::scenario) fn restore_from_each(&mut self, sites: &[Site]) -> anyhow::Result<()> {
         let locations: Vec<_> = sites.iter().map(|site| site.storage(self.domain.repository)).collect();
         comeback::invariant_each_location_restores(self.stage.world, &locations)
     }

@@ -18,6 +18,7 @@ use crate::{
     history::What,
     kernel::fault::Fault,
     points::sometimes,
+    rare,
     scenario::{
         Scenario,
         pruning::directed::{options, plan},
@@ -74,6 +75,7 @@ const SHORT_VISIT_MS_MAX: u64 = 1_500;
 const SETTLING_SECS: u64 = 60;
 
 fn play(world: &mut World) -> anyhow::Result<()> {
+    rare::allow_early_drops(world.seed());
     let size = cluster_size(world);
     let (mut director, member) = found(world, &SCENARIO, size)?;
     director.back_up(member, &[0, 1])?;

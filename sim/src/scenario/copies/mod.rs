@@ -17,6 +17,7 @@ use protocol::{
     record::{Storage, StorageCredential},
 };
 
+pub(in crate::scenario) use self::commands::ROUND;
 use super::{
     Scenario,
     pruning::directed::{director::Director, members::Member},
@@ -29,13 +30,13 @@ const REPLICATED_PPM: u32 = 100_000;
 
 /// A location of the repository, by the first label of its host name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Site(&'static str);
+pub(in crate::scenario) struct Site(&'static str);
 
 /// The first primary.
-const MAIN: Site = Site("storage");
+pub(in crate::scenario) const MAIN: Site = Site("storage");
 const OFFSITE: Site = Site("offsite");
 /// The removable disks.
-const USB: Site = Site("usb");
+pub(in crate::scenario) const USB: Site = Site("usb");
 const SECOND_USB: Site = Site("drawer");
 
 impl Site {
@@ -68,7 +69,11 @@ fn cluster_size(world: &World) -> u32 {
 }
 
 /// Founds a cluster with one client and no copy yet.
-fn found<'w>(world: &'w mut World, scenario: &Scenario, size: u32) -> anyhow::Result<(Director<'w>, Member)> {
+pub(in crate::scenario) fn found<'w>(
+    world: &'w mut World,
+    scenario: &Scenario,
+    size: u32,
+) -> anyhow::Result<(Director<'w>, Member)> {
     for site in [MAIN, OFFSITE, USB, SECOND_USB] {
         let credential = site.credential();
         world.store().allow(&credential, true);

@@ -17,6 +17,7 @@ use super::{
 use crate::{
     env::store::Outage,
     kernel::fault::{Fault, Lapse, Moment},
+    rare,
     scenario::{
         Scenario,
         pruning::directed::{options, plan},
@@ -61,6 +62,7 @@ const PAUSE_MS_MAX: u64 = 2_000;
 const CONTENTS: u64 = 5;
 
 fn play(world: &mut World) -> anyhow::Result<()> {
+    rare::allow_early_drops(world.seed());
     let size = cluster_size(world);
     let (mut director, member) = found(world, &SCENARIO, size)?;
     director.back_up(member, &[0, 1])?;

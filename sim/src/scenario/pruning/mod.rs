@@ -25,6 +25,7 @@ use crate::{
         fault::{Fault, Moment, Plan, Planned, Weather},
         rng::Stream,
     },
+    rare,
     world::{Options, World},
 };
 
@@ -99,6 +100,7 @@ fn plan(seed: u64) -> Vec<Planned> {
 }
 
 fn play(world: &mut World) -> anyhow::Result<()> {
+    rare::allow_early_drops(world.seed());
     let mut stage = Stage::<Script>::set(world, &SCENARIO, DEADLINE);
     stage.world.store().allow(&founding::credential(), true);
     stage.orchestrators();

@@ -9,7 +9,7 @@ use protocol::{
     failure::Failure,
     ids::{ClientId, RepositoryId, SnapshotId},
     record::Selector,
-    replicated::{DispositionAction, PruneAction, PruneOptions},
+    replicated::{Disposition, DispositionAction, Forgotten, ForgottenBy, PruneAction, PruneOptions},
     wire::{DomainPruning, ReviewedSnapshot},
 };
 
@@ -35,7 +35,7 @@ pub async fn set_policy(operator: &Operator, who: &Selector, changes: &[&str]) -
     operator.amend("", Revision::Of(&mut change)).await.map(drop)
 }
 
-/// `snapshot forget --now` for the unpurged snapshots of a client that `choose` selects.
+/// `snapshot forget --now` for the snapshots of a client that `choose` selects, unless they have been given up already.
 pub async fn forget_now<S>(
     me: &Player<S>,
     operator: &Operator,
@@ -45,7 +45,10 @@ pub async fn forget_now<S>(
     let review = me.retry(|| operator.review_snapshots(client, None)).await?;
     let mut chosen: Vec<SnapshotId> = Vec::new();
     for snapshot in &review.snapshots.items {
-        if !snapshot.disposition.is_some_and(|disposition| disposition.is_purged()) && choose(snapshot) {
+        // A running prune may purge such a snapshot and drop its record, and the statement would then be refused.
+        let is_given_up = |it: &Forgotten| it.purged.is_some() || it.by == ForgottenBy::AdminNow;
+        if !snapshot.disposition.as_ref().and_then(Disposition::forgotten).is_some_and(is_given_up) && choose(snapshot)
+        {
             me.info.recorder.note(What::Forget { snapshot: snapshot.record.id.to_string() });
             chosen.push(snapshot.record.id);
         }

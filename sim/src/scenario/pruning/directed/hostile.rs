@@ -58,7 +58,7 @@ pub const SCENARIO: Scenario = Scenario {
 };
 
 /// The orchestrator whose key the attacker uses.
-const TAKEN: Node = Node(ORCHESTRATORS - 1);
+pub(in crate::scenario) const TAKEN: Node = Node(ORCHESTRATORS - 1);
 /// The time that the leader has to answer a forged command.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause between the integrity check's rounds in this scenario, in seconds. An hour would take too long to simulate.
@@ -130,6 +130,11 @@ fn forge(director: &mut Director<'_>, forgery: Forgery) -> anyhow::Result<Outcom
     director.finish(job)
 }
 
+/// The same for a command of the log.
+pub(in crate::scenario) fn propose(director: &mut Director<'_>, command: Command) -> anyhow::Result<Outcome> {
+    forge(director, Forgery::Command(Box::new(command)))
+}
+
 /// Sends a forgery to the other orchestrators in turn, until the leader takes it.
 async fn send(me: Player<Script>, forgery: Forgery) -> anyhow::Result<Outcome> {
     let identity = Identity::load_or_create(&*me.env.disk, &*me.env.rng)?;
@@ -187,7 +192,7 @@ fn expire_without_a_policy(director: &mut Director<'_>, member: Member, made: &M
     let repository = director.domain.repository;
     let expire = vec![made.facts.sequence];
     let expiry = Expiry { client, repository, policy: 0, expire, restore: Vec::new() };
-    forge(director, Forgery::Command(Box::new(Command::ExpireSnapshots { expiry })))?.context("a forged expiry")?;
+    propose(director, Command::ExpireSnapshots { expiry })?.context("a forged expiry")?;
     director.pass(15)?;
     ensure!(!is_forgotten(director, member, made.id)?, "I13: a snapshot stays expired although no policy is set");
     Ok(())
@@ -199,7 +204,7 @@ fn displace_by_an_invented_commit(director: &mut Director<'_>, member: Member, r
     let repository = director.domain.repository;
     let lineage = real.facts.lineage;
     let grant = Command::GrantLease { client, repository, lineage, attempt: AttemptId([6; 16]), after: None };
-    let Applied::Granted(lease) = forge(director, Forgery::Command(Box::new(grant)))?? else {
+    let Applied::Granted(lease) = propose(director, grant)?? else {
         bail!("a forged request for a lease is not granted")
     };
     let commit = CommitFacts {
@@ -210,7 +215,7 @@ fn displace_by_an_invented_commit(director: &mut Director<'_>, member: Member, r
         segments: Vec::new(),
         ..real.facts.clone()
     };
-    forge(director, Forgery::Command(Box::new(Command::Commit { client, commit })))?.context("an invented commit")?;
+    propose(director, Command::Commit { client, commit })?.context("an invented commit")?;
     director.set_policy(Selector::Client(client), "keep_last=1".into())?;
     director.pass(10)?;
     ensure!(

@@ -34,6 +34,9 @@ pub const FILE_BYTES: u64 = 70_000;
 /// A content number with this bit stands for a file of this length, which a backup cannot read in one batch.
 pub const LARGE: u64 = 1 << 32;
 const LARGE_BYTES: u64 = 12 << 20;
+/// One with this bit stands for a file of this length. It is still a chunk, and two dozen of them are enough for a hold.
+pub const SMALL: u64 = 1 << 33;
+const SMALL_BYTES: u64 = 5_000;
 /// Parts of the addresses at which a backup can be held.
 pub const AT_COMMIT: &str = "/snapshot/";
 pub const AT_PACK: &str = "/pack/";
@@ -90,7 +93,7 @@ impl Director<'_> {
             files.directory(tree::SOURCE.as_ref())?.remove(Name::new(&format!("f{number}"))?)?;
         }
         for number in wanted.difference(&had) {
-            let mut content = vec![0; if number & LARGE == 0 { FILE_BYTES } else { LARGE_BYTES } as usize];
+            let mut content = vec![0; content_len(*number) as usize];
             Stream::new(*number, "content", 0).fill(&mut content);
             files.write(format!("{}/f{number}", tree::SOURCE), &content)?;
         }
@@ -190,6 +193,14 @@ impl Director<'_> {
         let repository = self.domain.repository;
         let job = self.start(member.node, "verify", move |me| verify(me, repository, deleted));
         self.finish(job)
+    }
+}
+
+fn content_len(number: u64) -> u64 {
+    match number & (LARGE | SMALL) {
+        LARGE => LARGE_BYTES,
+        SMALL => SMALL_BYTES,
+        _ => FILE_BYTES,
     }
 }
 

@@ -24,6 +24,7 @@ use crate::{
     env::store::Hold,
     history::What,
     kernel::fault::{Fault, Method},
+    rare,
     scenario::{
         Scenario,
         stage::admin::{THOROUGH, is_idle},
@@ -52,6 +53,7 @@ struct History {
 }
 
 fn play(world: &mut World) -> anyhow::Result<()> {
+    rare::allow_early_drops(world.seed());
     let mut director = Director::found(world, &SCENARIO, None)?;
     let mut history = History { member: director.join()?, keep_last: 0 };
     let keep_last = 2 + director.stream.below(2) as usize;
@@ -156,6 +158,7 @@ impl History {
     fn purge_by_schedule(&mut self, director: &mut Director<'_>) -> anyhow::Result<()> {
         self.set_keep_last(director, 2)?;
         let expired = self.expired(director)?;
+        let unpurged = self.unpurged(director)?;
         Self::pass_days(director, 6)?;
         director.order(PruneAction::Enable(PruneOptions { now: false, ..THOROUGH }))?;
         expired.iter().for_each(|id| director.stage.world.record(What::Forget { snapshot: id.to_string() }));
@@ -164,11 +167,16 @@ impl History {
         director.skip_days(1)?;
         let after = director.await_pruning(is_idle)?.totals.bytes_deleted;
         ensure!(after > before, "I14: a scheduled run has deleted nothing");
-        let snapshots = director.review(self.member)?.snapshots.items;
-        let purged = snapshots.iter().filter(|it| it.disposition.is_some_and(|disposition| disposition.is_purged()));
-        let purged: BTreeSet<SnapshotId> = purged.map(|it| it.record.id).collect();
+        let purged = &unpurged - &self.unpurged(director)?;
         ensure!(purged == expired, "I13: {expired:?} had expired, and {purged:?} were purged");
         director.order(PruneAction::Disable)
+    }
+
+    /// The snapshots that are not purged. The records of the others may have been dropped.
+    fn unpurged(&self, director: &mut Director<'_>) -> anyhow::Result<BTreeSet<SnapshotId>> {
+        let snapshots = director.review(self.member)?.snapshots.items;
+        let unpurged = snapshots.iter().filter(|it| !it.disposition.is_some_and(|disposition| disposition.is_purged()));
+        Ok(unpurged.map(|it| it.record.id).collect())
     }
 
     /// Waits until the marks agree with the model, and returns the expired snapshots. None may be purged yet.
