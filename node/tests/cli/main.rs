@@ -18,6 +18,7 @@ mod credentials;
 mod cures;
 mod demo;
 mod deploy;
+mod dropped_records;
 mod dry_run;
 mod empty;
 mod encrypted_keys;
