@@ -264,9 +264,9 @@ impl History {
             options: Default::default(),
             limits: JobLimits::default(),
         };
-        let target = request.target.clone();
+        let restored = request.target.join("file");
         reader.restore(request, Arc::default(), CancellationToken::new()).await.unwrap();
-        assert_eq!(self.world.files.read(target), position.to_string().as_bytes());
+        assert_eq!(self.world.files.read(restored), position.to_string().as_bytes());
     }
 
     async fn assert_restores_by_prefix(&self, reader: &mut StorageReader, position: usize) {
