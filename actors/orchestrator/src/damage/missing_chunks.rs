@@ -266,7 +266,12 @@ impl<'a> MissingChunkFinder<'a> {
                         // Any other copy has the same bytes, so do not try it.
                         Read::Closed => missing.chunks += u64::from(homes.remove(&home.id).is_some()),
                         Read::Other if self.has_own_segments => {}
-                        Read::Other => _ = false_packs.insert(home.pack.name),
+                        Read::Other => {
+                            // Its scrub holds the whole pack in memory.
+                            if false_packs.insert(home.pack.name) {
+                                self.reads.spend(home.pack.len as usize)?;
+                            }
+                        }
                     }
                 }
             }

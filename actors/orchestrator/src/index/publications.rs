@@ -47,8 +47,11 @@ pub async fn publish(publisher: &Publisher, all: BTreeMap<Scope, Validated>, hea
         if must_wait || ready.len() == WRITES_IN_FLIGHT {
             write_all(publisher, std::mem::take(&mut ready)).await?;
         }
-        if let Some(client) = scope {
-            share_packs(publisher, client, &validated.rows, heads).await?;
+        if let Some(client) = scope
+            && let Err(failure) = share_packs(publisher, client, &validated.rows, heads).await
+        {
+            // One member's failure must not cancel the publications of those before it.
+            return write_all(publisher, ready).await.and(Err(failure));
         }
         ready.push((scope, validated));
     }

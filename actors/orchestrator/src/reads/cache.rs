@@ -18,11 +18,14 @@ use protocol::{
     limits,
     names::ObjectKey,
 };
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, Semaphore};
 
 const LIFETIME: Duration = Duration::from_secs(limits::READ_CACHE_SECS_MAX);
 /// After this time a reader stops waiting and asks the storage itself, which also judges an object that hangs.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// Reads of one storage at the same time. The built-in storage refuses a burst of more than 64 new connections, and
+/// backups need some of those.
+const LOADS_MAX: usize = 32;
 /// The memory that an entry takes apart from its value.
 const ENTRY_BYTES: usize = 512;
 
@@ -127,11 +130,13 @@ impl Entries {
 pub struct ReadCache {
     clock: Arc<dyn Clock>,
     entries: Arc<Mutex<Entries>>,
+    /// The limit on each storage's reads.
+    loads: Arc<Mutex<BTreeMap<RepositoryId, Arc<Semaphore>>>>,
 }
 
 impl ReadCache {
     pub fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { clock, entries: Arc::default() }
+        Self { clock, entries: Arc::default(), loads: Arc::default() }
     }
 
     /// Drops the entries that have expired, and the oldest ones while there are too many.
@@ -147,6 +152,8 @@ impl ReadCache {
         self.evict();
         let (serial, cell) = self.entries().find_or_insert(key, self.clock.monotonic());
         let load_and_count = move || async move {
+            let loads = self.loads(key.repository);
+            let _turn = loads.acquire().await;
             let Some(Loaded { value, bytes }) = load.await else {
                 self.entries().remove(serial);
                 return None;
@@ -160,6 +167,11 @@ impl ReadCache {
         value.clone()?.downcast().ok()
     }
 
+    fn loads(&self, repository: RepositoryId) -> Arc<Semaphore> {
+        let mut loads = self.loads.lock().unwrap_or_else(PoisonError::into_inner);
+        loads.entry(repository).or_insert_with(|| Arc::new(Semaphore::new(LOADS_MAX))).clone()
+    }
+
     fn entries(&self) -> MutexGuard<'_, Entries> {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -167,7 +179,10 @@ impl ReadCache {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::future::join;
+    use futures_util::{
+        FutureExt as _,
+        future::{join, pending, ready},
+    };
     use protocol::{
         ids::{LeaseId, Sha256},
         names::{ObjectName, ObjectPrefix},
@@ -210,6 +225,25 @@ mod tests {
         let cache = ReadCache::new(Arc::new(FakeClock::default()));
         assert_eq!(read(&cache, key(1), None).await, None);
         assert_eq!(read(&cache, key(1), Some(1)).await, Some(1));
+    }
+
+    #[tokio::test]
+    async fn a_read_waits_only_while_its_own_storage_has_too_many() {
+        let cache = ReadCache::new(Arc::new(FakeClock::default()));
+        let mut hanging = Vec::new();
+        for index in 1..=LOADS_MAX as u64 {
+            let mut read = Box::pin(cache.get::<u8>(key(index), pending()));
+            assert_eq!(read.as_mut().now_or_never(), None);
+            hanging.push(read);
+        }
+        let stored = || ready(Some(Loaded { value: 7_u8, bytes: 1 }));
+        let mut waiting = Box::pin(cache.get(key(0), stored()));
+        assert_eq!(waiting.as_mut().now_or_never(), None);
+
+        let elsewhere = Key { repository: RepositoryId([2; 16]), ..key(0) };
+        assert_eq!(cache.get(elsewhere, stored()).await, Some(Arc::new(7)));
+        hanging.clear();
+        assert_eq!(waiting.await, Some(Arc::new(7)));
     }
 
     #[tokio::test]
