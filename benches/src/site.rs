@@ -30,8 +30,6 @@ use crate::{
 pub const REBUILT: u32 = 2;
 /// The name of the domain.
 pub const DOMAIN: &str = "fleet";
-/// Log entries after which every orchestrator has written a Raft snapshot.
-pub const ENTRIES_PER_RAFT_SNAPSHOT: u64 = 2_000;
 /// A Raft snapshot counts as complete when its file has not changed for this long.
 const SNAPSHOT_QUIET: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -11,7 +11,7 @@ use benches::{
     error::BenchError,
     ledger_backup::{Backups, Found},
     process::mib,
-    site::{ENTRIES_PER_RAFT_SNAPSHOT, REBUILT, commit_empty_entry},
+    site::REBUILT,
     synthetic::{Fleet, History},
 };
 use protocol::record::Trust;
@@ -26,6 +26,9 @@ use crate::{
 
 /// Backups that start each second. Every release keeps up with that, because the storage has no delay here.
 const OFFERED: u32 = 4;
+/// The time within which an orchestrator begins a Raft snapshot after dropping records. Before that, it would restart
+/// with the ledger as it was before the prune.
+const SNAPSHOT_DELAY: Duration = Duration::from_secs(10);
 
 pub async fn measure(trial: &Trial<'_>, column: &mut Column) -> Result<(), BenchError> {
     let arguments = trial.arguments;
@@ -46,7 +49,8 @@ pub async fn measure(trial: &Trial<'_>, column: &mut Column) -> Result<(), Bench
         "Records of one of {} clients after a prune: {old_records} at {old_days} days, {young_records} at {young_days}.",
         arguments.aged_clients
     ));
-    both(young.write_raft_snapshot(), old.write_raft_snapshot()).await?;
+    tokio::time::sleep(SNAPSHOT_DELAY).await;
+    both(young.stage.site.await_raft_snapshots(), old.stage.site.await_raft_snapshots()).await?;
 
     column.log("restarting");
     let (young_backup, old_backup) = both(young.restart(), old.restart()).await?;
@@ -110,19 +114,6 @@ impl Aged {
         let review = admin.review_snapshots(self.fleet.real[0].enrollment.client, None).await?;
         admin.close().await;
         Ok(review.snapshots.items.len())
-    }
-
-    /// Makes the orchestrators write a Raft snapshot, as some hundred backups would. Without that, they would start from
-    /// the ledger as it was before the prune.
-    async fn write_raft_snapshot(&self) -> Result<(), BenchError> {
-        let site = &self.stage.site;
-        let admin = site.admin()?;
-        for _ in 0..ENTRIES_PER_RAFT_SNAPSHOT {
-            commit_empty_entry(&admin).await?;
-        }
-        admin.close().await;
-        site.await_ready().await?;
-        site.await_raft_snapshots().await
     }
 
     /// Restarts the orchestrators. Returns the first ledger backup of the new leader, which is a full one.
