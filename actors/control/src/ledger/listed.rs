@@ -1,17 +1,37 @@
 //! Judges single commits of a listing, so that prunes and sweeps need not hold all of it.
 
-use std::cmp::Ordering;
+use std::{
+    cmp::Ordering,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use protocol::{
-    ids::{DomainId, LeaseId, RepositoryId},
-    names::{ObjectKey, ObjectPrefix},
-    replicated::SnapshotRecord,
+    ids::{ClientId, DomainId, LeaseId, RepositoryId},
+    names::{ObjectKey, ObjectName, ObjectPrefix},
+    replicated::{Floor, SnapshotRecord},
 };
 
 use super::{Ledger, lease::Chain};
 
+/// The commits that were purged or given up, and of which only their chain's floor is left.
+#[derive(Debug, Default)]
+pub struct DroppedCommits {
+    floors: BTreeMap<ClientId, Floor>,
+    /// The commits below the floors that still have records.
+    recorded: BTreeSet<ObjectName>,
+}
+
+impl DroppedCommits {
+    /// Whether this object is one of them.
+    pub fn contains(&self, key: &ObjectKey) -> bool {
+        let ObjectPrefix::Snapshot(client) = key.place else { return false };
+        self.floors.get(&client).is_some_and(|floor| floor.covers(key.name.lease)) && !self.recorded.contains(&key.name)
+    }
+}
+
 impl Chain {
-    /// The record of the commit that ended a lease. Leases rise with the sequence numbers, which have gaps.
+    /// The record of the commit that ended a lease. Leases rise with the sequence numbers, except where a rebuild followed
+    /// a rollback. A record may then be missed, so None must never justify a deletion.
     pub(super) fn committed_under(&self, lease: LeaseId) -> Option<&SnapshotRecord> {
         let mut low = 0;
         let mut high = *self.snapshots.keys().next_back()?;
@@ -36,9 +56,16 @@ impl Ledger {
         !is_foreign && !self.is_below_floor(repository, key) && !self.has_record(repository, key)
     }
 
-    /// Whether this is a commit that was purged or given up, and of which only its chain's floor is left.
-    pub fn is_dropped_commit(&self, repository: &RepositoryId, key: &ObjectKey) -> bool {
-        self.is_below_floor(repository, key) && !self.has_record(repository, key)
+    /// The commits of a repository whose records have been dropped so far.
+    pub fn dropped_commits(&self, repository: &RepositoryId) -> DroppedCommits {
+        let mut dropped = DroppedCommits::default();
+        for client in self.clients.keys() {
+            let Some(floor) = self.floor(client, repository) else { continue };
+            dropped.floors.insert(*client, floor);
+            let commits = self.history_in(client, repository).map(|snapshot| snapshot.commit.object);
+            dropped.recorded.extend(commits.filter(|name| floor.covers(name.lease)));
+        }
+        dropped
     }
 
     /// Whether this is a commit that its chain's floor covers.

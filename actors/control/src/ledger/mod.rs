@@ -67,6 +67,7 @@ use keysets::Admitted;
 pub use known_damage::KnownDamage;
 pub use lease::OpenLease;
 use lease::{Chain, LeaseRequest};
+pub use listed::DroppedCommits;
 pub use locations::PruneGeneration;
 pub use pack_sources::PackSources;
 pub use parts::{OfClient, PartKey};

@@ -30,7 +30,8 @@ impl Task {
         // have held back the prune records too, and the copy's own records must decide.
         let trusts_floors = self.state()?.round.is_some_and(|round| round.damaged == 0);
         let data = [DATA.to_owned()];
-        let is_omitted = |object: Object| trusts_floors && self.is_dropped_commit(object);
+        let dropped = self.context.log.ledger().read().dropped_commits(&self.repository());
+        let is_omitted = |object: Object| trusts_floors && object.key().is_some_and(|key| dropped.contains(&key));
         let (primary, copy) = tokio::try_join!(self.primary.list(&data), self.own.list_all(is_omitted))?;
         let prunable = copy.objects.iter().filter(|(object, _)| object.prunable_in().is_some());
         let mut only_copy: Listing = prunable.filter(|(object, _)| !primary.contains(object)).collect();
@@ -56,10 +57,6 @@ impl Task {
         tracing::info!(copy = self.own.name(), objects, bytes, kept, problem, "copy sweep finished");
         self.step(CopyStep::Sweep(sweep)).await?;
         problem.filter(|_| request.prune || request.read).map_or(Ok(()), |problem| Err(Failure::invalid(problem)))
-    }
-
-    fn is_dropped_commit(&self, object: Object) -> bool {
-        object.key().is_some_and(|key| self.context.log.ledger().read().is_dropped_commit(&self.repository(), &key))
     }
 
     async fn sweep_domain(

@@ -65,11 +65,24 @@ fn with_floor() -> (Ledger, Vec<ObjectKey>) {
     (ledger, commits)
 }
 
+fn dropped_positions(ledger: &Ledger, listed: &[ObjectKey]) -> Vec<usize> {
+    let dropped = ledger.dropped_commits(&repository(1));
+    (0..listed.len()).filter(|position| dropped.contains(&listed[*position])).collect()
+}
+
+#[test]
+fn a_recorded_commit_is_not_dropped_if_a_rollback_has_left_the_leases_out_of_order() {
+    let (mut ledger, listed) = with_floor();
+    let chain = ledger.holder(&client(0)).unwrap().chains.get_mut(&repository(1)).unwrap();
+    let lowest = chain.snapshots.remove(&1).unwrap();
+    chain.snapshots.insert(10, lowest);
+    assert_eq!(dropped_positions(&ledger, &listed), [1, 2, 3, 5]);
+}
+
 #[test]
 fn a_floor_explains_the_dropped_commits_of_its_own_chain_and_no_later_one() {
     let (mut ledger, mut listed) = with_floor();
-    let dropped: Vec<usize> = (0..9).filter(|it| ledger.is_dropped_commit(&repository(1), &listed[*it])).collect();
-    assert_eq!(dropped, [1, 2, 3, 5]);
+    assert_eq!(dropped_positions(&ledger, &listed), [1, 2, 3, 5]);
 
     // The ledger loses a record above the floor, and never knew a second commit under a recorded lease.
     ledger.holder(&client(0)).unwrap().chains.get_mut(&repository(1)).unwrap().snapshots.remove(&8);
