@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use protocol::{names::ObjectName, replicated::SnapshotRecord};
+use protocol::{ids::SnapshotId, names::ObjectName, replicated::SnapshotRecord};
 
 use super::{Chain, Dates, gaps};
 
@@ -69,7 +69,11 @@ impl Chain {
             let expected = commit.sequence.saturating_sub(previous).saturating_sub(1);
             let count = (earlier - counted) as u64;
             if count >= expected {
-                explained.extend((1..=expected).map(|step| previous + step));
+                // The predecessor is signed, so an abandoned commit cannot make up for that one.
+                let has_predecessor =
+                    skipped[counted..earlier].iter().any(|name| commit.previous == Some(SnapshotId(name.hash.0)));
+                let found = expected.saturating_sub(u64::from(!has_predecessor));
+                explained.extend((1..=found).map(|step| previous + step));
             }
             if count > expected {
                 // The previous commit may have been abandoned, and its retry skipped.

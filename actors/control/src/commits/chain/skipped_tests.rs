@@ -81,6 +81,14 @@ fn one_lost_commit_among_thousands_costs_a_binary_search() {
 }
 
 #[test]
+fn abandoned_commit_does_not_hide_the_loss_of_its_retry() {
+    let mut all: Vec<SnapshotRecord> = stored(&[true, false, true, true]).into_iter().map(|(it, _)| it).collect();
+    all.remove(2);
+    let (chain, _) = read_sparingly(&all, &BTreeSet::from([all[1].id]));
+    assert_eq!(chain.missing, [2..=2]);
+}
+
+#[test]
 fn numbering_that_goes_back_makes_the_reader_read_everything() {
     let mut all = linear(6);
     all.push(commit(9, Some(&all[1])));
