@@ -13,11 +13,7 @@ use protocol::{
     time::UnixMillis,
 };
 
-use crate::{
-    Ledger, RecordSet,
-    advice::{client_word, word},
-    units::duration_text,
-};
+use crate::{Ledger, RecordSet, advice::word, units::duration_text};
 
 /// The age from which a snapshot should have been published and attested, in seconds. Both usually take seconds.
 const OVERDUE_SECS: u64 = 3600;
@@ -128,10 +124,11 @@ fn key_certificates((records, ledger): (&RecordSet, &Ledger)) -> Option<HealthIs
          nor given new keys.",
         worst.authority
     );
+    // The new enrollment usually has the same name, so the advice gives the id.
     let advice = format!(
         "Keep its recovery kit for the old snapshots, and enroll it again with a new token and data directory. Once \
          it has backed up, run `nuthatch client revoke {}`.",
-        client_word(name, &worst.client)
+        worst.client.short()
     );
     Some(warning(text, advice))
 }
