@@ -3,14 +3,14 @@
 //! Invariant: the new ledger lists no snapshot whose commit is absent, and offers no absent index segment. Otherwise
 //! `restore latest` would fail, pruning would stop, and clients would deduplicate against packs that never arrived.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use actors_net::listings::purged;
 use env::ObjectStore;
 use protocol::{
     failure::Failure,
-    ids::{ClientId, DomainId, LeaseId, RepositoryId, SnapshotId},
-    names::{ObjectKey, ObjectName, ObjectPrefix},
+    ids::{ClientId, DomainId, RepositoryId, SnapshotId},
+    names::{ObjectKey, ObjectName},
     replicated::{Disposition, Forgotten, ForgottenBy, SnapshotRecord, ledger::Item},
 };
 
@@ -27,13 +27,12 @@ pub async fn adjust(
     items: &mut Vec<Item>,
 ) -> Result<Vec<SnapshotRecord>, Failure> {
     let listed = store.list("client").await.map_err(unusable)?;
-    let listed: Vec<ObjectKey> = listed.into_iter().filter_map(|(path, _)| path.parse().ok()).collect();
-    let commits = listed.iter().map(|key| key.name).collect();
+    let commits =
+        listed.into_iter().filter_map(|(path, _)| path.parse::<ObjectKey>().ok()).map(|key| key.name).collect();
     let mut recorded = BTreeSet::new();
     for domain in domains {
         recorded.extend(purged(store, domain).await.map_err(unusable)?.unwrap_or_default());
     }
-    lower_floors(repository, &listed, &recorded, items);
     let absent = change_dispositions(repository, &commits, &recorded, items);
     for domain in domains.iter().copied() {
         let segments = names(store, &format!("domain/{domain}/index")).await?;
@@ -60,38 +59,6 @@ fn indexed(items: &[Item], scope: (RepositoryId, DomainId)) -> BTreeSet<ObjectNa
         _ => None,
     };
     items.iter().filter_map(segment).collect()
-}
-
-/// Lowers each floor below the commits of dropped records that the location's own prune records do not name.
-///
-/// Prunes wait only for the copies that the cluster knows, so a disk that was removed can still hold such snapshots
-/// whole. They may be all that is left, and must stop a prune as unknown commits.
-fn lower_floors(repository: RepositoryId, listed: &[ObjectKey], recorded: &BTreeSet<SnapshotId>, items: &mut [Item]) {
-    let known = items.iter().filter_map(|item| match item {
-        Item::Snapshot(snapshot) if snapshot.repository == repository => Some(snapshot.id),
-        _ => None,
-    });
-    let known: BTreeSet<SnapshotId> = known.collect();
-    let mut lowest = BTreeMap::<ClientId, LeaseId>::new();
-    for key in listed {
-        let id = SnapshotId(key.name.hash.0);
-        if let ObjectPrefix::Snapshot(client) = key.place
-            && !known.contains(&id)
-            && !recorded.contains(&id)
-        {
-            let lease = lowest.entry(client).or_insert(key.name.lease);
-            *lease = key.name.lease.min(*lease);
-        }
-    }
-
-    for item in items {
-        if let Item::Floor { client, repository: of, floor } = item
-            && *of == repository
-            && let Some(lease) = lowest.get(client)
-        {
-            floor.lease = floor.lease.min(LeaseId { index: lease.index.saturating_sub(1), ..*lease });
-        }
-    }
 }
 
 /// Forgets the snapshots whose commits are absent, and returns those of them that were listed.
@@ -148,8 +115,7 @@ fn change_dispositions(
 mod tests {
     use protocol::{
         format::commit::CommitFacts,
-        ids::{LineageId, Sha256},
-        replicated::Floor,
+        ids::{LeaseId, LineageId, Sha256},
         time::UnixMillis,
     };
 
@@ -173,26 +139,6 @@ mod tests {
         let id = SnapshotId([number; 32]);
         let (at, adopted, more) = Default::default();
         SnapshotRecord { id, client: CLIENT, repository: REPOSITORY, at, epoch: 0, commit, adopted, more }
-    }
-
-    #[test]
-    fn a_floor_hides_no_commit_that_the_location_holds_without_a_prune_record() {
-        let lease = |index| LeaseId { incarnation: 1, index };
-        let floor = |index| {
-            let floor = Floor { lease: lease(index), at: UnixMillis(1), dropped: 3 };
-            Item::Floor { client: CLIENT, repository: REPOSITORY, floor }
-        };
-        let listed = [1, 2, 3, 4].map(|number| {
-            let name = ObjectName { lease: lease(10 * u64::from(number)), hash: Sha256([number; 32]) };
-            ObjectPrefix::Snapshot(CLIENT).object(name)
-        });
-        let recorded = |numbers: &[u8]| numbers.iter().map(|number| snapshot(*number).id).collect();
-        let mut items = vec![Item::Snapshot(snapshot(1)), floor(40)];
-
-        lower_floors(REPOSITORY, &listed, &recorded(&[2, 3, 4]), &mut items);
-        assert_eq!(items[1], floor(40));
-        lower_floors(REPOSITORY, &listed, &recorded(&[2]), &mut items);
-        assert_eq!(items[1], floor(29));
     }
 
     #[test]

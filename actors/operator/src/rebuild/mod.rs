@@ -4,6 +4,7 @@
 //! orchestrator in a root-signed keyset. Commits outside the backup need their client's signature.
 
 mod backup;
+mod floors;
 mod lagging;
 mod location;
 mod new_cluster;
@@ -210,14 +211,17 @@ impl Remains {
                 remains.store(env, &other)?
             };
             let roots = roots::find(&*store, other.repository, &remains.items, &*env.clock, last).await;
-            let roots = roots.map_err(|failure| lost_too(&other, &failure))?;
+            let mut roots = roots.map_err(|failure| lost_too(&other, &failure))?;
             remains.incarnation = remains.incarnation.max(roots.incarnation);
             remains.later += roots.snapshots;
             remains.unknown.extend(roots.unknown.iter().map(ToString::to_string));
             remains.succeeded.extend(roots.succeeded.iter().cloned());
             remains.damaged.extend_from_slice(&roots.damaged);
+            let covered = std::mem::take(&mut roots.covered);
             roots.add_to(&mut remains.items);
             let domains: Vec<_> = remains.records.domains().map(|domain| domain.id).collect();
+            let lowered = floors::adjust(&*store, other.repository, &domains, covered, &mut remains.items).await;
+            lowered.map_err(|failure| lost_too(&other, &failure))?;
             let is_lagging = remains.changed_storage().is_some_and(|it| it.repository == other.repository);
             if is_lagging {
                 remains.absent = lagging::adjust(&*store, other.repository, &domains, &mut remains.items).await?;

@@ -44,6 +44,8 @@ pub struct Roots {
     pub succeeded: BTreeSet<String>,
     /// Commits that cannot be read.
     pub damaged: Vec<String>,
+    /// Commits without a record that were not read, because a floor covers them.
+    pub covered: Vec<(ClientId, ObjectName)>,
     items: Vec<Item>,
     /// The chains that gained a snapshot.
     gained: BTreeSet<(ClientId, RepositoryId)>,
@@ -108,8 +110,12 @@ pub async fn find(
             roots.unknown.insert(client);
             continue;
         };
-        let is_below_floor = floors.get(&client).is_some_and(|floor| floor.covers(key.name.lease));
-        if !known.contains(&key) && !is_below_floor {
+        if known.contains(&key) {
+            continue;
+        }
+        if floors.get(&client).is_some_and(|floor| floor.covers(key.name.lease)) {
+            roots.covered.push((client, key.name));
+        } else {
             later.push((path, key.name, enrollment));
         }
     }

@@ -15,6 +15,7 @@ use protocol::{
     format::{
         commit::{CommitBody, CommitFacts},
         kit::Kit,
+        pruned,
     },
     ids::{DomainId, EncryptionKey, LeaseId, LineageId, PublicKey, Sha256, TokenId},
     names::MARKER,
@@ -24,7 +25,7 @@ use protocol::{
 };
 use testkit::FakeClock;
 
-use super::*;
+use super::{super::floors, *};
 
 const REPOSITORY: RepositoryId = RepositoryId([1; 16]);
 const DOMAIN: DomainId = DomainId([2; 16]);
@@ -372,4 +373,24 @@ async fn commits_below_the_floor_are_not_read_and_later_ones_are() {
 
     let found = find(&shelf, REPOSITORY, &items, &FakeClock::at(9), 1000).await.unwrap();
     assert_eq!((found.snapshots, found.damaged.len()), (1, 0));
+}
+
+#[tokio::test]
+async fn a_floor_hides_no_commit_that_the_location_holds_without_a_prune_record() {
+    let member = Member::new(1);
+    let lease = |index| LeaseId { incarnation: 1, index };
+    let floor = |index| {
+        let floor = Floor { lease: lease(index), at: UnixMillis(1), dropped: 3 };
+        Item::Floor { client: member.id(), repository: REPOSITORY, floor }
+    };
+    for (recorded, expected) in [(3, 35), (2, 29), (1, 19), (0, 9)] {
+        let mut shelf = Shelf::default();
+        let ids = [10, 20, 30].map(|sequence| shelf.commit(&member, sequence, None));
+        shelf.objects.insert(format!("{}/record", pruned::directory(&DOMAIN)), pruned::encode(&ids[..recorded]));
+        let mut items = vec![member.item(), floor(35)];
+
+        let found = find(&shelf, REPOSITORY, &items, &FakeClock::at(9), 1000).await.unwrap();
+        floors::adjust(&shelf, REPOSITORY, &[DOMAIN], found.covered, &mut items).await.unwrap();
+        assert_eq!(items[1], floor(expected), "{recorded} recorded");
+    }
 }
