@@ -121,6 +121,25 @@ fn a_target_may_hold_other_files_but_none_that_collides() {
 }
 
 #[test]
+fn a_file_that_is_restored_to_its_own_path_returns_to_its_place() {
+    let fleet = backed_up();
+    let file = fleet.path("source/top");
+    fs::remove_file(&file).unwrap();
+    restore(&fleet, "source/top", "source/top", &[]).well();
+    assert_eq!(read(&file), "top\n");
+
+    put(&file, "edited\n");
+    restore(&fleet, "source/top", "source/top", &[]).fails(1, "invalid", &["source/top", "--overwrite"]);
+    assert_eq!(read(&file), "edited\n");
+    restore(&fleet, "source/top", "source/top", &["--overwrite", "if-changed"]).well();
+    assert_eq!(read(&file), "top\n");
+
+    fs::remove_dir_all(fleet.path("source/sub")).unwrap();
+    restore(&fleet, "source/sub", "source/sub", &[]).well();
+    assert_eq!(read(&fleet.path("source/sub/inner")), "inner\n");
+}
+
+#[test]
 fn a_target_may_be_a_symbolic_link_to_a_directory() {
     let fleet = backed_up();
     chmod(fleet.dir.path(), 0o755);

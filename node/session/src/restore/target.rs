@@ -5,7 +5,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use actors_client::{Reader, RestoreRequest};
 use env::{Env, run_blocking};
 use node_host::text::safe_path;
-use protocol::path::{Path, PathBuf, from_host};
+use protocol::{
+    format::tree::Entry,
+    path::{Path, PathBuf, from_host},
+    replicated::SnapshotRecord,
+};
 use repo::{CancellationToken, DataDirGuard, Listing, Overwrite, Progress, RestoreAction};
 
 use crate::{
@@ -63,6 +67,19 @@ pub async fn refuse_data_dir(env: &Env, args: &DataArgs, target: &Path) -> Resul
 /// Whether a typed target is `/` or `\` on Windows. It stands for the original locations, not for the current drive.
 pub fn is_all_drives(typed: &std::path::Path) -> bool {
     cfg!(windows) && matches!(typed.to_str(), Some("/" | "\\"))
+}
+
+/// The directory to restore into so that `path` returns to its place: the parent of a file, or a directory itself.
+pub async fn original_place<'a>(reader: &mut dyn Reader, snapshot: &SnapshotRecord, path: &'a Path) -> &'a Path {
+    // The listing of anything but a directory is the path itself.
+    let mut is_directory = true;
+    let mut visit = |listed: &Path, _: &Entry| {
+        is_directory = listed != path;
+        false
+    };
+    // The restore reports a path that cannot be read.
+    let _ = reader.ls(snapshot, path.to_path_buf(), false, &mut visit).await;
+    if is_directory { path } else { path.parent().unwrap_or(path) }
 }
 
 /// Whether the target exists and has anything in it.

@@ -48,7 +48,8 @@ const OTHERS_LISTED_MAX: usize = 5;
 /// Restore a snapshot, or part of one.
 ///
 /// A whole snapshot is restored below DEST with its absolute paths. With SNAPSHOT:PATH, the contents of a directory go
-/// directly into DEST, and a file becomes DEST/NAME. `latest:PATH` is the newest complete snapshot that contains PATH.
+/// directly into DEST, and a file becomes DEST/NAME. If DEST is PATH, the file returns to its place. `latest:PATH` is
+/// the newest complete snapshot that contains PATH.
 ///
 /// If `latest` is blank or much smaller than an earlier snapshot, or if a hold keeps an earlier one, a warning names that
 /// snapshot.
@@ -205,6 +206,12 @@ async fn restore(session: &mut ReaderSession, args: &Args, target: &Path, output
     // The warning must come before anything is overwritten or deleted.
     let larger = shrinkage::find(&mut *session.reader, &all, &snapshot, args.source.path.as_deref(), output).await;
     larger.iter().for_each(|found| output.note(&shrinkage_warning(&snapshot, found)));
+    // With --delete, the parent must not become the target, because the user has not named its other files.
+    let target = if args.source.path.as_deref() == Some(target) && !args.delete {
+        target::original_place(&mut *session.reader, &snapshot, target).await
+    } else {
+        target
+    };
     let path = args.source.path.clone();
     let options = options(args, output);
     let request = RestoreRequest {
