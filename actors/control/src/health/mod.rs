@@ -45,6 +45,10 @@ use crate::{
 /// An agent repeats an unchanged report at this interval, as a heartbeat and in case orchestrators have lost it.
 pub const REPORT_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 
+/// The advice for a client whose keys are revoked.
+const RECOVER: &str = "Run `nuthatch recover` on the machine that replaces it. If there will be none, run `nuthatch \
+    client revoke CLIENT`.";
+
 /// A client's effective policy.
 #[derive(Debug)]
 pub struct Terms {
@@ -82,6 +86,8 @@ struct Case<'a> {
     /// The time since which its backups by policy have failed.
     failing: Option<UnixMillis>,
     joined: UnixMillis,
+    /// Whether its keys are revoked, so that it cannot back up until it is recovered.
+    is_locked_out: bool,
     is_at_work: bool,
     /// The progress that its running backup has reported.
     running: Option<RunningBackup>,
@@ -122,7 +128,7 @@ impl Judge {
 
         let mut issues = Vec::new();
         issues.extend(case.late().or_else(|| case.unscheduled()));
-        issues.extend(case.damaged(&self.observed));
+        issues.extend(case.damaged(records));
         issues.extend(case.outdated());
         issues.extend(case.manual());
         issues.extend(case.reported());
@@ -191,6 +197,7 @@ impl Judge {
             has_recovered,
             failing: reported.and_then(|it| it.failing).map(|since| ledger.corrected(since)),
             joined: ledger.corrected(enrollment.at),
+            is_locked_out: records.keys_revoked(client, enrollment.authority),
             is_at_work,
             running: self.observed.running.get(client).copied().filter(|_| is_at_work),
             now,
@@ -267,6 +274,9 @@ impl Case<'_> {
     }
 
     fn start_advice(&self) -> &'static str {
+        if self.is_locked_out {
+            return RECOVER;
+        }
         match self.report.and_then(ClientReport::system) {
             Some(System::Linux) | None => {
                 "Start the agent on the machine with `systemctl enable --now nuthatch-client`."
@@ -302,6 +312,7 @@ impl Case<'_> {
         let silent =
             self.reported_at.filter(|at| is_scheduled && at.plus_secs(2 * REPORT_INTERVAL.as_secs()) < self.now);
         let (reason, advice) = match (silent, self.report.and_then(|report| report.waits), failed) {
+            _ if self.is_locked_out => (" Its keys are revoked.".into(), RECOVER),
             _ if self.is_at_work => match self.waits_for().map(words) {
                 Some((why, advice)) => (format!(" The running backup is waiting because {why}."), advice),
                 None => (" A backup is running now.".into(), "Wait for it to finish."),
@@ -361,7 +372,7 @@ impl Case<'_> {
         )
     }
 
-    fn damaged(&self, observed: &Observed) -> Option<HealthIssue> {
+    fn damaged(&self, records: &RecordSet) -> Option<HealthIssue> {
         let (severity, which) = match self.protection {
             Protection { lacking: 0, .. } => return None,
             Protection { is_behind: true, .. } => (Severity::Critical, "The newest snapshot"),
@@ -369,8 +380,9 @@ impl Case<'_> {
         };
         let text =
             format!("{which} cannot be fully restored, because some of its data is missing, damaged or archived.");
-        let copies = observed.copies.iter().flat_map(|storage| &storage.copies);
-        let rescue = Rescue::Copies(copies.map(|copy| copy.name.clone()).collect());
+        // The judge of alerts does not observe the copies, so their names come from the records.
+        let copies = records.storages().flat_map(|storage| storage.copies());
+        let rescue = Rescue::Copies(copies.map(|copy| copy.storage.name).collect());
         let advice = "Otherwise run `nuthatch order back-up client:CLIENT` to upload again the data that the machine \
                       still has. Restore what you need from the snapshots that stay damaged, and give them up with \
                       `nuthatch snapshot forget --client CLIENT --now ID`.";

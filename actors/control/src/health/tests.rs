@@ -1,5 +1,5 @@
 use protocol::{
-    record::{Layer, Selector},
+    record::{Layer, Payload, Revocation, Selector},
     replicated::{Cause, Command, Run, TornFiles},
 };
 
@@ -83,6 +83,18 @@ fn the_backup_that_did_not_happen_is_noticed_whatever_the_client_says() {
     assert!(later.contains(" UTC"), "{later}");
     world.records.insert(testing::revocation(ADMINS[0], 0));
     assert_eq!(world.health(77), None);
+}
+
+#[test]
+fn a_late_machine_with_revoked_keys_is_to_be_recovered() {
+    let mut world = World::new(&[]);
+    world.back_up(1, true);
+    let keys_only = Revocation::new(client(0), "stolen").through(1);
+    world.records.insert(testing::record(ADMINS[0], 1, Payload::ClientRevocation(keys_only)));
+    let issues = world.health(100).unwrap().issues;
+    let late = issues.iter().find(|issue| issue.kind == IssueKind::Late).unwrap();
+    assert!(late.text.contains("keys are revoked") && late.advice.contains("nuthatch recover"), "{late:?}");
+    assert!(issues.iter().all(|issue| !issue.advice.contains("Start the agent")), "{issues:?}");
 }
 
 #[test]
