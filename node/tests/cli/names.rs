@@ -93,6 +93,7 @@ fn a_second_client_with_one_name_is_warned_and_can_be_renamed() {
     let second = enroll("b", "web");
     let id = &second["client"].as_str().unwrap()[..8];
     assert!(second["notes"].to_string().contains(&format!("client rename {id}")), "{second}");
+    assert!(second["notes"].to_string().contains("nuthatch recover --help"), "{second}");
 
     let rename = |client: &str, name: &str| fleet.operator(&["client", "rename", client, name]);
     rename("web", "db").fails(1, "invalid", &["2 clients", id]);

@@ -146,7 +146,8 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         if let Some(joined) = joined.filter(|joined| joined.is_name_in_use) {
             output.note(&format!(
                 "Note: Another client has the same name, so commands need an id to distinguish the two. An admin can \
-                 rename this one with `nuthatch client rename {} NAME`.",
+                 rename this one with `nuthatch client rename {} NAME`. If this machine replaces the other, it \
+                 needs that one's recovery kit to read the old backups: see `nuthatch recover --help`.",
                 joined.enrollment.client.short()
             ));
         }
