@@ -59,7 +59,7 @@ pub fn line(check: &PassedCheck) -> String {
 
 /// Describes the data that a check read, and its source.
 pub fn scope_text(check: &PassedCheck) -> String {
-    let Some(scope) = &check.scope else { return "this client's version does not report how much it read".into() };
+    let Some(scope) = &check.scope else { return "an older version ran it, without reporting how much it read".into() };
     let CheckScope { location, is_copy, bytes_read, bytes_total, files_restored } = scope;
     let location = format!("{} {}", if *is_copy { "the copy" } else { "the storage" }, text::safe(location));
     let restored = match files_restored {
