@@ -51,6 +51,24 @@ pub(super) async fn names(store: &dyn ObjectStore, directory: &str) -> Result<BT
     Ok(store.list(directory).await.map_err(unusable)?.iter().filter_map(|(path, _)| named(path)).collect())
 }
 
+/// The number of snapshots that the new ledger will list. Absent and purged snapshots are forgotten, and do not count.
+pub(super) fn count_listed(items: &[Item]) -> usize {
+    let mut listed = BTreeSet::new();
+    let mut forgotten = BTreeSet::new();
+    for item in items {
+        match item {
+            Item::Snapshot(snapshot) => {
+                listed.insert((snapshot.client, snapshot.repository, snapshot.commit.sequence));
+            }
+            Item::Disposition { client, repository, sequence, disposition } if disposition.forgotten().is_some() => {
+                forgotten.insert((*client, *repository, *sequence));
+            }
+            _ => {}
+        }
+    }
+    listed.difference(&forgotten).count()
+}
+
 /// The index segments that the items name for a domain in a repository.
 fn indexed(items: &[Item], scope: (RepositoryId, DomainId)) -> BTreeSet<ObjectName> {
     let segment = |item: &Item| match item {
@@ -162,11 +180,13 @@ mod tests {
 
         assert!(change_dispositions(REPOSITORY, &through(5), &recorded, &mut items).is_empty());
         assert_eq!(items, before, "a complete copy changes nothing");
+        assert_eq!(count_listed(&items), 1, "only the pinned snapshot is listed");
         assert_eq!(change_dispositions(REPOSITORY, &through(3), &recorded, &mut items), [snapshot(5)]);
         let lost = forgotten(ForgottenBy::Rebuild, None);
         assert_eq!(
             items[5..],
             [disposition(1, expired), disposition(2, by_admin), disposition(4, expired), disposition(5, lost)]
         );
+        assert_eq!(count_listed(&items), 1, "only the third is listed again");
     }
 }

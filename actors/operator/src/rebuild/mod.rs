@@ -330,9 +330,9 @@ impl Remains {
         self.items.iter().filter(|item| matches!(item, Item::Client { .. })).count()
     }
 
-    /// The number of snapshots, including those committed after the backup.
+    /// The number of snapshots that are not forgotten, including those committed after the backup.
     pub fn snapshots(&self) -> usize {
-        self.items.iter().filter(|item| matches!(item, Item::Snapshot(_))).count() - self.absent.len()
+        lagging::count_listed(&self.items)
     }
 }
 
