@@ -59,3 +59,29 @@ fn attestation_finds_a_missing_pack_and_the_next_backup_repairs_it() {
     let file = target.join(fleet.path("mine/file").strip_prefix("/").unwrap());
     assert!(fs::read_to_string(file).unwrap() == lines(7));
 }
+
+#[test]
+fn a_revoked_clients_snapshots_are_attested_after_a_loss_and_after_its_repair() {
+    let fleet = Fleet::ready();
+    for client in ["c", "d"] {
+        fleet.enroll(client, &fleet.token(&[])).well();
+    }
+    let lines: String = (0..200_000u64).map(|line| format!("{}\n", line * line)).collect();
+    put(&fleet.path("mine/file"), &lines);
+    put(&fleet.path("theirs/file"), "small\n");
+    back_up(&fleet, "c", "mine");
+    wait(&fleet, "c", |found| *found == [("present".to_owned(), 0)]);
+    fleet.operator(&["client", "revoke", "c", "--yes"]).well();
+    let wait_until_damaged = |is_damaged: bool| {
+        let listed = || fleet.operator(&["client", "show", "c"]).json();
+        assert!(polls().any(|()| listed()["snapshot_list"][0]["damaged"] == is_damaged), "{}", listed());
+    };
+
+    fs::remove_file(pack(&fleet)).unwrap();
+    back_up(&fleet, "d", "theirs");
+    wait_until_damaged(true);
+
+    // Another member has the same file, and stores its chunks again.
+    back_up(&fleet, "d", "mine");
+    wait_until_damaged(false);
+}

@@ -30,8 +30,16 @@ impl KnownDamage {
 }
 
 impl Ledger {
-    /// The damage in a repository. The snapshots of a revoked client are not attested again, so nothing waits for that.
-    pub fn known_damage(&self, repository: &RepositoryId, is_revoked: impl Fn(&ClientId) -> bool) -> KnownDamage {
+    /// Whether a client's snapshots are known to lack data, or may need a suspect object of its domain.
+    pub fn may_have_lost_data(&self, client: &ClientId, repository: &RepositoryId) -> bool {
+        let Some(holder) = self.clients.get(client) else { return false };
+        let reuse = self.reuse(repository, &holder.enrollment.domain);
+        let has_suspects = reuse.is_some_and(|reuse| reuse.suspects().next().is_some());
+        has_suspects || !self.lacking_snapshots(client).is_empty()
+    }
+
+    /// The damage in a repository.
+    pub fn known_damage(&self, repository: &RepositoryId) -> KnownDamage {
         let mut damage = KnownDamage::default();
         let mut newest_losses = BTreeMap::new();
         for ((_, domain), reuse) in self.reuse.iter().filter(|((stored_in, _), _)| stored_in == repository) {
@@ -48,7 +56,7 @@ impl Ledger {
             let attest = attests.remove(id).unwrap_or_default();
             let incomplete = incomplete_snapshots(client, reuse, &attest);
             let awaits_recheck = attest.again && !incomplete.is_empty();
-            let is_attested = !is_revoked(id) && !self.keepers(id).is_empty();
+            let is_attested = !self.keepers(id).is_empty();
             if is_attested && (awaits_recheck || has_unattested_before(client, repository, &attest, *newest_loss)) {
                 damage.is_unchecked = true;
             }

@@ -112,8 +112,7 @@ impl Task {
 
     /// The damage in the primary.
     pub fn known_damage(&self) -> KnownDamage {
-        let records = self.context.records.set().read();
-        self.context.log.ledger().read().known_damage(&self.repository(), |client| records.client_revoked(client))
+        self.context.log.ledger().read().known_damage(&self.repository())
     }
 
     /// Commits one step to the log.

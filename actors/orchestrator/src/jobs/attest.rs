@@ -65,11 +65,14 @@ pub async fn run(context: Context, cache: ReadCache) {
     }
 }
 
-/// The clients with snapshots to attest.
+/// The clients with snapshots to attest. A revoked one causes work only after a loss, which must be noticed because
+/// its snapshots may be all that is left of a machine.
 fn due(context: &Context) -> Vec<Whose> {
     let records = context.records.set().read();
     let ledger = context.log.ledger().read();
-    ledger.unattested(None).filter(|(client, _)| !records.client_revoked(client)).collect()
+    let is_served =
+        |(client, repository): &Whose| !records.client_revoked(client) || ledger.may_have_lost_data(client, repository);
+    ledger.unattested(None).filter(is_served).collect()
 }
 
 /// One turn of one client.

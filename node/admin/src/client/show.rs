@@ -1,5 +1,7 @@
 //! The `client show` command.
 
+use std::collections::BTreeSet;
+
 use node_host::human;
 use node_session::{
     error::CliError,
@@ -10,7 +12,7 @@ use node_session::{
     session::OperatorSession,
     terminal::{json_help, output::Output},
 };
-use protocol::{replicated::SnapshotRecord, time::UnixMillis, wire::ClientStatus};
+use protocol::{ids::SnapshotId, replicated::SnapshotRecord, time::UnixMillis, wire::ClientStatus};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -47,15 +49,30 @@ struct Snapshot {
     taken_ms: u64,
     complete: bool,
     imported: bool,
+    damaged: bool,
     bytes_stored: u64,
 }
 
+/// The orchestrators' answers about one client.
+struct Listing {
+    client: ClientStatus,
+    snapshots: Vec<SnapshotRecord>,
+    /// The snapshots of all clients that are known to lack data.
+    damaged: BTreeSet<SnapshotId>,
+    /// The name of its domain.
+    domain: Option<String>,
+    now: UnixMillis,
+}
+
 pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
-    let (client, snapshots, domain, now) = OperatorSession::with(&args.home, async |session| {
+    let Listing { client, snapshots, damaged, domain, now } = OperatorSession::with(&args.home, async |session| {
         let client = clients::among(&session.operator.clients_anywhere().await?, &args.client)?.clone();
         let snapshots = session.operator.snapshots(client.enrollment.client).await?;
         let domain = domains(session).await?.into_iter().find(|domain| domain.id == client.enrollment.domain);
-        Ok((client, snapshots, domain.map(|domain| domain.name), session.env().clock.now()))
+        let attests = session.operator.clients_missing_data().await?;
+        let damaged = attests.iter().flat_map(|it| &it.attest.lacking).map(|lacking| lacking.snapshot).collect();
+        let domain = domain.map(|domain| domain.name);
+        Ok(Listing { client, snapshots, damaged, domain, now: session.env().clock.now() })
     })
     .await?;
     let snapshot = |it: &SnapshotRecord| Snapshot {
@@ -63,6 +80,7 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
         at_ms: it.at.0,
         taken_ms: it.taken_at().0,
         imported: it.imported().is_some(),
+        damaged: damaged.contains(&it.id),
         complete: it.commit.complete,
         bytes_stored: it.commit.bytes_stored,
     };
@@ -74,7 +92,9 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
         route: client.health().and_then(|health| health.report).map(|(_, report)| report.route().into()),
         snapshot_list: snapshots.iter().map(snapshot).collect(),
     };
-    output.result(report, || format!("{}\n{}", details(&client, domain.as_deref(), now), snapshot_table(&snapshots)));
+    output.result(report, || {
+        format!("{}\n{}", details(&client, domain.as_deref(), now), snapshot_table(&snapshots, &damaged))
+    });
     Ok(())
 }
 
@@ -119,13 +139,17 @@ fn details(client: &ClientStatus, domain: Option<&str>, now: UnixMillis) -> Stri
     human::columns(&rows, &[])
 }
 
-fn snapshot_table(snapshots: &[SnapshotRecord]) -> String {
+fn snapshot_table(snapshots: &[SnapshotRecord], damaged: &BTreeSet<SnapshotId>) -> String {
     if snapshots.is_empty() {
         return String::new();
     }
     let mut rows = vec![["SNAPSHOT", "TIME", "STORED", ""].map(String::from).to_vec()];
     rows.extend(control::snapshots::in_time_order(snapshots).into_iter().rev().map(|it| {
-        let notes = [it.imported().map(|_| "imported"), (!it.commit.complete).then_some("partial")];
+        let notes = [
+            it.imported().map(|_| "imported"),
+            (!it.commit.complete).then_some("partial"),
+            damaged.contains(&it.id).then_some("damaged"),
+        ];
         let notes = notes.into_iter().flatten().collect::<Vec<_>>().join(", ");
         vec![it.id.short(), human::time(it.taken_at()), human::bytes(it.commit.bytes_stored), notes]
     }));
