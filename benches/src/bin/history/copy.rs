@@ -23,12 +23,14 @@ use crate::{
 
 const RUN: [&str; 4] = ["storage", "copy", "run", "second"];
 const COMMIT_BYTES: u64 = 1024;
-/// The commits in the directory of one client.
-const COMMITS_EACH: u64 = 1000;
+/// The clients among which the commits are divided.
+const CLIENTS: u32 = 20;
 
 pub async fn measure(trial: &Trial<'_>, column: &mut Column) -> Result<(), BenchError> {
-    let mut stage = Stage::found(trial, &trial.work, Trust::Trusting, 1).await?;
-    stage.warm_up().await?;
+    let mut stage = Stage::found(trial, &trial.work, Trust::Trusting, CLIENTS).await?;
+    let backups = stage.clients.back_up_each(1).await?;
+    let clients: Vec<ClientId> = backups.iter().map(|backup| backup.client).collect();
+    stage.start_retention(backups).await?;
     let copy_work = trial.work.join("copy");
     fs::create_dir(&copy_work).map_err(|error| BenchError::about("make", &copy_work, &error))?;
     let mut copy = Nodes::with_orchestrators(trial.program, &copy_work, 0)?;
@@ -44,7 +46,7 @@ pub async fn measure(trial: &Trial<'_>, column: &mut Column) -> Result<(), Bench
     let mut memory_cells = Vec::new();
     let mut written = 0;
     for commits in trial.arguments.copied.iter().copied() {
-        add_commits([&site.work, &copy_work], written..commits)?;
+        add_commits([&site.work, &copy_work], &clients, written..commits)?;
         written = commits;
         relay.take_requests();
         copy_relay.take_requests();
@@ -69,11 +71,11 @@ pub async fn measure(trial: &Trial<'_>, column: &mut Column) -> Result<(), Bench
     Ok(())
 }
 
-/// Creates the commits with these numbers in the built-in storages of both directories.
-fn add_commits(directories: [&Path; 2], numbers: Range<u64>) -> Result<(), BenchError> {
-    for number in numbers {
-        let client = ClientId(u128::from(number / COMMITS_EACH).to_be_bytes());
-        let lease = LeaseId { incarnation: 1, index: number };
+/// Creates the commits with these numbers in the built-in storages of both directories. Like those whose records were
+/// dropped, they belong to enrolled clients, and their leases precede the real ones.
+fn add_commits(directories: [&Path; 2], clients: &[ClientId], numbers: Range<u64>) -> Result<(), BenchError> {
+    for (number, client) in numbers.zip(clients.iter().copied().cycle()) {
+        let lease = LeaseId { incarnation: 0, index: number };
         let key = ObjectPrefix::Snapshot(client).object(ObjectName { lease, hash: Sha256::of(&number.to_le_bytes()) });
         for work in directories {
             let sized = create_object(work, &key)?.set_len(COMMIT_BYTES);
