@@ -110,7 +110,7 @@ pub(super) fn request(
     Ok(Request { url, headers: headers.to_vec(), body: Some(body) })
 }
 
-/// What to check when a service refuses a message. Services also answer so if the address names an unknown chat.
+/// The advice for when a service refuses a message. Services also answer so if the address names an unknown chat.
 pub(super) fn advice(template: &str) -> &'static str {
     if template == TELEGRAM.template {
         "check the chat_id, and start the bot in that chat or add it to that group"

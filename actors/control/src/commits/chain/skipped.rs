@@ -10,7 +10,7 @@ use protocol::{ids::SnapshotId, names::ObjectName, replicated::SnapshotRecord};
 
 use super::{Chain, Dates, gaps};
 
-/// What a reader knows about a listed commit. One that it has failed to read is left out, like a lost one.
+/// A reader's knowledge of a listed commit. One that it has failed to read is left out, like a lost one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CommitState {
     /// A prune record names it, and it has not been read.

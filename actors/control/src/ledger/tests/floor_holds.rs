@@ -144,7 +144,7 @@ fn the_ledger_drops_no_comparison_that_the_summary_lacks() {
     assert_eq!(series.machine.drop_planned(), [1, 5, 6], "the newest names the fifth as its predecessor");
 }
 
-/// What happens to the files before one backup.
+/// The change of the files before one backup.
 #[derive(Debug, Clone)]
 enum Event {
     Nothing,
