@@ -12,7 +12,7 @@ use node_session::{
     session::OperatorSession,
     terminal::{json_help, output::Output},
 };
-use protocol::{ids::SnapshotId, replicated::SnapshotRecord, time::UnixMillis, wire::ClientStatus};
+use protocol::{failure::Code, ids::SnapshotId, replicated::SnapshotRecord, time::UnixMillis, wire::ClientStatus};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -69,7 +69,11 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
         let client = clients::among(&session.operator.clients_anywhere().await?, &args.client)?.clone();
         let snapshots = session.operator.snapshots(client.enrollment.client).await?;
         let domain = domains(session).await?.into_iter().find(|domain| domain.id == client.enrollment.domain);
-        let attests = session.operator.clients_missing_data().await?;
+        let attests = match session.operator.clients_missing_data().await {
+            // The owner of one machine may not list them, and sees its damage as a health issue.
+            Err(failure) if failure.code == Code::Denied => Vec::new(),
+            attests => attests?,
+        };
         let damaged = attests.iter().flat_map(|it| &it.attest.lacking).map(|lacking| lacking.snapshot).collect();
         let domain = domain.map(|domain| domain.name);
         Ok(Listing { client, snapshots, damaged, domain, now: session.env().clock.now() })
