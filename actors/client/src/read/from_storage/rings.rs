@@ -54,6 +54,8 @@ struct Gathered {
     commit_keys: BTreeSet<PublicKey>,
     /// The highest serial number of a certificate whose ring has opened.
     newest: u64,
+    /// The latest lease of a commit whose ring has opened.
+    newest_lease: Option<LeaseId>,
     /// The commits that the opener does not cover, with the serial numbers of their certificates.
     uncovered: BTreeMap<ObjectName, u64>,
 }
@@ -62,6 +64,7 @@ impl Gathered {
     fn add(&mut self, commit: Option<ObjectName>, opened: Option<(KeyCertificate, Ring)>) {
         let Some((authority, ring)) = opened else { return self.others.extend(commit) };
         self.newest = self.newest.max(authority.number);
+        self.newest_lease = self.newest_lease.max(commit.map(|name| name.lease));
         self.commit_keys.extend(authority.commit_keys());
         match self.rings.last_mut().filter(|(last, _)| *last == ring) {
             Some((_, commits)) => commits.extend(commit),
@@ -69,8 +72,17 @@ impl Gathered {
         }
     }
 
+    /// The commits that were made with keys newer than all that have opened. A rebuild that has lost a certificate lets
+    /// its serial number be used again, and the lease then decides.
+    fn newer(&self) -> BTreeSet<ObjectName> {
+        let newest = (self.newest, self.newest_lease);
+        let newer = self.uncovered.iter().filter(|(name, number)| (**number, Some(name.lease)) > newest);
+        newer.map(|(name, _)| *name).collect()
+    }
+
     /// None if no ring has opened.
     fn keys(mut self, client: ClientId) -> Option<Opened> {
+        let newer = self.newer();
         let mut all = self.rings.first()?.0.clone();
         self.rings.iter().for_each(|(ring, _)| all.add(ring));
         self.rings.push((all.clone(), self.others));
@@ -79,7 +91,6 @@ impl Gathered {
             Some((Keys::of_ring(&ring, client, self.commit_keys.iter().copied().collect()).ok()?, commits))
         };
         let groups = self.rings.into_iter().map(keys).collect::<Option<_>>()?;
-        let newer = self.uncovered.iter().filter(|(_, number)| **number > self.newest).map(|(name, _)| *name).collect();
         Some(Opened { groups, merged: all, newer })
     }
 }
@@ -185,5 +196,24 @@ impl RingOpener {
         let (commit, authority) = CommitBody::with_authority(commit, client).ok()?;
         let ring = authority.open_ring(&self.key(&commit, &authority)?, &commit.ring.0).ok()?;
         Some((authority, ring))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::ids::Sha256;
+
+    use super::*;
+
+    #[test]
+    fn a_later_commit_with_a_reused_serial_number_is_newer() {
+        let commit = |index| ObjectName { lease: LeaseId { incarnation: 1, index }, hash: Sha256([0; 32]) };
+        let gathered = Gathered {
+            newest: 2,
+            newest_lease: Some(commit(5).lease),
+            uncovered: [(commit(1), 3), (commit(4), 2), (commit(6), 2), (commit(7), 1)].into(),
+            ..Gathered::default()
+        };
+        assert_eq!(gathered.newer(), [commit(1), commit(6)].into());
     }
 }
