@@ -176,25 +176,30 @@ impl Site {
         self.back_up();
         // The commits of the dropped records are still in the storage, and must not stop a prune as unknown.
         self.admin("storage prune --now").well();
-        self.assert_intact(Self::client);
+        self.assert_intact(Self::client, &[]);
         self.fleet.orchestrator.kill();
         fs::remove_dir_all(self.fleet.path("a")).unwrap();
-        self.assert_intact(Self::by_kit);
+        // Prune records are newer than the first release, whose kit therefore also lists the purged snapshots.
+        let is_first_release = run(self.command(&self.client).arg("--version")).stdout.contains(" 0.1.0");
+        self.assert_intact(Self::by_kit, if is_first_release { &self.purged } else { &[] });
     }
 
-    /// Fails unless exactly the kept snapshots are listed, and each restores and verifies.
-    fn assert_intact(&self, read: fn(&Self, &str) -> Done) {
+    /// Fails unless exactly these purged snapshots and the kept ones are listed, and each kept one restores and verifies.
+    fn assert_intact(&self, read: fn(&Self, &str) -> Done, purged: &[String]) {
         let list = read(self, "snapshot list").well();
         let listed: Vec<&str> =
             list["snapshots"].as_array().unwrap().iter().filter_map(|it| it["id"].as_str()).collect();
-        assert_eq!(listed, self.kept, "{list}");
+        assert_eq!(listed, [purged, &self.kept].concat(), "{list}");
         let target = self.fleet.path("target");
         for id in &self.kept {
             read(self, &format!("restore {id} target")).well();
             assert_same_content(&self.fleet.path(id), &restored_path(&self.fleet.path("source"), &target));
             fs::remove_dir_all(&target).unwrap();
+            assert_eq!(number(&read(self, &format!("verify --read-data {id}")).well(), "damages"), 0);
         }
-        let verified = read(self, "verify --read-data").well();
-        assert_eq!([number(&verified, "snapshots"), number(&verified, "damages")], [self.kept.len() as u64, 0]);
+        if purged.is_empty() {
+            let verified = read(self, "verify --read-data").well();
+            assert_eq!([number(&verified, "snapshots"), number(&verified, "damages")], [self.kept.len() as u64, 0]);
+        }
     }
 }
