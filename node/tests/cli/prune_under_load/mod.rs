@@ -1,9 +1,10 @@
 //! A prune while backups and a restore are under way, with real processes. A proxy holds the run in each phase.
 //!
-//! The tests are slow: `cargo test --workspace --test cli -- --ignored prune_under_load::`. They use the built-in
+//! Most tests are slow: `cargo test --workspace --test cli -- --ignored prune_under_load::`. They use the built-in
 //! storage, or the S3 that `NUTHATCH_TEST_S3` and the variables of `.ci/rgw start` name. `NUTHATCH_TEST_OLD_CLIENT`
 //! names the program of an earlier release.
 
+mod first_rule;
 mod machine;
 mod proxy;
 mod site;

@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use clap::ArgGroup;
-use control::snapshots::{ForgetSelection, leaves_no_complete_snapshot};
+use control::{
+    retention::Reason,
+    snapshots::{ForgetSelection, leaves_no_complete_snapshot},
+};
 use node_host::human;
 use node_session::{
     error::{CliError, Exit},
@@ -12,7 +15,7 @@ use node_session::{
     terminal::{json_help, output::Output},
 };
 use protocol::{
-    ids::SnapshotId,
+    ids::{ClientId, SnapshotId},
     replicated::{Disposition, DispositionAction, Enrollment, SnapshotRecord},
     wire::{ReviewedSnapshot, SnapshotReview},
 };
@@ -29,6 +32,8 @@ use super::{
 const LISTED_MAX: usize = 50;
 /// Finding the holds needs the storage. Forgetting does not, so it goes on without them after this time.
 const HOLDS_TIMEOUT: Duration = Duration::from_secs(5);
+/// Reviews in a row without progress, after which `--expired` stops waiting for snapshots to be compared.
+const STALLED_REVIEWS_MAX: usize = 3;
 /// The next steps for an admin who needs space today, if no snapshot has expired.
 const NOTHING_EXPIRED: &str = "\nTo free space, use --forgotten instead of --expired for snapshots that were forgotten \
     by hand, tighten the retention policy, or forget snapshots by their ids.";
@@ -108,7 +113,11 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         };
         let mut choices = Vec::new();
         for client in clients {
-            let mut review = session.operator.review_snapshots(client.client, args.expired.then(Vec::new)).await?;
+            let mut review = if args.expired {
+                review_after_comparisons(session, client.client).await?
+            } else {
+                session.operator.review_snapshots(client.client, None).await?
+            };
             if !args.expired && !args.snapshots.is_empty() {
                 let evaluated = session.operator.review_snapshots(client.client, Some(Vec::new()));
                 if let Ok(Ok(evaluated)) = tokio::time::timeout(HOLDS_TIMEOUT, evaluated).await {
@@ -135,6 +144,29 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     Ok(Exit::Success)
 }
 
+/// Applies the retention policy, and repeats that while the orchestrators make progress in comparing snapshots.
+///
+/// A snapshot expires only after it has been compared with the next one. A client's first retention rule starts that
+/// for its whole history, which takes longer than one review.
+async fn review_after_comparisons(session: &OperatorSession, client: ClientId) -> Result<SnapshotReview, CliError> {
+    let mut fewest = u64::MAX;
+    let mut stalled = 0;
+    loop {
+        let review = session.operator.review_snapshots(client, Some(Vec::new())).await?;
+        let left = count_uncompared(&review);
+        stalled = if left < fewest { 0 } else { stalled + 1 };
+        fewest = fewest.min(left);
+        if left == 0 || stalled == STALLED_REVIEWS_MAX {
+            return Ok(review);
+        }
+    }
+}
+
+/// The number of snapshots that stay only because they have not been compared.
+fn count_uncompared(review: &SnapshotReview) -> u64 {
+    review.snapshots.items.iter().filter(|it| Reason::Unmeasured.keeps(it)).count() as u64
+}
+
 /// The snapshots that the arguments select and whose mark would change, oldest first.
 fn choose(args: &Args, client: &Enrollment, review: &SnapshotReview) -> Result<Vec<SnapshotRecord>, CliError> {
     let mut named = Vec::new();
@@ -158,6 +190,14 @@ fn warnings(args: &Args, Choice { client, review, chosen }: &Choice) -> Vec<Stri
     let all = &review.snapshots.items;
     let mut warnings = Vec::new();
     warnings.extend(review.hold.iter().map(|hold| format!("Nothing of {name:?} expires at present: {hold}.")));
+    let uncompared = count_uncompared(review);
+    if args.expired && uncompared > 0 {
+        warnings.push(format!(
+            "{name:?} keeps {} that the orchestrators have not yet compared with the next backup. Run this command \
+             again in a few minutes.",
+            human::counted(uncompared, "snapshot")
+        ));
+    }
     let pinned = all.iter().filter(|it| it.disposition == Some(Disposition::Pinned)).count() as u64;
     if args.all && pinned > 0 {
         warnings.push(format!("{name:?} keeps {}.", human::counted(pinned, "pinned snapshot")));

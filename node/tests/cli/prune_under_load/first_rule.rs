@@ -1,0 +1,38 @@
+//! The first retention rule of a client, whose whole history must be compared before any of it expires.
+
+use std::{thread, time::Duration};
+
+use super::{machine::Machine, proxy::Request, site::Site};
+
+const SNAPSHOTS: usize = 16;
+/// With this delay, comparing the history takes much longer than one review.
+const READ_DELAY: Duration = Duration::from_millis(150);
+
+fn delay_pack_reads(request: &Request) -> bool {
+    if request.is("get", "pack") {
+        thread::sleep(READ_DELAY);
+    }
+    false
+}
+
+#[test]
+fn forgetting_expired_snapshots_waits_for_their_comparison_or_warns() {
+    let site = Site::start();
+    let mut machine = Machine::enroll(&site, "a", None);
+    (0..8).map(|number| format!("lasting-{number}")).for_each(|file| machine.write(&file, &file));
+    for round in 0..SNAPSHOTS {
+        machine.write("changing", &format!("round {round}"));
+        machine.back_up();
+    }
+
+    site.proxy.hold(Some(|it| it.is("get", "pack")));
+    site.admin("policy set cluster keep_last=1").well();
+    let stalled = site.admin("snapshot forget --client a --expired --now").well();
+    assert!(stalled["warnings"].to_string().contains("not yet compared"), "{stalled}");
+
+    site.proxy.hold(Some(delay_pack_reads));
+    let forgotten = site.admin("snapshot forget --client a --expired --now --yes").well();
+    // If midnight has passed, the last snapshot of yesterday stays as well.
+    assert!(forgotten["snapshots"].as_array().unwrap().len() >= SNAPSHOTS - 2, "{forgotten}");
+    assert!(!forgotten["warnings"].to_string().contains("not yet compared"), "{forgotten}");
+}
