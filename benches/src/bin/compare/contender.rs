@@ -100,6 +100,11 @@ pub trait Contender {
     /// Restores the backup that was given `label`, the newest, into the empty directory `target`.
     fn restore(&self, source: &Path, label: &str, target: &Path) -> Command;
 
+    /// Sets a retention rule that keeps so many snapshots, if the tool has standing rules.
+    fn keep_last(&self, _snapshots: u64) -> Result<(), BenchError> {
+        Ok(())
+    }
+
     /// The commands that forget all but the newest snapshots and free their space at once. Only the tools that
     /// [prune](Tool::prunes) have them here.
     fn forget_and_prune(&self) -> Vec<Command>;

@@ -189,6 +189,10 @@ impl Contender for Nuthatch {
         command
     }
 
+    fn keep_last(&self, snapshots: u64) -> Result<(), BenchError> {
+        self.operator(&["policy", "set", "cluster", &format!("keep_last={snapshots}")])
+    }
+
     fn forget_and_prune(&self) -> Vec<Command> {
         let max_unused = MAX_UNUSED.to_string();
         vec![

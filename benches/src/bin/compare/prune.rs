@@ -40,6 +40,10 @@ pub fn run(round: &Round<'_>, snapshots: u64) -> Result<Vec<Pruned>, BenchError>
     let at_source = |error| BenchError::about("make the corpus", &source, &error);
     corpus::make(round.part, &source, round.seed, round.scale).map_err(at_source)?;
     let contenders = round.contenders()?;
+    // Under a rule, the leader compares each snapshot right after its backup, as in daily use.
+    for (_, contender) in &contenders {
+        contender.keep_last(snapshots)?;
+    }
     for number in 1..=snapshots {
         if number > 1 {
             corpus::edit(round.part, &source, round.seed.wrapping_add(number << 32)).map_err(at_source)?;
