@@ -16,7 +16,7 @@ fn delay_pack_reads(request: &Request) -> bool {
 }
 
 #[test]
-fn forgetting_expired_snapshots_waits_for_their_comparison_or_warns() {
+fn commands_wait_for_the_comparison_of_snapshots_or_warn() {
     let site = Site::start();
     let mut machine = Machine::enroll(&site, "a", None);
     (0..8).map(|number| format!("lasting-{number}")).for_each(|file| machine.write(&file, &file));
@@ -27,8 +27,10 @@ fn forgetting_expired_snapshots_waits_for_their_comparison_or_warns() {
 
     site.proxy.hold(Some(|it| it.is("get", "pack")));
     site.admin("policy set cluster keep_last=1").well();
+    let release = site.spawn("release", &mut site.admin_command("snapshot retention a --release-holds"));
     let stalled = site.admin("snapshot forget --client a --expired --now").well();
     assert!(stalled["warnings"].to_string().contains("not yet compared"), "{stalled}");
+    assert!(release.finish().stdout.contains("not yet compared"));
 
     site.proxy.hold(Some(delay_pack_reads));
     let forgotten = site.admin("snapshot forget --client a --expired --now --yes").well();

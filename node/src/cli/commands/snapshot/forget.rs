@@ -3,10 +3,7 @@
 use std::time::Duration;
 
 use clap::ArgGroup;
-use control::{
-    retention::Reason,
-    snapshots::{ForgetSelection, leaves_no_complete_snapshot},
-};
+use control::snapshots::{ForgetSelection, leaves_no_complete_snapshot};
 use node_host::human;
 use node_session::{
     error::{CliError, Exit},
@@ -15,7 +12,7 @@ use node_session::{
     terminal::{json_help, output::Output},
 };
 use protocol::{
-    ids::{ClientId, SnapshotId},
+    ids::SnapshotId,
     replicated::{Disposition, DispositionAction, Enrollment, SnapshotRecord},
     wire::{ReviewedSnapshot, SnapshotReview},
 };
@@ -23,6 +20,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
+    comparisons,
     describe::RecordInfo,
     release_holds::is_held,
     review::{ClientArgs, client, find},
@@ -32,8 +30,6 @@ use super::{
 const LISTED_MAX: usize = 50;
 /// Finding the holds needs the storage. Forgetting does not, so it goes on without them after this time.
 const HOLDS_TIMEOUT: Duration = Duration::from_secs(5);
-/// Reviews in a row without progress, after which `--expired` stops waiting for snapshots to be compared.
-const STALLED_REVIEWS_MAX: usize = 3;
 /// The next steps for an admin who needs space today, if no snapshot has expired.
 const NOTHING_EXPIRED: &str = "\nTo free space, use --forgotten instead of --expired for snapshots that were forgotten \
     by hand, tighten the retention policy, or forget snapshots by their ids.";
@@ -114,7 +110,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         let mut choices = Vec::new();
         for client in clients {
             let mut review = if args.expired {
-                review_after_comparisons(session, client.client).await?
+                comparisons::await_review(session, client.client).await?
             } else {
                 session.operator.review_snapshots(client.client, None).await?
             };
@@ -144,29 +140,6 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     Ok(Exit::Success)
 }
 
-/// Applies the retention policy, and repeats that while the orchestrators make progress in comparing snapshots.
-///
-/// A snapshot expires only after it has been compared with the next one. A client's first retention rule starts that
-/// for its whole history, which takes longer than one review.
-async fn review_after_comparisons(session: &OperatorSession, client: ClientId) -> Result<SnapshotReview, CliError> {
-    let mut fewest = u64::MAX;
-    let mut stalled = 0;
-    loop {
-        let review = session.operator.review_snapshots(client, Some(Vec::new())).await?;
-        let left = count_uncompared(&review);
-        stalled = if left < fewest { 0 } else { stalled + 1 };
-        fewest = fewest.min(left);
-        if left == 0 || stalled == STALLED_REVIEWS_MAX {
-            return Ok(review);
-        }
-    }
-}
-
-/// The number of snapshots that stay only because they have not been compared.
-fn count_uncompared(review: &SnapshotReview) -> u64 {
-    review.snapshots.items.iter().filter(|it| Reason::Unmeasured.keeps(it)).count() as u64
-}
-
 /// The snapshots that the arguments select and whose mark would change, oldest first.
 fn choose(args: &Args, client: &Enrollment, review: &SnapshotReview) -> Result<Vec<SnapshotRecord>, CliError> {
     let mut named = Vec::new();
@@ -190,13 +163,8 @@ fn warnings(args: &Args, Choice { client, review, chosen }: &Choice) -> Vec<Stri
     let all = &review.snapshots.items;
     let mut warnings = Vec::new();
     warnings.extend(review.hold.iter().map(|hold| format!("Nothing of {name:?} expires at present: {hold}.")));
-    let uncompared = count_uncompared(review);
-    if args.expired && uncompared > 0 {
-        warnings.push(format!(
-            "{name:?} keeps {} that the orchestrators have not yet compared with the next backup. Run this command \
-             again in a few minutes.",
-            human::counted(uncompared, "snapshot")
-        ));
+    if args.expired {
+        warnings.extend(comparisons::warning(review).map(|warning| format!("{name:?}: {warning}")));
     }
     let pinned = all.iter().filter(|it| it.disposition == Some(Disposition::Pinned)).count() as u64;
     if args.all && pinned > 0 {
@@ -242,7 +210,8 @@ fn show(args: &Args, choices: &[Choice], output: Output) {
     output.result(Report { acted: args.yes, now: args.now, warnings: warnings.clone(), snapshots }, || {
         let warnings: String = warnings.iter().map(|warning| format!("Warning: {warning}\n")).collect();
         if count == 0 {
-            let next = if args.expired && args.now { NOTHING_EXPIRED } else { "" };
+            let is_final = choices.iter().all(|it| comparisons::warning(&it.review).is_none());
+            let next = if args.expired && args.now && is_final { NOTHING_EXPIRED } else { "" };
             return format!("{warnings}There is nothing left to forget.{next}");
         }
         let mut rows = vec![["ID", "TIME", "ADDED", "CLIENT"].map(String::from).to_vec()];

@@ -2,6 +2,7 @@
 
 mod accept_imports;
 mod additions;
+mod comparisons;
 pub mod create;
 pub(crate) mod describe;
 mod diff;

@@ -8,6 +8,8 @@ use protocol::{
     wire::{ReviewedSnapshot, SnapshotReview},
 };
 
+use super::comparisons;
+
 /// Whether a review gives a hold as a reason for keeping this snapshot.
 pub fn is_held(snapshot: &ReviewedSnapshot) -> bool {
     [Reason::BeforeShrinking, Reason::BeforeMissingSource, Reason::BeforeChange].iter().any(|it| it.keeps(snapshot))
@@ -37,10 +39,11 @@ pub async fn review(
     client: ClientId,
     is_confirmed: bool,
 ) -> Result<(SnapshotReview, String), CliError> {
-    let current = session.operator.review_snapshots(client, Some(Vec::new())).await?;
+    let current = comparisons::await_review(session, client).await?;
+    let warning = comparisons::warning(&current).map(|warning| format!("Warning: {warning}\n")).unwrap_or_default();
     let newest = current.snapshots.items.iter().map(|it| it.record.commit.lease).max();
     let Some((holds, through)) = held(&current).zip(newest) else {
-        return Ok((current, "No snapshot is held. This command changed nothing.".into()));
+        return Ok((current, format!("{warning}No snapshot is held. This command changed nothing.")));
     };
     let preview = session.operator.review_snapshots(client, Some(vec![(HOLDS_FIELD.into(), "false".into())])).await?;
     if !is_confirmed {
@@ -49,7 +52,7 @@ pub async fn review(
              To release {holds}, run: {} --yes",
             command(client)
         );
-        return Ok((preview, format!("This is a preview without holds, and changed nothing.\n{next}")));
+        return Ok((preview, format!("{warning}This is a preview without holds, and changed nothing.\n{next}")));
     }
     session.operator.release_holds(client, through).await?;
     Ok((preview, format!("Released {holds}. An expired snapshot can be undeleted for seven days.")))
