@@ -26,7 +26,7 @@ pub async fn await_review(session: &OperatorSession, client: ClientId) -> Result
     }
 }
 
-/// What to do about the snapshots that are still not compared, if there are any.
+/// A warning about the snapshots that are still not compared, if there are any.
 pub fn warning(review: &SnapshotReview) -> Option<String> {
     let left = count_uncompared(review);
     (left > 0).then(|| {
