@@ -252,6 +252,10 @@ pub trait Directory: Handle {
     fn is_virtual(&self) -> io::Result<bool> {
         Ok(false)
     }
+    /// Whether the files of its file system keep their inode numbers when it is mounted again.
+    fn has_stable_inodes(&self) -> bool {
+        true
+    }
     /// Whether it is in a file system snapshot, so that its files cannot change.
     fn is_in_snapshot(&self) -> bool {
         false

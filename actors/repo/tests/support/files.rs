@@ -55,6 +55,7 @@ struct Tree {
     during_scan: Option<fn(&MemoryFiles)>,
     /// Whether all directories are in a file system snapshot.
     is_snapshot: bool,
+    has_unstable_inodes: bool,
     /// Nonexistent names that still appear in listings, each with its remaining count.
     ghosts: BTreeMap<PathBuf, u32>,
     /// Whether capital and small letters are the same in names.
@@ -276,6 +277,15 @@ impl MemoryFiles {
     /// From now on all directories say that they are in a file system snapshot.
     pub fn pose_as_snapshot(&self) {
         self.tree.lock().unwrap().is_snapshot = true;
+    }
+
+    /// Gives every regular file another inode number. The file system admits that it does so if `is_unstable`.
+    pub fn renumber_files(&self, is_unstable: bool) {
+        let mut tree = self.tree.lock().unwrap();
+        tree.has_unstable_inodes = is_unstable;
+        for inode in tree.inodes.values_mut().filter(|inode| inode.metadata.kind == Kind::File) {
+            inode.metadata.inode += 1 << 32;
+        }
     }
 
     /// Simulates a write to a dirty mapped page: the content changes, but the timestamps do not.
@@ -768,6 +778,9 @@ impl Directory for Held {
     }
     fn is_virtual(&self) -> io::Result<bool> {
         Ok(self.metadata()?.device == PROC)
+    }
+    fn has_stable_inodes(&self) -> bool {
+        !self.files.tree.lock().unwrap().has_unstable_inodes
     }
     fn is_in_snapshot(&self) -> bool {
         self.files.tree.lock().unwrap().is_snapshot

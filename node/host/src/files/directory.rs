@@ -211,6 +211,10 @@ impl Directory for HostDirectory {
         system::is_virtual(self.0.descriptor()?.fd())
     }
 
+    fn has_stable_inodes(&self) -> bool {
+        self.0.descriptor().and_then(|descriptor| system::has_stable_inodes(descriptor.fd())).unwrap_or(true)
+    }
+
     fn flags(&self) -> u32 {
         self.0.descriptor().map_or(0, |descriptor| stat::flags(descriptor.fd()))
     }

@@ -68,6 +68,9 @@ const VIRTUAL: [u64; 12] = [
 
 /// The `statfs` type of all FUSE file systems.
 const FUSE: u64 = 0x6573_5546;
+/// The `statfs` types of the file systems that may invent inode numbers for each mount: FUSE, FAT, exFAT, CIFS, SMB2
+/// and the shared folders of VirtualBox.
+const UNSTABLE_INODES: [u64; 6] = [FUSE, 0x4d44, 0x2011_bab0, 0xff53_4d42, 0xfe53_4d42, 0x786f_4256];
 /// The `statfs` type of overlayfs, where a copy-up changes a directory's birth time.
 const OVERLAY: rustix::fs::FsWord = 0x794c_7630;
 
@@ -124,8 +127,16 @@ pub fn list(directory: BorrowedFd<'_>, mut add: impl FnMut(&OsStr, FileType) -> 
     Ok(())
 }
 
+fn file_system_type(directory: BorrowedFd<'_>) -> io::Result<u64> {
+    Ok(rustix::fs::fstatfs(directory)?.f_type as u64 & u64::from(u32::MAX))
+}
+
+pub fn has_stable_inodes(directory: BorrowedFd<'_>) -> io::Result<bool> {
+    Ok(!UNSTABLE_INODES.contains(&file_system_type(directory)?))
+}
+
 pub fn is_virtual(directory: BorrowedFd<'_>) -> io::Result<bool> {
-    let kind = rustix::fs::fstatfs(directory)?.f_type as u64 & u64::from(u32::MAX);
+    let kind = file_system_type(directory)?;
     Ok(VIRTUAL.contains(&kind) || kind == FUSE && snapshot_mounts::contains(directory, "".as_ref()))
 }
 

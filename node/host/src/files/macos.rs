@@ -128,6 +128,12 @@ pub fn is_virtual(directory: BorrowedFd<'_>) -> io::Result<bool> {
     Ok(kind.starts_with(b"devfs\0"))
 }
 
+pub fn has_stable_inodes(directory: BorrowedFd<'_>) -> io::Result<bool> {
+    const UNSTABLE: [&str; 6] = ["msdos", "exfat", "smbfs", "webdav", "macfuse", "osxfuse"];
+    let kind = rustix::fs::fstatfs(directory)?.f_fstypename.map(i8::cast_unsigned);
+    Ok(!UNSTABLE.iter().any(|name| kind.starts_with(name.as_bytes())))
+}
+
 /// Setting an earlier modification time also moves the birth time. APFS does not reuse inode numbers, however.
 pub fn has_stable_birth_time(_: BorrowedFd<'_>) -> bool {
     false

@@ -268,6 +268,10 @@ impl Directory for RedirectedDirectory {
         self.inner.is_virtual()
     }
 
+    fn has_stable_inodes(&self) -> bool {
+        self.inner.has_stable_inodes()
+    }
+
     fn is_in_snapshot(&self) -> bool {
         self.renumbering.is_some()
     }

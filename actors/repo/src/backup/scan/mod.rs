@@ -168,6 +168,8 @@ pub struct Scanner {
     importing: Option<Importing>,
     taking: Option<Taking>,
     links: Links,
+    /// The device that was last asked whether its inode numbers are stable, and the answer.
+    inode_stability: Option<(u64, bool)>,
     volumes: Volumes,
     disks: Disks,
     settling: Settling,
@@ -212,6 +214,7 @@ impl Scanner {
             importing: None,
             taking: None,
             links: Links::default(),
+            inode_stability: None,
             volumes: arguments.volumes,
             disks: arguments.disks,
             settling: Settling::default(),

@@ -27,6 +27,27 @@ pub(super) struct Taking {
 }
 
 impl Scanner {
+    /// Whether a file of the current directory matches a parent's entry.
+    pub(super) fn is_unchanged(&mut self, entry: &Entry, metadata: &Metadata) -> bool {
+        has_same_version(entry, metadata)
+            && (entry.attributes.inode == metadata.inode || !self.has_stable_inodes(metadata.device))
+    }
+
+    /// Whether the device of a file in the current directory keeps its inode numbers when it is mounted again.
+    fn has_stable_inodes(&mut self, device: u64) -> bool {
+        if let Some((_, is_stable)) = self.inode_stability.filter(|(asked, _)| *asked == device) {
+            return is_stable;
+        }
+        let Ok(here) = self.here() else { return true };
+        // The file may be a mount point itself.
+        if !here.metadata().is_ok_and(|directory| directory.device == device) {
+            return true;
+        }
+        let is_stable = here.has_stable_inodes();
+        self.inode_stability = Some((device, is_stable));
+        is_stable
+    }
+
     /// Starts to reuse a file's entry; the next steps check its pieces.
     pub(super) fn start_taking(&mut self, entry: Entry, is_cloud_only: bool) {
         if let What::File { content, .. } = &entry.what {
@@ -96,9 +117,9 @@ impl Scanner {
     }
 }
 
-/// Whether a file's metadata matches the parent's entry. The device number is ignored, because on many file systems it
+/// Whether a file's size and times match the entry. The device number is ignored, because on many file systems it
 /// changes with every boot. An entry from before 0.4.0 has no USN and may be stale, so it matches no file that has one.
-pub(super) fn unchanged(entry: &Entry, metadata: &Metadata) -> bool {
+fn has_same_version(entry: &Entry, metadata: &Metadata) -> bool {
     let was = &entry.attributes;
     let What::File { len, .. } = entry.what else { return false };
     !entry.unsettled
@@ -106,6 +127,5 @@ pub(super) fn unchanged(entry: &Entry, metadata: &Metadata) -> bool {
         && len == metadata.len
         && was.mtime == metadata.mtime
         && was.ctime == metadata.ctime
-        && was.inode == metadata.inode
         && entry.usn() == metadata.usn
 }

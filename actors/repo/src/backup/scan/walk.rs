@@ -18,7 +18,6 @@ use super::{
     Need, Scanner, Step, describe,
     exclusions::OTHER_FILE_SYSTEM,
     frame::{Frame, NamedSource, Waiting},
-    unchanged_files::unchanged,
     xattrs_len,
 };
 use crate::{
@@ -482,14 +481,16 @@ impl Scanner {
             self.progress.files.add(1);
             return;
         }
-        if let Some(at) = before.iter().position(|entry| unchanged(entry, &metadata))
+        if let Some(at) = before.iter().position(|entry| self.is_unchanged(entry, &metadata))
             && !self.must_store_as_pinned(&name)
             && !self.may_hide_writes(&name, &metadata)
             && !self.matcher.is_always_read(&path)
             && self.pin_if_database(&path, &name, &metadata)
         {
             let mut entry = before.swap_remove(at);
-            entry.attributes = attributes;
+            // Only hard links need the current number. With the previous one, the directory need not be stored again.
+            let inode = if attributes.links > 1 { attributes.inode } else { entry.attributes.inode };
+            entry.attributes = tree::Attributes { inode, ..attributes };
             return self.start_taking(entry, false);
         }
         self.start_reading(path, name, before);
