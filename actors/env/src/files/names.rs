@@ -70,6 +70,8 @@ pub struct Names {
     starts: Vec<u32>,
     /// The starts of the names that were listed as directories, in ascending order.
     directories: Vec<u32>,
+    /// Whether the file system has listed the type of every name.
+    has_all_types: bool,
 }
 
 impl Names {
@@ -129,6 +131,16 @@ impl Names {
     /// Whether the list, which must be sorted, has `name` as a directory. Some file systems list no types.
     pub fn has_directory(&self, name: &OsStr) -> bool {
         self.start_of(name).is_some_and(|start| self.directories.binary_search(&start).is_ok())
+    }
+
+    /// Records whether the file system has listed the type of every name.
+    pub fn set_has_all_types(&mut self, has_all_types: bool) {
+        self.has_all_types = has_all_types;
+    }
+
+    /// Whether a name of the list, which must be sorted, was listed as a directory or possibly without a type.
+    pub fn may_be_directory(&self, name: &OsStr) -> bool {
+        !self.has_all_types || self.has_directory(name)
     }
 
     fn start_of(&self, name: &OsStr) -> Option<u32> {

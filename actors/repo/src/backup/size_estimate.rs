@@ -24,6 +24,9 @@ use crate::progress::Progress;
 
 /// The number of entries examined in one step.
 const STEP_NAMES: usize = 1000;
+/// The estimate is abandoned once the backup has extended its lead in so many steps in a row. It would repeat the
+/// backup's `stat` of every name, and finish too late to be shown.
+const LOST_STEPS_MAX: u32 = 3;
 /// Deeper directories are not counted, because each level holds a file descriptor.
 const DEPTH_MAX: usize = 64;
 
@@ -43,13 +46,21 @@ pub async fn count(
     let all: BTreeSet<&Path> = sources.iter().map(PathBuf::as_path).collect();
     let is_outer = |source: &&PathBuf| !source.ancestors().skip(1).any(|above| all.contains(above));
     let sources = sources.iter().filter(is_outer).cloned().collect();
-    let mut count = Count { files, matcher, protected, sources, source: None, open: Vec::new(), bytes: 0 };
+    let mut count =
+        Count { files, matcher, protected, sources, source: None, open: Vec::new(), file_count: 0, bytes: 0 };
+    let mut lost_steps = 0;
     while !(count.sources.is_empty() && count.open.is_empty()) {
+        let lag_before = count.lag(progress);
         count = run_blocking(blocking, move || {
             (0..STEP_NAMES).for_each(|_| _ = count.next());
             count
         })
         .await;
+
+        lost_steps = if count.lag(progress) > lag_before { lost_steps + 1 } else { 0 };
+        if lost_steps == LOST_STEPS_MAX {
+            return;
+        }
     }
     progress.expect(count.bytes);
 }
@@ -64,6 +75,7 @@ struct Count {
     source: Option<Source>,
     /// The stack of open directories, starting with the source.
     open: Vec<DirectoryFrame>,
+    file_count: u64,
     bytes: u64,
 }
 
@@ -77,6 +89,11 @@ struct DirectoryFrame {
 }
 
 impl Count {
+    /// The number of files by which the backup is ahead.
+    fn lag(&self, progress: &Progress) -> u64 {
+        progress.files.get().saturating_sub(self.file_count)
+    }
+
     /// Examines one entry. Returns `None` if it was skipped.
     fn next(&mut self) -> Option<()> {
         let Some(level) = self.open.last_mut() else {
@@ -102,6 +119,7 @@ impl Count {
     }
 
     fn add(&mut self, found: &Metadata) -> Option<()> {
+        self.file_count += u64::from(found.kind == Kind::File);
         (found.kind == Kind::File).then(|| self.bytes = self.bytes.saturating_add(found.len))
     }
 
@@ -134,8 +152,10 @@ impl Count {
         let ignored = ignore_files.rev().find_map(|file| file.decide(path, &is_dir));
         let decided = self.matcher.decide(path, &is_dir, self.source.as_slice(), ignored);
         let device = self.open.first()?.device;
+        let names = &self.open.last()?.names;
         let is_excluded_mount = || {
             self.matcher.rules_at(path).any(|rules| rules.one_file_system)
+                && names.may_be_directory(name.as_os())
                 && cached_dir().is_some_and(|found| found.device != device)
         };
         if decided.is_some_and(|pattern| !pattern.is_negated) || is_excluded_mount() {

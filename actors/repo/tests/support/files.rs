@@ -572,6 +572,7 @@ impl MemoryFiles {
         }
         let ghosts = tree.ghosts.iter_mut().filter(|(name, _)| name.parent() == Some(path));
         ghosts.for_each(|(_, times)| *times = times.saturating_sub(1));
+        names.set_has_all_types(true);
         Ok(names)
     }
     fn open(&self, path: &Path) -> io::Result<Box<dyn SourceFile>> {

@@ -198,12 +198,15 @@ impl Directory for HostDirectory {
         }
         let _alone = lock(&self.0.listing);
         let mut names = Names::default();
+        let mut has_all_types = true;
         system::list(descriptor.fd(), |name, kind| {
+            has_all_types &= kind != FileType::Unknown;
             if name != "." && name != ".." && !names.push_listed(name, kind == FileType::Directory) {
                 return Err(io::Error::new(io::ErrorKind::FileTooLarge, "it has more than 4 GiB of names"));
             }
             Ok(())
         })?;
+        names.set_has_all_types(has_all_types);
         Ok(names)
     }
 

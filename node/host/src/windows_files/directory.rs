@@ -33,6 +33,7 @@ impl HostHandle {
                 }
             }
         }
+        names.set_has_all_types(true);
         Ok(names)
     }
 

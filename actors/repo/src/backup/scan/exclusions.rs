@@ -91,6 +91,9 @@ impl Scanner {
     pub(super) fn excluded_mount(&self, here: &dyn Directory, path: &Path) -> Option<Metadata> {
         let cached = || here.stat_cached(Name::last_of(path).ok()?).ok();
         if self.is_one_file_system(path) {
+            if !self.stack.last()?.waiting.names().may_be_directory(path.file_name()?) {
+                return None;
+            }
             return cached().filter(|metadata| self.is_other_device(metadata));
         }
         if !self.is_skeleton_end(path) {
