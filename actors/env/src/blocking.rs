@@ -9,6 +9,11 @@ pub type Job = Box<dyn FnOnce() + Send>;
 pub trait Blocking: Send + Sync {
     /// Starts `job`; it runs to its end even if nobody waits for it.
     fn start(&self, job: Job);
+    /// Starts an optional job that mostly waits for a file system. Many of these run at once, whatever the number of
+    /// cores, and they delay no other job. Nobody may wait for one to begin, because no thread may be available.
+    fn start_prefetch(&self, job: Job) {
+        self.start(job);
+    }
     /// The number of jobs that can usefully run in parallel: the number of cores.
     fn parallelism(&self) -> usize;
 }

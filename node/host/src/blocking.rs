@@ -16,12 +16,16 @@ use ::env::{Blocking, blocking::Job};
 
 /// Enough that jobs blocked on disk leave threads for computation, and few enough to avoid thrashing.
 const THREADS_PER_CORE: usize = 4;
+/// Enough for one walk, even if the calls of an earlier one still hang on a dead mount.
+const PREFETCH_THREADS_MAX: usize = 64;
 
 /// Threads that run jobs. They are started as they are needed, and end when the
 /// pool is dropped and its jobs are done.
 #[derive(Debug)]
 pub struct ThreadPool {
     shared: Arc<Shared>,
+    /// The separate threads for prefetching.
+    prefetch: Arc<Shared>,
     cores: usize,
 }
 
@@ -55,19 +59,11 @@ impl ThreadPool {
 
     /// A pool of at most so many threads: for jobs that may hang for long, and hardly compute.
     pub fn of(threads_max: usize) -> io::Result<Self> {
-        let cores = cores();
-        let shared = Arc::new(Shared { state: Mutex::default(), wake: Condvar::new(), threads_max });
-        let pool = Self { shared, cores };
+        let pool =
+            Self { shared: Shared::new(threads_max), prefetch: Shared::new(PREFETCH_THREADS_MAX), cores: cores() };
         pool.shared.lock().threads = 1;
-        pool.grow()?;
+        pool.shared.grow()?;
         Ok(pool)
-    }
-
-    /// Starts the thread that the caller has already counted.
-    fn grow(&self) -> io::Result<()> {
-        let shared = self.shared.clone();
-        thread::Builder::new().name("blocking".into()).spawn(move || shared.work())?;
-        Ok(())
     }
 }
 
@@ -76,6 +72,32 @@ fn cores() -> usize {
 }
 
 impl Shared {
+    fn new(threads_max: usize) -> Arc<Self> {
+        Arc::new(Self { state: Mutex::default(), wake: Condvar::new(), threads_max })
+    }
+
+    fn start(self: &Arc<Self>, job: Job) {
+        let mut state = self.lock();
+        state.jobs.push_back(job);
+        // A woken thread counts as idle until it runs: compare with what waits.
+        let grow = state.jobs.len() > state.idle && state.threads < self.threads_max;
+        state.threads += usize::from(grow);
+        drop(state);
+        if grow && let Err(error) = self.grow() {
+            // An existing thread will run the job later.
+            tracing::warn!(%error, "cannot start another thread");
+            self.lock().threads -= 1;
+        }
+        self.wake.notify_one();
+    }
+
+    /// Starts the thread that the caller has already counted.
+    fn grow(self: &Arc<Self>) -> io::Result<()> {
+        let shared = self.clone();
+        thread::Builder::new().name("blocking".into()).spawn(move || shared.work())?;
+        Ok(())
+    }
+
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -103,18 +125,11 @@ impl Shared {
 
 impl Blocking for ThreadPool {
     fn start(&self, job: Job) {
-        let mut state = self.shared.lock();
-        state.jobs.push_back(job);
-        // A woken thread counts as idle until it runs: compare with what waits.
-        let grow = state.jobs.len() > state.idle && state.threads < self.shared.threads_max;
-        state.threads += usize::from(grow);
-        drop(state);
-        if grow && let Err(error) = self.grow() {
-            // An existing thread will run the job later.
-            tracing::warn!(%error, "cannot start another thread");
-            self.shared.lock().threads -= 1;
-        }
-        self.shared.wake.notify_one();
+        self.shared.start(job);
+    }
+
+    fn start_prefetch(&self, job: Job) {
+        self.prefetch.start(job);
     }
 
     fn parallelism(&self) -> usize {
@@ -124,7 +139,9 @@ impl Blocking for ThreadPool {
 
 impl Drop for ThreadPool {
     fn drop(&mut self) {
-        self.shared.lock().closed = true;
-        self.shared.wake.notify_all();
+        for shared in [&self.shared, &self.prefetch] {
+            shared.lock().closed = true;
+            shared.wake.notify_all();
+        }
     }
 }

@@ -248,6 +248,11 @@ pub trait Handle: Any + Send + Sync {
 pub trait Directory: Handle {
     /// The names in it, in no particular order, without `.` and `..`.
     fn names(&self) -> io::Result<Names>;
+    /// As [`Self::names`], but fails with `FileTooLarge` if there are more than `count_max`.
+    fn names_up_to(&self, count_max: usize) -> io::Result<Names> {
+        let names = self.names()?;
+        if names.len() > count_max { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(names) }
+    }
     /// Whether it is on a virtual file system, such as /proc or /sys.
     fn is_virtual(&self) -> io::Result<bool> {
         Ok(false)

@@ -192,6 +192,10 @@ impl Handle for HostDirectory {
 
 impl Directory for HostDirectory {
     fn names(&self) -> io::Result<Names> {
+        self.names_up_to(usize::MAX)
+    }
+
+    fn names_up_to(&self, count_max: usize) -> io::Result<Names> {
         let descriptor = self.0.descriptor()?;
         if descriptor.only_points {
             return Err(io::ErrorKind::PermissionDenied.into());
@@ -203,6 +207,9 @@ impl Directory for HostDirectory {
             has_all_types &= kind != FileType::Unknown;
             if name != "." && name != ".." && !names.push_listed(name, kind == FileType::Directory) {
                 return Err(io::Error::new(io::ErrorKind::FileTooLarge, "it has more than 4 GiB of names"));
+            }
+            if names.len() > count_max {
+                return Err(io::ErrorKind::FileTooLarge.into());
             }
             Ok(())
         })?;

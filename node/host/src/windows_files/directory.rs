@@ -21,7 +21,7 @@ use crate::{
 };
 
 impl HostHandle {
-    fn list(&self) -> io::Result<Names> {
+    fn list(&self, count_max: usize) -> io::Result<Names> {
         // Each listing has its own handle, which holds its position.
         let listing = file::reopen(&self.file, FILE_LIST_DIRECTORY)?;
         let mut names = Names::default();
@@ -31,6 +31,9 @@ impl HostHandle {
                 if !matches!(name.as_bytes(), b"." | b"..") && !names.push_listed(&name, listed.is_directory) {
                     return Err(io::Error::new(io::ErrorKind::FileTooLarge, "it has more than 4 GiB of names"));
                 }
+            }
+            if names.len() > count_max {
+                return Err(io::ErrorKind::FileTooLarge.into());
             }
         }
         names.set_has_all_types(true);
@@ -59,7 +62,11 @@ fn unsupported(reason: &str) -> io::Error {
 
 impl Directory for HostHandle {
     fn names(&self) -> io::Result<Names> {
-        match self.list() {
+        self.names_up_to(usize::MAX)
+    }
+
+    fn names_up_to(&self, count_max: usize) -> io::Result<Names> {
+        match self.list(count_max) {
             // A directory that is partly in the cloud can hold files that exist nowhere else.
             Ok(names) if !names.is_empty() => Ok(names),
             Err(error) if !file::is_cloud_unavailable(&error) => Err(error),

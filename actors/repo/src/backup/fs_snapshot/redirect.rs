@@ -264,6 +264,10 @@ impl Directory for RedirectedDirectory {
         self.inner.names()
     }
 
+    fn names_up_to(&self, count_max: usize) -> io::Result<Names> {
+        self.inner.names_up_to(count_max)
+    }
+
     fn is_virtual(&self) -> io::Result<bool> {
         self.inner.is_virtual()
     }
