@@ -373,6 +373,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn listing_stops_at_its_limit() {
+        let ground = tempfile::tempdir().unwrap();
+        for name in ["a", "b", "c"] {
+            fs::create_dir(ground.path().join(name)).unwrap();
+        }
+        let descriptors = Arc::new(Descriptors::of_this_process());
+        let directory = HostDirectory::start(open_path::start(ground.path()).unwrap(), descriptors);
+        assert_eq!(directory.names_up_to(2).unwrap_err().kind(), io::ErrorKind::FileTooLarge);
+        assert_eq!(directory.names_up_to(3).unwrap().len(), 3);
+    }
+
+    #[test]
     fn a_directory_is_not_taken_for_one_that_had_its_number() {
         let ground = tempfile::tempdir().unwrap();
         let made = || {
