@@ -17,6 +17,7 @@ mod live_files;
 mod long;
 mod moved_directories;
 mod own_files;
+mod prefetch;
 mod remount;
 mod restore;
 mod rules;

@@ -45,6 +45,7 @@ impl FilePatterns {
 }
 
 /// A source that is being walked.
+#[derive(Clone)]
 pub struct Source {
     pub path: PathBuf,
     /// The command-line patterns that do not apply in it, because it was named in spite of them.

@@ -312,6 +312,7 @@ async fn begin(
     let walked = if job.stream.is_some() { Vec::new() } else { job.sources.clone() };
     let (matcher, protected) = context.run(move || sources::prepare(&*files, &walked, &rules, &watched)).await?;
     let scanning = ScannerArguments {
+        blocking: context.blocking.clone(),
         files: context.files.clone(),
         clock: context.clock.clone(),
         cutter: Cutter::new(&keys.domain.chunker, &keys.secrets.gear)?,

@@ -110,8 +110,11 @@ pub enum Happening {
     Runs(fn(&MemoryFiles)),
 }
 
+type Observer = Arc<dyn Fn(&'static str, &Path) + Send + Sync>;
+
 #[derive(Clone)]
 pub struct MemoryFiles {
+    observer: Arc<Mutex<Option<Observer>>>,
     tree: Arc<Mutex<Tree>>,
     opens: Arc<AtomicUsize>,
     bytes_read: Arc<AtomicUsize>,
@@ -135,7 +138,7 @@ impl MemoryFiles {
     pub fn new() -> Self {
         let tree =
             Arc::new(Mutex::new(Tree { now: 1_000_000, room: usize::MAX, length_max: u64::MAX, ..Tree::default() }));
-        let files = Self { tree, opens: Arc::default(), bytes_read: Arc::default() };
+        let files = Self { tree, observer: Arc::default(), opens: Arc::default(), bytes_read: Arc::default() };
         files.add("/", Kind::Directory, Vec::new(), OsString::new());
         files
     }
@@ -256,6 +259,18 @@ impl MemoryFiles {
     /// Calls `callback` whenever a path is looked up or opened, except in the cache.
     pub fn on_access(&self, path: impl AsRef<Path>, callback: impl Fn() + Send + 'static) {
         self.tree.lock().unwrap().on_access.insert(path.as_ref().into(), Box::new(callback));
+    }
+
+    /// Calls `observer` with the method's name and the path before each reading call. It may block or change files.
+    pub fn on_call(&self, observer: impl Fn(&'static str, &Path) + Send + Sync + 'static) {
+        *self.observer.lock().unwrap() = Some(Arc::new(observer));
+    }
+
+    fn observe(&self, method: &'static str, path: &Path) {
+        let observer = self.observer.lock().unwrap().clone();
+        if let Some(observer) = observer {
+            observer(method, path);
+        }
     }
 
     /// Maps a file, or unmaps it.
@@ -467,15 +482,18 @@ impl Reading {
 
 impl SourceFile for Reading {
     fn flags(&self) -> u32 {
+        self.files.observe("flags", &self.path);
         self.files.native_of(self.inode).flags
     }
     fn has_streams(&self) -> bool {
         self.files.native_of(self.inode).has_streams
     }
     fn metadata(&self) -> io::Result<Metadata> {
+        self.files.observe("metadata", &self.path);
         Ok(self.files.tree.lock().unwrap().inodes[&self.inode].metadata.clone())
     }
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.files.observe("read", &self.path);
         if self.at == 0 {
             self.happen()?;
         }
@@ -492,6 +510,7 @@ impl SourceFile for Reading {
         self.at = offset;
     }
     fn xattrs(&self) -> io::Result<Vec<Xattr>> {
+        self.files.observe("xattrs", &self.path);
         Ok(self.files.tree.lock().unwrap().inodes[&self.inode].xattrs.clone())
     }
 }
@@ -742,7 +761,10 @@ impl Held {
         if tree.system == System::Windows {
             return windows::resolve(&tree.names, &self.path, name.as_os());
         }
-        let is_same = |other: &&PathBuf| tree.ignores_case && other.as_os_str().eq_ignore_ascii_case(&path);
+        if !tree.ignores_case {
+            return path;
+        }
+        let is_same = |other: &&PathBuf| other.as_os_str().eq_ignore_ascii_case(&path);
         tree.names.keys().find(is_same).cloned().unwrap_or(path)
     }
     fn made(&self, path: PathBuf) -> io::Result<Box<dyn Handle>> {
@@ -753,9 +775,11 @@ impl Held {
 
 impl Handle for Held {
     fn metadata(&self) -> io::Result<Metadata> {
+        self.files.observe("metadata", &self.path);
         Ok(self.files.tree.lock().unwrap().inodes[&self.inode].metadata.clone())
     }
     fn xattrs(&self) -> io::Result<Vec<Xattr>> {
+        self.files.observe("xattrs", &self.path);
         Ok(self.files.tree.lock().unwrap().inodes[&self.inode].xattrs.clone())
     }
     fn set_attributes(&self, attributes: &Attributes) -> io::Result<()> {
@@ -765,6 +789,7 @@ impl Handle for Held {
 
 impl Directory for Held {
     fn flags(&self) -> u32 {
+        self.files.observe("flags", &self.path);
         self.files.native_of(self.inode).flags
     }
     fn link_kind(&self, name: Name<'_>) -> Option<LinkKind> {
@@ -778,6 +803,7 @@ impl Directory for Held {
         self.files.tree.lock().unwrap().handles.get(&found.inode).is_some_and(|handle| Arc::strong_count(handle) > 1)
     }
     fn is_virtual(&self) -> io::Result<bool> {
+        self.files.observe("is_virtual", &self.path);
         Ok(self.metadata()?.device == PROC)
     }
     fn has_stable_inodes(&self) -> bool {
@@ -794,30 +820,37 @@ impl Directory for Held {
         if is_broken { Err(io::Error::other("input/output error")) } else { Ok(()) }
     }
     fn names(&self) -> io::Result<Names> {
+        self.files.observe("names", &self.path);
         if self.files.native_of(self.inode).is_cloud_only {
             return Err(cloud_only());
         }
         self.files.read_dir(&self.path)
     }
     fn stat(&self, name: Name<'_>) -> io::Result<Metadata> {
+        self.files.observe("stat", &self.path.join(name.as_os()));
         self.files.metadata(&self.at(name))
     }
     fn stat_cached(&self, name: Name<'_>) -> io::Result<Metadata> {
+        self.files.observe("stat_cached", &self.path.join(name.as_os()));
         if self.files.system() == System::Windows {
             return self.stat(name);
         }
         self.files.metadata(&self.path.join(name.as_os()))
     }
     fn open_handle(&self, name: Name<'_>) -> io::Result<Box<dyn Handle>> {
+        self.files.observe("open_handle", &self.path.join(name.as_os()));
         self.made(self.at(name))
     }
     fn directory(&self, name: Name<'_>) -> io::Result<Arc<dyn Directory>> {
+        self.files.observe("directory", &self.path.join(name.as_os()));
         self.files.directory(&self.at(name))
     }
     fn file(&self, name: Name<'_>) -> io::Result<Box<dyn SourceFile>> {
+        self.files.observe("file", &self.path.join(name.as_os()));
         self.files.open(&self.at(name))
     }
     fn read_link(&self, name: Name<'_>) -> io::Result<OsString> {
+        self.files.observe("read_link", &self.path.join(name.as_os()));
         self.files.read_link(&self.at(name))
     }
     fn create_dir(&self, name: Name<'_>) -> io::Result<Arc<dyn Directory>> {

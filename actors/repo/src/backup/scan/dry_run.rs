@@ -83,6 +83,7 @@ pub async fn dry_run(
 ) -> Result<DryRunOutcome, RepoError> {
     let files = context.files.clone();
     let clock = context.clock.clone();
+    let blocking = context.blocking.clone();
     let keys = context.keys.clone();
     let wind_up = cancel.clone();
     let lineage = parents.as_ref().map(|(lineage, ..)| *lineage);
@@ -94,6 +95,7 @@ pub async fn dry_run(
         sources::check(&*files, &sources, &rules, &progress)?;
         let (matcher, protected) = sources::prepare(&*files, &sources, &rules, &progress)?;
         let arguments = ScannerArguments {
+            blocking,
             files,
             clock,
             cutter: Cutter::new(&keys.domain.chunker, &keys.secrets.gear)?,

@@ -3,7 +3,7 @@
 //! Invariant: a path that a pattern or `one_file_system` excludes is not opened, and its file system is not asked
 //! about it, so an excluded mount that hangs cannot block the backup.
 
-use std::{cell::LazyCell, io};
+use std::{cell::LazyCell, io, sync::Arc};
 
 use env::files::{Directory, Kind, Metadata, Name, Names};
 use protocol::{
@@ -44,9 +44,11 @@ impl Scanner {
         path: &Path,
         directory: &dyn Directory,
         metadata: &Metadata,
+        prefetched: Option<Names>,
     ) -> io::Result<(Names, bool)> {
-        if self.is_other_device(metadata) && (self.is_one_file_system(path) || directory.is_virtual().unwrap_or(false))
-        {
+        // A prefetched directory is on the file system of its parent, which has been checked.
+        let is_virtual = || prefetched.is_none() && directory.is_virtual().unwrap_or(false);
+        if self.is_other_device(metadata) && (self.is_one_file_system(path) || is_virtual()) {
             self.skipped.excluded += 1;
             self.report_emptied(path, None, OTHER_FILE_SYSTEM);
             return Ok((Names::default(), false));
@@ -54,8 +56,10 @@ impl Scanner {
         if let Some(names) = self.list_skeleton(path, directory, metadata) {
             return Ok((names?, false));
         }
-        let mut names = directory.names()?;
-        names.sort();
+        let mut names = match prefetched {
+            Some(names) => names,
+            None => self.latency.sorted_names(directory, usize::MAX)?,
+        };
         let report = |name: &OsStr, error: &io::Error| {
             let marker = path.join(name);
             let reason = describe(error);
@@ -122,7 +126,7 @@ impl Scanner {
                         path.display()
                     ));
                 }
-                self.ignore_files.push((self.stack.len() + 1, file));
+                self.ignore_files.push((self.stack.len() + 1, Arc::new(file)));
             }
             Err(error) => self.problem(&path, format!("its patterns are not used: {}", describe(&error))),
         }
@@ -235,9 +239,14 @@ impl Scanner {
     }
 
     fn nearest_ignore_pattern(&self, path: &Path, is_dir: IsDirectory<'_>) -> Option<(&IgnoreFile, &Pattern)> {
-        let from = self.within.iter().rfind(|source| source.is_apart).map_or(0, |source| source.depth);
-        let mut applying = self.ignore_files.iter().rev().take_while(|(depth, _)| *depth >= from);
-        applying.find_map(|(_, file)| Some((file, file.decide(path, is_dir)?)))
+        self.ignore_files_at(usize::MAX).find_map(|file| Some((&**file, file.decide(path, is_dir)?)))
+    }
+
+    /// The ignore files that apply in the open directory at a stack depth, the nearest first.
+    pub(super) fn ignore_files_at(&self, depth: usize) -> impl Iterator<Item = &Arc<IgnoreFile>> {
+        let apart = self.within.iter().rfind(|source| source.is_apart && source.depth <= depth);
+        let depths = apart.map_or(0, |source| source.depth)..=depth;
+        self.ignore_files.iter().rev().filter(move |(at, _)| depths.contains(at)).map(|(_, file)| file)
     }
 
     /// Starts the walk of a source whose frame will be the next.

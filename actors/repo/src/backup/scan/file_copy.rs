@@ -33,6 +33,11 @@ impl FileCopy {
             has_streams: file.has_streams(),
         }
     }
+
+    /// The estimated memory of its content and extended attributes.
+    pub fn memory_bytes(&self) -> usize {
+        self.bytes.len() + self.xattrs.as_deref().map_or(0, super::xattrs_len)
+    }
 }
 
 impl SourceFile for FileCopy {

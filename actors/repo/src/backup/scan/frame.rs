@@ -26,6 +26,10 @@ pub struct Frame {
     pub is_left_out: bool,
     pub waiting: Waiting,
     pub parents: Parents,
+    /// Whether no parent snapshot has it, so that all its files will be read.
+    pub is_new: bool,
+    /// Its device, if its entries may be prefetched.
+    pub prefetch_device: Option<u64>,
     /// Names that were listed but then not found.
     pub unfound: Vec<Blob>,
     pub omitted: Omitted,
@@ -48,6 +52,8 @@ impl Frame {
             is_left_out: false,
             waiting,
             parents,
+            is_new: false,
+            prefetch_device: None,
             unfound: Vec::new(),
             omitted: Omitted::default(),
             cloud_only: 0,
@@ -61,7 +67,7 @@ impl Frame {
 
 /// Names to be visited, in order.
 pub struct Waiting {
-    names: Names,
+    names: Arc<Names>,
     /// The index of the next name.
     next: usize,
     named_sources: BTreeMap<Blob, NamedSource>,
@@ -94,7 +100,7 @@ impl Waiting {
             names.sort();
         }
         names.shrink();
-        Self { names, next: 0, named_sources: named_source, journal_names: OnceLock::new() }
+        Self { names: Arc::new(names), next: 0, named_sources: named_source, journal_names: OnceLock::new() }
     }
 
     /// Visits only the planned names.
@@ -112,6 +118,16 @@ impl Waiting {
         &self.names
     }
 
+    /// All names, and the index of the next one.
+    pub fn share(&self) -> (Arc<Names>, usize) {
+        (self.names.clone(), self.next)
+    }
+
+    /// The names that are still to be visited and that are sources or lead to one.
+    pub fn planned(&self) -> impl Iterator<Item = &Blob> {
+        self.named_sources.keys()
+    }
+
     /// Whether the walk has already come to this name, or to a later one.
     pub fn is_past(&self, name: &OsStr) -> bool {
         let last = self.next.checked_sub(1).and_then(|last| self.names.get(last));
@@ -120,8 +136,9 @@ impl Waiting {
 
     /// Adds directories that the listing lacked. The walk must not be past any of them.
     pub fn add_directories(&mut self, names: &Names) {
-        let _ = names.iter().all(|name| self.names.push_listed(name, true));
-        self.names.sort();
+        let all = Arc::make_mut(&mut self.names);
+        let _ = names.iter().all(|name| all.push_listed(name, true));
+        all.sort();
     }
 
     /// Advances past `name`, which must be the next one, and returns its plan, if any.
@@ -133,8 +150,8 @@ impl Waiting {
     /// Adds a name that the listing may lack. It must sort after the name that was passed last.
     pub fn add(&mut self, name: &Blob) {
         let name = OsStr::from_bytes(&name.0);
-        if !self.names.has(name) && self.names.push(name) {
-            self.names.sort();
+        if !self.names.has(name) && Arc::make_mut(&mut self.names).push(name) {
+            Arc::make_mut(&mut self.names).sort();
         }
     }
 

@@ -276,14 +276,22 @@ impl Scanner {
     }
 
     /// The metadata of the name whose turn it is. A journal appears as it was when it was pinned.
-    pub(super) fn stat_entry(&mut self, here: &dyn Directory, name: &Blob) -> io::Result<Metadata> {
+    pub(super) fn stat_entry(
+        &mut self,
+        here: &dyn Directory,
+        name: &Blob,
+        prefetched: Option<Metadata>,
+    ) -> io::Result<Metadata> {
         if let Some(frame) = self.stack.last_mut().filter(|frame| !frame.journals.is_empty()) {
             frame.journals.retain(|pinned, _| pinned >= name);
             if let Some(journal) = frame.journals.get(name) {
                 return journal.as_ref().map(|journal| journal.metadata.clone()).ok_or(io::ErrorKind::NotFound.into());
             }
         }
-        here.stat(paths::name(name)?)
+        match prefetched {
+            Some(metadata) => Ok(metadata),
+            None => self.latency.time(|| here.stat(paths::name(name)?)),
+        }
     }
 
     /// Takes the pinned journal of this name, to read it.

@@ -19,7 +19,7 @@ use env::{Clock, Files, files::Metadata};
 use protocol::time::UnixMillis;
 
 /// A file that changed less than this before it was read may change again within the tick.
-const TICK_MS: u64 = 2000;
+pub const TICK_MS: u64 = 2000;
 /// The delay after which holes are reported reliably. ZFS needs 5 s by default.
 const HOLES_MS: u64 = 60_000;
 /// The delay after which all dirty pages are assumed to be written back.

@@ -8,6 +8,7 @@
 mod appended;
 mod cloud_only;
 mod correction;
+mod directories;
 mod disks;
 mod dry_run;
 mod excluded_sources;
@@ -20,6 +21,7 @@ mod journals;
 mod mapped_files;
 mod moved_directories;
 mod omissions;
+mod prefetch;
 mod previous_chunks;
 mod previous_lengths;
 mod read_file;
@@ -32,7 +34,7 @@ mod walk;
 use std::{collections::BTreeSet, io, sync::Arc};
 
 use env::{
-    Clock, Files,
+    Blocking, Clock, Files,
     files::{Metadata, SourceFile, Xattr},
 };
 use probe::Limit;
@@ -61,6 +63,7 @@ use self::{
     imported::Importing,
     mapped_files::Settling,
     moved_directories::Moves,
+    prefetch::{Latency, Prefetcher},
     read_file::Open,
     unchanged_files::Taking,
 };
@@ -115,6 +118,7 @@ pub enum Supply {
 }
 
 pub struct ScannerArguments {
+    pub blocking: Arc<dyn Blocking>,
     pub files: Arc<dyn Files>,
     pub clock: Arc<dyn Clock>,
     pub keys: Arc<Keys>,
@@ -149,8 +153,12 @@ pub struct Scanner {
     cutter: Cutter,
     buffers: Arc<Buffers>,
     progress: Arc<Progress>,
-    matcher: Matcher,
-    protected: Identities,
+    matcher: Arc<Matcher>,
+    protected: Arc<Identities>,
+    blocking: Arc<dyn Blocking>,
+    latency: Arc<Latency>,
+    /// Present while the file system is slow.
+    prefetcher: Option<Prefetcher>,
     /// The directory being walked.
     path: PathBuf,
     stack: Vec<Frame>,
@@ -161,7 +169,7 @@ pub struct Scanner {
     /// The same sources, as the matcher needs them.
     sources: Vec<Source>,
     /// The ignore files of the open directories, deepest last, each with the number of frames at its directory.
-    ignore_files: Vec<(usize, IgnoreFile)>,
+    ignore_files: Vec<(usize, Arc<IgnoreFile>)>,
     excluded_sources: ExcludedSources,
     skeleton: Option<skeletons::OpenSkeleton>,
     open: Option<Open>,
@@ -194,14 +202,17 @@ impl Scanner {
         let mut scanner = Self {
             system: files.system(),
             moves: Moves::new(clock.now()),
+            latency: Arc::new(Latency::new(clock.clone())),
+            blocking: arguments.blocking,
+            prefetcher: None,
             files,
             clock,
             keys,
             cutter,
             buffers,
             progress,
-            matcher: arguments.matcher,
-            protected: arguments.protected,
+            matcher: Arc::new(arguments.matcher),
+            protected: Arc::new(arguments.protected),
             path: PathBuf::from("/"),
             stack: Vec::new(),
             ahead: Window::default(),
@@ -282,6 +293,8 @@ impl Scanner {
 
     /// Pauses the walk, even in the middle of a file, and returns the part's last batch.
     fn pause(&mut self) -> Batch {
+        // Its results could be very old when the walk resumes.
+        self.prefetcher = None;
         let mut batch = match self.open.take() {
             Some(open) => self.break_off(open),
             None => self.end_batch(0),

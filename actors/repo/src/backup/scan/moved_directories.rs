@@ -113,6 +113,8 @@ impl Scanner {
         }
         let identity = was.and_then(|was| identity(watch.device, was.attributes.inode));
         self.moves.add_vanished(Vanished { path: paths::join(&self.path, name), identity, was_listed: true });
+        // It may have moved into a directory that was listed ahead.
+        self.prefetcher = None;
         if watch.relistings < RELISTINGS_MAX {
             self.list_again();
         }
@@ -140,6 +142,7 @@ impl Scanner {
             if !is_listed && let Some(was) = before.iter().find(has_contents) {
                 let identity = identity(device, was.attributes.inode);
                 self.moves.add_vanished(Vanished { path: paths::join(&self.path, &name), identity, was_listed: false });
+                self.prefetcher = None;
             }
             frame.passed = name;
         }

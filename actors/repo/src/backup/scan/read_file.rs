@@ -33,7 +33,7 @@ const BUSY_SECS: i64 = 5;
 /// Such a file gets no retry if it is longer than this, because every attempt would upload its changed chunks.
 const BUSY_BYTES_MAX: u64 = 8 << 20;
 /// Shorter holes are read as zeros, which compress well and avoid fragmenting the file into many pieces.
-const HOLE_BYTES_MIN: u64 = 64 << 10;
+pub(super) const HOLE_BYTES_MIN: u64 = 64 << 10;
 
 /// A file being read.
 pub(super) struct Open {
@@ -185,7 +185,11 @@ impl Scanner {
     pub(super) fn open_file(&mut self, path: &Path, name: &Blob) -> io::Result<Open> {
         let mut began = self.clock.now();
         let is_device = self.is_device(path);
-        let file = if is_device { self.files.block_device(path)? } else { self.here()?.file(paths::name(name)?)? };
+        let file = if is_device {
+            self.files.block_device(path)?
+        } else {
+            self.latency.time(|| self.here()?.file(paths::name(name)?))?
+        };
         let mut metadata = file.metadata()?;
         // The times of a device node do not follow its content.
         let may_settle = !is_device && self.dry.is_none();

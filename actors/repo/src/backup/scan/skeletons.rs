@@ -33,7 +33,7 @@ impl Scanner {
     }
 
     /// The skeleton that contains a path, and the path relative to its root.
-    fn skeleton_at<'a>(&self, path: &'a Path) -> Option<(&OpenSkeleton, &'a Path)> {
+    pub(super) fn skeleton_at<'a>(&self, path: &'a Path) -> Option<(&OpenSkeleton, &'a Path)> {
         let skeleton = self.skeleton.as_ref().filter(|skeleton| skeleton.sources == self.within.len())?;
         Some((skeleton, path.strip_prefix(&skeleton.root).ok()?))
     }

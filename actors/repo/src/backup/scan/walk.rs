@@ -1,39 +1,33 @@
-//! Directory traversal: visits each entry, and enters and leaves directories.
+//! Directory traversal: visits each entry, and leaves each directory after its last one.
 
 use std::{io, sync::Arc};
 
-use env::files::{Directory, Kind, Metadata, Name, Names, Xattr, is_cloud_only};
+use env::files::{Directory, Kind, Metadata, Name, Xattr, is_cloud_only};
 use protocol::{
     codec::blob::Blob,
     format::{
         manifest::Omissions,
         tree::{self, Entry, What},
     },
-    limits,
     path::{Path, PathBuf},
     system::System,
 };
 
 use super::{
     Need, Scanner, Step, describe,
-    exclusions::OTHER_FILE_SYSTEM,
-    frame::{Frame, NamedSource, Waiting},
+    frame::{NamedSource, Waiting},
+    prefetch::{Detail, Prefetched},
     xattrs_len,
 };
 use crate::{
-    backup::{
-        batch::Item,
-        matcher::ANY_NAME,
-        parent::{Before, Parents},
-        plan::Plan,
-    },
+    backup::{batch::Item, matcher::ANY_NAME, parent::Before, plan::Plan},
     paths,
 };
 
 /// The limit, for each directory, on names that are rechecked because they were listed but not found.
 const UNFOUND_MAX: usize = 1000;
 /// The problem reported for an entry that exists but is not found when opened, such as a failed automount.
-const UNREACHABLE: &str = "it cannot be opened; check that its disk or file server is online";
+pub(super) const UNREACHABLE: &str = "it cannot be opened; check that its disk or file server is online";
 
 impl Scanner {
     /// Opens the root directory.
@@ -45,7 +39,7 @@ impl Scanner {
             let listed = self.files.directory(&path).and_then(|directory| {
                 let metadata = directory.metadata()?;
                 self.enter_source(&path, metadata.device, false);
-                Ok((self.list(&path, &*directory, &metadata)?, directory, metadata))
+                Ok((self.list(&path, &*directory, &metadata, None)?, directory, metadata))
             });
             match listed {
                 Ok(((names, has_all), directory, metadata)) => {
@@ -67,15 +61,16 @@ impl Scanner {
         } else {
             (None, Waiting::named(plan.names))
         };
-        self.stack.push(Frame::new(directory, waiting, Parents::new(parents)));
+        self.push_frame(directory, waiting, parents);
         self.note_listing(is_whole);
         if let Some(metadata) = listed_whole {
             self.watch_for_moves(&metadata);
+            self.allow_prefetch(metadata.device, false);
         }
     }
 
     /// Records whether the walk visits all names of the directory that it has just entered.
-    fn note_listing(&mut self, is_whole: bool) {
+    pub(super) fn note_listing(&mut self, is_whole: bool) {
         if let Some(frame) = self.stack.last_mut().filter(|_| !is_whole) {
             frame.omitted.set_unknown();
         }
@@ -97,6 +92,7 @@ impl Scanner {
         if let Some(branch) = self.note_removed_directories() {
             return self.request_names(branch);
         }
+        self.adjust_prefetcher();
         let frame = self.stack.last_mut()?;
         let Some(name) = frame.waiting.peek() else {
             if !self.pick_up_last_moves() {
@@ -113,6 +109,7 @@ impl Scanner {
         frame.omitted.visit(&name);
         let path = paths::join(&self.path, &name);
         self.progress.access(Some(&path));
+        let Prefetched { metadata: prefetched, detail } = self.take_prefetched(&path);
         let here = self.here();
         let is_named =
             named_source.as_ref().is_some_and(|named_source| named_source.plan.is_source || !named_source.is_listed);
@@ -124,12 +121,15 @@ impl Scanner {
                 self.report_excluded(&**here, &path, reason);
                 return None;
             }
-            if let Some(metadata) = self.excluded_mount(&**here, &path) {
+            if prefetched.is_none()
+                && let Some(metadata) = self.excluded_mount(&**here, &path)
+            {
                 self.mount_point(path, name, &metadata);
                 return None;
             }
         }
-        let stat_result = here.and_then(|here| self.stat_entry(&*here, &name).map(|metadata| (here, metadata)));
+        let stat_result =
+            here.and_then(|here| self.stat_entry(&*here, &name, prefetched).map(|metadata| (here, metadata)));
         match (stat_result, named_source) {
             (Ok((here, metadata)), Some(NamedSource { plan, .. })) if is_named => {
                 self.visit_named(&*here, path, name, plan, metadata, before);
@@ -144,7 +144,7 @@ impl Scanner {
                         self.visit_named(&*here, path, name, plan, metadata, before);
                     }
                     (None, Some(reason)) => self.report_excluded(&*here, &path, &reason),
-                    (plan, None) => self.visit(&*here, path, name, plan.unwrap_or_default(), metadata, before),
+                    (plan, None) => self.visit(&*here, path, name, plan.unwrap_or_default(), metadata, before, detail),
                 }
             }
             (Err(error), Some(NamedSource { plan, .. })) => {
@@ -215,6 +215,7 @@ impl Scanner {
             self.report_vanished_directories();
             self.report_missing_mounts();
             self.report_excluded_sources();
+            self.prefetcher = None;
             self.ended = true;
             return;
         }
@@ -246,7 +247,7 @@ impl Scanner {
             // `/name/*` leaves out all of it as well.
             let is_apart = is_left_out || self.is_ignored(&path.join(ANY_NAME), true);
             self.enter_source(&path, metadata.device, is_apart);
-            self.visit(here, path, name, plan, metadata, before);
+            self.visit(here, path, name, plan, metadata, before, Detail::None);
             // If no directory was entered, the source ends here.
             self.drop_closed_rules();
             return;
@@ -286,6 +287,7 @@ impl Scanner {
         plan: Plan,
         metadata: Metadata,
         before: Vec<Entry>,
+        detail: Detail,
     ) {
         if metadata.kind != Kind::Directory && !plan.names.is_empty() {
             let below = Plan { is_source: false, ..plan.clone() }.sources(path.clone());
@@ -296,9 +298,14 @@ impl Scanner {
             );
             below.iter().for_each(|source| self.problem(source, &*reason));
         }
+        if metadata.kind == Kind::Symlink
+            && let Detail::Link { target, xattrs } = detail
+        {
+            return self.store_special(here, name, &metadata, What::Symlink { target }, xattrs);
+        }
         let what = match metadata.kind {
-            Kind::File => return self.file(path, name, metadata, before),
-            Kind::Directory => return self.directory(here, path, name, plan, before),
+            Kind::File => return self.file(path, name, metadata, before, detail),
+            Kind::Directory => return self.directory(here, path, name, plan, before, detail),
             Kind::Symlink => match paths::name(&name).and_then(|name| here.read_link(name)) {
                 Ok(target) => What::Symlink { target: paths::blob(&target) },
                 Err(error) if self.system == System::Windows && error.kind() == io::ErrorKind::Unsupported => {
@@ -312,9 +319,14 @@ impl Scanner {
             Kind::BlockDevice => What::BlockDevice { rdev: metadata.rdev },
         };
         let xattrs = self.xattrs_of(here, &name, &path);
+        self.store_special(here, name, &metadata, what, xattrs);
+    }
+
+    /// Stores an entry that is neither a regular file nor a directory.
+    fn store_special(&mut self, here: &dyn Directory, name: Blob, metadata: &Metadata, what: What, xattrs: Vec<Xattr>) {
         let len = xattrs_len(&xattrs);
         let link = paths::name(&name).ok().and_then(|name| here.link_kind(name));
-        let entry = Entry { xattrs, ..Entry::new(name, self.attributes(&metadata), what) }
+        let entry = Entry { xattrs, ..Entry::new(name, self.attributes(metadata), what) }
             .with_windows(|metadata| metadata.link = link);
         self.item(Item::Whole { entry, linked: false }, len);
     }
@@ -340,130 +352,7 @@ impl Scanner {
         self.here().and_then(|here| here.stat(Name::last_of(path)?)).is_ok()
     }
 
-    /// Handles a directory that cannot be opened. Sources at or below it are reported, because a failed automount
-    /// appears to exist until it is opened.
-    fn unopened(&mut self, path: PathBuf, name: Blob, plan: Plan, before: Vec<Entry>, error: &io::Error) {
-        let named = plan.sources(path.clone());
-        if is_cloud_only(error) && named.is_empty() {
-            return self.cloud_only_directory(path, name, before);
-        }
-        if is_cloud_only(error) {
-            return self.report_missing_sources(named, &error.to_string());
-        }
-        if error.kind() == io::ErrorKind::NotFound && named.is_empty() && !self.is_there(&path) {
-            self.note_vanished(&name, &before);
-        }
-        if error.kind() != io::ErrorKind::NotFound || named.is_empty() {
-            named.iter().for_each(|source| self.record_emptied(source));
-            return self.unvisited(&path, error);
-        }
-        self.report_missing_sources(named, UNREACHABLE);
-    }
-
-    fn directory(&mut self, here: &dyn Directory, path: PathBuf, name: Blob, plan: Plan, before: Vec<Entry>) {
-        if !self.fits(&path) {
-            return;
-        }
-        let opened = paths::name(&name).and_then(|name| here.directory(name));
-        let (directory, metadata) = match opened.and_then(|opened| opened.metadata().map(|found| (opened, found))) {
-            Ok(opened) => opened,
-            Err(error) => return self.unopened(path, name, plan, before, &error),
-        };
-        let depth = self.stack.len() + 1;
-        let is_source = self.within.last().is_some_and(|within| within.depth == depth);
-        if let Some(source) = self.within.last_mut().filter(|_| is_source) {
-            // Opening triggers an automount but stat does not, so the device may have changed.
-            source.device = metadata.device;
-        }
-        let listed = self.list(&path, &*directory, &metadata);
-        let is_listed = listed.is_ok();
-        let (names, has_all) = match listed {
-            Err(error) if error.kind() == io::ErrorKind::NotFound || is_cloud_only(&error) => {
-                return self.unopened(path, name, plan, before, &error);
-            }
-            Err(error) => {
-                self.problem(
-                    &path,
-                    format!("cannot list the directory, so nothing in it is backed up: {}", describe(&error)),
-                );
-                (Names::default(), false)
-            }
-            Ok(listed) => listed,
-        };
-        if has_all && (!names.is_empty() || self.disks.is_expected(&path)) {
-            self.record_mount(here, &path, &metadata);
-        }
-        // Report an emptied directory in every backup, because one report from an unattended machine is easily missed.
-        let attributes = self.attributes_at(&path, &metadata);
-        let flags = directory.flags();
-        let unsettled = names.is_empty()
-            && (before.iter().any(had_names) || is_source && self.was_emptied(&path))
-            && (is_source
-                || self.volumes.is_gone(&path)
-                || before.iter().any(|was| was.unsettled && was.attributes.ctime == attributes.ctime));
-        if unsettled {
-            self.record_emptied(&path);
-        }
-        if unsettled && is_listed {
-            let remedy = if is_source { "remove it from the sources" } else { "run `touch` on it" };
-            self.problem(
-                &path,
-                format!(
-                    "it is empty but was not empty before; check that its disk is mounted. If it is meant to be \
-                     empty, {remedy}"
-                ),
-            );
-        }
-        let xattrs = self.xattrs(&path, directory.xattrs());
-        // Windows marks the root of a drive as hidden, which would hide the directory to which it is restored.
-        let flags = if self.system == System::Windows && self.stack.len() == 1 { 0 } else { flags };
-        let entry = Entry { name, attributes, unsettled, xattrs, ..Entry::default() }.with_flags(self.system, flags);
-        self.enter(path, Some(directory), entry, Waiting::listed(names, plan.names), before);
-        self.note_listing(has_all && !unsettled);
-        if has_all {
-            self.watch_for_moves(&metadata);
-        }
-    }
-
-    /// Stores an excluded mount point as an empty directory, without opening it.
-    fn mount_point(&mut self, path: PathBuf, name: Blob, metadata: &Metadata) {
-        if self.fits(&path) {
-            self.skipped.excluded += 1;
-            self.report_emptied(&path, None, OTHER_FILE_SYSTEM);
-            let entry = Entry { name, attributes: self.attributes_at(&path, metadata), ..Entry::default() };
-            self.enter(path, None, entry, Waiting::named(Default::default()), Vec::new());
-            self.note_listing(false);
-        }
-    }
-
-    pub(super) fn enter(
-        &mut self,
-        path: PathBuf,
-        directory: Option<Arc<dyn Directory>>,
-        entry: Entry,
-        waiting: Waiting,
-        before: Vec<Entry>,
-    ) {
-        let len = xattrs_len(&entry.xattrs);
-        self.item(Item::Enter(entry), len);
-        let content = |entry: Entry| match entry.what {
-            What::Directory { content } => Some(content),
-            _ => None,
-        };
-        let parents = Parents::new(before.into_iter().filter_map(content).collect());
-        self.path = path;
-        self.stack.push(Frame::new(directory, waiting, parents));
-    }
-
-    pub(super) fn fits(&mut self, path: &Path) -> bool {
-        let fits = self.stack.len() < limits::TREE_DEPTH_MAX && path.as_os_str().len() <= limits::PATH_BYTES_MAX;
-        if !fits {
-            self.problem(path, "the directories are nested too deeply");
-        }
-        fits
-    }
-
-    fn file(&mut self, path: PathBuf, name: Blob, metadata: Metadata, mut before: Vec<Entry>) {
+    fn file(&mut self, path: PathBuf, name: Blob, metadata: Metadata, mut before: Vec<Entry>, detail: Detail) {
         if metadata.is_cloud_only {
             return self.cloud_only_file(&path, &metadata, before);
         }
@@ -493,11 +382,9 @@ impl Scanner {
             entry.attributes = tree::Attributes { inode, ..attributes };
             return self.start_taking(entry, false);
         }
-        self.start_reading(path, name, before);
+        match detail {
+            Detail::File(file) if before.is_empty() => self.read_prefetched(path, name, *file),
+            _ => self.start_reading(path, name, before),
+        }
     }
-}
-
-/// Whether the entry is a directory that was non-empty, or was already flagged as emptied.
-fn had_names(entry: &Entry) -> bool {
-    matches!(&entry.what, What::Directory { content } if entry.unsettled || !content.is_empty())
 }

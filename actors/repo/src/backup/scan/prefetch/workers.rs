@@ -1,0 +1,105 @@
+//! The jobs that fill the window.
+//!
+//! Invariant: a worker never waits for the walk, and the walk waits only for a call that has begun. The walk therefore
+//! finishes with any number of threads, and also if jobs run inline.
+
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+};
+
+use env::Blocking;
+use protocol::path::Path;
+
+use super::{
+    fetch::{Fetcher, Listing, Prefetched},
+    window::{Cursor, Key, Window},
+};
+
+/// The most concurrent calls. In small directories a file takes two calls, so 1 ms allows 16,000 files a second.
+const WORKERS_MAX: usize = 32;
+
+/// The walk's handle to the workers. When it is dropped, each stops after its current entry.
+pub struct Prefetcher(Arc<Shared>);
+
+struct Shared {
+    blocking: Arc<dyn Blocking>,
+    fetcher: Fetcher,
+    state: Mutex<State>,
+    first_finished: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    window: Window,
+    workers: usize,
+}
+
+impl Prefetcher {
+    pub fn new(blocking: Arc<dyn Blocking>, fetcher: Fetcher) -> Self {
+        Self(Arc::new(Shared { blocking, fetcher, state: Mutex::default(), first_finished: Condvar::new() }))
+    }
+
+    /// Queues the entries of a directory from `index` on. The next [`Self::take`] starts to fetch them.
+    pub fn queue(&self, listing: Listing, index: usize) {
+        self.0.lock().window.queue(Cursor { listing: Arc::new(listing), index });
+    }
+
+    /// Drops the results and tasks inside a directory.
+    pub fn discard_below(&self, directory: &Path) {
+        self.0.lock().window.discard_below(&Key::of(directory));
+    }
+
+    /// Returns the results for an entry. Entries must be taken in the order of the walk.
+    pub fn take(&self, path: &Path) -> Prefetched {
+        let key = Key::of(path);
+        let mut state = self.0.lock();
+        state.window.advance_to(&key);
+        while state.window.is_running(&key) {
+            state = self.0.first_finished.wait(state).unwrap_or_else(PoisonError::into_inner);
+        }
+        let result = state.window.take(&key);
+        self.0.unlock_and_add_worker(state);
+        result.unwrap_or_default()
+    }
+}
+
+impl Drop for Prefetcher {
+    fn drop(&mut self) {
+        self.0.lock().window = Window::default();
+    }
+}
+
+impl Shared {
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Starts a worker if there is a task for it. That worker starts the next.
+    fn unlock_and_add_worker(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+        if state.workers == WORKERS_MAX || !state.window.has_task() {
+            return;
+        }
+        state.workers += 1;
+        drop(state);
+        let shared = self.clone();
+        self.blocking.start_prefetch(Box::new(move || shared.work()));
+    }
+
+    fn work(self: &Arc<Self>) {
+        let mut state = self.lock();
+        while let Some(task) = state.window.claim() {
+            self.unlock_and_add_worker(state);
+            // A panic must not leave the walk waiting. The walk repeats the calls, as it does after an error.
+            let fetch = AssertUnwindSafe(|| self.fetcher.fetch(&task.cursor.listing, task.cursor.index));
+            let (result, listing) = catch_unwind(fetch).ok().flatten().unwrap_or_default();
+
+            state = self.lock();
+            if state.window.is_first(&task) {
+                self.first_finished.notify_one();
+            }
+            state.window.finish(&task, result, listing);
+        }
+        state.workers -= 1;
+    }
+}
