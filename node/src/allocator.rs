@@ -34,7 +34,7 @@ fn reuse_below(block_kib: c_long) {
 /// Reuses the buffers of a restore. It allocates one of about the same size for every response, and page faults would
 /// cost a quarter of its processor time.
 pub fn reuse_restore_buffers() {
-    reuse_below(8 << 10);
+    reuse_below(12 << 10);
 }
 
 /// Reuses buffers up to the size of a pack. Page faults would cost the built-in storage half of its processor time for

@@ -121,8 +121,10 @@ pub const LEFT_TREES_MAX: usize = 256 << 10;
 pub const KNOWN_CHUNKS_MAX: usize = 224 << 10;
 /// Blocks of index segments kept open in memory: 16 MiB.
 pub const INDEX_BLOCKS_OPEN_MAX: usize = 256;
-/// Objects read ahead or written at the same time, at most.
-pub const TRANSFERS_MAX: usize = 64;
+/// Objects read ahead or written at the same time, at most. That fills 10 Gbit/s at 75 ms.
+pub const TRANSFERS_MAX: usize = 32;
+/// The transfers with which a job starts, and which it keeps on a slow link.
+pub const TRANSFERS_INITIAL: usize = 4;
 /// Lifetime of an upload ticket, in seconds: the clock skew that S3 allows for a signed request.
 pub const PUT_TICKET_SECS: u64 = 15 * 60;
 /// Lifetime of a read ticket, in seconds: long enough that a restore rarely needs a new batch.

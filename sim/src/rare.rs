@@ -61,6 +61,8 @@ fn enable_points(seed: u64, always: Option<Point>) {
 fn small(limit: Limit) -> Range<u64> {
     match limit {
         Limit::PackBytes | Limit::BatchBytes | Limit::RestoreWaveBytes => 128 << 10..1 << 20,
+        Limit::SpoolBytes => 16 << 10..1 << 20,
+        Limit::PlanItems | Limit::RememberedNodes => 8..256,
         Limit::TreePackBytes => 1 << 10..8 << 10,
         Limit::RestoreBufferBytes => 4 << 10..64 << 10,
         Limit::BatchItems | Limit::KnownChunks => 4..32,

@@ -96,15 +96,15 @@ pub struct Client {
 /// A job's resource limits.
 #[derive(Debug, Clone, Copy)]
 pub struct JobLimits {
-    /// Memory for file contents on their way, in bytes.
+    /// The most memory for data in flight, in bytes. A job also keeps within a share of the machine's memory.
     pub memory_bytes: usize,
-    /// Requests to the storage at the same time.
-    pub transfers: usize,
+    /// Requests to the storage at the same time, or `None` to find the best number. A policy can bound it.
+    pub transfers: Option<usize>,
 }
 
 impl Default for JobLimits {
     fn default() -> Self {
-        Self { memory_bytes: 96 << 20, transfers: 4 }
+        Self { memory_bytes: protocol::limits::MEMORY_BYTES_MAX, transfers: None }
     }
 }
 
@@ -202,7 +202,7 @@ impl Client {
         let storage = configuration.storage_of(repository)?;
         let ticketed = self.locations.store(storage)?;
         let objects = TicketedObjects::new(&self.env, self.link.clone(), ticketed, storage.repository, writing);
-        Ok(Context::new(&self.env, Arc::new(objects), Arc::new(keys)))
+        Ok(Context::new(&self.env, Arc::new(objects.bounded_by(configuration)), Arc::new(keys)))
     }
 
     fn keys(&self, configuration: &Configuration, whose: &ClientId) -> Result<Keys, RepoError> {

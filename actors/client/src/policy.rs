@@ -44,6 +44,12 @@ impl Followed {
     }
 }
 
+/// The bound on concurrent requests in each direction, if a policy sets one.
+pub(crate) fn transfers(resolved: &Resolved) -> Option<usize> {
+    let is_set = resolved.items("transfers").iter().any(|item| item.origin != Origin::Default);
+    is_set.then(|| resolved.values().transfers.into())
+}
+
 /// The exclusion rules for each policy path, from the root down. `adjust` can change each resolved policy.
 pub fn path_rules(layers: &Layers, adjust: impl Fn(Resolved) -> Resolved) -> Vec<(PathBuf, Rules)> {
     let mut paths = layers.paths();

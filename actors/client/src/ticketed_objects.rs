@@ -8,7 +8,7 @@ use std::{
     ops::Range,
     sync::{
         Arc, Mutex, PoisonError,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -30,10 +30,12 @@ use protocol::{
     wire::{CheckStorage, GetView, MintCopyGets, MintGets, MintPuts, PutRequest, PutTicket, ReadTicket, Report},
 };
 use repo::{ExpectedObject, Kind, Objects, Progress, RepoError, Transfer, not_found};
+use tokio::sync::Semaphore;
 
 use super::{
+    Configuration,
     damage::read_failures::{ReadFailures, out_of_order},
-    metered_upload,
+    metered_upload, policy,
 };
 
 /// Attempts at one object before the storage is given up: about a minute of pauses.
@@ -82,6 +84,9 @@ pub struct TicketedObjects {
     is_wait_logged: AtomicBool,
     read_tickets: Mutex<BTreeMap<ObjectKey, ReadTicket>>,
     readable: ReadFailures,
+    /// A permit for each read that the policy allows at the same time.
+    downloads: Arc<Semaphore>,
+    retries: AtomicU64,
     /// Serializes damage reports, because an orchestrator scrubs one at a time for each client.
     reporting: tokio::sync::Mutex<()>,
 }
@@ -111,7 +116,17 @@ impl TicketedObjects {
             is_wait_logged: is_logged,
             read_tickets,
             readable,
+            downloads: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
+            retries: AtomicU64::new(0),
             reporting,
+        }
+    }
+
+    /// Makes no more reads at the same time than the policy allows.
+    pub fn bounded_by(self, configuration: &Configuration) -> Self {
+        match policy::transfers(&configuration.followed.layers.resolve()) {
+            Some(transfers) => Self { downloads: Arc::new(Semaphore::new(transfers)), ..self },
+            None => self,
         }
     }
 
@@ -122,9 +137,10 @@ impl TicketedObjects {
         Ok(Self { copy: Some(copy.slot), copy_name, ..Self::new(env, link, ticketed, copy.storage.repository, None) })
     }
 
-    /// The same for a copy that is read because the primary fails.
-    pub fn of_fallback(env: &Env, link: Link, copy: &Location) -> Result<Self, RepoError> {
-        Ok(Self { is_fallback: true, ..Self::of_copy(env, link, copy)? })
+    /// The same for a copy that is read because this primary fails.
+    pub fn fallback(&self, copy: &Location) -> Result<Self, RepoError> {
+        let downloads = self.downloads.clone();
+        Ok(Self { is_fallback: true, downloads, ..Self::of_copy(&self.env, self.link.clone(), copy)? })
     }
 
     /// Reads with few retries, for a caller that has other locations to try.
@@ -181,7 +197,8 @@ impl TicketedObjects {
     async fn verify_existing(&self, key: &ObjectKey, body: &Bytes) -> Result<(), Attempt> {
         probe::sometimes("an object exists already when it is stored");
         let (range, expected) = tail(body);
-        match self.get_once(key, Some(range)).await {
+        // It uses the upload's turn. The reads that hold the others may be waiting for this upload.
+        match self.get_in_turn(key, Some(range)).await {
             Ok(found) if found == expected => Ok(()),
             Ok(_) => Err(Attempt::Final(RepoError::corrupt(format!(
                 "the storage holds different content under the name {key} and refuses to replace it: contact its \
@@ -196,6 +213,12 @@ impl TicketedObjects {
     }
 
     async fn get_once(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, Attempt> {
+        // The semaphore is never closed.
+        let _turn = self.downloads.acquire().await;
+        self.get_in_turn(key, range).await
+    }
+
+    async fn get_in_turn(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, Attempt> {
         let ticket = self.read_ticket(key).await.map_err(|failure| self.failed(failure))?;
         match self.ticketed.get(&ticket, range).await {
             Ok(bytes) => {
@@ -327,6 +350,7 @@ impl TicketedObjects {
                 }
                 Err(Attempt::Again(error)) => {
                     failures += 1;
+                    self.retries.fetch_add(1, Relaxed);
                     if failures >= tries.max || self.env.clock.monotonic() >= give_up {
                         return Err(Attempt::Again(error));
                     }
@@ -478,6 +502,10 @@ impl Objects for TicketedObjects {
             // One that could not be read before is tried once each time.
             pause(&self.env, ATTEMPTS_MAX).await;
         }
+    }
+
+    fn retries(&self) -> u64 {
+        self.retries.load(Relaxed)
     }
 
     async fn gone(&self, objects: &[ExpectedObject]) -> Result<Vec<ExpectedObject>, RepoError> {

@@ -11,6 +11,9 @@ use crate::{
     fs_snapshot::{Scope, Snapshots},
 };
 
+/// The memory of a machine that does not report it. Every supported version of Windows and macOS needs this much.
+pub const ASSUMED_MEMORY_BYTES: u64 = 2 << 30;
+
 /// A machine.
 #[async_trait]
 pub trait Host: Send + Sync {
@@ -18,6 +21,10 @@ pub trait Host: Send + Sync {
     fn name(&self) -> String;
     /// Its time zone, now.
     fn time_zone(&self) -> TimeZone;
+    /// The memory of the machine, or the limit that is set for this process if that is lower.
+    fn memory_bytes(&self) -> u64 {
+        ASSUMED_MEMORY_BYTES
+    }
     /// The battery charge in percent, if the machine is on battery power.
     async fn battery(&self) -> Option<u8>;
     /// Whether the network connection is known to be metered.

@@ -27,6 +27,12 @@ named! {
         AttestBatchIds,
         /// Bytes in one wave of a restore.
         RestoreWaveBytes,
+        /// Entries and chunks that a restore or a verification plans together.
+        PlanItems,
+        /// Downloaded bytes that a job keeps in memory for later.
+        SpoolBytes,
+        /// Tree nodes that a reader remembers in order to read ahead.
+        RememberedNodes,
         /// Bytes that a restore compares or copies at a time in a file that it replaces.
         RestoreBufferBytes,
         /// Items that a caller takes from one page of a list.

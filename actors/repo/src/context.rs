@@ -3,8 +3,16 @@
 use std::sync::Arc;
 
 use env::{Blocking, Cache, Clock, Env, Files, Host, Rng, run_blocking};
+use protocol::{limits, names::ObjectName};
 
-use crate::{damage::DamagedObjects, keys::Keys, objects::Objects, own_files::Relay};
+use crate::{
+    damage::DamagedObjects,
+    keys::Keys,
+    objects::Objects,
+    own_files::Relay,
+    spool::{DiskLimits, Spool},
+    window,
+};
 
 /// The environment and keys of a job.
 #[derive(Clone)]
@@ -55,6 +63,16 @@ impl Context {
         F: FnOnce() -> T + Send + 'static,
     {
         run_blocking(&*self.blocking, work).await
+    }
+
+    /// Creates an empty spool.
+    pub(crate) fn spool(&self, limits: DiskLimits) -> Spool<ObjectName> {
+        Spool::new(self.cache.clone(), self.blocking.clone(), limits)
+    }
+
+    /// The memory for a job's data in flight: at most `requested_bytes`, and a share of the machine's.
+    pub(crate) fn memory_budget(&self, requested_bytes: usize) -> usize {
+        requested_bytes.clamp(limits::MEMORY_BYTES_MIN, window::memory_budget(self.host.memory_bytes()))
     }
 
     /// The number of CPU-bound jobs to run in parallel.

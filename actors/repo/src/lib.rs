@@ -31,9 +31,11 @@ mod region;
 mod restore;
 mod sizes;
 mod spelling;
+pub mod spool;
 mod sqlite_names;
 mod verify;
 pub mod view;
+mod window;
 
 pub use backup::{
     BackupJob, BuiltIn, Checkpoint, DryRunEntry, DryRunListener, DryRunOutcome, EntrySource, ImportEntry, ImportKind,

@@ -29,6 +29,10 @@ pub trait Objects: Send + Sync {
     /// Reads an object, or the bytes `range` of it. The result has exactly the
     /// length of the range, or is shorter only if the object is.
     async fn get(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError>;
+    /// The number of requests that have had to be repeated so far. A job makes fewer at once when it rises.
+    fn retries(&self) -> u64 {
+        0
+    }
     /// Looks in the storage's copies for an object whose bytes have failed a check. Returns whether later reads of it
     /// come from an intact copy.
     async fn find_intact(&self, _key: &ObjectKey) -> bool {

@@ -1,6 +1,6 @@
 //! Ranged reads of packs, for clients and orchestrators: finding a table of contents, and joining nearby chunks.
 
-use std::ops::Range;
+use std::{collections::BTreeMap, ops::Range};
 
 use bytes::Bytes;
 use protocol::{
@@ -10,6 +10,7 @@ use protocol::{
         keys::IndexKeys,
         pack::{self, End},
     },
+    limits,
     names::ObjectName,
 };
 
@@ -90,4 +91,28 @@ pub fn join_ranges<T, P: PartialEq>(
         last_end = end;
     }
     groups
+}
+
+/// Decides when the ranges that a job reads of a tree pack have cost as much as the whole pack would.
+#[derive(Default)]
+pub struct RangeCosts(BTreeMap<ObjectName, u64>);
+
+impl RangeCosts {
+    /// A longer pack has file data too, and is never read whole for its nodes.
+    const PACK_BYTES_MAX: u64 = 2 * limits::TREE_PACK_BYTES_TARGET as u64;
+    /// The packs that are remembered, in about 6 MB. Beyond that, all are forgotten.
+    const PACKS_MAX: usize = 64 << 10;
+
+    /// Adds the cost of a read, in bytes, and returns whether to read the whole pack instead. That happens only once,
+    /// so that a spool without a disk does not download a pack again for each of its nodes.
+    pub fn justifies_whole(&mut self, pack: &PackRow, cost: u64) -> bool {
+        if self.0.len() >= Self::PACKS_MAX {
+            self.0.clear();
+        }
+        let len = u64::from(pack.len);
+        let total = self.0.entry(pack.name).or_default();
+        let was_below = *total < len;
+        *total = total.saturating_add(cost);
+        was_below && *total >= len && len <= Self::PACK_BYTES_MAX
+    }
 }

@@ -14,7 +14,7 @@ use protocol::{
 use crate::{
     decrypt::ChunkDecryptor,
     error::{Kind, RepoError},
-    view::{View, node_batches::NodeBatches},
+    view::View,
 };
 
 /// The number of tree nodes whose total is remembered, in about 80 MB.
@@ -44,7 +44,6 @@ impl Size {
 /// Measures the directories of one client's snapshots.
 pub struct Sizes {
     known: BTreeMap<ChunkId, Size>,
-    batches: NodeBatches,
     /// The plaintext of tree nodes that may still be read.
     budget_bytes: u64,
 }
@@ -83,7 +82,7 @@ impl Default for Sizes {
 impl Sizes {
     /// Gives up on further directories once it has read this many bytes of tree nodes.
     pub fn within(budget_bytes: u64) -> Self {
-        Self { known: BTreeMap::new(), batches: NodeBatches::default(), budget_bytes }
+        Self { known: BTreeMap::new(), budget_bytes }
     }
 
     /// Whether it has given up.
@@ -114,7 +113,7 @@ impl Sizes {
             }
 
             let ids: Vec<ChunkId> = batch.iter().map(|node| node.branch.node.id).collect();
-            let stored = self.batches.fetch(view, &ids).await?;
+            let stored = view.trees.fetch_all(&ids).await?;
             let mut decryptor = ChunkDecryptor::new()?;
             let queued = measurement.pending.len();
             for (node, stored) in batch.into_iter().zip(stored) {

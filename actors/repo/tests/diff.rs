@@ -123,16 +123,21 @@ async fn a_small_difference_in_a_large_tree_costs_little() {
     let read = world.objects.gets.load(Ordering::SeqCst);
     let (changes, summary) = diff(&world, "/").await.unwrap();
     assert_eq!((changes.len(), summary.added, summary.removed, summary.modified), (3, 1, 1, 1), "{changes:?}");
-    let pages = world.cache.pages.lock().unwrap().len();
     let gets = world.objects.gets.load(Ordering::SeqCst) - read;
+    let pages = nodes_read(&world, "/").await;
     // Of 40 directories one was read, and of the nodes of the large one those that differ:
     // the root, the sources' directory, one small and one large directory, on both sides.
     assert!(gets <= 20 && pages <= 40, "{gets} reads, {pages} pages");
     world.files.write("/src/d20/f051", "changed");
     world.backup(&["/src"]).await;
-    let before = world.cache.pages.lock().unwrap().len();
-    diff(&world, "/src/d20").await.unwrap();
-    assert!(world.cache.pages.lock().unwrap().len() - before < 12);
+    assert!(nodes_read(&world, "/src/d20").await < 12);
+}
+
+/// The number of different nodes that a comparison reads from a warm cache.
+async fn nodes_read(world: &World, path: &str) -> usize {
+    world.cache.asked.lock().unwrap().clear();
+    diff(world, path).await.unwrap();
+    world.cache.asked.lock().unwrap().len()
 }
 
 #[tokio::test]

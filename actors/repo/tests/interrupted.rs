@@ -38,7 +38,7 @@ async fn interrupt(world: &World, lease: u64, put: usize) -> Vec<StoredPack> {
     let journal = Arc::new(Recorder::default());
     let mut job = job_under(world, lease, &[]);
     job.journal = journal.clone();
-    job.uploads = 1;
+    job.uploads = Some(1);
     let puts = world.objects.puts.load(std::sync::atomic::Ordering::SeqCst);
     *world.objects.fail_put_from.lock().unwrap() = Some((puts + put, RepoError::new(Kind::Retry, "gone")));
     assert_eq!(world.try_backup(job).await.unwrap_err().kind, Kind::Retry);

@@ -5,6 +5,7 @@
 
 mod as_they_are;
 mod diff;
+mod distance;
 mod failures;
 mod full_disk;
 mod gitignore;

@@ -27,7 +27,7 @@ const ANN: u32 = 1000;
 const BOB: u32 = 1001;
 
 /// The agent of one user and one snapshot, without a socket.
-struct Agent {
+pub struct Agent {
     view: View,
     user: LocalUser,
     own: OwnExcerpt,
@@ -54,7 +54,7 @@ impl Relay for Agent {
 }
 
 /// The agent for the newest snapshot, if that has files of the user.
-async fn agent(world: &World, name: &str, home: &str) -> Option<Arc<Agent>> {
+pub async fn agent(world: &World, name: &str, home: &str) -> Option<Arc<Agent>> {
     let view = View::new(world.context.clone(), world.segments());
     let snapshot = view.snapshot(world.history.last().unwrap().facts.object).await.unwrap();
     let user = LocalUser { name: name.into(), home: home.into() };
@@ -63,7 +63,7 @@ async fn agent(world: &World, name: &str, home: &str) -> Option<Arc<Agent>> {
 }
 
 /// The context of the user's process, which has an empty store and cache.
-fn context(world: &World, agent: &Arc<Agent>) -> Context {
+pub fn context(world: &World, agent: &Arc<Agent>) -> Context {
     let OwnExcerpt { excerpt, domain } = agent.own.clone();
     Context {
         keys: Arc::new(Keys::of_guest(excerpt, domain, IndexKeys::new([0; 32]), [1; 32]).unwrap()),

@@ -413,7 +413,7 @@ impl Objects for Silent {
 async fn a_restore_that_ends_early_leaves_no_file_that_looks_whole() {
     let chunker = Chunker { min: 256 << 10, average: 1 << 20, max: 4 << 20 };
     let mut world = World::with_chunker(chunker);
-    world.files.write("/src/big", soft(24 << 20));
+    world.files.write("/src/big", noise(1, 24 << 20));
     world.files.write("/src/small", "small");
     world.backup(&["/src"]).await;
     let mut found_draft = false;

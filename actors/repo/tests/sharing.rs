@@ -119,7 +119,7 @@ async fn restores(world: &World, outcome: &Outcome, segments: Segments, target: 
         target: target.into(),
         options,
         memory_bytes: 96 << 20,
-        downloads: 4,
+        downloads: Some(4),
         cancel: repo::CancellationToken::new(),
     };
     let done = repo::restore(world.context.clone(), job, Arc::new(Progress::default())).await.unwrap();
@@ -248,7 +248,7 @@ async fn lost_chunks_of_unchanged_files_are_stored_again() {
         segments,
         read: repo::ReadData::All,
         memory_bytes: 96 << 20,
-        downloads: 4,
+        downloads: Some(4),
         cancel: repo::CancellationToken::new(),
     };
     let report = repo::verify(world.context.clone(), job, Arc::new(Progress::default())).await.unwrap();
@@ -344,7 +344,7 @@ async fn a_chunk_that_is_in_no_segment_yet_is_waited_for() {
         segments: Segments::default().reading(press.clone()),
         read: repo::ReadData::All,
         memory_bytes: 96 << 20,
-        downloads: 4,
+        downloads: Some(4),
         cancel: repo::CancellationToken::new(),
     };
     let report = repo::verify(world.context.clone(), job, Arc::new(Progress::default())).await.unwrap();
@@ -433,7 +433,7 @@ async fn a_former_identity_finds_no_damage_in_the_unpublished_segments_of_its_su
         segments: Segments { own, ..Segments::default() }.reading(Arc::new(Names(Vec::new()))),
         read: repo::ReadData::All,
         memory_bytes: 96 << 20,
-        downloads: 4,
+        downloads: Some(4),
         cancel: repo::CancellationToken::new(),
     };
     let report = repo::verify(former.context.clone(), job, Arc::default()).await.unwrap();

@@ -160,7 +160,7 @@ async fn back_up(
     checkpoint: &mut Option<Checkpoint>,
 ) -> Result<Outcome, RepoError> {
     let context = repo::Context { clock: link.clone(), objects: link.clone(), ..world.context.clone() };
-    repo::backup(context, BackupJob { uploads: UPLOADS, ..job }, checkpoint, link.progress.clone()).await
+    repo::backup(context, BackupJob { uploads: Some(UPLOADS), ..job }, checkpoint, link.progress.clone()).await
 }
 
 async fn assert_restores(world: &mut World, outcome: Outcome) {

@@ -128,7 +128,7 @@ async fn verify_reports_no_loss_if_a_second_copy_exists() {
         segments: Segments::default().reading(listing),
         read: ReadData::Nothing,
         memory_bytes: 0,
-        downloads: 4,
+        downloads: Some(4),
         cancel: repo::CancellationToken::new(),
     };
     let report = repo::verify(world.context.clone(), job, Arc::new(Progress::default())).await.unwrap();

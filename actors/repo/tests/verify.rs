@@ -36,7 +36,7 @@ async fn verify_some(world: &World, snapshots: Vec<ObjectName>, read: ReadData) 
         segments: repo::Segments { last_resort: true, ..world.segments() },
         read,
         memory_bytes: limits::MEMORY_BYTES_MIN,
-        downloads: 4,
+        downloads: Some(4),
         cancel: repo::CancellationToken::new(),
     };
     repo::verify(world.context.clone(), job, Arc::new(Progress::default())).await
@@ -151,7 +151,7 @@ async fn damaged_data_is_found_by_reading_it_and_named_by_file() {
             segments: repo::Segments { own: own.to_vec(), ..Default::default() },
             read,
             memory_bytes: limits::MEMORY_BYTES_MIN,
-            downloads: 1,
+            downloads: Some(1),
             cancel: repo::CancellationToken::new(),
         };
         let context = repo::Context { damaged: Arc::default(), ..world.context.clone() };

@@ -40,6 +40,14 @@ struct SampledFile {
     len: u64,
 }
 
+/// The result of restoring one file.
+enum Trial {
+    Passed,
+    /// Its data is archived on purpose, which says nothing about its integrity.
+    Archived,
+    Failed(Cause, String),
+}
+
 impl Client {
     /// Adds failures to `finished`, and returns the number of files that were restored correctly.
     pub(super) async fn restore_sample(
@@ -56,14 +64,16 @@ impl Client {
             bytes_left = left;
 
             let path = file.path.clone();
-            let failure = self.restore_and_compare(snapshot, file, cancel).await;
+            let trial = self.restore_and_compare(snapshot, file, cancel).await;
             // If this fails, the next call empties the directory.
             let _ = self.empty_scratch_directory().await;
-            if let Some((cause, why)) = failure? {
-                finished.run.problems += 1;
-                finished.fail(cause, &format!("{}: {why}", path.display()));
-            } else {
-                restored += 1;
+            match trial? {
+                Trial::Passed => restored += 1,
+                Trial::Archived => {}
+                Trial::Failed(cause, why) => {
+                    finished.run.problems += 1;
+                    finished.fail(cause, &format!("{}: {why}", path.display()));
+                }
             }
         }
         Ok(restored)
@@ -75,13 +85,12 @@ impl Client {
         created.map_err(|error| RepoError::internal("cannot create a temporary directory").because(error))
     }
 
-    /// Returns the cause and the description of the failure, if the file does not come back as it was.
     async fn restore_and_compare(
         &mut self,
         snapshot: &SnapshotRecord,
         file: SampledFile,
         cancel: &CancellationToken,
-    ) -> Result<Option<(Cause, String)>, RepoError> {
+    ) -> Result<Trial, RepoError> {
         let target = self.empty_scratch_directory().await?;
         let copy = target.join(file.path.file_name().unwrap_or_default());
         let request = RestoreRequest {
@@ -99,10 +108,11 @@ impl Client {
         // A full disk on this machine is no reason to distrust the backup.
         let cause = if outcome.has_damage { Cause::DAMAGED } else { Cause::OTHER };
         Ok(match (compared, problem) {
-            (Ok(true), _) => None,
-            (_, Some(problem)) => Some((cause, problem)),
-            (Ok(false), None) => Some((Cause::DAMAGED, "it differs from the original".into())),
-            (Err(error), None) => Some((cause, format!("the restored file cannot be read: {error}"))),
+            (Ok(true), _) => Trial::Passed,
+            _ if outcome.has_archived => Trial::Archived,
+            (_, Some(problem)) => Trial::Failed(cause, problem),
+            (Ok(false), None) => Trial::Failed(Cause::DAMAGED, "it differs from the original".into()),
+            (Err(error), None) => Trial::Failed(cause, format!("the restored file cannot be read: {error}")),
         })
     }
 

@@ -170,10 +170,7 @@ impl Checker<'_> {
         finished: &mut Finished,
     ) -> Result<(), RepoError> {
         let from = self.log.position(location.slot, &self.client.enrollment.client);
-        let read = match self.check.percent() {
-            0 => ReadData::Nothing,
-            percent => ReadData::Slice { from, percent },
-        };
+        let read = ReadData::Slice { from, percent: self.check.percent() };
         let snapshots = std::slice::from_ref(&snapshot);
         let cancel = self.cancel.clone();
         let report = self.client.verify(snapshots, read, JobLimits::default(), Arc::default(), cancel).await?;
@@ -194,7 +191,7 @@ impl Checker<'_> {
         if self.check == Check::Restore {
             finished.run.files = scope.files_restored;
             if scope.files_restored == 0 && finished.run.failed.is_none() {
-                let why = "the snapshot has no file suitable for a test restore: all are empty or too large";
+                let why = "the snapshot has no file suitable for a test restore: all are empty, too large or archived";
                 finished.fail(Cause::OTHER, why);
             }
         }

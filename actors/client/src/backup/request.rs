@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use actors_net::AGENT;
-use control::policy::{Origin, Resolved};
+use control::policy::Resolved;
 use env::{disk::Guard, store::Throttle};
 use protocol::{
     failure::Code,
@@ -280,9 +280,7 @@ impl Client {
         let overriding = policy::override_patterns(&request.overrides);
         request.rules.path_rules.iter_mut().for_each(|(_, rules)| rules.overriding.extend(overriding.clone()));
         request.rules.protected = ProtectedDirs::new(self.env.disk.path(), &configuration.storage);
-        if resolved.items("transfers").iter().any(|item| item.origin != Origin::Default) {
-            request.limits.transfers = values.transfers.into();
-        }
+        request.limits.transfers = policy::transfers(&resolved).or(request.limits.transfers);
         Ok((request, throttle::of(&self.env, &values)))
     }
 

@@ -101,6 +101,10 @@ impl Objects for RetryingObjects {
         }
     }
 
+    fn retries(&self) -> u64 {
+        self.objects.retries()
+    }
+
     async fn find_intact(&self, key: &ObjectKey) -> bool {
         self.objects.find_intact(key).await
     }

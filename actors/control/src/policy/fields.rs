@@ -219,7 +219,7 @@ fields! {
     Machine on_metered: bool = one(parse::switch, ["true"]) from switch;
     /// The niceness of a backup, from 0 to 19. A higher value gives it a lower priority.
     Machine nice: u8 = one(parse::nice, ["10"]);
-    /// The number of parallel requests to the storage, from 1 to 16.
+    /// The most parallel uploads or downloads, from 1 to 16. Unless it is set, a job starts with 4 and adapts.
     Machine transfers: u8 = one(parse::transfers, ["4"]);
     /// How to treat unreadable files: ignore, warn or fail. The other files are always backed up.
     Machine file_errors: FileErrors = one(FileErrors::parse, ["warn"]);

@@ -7,10 +7,12 @@ mod disk;
 mod inert;
 mod process;
 pub mod proxy;
+mod temporary_files;
 
 pub use self::{
     clock::{CountingRng, FakeClock},
     disk::{Memory, MemoryDisk},
     inert::{Inline, env},
     process::Process,
+    temporary_files::TemporaryFiles,
 };

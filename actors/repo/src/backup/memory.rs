@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use protocol::limits;
-use tokio::sync::Semaphore;
 
-use crate::buffers::Buffers;
+use crate::{buffers::Buffers, window::Credit};
 
 /// The free buffers that each of the two pools keeps.
 const BUFFERS_KEPT: usize = 2;
@@ -16,8 +15,7 @@ const REUSED_BYTES: usize = 8 * limits::BATCH_BYTES;
 /// The memory budget and the buffer pools.
 #[derive(Clone)]
 pub struct Memory {
-    /// A permit for each byte.
-    pub credit: Arc<Semaphore>,
+    pub(crate) credit: Arc<Credit>,
     /// Buffers for plaintext.
     pub buffers: Arc<Buffers>,
     /// Buffers for ciphertext.
@@ -25,10 +23,10 @@ pub struct Memory {
 }
 
 impl Memory {
-    /// Creates a budget of about `bytes`.
-    pub fn new(bytes: usize) -> Self {
-        let credit = Semaphore::new(bytes.clamp(limits::MEMORY_BYTES_MIN, limits::MEMORY_BYTES_MAX) - REUSED_BYTES);
+    /// Starts with the smallest budget, which further uploads can raise to `bytes_max`.
+    pub fn new(bytes_max: usize) -> Self {
+        let credit = Credit::new(limits::MEMORY_BYTES_MIN - REUSED_BYTES, bytes_max - REUSED_BYTES);
         let buffers = || Arc::new(Buffers::new(BUFFERS_KEPT));
-        Self { credit: Arc::new(credit), buffers: buffers(), encrypted_buffers: buffers() }
+        Self { credit, buffers: buffers(), encrypted_buffers: buffers() }
     }
 }

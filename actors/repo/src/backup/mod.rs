@@ -113,10 +113,10 @@ pub struct BackupJob {
     pub program: String,
     /// The start time of the backup.
     pub started: UnixMillis,
-    /// The memory budget for file data in flight; at least `limits::MEMORY_BYTES_MIN`.
+    /// The most memory for data in flight. The job uses less on a small machine, and at least `limits::MEMORY_BYTES_MIN`.
     pub memory_bytes: usize,
-    /// Objects uploaded at the same time. A slow link gets fewer.
-    pub uploads: usize,
+    /// Objects uploaded at the same time, or `None` to find the best number. A slow link gets fewer.
+    pub uploads: Option<usize>,
     /// Uncommitted packs of earlier leases. They are reused if the lease's view allows it.
     pub left: Vec<StoredPack>,
     /// Records the packs uploaded under this lease.
@@ -243,12 +243,14 @@ async fn run(
     let writer_context = context.clone();
     let writer_index = index.clone();
     let next = scanner.next_batch();
+    let credit = memory.credit.clone();
     let reader_memory = memory.clone();
     let arguments = RootArguments {
         writer: Box::new(move |root| WriterArguments {
             context: writer_context,
             job,
             index: writer_index,
+            credit,
             assembly,
             next,
             unstored,
@@ -305,7 +307,7 @@ async fn begin(
     };
     let keys = context.keys.clone();
     disks.linked = job.rules.aliases.iter().map(|(target, _)| target.clone()).collect();
-    let memory = Memory::new(job.memory_bytes);
+    let memory = Memory::new(context.memory_budget(job.memory_bytes));
     let files = context.files.clone();
     let rules = job.rules.clone();
     let watched = progress.clone();

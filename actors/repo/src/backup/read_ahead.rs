@@ -113,7 +113,7 @@ impl ReadAhead {
             }
             bytes += branch.node.len as usize;
             let id = branch.node.id;
-            requests.push(async move { *cached = cache.get(&id.0).await.map_or(Cached::Absent, Cached::Encrypted) });
+            requests.push(async move { *cached = cache.node(&id.0).await.map_or(Cached::Absent, Cached::Encrypted) });
         }
         join_all(requests).await;
     }

@@ -120,7 +120,7 @@ impl Actor for Reader {
             trees,
             known_trees,
             suspects,
-            credit,
+            credit: credit.permits.clone(),
             part,
             held: None,
             encrypt_workers: sealers,

@@ -1,10 +1,10 @@
 //! Adapts the number and size of uploads to a slow link, so that an interruption loses little.
 //!
-//! A link counts as fast until an upload is seen to trickle. From then on, the uploads in flight together hold about
-//! `UPLOAD_SECS_TARGET` of the measured rate. Packs shrink first, and only then the number of uploads, because many
-//! links limit each connection.
+//! A link counts as fast, and the [`Window`] sets the number of uploads, until one is seen to trickle. From then on, the
+//! uploads in flight together hold about `UPLOAD_SECS_TARGET` of the measured rate. Packs shrink first, and only then the
+//! number of uploads, because many links limit each connection.
 //!
-//! Invariant: only the sending of bytes causes a measurement. A storage that is fast, refuses or hangs changes nothing.
+//! Invariant: only the sending of bytes can show that a link is slow. A storage that refuses or hangs cannot.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -12,10 +12,15 @@ use std::{
 };
 
 use env::Clock;
-use protocol::limits::{PACK_BYTES_TARGET_MIN, UPLOAD_SECS_TARGET};
+use protocol::limits::{PACK_BYTES_TARGET, PACK_BYTES_TARGET_MIN, UPLOAD_SECS_TARGET};
 use tokio::sync::{Notify, watch};
 
-use crate::progress::Progress;
+use crate::{
+    context::Context,
+    objects::Objects,
+    progress::Progress,
+    window::{Credit, Started, Window},
+};
 
 /// The start of an upload only fills buffers, and says nothing about the link.
 const WARM_UP: Duration = Duration::from_secs(2);
@@ -23,21 +28,23 @@ const WARM_UP: Duration = Duration::from_secs(2);
 const MEASUREMENT_MIN: Duration = Duration::from_secs(5);
 /// The duration of a smaller upload shows the latency, and not the rate.
 const MEASURED_BYTES_MIN: u64 = PACK_BYTES_TARGET_MIN as u64 / 4;
+/// The credit for one more upload: a pack, and a share of the one that is being filled.
+const UPLOAD_BYTES: usize = PACK_BYTES_TARGET + PACK_BYTES_TARGET / 2;
 
 /// The link that the uploads of one lease share.
 pub struct Uplink {
     clock: Arc<dyn Clock>,
+    objects: Arc<dyn Objects>,
+    credit: Arc<Credit>,
     progress: Arc<Progress>,
     state: watch::Sender<State>,
     /// Gives out turns in the order of arrival.
     queue: tokio::sync::Mutex<()>,
 }
 
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy)]
 struct State {
-    uploads_max: usize,
-    /// The uploads that have a turn.
-    running: usize,
+    window: Window,
     /// The bytes that all attempts have sent.
     sent: u64,
     /// The bytes per second of all uploads together. `None` while the link counts as fast.
@@ -46,34 +53,38 @@ struct State {
 
 impl State {
     /// The bytes that should be in flight.
-    fn window(&self) -> Option<usize> {
+    fn bytes_in_flight(&self) -> Option<usize> {
         self.rate.map(|rate| usize::try_from(rate.saturating_mul(UPLOAD_SECS_TARGET)).unwrap_or(usize::MAX))
     }
 
     fn uploads(&self) -> usize {
-        self.window().map_or(self.uploads_max, |window| (window / PACK_BYTES_TARGET_MIN).clamp(1, self.uploads_max))
+        let on_slow_link = |bytes: usize| (bytes / PACK_BYTES_TARGET_MIN).clamp(1, self.window.initial());
+        self.bytes_in_flight().map_or(usize::MAX, on_slow_link).min(self.window.size())
     }
 
     fn pack_bytes(&self) -> usize {
-        let sharers = self.running.clamp(1, self.uploads());
-        self.window().map_or(usize::MAX, |window| (window / sharers).max(PACK_BYTES_TARGET_MIN))
+        let sharers = self.window.running().clamp(1, self.uploads());
+        self.bytes_in_flight().map_or(usize::MAX, |bytes| (bytes / sharers).max(PACK_BYTES_TARGET_MIN))
     }
 }
 
 impl Uplink {
-    /// A link that counts as fast, and so allows `uploads_max` uploads at once.
-    pub fn new(clock: Arc<dyn Clock>, progress: Arc<Progress>, uploads_max: usize) -> Arc<Self> {
-        let state = watch::Sender::new(State { uploads_max, ..State::default() });
-        Arc::new(Self { clock, progress, state, queue: tokio::sync::Mutex::default() })
+    /// A link that counts as fast.
+    pub(crate) fn new(context: &Context, progress: Arc<Progress>, window: Window, credit: Arc<Credit>) -> Arc<Self> {
+        let state = watch::Sender::new(State { window, sent: 0, rate: None });
+        let clock = context.clock.clone();
+        let objects = context.objects.clone();
+        Arc::new(Self { clock, objects, credit, progress, state, queue: tokio::sync::Mutex::default() })
     }
 
     /// Waits until the link has room for another upload.
     pub async fn turn(self: &Arc<Self>) -> Turn {
         let _first = self.queue.lock().await;
         // The sender is a part of `self`, so this does not fail.
-        let _ = self.state.subscribe().wait_for(|state| state.running < state.uploads()).await;
-        self.state.send_modify(|state| state.running += 1);
-        Turn(self.clone())
+        let _ = self.state.subscribe().wait_for(|state| state.window.running() < state.uploads()).await;
+        let mut started = Started::default();
+        self.state.send_modify(|state| started = state.window.start(self.clock.monotonic()));
+        Turn { uplink: self.clone(), started, stored_bytes: None }
     }
 
     /// Records that an upload was abandoned while it was sending. Its retries can no longer end a wait that they began.
@@ -87,25 +98,40 @@ impl Uplink {
 }
 
 /// The right to upload one object.
-pub struct Turn(Arc<Uplink>);
+pub struct Turn {
+    uplink: Arc<Uplink>,
+    started: Started,
+    stored_bytes: Option<u64>,
+}
 
 impl Turn {
     /// The size to which a pack of `len` bytes should be cut, if it is too large for the link.
     pub fn smaller_size(&self, len: usize) -> Option<usize> {
-        let size = self.0.state.borrow().pack_bytes();
+        let size = self.uplink.state.borrow().pack_bytes();
         // The margin lies below that of `Transfer::too_large`, so that no upload is abandoned as it starts.
         (len > size.saturating_add(size / 4)).then_some(size)
     }
 
     /// Begins the upload of `len` bytes.
     pub fn transfer(&self, len: usize) -> Transfer {
-        Transfer { uplink: self.0.clone(), len: len as u64, too_large: Arc::default() }
+        Transfer { uplink: self.uplink.clone(), len: len as u64, too_large: Arc::default() }
+    }
+
+    /// Ends the turn, with the length of the object if it has been stored.
+    pub fn finish(mut self, stored_bytes: Option<u64>) {
+        self.stored_bytes = stored_bytes;
     }
 }
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        self.0.state.send_modify(|state| state.running -= 1);
+        let Uplink { clock, objects, credit, state, .. } = &*self.uplink;
+        state.send_modify(|state| {
+            state.window.finish(self.started, clock.monotonic(), self.stored_bytes, objects.retries());
+            if self.stored_bytes.is_some() && state.rate.is_none() {
+                credit.cover(state.window.size(), UPLOAD_BYTES);
+            }
+        });
     }
 }
 

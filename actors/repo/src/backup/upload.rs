@@ -109,7 +109,7 @@ impl UploadArguments {
             self.uplink.abandoned();
             return Ok(());
         };
-        drop(turn);
+        turn.finish(put.is_ok().then_some(len as u64));
         self.load.done(len as u64);
         match put {
             Ok(()) => self.stored(ready, name),

@@ -43,6 +43,7 @@ use crate::{
     objects::ExpectedObject,
     paths,
     progress::Progress,
+    window::{Credit, Window},
 };
 
 /// The problem reported when the suspect set is full, so that further losses may be untracked.
@@ -64,6 +65,7 @@ pub struct WriterArguments {
     pub context: Context,
     pub job: Arc<BackupJob>,
     pub index: Arc<Index>,
+    pub(crate) credit: Arc<Credit>,
     pub assembly: Assembly,
     /// The number of the first batch.
     pub next: u64,
@@ -123,12 +125,23 @@ impl Actor for Writer {
         myself: ActorRef<WriterMessage>,
         arguments: WriterArguments,
     ) -> Result<WriterState, ActorProcessingErr> {
-        let WriterArguments { context, job, index, assembly, next, unstored, recovered, parent, progress, root } =
-            arguments;
+        let WriterArguments {
+            context,
+            job,
+            index,
+            credit,
+            assembly,
+            next,
+            unstored,
+            recovered,
+            parent,
+            progress,
+            root,
+        } = arguments;
         let mut uploads = WorkerPool::new();
-        let uploads_max = job.uploads.clamp(1, limits::TRANSFERS_MAX);
-        let uplink = Uplink::new(context.clock.clone(), progress.clone(), uploads_max);
-        for _ in 0..uploads_max {
+        let window = Window::new(job.uploads, context.objects.retries());
+        let uplink = Uplink::new(&context, progress.clone(), window, credit);
+        for _ in 0..window.max() {
             let load = Load::default();
             let arguments = UploadArguments {
                 context: context.clone(),

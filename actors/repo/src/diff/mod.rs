@@ -8,6 +8,7 @@
 
 mod additions;
 mod content;
+mod read_ahead;
 mod sides;
 
 use protocol::{
@@ -135,6 +136,7 @@ impl Differ<'_> {
         let names = paths::components(path)?;
         let roots = [before.manifest.directory(), after.manifest.directory()];
         if names.is_empty() {
+            read_ahead::differences(&self.view.trees, [&roots[0], &roots[1]]).await?;
             return self.enter(path.into(), roots);
         }
         let [first, second] = roots;
@@ -145,6 +147,7 @@ impl Differ<'_> {
         if pair.before.is_none() && pair.after.is_none() {
             return Err(after.path_not_found(path));
         }
+        read_ahead::differences(&self.view.trees, [&pair.before, &pair.after].map(read_ahead::branches)).await?;
         self.pair(path.into(), pair).await.map(drop)
     }
 

@@ -116,7 +116,7 @@ impl Side {
     async fn fill(&mut self, trees: &TreeReader) -> Result<(), RepoError> {
         while self.is_between() {
             let Some(branch) = self.ahead.take().or_else(|| self.cursor.next()) else { return Ok(()) };
-            match trees.names(&branch).await? {
+            match trees.names_alone(&branch).await? {
                 Names::Entries(entries) => self.entries = entries.into_iter().peekable(),
                 Names::Branches(branches) => self.cursor.enter(branches),
             }

@@ -22,7 +22,7 @@ pub use self::{pattern::NamePattern, snapshot_set::SnapshotSet};
 use crate::{
     error::{Kind, RepoError},
     paths,
-    view::{View, node_batches::NodeBatches, snapshot::Snapshot},
+    view::{View, snapshot::Snapshot},
 };
 
 /// The number of tree nodes whose result is remembered, in about 150 MB. Further nodes are read for each snapshot.
@@ -57,7 +57,6 @@ pub struct Version {
 /// A search in progress.
 pub struct Search {
     query: Arc<Query>,
-    batches: NodeBatches,
     limit: usize,
     is_truncated: bool,
     /// The position in `found` of each matching path.
@@ -122,7 +121,6 @@ impl Search {
     fn new(pattern: Option<NamePattern>, route: Vec<Blob>, limit: usize) -> Self {
         Self {
             query: Arc::new(Query { pattern, route }),
-            batches: NodeBatches::default(),
             limit,
             is_truncated: false,
             paths: BTreeMap::new(),
@@ -150,7 +148,7 @@ impl Search {
         while !walk.pending.is_empty() {
             let batch = self.next_batch(&mut walk);
             let ids: Vec<_> = batch.iter().map(|(_, node)| node.branch.node.id).collect();
-            let stored = Box::pin(self.batches.fetch(view, &ids)).await?;
+            let stored = view.trees.fetch_all(&ids).await?;
             let fetched = batch.iter().map(|(_, node)| node.clone()).zip(stored).collect();
             let results = self.query.scan_all(&view.context, fetched).await?;
             let queued = walk.pending.len();

@@ -1,6 +1,6 @@
-//! Loads the headers and blocks of index segments.
+//! Loads the headers of index segments.
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use bytes::Bytes;
 use protocol::{
@@ -37,6 +37,9 @@ impl Index {
     async fn read_intact_head(&self, named: &Named) -> Result<Arc<Opened>, RepoError> {
         let read = self.read_head(named).await;
         let is_damaged = read.as_ref().is_err_and(|error| matches!(error.kind, Kind::Corrupt | Kind::Invalid));
+        if is_damaged {
+            self.spool.forget(named.name);
+        }
         if is_damaged && self.context.objects.find_intact(&self.context.keys.segment(named.name)).await {
             return self.read_head(named).await;
         }
@@ -53,20 +56,18 @@ impl Index {
             return Ok(Arc::new(Opened { name, segment }));
         }
         let key = self.context.keys.segment(name);
-        let mut bytes = self.context.objects.get(&key, Some(0..HEAD_GUESS)).await?;
+        let mut bytes = self.read_segment(name, 0..HEAD_GUESS).await?;
         let head_end = index::head_end(&bytes).map_err(|error| RepoError::decoding(key, error))?;
-        if (bytes.len() as u64) < head_end {
-            bytes = self.context.objects.get(&key, Some(0..head_end)).await?;
+        if bytes.len() as u64 == HEAD_GUESS && HEAD_GUESS < head_end {
+            bytes = self.read_segment(name, 0..head_end).await?;
         }
         let end = (head_end as usize).min(bytes.len());
         let segment = self.open_head(named, &bytes[..end])?;
         self.context.cache.insert(cache_name, Bytes::copy_from_slice(&bytes[..end]));
         let opened = Opened { name, segment };
-        if (bytes.len() as u64) < HEAD_GUESS {
-            // The whole segment came with its head. Each block is authenticated when it is used.
-            self.keep::<ChunkRow>(&opened, &bytes);
-            self.keep::<PackRow>(&opened, &bytes);
-        }
+        // Some blocks may have come with the head. Each is authenticated when it is used.
+        self.keep::<ChunkRow>(&opened, &bytes);
+        self.keep::<PackRow>(&opened, &bytes);
         Ok(Arc::new(opened))
     }
 
@@ -88,57 +89,10 @@ impl Index {
         Ok(segment)
     }
 
-    /// The pack of this number; None if its block is damaged.
-    pub(super) async fn pack(&self, opened: &Opened, pack: u32) -> Result<Option<PackRow>, RepoError> {
-        let Some((block, at)) = opened.segment.block_at::<PackRow>(pack) else {
-            let nothing = RepoError::corrupt("an index segment names a pack that is not in its table");
-            return self.tolerate(opened.name, nothing).map(|()| None);
-        };
-        Ok(self.rows(opened, block).await?.get(at).copied())
-    }
-
-    /// The rows of a block; none if it is damaged.
-    pub(super) async fn rows<R: Row>(&self, opened: &Opened, number: usize) -> Result<Arc<Vec<R>>, RepoError> {
-        let place = (opened.name, R::KIND, number);
-        if let Some(rows) = lock(&self.blocks).get(&place) {
-            return Ok(rows);
-        }
-        let cache_name = self.block_name::<R>(&opened.name, number);
-        let cached = if self.context.damaged.spares_cached(&opened.name) {
-            self.context.cache.get(&cache_name).await
-        } else {
-            None
-        };
-        let rows = match cached.and_then(|bytes| opened.segment.open_block(number, &bytes).ok()) {
-            Some(rows) => rows,
-            None => match self.fetch_rows(opened, number).await {
-                Ok((rows, bytes)) => {
-                    self.context.cache.insert(cache_name, bytes);
-                    rows
-                }
-                Err(error) => {
-                    self.tolerate(opened.name, error)?;
-                    // Cache the empty result, or every lookup in this block would repeat a slow failure.
-                    Vec::new()
-                }
-            },
-        };
-        let rows: Arc<Vec<R>> = Arc::new(rows);
-        lock(&self.blocks).insert(place, rows.clone());
-        Ok(rows)
-    }
-
-    async fn fetch_rows<R: Row>(&self, opened: &Opened, number: usize) -> Result<(Vec<R>, Bytes), RepoError> {
-        let key = self.context.keys.segment(opened.name);
-        let mut bytes = self.context.objects.get(&key, opened.segment.block_range::<R>(number)).await?;
-        let mut rows = opened.segment.open_block(number, &bytes);
-        if rows.is_err() {
-            // Retry once, in case the corruption was transient.
-            self.context.objects.find_intact(&key).await;
-            bytes = self.context.objects.get(&key, opened.segment.block_range::<R>(number)).await?;
-            rows = opened.segment.open_block(number, &bytes);
-        }
-        Ok((rows.map_err(|error| RepoError::decoding(key, error))?, bytes))
+    /// Reads a range of a segment through the spool.
+    pub(super) async fn read_segment(&self, name: ObjectName, range: Range<u64>) -> Result<Bytes, RepoError> {
+        let key = self.context.keys.segment(name);
+        self.spool.read(name, range, |range| self.context.objects.get(&key, Some(range))).await
     }
 
     /// Keeps the blocks of a table in the cache.
@@ -157,7 +111,7 @@ impl Index {
         self.context.keys.cache_name(b"head", &[name.to_string().as_bytes()])
     }
 
-    fn block_name<R: Row>(&self, name: &ObjectName, number: usize) -> [u8; 32] {
+    pub(super) fn block_name<R: Row>(&self, name: &ObjectName, number: usize) -> [u8; 32] {
         let place = [u64::from(R::KIND).to_le_bytes(), (number as u64).to_le_bytes()].concat();
         self.context.keys.cache_name(b"page", &[name.to_string().as_bytes(), &place])
     }

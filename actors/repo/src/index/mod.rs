@@ -1,13 +1,15 @@
 //! The chunk index, which maps chunk ids to packs through the index segments that a job may use.
 //!
 //! A lookup consults each segment's filter, its block directory, one block of rows and one block of the pack table,
-//! which come from memory, the cache or the store. Loading is lazy, and skips segments whose id range does not match.
+//! which come from memory, the job's spool, the cache or the store. Loading is lazy, and skips segments whose id range
+//! does not match.
 //! Lookups are batched and sorted by id, so each header and block is needed once per batch.
 //!
 //! Invariant: a backup uses only the segments passed to [`Index::new`] and those that it added. A read-only job also
 //! uses a [`FallbackIndex`] and, without orchestrators, the packs' own tables. Data from a cache or store is checked
 //! against its author's signature. Suspect or damaged packs are used only by read-only jobs, as a last resort.
 
+mod blocks;
 mod cache;
 mod load;
 mod sample;
@@ -18,16 +20,14 @@ mod wanted;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use protocol::{
-    format::{
-        chunk,
-        index::{ChunkRow, IndexObject, PackRow},
-    },
+    format::index::{ChunkRow, IndexObject, PackRow},
     ids::ChunkId,
     limits,
     names::ObjectName,
@@ -39,7 +39,7 @@ use self::{
     sample::Sample,
     segments::{Named, Origin},
     tables::Tables,
-    wanted::Wanted,
+    wanted::{Questions, Wanted, select},
 };
 pub use self::{
     segments::{FallbackIndex, ListedPack, Segments},
@@ -48,10 +48,13 @@ pub use self::{
 use crate::{
     context::Context,
     error::{Kind, RepoError},
+    spool::{DiskLimits, Spool},
 };
 
-/// Heads, or blocks of one segment, that are read at the same time.
+/// Segments that are searched at the same time.
 const READS_IN_FLIGHT: usize = 8;
+/// Heads that are read at the same time, once the newest segments have not been enough.
+const HEADS_IN_FLIGHT: usize = 32;
 
 /// The location of a chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,6 +65,13 @@ pub struct Home {
     pub offset: u32,
     /// The length of the ciphertext.
     pub len: u32,
+}
+
+impl Home {
+    /// The bytes of the chunk in its pack.
+    pub(crate) fn range(&self) -> Range<u64> {
+        u64::from(self.offset)..u64::from(self.offset) + u64::from(self.len)
+    }
 }
 
 /// Segments that were published while a job reads.
@@ -75,6 +85,8 @@ struct Published {
 /// The segments of one job.
 pub struct Index {
     context: Context,
+    /// The parts of segments and tree packs that the job has downloaded.
+    pub(crate) spool: Spool<ObjectName>,
     segments: Segments,
     /// The segments in lookup order.
     named: Vec<Named>,
@@ -100,6 +112,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+fn first_homes(found: Vec<Vec<(Home, Origin)>>) -> Vec<Option<Home>> {
+    found.into_iter().map(|homes| homes.first().map(|(home, _)| *home)).collect()
+}
+
 impl Index {
     /// The index of these segments. Nothing is read before the first lookup.
     pub fn new(context: Context, segments: Segments) -> Self {
@@ -110,6 +126,7 @@ impl Index {
         let shunned_first = distrusted.chain(segments.suspects.iter().copied()).collect();
         Self {
             avoided_at_start: shunned_first,
+            spool: context.spool(DiskLimits::METADATA),
             context,
             segments,
             named,
@@ -127,8 +144,17 @@ impl Index {
 
     /// Returns one location for each chunk, in the order of `ids`.
     pub async fn find_all(&self, ids: &[ChunkId]) -> Result<Vec<Option<Home>>, RepoError> {
-        let found = self.search(ids, false).await?;
-        Ok(found.into_iter().map(|homes| homes.first().map(|(home, _)| *home)).collect())
+        Ok(first_homes(self.search(ids, false).await?))
+    }
+
+    /// The same for reading ahead. It neither waits for a publication nor starts to read the tables of all packs.
+    pub(crate) async fn find_without_waiting(&self, ids: &[ChunkId]) -> Result<Vec<Option<Home>>, RepoError> {
+        let mut wanted = Wanted::new(ids, false);
+        self.ask_segments(&mut wanted).await?;
+        if wanted.misses() && self.tables.initialized() {
+            self.ask_packs(&mut wanted).await?;
+        }
+        Ok(first_homes(wanted.found))
     }
 
     /// Returns whether each chunk is already stored. Chunks from shared segments are sampled for `check_sample`.
@@ -222,13 +248,7 @@ impl Index {
     /// Finds all locations of these chunks, or only the first of each.
     async fn search(&self, ids: &[ChunkId], all: bool) -> Result<Vec<Vec<(Home, Origin)>>, RepoError> {
         let mut wanted = Wanted::new(ids, all);
-        self.ask_everyone(&mut wanted).await?;
-        if self.segments.last_resort && (all || wanted.misses()) {
-            // Without orchestrators, this is where a reader first discovers the remaining segments.
-            self.ask_later(&mut wanted, false).await?;
-            wanted.ask_again();
-            self.ask_everyone(&mut wanted).await?;
-        }
+        self.ask_segments(&mut wanted).await?;
         if wanted.misses() {
             self.ask_later(&mut wanted, true).await?;
         }
@@ -238,11 +258,20 @@ impl Index {
         Ok(wanted.found)
     }
 
-    async fn ask_everyone(&self, wanted: &mut Wanted<'_>) -> Result<(), RepoError> {
-        let added = lock(&self.added).clone();
-        for opened in added.iter().rev() {
-            self.ask(opened, Named::own(opened.name), wanted).await?;
+    async fn ask_segments(&self, wanted: &mut Wanted<'_>) -> Result<(), RepoError> {
+        self.ask_everyone(wanted).await?;
+        if self.segments.last_resort && (wanted.all || wanted.misses()) {
+            // Without orchestrators, this is where a reader first discovers the remaining segments.
+            self.ask_later(wanted, false).await?;
+            wanted.ask_again();
+            self.ask_everyone(wanted).await?;
         }
+        Ok(())
+    }
+
+    async fn ask_everyone(&self, wanted: &mut Wanted<'_>) -> Result<(), RepoError> {
+        let added: Vec<_> = lock(&self.added).iter().rev().map(|it| (Named::own(it.name), it.clone())).collect();
+        self.ask(&added, wanted).await?;
         self.ask_all(&self.named, wanted).await?;
         if wanted.all || wanted.misses() {
             self.ask_all(self.fallback_index().await?, wanted).await?;
@@ -308,48 +337,60 @@ impl Index {
     }
 
     async fn ask_all(&self, named: &[Named], wanted: &mut Wanted<'_>) -> Result<(), RepoError> {
-        for group in named.chunks(READS_IN_FLIGHT) {
+        let (newest, others) = named.split_at(named.len().min(READS_IN_FLIGHT));
+        for group in std::iter::once(newest).chain(others.chunks(HEADS_IN_FLIGHT)) {
             if wanted.is_done() {
                 break;
             }
-            let asked = group.iter().filter(|named| wanted.open().any(|id| named.may_have(id))).copied();
-            let asked: Vec<Named> = asked.collect();
-            let heads = stream::iter(asked.clone()).map(|named| self.opened(named)).buffered(READS_IN_FLIGHT);
+            let asked: Vec<Named> =
+                group.iter().filter(|named| !wanted.in_range_of(named).is_empty()).copied().collect();
+            let heads = stream::iter(asked.clone()).map(|named| self.opened(named)).buffered(HEADS_IN_FLIGHT);
             let opened: Vec<_> = heads.try_collect().await?;
-            for (named, opened) in asked.iter().zip(opened) {
-                if let Some(opened) = opened {
-                    self.ask(&opened, *named, wanted).await?;
-                }
-            }
+            let readable: Vec<_> = asked.into_iter().zip(opened).filter_map(|(named, it)| Some((named, it?))).collect();
+            self.ask(&readable, wanted).await?;
             lock(&self.heads).trim(limits::INDEX_HEADS_BYTES_MAX);
         }
         Ok(())
     }
 
-    /// Asks one segment about everything that is still wanted.
-    async fn ask(&self, opened: &Opened, named: Named, wanted: &mut Wanted<'_>) -> Result<(), RepoError> {
-        let questions = wanted.by_block(&named, &opened.segment);
-        let mut found = Vec::new();
-        let mut blocks = stream::iter(questions)
-            .map(|(block, ids)| async move { self.rows::<ChunkRow>(opened, block).await.map(|rows| (rows, ids)) })
-            .buffered(READS_IN_FLIGHT);
-        // Process blocks as they arrive: a batch may need more than the cache holds.
-        while let Some((rows, ids)) = blocks.next().await.transpose()? {
-            for number in ids {
-                let id = wanted.id(number);
-                let start = rows.partition_point(|row| row.id < *id);
-                let homes = rows[start..].iter().take_while(|row| row.id == *id);
-                // Bound the number and length of locations; only a forged segment exceeds these limits.
-                let homes = homes.take(limits::CHUNK_HOMES_MAX).filter(|row| row.len as usize <= chunk::ENCRYPTED_MAX);
-                found.extend(homes.map(|row| (number, *row)));
-            }
+    /// Searches segments concurrently. A chunk is sought in the first one whose filter has it, and only then in others.
+    async fn ask(&self, segments: &[(Named, Arc<Opened>)], wanted: &mut Wanted<'_>) -> Result<(), RepoError> {
+        let mut is_asked = vec![false; wanted.ids.len()];
+        let mut first_round = Vec::new();
+        let mut second_round = Vec::new();
+        for (named, opened) in segments {
+            let questions = wanted.by_block(named, &opened.segment);
+            first_round.push(select(&questions, |number| !is_asked[number]));
+            second_round.push(select(&questions, |number| is_asked[number]));
+            questions.values().flatten().for_each(|number| is_asked[*number] = true);
         }
-        drop(blocks);
-        found.sort_by_key(|(_, row)| row.pack);
-        for (number, row) in found {
-            let Some(pack) = self.pack(opened, row.pack).await? else { continue };
-            if wanted.takes_anything || !self.avoids(&pack.name) {
-                wanted.found(number, Home { pack, offset: row.offset, len: row.len }, named.origin);
+        self.ask_round(segments, first_round, wanted).await?;
+
+        let still_open = second_round.iter().map(|it| select(it, |number| wanted.needs(number))).collect();
+        self.ask_round(segments, still_open, wanted).await?;
+        wanted.close_found();
+        Ok(())
+    }
+
+    /// Puts its own questions to each segment.
+    async fn ask_round(
+        &self,
+        segments: &[(Named, Arc<Opened>)],
+        questions: Vec<Questions>,
+        wanted: &mut Wanted<'_>,
+    ) -> Result<(), RepoError> {
+        let mut origins = Vec::new();
+        let mut lookups = Vec::new();
+        for ((named, opened), questions) in segments.iter().zip(questions).filter(|(_, it)| !it.is_empty()) {
+            origins.push(named.origin);
+            lookups.push(self.look_up(opened, wanted.ids, questions).boxed());
+        }
+        let answers: Vec<_> = stream::iter(lookups).buffered(READS_IN_FLIGHT).try_collect().await?;
+        for (origin, homes) in origins.into_iter().zip(answers) {
+            for (number, home) in homes {
+                if wanted.takes_anything || !self.avoids(&home.pack.name) {
+                    wanted.found(number, home, origin);
+                }
             }
         }
         Ok(())

@@ -90,8 +90,7 @@ impl Index {
     }
 
     async fn check_chunk(&self, id: &ChunkId, home: &Home) -> Result<bool, RepoError> {
-        let range = u64::from(home.offset)..u64::from(home.offset) + u64::from(home.len);
-        match self.context.objects.get(&self.context.keys.pack(home.pack.name), Some(range)).await {
+        match self.context.objects.get(&self.context.keys.pack(home.pack.name), Some(home.range())).await {
             Ok(sealed) => Ok(*blake3::hash(&sealed).as_bytes() == id.0),
             Err(error) if error.is_intended_archive() => Ok(true),
             Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => Ok(false),

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use async_trait::async_trait;
 use protocol::{
-    ids::{ChunkId, ClientId, RepositoryId},
+    ids::{ClientId, RepositoryId},
     names::ObjectName,
     replicated::{SharedSegment, SnapshotRecord, View},
 };
@@ -103,8 +103,8 @@ pub(super) enum Origin {
 pub(super) struct Named {
     pub name: ObjectName,
     pub origin: Origin,
-    first: u32,
-    last: u32,
+    pub first: u32,
+    pub last: u32,
 }
 
 impl Named {
@@ -115,10 +115,5 @@ impl Named {
     pub fn shared(segment: &SharedSegment) -> Self {
         let origin = if segment.private { Origin::Private } else { Origin::Shared };
         Self { name: segment.name, origin, first: segment.first, last: segment.last }
-    }
-
-    /// Whether the chunk's id is in the segment's range.
-    pub fn may_have(&self, id: &ChunkId) -> bool {
-        (self.first..=self.last).contains(&id.leading())
     }
 }

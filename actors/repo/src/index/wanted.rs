@@ -9,9 +9,12 @@ use super::{
     segments::{Named, Origin},
 };
 
+/// The positions of wanted chunks, by the block of a segment that may contain them.
+pub(super) type Questions = BTreeMap<usize, Vec<usize>>;
+
 /// Chunks that are looked up together.
 pub(super) struct Wanted<'a> {
-    ids: &'a [ChunkId],
+    pub ids: &'a [ChunkId],
     /// The indexes into `ids` that are still being searched, sorted by id.
     open: Vec<usize>,
     /// Whether to find all locations of each chunk, or only the first.
@@ -49,19 +52,27 @@ impl<'a> Wanted<'a> {
         self.takes_anything = true;
     }
 
-    /// The chunks that are still wanted.
-    pub fn open(&self) -> impl Iterator<Item = &'a ChunkId> {
-        self.open.iter().map(|number| &self.ids[*number])
+    /// Whether a location of this chunk is still wanted.
+    pub fn needs(&self, number: usize) -> bool {
+        self.all || self.found[number].is_empty()
+    }
+
+    /// Ends the search for the chunks that have been found.
+    pub fn close_found(&mut self) {
+        self.open.retain(|number| self.all || self.found[*number].is_empty());
+    }
+
+    /// The wanted chunks in a segment's range of ids. A large index has hundreds of segments with narrow ranges.
+    pub fn in_range_of(&self, named: &Named) -> &[usize] {
+        let start = self.open.partition_point(|number| self.ids[*number].leading() < named.first);
+        let rest = &self.open[start..];
+        &rest[..rest.partition_point(|number| self.ids[*number].leading() <= named.last)]
     }
 
     /// Groups the wanted chunks by the blocks of the segment that may contain them.
-    pub fn by_block(&mut self, named: &Named, segment: &IndexObject) -> BTreeMap<usize, Vec<usize>> {
-        if !self.all {
-            self.open.retain(|number| self.found[*number].is_empty());
-        }
-        let mut blocks: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
-        // A large index has hundreds of segments, each for a narrow range of ids.
-        for &number in self.open.iter().filter(|number| named.may_have(&self.ids[**number])) {
+    pub fn by_block(&self, named: &Named, segment: &IndexObject) -> Questions {
+        let mut blocks = Questions::new();
+        for &number in self.in_range_of(named) {
             for block in segment.blocks_of_chunk(&self.ids[number]) {
                 blocks.entry(block).or_default().push(number);
             }
@@ -71,8 +82,16 @@ impl<'a> Wanted<'a> {
 
     /// Records a location.
     pub fn found(&mut self, number: usize, home: Home, origin: Origin) {
-        if self.all || self.found[number].is_empty() {
+        if self.needs(number) {
+            // Nearly every chunk has one location, and a lookup may be for many chunks.
+            self.found[number].reserve_exact(1);
             self.found[number].push((home, origin));
         }
     }
+}
+
+/// The questions about the chunks that `keeps` accepts.
+pub(super) fn select(questions: &Questions, keeps: impl Fn(usize) -> bool) -> Questions {
+    let kept = |numbers: &[usize]| numbers.iter().copied().filter(|number| keeps(*number)).collect::<Vec<_>>();
+    questions.iter().map(|(block, numbers)| (*block, kept(numbers))).filter(|(_, kept)| !kept.is_empty()).collect()
 }

@@ -32,9 +32,6 @@ use crate::{
     view::{View, snapshot::Snapshot, trees},
 };
 
-/// Requests to the storage for one answer.
-const READS_IN_FLIGHT: usize = 4;
-
 /// A user of this machine, as the operating system has identified them.
 #[derive(Debug, Clone)]
 pub struct LocalUser {
@@ -128,7 +125,7 @@ pub async fn encrypted_chunks(view: &View, ids: &[ChunkId]) -> Result<Vec<Result
         references.extend(home.map(|home| keyless(home.len)));
     }
 
-    let fetched = view.fetcher(READS_IN_FLIGHT).without_decryption().fetch(&references).await?;
+    let fetched = view.cache_fetcher.clone().without_decryption().fetch(&references).await?;
     let mut chunks = Vec::new();
     for id in &ids[..count] {
         chunks.push(match fetched.chunks.get(id) {

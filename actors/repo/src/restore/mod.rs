@@ -20,6 +20,7 @@ pub(crate) mod hard_links;
 mod journals;
 mod owners;
 mod parents;
+mod pipeline;
 mod plan;
 mod platform;
 mod prepare;
@@ -38,7 +39,6 @@ use std::{fmt, io, sync::Arc};
 
 use env::files::{Attributes, Kind, Metadata, UNFINISHED_DIRECTORY_MODE, UNFINISHED_FILE_MODE, UnsupportedAttribute};
 use protocol::{
-    limits,
     names::ObjectName,
     path::{Path, PathBuf},
 };
@@ -166,10 +166,10 @@ pub struct RestoreJob {
     pub target: PathBuf,
     /// The options of a restore.
     pub options: RestoreOptions,
-    /// The memory budget for chunks in flight; at least `limits::MEMORY_BYTES_MIN`.
+    /// The most memory for data in flight. The job uses less on a small machine, and at least `limits::MEMORY_BYTES_MIN`.
     pub memory_bytes: usize,
-    /// Objects read at the same time.
-    pub downloads: usize,
+    /// Objects read at the same time, or `None` to find the best number.
+    pub downloads: Option<usize>,
     /// Ends the job early.
     pub cancel: CancellationToken,
 }
@@ -215,6 +215,8 @@ pub struct RestoreOutcome {
     pub no_room: u64,
     /// Whether some of the problems are due to stored data that could not be read.
     pub has_damage: bool,
+    /// Whether some of that data is archived on purpose.
+    pub has_archived: bool,
     /// The number of items that the backup could not read, or stored while they changed.
     pub never_saved: u64,
     /// The items that the backup left out because they were cloud-only.
@@ -260,6 +262,7 @@ impl RestoreOutcome {
     fn merge(&mut self, more: Self) {
         self.no_room += more.no_room;
         self.has_damage |= more.has_damage;
+        self.has_archived |= more.has_archived;
         self.stale_journals.extend(more.stale_journals);
         self.never_saved += more.never_saved;
         self.cloud_only.merge(more.cloud_only);
@@ -285,12 +288,7 @@ impl RestoreOutcome {
 }
 
 /// Runs a restore. Failures of single files are listed in the outcome; an error means that the job was aborted.
-pub async fn restore(
-    context: Context,
-    mut job: RestoreJob,
-    progress: Arc<Progress>,
-) -> Result<RestoreOutcome, RepoError> {
-    job.memory_bytes = job.memory_bytes.max(limits::MEMORY_BYTES_MIN);
+pub async fn restore(context: Context, job: RestoreJob, progress: Arc<Progress>) -> Result<RestoreOutcome, RepoError> {
     let cancel = job.cancel.clone();
     let ignores_case = context.files.system().ignores_case();
     let chooser = select::Chooser::new(&job.options.selection, job.path.as_deref(), &job.target, ignores_case)?;

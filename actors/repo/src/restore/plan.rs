@@ -1,38 +1,29 @@
-//! The stages of a restore, and how they overlap.
-//!
-//! Invariant: waves are written in the order of the walk; at any moment at most
-//! [`LOADS`] of them are being fetched, one waits and one is written, so memory is
-//! bounded by their size.
+//! Sets up a restore, and builds its waves from the snapshot and the state of the target.
 
-use std::{collections::VecDeque, pin::pin, sync::Arc};
+use std::sync::Arc;
 
 use env::files::Kind;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use probe::Limit;
 use protocol::{
-    format::{
-        content::Piece,
-        tree::{Entry, What},
-    },
+    format::tree::{Entry, What},
     path::Path,
 };
 
 use super::{
     Listing, RestoreAction, RestoreJob, RestoreOutcome, accounts,
     cloud_only::CloudOnlyItems,
-    compare,
-    flush::Flusher,
-    journals,
+    compare, journals,
     owners::Owners,
     parents,
+    pipeline::Pipeline,
     platform::Platform,
     prepare::{self, Prepared},
     privileges::{Left, Rights},
     select::Chooser,
-    steps::{Loaded, PlannedPart, TargetState, Wave},
+    steps::{PlannedPart, TargetState, Wave},
     survey::Survey,
     wave::{Start, WaveReader},
-    write::{self, Target},
+    write::Target,
     write_failures::WriteFailures,
 };
 use crate::{
@@ -41,15 +32,14 @@ use crate::{
     paths,
     progress::Progress,
     spelling,
-    view::{View, fetch::Fetcher, snapshot::Snapshot, trees::TreeReader, walk::Walk},
+    view::{
+        View,
+        downloads::{BATCH_BYTES, Downloads},
+        snapshot::Snapshot,
+        trees::TreeReader,
+        walk::Walk,
+    },
 };
-
-/// The number of waves fetched concurrently, so that one slow request does not leave cores idle.
-const LOADS: usize = 4;
-/// The memory budget divided by the wave size. Waves being fetched are held both encrypted and decrypted, one waits and
-/// one is written; the rest covers pooled buffers and the overshoot of large chunks. At the minimum budget, a wave is
-/// the size of one request.
-const WAVES_IN_MEMORY: usize = 24;
 
 /// Runs the job.
 pub async fn run(
@@ -92,7 +82,7 @@ pub async fn run(
     }
     let unused_mapping = if has_accounts { std::mem::take(&mut owners) } else { Owners::default() };
 
-    let fetcher = view.fetcher(job.downloads);
+    let downloads = Downloads::new(&view, job.downloads, job.memory_bytes);
     let write_failures = Arc::new(WriteFailures::new(prepared.rights.all));
     let mut target = Target::new(&prepared, overwrite, write_failures.clone());
     target.outcome =
@@ -115,47 +105,24 @@ pub async fn run(
         found,
         &snapshot,
         &progress,
-        write_failures,
+        write_failures.clone(),
     )?;
     let sets_target_mode = planner.sets_target_mode;
-    let waves = stream::try_unfold(Box::new(planner), |planner| async { planner.next().await });
-    let mut loads = pin!(waves.map_ok(|wave| load(&fetcher, wave)).try_buffered(LOADS).fuse());
-    let mut waiting: VecDeque<Loaded> = VecDeque::new();
-    let mut flusher = Flusher::default();
-    let outcome = loop {
-        let loaded = match waiting.pop_front() {
-            Some(loaded) => loaded,
-            None => match loads.try_next().await? {
-                Some(loaded) => loaded,
-                // A dry run has not tried to set attributes, so it reports none as skipped.
-                None if is_dry => break RestoreOutcome { left: Left::default(), ..target.outcome },
-                None => {
-                    if let Some(unlocked) = prepared.unlocked.as_mut().filter(|_| sets_target_mode) {
-                        unlocked.keep_current_mode();
-                    }
-                    drop(prepared);
-                    break target.end(&context, flusher, &job.target).await;
-                }
-            },
-        };
-        let has_files = !loaded.wave.parts.is_empty();
-        let mut writing = pin!(write::write(&context, target, loaded, &progress));
-        target = loop {
-            tokio::select! {
-                written = &mut writing => break written?,
-                next = loads.try_next(), if waiting.is_empty() && !loads.is_done() => waiting.extend(next?),
-            }
-        };
-        if has_files {
-            flusher.wave_written(&context, &target.disks);
+    let memory_bytes = context.memory_budget(job.memory_bytes);
+    let pipeline = Pipeline { context: context.clone(), downloads, write_failures, progress, memory_bytes };
+    let (target, flusher) = Box::pin(pipeline.run(Box::new(planner), target)).await?;
+
+    let outcome = if is_dry {
+        // A dry run has not tried to set attributes, so it reports none as skipped.
+        RestoreOutcome { left: Left::default(), ..target.outcome }
+    } else {
+        if let Some(unlocked) = prepared.unlocked.as_mut().filter(|_| sets_target_mode) {
+            unlocked.keep_current_mode();
         }
+        drop(prepared);
+        target.end(&context, flusher, &job.target).await
     };
     Ok(Box::pin(journals::report(&context, &snapshot, &job, is_single_file, outcome)).await)
-}
-
-async fn load(fetcher: &Fetcher, wave: Wave) -> Result<Loaded, RepoError> {
-    let fetched = fetcher.fetch(&wave.refs).await?;
-    Ok(Loaded { wave, fetched })
 }
 
 /// Gives the job's Windows paths the case that they have in the snapshot.
@@ -195,7 +162,7 @@ async fn find(view: &View, snapshot: &Snapshot, job: &RestoreJob) -> Result<Opti
 }
 
 /// Builds waves by walking the snapshot, inspecting the target and comparing existing files.
-struct Planner {
+pub struct Planner {
     context: Context,
     trees: TreeReader,
     reader: WaveReader,
@@ -273,7 +240,7 @@ impl Planner {
             context: context.clone(),
             trees,
             survey: Some(survey),
-            wave_len: probe::limit(Limit::RestoreWaveBytes, job.memory_bytes / WAVES_IN_MEMORY),
+            wave_len: probe::limit(Limit::RestoreWaveBytes, BATCH_BYTES),
             dry,
             write_failures,
             sets_target_mode,
@@ -281,7 +248,8 @@ impl Planner {
         })
     }
 
-    async fn next(mut self: Box<Self>) -> Result<Option<(Wave, Box<Self>)>, RepoError> {
+    /// Returns the next wave, or `None` after the last.
+    pub async fn next(&mut self) -> Result<Option<Wave>, RepoError> {
         if self.done {
             return Ok(None);
         }
@@ -298,15 +266,8 @@ impl Planner {
                 (survey, wave)
             })
             .await;
-        let mut is_skipped = survey.rest_skipped;
         wave.parts = compare::compare(&self.context, wave.parts).await?;
-        if self.write_failures.has_refusals() {
-            let write_failures = self.write_failures.clone();
-            let rest_refused;
-            (rest_refused, wave) = self.context.run(move || (write_failures.leave_out(&mut wave), wave)).await;
-            is_skipped |= rest_refused;
-        }
-        if is_skipped {
+        if survey.rest_skipped {
             self.skip_rest(&mut survey);
         }
         self.survey = Some(survey);
@@ -319,13 +280,7 @@ impl Planner {
             self.dry = Some(dry);
             wave = reported;
         }
-        let pieces = wave.parts.iter().flat_map(|placed| &placed.part.pieces);
-        let needed = pieces.filter(|at| !at.same).filter_map(|at| match at.piece {
-            Piece::Chunk(reference) => Some(reference),
-            _ => None,
-        });
-        wave.refs = needed.collect();
-        Ok(Some((wave, self)))
+        Ok(Some(wave))
     }
 
     /// Skips the rest of the file that the last wave did not finish.

@@ -110,10 +110,23 @@ pub struct Wave {
     pub parts: Vec<PlannedPart>,
     /// Hard links and directory attributes, applied after the parts are written.
     pub after: Vec<After>,
-    /// The chunks to fetch for the parts.
-    pub refs: Vec<ChunkRef>,
     /// The wave's totals so far.
     pub outcome: RestoreOutcome,
+}
+
+impl Wave {
+    pub fn pieces(&self) -> impl Iterator<Item = &PieceAt> {
+        self.parts.iter().flat_map(|planned| &planned.part.pieces)
+    }
+
+    /// The chunks that the target does not have.
+    pub fn needed_chunks(&self) -> Vec<ChunkRef> {
+        let chunk = |at: &PieceAt| match at.piece {
+            Piece::Chunk(reference) if !at.same => Some(reference),
+            _ => None,
+        };
+        self.pieces().filter_map(chunk).collect()
+    }
 }
 
 /// A wave whose chunks were fetched.

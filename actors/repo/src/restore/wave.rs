@@ -342,7 +342,7 @@ impl WaveReader {
 }
 
 /// The memory used by a step, excluding file data.
-fn weight(path: &Path, attributes: &files::Attributes) -> usize {
+pub fn weight(path: &Path, attributes: &files::Attributes) -> usize {
     path.as_os_str().len() + attributes.xattrs.iter().map(Xattr::len).sum::<usize>()
 }
 

@@ -162,10 +162,12 @@ pub async fn write(
     progress: &Arc<Progress>,
 ) -> Result<Target, RepoError> {
     let Loaded { wave, fetched } = loaded;
-    let Wave { mut parts, after, outcome, .. } = wave;
+    let Wave { mut parts, after, outcome } = wave;
     let problems_before = target.outcome.problems.count;
     target.outcome.merge(outcome);
     target.outcome.bytes_fetched += fetched.bytes_fetched;
+    let mut errors = fetched.chunks.values().filter_map(|chunk| chunk.as_ref().err());
+    target.outcome.has_archived |= errors.any(RepoError::is_intended_archive);
     progress.bytes_moved.add(fetched.bytes_fetched);
 
     let rights = target.rights;

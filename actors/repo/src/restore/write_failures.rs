@@ -6,7 +6,7 @@
 //! errors and quotas that bind root may be specific to a directory, so they are applied only there.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, VecDeque},
     io,
     sync::{Mutex, MutexGuard, PoisonError},
 };
@@ -20,6 +20,9 @@ use super::{
     steps::{Part, PlannedPart, TargetState, Wave},
 };
 
+/// The abandoned files that are remembered: far more than the waves that are loaded or written, which add one each.
+const GIVEN_UP_MAX: usize = 64;
+
 /// The limits of the target that failed writes have revealed.
 pub struct WriteFailures {
     known: Mutex<Known>,
@@ -31,8 +34,8 @@ pub struct WriteFailures {
 struct Known {
     /// The smallest refused write in each scope.
     refusals: BTreeMap<Scope, WriteRefusal>,
-    /// An abandoned file whose remaining parts need not be fetched.
-    given_up: Option<PathBuf>,
+    /// The last abandoned files, whose remaining parts must not be written.
+    given_up: VecDeque<PathBuf>,
 }
 
 /// The device to which a refusal applies, with an inode if it applies to only one directory.
@@ -105,23 +108,30 @@ impl WriteFailures {
 
     /// Marks an unfinished file as abandoned.
     pub fn give_up(&self, path: &Path) {
-        self.known().given_up = Some(path.into());
+        let given_up = &mut self.known().given_up;
+        given_up.push_front(path.into());
+        given_up.truncate(GIVEN_UP_MAX);
     }
 
     pub fn is_given_up(&self, path: &Path) -> bool {
-        self.known().given_up.as_deref() == Some(path)
+        self.known().given_up.iter().any(|given_up| given_up == path)
     }
 
-    /// Removes the files that start in this wave and cannot fit. Returns true if one of them would have continued in
-    /// the next wave.
-    pub fn leave_out(&self, wave: &mut Wave) -> bool {
+    /// Removes the rest of an abandoned file from a wave that was planned before the failure.
+    pub fn drop_given_up(&self, wave: &mut Wave) {
+        wave.parts.retain(|planned| planned.part.first || !self.is_given_up(&planned.destination.path));
+    }
+
+    /// Removes and abandons the files that start in this wave and cannot fit.
+    pub fn leave_out(&self, wave: &mut Wave) {
         let outcome = &mut wave.outcome;
-        let mut rest_left = false;
         wave.parts.retain(|PlannedPart { destination, target_state, part }| {
             let needed = if part.first { needed(part) } else { 0 };
             let refused = if needed > 0 { self.refuses(destination, needed) } else { None };
             if let Some(reason) = refused {
-                rest_left = !part.last;
+                if !part.last {
+                    self.give_up(&destination.path);
+                }
                 outcome.refused(
                     &destination.path,
                     not_restored_message(matches!(target_state, TargetState::New), &reason.to_string()),
@@ -130,7 +140,6 @@ impl WriteFailures {
             }
             refused.is_none()
         });
-        rest_left
     }
 
     /// The error that writing `needed` bytes is known to cause, if any.

@@ -1,6 +1,6 @@
 //! Verifies that each chunk is intact and is where the index says.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
 use futures_util::{StreamExt as _, stream};
 use protocol::{
@@ -10,12 +10,20 @@ use protocol::{
 };
 
 use super::{
-    Verifier, local,
+    ReadData, TABLES_IN_FLIGHT, Verifier, local,
     packs::read_table,
     report::{Cost, Thing, culprit},
     sample::Choice,
 };
-use crate::{error::RepoError, index::Home};
+use crate::{
+    error::RepoError,
+    index::Home,
+    packs::{RangeLimits, join_ranges},
+    view::{
+        downloads::{BATCH_BYTES, BATCHES_IN_FLIGHT},
+        fetch::Fetched,
+    },
+};
 
 /// Chunks to be checked, and the files that need them.
 #[derive(Default)]
@@ -26,8 +34,6 @@ pub struct Wave {
     pub trees: Vec<(ChunkId, usize)>,
     /// The paths that `data` and `trees` refer to by index.
     pub files: Vec<String>,
-    /// The total plaintext length of `data`.
-    pub len: usize,
 }
 
 /// A chunk that must be found.
@@ -38,6 +44,13 @@ struct Wanted {
     is_data: bool,
     /// The pack that should have it, and cannot be read.
     lost_in: Option<ObjectName>,
+}
+
+/// A chunk whose data is read.
+struct Chosen {
+    reference: ChunkRef,
+    file: usize,
+    home: Home,
 }
 
 impl Verifier {
@@ -110,34 +123,33 @@ impl Verifier {
         }
         let mut elsewhere = Vec::new();
         let context = self.context.clone();
-        for (pack, chunks) in &by_pack {
-            if chunks.iter().any(|(_, chunk)| chunk.is_data)
-                && self.chooser.choose(&pack.name, &*context.rng) == Choice::Chosen
-            {
+        let index = self.index.clone();
+        let data_tables = self.tables.clone();
+        let is_check = matches!(self.read_data, ReadData::Slice { .. });
+        let mut reads = Vec::new();
+        for (pack, chunks) in by_pack {
+            let has_data = chunks.iter().any(|(_, chunk)| chunk.is_data);
+            if has_data && self.chooser.choose(&pack.name, &*context.rng) == Choice::Chosen {
                 self.report.reads(context.keys.pack(pack.name));
             }
-        }
-        let (known, unknown): (Vec<_>, Vec<_>) =
-            by_pack.into_iter().partition(|(pack, _)| self.tables.get(&pack.name).is_some());
-        for (pack, chunks) in known {
-            if let Some(rows) = self.tables.get(&pack.name) {
-                self.compare(&rows, chunks, files);
+            // The index returns a suspect pack only for chunks that have no other copy. No check may pass over that.
+            let is_due = self.chooser.is_chosen(&pack.name) || index.avoids(&pack.name);
+            if is_check && has_data && !is_due {
+                continue;
             }
+            reads.push((pack, has_data, chunks));
         }
-        let mut tables = stream::iter(unknown)
-            .map(|(pack, chunks)| {
-                let context = &context;
-                async move { (pack, read_table(context, pack).await, chunks) }
+        let mut tables = stream::iter(reads)
+            .map(|(pack, has_data, chunks)| {
+                let table = read_table(&context, if has_data { &data_tables } else { &index.spool }, pack);
+                async move { (pack, table.await, chunks) }
             })
-            .buffered(self.downloads);
+            .buffered(TABLES_IN_FLIGHT);
         while let Some((pack, table, chunks)) = tables.next().await {
             self.report.packs += u64::from(self.met.insert(pack.name));
             match table {
-                Ok(rows) => {
-                    let rows = Arc::new(rows);
-                    self.tables.keep(pack.name, rows.clone());
-                    self.compare(&rows, chunks, files);
-                }
+                Ok(rows) => self.compare(&rows, chunks, files),
+                Err((error, _)) if is_check && error.is_intended_archive() => _ = self.archived.insert(pack.name),
                 Err((error, cost)) if local(&error) => {
                     let key = context.keys.pack(pack.name);
                     if cost == Cost::Files {
@@ -174,34 +186,61 @@ impl Verifier {
 
     /// Fetches and decrypts the chunks in sampled packs and in packs with a damaged header or table.
     async fn read(&mut self, fresh: Vec<(ChunkRef, usize)>, files: &[String]) -> Result<(), RepoError> {
-        if self.read_data == super::ReadData::Nothing && self.odd.is_empty() {
+        if matches!(self.read_data, ReadData::Nothing | ReadData::Slice { percent: 0, .. }) && self.odd.is_empty() {
             return Ok(());
         }
         let ids: Vec<ChunkId> = fresh.iter().map(|(reference, _)| reference.id).collect();
         let homes = self.index.find_all(&ids).await?;
-        let chosen = fresh.into_iter().zip(homes).filter_map(|(chunk, home)| {
-            let pack = home?.pack.name;
-            (self.chooser.is_chosen(&pack) || self.odd.contains(&pack)).then_some((chunk, pack))
-        });
-        let chosen: Vec<_> = chosen.collect();
-        let refs: Vec<ChunkRef> = chosen.iter().map(|((reference, _), _)| *reference).collect();
-        let mut fetched = self.fetcher.fetch(&refs).await?;
+        let located = fresh.into_iter().zip(homes);
+        let located = located.filter_map(|((reference, file), home)| Some(Chosen { reference, file, home: home? }));
+        let batches = in_pack_order(located.filter(|chunk| self.reads_data_of(&chunk.home.pack.name)).collect());
+
+        let references: Vec<Vec<ChunkRef>> =
+            batches.iter().map(|batch| batch.iter().map(|chunk| chunk.reference).collect()).collect();
+        let downloads = &*self.downloads.clone();
+        let deliveries = downloads.plan(&references).await?;
+        let mut loads = stream::iter(deliveries.into_iter().zip(references))
+            .map(|(delivery, references)| async move { downloads.load(delivery, &references).await })
+            .buffered(BATCHES_IN_FLIGHT)
+            .zip(stream::iter(batches));
+        while let Some((fetched, batch)) = loads.next().await {
+            self.record_read(fetched?, batch, files);
+        }
+        Ok(())
+    }
+
+    fn reads_data_of(&self, pack: &ObjectName) -> bool {
+        self.odd.contains(pack) || self.chooser.is_chosen(pack) && !self.archived.contains(pack)
+    }
+
+    fn record_read(&mut self, mut fetched: Fetched, batch: Vec<Chosen>, files: &[String]) {
         self.progress.bytes_moved.add(fetched.bytes_fetched);
         for (pack, error) in std::mem::take(&mut fetched.damaged) {
             self.damage(&Thing::Object(self.context.keys.pack(pack)), &error, Cost::Nothing, None);
         }
-        for ((reference, file), pack) in chosen {
+        for Chosen { reference, file, home } in batch {
             match fetched.chunks.remove(&reference.id) {
                 Some(Ok(plain)) => {
                     self.report.bytes_read += plain.len() as u64;
                     self.progress.bytes.add(plain.len() as u64);
                 }
                 Some(Err(error)) => {
-                    self.blame(reference.id, Thing::Object(self.context.keys.pack(pack)), &error, &files[file]);
+                    self.blame(
+                        reference.id,
+                        Thing::Object(self.context.keys.pack(home.pack.name)),
+                        &error,
+                        &files[file],
+                    );
                 }
                 None => {}
             }
         }
-        Ok(())
     }
+}
+
+/// Divides chunks into batches in the order of their packs, in which none has to be spooled.
+fn in_pack_order(mut chunks: Vec<Chosen>) -> Vec<Vec<Chosen>> {
+    chunks.sort_unstable_by_key(|chunk| chunk.home);
+    let limits = RangeLimits { gap: u32::MAX, len: u32::MAX, plain_len: BATCH_BYTES as u64 };
+    join_ranges(chunks, limits, |it| (it.home.pack.name, it.home.offset, it.home.len, it.reference.len))
 }

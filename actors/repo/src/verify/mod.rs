@@ -1,7 +1,8 @@
 //! The verify job, which checks that the storage has all the data of a snapshot.
 //!
 //! It checks each commit's signature and predecessor, and reads its manifest and tree, bypassing the cache. Every chunk
-//! is looked up in the index and compared with its pack's table of contents. File data is decrypted on request.
+//! is looked up in the index and compared with its pack's table of contents, which a scheduled check does only for its
+//! share of the packs. File data is decrypted on request.
 //!
 //! Invariant: damage goes into the report. An error means that the verification did not finish.
 
@@ -13,19 +14,20 @@ mod sample;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io,
     sync::Arc,
 };
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use env::Cache;
+use env::{Cache, cache::TemporaryFile};
+use probe::Limit;
 use protocol::{
     format::{
         content::{Content, Piece},
         list::Cursor,
     },
     ids::{ChunkId, SnapshotId},
-    limits,
     names::ObjectName,
     path::Path,
 };
@@ -34,7 +36,6 @@ use tokio_util::sync::CancellationToken;
 use self::{
     chunks::Wave,
     ids::Checked,
-    packs::Tables,
     report::{Damages, Thing},
     sample::Chooser,
 };
@@ -48,17 +49,20 @@ use crate::{
     error::{Kind, RepoError},
     index::{Index, Segments},
     progress::Progress,
+    spool::{DiskLimits, Spool},
     view::{
         View,
-        fetch::Fetcher,
+        downloads::Downloads,
         snapshot::{self, Snapshot},
         trees::TreeReader,
         walk::{Event, Walk},
     },
 };
 
-/// Chunks checked together.
-const WAVE_CHUNKS: usize = 4096;
+/// Chunks and paths that are checked together, in about 30 MB. Each wave may have to decrypt most of the index.
+const WAVE_ITEMS: usize = 128 << 10;
+/// The packs whose ends are read at the same time.
+const TABLES_IN_FLIGHT: usize = 16;
 /// The limit on damaged chunks whose cause is remembered: 4 MiB.
 const BAD_MAX: usize = 32 << 10;
 
@@ -71,16 +75,16 @@ pub struct VerifyJob {
     pub segments: Segments,
     /// The amount of file data to read and decrypt.
     pub read: ReadData,
-    /// Memory for chunks on their way, in bytes; at least `limits::MEMORY_BYTES_MIN`.
+    /// The most memory for data in flight. The job uses less on a small machine, and at least `limits::MEMORY_BYTES_MIN`.
     pub memory_bytes: usize,
-    /// Objects read at the same time.
-    pub downloads: usize,
+    /// Objects read at the same time, or `None` to find the best number.
+    pub downloads: Option<usize>,
     /// Ends the job early.
     pub cancel: CancellationToken,
 }
 
 /// A cache that has nothing: the store itself is to be verified.
-struct Bypass;
+struct Bypass(Arc<dyn Cache>);
 
 #[async_trait]
 impl Cache for Bypass {
@@ -88,6 +92,9 @@ impl Cache for Bypass {
         None
     }
     fn insert(&self, _: [u8; 32], _: Bytes) {}
+    fn temporary_file(&self) -> io::Result<Arc<dyn TemporaryFile>> {
+        self.0.temporary_file()
+    }
 }
 
 /// Verifies snapshots. Missing and damaged objects are added to the context's `DamagedObjects` as soon as they are
@@ -105,18 +112,16 @@ async fn run(context: Context, job: VerifyJob, progress: Arc<Progress>) -> Resul
     let found = context.damaged.clone();
     // Start with an empty set, so that objects found damaged earlier are checked too.
     let distrust = Arc::new(DamagedObjects::with_listener(found.clone()));
-    let context = Context { cache: Arc::new(Bypass), damaged: distrust, ..context };
+    let context = Context { cache: Arc::new(Bypass(context.cache)), damaged: distrust, ..context };
     let view = View::new(context.clone(), job.segments.clone());
     let mut verifier = Verifier {
-        fetcher: view.fetcher(job.downloads),
+        downloads: Arc::new(Downloads::new(&view, job.downloads, job.memory_bytes)),
+        tables: Arc::new(context.spool(DiskLimits::METADATA)),
         trees: view.trees.remembering(),
         chooser: Chooser::new(job.read, &*context.rng),
         context,
         index: view.index,
         read_data: job.read,
-        downloads: job.downloads.clamp(1, limits::TRANSFERS_MAX),
-        // Leave memory for ciphertext and plaintext, and for large chunks that overshoot the limit.
-        wave_len: job.memory_bytes.max(limits::MEMORY_BYTES_MIN) / 6,
         progress,
         report: VerifyReport::default(),
         damages: Damages::default(),
@@ -125,7 +130,7 @@ async fn run(context: Context, job: VerifyJob, progress: Arc<Progress>) -> Resul
         bad: BTreeMap::new(),
         unread: BTreeMap::new(),
         odd: BTreeSet::new(),
-        tables: Tables::default(),
+        archived: BTreeSet::new(),
         met: BTreeSet::new(),
     };
     verifier.all(&job.snapshots).await?;
@@ -148,11 +153,9 @@ struct Verifier {
     context: Context,
     index: Arc<Index>,
     trees: TreeReader,
-    fetcher: Fetcher,
+    downloads: Arc<Downloads>,
     chooser: Chooser,
     read_data: ReadData,
-    downloads: usize,
-    wave_len: usize,
     progress: Arc<Progress>,
     report: VerifyReport,
     damages: Damages,
@@ -165,7 +168,10 @@ struct Verifier {
     unread: BTreeMap<ObjectName, RepoError>,
     /// Packs with a damaged header or table of contents.
     odd: BTreeSet<ObjectName>,
-    tables: Tables,
+    /// Packs in the share of a check that are archived on purpose.
+    archived: BTreeSet<ObjectName>,
+    /// The ends of data packs. They are so many that they would displace the index from the job's other spool.
+    tables: Arc<Spool<ObjectName>>,
     /// Packs whose header and table were read, at 44 bytes of memory per 16 MiB pack.
     met: BTreeSet<ObjectName>,
 }
@@ -184,8 +190,8 @@ impl Verifier {
         let first = std::mem::take(&mut self.report);
         self.checked.clear();
         self.all(snapshots).await?;
-        let VerifyReport { bytes_read, .. } = self.report;
-        self.report = VerifyReport { bytes_read, ..first };
+        let VerifyReport { bytes_read, packs, .. } = self.report;
+        self.report = VerifyReport { bytes_read, packs: first.packs + packs, ..first };
         Ok(())
     }
 
@@ -263,7 +269,7 @@ impl Verifier {
 
     /// Checks a wave when it is full.
     async fn flush(&mut self, wave: &mut Wave) -> Result<(), RepoError> {
-        if wave.len >= self.wave_len || wave.data.len() + wave.trees.len() + wave.files.len() >= WAVE_CHUNKS {
+        if wave.data.len() + wave.trees.len() + wave.files.len() >= probe::limit(Limit::PlanItems, WAVE_ITEMS) {
             self.check(std::mem::take(wave)).await?;
         }
         Ok(())
@@ -293,7 +299,6 @@ impl Verifier {
                     if wave.files.is_empty() {
                         wave.files.push(file.clone());
                     }
-                    wave.len += reference.len as usize;
                     wave.data.push((reference, wave.files.len() - 1));
                 }
                 Ok(None) => break,

@@ -1,7 +1,5 @@
 //! Verifies the header, table of contents and trailer of packs.
 
-use std::{collections::VecDeque, sync::Arc};
-
 use protocol::{
     format::{
         HEADER_LEN,
@@ -15,43 +13,34 @@ use super::report::Cost;
 use crate::{
     context::Context,
     error::{Kind, RepoError},
+    spool::Spool,
 };
-
-/// Rows of tables of contents that are kept in memory: 16 MiB.
-const ROWS_KEPT_MAX: usize = 400 << 10;
-
-/// Tables of contents that were read last.
-#[derive(Default)]
-pub struct Tables {
-    kept: VecDeque<(ObjectName, Arc<Vec<Row>>)>,
-    rows: usize,
-}
-
-impl Tables {
-    /// The table of a pack, if it is kept.
-    pub fn get(&self, pack: &ObjectName) -> Option<Arc<Vec<Row>>> {
-        self.kept.iter().find(|(name, _)| name == pack).map(|(_, rows)| rows.clone())
-    }
-
-    /// Caches a table, evicting the oldest if necessary.
-    pub fn keep(&mut self, pack: ObjectName, rows: Arc<Vec<Row>>) {
-        self.rows += rows.len();
-        self.kept.push_back((pack, rows));
-        while self.rows > ROWS_KEPT_MAX && self.kept.len() > 1 {
-            self.rows -= self.kept.pop_front().map_or(0, |(_, rows)| rows.len());
-        }
-    }
-}
 
 /// Reads both ends of a pack, and checks them against each other and against what the
 /// index says of it. If they are damaged, the chunks between them may be whole all the same.
-pub async fn read_table(context: &Context, pack: PackRow) -> Result<Vec<Row>, (RepoError, Cost)> {
+pub async fn read_table(
+    context: &Context,
+    spool: &Spool<ObjectName>,
+    pack: PackRow,
+) -> Result<Vec<Row>, (RepoError, Cost)> {
+    let was_spooled = spool.has(pack.name, pack.tail_range());
+    let table = read_once(context, spool, pack).await;
+    if table.is_err() && was_spooled {
+        // Only the storage's own answer can condemn a pack.
+        spool.forget(pack.name);
+        return read_once(context, spool, pack).await;
+    }
+    table
+}
+
+async fn read_once(context: &Context, spool: &Spool<ObjectName>, pack: PackRow) -> Result<Vec<Row>, (RepoError, Cost)> {
     let key = context.keys.pack(pack.name);
     let len = u64::from(pack.len);
     let fail = |error| (RepoError::decoding(key, error), Cost::Nothing);
+    let fetch = |range| context.objects.get(&key, Some(range));
     let (head, tail) = futures_util::future::try_join(
-        context.objects.get(&key, Some(0..HEADER_LEN as u64)),
-        context.objects.get(&key, Some(pack.tail_range())),
+        spool.read(pack.name, 0..HEADER_LEN as u64, fetch),
+        spool.read(pack.name, pack.tail_range(), fetch),
     )
     .await
     .map_err(|error| match error.kind {

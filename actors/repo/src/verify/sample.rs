@@ -13,8 +13,11 @@ pub enum ReadData {
     Nothing,
     /// A random fraction of the packs, between 0 and 1 exclusive, and at least one pack.
     Sample(f64),
-    /// The packs in a range of positions, and at least one pack. A pack's position is the start of its hash, so
-    /// successive slices reach every pack however the snapshots change.
+    /// The share of a scheduled check: the packs in a range of positions, and at least one unless the range is empty. A
+    /// pack's position is the start of its hash, so successive slices reach every pack however the snapshots change.
+    ///
+    /// No other data pack is touched unless it is suspect, because a request would move it out of a cheaper storage
+    /// tier, and the leader checks that it is there. Packs that are archived on purpose are skipped.
     Slice {
         /// The first position. The range wraps around.
         from: u32,
@@ -88,7 +91,7 @@ impl Chooser {
 
     /// Chooses one pack if the sample is empty. The caller must then walk the snapshots again.
     pub fn choose_spare(&mut self) -> Option<ObjectName> {
-        let is_partial = matches!(self.read, ReadData::Sample(_) | ReadData::Slice { .. });
+        let is_partial = matches!(self.read, ReadData::Sample(_) | ReadData::Slice { percent: 1.., .. });
         let is_empty = is_partial && !self.chosen.values().any(|chosen| *chosen);
         let spare = self.spare.filter(|_| is_empty)?;
         self.chosen.insert(spare, true);
@@ -106,7 +109,7 @@ impl Chooser {
 
     /// The position at which the next slice starts: that of the first damaged pack, or else after all that were read.
     pub fn next_slice(&self) -> Option<u32> {
-        let ReadData::Slice { from, percent } = self.read else { return None };
+        let ReadData::Slice { from, percent: percent @ 1.. } = self.read else { return None };
         let after_spare = self.spare.map_or(0, |spare| u64::from(distance(from, &spare)) + 1);
         let advance = self.first_damaged.map_or(slice_width(percent).max(after_spare), u64::from);
         // The cast wraps, as positions do.

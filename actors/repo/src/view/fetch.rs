@@ -20,7 +20,7 @@ use crate::{
     keys::Keys,
     own_files::relay,
     packs::{RangeLimits, join_ranges},
-    view::trees,
+    view::{downloads::cut, pack_read_ahead::PackReadAhead, trees},
 };
 
 /// The largest gap between two chunks that one request spans.
@@ -40,6 +40,13 @@ pub struct Fetcher {
     in_flight: usize,
     /// Limits concurrent requests across all fetches.
     requests: Arc<Semaphore>,
+    read_ahead: Option<Arc<PackReadAhead>>,
+    decryptor: BatchDecryptor,
+}
+
+/// Decrypts several chunks into one buffer.
+#[derive(Clone)]
+pub(super) struct BatchDecryptor {
     buffers: Arc<Buffers>,
     /// The keys that decrypt the chunks. Without them, the stored bytes are returned.
     keys: Option<Arc<Keys>>,
@@ -60,25 +67,36 @@ pub struct Fetched {
 type Range = Vec<(Home, ChunkRef)>;
 
 /// The decryption result of each chunk.
-type Opened = Vec<(Home, ChunkRef, Result<Bytes, RepoError>)>;
+type Opened = Vec<(ChunkId, Result<Bytes, RepoError>)>;
 
 impl Fetcher {
     /// Makes up to `in_flight` requests at a time, however many fetches are under way.
     pub fn new(context: Context, index: Arc<Index>, in_flight: usize) -> Self {
         let buffers = Arc::new(Buffers::new(BUFFERS_KEPT));
         let in_flight = in_flight.clamp(1, limits::TRANSFERS_MAX);
-        let keys = Some(context.keys.clone());
-        Self { context, index, in_flight, requests: Arc::new(Semaphore::new(in_flight)), buffers, keys }
+        let decryptor = BatchDecryptor { buffers, keys: Some(context.keys.clone()) };
+        Self { context, index, in_flight, requests: Arc::new(Semaphore::new(in_flight)), read_ahead: None, decryptor }
     }
 
     /// Allocates exactly what each request needs. A small chunk in a cache must not keep a large buffer alive.
-    pub fn without_buffer_pool(self) -> Self {
-        Self { buffers: Arc::new(Buffers::new(0)), ..self }
+    pub fn without_buffer_pool(mut self) -> Self {
+        self.decryptor.buffers = Arc::new(Buffers::new(0));
+        self
     }
 
     /// Returns the stored bytes of chunks, checked only against their ids. The keys in the references are not used.
-    pub fn without_decryption(self) -> Self {
-        Self { keys: None, ..self }
+    pub fn without_decryption(mut self) -> Self {
+        self.decryptor.keys = None;
+        self
+    }
+
+    /// Reads ahead in packs, for fetches whose chunks are scattered.
+    pub fn with_read_ahead(self) -> Self {
+        Self { read_ahead: Some(Arc::new(PackReadAhead::new(self.context.clone()))), ..self }
+    }
+
+    pub(super) fn decryptor(&self) -> BatchDecryptor {
+        self.decryptor.clone()
     }
 
     /// Fetches these chunks; fails only if the store does not answer.
@@ -101,7 +119,10 @@ impl Fetcher {
             }
         }
         homes.sort_unstable_by_key(|(home, _)| (home.pack.name, home.offset));
-        let requests: Vec<_> = coalesce(homes).into_iter().map(|range| self.clone().fetch_range(range)).collect();
+        let ranges = coalesce(homes);
+        // Consecutive data needs two requests where one pack ends and the next begins.
+        let is_scattered = ranges.len() > 2;
+        let requests: Vec<_> = ranges.into_iter().map(|range| self.clone().fetch_range(range, is_scattered)).collect();
         let mut replies = stream::iter(requests).buffer_unordered(self.in_flight);
         while let Some(reply) = replies.next().await {
             let reply = reply?;
@@ -112,16 +133,19 @@ impl Fetcher {
         Ok(fetched)
     }
 
-    async fn fetch_range(self, range: Range) -> Result<Fetched, RepoError> {
+    async fn fetch_range(self, range: Range, is_scattered: bool) -> Result<Fetched, RepoError> {
         let mut reply = Fetched::default();
         let Some(((first, _), (last, _))) = range.first().zip(range.last()) else { return Ok(reply) };
         let pack = first.pack.name;
-        let start = first.offset;
-        let end = last.offset.saturating_add(last.len);
+        let start = first.range().start;
+        let end = last.range().end;
         let key = self.context.keys.pack(pack);
         // The semaphore is never closed.
         let turn = self.requests.clone().acquire_owned().await;
-        let got = self.context.objects.get(&key, Some(u64::from(start)..u64::from(end))).await;
+        let got = match self.read_ahead.as_ref().filter(|_| is_scattered) {
+            Some(read_ahead) => read_ahead.read(&first.pack, start..end).await,
+            None => self.context.objects.get(&key, Some(start..end)).await,
+        };
         drop(turn);
         let (sealed, unread) = match got {
             Ok(sealed) => (sealed, None),
@@ -129,10 +153,17 @@ impl Fetcher {
             Err(error) => return Err(error),
         };
         reply.bytes_fetched = sealed.len() as u64;
-        let keys = self.keys.clone();
-        let buffers = self.buffers.clone();
-        let opened = self.context.run(move || open_all(keys.as_deref(), buffers, range, start, &sealed)).await?;
-        for (home, reference, opened) in opened {
+        let stored = range.iter().map(|(home, it)| (*it, cut(&sealed, start, &home.range()).unwrap_or_default()));
+        let stored = stored.collect();
+        let decryptor = self.decryptor();
+        let opened = self.context.run(move || decryptor.open_all(stored)).await?;
+        let archived = unread.as_ref().filter(|error| error.is_intended_archive());
+        for ((home, reference), (_, opened)) in range.into_iter().zip(opened) {
+            if let Some(archived) = archived {
+                let elsewhere = self.again(&reference, home, Some(archived)).await?;
+                reply.chunks.insert(reference.id, elsewhere.map(|(plain, _)| plain).ok_or_else(|| archived.clone()));
+                continue;
+            }
             let chunk = match opened {
                 Err(error) if error.kind == Kind::Corrupt => {
                     let damaged = RepoError::corrupt(format!("{key} is damaged at chunk {}", reference.id));
@@ -171,9 +202,11 @@ impl Fetcher {
         let mut homes = self.index.homes(&reference.id).await?;
         // One index entry may have a false offset while another for the same pack is correct.
         homes.retain(|other| *other != home);
-        match unread.map(|error| error.kind) {
+        match unread {
             None => homes.insert(0, home),
-            Some(Kind::NotFound) => homes.retain(|other| other.pack.name != home.pack.name),
+            Some(error) if error.kind == Kind::NotFound || error.is_intended_archive() => {
+                homes.retain(|other| other.pack.name != home.pack.name)
+            }
             // Try it last, because another failure may take minutes.
             Some(_) => homes.push(home),
         }
@@ -205,14 +238,14 @@ impl Fetcher {
 
     /// Reads a chunk from one location. Returns None if it is missing or damaged there.
     async fn read_chunk(&self, reference: &ChunkRef, home: &Home) -> Result<Option<Bytes>, RepoError> {
-        let range = u64::from(home.offset)..u64::from(home.offset) + u64::from(home.len);
-        let sealed = match self.context.objects.get(&self.context.keys.pack(home.pack.name), Some(range)).await {
+        let sealed = match self.context.objects.get(&self.context.keys.pack(home.pack.name), Some(home.range())).await {
             Ok(sealed) => sealed,
             Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => return Ok(None),
             Err(error) => return Err(error),
         };
         let mut plain = Vec::new();
-        let opened = open_into(&mut ChunkDecryptor::new()?, self.keys.as_deref(), &sealed, reference, &mut plain);
+        let opened =
+            open_into(&mut ChunkDecryptor::new()?, self.decryptor.keys.as_deref(), &sealed, reference, &mut plain);
         Ok(opened.is_ok().then(|| plain.into()))
     }
 }
@@ -231,28 +264,22 @@ fn open_into(
     }
 }
 
-fn open_all(
-    keys: Option<&Keys>,
-    buffers: Arc<Buffers>,
-    range: Range,
-    start: u32,
-    sealed: &[u8],
-) -> Result<Opened, RepoError> {
-    let mut opener = ChunkDecryptor::new()?;
-    let mut plain = buffers.take();
-    plain.clear();
-    plain.reserve_exact(range.iter().map(|(_, reference)| reference.len as usize).sum());
-    let mut opened = Vec::with_capacity(range.len());
-    for (home, reference) in range {
-        let at = (home.offset - start) as usize;
-        let sealed = sealed.get(at..at + home.len as usize).unwrap_or_default();
-        let from = plain.len();
-        let chunk = open_into(&mut opener, keys, sealed, &reference, &mut plain).map(|()| from..plain.len());
-        opened.push((home, reference, chunk));
+impl BatchDecryptor {
+    /// Decrypts chunks, given with their stored bytes, and keeps their order. Blocks.
+    pub fn open_all(&self, chunks: Vec<(ChunkRef, Bytes)>) -> Result<Opened, RepoError> {
+        let mut opener = ChunkDecryptor::new()?;
+        let mut plain = self.buffers.take();
+        plain.clear();
+        plain.reserve_exact(chunks.iter().map(|(reference, _)| reference.len as usize).sum());
+        let mut opened = Vec::with_capacity(chunks.len());
+        for (reference, sealed) in chunks {
+            let from = plain.len();
+            let result = open_into(&mut opener, self.keys.as_deref(), &sealed, &reference, &mut plain);
+            opened.push((reference.id, result.map(|()| from..plain.len())));
+        }
+        let plain = self.buffers.share(plain);
+        Ok(opened.into_iter().map(|(id, range)| (id, range.map(|range| plain.slice(range)))).collect())
     }
-    let plain = buffers.share(plain);
-    let opened = opened.into_iter();
-    Ok(opened.map(|(home, reference, chunk)| (home, reference, chunk.map(|chunk| plain.slice(chunk)))).collect())
 }
 
 fn coalesce(homes: Vec<(Home, ChunkRef)>) -> Vec<Range> {

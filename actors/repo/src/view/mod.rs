@@ -1,12 +1,15 @@
 //! A snapshot as a read-only file system, used by restore, `ls`, diff, verify, the mount and the web page.
 
 pub mod chunk_cache;
+pub(crate) mod downloads;
 mod extents;
 pub(crate) mod fetch;
 pub mod file;
-pub(crate) mod node_batches;
+mod frontier;
+mod pack_read_ahead;
 pub mod prefetch;
 pub mod snapshot;
+mod tree_packs;
 pub mod trees;
 pub mod walk;
 
@@ -52,14 +55,16 @@ pub struct View {
     pub(crate) index: Arc<Index>,
     /// Reads directories.
     pub trees: TreeReader,
-    cache_fetcher: Fetcher,
+    /// Fetches for the readers that cannot plan their downloads.
+    pub(crate) cache_fetcher: Fetcher,
 }
 
 impl View {
     /// Creates a view without reading anything.
     pub fn new(context: Context, segments: Segments) -> Self {
         let index = Arc::new(Index::new(context.clone(), segments));
-        let cache_fetcher = Fetcher::new(context.clone(), index.clone(), READS_IN_FLIGHT).without_buffer_pool();
+        let cache_fetcher =
+            Fetcher::new(context.clone(), index.clone(), READS_IN_FLIGHT).without_buffer_pool().with_read_ahead();
         Self { trees: TreeReader::new(context.clone(), index.clone()), context, index, cache_fetcher }
     }
 

@@ -1,14 +1,12 @@
-//! Reads tree nodes from the cache, or else from the storage, a whole tree pack at a time.
+//! Reads tree nodes from the cache, the job's spool or the storage. A miss also downloads the nodes that follow.
 //!
 //! Invariant: every node, cached or stored, is verified against its reference, so damage yields an error and never a
 //! false entry.
 
-use std::{
-    collections::{BTreeSet, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use protocol::{
     codec::blob::Blob,
     format::{
@@ -19,10 +17,9 @@ use protocol::{
         tree::{self, Branch, Directory, Entry, Names, What},
     },
     ids::ChunkId,
-    limits,
-    names::ObjectName,
 };
 
+use super::{frontier::Frontier, tree_packs::TreePacks};
 use crate::{
     context::Context,
     decrypt::ChunkDecryptor,
@@ -31,42 +28,31 @@ use crate::{
     own_files::relay,
 };
 
-/// Tree packs kept in memory: trees are read in about the order they were written.
-const PACKS_KEPT: usize = 3;
-/// A pack up to this length is read whole when one tree chunk of it is asked for.
-pub(super) const PACK_WHOLE_MAX: u32 = 2 * limits::TREE_PACK_BYTES_TARGET as u32;
+/// The nodes that are read ahead together. The largest ones take about 30 MB.
+pub(crate) const READ_AHEAD_NODES: usize = 256;
+/// The bytes of nodes after which reading ahead pauses, so that a spool without a disk still has them when they are used.
+const READ_AHEAD_BYTES: usize = 8 << 20;
+/// Concurrent reads from the cache.
+const CACHE_READS_IN_FLIGHT: usize = 16;
 
 /// Decrypts and verifies a node.
 type Open<'a, T> = dyn FnMut(&[u8]) -> Result<T, RepoError> + Send + 'a;
 
-/// Packs that were read.
-#[derive(Default)]
-struct Packs {
-    /// The most recently fetched whole packs.
-    whole: VecDeque<(ObjectName, Bytes)>,
-    /// Damaged packs, which are read by range instead.
-    in_parts: BTreeSet<ObjectName>,
-}
-
-impl Packs {
-    fn keep(&mut self, name: ObjectName, bytes: Bytes) {
-        self.whole.push_back((name, bytes));
-        if self.whole.len() > PACKS_KEPT {
-            self.whole.pop_front();
-        }
-    }
-
-    fn read_in_parts(&mut self, name: ObjectName) {
-        self.whole.retain(|(kept, _)| *kept != name);
-        self.in_parts.insert(name);
-    }
+/// The way in which a reader moves through a tree.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Access {
+    /// It is likely to need the nodes below and beside this one.
+    Walk,
+    /// It picks single nodes.
+    Lookup,
 }
 
 /// Reads tree chunks.
 pub struct TreeReader {
     context: Context,
     index: Arc<Index>,
-    packs: Mutex<Packs>,
+    packs: TreePacks,
+    frontier: Mutex<Frontier>,
     /// Tree chunks read since the last [`TreeReader::take_read`], if recording is enabled.
     read: Option<Mutex<Vec<ChunkId>>>,
 }
@@ -74,7 +60,8 @@ pub struct TreeReader {
 impl TreeReader {
     /// Resolves chunks by `index`.
     pub fn new(context: Context, index: Arc<Index>) -> Self {
-        Self { context, index, packs: Mutex::default(), read: None }
+        let packs = TreePacks::new(context.clone(), index.clone());
+        Self { context, index, packs, frontier: Mutex::default(), read: None }
     }
 
     /// Remembers which chunks it read.
@@ -90,19 +77,76 @@ impl TreeReader {
     }
 
     /// Reads a node from the cache, or else from the first location whose bytes `open` accepts.
-    async fn read<T>(&self, id: &ChunkId, open: &mut Open<'_, T>) -> Result<T, RepoError> {
+    async fn read<T>(&self, id: &ChunkId, access: Access, open: &mut Open<'_, T>) -> Result<T, RepoError> {
         if let Some(agent) = &self.context.relay {
             return open(&Box::pin(relay::node(&**agent, id)).await?.0);
         }
-        let mut shared = self.context.keys.excerpt.iter().flat_map(|excerpt| &excerpt.nodes);
-        if let Some(sealed) = shared.find(|sealed| chunk::id_of(&sealed.0) == *id) {
+        if let Some(sealed) = self.node_of_share(id) {
             return open(&sealed.0);
         }
-        if let Some(sealed) = self.context.cache.get(&id.0).await
+        let sealed = match self.local(id).await {
+            Some(sealed) => Some(sealed),
+            None => self.download(id, access).boxed().await?,
+        };
+        if let Some(sealed) = sealed
             && let Ok(opened) = open(&sealed)
         {
             return Ok(opened);
         }
+        Box::pin(self.read_any_copy(id, open)).await
+    }
+
+    /// Returns a node that the spool or the cache has intact.
+    async fn local(&self, id: &ChunkId) -> Option<Bytes> {
+        match self.packs.spooled(id) {
+            Some(node) => Some(node),
+            None => self.context.cache.node(&id.0).await.filter(|node| chunk::id_of(node) == *id),
+        }
+    }
+
+    /// Downloads a node, and the ones that a walk will need next.
+    async fn download(&self, id: &ChunkId, access: Access) -> Result<Option<Bytes>, RepoError> {
+        let mut reach = if access == Access::Walk { self.frontier().reach() } else { 0 };
+        let mut batch = vec![*id];
+        batch.extend(self.frontier().take(reach.min(READ_AHEAD_NODES)).into_iter().filter(|other| other != id));
+        let mut nodes = self.fetch(&batch, Some(id)).await?;
+        let wanted = nodes[0].clone();
+
+        let mut bytes = 0;
+        while reach > 0 && !batch.is_empty() {
+            // The children of the last visited node come first.
+            for (id, node) in batch.iter().zip(&nodes).rev() {
+                bytes += node.as_ref().map_or(0, Bytes::len);
+                if let Some(needs) = node.as_ref().and_then(|node| self.open_needs(id, node).ok()) {
+                    self.frontier().visit(id, &needs.nodes);
+                }
+            }
+            reach = if bytes < READ_AHEAD_BYTES { reach.saturating_sub(batch.len()) } else { 0 };
+            batch = self.frontier().take(reach.min(READ_AHEAD_NODES));
+            nodes = self.fetch(&batch, None).await?;
+        }
+        Ok(wanted)
+    }
+
+    /// Returns the stored bytes of many nodes, and caches them. The caller must verify each, and read one that is absent
+    /// or damaged with [`Self::names`]. Fails only if the storage does not answer.
+    pub(crate) async fn fetch_all(&self, ids: &[ChunkId]) -> Result<Vec<Option<Bytes>>, RepoError> {
+        // A share carries nodes that no index has.
+        if self.context.keys.excerpt.is_some() {
+            return Ok(vec![None; ids.len()]);
+        }
+        self.fetch(ids, None).boxed().await
+    }
+
+    async fn fetch(&self, ids: &[ChunkId], awaited: Option<&ChunkId>) -> Result<Vec<Option<Bytes>>, RepoError> {
+        let local = stream::iter(0..ids.len()).map(|at| self.local(&ids[at]));
+        let mut nodes: Vec<Option<Bytes>> = local.buffered(CACHE_READS_IN_FLIGHT).collect().await;
+        self.packs.fetch(ids, &mut nodes, awaited).await?;
+        Ok(nodes)
+    }
+
+    /// Reads a node from the storage itself, trying each of its locations, and reports the damaged ones.
+    async fn read_any_copy<T>(&self, id: &ChunkId, open: &mut Open<'_, T>) -> Result<T, RepoError> {
         let first = self.index.find_all(std::slice::from_ref(id)).await?.pop().flatten();
         let Some(first) = first else { return Err(missing(&self.index, id).await?) };
         let mut damage = match self.open_at(&first, id, open).await? {
@@ -135,10 +179,8 @@ impl TreeReader {
     ) -> Result<Result<T, RepoError>, RepoError> {
         let pack = self.context.keys.pack(home.pack.name);
         let mut opened = self.open_once(home, id, open).await;
-        if opened.as_ref().is_err_and(|error| error.kind == Kind::Corrupt) {
-            // Retry by range: the damage may be elsewhere in the pack, or only in the response.
-            self.packs().read_in_parts(home.pack.name);
-            self.context.objects.find_intact(&pack).await;
+        let is_corrupt = opened.as_ref().is_err_and(|error| error.kind == Kind::Corrupt);
+        if is_corrupt && self.context.objects.find_intact(&pack).await {
             opened = self.open_once(home, id, open).await;
         }
         match opened {
@@ -153,89 +195,89 @@ impl TreeReader {
     }
 
     async fn open_once<T>(&self, home: &Home, id: &ChunkId, open: &mut Open<'_, T>) -> Result<T, RepoError> {
-        let sealed = self.sealed(home).await?;
+        let key = self.context.keys.pack(home.pack.name);
+        let sealed = self.context.objects.get(&key, Some(home.range())).await?;
         let opened = open(&sealed)?;
-        // A copy, so that the cache does not keep a whole pack alive.
-        self.context.cache.insert(id.0, Bytes::copy_from_slice(&sealed));
+        self.context.cache.insert_node(id.0, &sealed);
         Ok(opened)
     }
 
-    fn packs(&self) -> MutexGuard<'_, Packs> {
-        self.packs.lock().unwrap_or_else(PoisonError::into_inner)
+    fn frontier(&self) -> MutexGuard<'_, Frontier> {
+        self.frontier.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn sealed(&self, home: &Home) -> Result<Bytes, RepoError> {
-        let key = self.context.keys.pack(home.pack.name);
-        let name = home.pack.name;
-        let range = home.offset as usize..home.offset as usize + home.len as usize;
-        if home.pack.len > PACK_WHOLE_MAX || self.packs().in_parts.contains(&name) {
-            return self.context.objects.get(&key, Some(range.start as u64..range.end as u64)).await;
-        }
-        let kept = self.packs().whole.iter().find(|(kept, _)| *kept == name).map(|(_, bytes)| bytes.clone());
-        let bytes = match kept {
-            Some(bytes) => bytes,
-            None => {
-                let got = self.context.objects.get(&key, None).await;
-                // Later backups must not reuse a pack that cannot be read completely.
-                let bytes = got.inspect_err(|error| {
-                    if error.kind == Kind::Corrupt {
-                        self.context.damaged.add(key);
-                    }
-                })?;
-                self.packs().keep(name, bytes.clone());
-                bytes
-            }
-        };
-        if bytes.len() < range.end {
-            return Err(RepoError::corrupt(format!("{key} is truncated")));
-        }
-        Ok(bytes.slice(range))
-    }
-
-    async fn open(&self, reference: &ChunkRef) -> Result<Node, RepoError> {
+    async fn open(&self, reference: &ChunkRef, access: Access) -> Result<Node, RepoError> {
         let mut opener = ChunkDecryptor::new()?;
         if let Some(read) = &self.read {
             read.lock().unwrap_or_else(PoisonError::into_inner).push(reference.id);
         }
-        self.read(&reference.id, &mut |sealed| opener.open_node(&self.context.keys, sealed, reference)).await
+        let keys = &self.context.keys;
+        let node = self.read(&reference.id, access, &mut |sealed| opener.open_node(keys, sealed, reference)).await?;
+        if access == Access::Walk && !self.is_in_share(&reference.id) {
+            self.frontier().record_use(&reference.id, &node.needs.nodes);
+        }
+        Ok(node)
+    }
+
+    /// Whether a node came with a share. No index has it, and the same may be true of its children.
+    fn is_in_share(&self, id: &ChunkId) -> bool {
+        self.node_of_share(id).is_some()
+    }
+
+    fn node_of_share(&self, id: &ChunkId) -> Option<&Blob> {
+        self.context.keys.excerpt.as_ref()?.nodes.iter().find(|sealed| chunk::id_of(&sealed.0) == *id)
     }
 
     /// The stored bytes of a node, checked against its id.
     pub(crate) async fn encrypted(&self, id: &ChunkId) -> Result<Vec<u8>, RepoError> {
-        self.read(id, &mut |sealed| check_id(id, sealed).map(|()| sealed.to_vec())).await
+        let sealed = self.read(id, Access::Walk, &mut |sealed| check_id(id, sealed).map(|()| sealed.to_vec())).await?;
+        if let Ok(needs) = self.open_needs(id, &sealed) {
+            self.frontier().record_use(id, &needs.nodes);
+        }
+        Ok(sealed)
     }
 
-    /// Reads one node of a directory.
+    /// Reads one node of a directory, for a reader that walks the tree.
     pub async fn names(&self, branch: &Branch) -> Result<Names, RepoError> {
+        self.read_names(branch, Access::Walk).await
+    }
+
+    /// The same without reading ahead.
+    pub(crate) async fn names_alone(&self, branch: &Branch) -> Result<Names, RepoError> {
+        self.read_names(branch, Access::Lookup).await
+    }
+
+    async fn read_names(&self, branch: &Branch, access: Access) -> Result<Names, RepoError> {
         if let Some(agent) = &self.context.relay
             && agent.excerpt_node(&branch.node.id).is_none()
         {
             return agent.names(branch).await;
         }
-        let node = self.open(&branch.node).await?;
+        let node = self.open(&branch.node, access).await?;
         tree::decode(&node, branch).map_err(|error| RepoError::decoding(format_args!("tree {}", branch.node.id), error))
     }
 
     /// The pieces of a list.
     pub async fn pieces(&self, list: &PieceList) -> Result<Vec<Piece>, RepoError> {
-        let node = self.open(&list.node).await?;
+        let node = self.open(&list.node, Access::Walk).await?;
         content::decode(&node, list)
             .map_err(|error| RepoError::decoding(format_args!("chunk list {}", list.node.id), error))
     }
 
     /// The chunks that a node needs.
     pub async fn needs(&self, id: &ChunkId) -> Result<Needs, RepoError> {
-        let open = &mut |sealed: &[u8]| {
-            if chunk::id_of(sealed) == *id {
-                let secrets = &self.context.keys.secrets;
-                let earlier = || secrets.all_own().skip(1).find_map(|own| node::needs(own.nodes.keeper(), sealed).ok());
-                let needs = node::needs(secrets.own.nodes.keeper(), sealed).or_else(|error| earlier().ok_or(error));
-                needs.map_err(|error| RepoError::decoding(format_args!("tree {id}"), error))
-            } else {
-                Err(RepoError::corrupt(format!("the bytes of tree {id} do not match its id")))
-            }
-        };
-        self.read(id, open).await
+        let needs = self.read(id, Access::Walk, &mut |sealed| self.open_needs(id, sealed)).await?;
+        self.frontier().record_use(id, &needs.nodes);
+        Ok(needs)
+    }
+
+    /// Verifies a node, and decrypts only its references.
+    pub(crate) fn open_needs(&self, id: &ChunkId, sealed: &[u8]) -> Result<Needs, RepoError> {
+        check_id(id, sealed)?;
+        let secrets = &self.context.keys.secrets;
+        let earlier = || secrets.all_own().skip(1).find_map(|own| node::needs(own.nodes.keeper(), sealed).ok());
+        let needs = node::needs(secrets.own.nodes.keeper(), sealed).or_else(|error| earlier().ok_or(error));
+        needs.map_err(|error| RepoError::decoding(format_args!("tree {id}"), error))
     }
 
     /// The next piece of a file, with nested lists expanded.
@@ -276,7 +318,7 @@ impl TreeReader {
         loop {
             let at = branches.partition_point(|branch| branch.first <= *name);
             let Some(branch) = at.checked_sub(1).and_then(|at| branches.get(at)) else { return Ok(None) };
-            match self.names(branch).await? {
+            match self.names_alone(branch).await? {
                 Names::Branches(below) => branches = below,
                 Names::Entries(mut entries) => {
                     let found = entries.binary_search_by(|entry| entry.name.cmp(name));

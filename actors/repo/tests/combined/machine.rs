@@ -213,7 +213,7 @@ impl Machine {
             target: "/out".into(),
             options: RestoreOptions::default(),
             memory_bytes: 96 << 20,
-            downloads: 4,
+            downloads: Some(4),
             cancel: CancellationToken::new(),
         };
         match repo::restore(context, job, Arc::new(Progress::default())).await {

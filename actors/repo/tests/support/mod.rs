@@ -43,11 +43,14 @@ use self::{files::MemoryFiles, tap::Tap};
 #[derive(Default)]
 pub struct MemoryCache {
     pub pages: Mutex<BTreeMap<[u8; 32], Bytes>>,
+    /// The keys that were asked for.
+    pub asked: Mutex<std::collections::BTreeSet<[u8; 32]>>,
 }
 
 #[async_trait]
 impl Cache for MemoryCache {
     async fn get(&self, key: &[u8; 32]) -> Option<Bytes> {
+        self.asked.lock().unwrap().insert(*key);
         self.pages.lock().unwrap().get(key).cloned()
     }
     fn insert(&self, key: [u8; 32], page: Bytes) {
@@ -286,7 +289,7 @@ impl World {
             program: "test".into(),
             started: UnixMillis(START_MS),
             memory_bytes: 128 << 20,
-            uploads: 3,
+            uploads: Some(3),
             left: Vec::new(),
             journal: Arc::new(NoJournal),
             wind_up: CancellationToken::new(),
@@ -326,7 +329,7 @@ impl World {
             target: target.into(),
             options: RestoreOptions::default(),
             memory_bytes: 96 << 20,
-            downloads: 4,
+            downloads: Some(4),
             cancel: CancellationToken::new(),
         }
     }
@@ -353,7 +356,7 @@ impl World {
             segments: self.segments(),
             read: if read_data { ReadData::All } else { ReadData::Nothing },
             memory_bytes: 96 << 20,
-            downloads: 4,
+            downloads: Some(4),
             cancel: CancellationToken::new(),
         };
         let context = Context { damaged: Arc::default(), ..self.context.clone() };

@@ -18,6 +18,8 @@ pub fn world() -> World {
         Limit::BatchItems | Limit::KnownChunks => Some(16),
         Limit::OwnSegmentRows => Some(48),
         Limit::OpenIndexBlocks => Some(4),
+        Limit::SpoolBytes => Some(24 << 10),
+        Limit::PlanItems | Limit::RememberedNodes => Some(32),
         _ => None,
     });
     let world = World::with_chunker(Chunker { min: 256, average: 1 << 10, max: 4 << 10 });

@@ -33,8 +33,8 @@ use super::{
 
 /// The idle timeout. It is shorter than that of servers, so that a request seldom gets a closing connection.
 const IDLE: Duration = Duration::from_secs(20);
-/// Unused connections that a client keeps.
-pub const CLIENT_POOL_MAX: usize = 8;
+/// Unused connections that a client keeps, so that a full window needs no new handshakes.
+pub const CLIENT_POOL_MAX: usize = protocol::limits::TRANSFERS_MAX;
 /// Unused connections that an orchestrator keeps, because the checks before and after a backup send many requests at
 /// once. The pools of nine orchestrators still fit into the built-in storage's `STORAGE_CONNECTIONS_MAX`.
 pub const ORCHESTRATOR_POOL_MAX: usize = 24;

@@ -87,7 +87,7 @@ async fn restore(me: &Player<Script>, client: &mut Client, snapshot: &SnapshotRe
             path: None,
             target: PathBuf::from(TARGET),
             options: RestoreOptions { overwrite: Overwrite::Always, ..RestoreOptions::default() },
-            limits: JobLimits { memory_bytes: 32 << 20, transfers: 4 },
+            limits: JobLimits { memory_bytes: 32 << 20, transfers: Some(4) },
         };
         match client.restore(request, Arc::new(Progress::default()), CancellationToken::new()).await {
             Err(error) if error.may_retry() => me.pause().await,

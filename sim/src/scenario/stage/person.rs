@@ -121,7 +121,7 @@ pub async fn back_up<S>(me: &Player<S>, client: &mut Client, retry_policy: Retry
         host: "client".into(),
         description: String::new(),
         tags: Vec::new(),
-        limits: JobLimits { memory_bytes: 32 << 20, transfers: 4 },
+        limits: JobLimits { memory_bytes: 32 << 20, transfers: Some(4) },
         retry_policy,
         overrides: Default::default(),
     };

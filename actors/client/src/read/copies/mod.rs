@@ -22,7 +22,7 @@ use protocol::{
     record::{Location, Slot, Storage},
     replicated::SnapshotRecord,
 };
-use repo::{Context, ExpectedObject, Keys, RepoError, Segments};
+use repo::{Context, DamagedObjects, ExpectedObject, Keys, Objects, RepoError, Segments};
 
 use self::{index::CopyIndex, objects::FallbackObjects};
 use crate::{Client, Configuration, Need, damage::FallbackIndex, ticketed_objects::TicketedObjects};
@@ -184,14 +184,16 @@ impl Locations {
         let storage = configuration.storage_of(&snapshot.repository)?;
         let primary =
             TicketedObjects::new(&self.env, self.link.clone(), self.store(storage)?, storage.repository, None);
-        let mut context = Context::new(&self.env, Arc::new(primary), Arc::new(keys));
-        if let Some(copy) = &self.only {
-            context.objects = Arc::new(TicketedObjects::of_copy(&self.env, self.link.clone(), copy)?);
+        let primary = primary.bounded_by(configuration);
+        let damaged = Arc::<DamagedObjects>::default();
+        let objects: Arc<dyn Objects> = if let Some(copy) = &self.only {
+            Arc::new(TicketedObjects::of_copy(&self.env, self.link.clone(), copy)?.bounded_by(configuration))
         } else if falls_back && !storage.copies().is_empty() {
-            let damaged = context.damaged.clone();
-            context.objects = Arc::new(FallbackObjects::new(self, storage, commit_key(snapshot), damaged)?);
-        }
-        Ok(context)
+            Arc::new(FallbackObjects::new(self, storage, primary, commit_key(snapshot), damaged.clone()))
+        } else {
+            Arc::new(primary)
+        };
+        Ok(Context { damaged, ..Context::new(&self.env, objects, Arc::new(keys)) })
     }
 
     /// The index segments for such a context.

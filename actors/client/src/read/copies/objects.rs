@@ -9,7 +9,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use actors_net::{Link, shared::Shared};
+use actors_net::shared::Shared;
 use async_trait::async_trait;
 use bytes::Bytes;
 use env::{Env, run_blocking};
@@ -34,7 +34,6 @@ struct Replica {
 /// The objects of one repository in all of its locations.
 pub struct FallbackObjects {
     env: Env,
-    link: Link,
     primary: TicketedObjects,
     outage: Outage,
     fallback: Outage,
@@ -51,12 +50,11 @@ impl FallbackObjects {
     pub fn new(
         locations: &Locations,
         storage: &Storage,
+        primary: TicketedObjects,
         commit: ObjectKey,
         damaged: Arc<DamagedObjects>,
-    ) -> Result<Self, RepoError> {
+    ) -> Self {
         let env = locations.env.clone();
-        let link = locations.link.clone();
-        let primary = TicketedObjects::new(&env, link.clone(), locations.store(storage)?, storage.repository, None);
         let replica = |location: Location| Replica {
             outage: locations.copy_outage(&location),
             location,
@@ -65,7 +63,7 @@ impl FallbackObjects {
         let copies = storage.copies().into_iter().map(replica).collect();
         let outage = locations.outage.clone();
         let fallback = locations.fallback.clone();
-        Ok(Self { env, link, primary, outage, fallback, copies, commit, damaged, intact: Shared::new(BTreeMap::new()) })
+        Self { env, primary, outage, fallback, copies, commit, damaged, intact: Shared::new(BTreeMap::new()) }
     }
 
     /// Reads from the primary, unless it is offline. An error means that it has lost the object.
@@ -85,8 +83,7 @@ impl FallbackObjects {
 
     /// Reads from one copy.
     async fn read_copy(&self, copy: &Replica, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError> {
-        let opened =
-            copy.objects.get_or_init(|| TicketedObjects::of_fallback(&self.env, self.link.clone(), &copy.location));
+        let opened = copy.objects.get_or_init(|| self.primary.fallback(&copy.location));
         let read = self.read_checked(opened.as_ref().map_err(RepoError::clone)?, key, range).await;
         let now = self.env.clock.monotonic();
         match &read {
@@ -201,6 +198,11 @@ impl Objects for FallbackObjects {
             Err(_) if is_lost => self.primary.get(key, range).await,
             Err(lacking) => Box::pin(self.read_uncopied(key, range, lacking)).await,
         }
+    }
+
+    fn retries(&self) -> u64 {
+        let copies = self.copies.iter().filter_map(|copy| copy.objects.get()?.as_ref().ok());
+        self.primary.retries() + copies.map(Objects::retries).sum::<u64>()
     }
 
     async fn find_intact(&self, key: &ObjectKey) -> bool {

@@ -5,7 +5,7 @@ use std::{
     ops::Range,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
 };
 
@@ -44,6 +44,7 @@ pub struct StoredObjects {
     commits: Mutex<FetchedCommits>,
     /// Whether the current outage has been logged.
     is_logged: AtomicBool,
+    retries: AtomicU64,
 }
 
 impl StoredObjects {
@@ -54,6 +55,7 @@ impl StoredObjects {
             readable: ReadFailures::default(),
             commits: Mutex::default(),
             is_logged: AtomicBool::new(false),
+            retries: AtomicU64::new(0),
         }
     }
 
@@ -121,6 +123,7 @@ impl StoredObjects {
                     if !self.is_logged.swap(true, Relaxed) {
                         tracing::warn!(%error, "a storage request failed; retrying");
                     }
+                    self.retries.fetch_add(1, Relaxed);
                     pause(&self.env, tried).await;
                 }
                 done => {
@@ -136,6 +139,10 @@ impl StoredObjects {
 impl Objects for StoredObjects {
     async fn put(&self, key: ObjectKey, _: Bytes) -> Result<(), RepoError> {
         Err(RepoError::internal(format!("cannot write {key} with read-only access")))
+    }
+
+    fn retries(&self) -> u64 {
+        self.retries.load(Relaxed)
     }
 
     async fn get(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError> {

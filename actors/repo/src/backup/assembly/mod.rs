@@ -354,7 +354,7 @@ impl Assembly {
             self.trees.writer.push(reference.id, &sealed);
             self.count_new(&reference);
         }
-        self.arguments.cache.insert(reference.id.0, sealed.into());
+        self.arguments.cache.insert_node(reference.id.0, &sealed);
         self.arguments.known_trees.insert(reference, false);
         if self.trees.is_full() || probe::buggify(Point::PackEarly) {
             self.close_pack(true);

@@ -96,7 +96,7 @@ impl Repository {
             program: "nuthatch self-test".into(),
             started: now,
             memory_bytes: limits::MEMORY_BYTES_MIN,
-            uploads: 1,
+            uploads: Some(1),
             left: Vec::new(),
             journal: Arc::new(NoJournal),
             wind_up: CancellationToken::new(),
@@ -137,7 +137,7 @@ impl Repository {
             target: from_host(&self.target),
             options: RestoreOptions { overwrite: Overwrite::Always, ..RestoreOptions::default() },
             memory_bytes: limits::MEMORY_BYTES_MIN,
-            downloads: 1,
+            downloads: Some(1),
             cancel: CancellationToken::new(),
         })
     }

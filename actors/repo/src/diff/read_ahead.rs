@@ -1,0 +1,44 @@
+//! Downloads the nodes in which two trees differ, a level at a time, so that the comparison need not wait for each.
+
+use std::collections::BTreeSet;
+
+use protocol::{
+    format::tree::{Branch, Entry, What},
+    ids::ChunkId,
+};
+
+use crate::{
+    error::RepoError,
+    view::trees::{READ_AHEAD_NODES, TreeReader},
+};
+
+/// The nodes of one level that are held, in about 12 MB. The comparison downloads any others when it needs them.
+const LEVEL_NODES_MAX: usize = 256 << 10;
+
+/// The content of an entry if it is a directory.
+pub fn branches(entry: &Option<Entry>) -> &[Branch] {
+    match entry {
+        Some(Entry { what: What::Directory { content }, .. }) => content,
+        _ => &[],
+    }
+}
+
+/// Downloads the nodes below two directories that only one of them has.
+pub async fn differences(trees: &TreeReader, directories: [&[Branch]; 2]) -> Result<(), RepoError> {
+    let mut levels: [BTreeSet<ChunkId>; 2] = directories.map(|it| it.iter().map(|branch| branch.node.id).collect());
+    while levels[0] != levels[1] {
+        let differing: Vec<ChunkId> = levels[0].symmetric_difference(&levels[1]).copied().collect();
+        let mut below = [BTreeSet::new(), BTreeSet::new()];
+        for ids in differing.chunks(READ_AHEAD_NODES) {
+            for (id, node) in ids.iter().zip(trees.fetch_all(ids).await?) {
+                let Some(needs) = node.and_then(|node| trees.open_needs(id, &node).ok()) else { continue };
+                below[usize::from(levels[1].contains(id))].extend(needs.nodes);
+            }
+            if below[0].len() + below[1].len() > LEVEL_NODES_MAX {
+                return Ok(());
+            }
+        }
+        levels = below;
+    }
+    Ok(())
+}

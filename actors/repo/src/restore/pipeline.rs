@@ -1,0 +1,141 @@
+//! Overlaps the stages of a restore: planning, downloading, decrypting and writing.
+//!
+//! Waves are collected into plans, whose chunks are downloaded by pack. One plan is made while another is written.
+//!
+//! Invariant: waves are written in the order of the walk. At most [`BATCHES_IN_FLIGHT`] of them are being decrypted,
+//! one waits and one is written, which bounds the plaintext in memory.
+
+use std::sync::Arc;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, future::try_join, stream};
+use probe::Limit;
+use protocol::format::content::Piece;
+use tokio::sync::mpsc;
+
+use super::{
+    flush::Flusher,
+    plan::Planner,
+    steps::{After, Loaded, Wave},
+    wave::weight,
+    write::{self, Target},
+    write_failures::WriteFailures,
+};
+use crate::{
+    context::Context,
+    error::RepoError,
+    progress::Progress,
+    view::downloads::{BATCHES_IN_FLIGHT, Delivery, Downloads, PLAN_BYTES_MAX},
+};
+
+/// The job's memory divided by that of one plan.
+const PLANS_IN_BUDGET: usize = 8;
+/// The memory that a plan takes for each wave, entry and piece, apart from names, attributes and inline content.
+const ITEM_BYTES: usize = 400;
+
+type Plan = Vec<(Wave, Delivery)>;
+
+/// The parts of a restore that its stages share.
+pub struct Pipeline {
+    pub context: Context,
+    pub downloads: Downloads,
+    pub write_failures: Arc<WriteFailures>,
+    pub progress: Arc<Progress>,
+    pub memory_bytes: usize,
+}
+
+impl Pipeline {
+    /// Writes all waves. The caller finishes the target.
+    pub async fn run(self, planner: Box<Planner>, target: Target) -> Result<(Target, Flusher), RepoError> {
+        let (sender, receiver) = mpsc::channel(1);
+        let planning = Box::pin(self.plan_all(planner, sender));
+        let writing = Box::pin(self.write_all(receiver, target));
+        try_join(writing, planning).await.map(|(written, ())| written)
+    }
+
+    async fn plan_all(&self, mut planner: Box<Planner>, plans: mpsc::Sender<Plan>) -> Result<(), RepoError> {
+        while let Ok(slot) = plans.reserve().await {
+            let waves = self.collect_waves(&mut planner).await?;
+            if waves.is_empty() {
+                break;
+            }
+            let chunks: Vec<_> = waves.iter().map(Wave::needed_chunks).collect();
+            let deliveries = self.downloads.plan(&chunks).await?;
+            slot.send(waves.into_iter().zip(deliveries).collect());
+        }
+        Ok(())
+    }
+
+    /// Collects the waves of one plan.
+    async fn collect_waves(&self, planner: &mut Planner) -> Result<Vec<Wave>, RepoError> {
+        let memory_max = probe::limit(Limit::PlanItems, self.memory_bytes / PLANS_IN_BUDGET / ITEM_BYTES) * ITEM_BYTES;
+        let mut waves = Vec::new();
+        let mut memory = 0;
+        let mut content_bytes = 0;
+        while memory < memory_max && content_bytes < PLAN_BYTES_MAX as u64 {
+            let Some(wave) = planner.next().await? else { break };
+            memory += memory_of(&wave);
+            content_bytes += wave.pieces().filter(|at| !at.is_hole()).map(|at| at.piece.len()).sum::<u64>();
+
+            // A wave that downloads nothing gains nothing by waiting for others.
+            let is_ready = waves.is_empty() && wave.needed_chunks().is_empty();
+            waves.push(wave);
+            if is_ready {
+                break;
+            }
+        }
+        self.downloads.make_space_for(content_bytes).await;
+        Ok(waves)
+    }
+
+    async fn write_all(
+        &self,
+        mut plans: mpsc::Receiver<Plan>,
+        mut target: Target,
+    ) -> Result<(Target, Flusher), RepoError> {
+        let planned = stream::poll_fn(|context| plans.poll_recv(context)).flat_map(stream::iter);
+        let admitted = planned.then(|(wave, delivery)| async { (self.admit(wave).await, delivery) });
+        let mut loads = admitted.map(|(wave, delivery)| self.load(wave, delivery)).buffered(BATCHES_IN_FLIGHT).boxed();
+
+        let mut flusher = Flusher::default();
+        let mut next = loads.try_next().await?;
+        while let Some(loaded) = next.take() {
+            let has_files = !loaded.wave.parts.is_empty();
+            let writing = write::write(&self.context, target, loaded, &self.progress);
+            (target, next) = try_join(writing, loads.try_next()).await?;
+            if has_files {
+                flusher.wave_written(&self.context, &target.disks);
+            }
+        }
+        Ok((target, flusher))
+    }
+
+    /// Removes the files for which the target has turned out to have no space since the wave was planned.
+    async fn admit(&self, mut wave: Wave) -> Wave {
+        self.write_failures.drop_given_up(&mut wave);
+        if !self.write_failures.has_refusals() {
+            return wave;
+        }
+        let write_failures = self.write_failures.clone();
+        let leave_out = move || {
+            write_failures.leave_out(&mut wave);
+            wave
+        };
+        self.context.run(leave_out).await
+    }
+
+    async fn load(&self, wave: Wave, delivery: Delivery) -> Result<Loaded, RepoError> {
+        let fetched = self.downloads.load(delivery, &wave.needed_chunks()).await?;
+        Ok(Loaded { wave, fetched })
+    }
+}
+
+/// Estimates the memory that a wave takes while it waits in a plan.
+fn memory_of(wave: &Wave) -> usize {
+    let parts = wave.parts.iter().map(|planned| weight(&planned.destination.path, &planned.part.attributes));
+    let steps = wave.after.iter().map(|step| match step {
+        After::HardLink(destination, link) => weight(&destination.path, &link.attributes),
+        After::Leave(_, path, attributes) => weight(path, attributes),
+    });
+    let pieces = wave.pieces().map(|at| if let Piece::Bytes(inline) = &at.piece { inline.0.len() } else { 0 });
+    ITEM_BYTES + parts.chain(steps).chain(pieces).map(|bytes| ITEM_BYTES + bytes).sum::<usize>()
+}

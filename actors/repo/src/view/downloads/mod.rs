@@ -1,0 +1,184 @@
+//! Downloads by pack, for a job that knows far ahead which chunks it needs: a restore or a verification.
+//!
+//! The files of an old snapshot alternate between the packs of many backups. A plan covers many batches of files, and
+//! asks each pack once for all of them.
+//!
+//! Invariant: a plan only saves requests. A chunk that it does not deliver intact is left to the [`Fetcher`], which
+//! tries every copy and reports the damage.
+
+mod queue;
+mod schedule;
+
+use std::{
+    collections::BTreeMap,
+    ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+};
+
+use bytes::Bytes;
+use futures_util::{FutureExt as _, future::Shared};
+use protocol::{format::chunk::ChunkRef, ids::ChunkId, limits, names::ObjectName};
+use tokio::{
+    sync::{mpsc, oneshot},
+    task::JoinSet,
+};
+
+use self::{
+    queue::{Queue, Queued, Response},
+    schedule::{NEAR_BYTES, RANGE_BYTES_MAX, Route},
+};
+use super::{
+    View,
+    fetch::{Fetched, Fetcher},
+};
+use crate::{
+    context::Context,
+    error::RepoError,
+    index::Index,
+    spool::{DiskLimits, Spool},
+    window::{Credit, Window},
+};
+
+/// The plaintext of one batch, which is decrypted on one core.
+pub const BATCH_BYTES: usize = 4 << 20;
+/// The batches that should be loaded at the same time, so that decryption keeps up with the link.
+pub const BATCHES_IN_FLIGHT: usize = 4;
+/// The plaintext of one plan. Two plans overlap, and at worst each spools that much.
+pub const PLAN_BYTES_MAX: usize = 1 << 30;
+/// The part of a job's memory that is not for responses, but for decrypted batches, plans and spools.
+const OTHER_BYTES: usize = 64 << 20;
+
+/// The planned downloads of one job. Dropping it ends them.
+pub struct Downloads {
+    context: Context,
+    index: Arc<Index>,
+    fetcher: Fetcher,
+    plans: mpsc::Sender<Vec<Queued>>,
+    unreported_bytes: Arc<AtomicU64>,
+    _queue: JoinSet<()>,
+}
+
+/// The planned chunks of one batch. Batches must be loaded or dropped in the order in which they were planned.
+pub struct Delivery {
+    chunks: BTreeMap<ChunkId, (Arc<Source>, Range<u64>)>,
+}
+
+/// A response, or the part of it that goes to the spool.
+struct Source {
+    response: Shared<oneshot::Receiver<Response>>,
+    pack: ObjectName,
+    /// The offset of the response in the pack.
+    start: u64,
+    spool: Option<Arc<Spool<ObjectName>>>,
+}
+
+impl Downloads {
+    /// `transfers` is the number of concurrent requests, if it is not to be found automatically.
+    pub fn new(view: &View, transfers: Option<usize>, memory_bytes: usize) -> Self {
+        let context = view.context.clone();
+        let window = Window::new(transfers, context.objects.retries());
+        let credit = Credit::new(NEAR_BYTES + 2 * RANGE_BYTES_MAX, context.memory_budget(memory_bytes) - OTHER_BYTES);
+        let unreported_bytes = Arc::<AtomicU64>::default();
+        let (sender, plans) = mpsc::channel(1);
+        let mut queue = JoinSet::new();
+        queue.spawn(
+            Queue { context: context.clone(), window, credit, plans, unreported_bytes: unreported_bytes.clone() }.run(),
+        );
+
+        let fetcher = view.fetcher(transfers.unwrap_or(limits::TRANSFERS_INITIAL));
+        Self { context, index: view.index.clone(), fetcher, plans: sender, unreported_bytes, _queue: queue }
+    }
+
+    /// Starts to download the chunks of these batches, after those of earlier plans. Returns one delivery for each.
+    pub async fn plan(&self, batches: &[Vec<ChunkRef>]) -> Result<Vec<Delivery>, RepoError> {
+        let mut deliveries: Vec<Delivery> = batches.iter().map(|_| Delivery { chunks: BTreeMap::new() }).collect();
+        // Only the agent knows the packs of a local user's files.
+        if self.context.relay.is_some() {
+            return Ok(deliveries);
+        }
+        let ids: Vec<ChunkId> = batches.iter().flatten().map(|chunk| chunk.id).collect();
+        let numbers = batches.iter().enumerate().flat_map(|(number, batch)| std::iter::repeat_n(number, batch.len()));
+        let numbers: Vec<usize> = numbers.collect();
+        let homes = self.index.find_without_waiting(&ids).await?;
+        let (requests, routes) = schedule::schedule(&numbers, &homes);
+
+        let spool = Arc::new(self.spool_for(batches));
+        let mut queued = Vec::new();
+        let mut sources = Vec::new();
+        for request in requests {
+            let (to_memory, in_memory) = Source::new(request.pack, request.range.start, None);
+            let (to_spool, in_spool) = Source::new(request.pack, request.range.start, Some(spool.clone()));
+            sources.push((in_memory, in_spool));
+            queued.push(Queued { request, spool: spool.clone(), to_memory, to_spool });
+        }
+        for ((id, batch), route) in ids.into_iter().zip(numbers).zip(routes) {
+            let Some(Route { request, range, is_spooled }) = route else { continue };
+            let (in_memory, in_spool) = &sources[request];
+            let source = if is_spooled { in_spool } else { in_memory };
+            deliveries[batch].chunks.insert(id, (source.clone(), range));
+        }
+
+        self.plans.send(queued).await.map_err(|_| RepoError::internal("the downloads have stopped"))?;
+        Ok(deliveries)
+    }
+
+    /// Frees the disk space of the job's metadata, if two plans of this size may need it for their files.
+    pub async fn make_space_for(&self, plan_bytes: u64) {
+        self.index.spool.make_space_for(2 * plan_bytes).await;
+    }
+
+    /// A spool that leaves enough space for the files that a restore writes while it exists, if they share its disk.
+    fn spool_for(&self, batches: &[Vec<ChunkRef>]) -> Spool<ObjectName> {
+        let plain_bytes: u64 = batches.iter().flatten().map(|chunk| u64::from(chunk.len)).sum();
+        let reserved_bytes = DiskLimits::METADATA.reserved_bytes + 2 * plain_bytes;
+        self.context.spool(DiskLimits { file_bytes_max: u64::MAX, reserved_bytes })
+    }
+
+    /// Returns the plaintext of these chunks of a batch. Fails only if the storage does not answer.
+    pub async fn load(&self, mut delivery: Delivery, chunks: &[ChunkRef]) -> Result<Fetched, RepoError> {
+        let mut arrived = Vec::new();
+        for chunk in chunks {
+            let Some((source, range)) = delivery.chunks.remove(&chunk.id) else { continue };
+            let Ok(response) = source.response.clone().await else { continue };
+            arrived.push((*chunk, source, response?, range));
+        }
+        drop(delivery);
+
+        let encrypted = arrived.into_iter().filter_map(|(chunk, source, response, range)| {
+            let bytes = match &source.spool {
+                Some(spool) => spool.get(source.pack, range),
+                None => cut(&response, source.start, &range),
+            };
+            Some((chunk, bytes?))
+        });
+        let decryptor = self.fetcher.decryptor();
+        let decrypted = self.context.run(move || decryptor.open_all(encrypted.collect())).await?;
+        let mut intact: BTreeMap<_, _> = decrypted.into_iter().filter(|(_, plain)| plain.is_ok()).collect();
+
+        let others: Vec<ChunkRef> = chunks.iter().filter(|chunk| !intact.contains_key(&chunk.id)).copied().collect();
+        let mut fetched = self.fetcher.fetch(&others).await?;
+        fetched.chunks.append(&mut intact);
+        fetched.bytes_fetched += self.unreported_bytes.swap(0, Relaxed);
+        Ok(fetched)
+    }
+}
+
+impl Source {
+    fn new(
+        pack: ObjectName,
+        start: u64,
+        spool: Option<Arc<Spool<ObjectName>>>,
+    ) -> (oneshot::Sender<Response>, Arc<Self>) {
+        let (sender, receiver) = oneshot::channel();
+        (sender, Arc::new(Self { response: receiver.shared(), pack, start, spool }))
+    }
+}
+
+/// Cuts a range of a pack out of a response that begins at `start`. Returns None if the response is too short.
+pub(super) fn cut(response: &Bytes, start: u64, range: &Range<u64>) -> Option<Bytes> {
+    let part = response.get((range.start - start) as usize..(range.end - start) as usize)?;
+    Some(response.slice_ref(part))
+}

@@ -1,0 +1,118 @@
+//! Sends the planned requests in order, as far ahead as the window and the memory allow.
+
+use std::{
+    collections::VecDeque,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+};
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use protocol::names::ObjectName;
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+
+use super::schedule::{RANGE_BYTES_MAX, Request};
+use crate::{
+    context::Context,
+    error::{Kind, RepoError},
+    spool::Spool,
+    window::{Credit, Window},
+};
+
+/// The bytes of a request, or the error of a storage that does not answer. A sender is dropped instead if the pack is
+/// damaged or the request is skipped.
+pub type Response = Result<Bytes, RepoError>;
+
+/// A request with its recipients.
+pub struct Queued {
+    pub request: Request,
+    pub spool: Arc<Spool<ObjectName>>,
+    pub to_memory: oneshot::Sender<Response>,
+    /// It receives no bytes, once the chunks are in the spool.
+    pub to_spool: oneshot::Sender<Response>,
+}
+
+/// A response that gives its credit back when the last batch has dropped it.
+struct Charged {
+    bytes: Bytes,
+    _credit: OwnedSemaphorePermit,
+}
+
+impl AsRef<[u8]> for Charged {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+/// The task that sends a job's requests.
+pub struct Queue {
+    pub context: Context,
+    pub window: Window,
+    pub credit: Arc<Credit>,
+    pub plans: mpsc::Receiver<Vec<Queued>>,
+    /// The downloaded bytes that no batch has reported yet.
+    pub unreported_bytes: Arc<AtomicU64>,
+}
+
+impl Queue {
+    pub async fn run(self) {
+        let Self { context, mut window, credit, mut plans, unreported_bytes } = self;
+        let mut waiting = VecDeque::<Queued>::new();
+        let mut running = FuturesUnordered::new();
+        loop {
+            credit.cover(window.size(), RANGE_BYTES_MAX);
+            let next_len = waiting.front().map_or(0, |queued| queued.request.len() as u32);
+            let may_start = !waiting.is_empty() && window.running() < window.size();
+            tokio::select! {
+                biased;
+                Some((started, bytes)) = running.next() => {
+                    window.finish(started, context.clock.monotonic(), bytes, context.objects.retries());
+                }
+                Ok(permit) = credit.permits.clone().acquire_many_owned(next_len), if may_start => {
+                    if let Some(queued) = waiting.pop_front().filter(Queued::is_useful) {
+                        let started = window.start(context.clock.monotonic());
+                        let download = queued.download(&context, permit, &unreported_bytes);
+                        running.push(async move { (started, download.await) });
+                    }
+                }
+                Some(plan) = plans.recv() => waiting.extend(plan),
+                else => return,
+            }
+        }
+    }
+}
+
+impl Queued {
+    /// Whether a batch still waits for it, and most of it could be kept until then.
+    fn is_useful(&self) -> bool {
+        let is_awaited = !self.to_memory.is_closed() || !self.to_spool.is_closed();
+        let spooled_bytes: u64 = self.request.spooled.iter().map(|range| range.end - range.start).sum();
+        let would_be_dropped = self.spool.is_overflowing() && spooled_bytes * 2 > self.request.len() as u64;
+        is_awaited && !would_be_dropped
+    }
+
+    /// Returns the length of the response, if there is one.
+    async fn download(self, context: &Context, credit: OwnedSemaphorePermit, counter: &AtomicU64) -> Option<u64> {
+        let Request { pack, range, spooled } = self.request;
+        let bytes = match context.objects.get(&context.keys.pack(pack), Some(range.clone())).await {
+            Ok(bytes) => bytes,
+            Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => return None,
+            Err(error) => {
+                // A recipient that is gone needs no answer.
+                let _ = self.to_memory.send(Err(error.clone()));
+                let _ = self.to_spool.send(Err(error));
+                return None;
+            }
+        };
+        let bytes = Bytes::from_owner(Charged { bytes, _credit: credit });
+        counter.fetch_add(bytes.len() as u64, Relaxed);
+        let _ = self.to_memory.send(Ok(bytes.clone()));
+
+        let pieces = spooled.iter().filter_map(|chunks| Some((chunks.start, super::cut(&bytes, range.start, chunks)?)));
+        self.spool.insert(pack, pieces.collect()).await;
+        let _ = self.to_spool.send(Ok(Bytes::new()));
+        Some(bytes.len() as u64)
+    }
+}

@@ -1,0 +1,101 @@
+//! Turns the chunks that a sequence of batches needs into few requests, in the order in which they are first needed.
+//!
+//! A response stays in memory for the batches that follow closely. Chunks that are needed later go to a spool.
+//!
+//! Invariant: the responses that one batch takes from memory lie within `NEAR_BYTES` of the newest one that it needs.
+//! That much credit therefore always lets the next batch proceed.
+
+use std::{collections::BTreeMap, ops::Range};
+
+use probe::Limit;
+use protocol::names::ObjectName;
+
+use crate::{
+    index::Home,
+    packs::{RangeLimits, join_ranges},
+};
+
+/// The longest range. A full pack takes two requests, because one would need half as much memory again for the same rate.
+pub const RANGE_BYTES_MAX: usize = 9 << 20;
+/// The largest gap that is downloaded to save a request.
+const GAP_BYTES_MAX: u32 = 512 << 10;
+/// A response is kept in memory until this many bytes have been requested since it began.
+pub const NEAR_BYTES: usize = 3 * RANGE_BYTES_MAX;
+
+/// One range of a pack.
+pub struct Request {
+    pub pack: ObjectName,
+    pub range: Range<u64>,
+    /// The chunks in it that go to the spool.
+    pub spooled: Vec<Range<u64>>,
+}
+
+impl Request {
+    pub fn len(&self) -> usize {
+        (self.range.end - self.range.start) as usize
+    }
+}
+
+/// The way in which a chunk reaches a batch.
+#[derive(Clone)]
+pub struct Route {
+    /// The position of the request that brings it.
+    pub request: usize,
+    /// Its bytes in the pack.
+    pub range: Range<u64>,
+    pub is_spooled: bool,
+}
+
+/// One reference to a chunk.
+struct Use<'a> {
+    position: usize,
+    batch: usize,
+    home: &'a Home,
+}
+
+/// Plans for chunks that are given in order, each with the number of its batch. Returns the requests, and a route for
+/// each chunk that has a location.
+pub fn schedule(batches: &[usize], homes: &[Option<Home>]) -> (Vec<Request>, Vec<Option<Route>>) {
+    let located = homes.iter().enumerate().filter_map(|(position, home)| Some((position, home.as_ref()?)));
+    let mut uses: Vec<_> = located.map(|(position, home)| Use { position, batch: batches[position], home }).collect();
+    uses.sort_unstable_by_key(|it| (it.home.pack.name, it.home.offset));
+    let limits = RangeLimits { gap: GAP_BYTES_MAX, len: RANGE_BYTES_MAX as u32, plain_len: u64::MAX };
+    let mut groups = join_ranges(uses, limits, |it| (it.home.pack.name, it.home.offset, it.home.len, 0));
+    groups.sort_by_cached_key(|group| group.iter().map(|it| it.position).min());
+
+    // The bytes that have been requested once a batch has all of its chunks, for the batches that add to them.
+    let mut requested_by_batch = BTreeMap::new();
+    let mut requests = Vec::new();
+    let mut total = 0;
+    for group in &groups {
+        let first = group[0].home;
+        let end = group.iter().map(|it| it.home.range().end).fold(0, u64::max);
+        let request = Request { pack: first.pack.name, range: first.range().start..end, spooled: Vec::new() };
+        total += request.len() as u64;
+        requested_by_batch.insert(group.iter().map(|it| it.batch).fold(usize::MAX, usize::min), total);
+        requests.push(request);
+    }
+
+    let mut routes = vec![None; homes.len()];
+    let mut requested_before = 0;
+    for (number, (group, request)) in groups.iter().zip(&mut requests).enumerate() {
+        for Use { position, batch, home } in group {
+            let requested = requested_by_batch.range(..=batch).next_back().map_or(total, |(_, bytes)| *bytes);
+            let is_spooled = requested - requested_before > probe::limit(Limit::SpoolBytes, NEAR_BYTES) as u64;
+            if is_spooled {
+                add_range(&mut request.spooled, home.range());
+            }
+            routes[*position] = Some(Route { request: number, range: home.range(), is_spooled });
+        }
+        requested_before += request.len() as u64;
+    }
+    (requests, routes)
+}
+
+/// Appends to sorted ranges, and joins those that touch.
+fn add_range(ranges: &mut Vec<Range<u64>>, range: Range<u64>) {
+    match ranges.last_mut() {
+        Some(last) if range.start <= last.end => last.end = last.end.max(range.end),
+        _ => ranges.push(range),
+    }
+}

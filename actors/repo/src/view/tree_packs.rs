@@ -1,0 +1,191 @@
+//! Downloads tree nodes into the job's spool, from many packs at once.
+//!
+//! A pack is read by ranges until that has cost as much as the whole pack, whose rest is then read. The lookup of one
+//! path therefore downloads little, and a walk of everything makes few requests. The table of a whole pack locates its
+//! other nodes without the index. All of them are offered to the cache, because one command may run several jobs.
+//!
+//! Invariant: a returned node matches its id. One that is absent or damaged is left to
+//! [`TreeReader`](super::trees::TreeReader), which tries the other copies and reports the damage.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use probe::Limit;
+use protocol::{
+    format::{chunk, index::PackRow, pack},
+    ids::ChunkId,
+    names::ObjectName,
+};
+
+use crate::{
+    context::Context,
+    error::{Kind, RepoError},
+    index::{Home, Index},
+    packs::{RangeCosts, RangeLimits, join_ranges},
+};
+
+/// The cost of one node and of one request, as the bytes that could have been downloaded instead. A pack that has some
+/// of the wanted nodes is likely to have more.
+const NODE_COST: u64 = 64 << 10;
+const REQUEST_COST: u64 = 512 << 10;
+/// The further cost of a request for which a reader waits.
+const WAIT_COST: u64 = 2 << 20;
+const RANGES: RangeLimits = RangeLimits { gap: 64 << 10, len: 4 << 20, plain_len: u64::MAX };
+/// Concurrent requests, and their bytes.
+const REQUESTS_IN_FLIGHT: usize = 32;
+const BYTES_IN_FLIGHT: u64 = 32 << 20;
+/// The nodes whose location is remembered, in about 20 MB. Beyond that, all are looked up in the index again.
+const LOCATIONS_MAX: usize = 512 << 10;
+
+/// The first bytes of an id, which are enough for a hint.
+pub(super) fn short_id(id: &ChunkId) -> u64 {
+    u64::from_le_bytes(std::array::from_fn(|at| id.0[at]))
+}
+
+/// The tree packs that one job reads.
+pub(super) struct TreePacks {
+    context: Context,
+    index: Arc<Index>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The pack, offset and length of spooled nodes, by their short ids.
+    locations: BTreeMap<u64, (Arc<ObjectName>, u32, u32)>,
+    costs: RangeCosts,
+    /// Packs for which a request has failed. Another failure may take minutes.
+    unreadable: BTreeSet<ObjectName>,
+}
+
+/// A node with its position in the batch.
+struct Located {
+    position: usize,
+    id: ChunkId,
+    home: Home,
+}
+
+struct Request {
+    pack: PackRow,
+    range: Range<u64>,
+    nodes: Vec<Located>,
+}
+
+impl TreePacks {
+    pub fn new(context: Context, index: Arc<Index>) -> Self {
+        Self { context, index, state: Mutex::default() }
+    }
+
+    /// Returns a node that this job has already downloaded.
+    pub fn spooled(&self, id: &ChunkId) -> Option<Bytes> {
+        let (pack, offset, len) = self.state().locations.get(&short_id(id))?.clone();
+        let node = self.index.spool.get(*pack, u64::from(offset)..u64::from(offset) + u64::from(len))?;
+        (chunk::id_of(&node) == *id).then_some(node)
+    }
+
+    /// Fills the empty entries of `nodes`, which correspond to `ids`. Fails only if the storage does not answer.
+    pub async fn fetch(
+        &self,
+        ids: &[ChunkId],
+        nodes: &mut [Option<Bytes>],
+        awaited: Option<&ChunkId>,
+    ) -> Result<(), RepoError> {
+        let absent: Vec<usize> = (0..ids.len()).filter(|at| nodes[*at].is_none()).collect();
+        let absent_ids: Vec<ChunkId> = absent.iter().map(|at| ids[*at]).collect();
+        let homes = self.index.find_without_waiting(&absent_ids).await?;
+        let mut by_pack: BTreeMap<PackRow, Vec<Located>> = BTreeMap::new();
+        for (position, home) in absent.into_iter().zip(homes) {
+            let Some(home) = home else { continue };
+            by_pack.entry(home.pack).or_default().push(Located { position, id: ids[position], home });
+        }
+
+        let requests: Vec<_> = by_pack.into_iter().flat_map(|(pack, nodes)| self.plan(pack, nodes, awaited)).collect();
+        let longest = requests.iter().map(|request| request.range.end - request.range.start).max().unwrap_or(0);
+        let in_flight = ((BYTES_IN_FLIGHT / longest.max(1)) as usize).clamp(1, REQUESTS_IN_FLIGHT);
+        let mut responses = stream::iter(requests).map(|request| self.send(request)).buffer_unordered(in_flight);
+        while let Some(response) = responses.next().await {
+            for (position, node) in response? {
+                nodes[position] = Some(node);
+            }
+        }
+        Ok(())
+    }
+
+    /// Chooses between one request for the whole pack and one for each group of neighbours.
+    fn plan(&self, pack: PackRow, mut nodes: Vec<Located>, awaited: Option<&ChunkId>) -> Vec<Request> {
+        let mut state = self.state();
+        if state.unreadable.contains(&pack.name) {
+            return Vec::new();
+        }
+        let is_awaited = nodes.iter().any(|node| Some(&node.id) == awaited);
+        let nodes_cost: u64 = nodes.iter().map(|node| NODE_COST + u64::from(node.home.len)).sum();
+        nodes.sort_unstable_by_key(|node| node.home.offset);
+        let groups = join_ranges(nodes, RANGES, |node| ((), node.home.offset, node.home.len, 0));
+
+        let cost = nodes_cost + groups.len() as u64 * REQUEST_COST + u64::from(is_awaited) * WAIT_COST;
+        if state.costs.justifies_whole(&pack, cost) {
+            return vec![Request { pack, range: 0..pack.len.into(), nodes: groups.into_iter().flatten().collect() }];
+        }
+        let request = |nodes: Vec<Located>| {
+            let range = nodes.first()?.home.range().start..nodes.last()?.home.range().end;
+            Some(Request { pack, range, nodes })
+        };
+        groups.into_iter().filter_map(request).collect()
+    }
+
+    /// Returns the intact nodes of a request, with their positions.
+    async fn send(&self, request: Request) -> Result<Vec<(usize, Bytes)>, RepoError> {
+        let Request { pack, range, nodes } = request;
+        let key = self.context.keys.pack(pack.name);
+        let whole = 0..u64::from(pack.len);
+        // Only a request without a range is checked against the object's name, and sent to a copy if that fails.
+        let fetch = |range: Range<u64>| self.context.objects.get(&key, Some(range).filter(|range| *range != whole));
+        let bytes = match self.index.spool.read(pack.name, range.clone(), fetch).await {
+            Ok(bytes) => bytes,
+            Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {
+                if error.kind == Kind::Corrupt {
+                    // Later backups must not reuse a pack that cannot be read completely.
+                    self.context.damaged.add(key);
+                }
+                self.state().unreadable.insert(pack.name);
+                return Ok(Vec::new());
+            }
+            Err(error) => return Err(error),
+        };
+
+        let table = if range == whole { pack::open(&self.context.keys.secrets.index, &bytes).ok() } else { None };
+        let wanted: Vec<_> =
+            nodes.iter().map(|it| pack::Row { id: it.id, offset: it.home.offset, len: it.home.len }).collect();
+        let rows = table.as_ref().map_or(&wanted, |(rows, _)| rows);
+        self.remember(pack.name, rows);
+
+        let intact = |row: &pack::Row| {
+            let start = (u64::from(row.offset) - range.start) as usize;
+            bytes.get(start..start + row.len as usize).filter(|node| chunk::id_of(node) == row.id)
+        };
+        for row in rows {
+            intact(row).into_iter().for_each(|node| self.context.cache.insert_node(row.id.0, node));
+        }
+        // Copies, so that a node does not keep a whole pack alive.
+        let copies = wanted.iter().map(|row| intact(row).map(Bytes::copy_from_slice));
+        Ok(nodes.iter().zip(copies).filter_map(|(node, copy)| Some((node.position, copy?))).collect())
+    }
+
+    fn remember(&self, pack: ObjectName, rows: &[pack::Row]) {
+        let pack = Arc::new(pack);
+        let locations = &mut self.state().locations;
+        if locations.len() >= probe::limit(Limit::RememberedNodes, LOCATIONS_MAX) {
+            locations.clear();
+        }
+        locations.extend(rows.iter().map(|row| (short_id(&row.id), (pack.clone(), row.offset, row.len))));
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,248 @@
+//! Chooses the number of concurrent transfers, for uploads and downloads alike.
+//!
+//! The window doubles for as long as that raises the throughput. A step that gains nothing is taken back, and is tried
+//! again later. The window halves when the storage makes requests fail, which is how providers throttle.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use protocol::limits;
+use tokio::sync::Semaphore;
+
+/// The factor by which a larger window must raise the throughput.
+const GAIN_MIN: f64 = 1.1;
+/// The rounds between a step back and the next attempt to grow.
+const REST_ROUNDS: u32 = 4;
+/// Transfers that take this long show a slow link, on which more of them would only increase what an interruption loses.
+const SLOW_TRANSFER: Duration = Duration::from_secs(7);
+/// The bytes that each request counts for, so that many small ones are seen to gain from a larger window.
+const REQUEST_BYTES: u64 = 256 << 10;
+
+/// The state of the search for the best window.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Window {
+    size: usize,
+    initial: usize,
+    max: usize,
+    running: usize,
+    /// The sum of the seconds that all transfers had run at `updated`.
+    busy_seconds: f64,
+    updated: Duration,
+    round: Round,
+    /// The size and the throughput before the last growth, until that has been judged.
+    before_growth: Option<(usize, f64)>,
+    rest_rounds: u32,
+    retries: u64,
+}
+
+/// The totals of the transfers that began at the current size. A round ends with as many as the window holds.
+#[derive(Debug, Clone, Copy, Default)]
+struct Round {
+    number: u64,
+    /// Whether it follows a back-off. Failures of the transfers before it cause no second one.
+    is_recovering: bool,
+    transfers: usize,
+    bytes: u64,
+    seconds: f64,
+    busy_seconds: f64,
+}
+
+/// The start of a transfer.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Started {
+    round: u64,
+    at: Duration,
+    busy_seconds: f64,
+}
+
+impl Window {
+    /// A window that starts at `configured` and never exceeds it, or else one that starts small. `retries` is the
+    /// current value of [`Objects::retries`](crate::Objects::retries).
+    pub fn new(configured: Option<usize>, retries: u64) -> Self {
+        let configured = configured.map(|transfers| transfers.clamp(1, limits::TRANSFERS_MAX));
+        let initial = configured.unwrap_or(limits::TRANSFERS_INITIAL);
+        Self {
+            size: initial,
+            initial,
+            max: configured.unwrap_or(limits::TRANSFERS_MAX),
+            running: 0,
+            busy_seconds: 0.0,
+            updated: Duration::ZERO,
+            round: Round::default(),
+            before_growth: None,
+            rest_rounds: 0,
+            retries,
+        }
+    }
+
+    pub fn size(&self) -> usize {
+        self.size
+    }
+
+    pub fn initial(&self) -> usize {
+        self.initial
+    }
+
+    pub fn max(&self) -> usize {
+        self.max
+    }
+
+    pub fn running(&self) -> usize {
+        self.running
+    }
+
+    pub fn start(&mut self, now: Duration) -> Started {
+        self.advance(now);
+        self.running += 1;
+        Started { round: self.round.number, at: now, busy_seconds: self.busy_seconds }
+    }
+
+    /// Ends a transfer, which has moved `bytes` if it has succeeded.
+    pub fn finish(&mut self, started: Started, now: Duration, bytes: Option<u64>, retries: u64) {
+        self.advance(now);
+        self.running -= 1;
+
+        let is_current = started.round == self.round.number;
+        let is_throttled = std::mem::replace(&mut self.retries, retries) < retries;
+        if is_throttled && (is_current || !self.round.is_recovering) {
+            return self.back_off();
+        }
+        let Some(bytes) = bytes.filter(|_| is_current) else { return };
+        self.round.transfers += 1;
+        self.round.bytes += bytes + REQUEST_BYTES;
+        self.round.seconds += now.saturating_sub(started.at).as_secs_f64();
+        self.round.busy_seconds += self.busy_seconds - started.busy_seconds;
+        if self.round.transfers >= self.size && self.round.seconds > 0.0 {
+            self.end_round();
+        }
+    }
+
+    fn advance(&mut self, now: Duration) {
+        self.busy_seconds += now.saturating_sub(self.updated).as_secs_f64() * self.running as f64;
+        self.updated = self.updated.max(now);
+    }
+
+    fn back_off(&mut self) {
+        self.size = (self.size / 2).max(1);
+        self.before_growth = None;
+        self.rest_rounds = REST_ROUNDS;
+        self.round = Round { number: self.round.number + 1, is_recovering: true, ..Round::default() };
+    }
+
+    fn end_round(&mut self) {
+        let next = Round { number: self.round.number + 1, ..Round::default() };
+        let round = std::mem::replace(&mut self.round, next);
+        let concurrency = round.busy_seconds / round.seconds;
+        let throughput = round.bytes as f64 / round.seconds * concurrency;
+
+        if let Some((size, earlier)) = self.before_growth.take()
+            && throughput < earlier * GAIN_MIN
+        {
+            self.size = size;
+            self.rest_rounds = REST_ROUNDS;
+            return;
+        }
+        if self.rest_rounds > 0 {
+            self.rest_rounds -= 1;
+            return;
+        }
+
+        let is_slow = round.seconds / round.transfers as f64 > SLOW_TRANSFER.as_secs_f64();
+        // A window that is mostly empty waits for the disk or the processor.
+        let is_used = concurrency * 2.0 >= self.size as f64;
+        if self.size < self.initial {
+            self.size = (self.size * 2).min(self.initial);
+        } else if self.size < self.max && is_used && !is_slow {
+            self.before_growth = Some((self.size, throughput));
+            self.size = (self.size * 2).min(self.max);
+        }
+    }
+}
+
+/// A job's memory for data in flight, with a permit for each byte. It grows with the window, up to the job's budget.
+pub(crate) struct Credit {
+    pub permits: Arc<Semaphore>,
+    initial_bytes: usize,
+    bytes_max: usize,
+    bytes: AtomicUsize,
+}
+
+impl Credit {
+    pub fn new(initial_bytes: usize, bytes_max: usize) -> Arc<Self> {
+        let permits = Arc::new(Semaphore::new(initial_bytes));
+        Arc::new(Self { permits, initial_bytes, bytes_max, bytes: initial_bytes.into() })
+    }
+
+    /// Adds the memory for the transfers beyond `TRANSFERS_INITIAL`, each of `transfer_bytes`.
+    pub fn cover(&self, transfers: usize, transfer_bytes: usize) {
+        let further = transfers.saturating_sub(limits::TRANSFERS_INITIAL);
+        let bytes = (self.initial_bytes + further * transfer_bytes).min(self.bytes_max);
+        self.permits.add_permits(bytes.saturating_sub(self.bytes.fetch_max(bytes, Relaxed)));
+    }
+}
+
+/// The most memory that a job uses for data in flight on a machine with this much.
+pub(crate) fn memory_budget(machine_bytes: u64) -> usize {
+    // This fills 4 Gbit/s at 75 ms. Only a large server is likely to have a faster link.
+    const USUAL_BYTES: u64 = 224 << 20;
+    let bytes = (machine_bytes / 8).min(USUAL_BYTES).max(machine_bytes / 128);
+    bytes.clamp(limits::MEMORY_BYTES_MIN as u64, limits::MEMORY_BYTES_MAX as u64) as usize
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MB: f64 = 1e6;
+
+    /// The sizes of a window in 30 rounds on a link with these rates, whose provider refuses more than `tolerated`.
+    fn sizes(configured: Option<usize>, connection_rate: f64, link_rate: f64, tolerated: usize) -> Vec<usize> {
+        let mut window = Window::new(configured, 0);
+        let mut now = Duration::ZERO;
+        let mut retries = 0;
+        let round = |_| {
+            let size = window.size();
+            let transfers: Vec<Started> = (0..size).map(|_| window.start(now)).collect();
+            now += Duration::from_secs_f64(16.0 * MB / connection_rate.min(link_rate / size as f64));
+            for started in transfers {
+                retries += u64::from(size > tolerated);
+                window.finish(started, now, Some(16_000_000), retries);
+            }
+            size
+        };
+        (0..30).map(round).collect()
+    }
+
+    #[test]
+    fn window_grows_until_the_link_is_full() {
+        assert_eq!(sizes(None, 50.0 * MB, 800.0 * MB, 99)[..8], [4, 8, 16, 32, 16, 16, 16, 16]);
+        assert_eq!(sizes(None, 50.0 * MB, 1e12, 99)[29], limits::TRANSFERS_MAX);
+    }
+
+    #[test]
+    fn window_stays_on_a_slow_link_and_at_a_configured_size() {
+        assert_eq!(sizes(None, MB, 1e12, 99), [4; 30]);
+        assert_eq!(sizes(Some(2), 50.0 * MB, 1e12, 99), [2; 30]);
+    }
+
+    #[test]
+    fn window_halves_once_for_each_throttled_round() {
+        assert_eq!(sizes(None, 50.0 * MB, 1e12, 10)[..8], [4, 8, 16, 8, 8, 8, 8, 8]);
+        assert_eq!(sizes(Some(16), 50.0 * MB, 1e12, 3)[..10], [16, 8, 4, 2, 2, 2, 2, 2, 4, 2]);
+    }
+
+    #[test]
+    fn credit_follows_the_window_within_the_budget_of_the_machine() {
+        assert_eq!([256, 1024, 16 << 10, 64 << 10].map(|mib| memory_budget(mib << 20) >> 20), [96, 128, 224, 512]);
+        let credit = Credit::new(100, 200);
+        for (transfers, bytes) in [(4, 100), (8, 140), (4, 140), (32, 200)] {
+            credit.cover(transfers, 10);
+            assert_eq!(credit.permits.available_permits(), bytes);
+        }
+    }
+}
