@@ -5,6 +5,8 @@
 mod awake;
 #[cfg(all(test, target_os = "linux"))]
 mod macos;
+#[cfg(target_os = "linux")]
+pub(crate) mod memory;
 #[cfg_attr(target_os = "linux", path = "linux.rs")]
 #[cfg_attr(target_os = "macos", path = "macos.rs")]
 #[cfg_attr(windows, path = "windows.rs")]
@@ -43,6 +45,11 @@ impl Host for ThisHost {
 
     fn time_zone(&self) -> TimeZone {
         TimeZone::try_system().unwrap_or(TimeZone::UTC)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn memory_bytes(&self) -> u64 {
+        memory::available()
     }
 
     async fn battery(&self) -> Option<u8> {

@@ -129,7 +129,7 @@ pub(crate) fn try_lock(file: &File) -> io::Result<()> {
 
 /// Opens a file for writing, or returns `None` unless it is a regular file with a single link.
 pub(crate) fn open_plain_file(path: &Path, create: bool) -> io::Result<Option<File>> {
-    let file = open(path, OFlags::WRONLY | OFlags::NONBLOCK | if create { OFlags::CREATE } else { OFlags::empty() })?;
+    let file = open(path, OFlags::RDWR | OFlags::NONBLOCK | if create { OFlags::CREATE } else { OFlags::empty() })?;
     let found = file.metadata()?;
     Ok((found.is_file() && found.nlink() == 1).then_some(file))
 }

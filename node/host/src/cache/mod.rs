@@ -1,21 +1,29 @@
-//! The page cache: foyer, in memory and in a directory.
+//! The cache, in memory and in a directory: foyer for index pages and commits, and [`NodeCache`] for tree nodes.
 //!
 //! Invariant: directory errors never reach a caller. If the directory is unusable (one warning) or locked by another
 //! process, the cache uses only memory.
 
+mod nodes;
+mod temporary;
+
 use std::{
     io,
     path::{Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
 };
 
-use ::env::Cache;
+use ::env::{Cache, cache::TemporaryFile, run_blocking};
 use async_trait::async_trait;
 use bytes::Bytes;
 use foyer::{
     BlockEngineConfig, Code, DeviceBuilder as _, FsDeviceBuilder, HybridCache, HybridCacheBuilder, HybridCachePolicy,
 };
 
-use super::os::{FileLock, lock_file, private_dir};
+use self::{nodes::NodeCache, temporary::UnnamedFile};
+use super::{
+    ThreadPool,
+    os::{FileLock, lock_file, private_dir},
+};
 
 /// The size and location of the cache.
 #[derive(Debug, Clone)]
@@ -41,6 +49,9 @@ pub fn client_cache(directory: &Path) -> CacheSettings {
         disk_bytes: CLIENT_DISK_BYTES,
     }
 }
+
+/// The bytes of tree nodes on disk. Half of that, the directories of about four million files, stays cached for certain.
+const NODES_DISK_BYTES: u64 = 1 << 30;
 
 /// foyer's unit of eviction. A page must fit into it.
 const BLOCK_BYTES: usize = 16 << 20;
@@ -72,8 +83,37 @@ impl Code for PageKey {
 #[derive(Debug)]
 pub struct PageCache {
     pages: HybridCache<PageKey, Bytes>,
+    /// Without it, tree nodes are kept in memory as pages.
+    nodes: Option<Arc<LazyNodes>>,
+    /// The directory for temporary files, which need no lock.
+    directory: Option<PathBuf>,
     // Two processes would write over each other's blocks.
     _lock: Option<FileLock>,
+}
+
+/// The cache of tree nodes. It is opened at its first use, because many commands read no tree.
+#[derive(Debug)]
+struct LazyNodes {
+    directory: PathBuf,
+    cache: OnceLock<Option<Mutex<NodeCache>>>,
+    thread: ThreadPool,
+}
+
+impl LazyNodes {
+    /// Blocks.
+    fn open(&self) -> Option<MutexGuard<'_, NodeCache>> {
+        let cache = self.cache.get_or_init(|| {
+            let opened = NodeCache::open(&self.directory, NODES_DISK_BYTES);
+            opened.inspect_err(|error| tracing::debug!(%error, "tree nodes cannot be cached")).ok().map(Mutex::new)
+        });
+        Some(cache.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Whether a node is known to be absent without waiting for the disk.
+    fn lacks(&self, id: &[u8; 32]) -> bool {
+        let cache = self.cache.get().and_then(|cache| cache.as_ref()?.try_lock().ok());
+        cache.is_some_and(|cache| !cache.contains(id))
+    }
 }
 
 impl PageCache {
@@ -95,7 +135,7 @@ impl PageCache {
             }
         }
         let pages = memory(settings).storage().build().await.map_err(io::Error::other)?;
-        Ok(Self { pages, _lock: None })
+        Ok(Self { pages, nodes: None, directory: settings.directory.clone(), _lock: None })
     }
 
     async fn on_disk(settings: &CacheSettings, directory: &PathBuf) -> io::Result<Self> {
@@ -111,7 +151,8 @@ impl PageCache {
             .build()
             .await
             .map_err(io::Error::other)?;
-        Ok(Self { pages, _lock: Some(lock) })
+        let nodes = LazyNodes { directory: directory.clone(), cache: OnceLock::new(), thread: ThreadPool::of(1)? };
+        Ok(Self { pages, nodes: Some(Arc::new(nodes)), directory: Some(directory.clone()), _lock: Some(lock) })
     }
 
     /// Whether pages outlive the process.
@@ -121,6 +162,10 @@ impl PageCache {
 
     /// Waits until what was inserted is on disk, and takes no more.
     pub async fn close(&self) {
+        let used = self.nodes.as_ref().filter(|nodes| nodes.cache.get().is_some());
+        if let Some(Err(error)) = used.and_then(|nodes| nodes.open()).map(|mut nodes| nodes.flush()) {
+            tracing::debug!(%error, "some tree nodes were not cached");
+        }
         if let Err(error) = self.pages.close().await {
             tracing::warn!(%error, "the page cache was not closed; pages may have to be fetched again");
         }
@@ -151,5 +196,27 @@ impl Cache for PageCache {
 
     fn insert(&self, key: [u8; 32], page: Bytes) {
         self.pages.insert(PageKey(key), page);
+    }
+
+    async fn node(&self, id: &[u8; 32]) -> Option<Bytes> {
+        let Some(nodes) = &self.nodes else { return self.get(id).await };
+        if nodes.lacks(id) {
+            return None;
+        }
+        let shared = nodes.clone();
+        let id = *id;
+        run_blocking(&nodes.thread, move || shared.open()?.get(&id)).await.map(Bytes::from)
+    }
+
+    fn insert_node(&self, id: [u8; 32], node: &[u8]) {
+        match &self.nodes {
+            // A node that a full disk refuses is downloaded again.
+            Some(nodes) => _ = nodes.open().map(|mut nodes| nodes.insert(&id, node)),
+            None => self.insert(id, Bytes::copy_from_slice(node)),
+        }
+    }
+
+    fn temporary_file(&self) -> io::Result<Arc<dyn TemporaryFile>> {
+        Ok(Arc::new(UnnamedFile::create(self.directory.as_deref())?))
     }
 }
