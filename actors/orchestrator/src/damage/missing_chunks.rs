@@ -5,8 +5,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    ops::Range,
-    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 
 use bytes::Bytes;
@@ -24,7 +26,7 @@ use protocol::{
     ids::{ChunkId, ClientId},
     names::ObjectName,
 };
-use repo::packs::{RangeLimits, join_ranges};
+use repo::packs::{RangeCosts, RangeLimits, join_ranges};
 
 use crate::{
     index::{
@@ -32,7 +34,7 @@ use crate::{
         lookup,
         store::{DomainStore, Location},
     },
-    reads::{Loaded, Part, Reads},
+    reads::Reads,
 };
 
 /// The number of nodes per index lookup.
@@ -47,10 +49,12 @@ const RANGES_IN_FLIGHT: usize = 4;
 const NODES_WITH_BASE: usize = 16;
 /// The memory that an id takes in the sets of a walk, with its location.
 const ID_BYTES: usize = 128;
-/// A pack up to this length is cached whole, because a small backup has the nodes of all its levels in one such pack.
+/// A pack up to this length is read whole, because a small backup has the nodes of all its levels in one such pack.
 const SMALL_PACK_BYTES: u32 = 128 << 10;
-/// The longest range of a larger pack that is cached.
-const CACHED_RANGE_BYTES: u64 = 1 << 20;
+/// The cost of reading one node by its range, as the bytes that could have been downloaded instead.
+const NODE_COST: u64 = 16 << 10;
+/// The same in a full batch. Batches go by id, so the following ones will need the same packs.
+const NODE_COST_IN_FULL_BATCH: u64 = 256 << 10;
 
 /// The missing data of a snapshot.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -88,6 +92,7 @@ pub struct MissingChunkFinder<'a> {
     published: Vec<(ObjectName, Published)>,
     heads: Heads,
     reads: Reads,
+    costs: Mutex<RangeCosts>,
     /// Whether every consulted segment was readable.
     all_read: AtomicBool,
     /// Whether `published` includes segments that only the client vouches for. Then no pack is marked as suspect.
@@ -108,6 +113,7 @@ impl<'a> MissingChunkFinder<'a> {
             published,
             heads: Heads::new(reads.clone()),
             reads: reads.clone(),
+            costs: Mutex::default(),
             all_read: AtomicBool::new(true),
             has_own_segments: false,
         }
@@ -252,7 +258,7 @@ impl<'a> MissingChunkFinder<'a> {
             // Try one location per node in each pass.
             let mut now: Vec<Location> = homes.values_mut().filter_map(Vec::pop).collect();
             now.sort_unstable_by_key(|home| (home.pack.name, home.offset));
-            let ranges = join_ranges(now, RangeLimits::ORCHESTRATOR, |home| (home.pack, home.offset, home.len, 0));
+            let ranges = self.plan_ranges(&now).await?;
             let mut read = stream::iter(ranges).map(|range| self.read(range)).buffered(RANGES_IN_FLIGHT);
             let mut false_packs = BTreeSet::new();
             while let Some(some) = read.next().await {
@@ -284,6 +290,35 @@ impl<'a> MissingChunkFinder<'a> {
         Ok(())
     }
 
+    /// Groups nodes, sorted by pack and offset, into reads. A pack from which many are read is first spooled whole.
+    async fn plan_ranges(&self, nodes: &[Location]) -> Result<Vec<Vec<Location>>, Failure> {
+        let by_pack: Vec<&[Location]> = nodes.chunk_by(|one, next| one.pack == next.pack).collect();
+        let node_cost = if nodes.len() < NODES_AT_ONCE { NODE_COST } else { NODE_COST_IN_FULL_BATCH };
+        let whole: Vec<PackRow> =
+            by_pack.iter().filter(|it| self.justifies_whole(it, node_cost)).map(|it| it[0].pack).collect();
+        // They leave memory as they arrive.
+        self.reads.spend(whole.iter().take(RANGES_IN_FLIGHT).map(|pack| pack.len as usize).sum())?;
+        let spool = |pack: PackRow| self.reads.spooled(self.store, self.store.pack(pack.name), 0..pack.len.into());
+        stream::iter(whole).map(spool).buffer_unordered(RANGES_IN_FLIGHT).count().await;
+
+        let mut ranges = Vec::new();
+        for nodes in by_pack {
+            let pack = nodes[0].pack;
+            let is_spooled = self.reads.is_spooled(self.store, self.store.pack(pack.name), 0..pack.len.into());
+            let limits =
+                RangeLimits { gap: if is_spooled { 0 } else { NODE_COST as u32 }, ..RangeLimits::ORCHESTRATOR };
+            ranges.extend(join_ranges(nodes.to_vec(), limits, |home| ((), home.offset, home.len, 0)));
+        }
+        Ok(ranges)
+    }
+
+    /// Counts the cost of reading these nodes of one pack.
+    fn justifies_whole(&self, nodes: &[Location], node_cost: u64) -> bool {
+        let pack = nodes[0].pack;
+        let cost = if pack.len <= SMALL_PACK_BYTES { u64::MAX } else { nodes.len() as u64 * node_cost };
+        self.costs.lock().unwrap_or_else(PoisonError::into_inner).justifies_whole(&pack, cost)
+    }
+
     /// Scrubs these packs and marks the damaged ones as suspect, so that the next backup avoids them.
     async fn judge(&self, packs: BTreeSet<ObjectName>) -> Result<(), Failure> {
         for pack in packs {
@@ -302,7 +337,7 @@ impl<'a> MissingChunkFinder<'a> {
         let end = last.offset.saturating_add(last.len);
         let range = u64::from(start)..u64::from(end);
         self.reads.spend((end - start) as usize)?;
-        if let Some(bytes) = self.cached_range(first.pack, range.clone()).await
+        if let Some(bytes) = self.reads.spooled(self.store, self.store.pack(first.pack.name), range.clone()).await
             && let Ok(nodes) = self.open(&homes, start, Some(&bytes))
             && nodes.iter().all(|(_, read)| !matches!(read, Read::Other))
         {
@@ -310,22 +345,6 @@ impl<'a> MissingChunkFinder<'a> {
         }
         let bytes = self.store.part(self.store.pack(first.pack.name), range).await?;
         self.open(&homes, start, bytes.as_ref())
-    }
-
-    /// Reads a range of a pack through the cache. The bytes are not verified, and None says nothing about the pack.
-    async fn cached_range(&self, pack: PackRow, range: Range<u64>) -> Option<Bytes> {
-        let Range { start, end } = if pack.len <= SMALL_PACK_BYTES { 0..u64::from(pack.len) } else { range.clone() };
-        if start == end || end - start > CACHED_RANGE_BYTES {
-            return None;
-        }
-        let key = self.store.pack(pack.name);
-        let load = async {
-            let bytes = self.store.peek(key, start..end).await?;
-            Some(Loaded { bytes: bytes.len(), value: Bytes::copy_from_slice(&bytes) })
-        };
-        let bytes = self.reads.cached(self.store.cache_key(key, Part::Bytes { start, end }), load).await?;
-        let wanted = bytes.get((range.start - start) as usize..(range.end - start) as usize)?;
-        Some(bytes.slice_ref(wanted))
     }
 
     /// Verifies and decrypts nodes, given the bytes of their pack from `start` on.

@@ -3,7 +3,6 @@
 use std::{
     collections::{BTreeMap, btree_map::Entry},
     ops::Range,
-    sync::Arc,
 };
 
 use control::ledger::Published;
@@ -19,12 +18,12 @@ use super::{
     heads::{self, HEAD_GUESS, Heads, Opened, open, part_of},
     store::{DomainStore, Location, READS_IN_FLIGHT},
 };
-use crate::reads::{Loaded, Part, Reads};
+use crate::reads::Reads;
 
 /// Blocks of a table that are read at once: some megabytes.
 const BLOCKS_AT_ONCE: usize = 64;
-/// The same for work with a share of memory. Longer reads bypass the cache, because they would displace the heads.
-const BLOCKS_CACHED: usize = 4;
+/// The same for work with a share of memory.
+const BLOCKS_WITH_SHARE: usize = 4;
 
 /// Finds the locations of the sorted `ids`, and returns whether all segments were readable. Unreadable segments are
 /// skipped; a later merge detects them.
@@ -63,12 +62,12 @@ async fn seek_in(
     blocks.dedup();
     let mut packs = BTreeMap::new();
     let reads = &heads.reads;
-    let at_once = if reads.has_share() { BLOCKS_CACHED } else { BLOCKS_AT_ONCE };
+    let at_once = if reads.has_share() { BLOCKS_WITH_SHARE } else { BLOCKS_AT_ONCE };
     let neighbours: Vec<&[usize]> =
         blocks.chunk_by(|one, next| one + 1 == *next).flat_map(|some| some.chunks(at_once)).collect();
     for some in neighbours {
         let Some((first, last)) = some.first().zip(some.last()) else { continue };
-        let found = cached_rows::<ChunkRow>(store, name, &segment, *first..last + 1, reads).await?;
+        let found = spooled_rows::<ChunkRow>(store, name, &segment, *first..last + 1, reads).await?;
         let Some(found) = found else { return Ok(None) };
         for row in found.iter() {
             if ids.binary_search(&row.id).is_err() {
@@ -76,7 +75,7 @@ async fn seek_in(
             }
             let Some((table, at)) = segment.head.block_at::<PackRow>(row.pack) else { continue };
             if let Entry::Vacant(entry) = packs.entry(table) {
-                let rows = cached_rows::<PackRow>(store, name, &segment, table..table + 1, reads).await?;
+                let rows = spooled_rows::<PackRow>(store, name, &segment, table..table + 1, reads).await?;
                 entry.insert(rows.unwrap_or_default());
             }
             if let Some(pack) = packs[&table].get(at) {
@@ -161,31 +160,21 @@ pub async fn named(
     Ok(Some(named))
 }
 
-/// The same as [`rows`], through the cache if that succeeds.
-async fn cached_rows<R: Row>(
+/// The same as [`rows`], through the spool if that succeeds.
+async fn spooled_rows<R: Row>(
     store: &DomainStore,
     name: ObjectName,
     segment: &Opened,
     blocks: Range<usize>,
     reads: &Reads,
-) -> Result<Option<Arc<Vec<R>>>, Failure> {
-    if blocks.len() <= BLOCKS_CACHED {
-        let key = store.segment(name);
-        let load = async {
-            let range = byte_range::<R>(&segment.head, &blocks)?;
-            let bytes = match segment.part(&range) {
-                Some(bytes) => bytes,
-                None => store.peek(key, range).await?,
-            };
-            let rows = decrypt::<R>(&segment.head, &blocks, &bytes)?;
-            Some(Loaded { bytes: rows.capacity() * size_of::<R>(), value: rows })
-        };
-        let part = Part::Rows { table: R::KIND, start: blocks.start, end: blocks.end };
-        if let Some(rows) = reads.cached(store.cache_key(key, part), load).await {
-            return Ok(Some(rows));
-        }
+) -> Result<Option<Vec<R>>, Failure> {
+    if let Some(range) = byte_range::<R>(&segment.head, &blocks).filter(|range| segment.part(range).is_none())
+        && let Some(bytes) = reads.spooled(store, store.segment(name), range).await
+        && let Some(rows) = decrypt(&segment.head, &blocks, &bytes)
+    {
+        return Ok(Some(rows));
     }
-    Ok(rows(store, name, segment, blocks).await?.map(Arc::new))
+    rows(store, name, segment, blocks).await
 }
 
 /// The rows in neighbouring blocks of a table; None if they cannot be read.

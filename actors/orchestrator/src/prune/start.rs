@@ -78,13 +78,14 @@ impl Run<'_> {
         };
         self.activity.begin("purging forgotten snapshots", clients.len());
         for client in clients {
-            let evaluated = retention::apply(context, &client, &Reads::direct()).await.inspect_err(|failure| {
-                tracing::warn!(
-                    client = client.short(),
-                    %failure,
-                    "expired snapshots stay until retention can be evaluated"
-                );
-            });
+            let evaluated =
+                retention::apply(context, &client, &Reads::unshared(&context.env)).await.inspect_err(|failure| {
+                    tracing::warn!(
+                        client = client.short(),
+                        %failure,
+                        "expired snapshots stay until retention can be evaluated"
+                    );
+                });
             let confirmed = evaluated.ok().and_then(|evaluation| evaluation.history.purge_policy());
             let (policy, due): (u64, Vec<u64>) = {
                 let ledger = context.log.ledger().read();

@@ -3,26 +3,34 @@
 //! Invariant: it holds only successful reads, for at most `READ_CACHE_SECS_MAX`, and only of objects that are not
 //! suspect. A key contains the domain's suspect epoch, so nothing that was read before a loss became known is used
 //! after it.
+//!
+//! Decoded values are kept in memory, and the bytes of tree packs and segments in a spool. The turns that begin within
+//! that time share one spool, and keep it until they end.
 
 use std::{
     any::Any,
     collections::BTreeMap,
+    ops::Range,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
+use bytes::Bytes;
 use control::Ledger;
-use env::Clock;
+use env::Env;
 use protocol::{
     ids::{DomainId, RepositoryId},
     limits,
     names::ObjectKey,
 };
+use repo::spool::{DiskLimits, Spool};
 use tokio::sync::{OnceCell, Semaphore};
 
 const LIFETIME: Duration = Duration::from_secs(limits::READ_CACHE_SECS_MAX);
 /// After this time a reader stops waiting and asks the storage itself, which also judges an object that hangs.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// The rate at which a longer range is given more time.
+const BYTES_PER_SEC_MIN: u64 = 64 << 10;
 /// Reads of one storage at the same time. The built-in storage refuses a burst of more than 64 new connections, and
 /// backups need some of those.
 const LOADS_MAX: usize = 32;
@@ -36,10 +44,8 @@ pub enum Part {
     Commit,
     /// The verified head of an index segment.
     Head,
-    /// The decrypted rows in a range of blocks of one of a segment's tables.
-    Rows { table: u32, start: usize, end: usize },
-    /// A range of a pack. The reader verifies each chunk against its id.
-    Bytes { start: u64, end: u64 },
+    /// The stored bytes, which are kept in the spool.
+    Bytes,
 }
 
 /// The name of an entry.
@@ -86,6 +92,8 @@ struct Entries {
     by_age: BTreeMap<u64, Entry>,
     serials: BTreeMap<Key, u64>,
     last_serial: u64,
+    /// The spool that new turns use, and the time of its creation.
+    spool: Option<(Arc<Spool<Key>>, Duration)>,
     bytes: usize,
 }
 
@@ -117,6 +125,7 @@ impl Entries {
     }
 
     fn evict(&mut self, now: Duration) {
+        self.spool.take_if(|(_, created)| now >= *created + LIFETIME);
         while let Some((&serial, oldest)) = self.by_age.first_key_value()
             && (self.bytes > limits::READ_CACHE_BYTES_MAX || now >= oldest.created + LIFETIME)
         {
@@ -128,20 +137,20 @@ impl Entries {
 /// The cache. Clones share it.
 #[derive(Clone)]
 pub struct ReadCache {
-    clock: Arc<dyn Clock>,
+    env: Env,
     entries: Arc<Mutex<Entries>>,
     /// The limit on each storage's reads.
     loads: Arc<Mutex<BTreeMap<RepositoryId, Arc<Semaphore>>>>,
 }
 
 impl ReadCache {
-    pub fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { clock, entries: Arc::default(), loads: Arc::default() }
+    pub fn new(env: &Env) -> Self {
+        Self { env: env.clone(), entries: Arc::default(), loads: Arc::default() }
     }
 
     /// Drops the entries that have expired, and the oldest ones while there are too many.
     pub fn evict(&self) {
-        self.entries().evict(self.clock.monotonic());
+        self.entries().evict(self.env.clock.monotonic());
     }
 
     /// Returns the value of an entry, and runs `load` if no other reader has. None if that fails or is slow.
@@ -150,7 +159,7 @@ impl ReadCache {
         T: Any + Send + Sync,
     {
         self.evict();
-        let (serial, cell) = self.entries().find_or_insert(key, self.clock.monotonic());
+        let (serial, cell) = self.entries().find_or_insert(key, self.env.clock.monotonic());
         let load_and_count = move || async move {
             let loads = self.loads(key.repository);
             let _turn = loads.acquire().await;
@@ -165,6 +174,35 @@ impl ReadCache {
         };
         let value = tokio::time::timeout(TIMEOUT, cell.get_or_init(load_and_count)).await.ok()?;
         value.clone()?.downcast().ok()
+    }
+
+    /// The spool for a turn that begins now.
+    pub(super) fn spool(&self) -> Arc<Spool<Key>> {
+        self.evict();
+        let Env { cache, blocking, clock, .. } = &self.env;
+        let create =
+            || (Arc::new(Spool::new(cache.clone(), blocking.clone(), DiskLimits::METADATA)), clock.monotonic());
+        self.entries().spool.get_or_insert_with(create).0.clone()
+    }
+
+    /// Reads a range through a spool. None if `fetch` fails or is slow.
+    pub(super) async fn read<F: Future<Output = Option<Bytes>>>(
+        &self,
+        spool: &Spool<Key>,
+        key: Key,
+        range: Range<u64>,
+        fetch: impl Fn(Range<u64>) -> F,
+    ) -> Option<Bytes> {
+        let timeout = TIMEOUT + Duration::from_secs((range.end - range.start) / BYTES_PER_SEC_MIN);
+        let loads = &*self.loads(key.repository);
+        let fetch_in_turn = |range| {
+            let response = fetch(range);
+            async move {
+                let _turn = loads.acquire().await;
+                response.await.ok_or(())
+            }
+        };
+        tokio::time::timeout(timeout, spool.read(key, range, fetch_in_turn)).await.ok()?.ok()
     }
 
     fn loads(&self, repository: RepositoryId) -> Arc<Semaphore> {
@@ -209,7 +247,7 @@ mod tests {
     #[tokio::test]
     async fn readers_share_a_read_until_it_expires_or_a_loss_is_known() {
         let clock = Arc::new(FakeClock::default());
-        let cache = ReadCache::new(clock.clone());
+        let cache = ReadCache::new(&Env { clock: clock.clone(), ..testkit::env(Arc::default()) });
         assert_eq!(join(read(&cache, key(1), Some(1)), read(&cache, key(1), Some(2))).await, (Some(1), Some(1)));
         assert_eq!(read(&cache, Key { epoch: 1, ..key(1) }, None).await, None);
 
@@ -222,14 +260,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_failed_read_is_not_kept() {
-        let cache = ReadCache::new(Arc::new(FakeClock::default()));
+        let cache = ReadCache::new(&testkit::env(Arc::default()));
         assert_eq!(read(&cache, key(1), None).await, None);
         assert_eq!(read(&cache, key(1), Some(1)).await, Some(1));
     }
 
     #[tokio::test]
     async fn a_read_waits_only_while_its_own_storage_has_too_many() {
-        let cache = ReadCache::new(Arc::new(FakeClock::default()));
+        let cache = ReadCache::new(&testkit::env(Arc::default()));
         let mut hanging = Vec::new();
         for index in 1..=LOADS_MAX as u64 {
             let mut read = Box::pin(cache.get::<u8>(key(index), pending()));
@@ -248,7 +286,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_full_cache_drops_its_oldest_entry() {
-        let cache = ReadCache::new(Arc::new(FakeClock::default()));
+        let cache = ReadCache::new(&testkit::env(Arc::default()));
         for index in 1..=3 {
             read(&cache, key(index), Some(7)).await;
         }

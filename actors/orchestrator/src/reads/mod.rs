@@ -9,29 +9,34 @@ mod cache;
 
 use std::{
     any::Any,
+    ops::Range,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
 };
 
+use bytes::Bytes;
 use probe::Limit;
 use protocol::{
     failure::Failure,
     format::commit::{CommitBody, CommitObject},
     ids::Sha256,
     limits,
-    names::ObjectPrefix,
+    names::{ObjectKey, ObjectPrefix},
     replicated::SnapshotRecord,
 };
+use repo::spool::Spool;
 
 pub use self::cache::{Key, Loaded, Part, ReadCache};
-use crate::context::Context;
+use crate::{context::Context, index::store::DomainStore};
 
 /// The way in which the work for one client reads. Clones have the same share.
 #[derive(Clone)]
 pub struct Reads {
     cache: Option<ReadCache>,
+    /// It is chosen at the first read, because most turns read nothing.
+    spool: Arc<OnceLock<Arc<Spool<Key>>>>,
     /// The bytes that were read of the current snapshot. None if the work has no share to keep within.
     spent: Option<Arc<AtomicUsize>>,
 }
@@ -39,17 +44,22 @@ pub struct Reads {
 impl Reads {
     /// Sends every read to the storage.
     pub fn direct() -> Self {
-        Self { cache: None, spent: None }
+        Self { cache: None, spool: Arc::default(), spent: None }
+    }
+
+    /// For a request, which reuses only what it has read itself.
+    pub fn unshared(env: &env::Env) -> Self {
+        Self::alone(ReadCache::new(env))
     }
 
     /// For work that runs beside that of other clients.
     pub fn with_share(cache: ReadCache) -> Self {
-        Self { cache: Some(cache), spent: Some(Arc::default()) }
+        Self { cache: Some(cache), spool: Arc::default(), spent: Some(Arc::default()) }
     }
 
     /// For work that may use all of its job's memory.
     pub fn alone(cache: ReadCache) -> Self {
-        Self { cache: Some(cache), spent: None }
+        Self { cache: Some(cache), spool: Arc::default(), spent: None }
     }
 
     pub fn has_share(&self) -> bool {
@@ -83,6 +93,23 @@ impl Reads {
         T: Any + Send + Sync,
     {
         self.cache.as_ref()?.get(key?, load).await
+    }
+
+    /// Reads a range through the spool, if there is one. The bytes are not verified, and None says nothing about the
+    /// object.
+    pub async fn spooled(&self, store: &DomainStore, object: ObjectKey, range: Range<u64>) -> Option<Bytes> {
+        let cache = self.cache.as_ref()?;
+        let spool = self.spool.get_or_init(|| cache.spool());
+        let key = store.cache_key(object, Part::Bytes)?;
+        match spool.get(key, range.clone()) {
+            Some(bytes) => Some(bytes),
+            None => Box::pin(cache.read(spool, key, range, |range| store.peek(object, range))).await,
+        }
+    }
+
+    /// Whether `spooled` needs no request for this range.
+    pub fn is_spooled(&self, store: &DomainStore, object: ObjectKey, range: Range<u64>) -> bool {
+        self.spool.get().zip(store.cache_key(object, Part::Bytes)).is_some_and(|(spool, key)| spool.has(key, range))
     }
 
     /// Reads and verifies a snapshot's commit through the cache. None says nothing about the commit.

@@ -31,7 +31,7 @@ pub async fn review(context: &Context, call: wire::ReviewSnapshots) -> Result<wi
     let mut reasons = BTreeMap::new();
     if let Some(overrides) = &call.retention {
         context.serve_committed().await?;
-        let reads = Reads::direct();
+        let reads = Reads::unshared(&context.env);
         let history = measured_history(context, &call.client, overrides, MEASURE_TIMEOUT, &reads).await?;
         reasons = history.reasons(&judged_dates(context, &history, &reads).await?);
         rules = history.keep.texts();

@@ -6,12 +6,10 @@ use std::{
     },
 };
 
-use testkit::FakeClock;
-
 use super::*;
 
 fn cache() -> ReadCache {
-    ReadCache::new(Arc::new(FakeClock::default()))
+    ReadCache::new(&testkit::env(Arc::default()))
 }
 
 fn storage(number: u8) -> Option<RepositoryId> {
