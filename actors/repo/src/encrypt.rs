@@ -1,6 +1,7 @@
 //! Compresses and encrypts chunks and tree nodes.
 
 use protocol::{
+    crypto::aead::Cipher,
     format::{
         chunk::{self, ChunkKey, ChunkRef, MessageKey, PayloadCodec, Under},
         manifest::{self, Manifest},
@@ -40,13 +41,23 @@ impl ChunkEncryptor {
         plain: &[u8],
         out: &mut Vec<u8>,
     ) -> ChunkRef {
+        let id = self.encrypt(chunk_key.cipher, &key, plain, out);
+        // Chunks are far below 4 GiB (`limits::CHUNK_BYTES_MAX`).
+        ChunkRef { id, key, len: plain.len() as u32, under }
+    }
+
+    /// Whether `plain` encrypts to this chunk, which needs no key but the one in its reference. It says no if the
+    /// chunk was compressed in another way.
+    pub(crate) fn reproduces(&mut self, cipher: Cipher, reference: &ChunkRef, plain: &[u8]) -> bool {
+        self.encrypt(cipher, &reference.key, plain, &mut Vec::new()) == reference.id
+    }
+
+    fn encrypt(&mut self, cipher: Cipher, key: &MessageKey, plain: &[u8], out: &mut Vec<u8>) -> ChunkId {
         let start = out.len();
         let (codec, data) = self.smaller(plain);
         chunk::begin(out, codec, data.len());
         out.extend_from_slice(data);
-        let id = chunk::seal(chunk_key.cipher, &key, out, start);
-        // Chunks are far below 4 GiB (`limits::CHUNK_BYTES_MAX`).
-        ChunkRef { id, key, len: plain.len() as u32, under }
+        chunk::seal(cipher, key, out, start)
     }
 
     /// Encrypts a node with its key, and returns its reference and ciphertext.

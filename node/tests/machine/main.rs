@@ -15,6 +15,7 @@ mod default_exclusions;
 mod deletion;
 mod dumps;
 mod files;
+mod large_files;
 mod net;
 mod odd_files;
 mod pool;

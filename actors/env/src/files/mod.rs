@@ -187,7 +187,7 @@ pub const FLAGS: u32 = 0x4 | 0x400 | 0x8 | 0x1_0000 | 0x4000 | 0x40 | 0x80 | 0x8
 pub const LOCKS: u32 = 0x10 | 0x20;
 
 /// A file opened for reading, front to back.
-pub trait SourceFile: Send {
+pub trait SourceFile: Any + Send {
     /// Returns the current metadata.
     fn metadata(&self) -> io::Result<Metadata>;
     /// Reads up to `buffer.len()` bytes; 0 at the end.
@@ -217,6 +217,17 @@ pub trait TargetFile: Send {
     fn metadata(&self) -> io::Result<Metadata>;
     /// Writes all of `bytes` at `offset`.
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()>;
+    /// Makes [`Directory::reopen_file`] refuse this file for as long as it is open.
+    fn claim(&mut self) {}
+    /// Cuts off a reopened file.
+    fn truncate(&mut self, _len: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+    /// Lets the file system copy a range of `source` to the same offset, sharing its blocks if it can. Returns the number
+    /// of bytes done, after which the caller copies the rest.
+    fn clone_range(&mut self, _source: &dyn SourceFile, _range: Range<u64>) -> u64 {
+        0
+    }
     /// Sets the length after the last write; unwritten ranges become holes. Some file systems report a full disk only
     /// at this point.
     fn end(&mut self, len: u64) -> io::Result<()>;
@@ -315,6 +326,11 @@ pub trait Directory: Handle {
     }
     /// Makes a new file, of the mode [`UNFINISHED_FILE_MODE`] until it is finished.
     fn create_file(&self, name: Name<'_>) -> io::Result<Box<dyn TargetFile>>;
+    /// Opens and claims an existing file, in order to finish it. Fails if another process has claimed it. The caller
+    /// must check what it has opened before it writes.
+    fn reopen_file(&self, _name: Name<'_>) -> io::Result<Box<dyn TargetFile>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
     /// Makes a named pipe, a socket or a device, usable by its owner only until its
     /// attributes are set.
     fn create_node(&self, name: Name<'_>, kind: Kind, rdev: u64) -> io::Result<Box<dyn Handle>>;

@@ -1,33 +1,33 @@
 //! Compares existing files with the snapshot without downloading data: the key derived from the local bytes must match
-//! the key in the snapshot's tree.
+//! the key in the snapshot's tree. A guest cannot derive keys, and encrypts the bytes to compare the chunk's id instead.
 //!
-//! Invariant: a piece is reused only if its local bytes were read and yield that key, and no unauthorized user can
-//! write to the file. Unreadable pieces are fetched.
+//! Invariant: a piece is reused only if its local bytes were read and yield that key or id, and no unauthorized user
+//! can write to the file. Unreadable pieces are fetched.
 
 use std::sync::Arc;
 
 use env::files::{Metadata, SourceFile};
 use probe::Limit;
-use protocol::format::{chunk::ChunkRef, content::Piece};
+use protocol::format::content::Piece;
 
 use super::{
     destination::{self, Destination},
     steps::{PieceAt, PlannedPart, TargetState},
 };
-use crate::{context::Context, error::RepoError, keys::Keys};
+use crate::{context::Context, encrypt::ChunkEncryptor, error::RepoError, keys::Keys};
 
 /// The buffer size for checking that a range contains only zeros.
 const ZEROS_BYTES: usize = 256 << 10;
 
 /// Marks the pieces that match the existing files, using all cores.
 pub async fn compare(context: &Context, parts: Vec<PlannedPart>) -> Result<Vec<PlannedPart>, RepoError> {
-    if !parts.iter().any(|part| matches!(part.target_state, TargetState::Amend(_))) {
+    if !parts.iter().any(|part| part.partial.is_some() || matches!(part.target_state, TargetState::Amend(_))) {
         return Ok(parts);
     }
     let jobs = share(parts, context.cores()).into_iter().map(|mut parts| {
         let keys = context.keys.clone();
         context.run(move || {
-            let mut comparer = Comparer { keys, buffer: Vec::new() };
+            let mut comparer = Comparer { keys, buffer: Vec::new(), encryptor: None };
             parts.iter_mut().for_each(|part| comparer.part(part));
             Ok(parts)
         })
@@ -60,23 +60,41 @@ pub fn share(parts: Vec<PlannedPart>, cores: usize) -> Vec<Vec<PlannedPart>> {
 struct Comparer {
     keys: Arc<Keys>,
     buffer: Vec<u8>,
+    encryptor: Option<ChunkEncryptor>,
 }
 
 impl Comparer {
     fn part(&mut self, placed: &mut PlannedPart) {
+        self.resume(placed);
         let TargetState::Amend(found) = &placed.target_state else { return };
         if destination::is_foreign(found, &placed.part.attributes) {
             return;
         }
         let Some(mut source) = open_as_found(&placed.destination, found) else { return };
-        for at in &mut placed.part.pieces {
+        for at in placed.part.pieces.iter_mut().filter(|at| !at.is_resumed) {
             let end = at.offset.saturating_add(at.piece.len());
             at.same = end <= found.len && self.is_same(&mut *source, at).unwrap_or(false);
         }
     }
 
+    /// Marks the pieces that an interrupted restore has written, and removes its file if there are none.
+    fn resume(&mut self, placed: &mut PlannedPart) {
+        let Some(partial) = &placed.partial else { return };
+        let part = &mut placed.part;
+        partial.verify(&mut part.pieces, |source, at| self.is_same(source, at).unwrap_or(false));
+        if part.last {
+            partial.close_reader();
+        }
+        if part.first && part.pieces.first().is_some_and(|at| !at.is_resumed) {
+            drop(partial.take_writer());
+            placed.partial = None;
+            // If it stays, it is replaced when the file is written.
+            let _ = placed.destination.temporary().remove();
+        }
+    }
+
     fn is_same(&mut self, source: &mut dyn SourceFile, at: &PieceAt) -> std::io::Result<bool> {
-        let ChunkRef { key, len, under, .. } = match &at.piece {
+        let reference = match &at.piece {
             Piece::Chunk(reference) => *reference,
             Piece::Hole(len) => return self.is_zero(source, at.offset, at.offset + len),
             Piece::Bytes(bytes) => {
@@ -87,10 +105,19 @@ impl Comparer {
             Piece::List(_) => return Ok(false),
         };
         // Without the key the chunk can be neither compared nor restored. The fetch reports the error.
-        let Ok(chunk_key) = self.keys.chunk_key(under) else { return Ok(false) };
+        let Ok((cipher, chunk_key)) = self.keys.opening(reference.under) else { return Ok(false) };
         source.seek(at.offset);
-        self.buffer.resize(len as usize, 0);
-        Ok(read_full(source, &mut self.buffer)? && chunk_key.of(&self.buffer) == key)
+        self.buffer.resize(reference.len as usize, 0);
+        if !read_full(source, &mut self.buffer)? {
+            return Ok(false);
+        }
+        if let Some(chunk_key) = chunk_key {
+            return Ok(chunk_key.of(&self.buffer) == reference.key);
+        }
+        if self.encryptor.is_none() {
+            self.encryptor = ChunkEncryptor::new(self.keys.domain.codec).ok();
+        }
+        Ok(self.encryptor.as_mut().is_some_and(|encryptor| encryptor.reproduces(cipher, &reference, &self.buffer)))
     }
 
     fn is_zero(&mut self, source: &mut dyn SourceFile, mut at: u64, end: u64) -> std::io::Result<bool> {
@@ -118,10 +145,11 @@ pub fn open_as_found(destination: &Destination, found: &Metadata) -> Option<Box<
 
 pub fn is_unchanged(now: &Metadata, found: &Metadata) -> bool {
     let stamp = |metadata: &Metadata| {
-        let Metadata { device, inode, len, mtime, ctime, .. } = *metadata;
-        (device, inode, len, mtime, ctime)
+        let Metadata { device, inode, len, mtime, .. } = *metadata;
+        (device, inode, len, mtime)
     };
-    stamp(now) == stamp(found)
+    // The restore itself changes the ctime when it replaces another hard link to the file.
+    stamp(now) == stamp(found) && (now.ctime == found.ctime || now.links < found.links)
 }
 
 /// Fills the buffer; false if the file ends before.

@@ -1,16 +1,25 @@
-//! Copies a file where a hard link cannot be created: on exFAT and some network shares, across file systems, or at the
-//! link count limit.
+//! Copies local data: the unchanged ranges of a file that is replaced, and a whole file where a hard link cannot be
+//! created, as on exFAT and some network shares, across file systems, or at the link count limit.
 //!
-//! Invariant: a file is copied completely, preserving holes, or not at all.
+//! Invariant: holes are preserved, and a file is copied completely or not at all.
 
-use std::io::{self, ErrorKind};
+use std::{
+    io::{self, ErrorKind},
+    ops::Range,
+};
 
 use env::files::{Attributes, Kind, Metadata, SourceFile, TargetFile};
+use probe::Limit;
 
-use super::destination::{Destination, Identity};
+use super::{
+    compare::read_full,
+    destination::{Destination, Identity},
+};
 
 /// The size of the copy buffer.
-const PIECE_BYTES: usize = 1 << 20;
+pub const BUFFER_BYTES: usize = 1 << 20;
+/// File systems share only whole blocks. This is a multiple of the usual sizes, including the records of ZFS.
+const CLONE_ALIGNMENT: u64 = 128 << 10;
 
 /// Whether the error means that the file system refuses the hard link, so that a copy may still work.
 pub fn has_to_copy(error: &io::Error) -> bool {
@@ -52,7 +61,8 @@ fn copy_file(
     let temporary = to.temporary();
     temporary.clear()?;
     let mut target = temporary.create_file()?;
-    let copied = copy_bytes(&mut *source, &mut *target, found.len).and_then(|()| {
+    let copied = copy_range(&mut *source, &mut *target, 0..found.len, &mut 0).and_then(|()| {
+        target.end(found.len)?;
         let set = target.set_attributes(attributes);
         let made = target.metadata()?;
         temporary.rename_new(to).map(|()| (Identity::of(&made), set))
@@ -61,27 +71,46 @@ fn copy_file(
     copied.inspect_err(|_| _ = temporary.remove())
 }
 
-fn copy_bytes(source: &mut dyn SourceFile, target: &mut dyn TargetFile, len: u64) -> io::Result<()> {
-    let mut buffer = vec![0; PIECE_BYTES];
-    let mut at = 0;
-    while let Some(data) = source.data_after(at)? {
-        source.seek(data.start);
-        at = data.start;
-        while at < data.end {
-            let len = read_piece(source, &mut buffer, data.end - at)?;
-            let Some(piece) = buffer.get(..len).filter(|piece| !piece.is_empty()) else {
-                return Err(io::Error::new(ErrorKind::UnexpectedEof, "it was truncated during the restore"));
-            };
-            target.write_at(at, piece)?;
-            at += len as u64;
-        }
+/// Copies a range to the same offset of `target`, as a clone where the file system can, and adds to `written`.
+pub fn copy_range(
+    source: &mut dyn SourceFile,
+    target: &mut dyn TargetFile,
+    range: Range<u64>,
+    written: &mut u64,
+) -> io::Result<()> {
+    let mut at = range.start;
+    while at < range.end
+        && let Some(data) = source.data_after(at)?.filter(|data| data.start < range.end)
+    {
+        at = data.end.min(range.end);
+        let blocks_start = data.start.next_multiple_of(CLONE_ALIGNMENT).min(at);
+        let blocks_end = (at - at % CLONE_ALIGNMENT).max(blocks_start);
+        copy_bytes(source, target, data.start..blocks_start, written)?;
+        let cloned = target.clone_range(source, blocks_start..blocks_end);
+        *written += cloned;
+        copy_bytes(source, target, blocks_start + cloned..at, written)?;
     }
-    target.end(len)
+    Ok(())
 }
 
-fn read_piece(source: &mut dyn SourceFile, buffer: &mut [u8], left: u64) -> io::Result<usize> {
-    let len = usize::try_from(left).unwrap_or(usize::MAX).min(buffer.len());
-    source.read(buffer.get_mut(..len).unwrap_or_default())
+fn copy_bytes(
+    source: &mut dyn SourceFile,
+    target: &mut dyn TargetFile,
+    range: Range<u64>,
+    written: &mut u64,
+) -> io::Result<()> {
+    let step = probe::limit(Limit::RestoreBufferBytes, BUFFER_BYTES);
+    let mut buffer = Vec::new();
+    source.seek(range.start);
+    for at in range.clone().step_by(step) {
+        buffer.resize((range.end - at).min(step as u64) as usize, 0);
+        if !read_full(source, &mut buffer)? {
+            return Err(io::Error::new(ErrorKind::UnexpectedEof, "it was truncated during the restore"));
+        }
+        target.write_at(at, &buffer)?;
+        *written += buffer.len() as u64;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

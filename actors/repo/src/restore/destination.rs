@@ -39,7 +39,7 @@ impl Destination {
         Self { directory: self.directory.clone(), path }
     }
 
-    /// The temporary name for this entry. It is deterministic, so that the next restore replaces the leftovers of a
+    /// The temporary name for this entry. It is deterministic, so that the next restore finds the leftovers of a
     /// killed one.
     pub fn temporary(&self) -> Self {
         self.beside(temporary_path(&self.path))

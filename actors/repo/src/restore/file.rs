@@ -2,21 +2,21 @@
 //!
 //! Invariant: an existing file stays until its replacement is complete. A power failure during the restore can still
 //! lose both, which the next restore repairs. A file that spans waves or replaces an entry is written under a temporary
-//! name and renamed. A new file that is only partly recoverable gets the suffix `.nuthatch-damaged`; one that the
+//! name and renamed; the next restore resumes it.
+//! A new file that is only partly recoverable gets the suffix `.nuthatch-damaged`; one that the
 //! target refuses is removed. A small new file is written in place with the mode `UNFINISHED_FILE_MODE`, so that any later restore
 //! rewrites it if this one is killed.
 
-use std::{io, sync::Arc};
+use std::{io, ops::Range, sync::Arc};
 
 use env::files::{Directory, FLAGS, Kind, LOCKS, Metadata, SourceFile, TargetFile};
-use probe::Limit;
 use protocol::{
     format::content::Piece,
     path::{Path, PathBuf},
 };
 
 use super::{
-    RestoreOutcome, compare,
+    RestoreOutcome, compare, copy,
     destination::{self, Destination, Identity},
     privileges::Rights,
     steps::{PieceAt, PlannedPart, TargetState},
@@ -24,8 +24,8 @@ use super::{
 };
 use crate::{progress::Progress, view::fetch::Fetched};
 
-/// Bytes copied at a time from the file that is replaced.
-const COPY_BYTES: u64 = 1 << 20;
+/// Unchanged pieces are copied together, so that a clone has few extents, but no more than this, so that progress shows.
+const UNCHANGED_BYTES_MAX: u64 = 256 << 20;
 
 /// Writes one worker's share of a wave.
 pub struct PartWriter {
@@ -83,6 +83,10 @@ pub struct Writing {
     temporary: Option<Destination>,
     /// The existing file, opened when data is first copied from it.
     source: Option<Box<dyn SourceFile>>,
+    /// The range that has yet to be copied from it.
+    unchanged: Option<Range<u64>>,
+    /// The verified length of a resumed file, until the bytes after it have been cut off.
+    resumed_len: Option<u64>,
     /// The reason why the file was abandoned.
     failed: Option<Failure>,
     written: u64,
@@ -107,6 +111,8 @@ impl Writing {
             handle: None,
             temporary: None,
             source: None,
+            unchanged: None,
+            resumed_len: None,
             failed: None,
             written: 0,
             lost: 0,
@@ -146,6 +152,11 @@ fn begun(mut handle: Box<dyn TargetFile>, placed: &PlannedPart) -> Box<dyn Targe
     handle
 }
 
+fn is_zeros(bytes: &[u8]) -> bool {
+    const ZEROS: [u8; 4096] = [0; 4096];
+    bytes.chunks(ZEROS.len()).all(|block| ZEROS.starts_with(block))
+}
+
 /// The message for a file that was not restored at all.
 pub fn not_restored_message(is_new: bool, reason: &str) -> String {
     let kept = if is_new { "" } else { ", and the existing file was kept" };
@@ -172,11 +183,14 @@ impl PartWriter {
             writing.has_damage = true;
             writing.reason.get_or_insert_with(|| error.full_message());
         }
+        if placed.part.last {
+            self.catch_up(&placed, &mut writing);
+        }
         if placed.part.last && writing.failed.is_none() {
             self.finish(&placed, &mut writing);
         }
         // Retry later: a larger file written in parallel may have used up the space, and frees it if it fails.
-        if placed.part.first && writing.refusal().is_some() {
+        if placed.part.first && placed.partial.is_none() && writing.refusal().is_some() {
             self.retries.push((placed, writing));
         } else {
             self.put_aside(writing, placed.part.last);
@@ -206,6 +220,12 @@ impl PartWriter {
 
     fn begin(&self, placed: &PlannedPart) -> Writing {
         let mut writing = Writing::new(placed);
+        if let Some(partial) = &placed.partial {
+            writing.handle = partial.take_writer();
+            writing.temporary = Some(placed.destination.temporary());
+            writing.resumed_len = Some(0);
+            return writing;
+        }
         match placed.target_state {
             TargetState::New if placed.part.last && self.rights.modes => match placed.destination.create_file() {
                 Ok(handle) => writing.handle = Some(begun(handle, placed)),
@@ -222,16 +242,26 @@ impl PartWriter {
     fn create_temporary(&self, placed: &PlannedPart, writing: &mut Writing, same: u64) {
         let temporary = placed.destination.temporary();
         match temporary.clear().and_then(|()| temporary.create_file()) {
-            Ok(handle) => (writing.handle, writing.temporary) = (Some(begun(handle, placed)), Some(temporary)),
+            Ok(mut handle) => {
+                handle.claim();
+                writing.handle = Some(begun(handle, placed));
+                writing.temporary = Some(temporary);
+            }
             Err(error) => writing.give_up(&error, 0),
         }
         if same > 0 && writing.failed.is_none() {
-            self.copy(placed, writing, 0, same);
+            self.copy(placed, writing, 0..same);
         }
     }
 
     fn piece(&self, placed: &PlannedPart, writing: &mut Writing, at: &PieceAt) {
-        let PieceAt { offset, ref piece, same } = *at;
+        let PieceAt { offset, ref piece, same, is_resumed } = *at;
+        let end = offset + piece.len();
+        if is_resumed {
+            writing.resumed_len = Some(end);
+            writing.written += if at.is_hole() { 0 } else { piece.len() };
+            return;
+        }
         if writing.handle.is_none() {
             if same {
                 return;
@@ -239,8 +269,14 @@ impl PartWriter {
             self.create_temporary(placed, writing, offset);
         }
         if same {
-            return self.copy(placed, writing, offset, offset + piece.len());
+            let start = writing.unchanged.take().map_or(offset, |earlier| earlier.start);
+            writing.unchanged = Some(start..end);
+            if end - start >= UNCHANGED_BYTES_MAX {
+                self.catch_up(placed, writing);
+            }
+            return;
         }
+        self.catch_up(placed, writing);
         let Some(handle) = &mut writing.handle else { return };
         let plain = match piece {
             Piece::Hole(_) => return,
@@ -249,6 +285,7 @@ impl PartWriter {
             Piece::List(_) => None,
         };
         let lost = match plain {
+            Some(Ok(plain)) if placed.part.is_image && is_zeros(plain) => return,
             Some(Ok(plain)) => match handle.write_at(offset, plain) {
                 Ok(()) => {
                     writing.written += plain.len() as u64;
@@ -267,19 +304,30 @@ impl PartWriter {
         writing.reason.get_or_insert(lost);
     }
 
+    /// Completes the file up to the next piece: cuts off unverified bytes, and copies the unchanged ones.
+    fn catch_up(&self, placed: &PlannedPart, writing: &mut Writing) {
+        if let Some((len, handle)) = writing.resumed_len.take().zip(writing.handle.as_mut())
+            && let Err(error) = handle.truncate(len)
+        {
+            writing.give_up(&error, 0);
+        }
+        if let Some(range) = writing.unchanged.take().filter(|_| writing.failed.is_none()) {
+            self.copy(placed, writing, range);
+        }
+    }
+
     /// Copies a range of the existing file, skipping holes.
-    fn copy(&self, placed: &PlannedPart, writing: &mut Writing, from: u64, to: u64) {
-        let copied = self.try_copy(placed, writing, from, to);
-        if let Err(error) = copied {
+    fn copy(&self, placed: &PlannedPart, writing: &mut Writing, range: Range<u64>) {
+        if let Err(error) = self.try_copy(placed, writing, range.clone()) {
             if write_failures::is_final(&error) {
-                return writing.give_up(&error, COPY_BYTES);
+                return writing.give_up(&error, copy::BUFFER_BYTES as u64);
             }
-            writing.lost += to - from;
+            writing.lost += range.end - range.start;
             writing.reason.get_or_insert_with(|| format!("the existing file cannot be copied: {error}"));
         }
     }
 
-    fn try_copy(&self, placed: &PlannedPart, writing: &mut Writing, mut at: u64, to: u64) -> io::Result<()> {
+    fn try_copy(&self, placed: &PlannedPart, writing: &mut Writing, range: Range<u64>) -> io::Result<()> {
         let TargetState::Amend(found) = &placed.target_state else { return Ok(()) };
         if writing.source.is_none() {
             writing.source = compare::open_as_found(&placed.destination, found);
@@ -287,22 +335,7 @@ impl PartWriter {
         let (Some(source), Some(handle)) = (&mut writing.source, &mut writing.handle) else {
             return Err(io::Error::other("it changed during the restore"));
         };
-        let mut buffer = Vec::new();
-        while let Some(data) = source.data_after(at)?.filter(|data| data.start < to) {
-            at = data.start;
-            let end = data.end.min(to);
-            source.seek(at);
-            while at < end {
-                buffer.resize(probe::limit(Limit::RestoreBufferBytes, (end - at).min(COPY_BYTES) as usize), 0);
-                if !compare::read_full(&mut **source, &mut buffer)? {
-                    return Err(io::ErrorKind::UnexpectedEof.into());
-                }
-                handle.write_at(at, &buffer)?;
-                at += buffer.len() as u64;
-                writing.written += buffer.len() as u64;
-            }
-        }
-        Ok(())
+        copy::copy_range(&mut **source, &mut **handle, range, &mut writing.written)
     }
 
     fn finish(&mut self, placed: &PlannedPart, writing: &mut Writing) {

@@ -20,6 +20,7 @@ pub(crate) mod hard_links;
 mod journals;
 mod owners;
 mod parents;
+mod partial;
 mod pipeline;
 mod plan;
 mod platform;

@@ -6,7 +6,7 @@ use env::files::Kind;
 use probe::Limit;
 use protocol::{
     format::tree::{Entry, What},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use super::{
@@ -161,6 +161,17 @@ async fn find(view: &View, snapshot: &Snapshot, job: &RestoreJob) -> Result<Opti
     Ok(found)
 }
 
+/// The destinations of the sources below /dev. If such a source is stored as a file, it was read from a block device.
+fn device_images(snapshot: &Snapshot, job: &RestoreJob) -> Vec<PathBuf> {
+    let start = job.path.as_deref().unwrap_or(Path::new("/"));
+    let destination = |device: PathBuf| {
+        let base = if device == start { start.parent()? } else { start };
+        Some(job.target.join(device.strip_prefix(base).ok()?))
+    };
+    let sources = snapshot.manifest.paths.iter().map(|source| PathBuf::from(paths::os(source)));
+    sources.filter(|source| source.starts_with("/dev")).filter_map(destination).collect()
+}
+
 /// Builds waves by walking the snapshot, inspecting the target and comparing existing files.
 pub struct Planner {
     context: Context,
@@ -236,6 +247,7 @@ impl Planner {
                 rights,
                 (chooser, owners),
                 start,
+                device_images(snapshot, job),
             ),
             context: context.clone(),
             trees,
@@ -293,7 +305,7 @@ impl Planner {
 impl DryRun {
     /// Reports the wave's files and removes them from it, so that nothing is written.
     fn report(&mut self, wave: &mut Wave) {
-        for PlannedPart { destination, target_state, part } in std::mem::take(&mut wave.parts) {
+        for PlannedPart { destination, target_state, part, .. } in std::mem::take(&mut wave.parts) {
             if part.first {
                 self.is_reported = false;
             }

@@ -9,7 +9,7 @@ use protocol::{
     path::PathBuf,
 };
 
-use super::{RestoreOutcome, destination::Destination, hard_links::First};
+use super::{RestoreOutcome, destination::Destination, hard_links::First, partial::PartialFile};
 use crate::{error::RepoError, view::fetch::Fetched};
 
 /// One step of restoring, in the order of the walk.
@@ -41,6 +41,8 @@ pub struct Part {
     pub links: u64,
     /// The length of the whole file.
     pub len: u64,
+    /// Whether it is the image of a block device, whose zeros become holes.
+    pub is_image: bool,
     /// Its pieces in this wave.
     pub pieces: Vec<PieceAt>,
     /// Whether this is its first part.
@@ -55,6 +57,8 @@ pub struct Part {
 pub struct PlannedPart {
     pub destination: Destination,
     pub target_state: TargetState,
+    /// The temporary file of an interrupted restore. Only that of the first part is written to.
+    pub partial: Option<Arc<PartialFile>>,
     pub part: Part,
 }
 
@@ -73,6 +77,8 @@ pub struct PieceAt {
     pub piece: Piece,
     /// Whether the existing file has the same bytes at this offset.
     pub same: bool,
+    /// Whether the temporary file of an interrupted restore has them.
+    pub is_resumed: bool,
 }
 
 impl PieceAt {
@@ -122,7 +128,7 @@ impl Wave {
     /// The chunks that the target does not have.
     pub fn needed_chunks(&self) -> Vec<ChunkRef> {
         let chunk = |at: &PieceAt| match at.piece {
-            Piece::Chunk(reference) if !at.same => Some(reference),
+            Piece::Chunk(reference) if !at.same && !at.is_resumed => Some(reference),
             _ => None,
         };
         self.pieces().filter_map(chunk).collect()

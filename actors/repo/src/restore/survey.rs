@@ -20,6 +20,7 @@ use super::{
     destination::{self, Destination, Identity},
     hard_links::First,
     journals::Journals,
+    partial::PartialFile,
     prepare::Prepared,
     privileges::Rights,
     read_only::OWNER_BITS,
@@ -43,6 +44,8 @@ pub struct Survey {
     levels: Vec<DirectoryFrame>,
     /// The file that continues in the next wave.
     going_on: Option<(Destination, TargetState)>,
+    /// Its temporary file from an interrupted restore.
+    partial: Option<Arc<PartialFile>>,
     /// Whether to skip the rest of the file that the last wave did not finish.
     pub rest_skipped: bool,
     outcome: RestoreOutcome,
@@ -105,6 +108,7 @@ impl Survey {
                 is_given,
             }],
             going_on: None,
+            partial: None,
             rest_skipped: false,
             outcome: RestoreOutcome::default(),
         }
@@ -425,9 +429,14 @@ impl Survey {
                 None
             });
             self.rest_skipped = self.going_on.is_none() && !part.last;
+            let is_old = matches!(self.levels.last(), Some(DirectoryFrame { way: DirectoryState::Found(_), .. }));
+            let written = self.going_on.as_ref().filter(|_| is_old && self.dry.is_none());
+            self.partial =
+                written.and_then(|(destination, _)| PartialFile::take_over(destination, &part, &self.rights));
         }
         let (destination, target_state) = if part.last { self.going_on.take()? } else { self.going_on.clone()? };
-        Some(PlannedPart { destination, target_state, part })
+        let partial = if part.last { self.partial.take() } else { self.partial.clone() };
+        Some(PlannedPart { destination, target_state, partial, part })
     }
 
     /// Returns a file's destination and its state, or `None` if nothing needs to be written.
@@ -441,9 +450,6 @@ impl Survey {
             Inspection::Blocked => Ok(None),
             Inspection::Taken(destination, found) => {
                 let target_state = self.target_state_of(&destination, part, found)?;
-                if target_state.is_some() && self.dry.is_none() {
-                    remove_temporary(&destination);
-                }
                 Ok(target_state.map(|target_state| (destination, target_state)))
             }
             Inspection::Free(destination) => {
@@ -451,11 +457,6 @@ impl Survey {
                     self.outcome.files += 1;
                     self.outcome.bytes += part.len;
                     return Ok(None);
-                }
-                if let (Some(destination), Some(DirectoryState::Found(_))) =
-                    (&destination, self.levels.last().map(|level| &level.way))
-                {
-                    remove_temporary(destination);
                 }
                 Ok(destination.map(|destination| (destination, TargetState::New)))
             }
@@ -519,12 +520,6 @@ fn keeps_file(overwrite: Overwrite, found: &Metadata, part: &Part) -> bool {
         && found.len.is_multiple_of(PAGE)
         && found.mtime == part.attributes.mtime;
     !is_cut && overwrite.keeps(found, &part.attributes)
-}
-
-/// Removes the temporary file of a killed restore. This restore may never overwrite it, and may need the space.
-fn remove_temporary(destination: &Destination) {
-    // A leftover temporary file is harmless.
-    let _ = destination.temporary().remove();
 }
 
 fn is_same(destination: &Destination, found: &Metadata, what: &What, wanted: &Attributes) -> io::Result<bool> {

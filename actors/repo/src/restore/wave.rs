@@ -54,6 +54,8 @@ pub struct WaveReader {
     chooser: Chooser,
     owners: Owners,
     start: Start,
+    /// The destinations of the images of block devices.
+    images: Vec<PathBuf>,
     levels: Vec<DirectoryFrame>,
     /// The file that the last wave did not finish.
     unfinished: Option<Unfinished>,
@@ -101,10 +103,24 @@ impl WaveReader {
         rights: Rights,
         (chooser, owners): (Chooser, Owners),
         start: Start,
+        images: Vec<PathBuf>,
     ) -> Self {
         let levels = Vec::new();
         let links = Links::default();
-        Self { context, target, directory, overwrite, rights, chooser, owners, start, levels, unfinished: None, links }
+        Self {
+            context,
+            target,
+            directory,
+            overwrite,
+            rights,
+            chooser,
+            owners,
+            start,
+            images,
+            levels,
+            unfinished: None,
+            links,
+        }
     }
 
     /// The next wave: about `len_max` bytes of plaintext.
@@ -309,7 +325,7 @@ impl WaveReader {
                 Ok(Some(piece)) => {
                     let offset = file.at;
                     let len = piece.len();
-                    let at = PieceAt { offset, piece, same: false };
+                    let at = PieceAt { offset, piece, same: false, is_resumed: false };
                     filling.pieces += 1;
                     filling.len += if at.is_hole() { 0 } else { len as usize };
                     file.at = offset.saturating_add(len);
@@ -328,6 +344,7 @@ impl WaveReader {
             attributes: file.attributes.clone(),
             links: file.links,
             len: file.len,
+            is_image: self.images.contains(&file.path),
             pieces,
             first: file.first,
             last,

@@ -125,7 +125,7 @@ impl WriteFailures {
     /// Removes and abandons the files that start in this wave and cannot fit.
     pub fn leave_out(&self, wave: &mut Wave) {
         let outcome = &mut wave.outcome;
-        wave.parts.retain(|PlannedPart { destination, target_state, part }| {
+        wave.parts.retain(|PlannedPart { destination, target_state, part, .. }| {
             let needed = if part.first { needed(part) } else { 0 };
             let refused = if needed > 0 { self.refuses(destination, needed) } else { None };
             if let Some(reason) = refused {
@@ -155,8 +155,8 @@ impl WriteFailures {
 
 /// A lower bound on the space that a file needs, given its first part. Later parts may be holes.
 fn needed(part: &Part) -> u64 {
-    if part.pieces.iter().all(|piece| piece.same) {
+    if part.pieces.iter().all(|piece| piece.same) || part.is_image {
         return 0;
     }
-    part.pieces.iter().filter(|at| !at.is_hole()).map(|at| at.piece.len()).sum()
+    part.pieces.iter().filter(|at| !at.is_hole() && !at.is_resumed).map(|at| at.piece.len()).sum()
 }

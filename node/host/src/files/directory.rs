@@ -304,6 +304,10 @@ impl Directory for HostDirectory {
         Ok(Box::new(HostTarget::new(file)))
     }
 
+    fn reopen_file(&self, name: Name<'_>) -> io::Result<Box<dyn TargetFile>> {
+        Ok(Box::new(HostTarget::reopen(self.0.descriptor()?.fd(), name)?))
+    }
+
     fn create_node(&self, name: Name<'_>, kind: Kind, rdev: u64) -> io::Result<Box<dyn Handle>> {
         let (raw_kind, rdev) = match kind {
             Kind::Fifo => (FileType::Fifo, 0),

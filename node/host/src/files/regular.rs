@@ -8,7 +8,7 @@ use std::{
 
 use ::env::files::{Attributes, Metadata, Name, SourceFile, TargetFile, Xattr};
 use rustix::{
-    fs::{FileType, OFlags, SeekFrom},
+    fs::{FileType, FlockOperation, Mode, OFlags, SeekFrom},
     io::Errno,
 };
 
@@ -119,6 +119,14 @@ impl HostTarget {
     pub fn new(file: OwnedFd) -> Self {
         Self { file, end: 0, dirty_bytes: 0 }
     }
+
+    /// An existing file that no other process has claimed.
+    pub fn reopen(directory: BorrowedFd<'_>, name: Name<'_>) -> io::Result<Self> {
+        let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::NOFOLLOW | OFlags::NOCTTY | OFlags::CLOEXEC;
+        let file = rustix::fs::openat(directory, name.as_os(), flags, Mode::empty())?;
+        rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)?;
+        Ok(Self { end: stat::of(&file)?.len, file, dirty_bytes: 0 })
+    }
 }
 
 impl TargetFile for HostTarget {
@@ -148,6 +156,33 @@ impl TargetFile for HostTarget {
             self.dirty_bytes = 0;
         }
         Ok(())
+    }
+
+    fn claim(&mut self) {
+        // A file system without locks refuses them to `reopen` too.
+        let _ = rustix::fs::flock(&self.file, FlockOperation::NonBlockingLockExclusive);
+    }
+
+    fn truncate(&mut self, len: u64) -> io::Result<()> {
+        rustix::fs::ftruncate(&self.file, len)?;
+        self.end = len;
+        Ok(())
+    }
+
+    #[cfg(target_os = "linux")]
+    fn clone_range(&mut self, source: &dyn SourceFile, range: Range<u64>) -> u64 {
+        let source: &dyn std::any::Any = source;
+        let Some(source) = source.downcast_ref::<HostSource>() else { return 0 };
+        let mut from = range.start;
+        let mut to = range.start;
+        while to < range.end {
+            let len = (range.end - to).min(1 << 30) as usize;
+            // The caller's own copy meets and reports any real error.
+            let copied = rustix::fs::copy_file_range(&source.file, Some(&mut from), &self.file, Some(&mut to), len);
+            let Ok(1..) = copied else { break };
+            self.end = self.end.max(to);
+        }
+        to - range.start
     }
 
     fn end(&mut self, len: u64) -> io::Result<()> {

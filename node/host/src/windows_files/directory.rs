@@ -144,6 +144,14 @@ impl Directory for HostHandle {
         Ok(Box::new(HostTarget::create(self, name)?))
     }
 
+    fn reopen_file(&self, name: Name<'_>) -> io::Result<Box<dyn TargetFile>> {
+        // Any open handle is a claim. Those on a share cannot be seen from here.
+        if file_info::is_remote(&self.file) || oplock::has_other_handles(&self.file, &native_path::name(name)?)? {
+            return Err(io::ErrorKind::ResourceBusy.into());
+        }
+        Ok(Box::new(HostTarget::reopen(self, name)?))
+    }
+
     fn create_node(&self, _: Name<'_>, _: Kind, _: u64) -> io::Result<Box<dyn Handle>> {
         Err(unsupported("Windows cannot store named pipes, sockets or devices"))
     }

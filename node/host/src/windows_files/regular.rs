@@ -105,6 +105,16 @@ impl HostTarget {
         Ok(Self { handle, len: 0, is_sparse: false })
     }
 
+    /// Opens an unfinished file.
+    pub fn reopen(directory: &HostHandle, name: Name<'_>) -> io::Result<Self> {
+        let handle = directory.open(name, FILE_GENERIC_WRITE, Mode::Open)?;
+        // Any writer can forge the marker, and a file that was moved here keeps its own access rights.
+        if crate::os::acl_of(&handle.file).sole_writer().is_none() {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
+        Ok(Self { len: handle.metadata()?.len, handle, is_sparse: false })
+    }
+
     fn allow_hole_before(&mut self, offset: u64) {
         if !self.is_sparse && offset.saturating_sub(self.len) >= HOLE_BYTES_MIN {
             // A file system without sparse files writes zeros instead.
@@ -130,6 +140,12 @@ impl TargetFile for HostTarget {
             bytes = &bytes[written..];
             self.len = self.len.max(offset);
         }
+        Ok(())
+    }
+
+    fn truncate(&mut self, len: u64) -> io::Result<()> {
+        self.handle.file.set_len(len)?;
+        self.len = len;
         Ok(())
     }
 

@@ -274,6 +274,11 @@ impl Directory for Held {
         Ok(Box::new(Open { files, inode, offset: 0 }))
     }
 
+    fn reopen_file(&self, name: Name<'_>) -> io::Result<Box<dyn TargetFile>> {
+        let Self { files, inode } = self.find(name)?;
+        Ok(Box::new(Open { files, inode, offset: 0 }))
+    }
+
     fn create_node(&self, name: Name<'_>, kind: Kind, rdev: u64) -> io::Result<Box<dyn Handle>> {
         Ok(Box::new(self.files.create(&self.inode, name, &New::Special(kind, rdev))?))
     }
@@ -356,6 +361,10 @@ impl TargetFile for Open {
 
     fn metadata(&self) -> io::Result<Metadata> {
         SourceFile::metadata(self)
+    }
+
+    fn truncate(&mut self, len: u64) -> io::Result<()> {
+        self.end(len)
     }
 
     fn end(&mut self, len: u64) -> io::Result<()> {

@@ -1,0 +1,75 @@
+//! Resumes the temporary file that an interrupted restore has left.
+//!
+//! Invariant: only a prefix whose every byte has been compared with the snapshot is kept, and the rest is cut off. The
+//! file must be one that nobody but this account can have written, and that no other restore has open.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use env::files::{Kind, Metadata, SourceFile, TargetFile};
+
+use super::{
+    destination::{Destination, Identity},
+    privileges::Rights,
+    steps::{Part, PieceAt},
+};
+
+/// A temporary file of an earlier restore. The comparison reads it ahead of the write stage.
+pub struct PartialFile {
+    len: u64,
+    /// `None` once a piece has differed.
+    reader: Mutex<Option<Box<dyn SourceFile>>>,
+    /// `None` once the write stage has taken it.
+    writer: Mutex<Option<Box<dyn TargetFile>>>,
+}
+
+impl PartialFile {
+    /// Opens the temporary file of a destination, given the file's first part. One that cannot be resumed is removed,
+    /// because this restore may never overwrite it, and may need the space.
+    pub fn take_over(destination: &Destination, first_part: &Part, rights: &Rights) -> Option<Arc<Self>> {
+        let temporary = destination.temporary();
+        let partial = if first_part.last { None } else { Self::open(&temporary, rights) };
+        if partial.is_none() {
+            // A leftover temporary file is harmless.
+            let _ = temporary.remove();
+        }
+        partial
+    }
+
+    fn open(temporary: &Destination, rights: &Rights) -> Option<Arc<Self>> {
+        temporary.stat().ok()?.filter(|found| is_resumable(found, rights))?;
+        let writer = temporary.directory.reopen_file(temporary.name().ok()?).ok()?;
+        let found = writer.metadata().ok().filter(|found| is_resumable(found, rights))?;
+        let reader = temporary.open().ok()?;
+        if Identity::of(&reader.metadata().ok()?) != Identity::of(&found) {
+            return None;
+        }
+        Some(Arc::new(Self { len: found.len, reader: Mutex::new(Some(reader)), writer: Mutex::new(Some(writer)) }))
+    }
+
+    /// Marks the file's next pieces as resumed, up to the first for which `is_same` fails.
+    pub fn verify(&self, pieces: &mut [PieceAt], mut is_same: impl FnMut(&mut dyn SourceFile, &PieceAt) -> bool) {
+        let mut reader = self.reader.lock().unwrap_or_else(PoisonError::into_inner);
+        for at in pieces {
+            let Some(source) = reader.as_mut() else { return };
+            at.is_resumed = at.offset.saturating_add(at.piece.len()) <= self.len && is_same(&mut **source, at);
+            if !at.is_resumed {
+                *reader = None;
+            }
+        }
+    }
+
+    /// Ends the comparison. Some systems rename only closed files.
+    pub fn close_reader(&self) {
+        *self.reader.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    }
+
+    pub fn take_writer(&self) -> Option<Box<dyn TargetFile>> {
+        self.writer.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+}
+
+fn is_resumable(found: &Metadata, rights: &Rights) -> bool {
+    // On a file system without modes, a new file would be no more private than this one.
+    let is_private = found.uid == rights.own.0 && (super::is_begun(found) || !rights.modes);
+    found.kind == Kind::File && found.links == 1 && found.len > 0 && is_private
+}
