@@ -25,6 +25,7 @@ pub mod cluster;
 pub mod error;
 pub mod ledger_backup;
 pub mod machine;
+pub mod minio;
 pub mod node;
 pub mod operator;
 pub mod process;

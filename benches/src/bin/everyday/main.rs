@@ -13,7 +13,6 @@
 mod admin;
 mod find;
 mod folder;
-mod minio;
 mod mount;
 mod site;
 mod tree;

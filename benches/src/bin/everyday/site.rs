@@ -9,6 +9,7 @@ use std::{
 use benches::{
     cluster::{self, Nodes},
     error::BenchError,
+    minio,
     node::write,
 };
 use protocol::{ids::RepositoryId, record::Storage};
@@ -16,8 +17,6 @@ use testkit::{
     Process,
     proxy::{CountingProxy, Traffic},
 };
-
-use crate::minio;
 
 /// A running cluster. Its processes end when this value is dropped.
 pub struct Site {

@@ -9,8 +9,9 @@ use std::{
     time::Duration,
 };
 
-use benches::{cluster, error::BenchError};
 use testkit::Process;
+
+use crate::{cluster, error::BenchError};
 
 const START_SECONDS_MAX: u32 = 60;
 
