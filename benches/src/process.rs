@@ -1,6 +1,6 @@
 //! Process statistics and resource limits from the kernel.
 
-use std::{fs, time::Duration};
+use std::{fs, net::TcpStream, path::PathBuf, time::Duration};
 
 use rustix::process::{Resource, getrlimit, setrlimit};
 
@@ -52,6 +52,30 @@ pub fn read(process: u32) -> Option<Reading> {
     let cpu = Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second() as f64);
     let written = number(&io, "write_bytes:")?;
     Some(Reading { resident: bytes("VmRSS:")?, peak: bytes("VmHWM:")?, cpu, written })
+}
+
+/// The bytes that a process has passed to write calls, whatever their destination. `None` if it has exited.
+pub fn bytes_output(process: u32) -> Option<u64> {
+    let io = fs::read_to_string(format!("/proc/{process}/io")).ok()?;
+    io.lines().find_map(|line| line.strip_prefix("wchar:"))?.trim().parse().ok()
+}
+
+/// Whether one of these processes holds the other end of an IPv4 connection on loopback.
+pub fn is_peer(processes: &[u32], connection: &TcpStream) -> bool {
+    let Some(socket) = peer_socket(connection) else { return false };
+    let descriptors = processes.iter().filter_map(|process| fs::read_dir(format!("/proc/{process}/fd")).ok()).flatten();
+    descriptors.flatten().any(|entry| fs::read_link(entry.path()).is_ok_and(|target| target == socket))
+}
+
+/// The other end of a connection, as the links in `/proc/PID/fd` name it.
+fn peer_socket(connection: &TcpStream) -> Option<PathBuf> {
+    let loopback = u32::from_ne_bytes([127, 0, 0, 1]);
+    let from = connection.peer_addr().ok()?.port();
+    let to = connection.local_addr().ok()?.port();
+    let table = fs::read_to_string("/proc/net/tcp").ok()?;
+    let (_, row) = table.split_once(&format!("{loopback:08X}:{from:04X} {loopback:08X}:{to:04X}"))?;
+    let inode = row.split_whitespace().nth(6)?;
+    Some(format!("socket:[{inode}]").into())
 }
 
 /// Raises the file descriptor limit to allow this many sockets.

@@ -1,10 +1,10 @@
-//! A TCP relay in front of an S3 server, which adds latency and counts requests and round trips.
+//! A TCP relay in front of an S3 server, which adds latency, caps each connection, and counts the traffic.
 
 use std::{
     io::{Read as _, Write as _},
     net::{Shutdown, SocketAddr, TcpStream, ToSocketAddrs as _},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicU64, Ordering},
         mpsc::sync_channel,
     },
@@ -12,12 +12,40 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{error::BenchError, requests::Requests};
+use crate::{error::BenchError, process, requests::Requests};
 
 /// Bytes that are read at once from a connection.
 const PIECE_BYTES: usize = 64 << 10;
 /// Pieces on their way in one direction of a connection: 64 MiB.
 const PIECES_MAX: usize = 1024;
+/// How far a capped connection reads ahead of its rate, so that a late wake-up does not lower the rate.
+const READ_AHEAD: Duration = Duration::from_millis(20);
+
+/// The traffic of one party. Bytes include the HTTP headers.
+#[derive(Debug, Clone, Default)]
+pub struct Traffic {
+    /// Its requests.
+    pub requests: Requests,
+    /// Bytes to the server.
+    pub uploaded: u64,
+    /// Bytes from the server.
+    pub downloaded: u64,
+}
+
+/// The traffic of all parties.
+#[derive(Debug, Clone, Default)]
+pub struct Counts {
+    /// That of the leader and any other process that [`Relay::set_orchestrators`] has named.
+    pub leader: Traffic,
+    /// That of all other processes.
+    pub client: Traffic,
+}
+
+impl Counts {
+    fn party(&mut self, is_leader: bool) -> &mut Traffic {
+        if is_leader { &mut self.leader } else { &mut self.client }
+    }
+}
 
 /// A relay, which runs until this program ends. Clones share it.
 #[derive(Debug, Clone)]
@@ -29,9 +57,13 @@ pub struct Relay {
 #[derive(Debug, Default)]
 struct Shared {
     round_trip_ms: AtomicU64,
+    /// The cap on each direction of a connection, or 0 for none.
+    bytes_per_second: AtomicU64,
+    /// The ids of the processes whose traffic is counted apart.
+    orchestrators: Mutex<Vec<u32>>,
     /// See [`Chain`].
     longest_chain: Arc<AtomicU64>,
-    requests: Mutex<Requests>,
+    counts: Mutex<Counts>,
 }
 
 impl Shared {
@@ -39,21 +71,47 @@ impl Shared {
         Duration::from_millis(self.round_trip_ms.load(Ordering::SeqCst))
     }
 
-    fn requests(&self) -> MutexGuard<'_, Requests> {
-        self.requests.lock().unwrap_or_else(PoisonError::into_inner)
+    /// The time that so many bytes occupy a connection.
+    fn transfer_time(&self, bytes: usize) -> Duration {
+        let rate = self.bytes_per_second.load(Ordering::SeqCst);
+        Duration::from_nanos((bytes as u64 * 1_000_000_000).checked_div(rate).unwrap_or_default())
+    }
+
+    fn counts(&self) -> MutexGuard<'_, Counts> {
+        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn orchestrators(&self) -> MutexGuard<'_, Vec<u32>> {
+        self.orchestrators.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn serve(&self, client: &TcpStream, server: &TcpStream) {
+        let connected_at = Instant::now() + self.round_trip();
+        // An orchestrator is named only after its start, when it may already have connections.
+        let owner = OnceLock::new();
+        let is_leader = || {
+            let orchestrators = self.orchestrators().clone();
+            !orchestrators.is_empty() && *owner.get_or_init(|| process::is_peer(&orchestrators, client))
+        };
         let chain = Chain { longest: self.longest_chain.clone(), open: AtomicU64::new(0) };
         // Making the connection takes a round trip, too.
         chain.request(2);
         let on_request = |piece: &[u8]| {
             chain.request(1);
-            self.requests().count(piece);
+            let is_leader = is_leader();
+            let mut counts = self.counts();
+            let traffic = counts.party(is_leader);
+            traffic.requests.count(piece);
+            traffic.uploaded += piece.len() as u64;
+        };
+        let on_answer = |piece: &[u8]| {
+            chain.answer();
+            let is_leader = is_leader();
+            self.counts().party(is_leader).downloaded += piece.len() as u64;
         };
         thread::scope(|scope| {
-            scope.spawn(|| pass_on(client, server, self, self.round_trip(), on_request, || ()));
-            pass_on(server, client, self, Duration::ZERO, |_| (), || chain.answer());
+            scope.spawn(|| pass_on(client, server, self, connected_at, on_request, |_| ()));
+            pass_on(server, client, self, connected_at, |_| (), on_answer);
         });
     }
 }
@@ -83,14 +141,34 @@ impl Relay {
         self.shared.round_trip_ms.store(round_trip.as_millis() as u64, Ordering::SeqCst);
     }
 
+    /// Caps each direction of each connection. Zero removes the cap.
+    pub fn set_rate(&self, bytes_per_second: u64) {
+        self.shared.bytes_per_second.store(bytes_per_second, Ordering::SeqCst);
+    }
+
+    /// Counts the connections of these processes apart from now on. Name none while they are being replaced.
+    pub fn set_orchestrators(&self, processes: Vec<u32>) {
+        *self.shared.orchestrators() = processes;
+    }
+
+    /// The traffic since it was last taken.
+    pub fn counts(&self) -> Counts {
+        self.shared.counts().clone()
+    }
+
+    /// Returns the traffic, and starts counting anew.
+    pub fn take_counts(&self) -> Counts {
+        std::mem::take(&mut *self.shared.counts())
+    }
+
     /// The sequential round trips so far. Concurrent requests count once.
     pub fn round_trips(&self) -> u64 {
         self.shared.longest_chain.load(Ordering::SeqCst)
     }
 
-    /// Returns the requests since the previous call.
+    /// Returns the requests since the previous call, without those that are counted apart.
     pub fn take_requests(&self) -> Requests {
-        std::mem::take(&mut *self.shared.requests())
+        self.take_counts().client.requests
     }
 }
 
@@ -116,15 +194,15 @@ impl Chain {
     }
 }
 
-/// Relays one direction, with the first piece later by `first`. `on_read` is called when a piece enters the relay, and
+/// Relays one direction, which is busy until `free_at`. `on_read` is called when a piece enters the relay, and
 /// `on_write` just before it leaves.
 fn pass_on(
     mut from: &TcpStream,
     mut to: &TcpStream,
     shared: &Shared,
-    mut first: Duration,
+    mut free_at: Instant,
     on_read: impl Fn(&[u8]) + Send,
-    on_write: impl Fn(),
+    on_write: impl Fn(&[u8]),
 ) {
     let (pieces, arriving) = sync_channel::<(Instant, Vec<u8>)>(PIECES_MAX);
     thread::scope(|scope| {
@@ -132,15 +210,17 @@ fn pass_on(
             let mut buffer = vec![0; PIECE_BYTES];
             while let Ok(len @ 1..) = from.read(&mut buffer) {
                 on_read(&buffer[..len]);
-                let due = Instant::now() + shared.round_trip() / 2 + std::mem::take(&mut first);
+                free_at = free_at.max(Instant::now()) + shared.transfer_time(len);
+                let due = free_at + shared.round_trip() / 2;
                 if pieces.send((due, buffer[..len].to_vec())).is_err() {
                     break;
                 }
+                thread::sleep(free_at.saturating_duration_since(Instant::now() + READ_AHEAD));
             }
         });
         for (due, piece) in arriving {
             thread::sleep(due.saturating_duration_since(Instant::now()));
-            on_write();
+            on_write(&piece);
             if to.write_all(&piece).is_err() {
                 break;
             }
@@ -168,6 +248,22 @@ mod tests {
         b.answer();
         b.answer();
         assert_eq!(longest.load(Ordering::SeqCst), 2);
+    }
+
+    #[test]
+    fn relay_caps_a_connection_and_counts_the_leader_apart() {
+        let server = testkit::proxy::serve(|mut client| client.write_all(&[0; 100_000]).unwrap());
+        let relay = Relay::start(&format!("http://{}", server.unwrap())).unwrap();
+        relay.set_rate(2_000_000);
+        let parent = std::os::unix::process::parent_id();
+        for (leader, expected) in [(std::process::id(), [100_000, 0]), (parent, [0, 100_000])] {
+            relay.set_orchestrators(vec![leader]);
+            let began = Instant::now();
+            TcpStream::connect(relay.address).unwrap().read_to_end(&mut Vec::new()).unwrap();
+            assert!(began.elapsed() >= Duration::from_millis(50));
+            let counts = relay.take_counts();
+            assert_eq!([counts.leader.downloaded, counts.client.downloaded], expected);
+        }
     }
 
     #[test]

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 
 const METHODS: [&str; 5] = ["GET", "HEAD", "PUT", "POST", "DELETE"];
 /// The directories of a repository, each with the kind of its objects. The first that a path contains counts.
-const KINDS: [(&str, &str); 7] = [
+const KINDS: [(&str, &str); 8] = [
     ("/pack", "pack"),
+    // This is where restic keeps its packs.
+    ("/data/", "pack"),
     ("/index", "index"),
     ("/client", "commit"),
     ("/pruned", "prune record"),
@@ -36,6 +38,11 @@ impl Requests {
     /// The number of all requests.
     pub fn total(&self) -> u64 {
         self.0.values().sum()
+    }
+
+    /// The number of GET requests for one kind of object.
+    pub fn downloads(&self, kind: &'static str) -> u64 {
+        self.0.get(&(kind, "GET")).copied().unwrap_or_default()
     }
 
     /// The counts in one line, each divided by `divisor`.
