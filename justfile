@@ -78,8 +78,8 @@ compare *ARGS:
 # Forget and prune beside restic, on one S3 server: `just compare-prune --s3 URL --bucket NAME`.
 compare-prune *ARGS: (compare "--prune 30 --tools nuthatch,restic" ARGS)
 
-# Round trips and small files, with the storage 30 ms away: `just distant --s3 URL --bucket NAME`.
-distant *ARGS: (compare "--distant --delay-ms 30" ARGS)
+# Old, large and distant backups beside restic: `just distant aged transfer --against PROGRAM`.
+distant *ARGS: (compare "distant" ARGS)
 
 # The rounds of a copy beside `rclone copy`: `just compare-copy --s3 URL --bucket NAME`.
 compare-copy *ARGS: (compare "--copy" ARGS)

@@ -65,8 +65,10 @@ const LOAD_IDLE: f64 = 0.5;
 /// Nothing is deleted before the end, because creating files is slow for some
 /// minutes after a large deletion; a run soon after another still feels that.
 #[derive(Debug, Parser)]
-#[command(name = "compare")]
+#[command(name = "compare", args_conflicts_with_subcommands = true)]
 struct Arguments {
+    #[command(subcommand)]
+    mode: Option<Mode>,
     /// Which corpora: numbers and ranges, as `1`, `1-9` or `1,4-6`.
     #[arg(long, default_value = "1", value_parser = seeds)]
     seeds: Seeds,
@@ -83,7 +85,7 @@ struct Arguments {
     #[arg(long, value_name = "FILE")]
     nuthatch: Option<PathBuf>,
     /// Also measure this program of an earlier release, with a cluster of its own.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["prune", "distant", "idle", "copy"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["prune", "idle", "copy"])]
     against: Option<PathBuf>,
     /// The number of orchestrators in Nuthatch's cluster.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=nuthatch::ORCHESTRATORS.len() as i64))]
@@ -96,16 +98,12 @@ struct Arguments {
     /// Time forget and prune instead, on a history of so many snapshots of which three stay. It needs --s3.
     #[arg(long, value_name = "SNAPSHOTS", requires = "s3", value_parser = clap::value_parser!(u64).range(prune::KEPT + 1..))]
     prune: Option<u64>,
-    /// Measure Nuthatch alone on distant storage instead: the round trips of an unchanged backup, and 10,000 small
-    /// files against one file of the same size. It needs --s3 and --delay-ms.
-    #[arg(long, requires = "s3", conflicts_with_all = ["prune", "parts", "tools"])]
-    distant: bool,
     /// Measure the CPU time of idle orchestrators instead, for so many seconds: one alone, and each of three.
     /// Then time a fail-over.
-    #[arg(long, value_name = "SECONDS", conflicts_with_all = ["prune", "parts", "tools", "distant", "orchestrators"], value_parser = clap::value_parser!(u64).range(1..=3600))]
+    #[arg(long, value_name = "SECONDS", conflicts_with_all = ["prune", "parts", "tools", "orchestrators"], value_parser = clap::value_parser!(u64).range(1..=3600))]
     idle: Option<u64>,
     /// Time the rounds of a copy beside `rclone copy` instead, from the built-in storage to the server of --s3.
-    #[arg(long, requires = "s3", conflicts_with_all = ["prune", "parts", "tools", "distant", "idle"])]
+    #[arg(long, requires = "s3", conflicts_with_all = ["prune", "parts", "tools", "idle"])]
     copy: bool,
     /// With --copy, measure the leader's time and memory for so many tiny objects, and for a tenth of them.
     #[arg(long, value_name = "COUNT", requires = "copy", conflicts_with_all = ["scale", "orchestrators"], value_parser = clap::value_parser!(u64).range(10..))]
@@ -115,10 +113,15 @@ struct Arguments {
     json: bool,
 }
 
+#[derive(Debug, clap::Subcommand)]
+enum Mode {
+    Distant(distant::Arguments),
+}
+
 impl Arguments {
     /// Whether the benchmark runs no other backup program, and makes its own files.
     fn is_solo(&self) -> bool {
-        self.distant || self.copy || self.idle.is_some()
+        self.copy || self.idle.is_some()
     }
 }
 
@@ -156,11 +159,11 @@ fn main() -> ExitCode {
 }
 
 fn compare(arguments: &Arguments) -> Result<(), BenchError> {
+    if let Some(Mode::Distant(arguments)) = &arguments.mode {
+        return distant::run(arguments);
+    }
     let nuthatch = arguments.nuthatch.clone().map_or_else(beside, Ok)?;
     let remote = arguments.remote.open()?;
-    if arguments.distant && arguments.remote.delay_ms == 0 {
-        return Err(BenchError("--distant needs a delay, such as --delay-ms 30".into()));
-    }
     let all_tools = if arguments.is_solo() { &[Tool::Nuthatch][..] } else { &Tool::ALL[..] };
     let asked = if arguments.tools.is_empty() { all_tools } else { &arguments.tools[..] };
     let mut tools = Vec::new();
@@ -201,8 +204,7 @@ fn compare(arguments: &Arguments) -> Result<(), BenchError> {
         let targets = rounds(arguments, &tools, &nuthatch, remote.as_ref(), |round| match *arguments {
             Arguments { idle: Some(seconds), .. } => idle::run(round, seconds),
             Arguments { objects: Some(objects), .. } => copy::many_objects(round, objects),
-            Arguments { copy: true, .. } => copy::beside_rclone(round),
-            _ => distant::run(round),
+            _ => copy::beside_rclone(round),
         })?;
         let object = json!({ "versions": versions, "load_at_start": load, "targets": targets });
         println!("{}", if arguments.json { object.to_string() } else { target::table(&targets) });

@@ -5,16 +5,20 @@
 
 use std::{
     fs::{self, File},
+    io,
     path::Path,
-    process::{Command, Stdio},
+    process::{Child, Command, ExitStatus, Stdio},
     time::{Duration, Instant},
 };
 
-use benches::error::BenchError;
+use benches::{error::BenchError, process};
 use serde::Serialize;
+use wait4::Wait4 as _;
 
 /// Lines of a failed command's output that are shown.
 const LOG_LINES: usize = 5;
+/// The time between two samples of a watched process.
+const WATCH_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The resource usage of a finished process.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
@@ -29,21 +33,75 @@ pub struct Usage {
 
 /// Runs a command to its end. Its output goes to `log`; a failure quotes the end of it.
 pub fn run(mut command: Command, log: &Path) -> Result<Usage, BenchError> {
-    let shown = shown(&command);
-    let start_error = |error| BenchError(format!("cannot run {shown}: {error}"));
-    let out = File::create(log).map_err(start_error)?;
-    command.stdin(Stdio::null()).stdout(out.try_clone().map_err(start_error)?).stderr(out);
     let start = Instant::now();
-    let ended = command.spawn().and_then(wait4::Wait4::wait4).map_err(start_error)?;
+    let ended = spawn(&mut command, log)?.wait4().map_err(|error| cannot_run(&command, &error))?;
     let seconds = start.elapsed().as_secs_f64();
     if !ended.status.success() {
-        let log = fs::read_to_string(log).unwrap_or_default();
-        let lines: Vec<&str> = log.lines().collect();
-        let last = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n  ");
-        return Err(BenchError(format!("{shown} failed ({}):\n  {last}", ended.status)));
+        return Err(failure(&command, ended.status, log));
     }
     let cpu_seconds = (ended.rusage.utime + ended.rusage.stime).as_secs_f64();
     Ok(Usage { seconds, cpu_seconds, peak_bytes: ended.rusage.maxrss })
+}
+
+/// How a watched command ended.
+#[derive(Debug)]
+pub enum Ending {
+    Finished,
+    /// The watcher had it killed.
+    Killed,
+    Failed(BenchError),
+}
+
+/// Runs a command, and kills it once `should_kill` says so for its process id and its running time.
+///
+/// The peak memory is sampled, so the size of this program does not inflate it.
+pub fn watch(
+    mut command: Command,
+    log: &Path,
+    should_kill: impl Fn(u32, Duration) -> bool,
+) -> Result<(Usage, Ending), BenchError> {
+    let start = Instant::now();
+    let mut child = spawn(&mut command, log)?;
+    let mut peak_bytes = 0;
+    let mut is_killed = false;
+    let ended = loop {
+        std::thread::sleep(WATCH_INTERVAL);
+        if let Some(ended) = child.try_wait4().map_err(|error| cannot_run(&command, &error))? {
+            break ended;
+        }
+        peak_bytes = peak_bytes.max(process::read(child.id()).unwrap_or_default().peak);
+        if !is_killed && should_kill(child.id(), start.elapsed()) {
+            is_killed = child.kill().is_ok();
+        }
+    };
+
+    let cpu_seconds = (ended.rusage.utime + ended.rusage.stime).as_secs_f64();
+    let usage = Usage { seconds: start.elapsed().as_secs_f64(), cpu_seconds, peak_bytes };
+    let ending = if ended.status.success() {
+        Ending::Finished
+    } else if is_killed {
+        Ending::Killed
+    } else {
+        Ending::Failed(failure(&command, ended.status, log))
+    };
+    Ok((usage, ending))
+}
+
+fn spawn(command: &mut Command, log: &Path) -> Result<Child, BenchError> {
+    let child =
+        File::create(log).and_then(|out| command.stdin(Stdio::null()).stdout(out.try_clone()?).stderr(out).spawn());
+    child.map_err(|error| cannot_run(command, &error))
+}
+
+fn cannot_run(command: &Command, error: &io::Error) -> BenchError {
+    BenchError(format!("cannot run {}: {error}", shown(command)))
+}
+
+fn failure(command: &Command, status: ExitStatus, log: &Path) -> BenchError {
+    let log = fs::read_to_string(log).unwrap_or_default();
+    let lines: Vec<&str> = log.lines().collect();
+    let last = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n  ");
+    BenchError(format!("{} failed ({status}):\n  {last}", shown(command)))
 }
 
 /// Like `run`, plus the time to sync `target`, which not every program does itself.

@@ -27,7 +27,7 @@ use crate::{
 /// The names of the orchestrators. Three are the fewest that survive the loss of one.
 pub const ORCHESTRATORS: [&str; 3] = ["a", "b", "c"];
 /// The name and the data directory of the client that does all but the second client's backup.
-const CLIENT: &str = "client";
+pub const CLIENT: &str = "client";
 /// A cluster that has no new leader after this long is broken.
 const FAIL_OVER_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -36,6 +36,8 @@ pub struct Nuthatch {
     program: PathBuf,
     work: PathBuf,
     nodes: Vec<Node>,
+    /// The addresses of the orchestrators.
+    addresses: Vec<String>,
     remote: Option<Remote>,
     /// The repository in the built-in storage, if there is no remote one.
     built_in: Option<Remote>,
@@ -45,13 +47,12 @@ impl Nuthatch {
     /// Starts a cluster of so many orchestrators, and enrolls the client.
     pub fn open(work: &Path, program: &Path, orchestrators: usize, remote: Option<Remote>) -> Result<Self, BenchError> {
         fs::create_dir_all(work).map_err(|error| BenchError::about("make", work, &error))?;
-        let mut cluster =
-            Self { program: program.into(), work: work.into(), nodes: Vec::new(), remote, built_in: None };
+        let mut cluster = Self::without_nodes(work, program, remote);
         let mut adopted = Vec::new();
         for name in ORCHESTRATORS.into_iter().take(orchestrators) {
-            let roles = "roles = [\"orchestrator\"]\nlisten = \"127.0.0.1:0\"\n";
-            let [address, code] = cluster.node(&format!("orchestrator-{name}"), roles, ["listening on ", "code "])?;
+            let [address, code] = cluster.orchestrator(name, "127.0.0.1:0")?;
             adopted.push(format!("{name}={address}#{code}"));
+            cluster.addresses.push(address);
         }
         write(work, "passphrase", "benchmark")?;
         let (endpoint, bucket, prefix) = match cluster.remote.clone() {
@@ -74,6 +75,42 @@ impl Nuthatch {
         cluster.operator(&["domain", "create", "bench", "--storage", "main"])?;
         cluster.enroll(CLIENT)?;
         Ok(cluster)
+    }
+
+    fn without_nodes(work: &Path, program: &Path, remote: Option<Remote>) -> Self {
+        Self {
+            program: program.into(),
+            work: work.into(),
+            nodes: Vec::new(),
+            addresses: Vec::new(),
+            remote,
+            built_in: None,
+        }
+    }
+
+    /// The same client, run by another program. The cluster still ends with `self`.
+    pub fn with_program(&self, program: &Path) -> Self {
+        Self::without_nodes(&self.work, program, self.remote.clone())
+    }
+
+    /// Kills the orchestrators of a cluster on remote storage, and starts them again.
+    pub fn restart(&mut self) -> Result<(), BenchError> {
+        self.nodes.clear();
+        for (name, address) in ORCHESTRATORS.into_iter().zip(self.addresses.clone()) {
+            self.orchestrator(name, &address)?;
+        }
+        Ok(())
+    }
+
+    /// The directory of the client's cache.
+    pub fn cache(&self) -> PathBuf {
+        self.path(CLIENT).join("cache")
+    }
+
+    /// Starts an orchestrator, and returns its address and its adoption code.
+    fn orchestrator(&mut self, name: &str, listen: &str) -> Result<[String; 2], BenchError> {
+        let roles = format!("roles = [\"orchestrator\"]\nlisten = {listen:?}\n");
+        self.node(&format!("orchestrator-{name}"), &roles, ["listening on ", "code "])
     }
 
     fn enroll(&self, name: &str) -> Result<(), BenchError> {
@@ -157,7 +194,8 @@ impl Nuthatch {
         command
     }
 
-    fn client(&self, name: &str, words: &[&str]) -> Command {
+    /// A command of a client.
+    pub fn client(&self, name: &str, words: &[&str]) -> Command {
         let mut command = Command::new(&self.program);
         command.args(words).env("NUTHATCH_DATA_DIR", self.path(name));
         command

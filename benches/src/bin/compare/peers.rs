@@ -43,11 +43,15 @@ pub fn restic(work: &Path, remote: Option<Remote>) -> Result<Peer, BenchError> {
         }
         None => text(&work.join("repository")),
     };
-    let environment = vec![
+    let mut environment = vec![
         ("RESTIC_REPOSITORY", repository),
         ("RESTIC_PASSWORD", PASSWORD.into()),
         ("RESTIC_CACHE_DIR", text(&work.join("cache"))),
     ];
+    if let Some(Remote { credential, .. }) = &remote {
+        environment.push(("AWS_ACCESS_KEY_ID", credential.access_key.as_str().into()));
+        environment.push(("AWS_SECRET_ACCESS_KEY", credential.secret_key.as_str().into()));
+    }
     let words = Words {
         backup: |_, source, _| words(&["-q", "backup", &text(source)]),
         restore: |_, _, _, target| words(&["-q", "restore", "latest", "--target", &text(target)]),
@@ -145,7 +149,13 @@ impl Peer {
         Ok(self)
     }
 
-    fn command(&self, words: &[String]) -> Command {
+    /// The directory of its cache.
+    pub fn cache(&self) -> PathBuf {
+        self.work.join("cache")
+    }
+
+    /// A command on its repository.
+    pub fn command(&self, words: &[String]) -> Command {
         let mut command = Command::new(self.program);
         command.args(words).envs(self.environment.iter().map(|(name, value)| (name, value)));
         command

@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::{
     contender::{Contender, Tool},
     corpus, measure,
-    round::Round,
+    round::{Round, check},
     tree,
 };
 
@@ -62,7 +62,7 @@ pub fn run(round: &Round<'_>, snapshots: u64) -> Result<Vec<Pruned>, BenchError>
         fs::create_dir(&target).map_err(|error| BenchError::about("make", &target, &error))?;
         let restore = contender.restore(&source, &snapshots.to_string(), &target);
         measure::run(restore, &round.work.join(format!("{who}.log")))?;
-        round.check(who, &source, &contender.restored(&source, &target))?;
+        check(who, &source, &contender.restored(&source, &target))?;
     }
     drop(contenders);
     tree::empty(round.work).map_err(|error| BenchError::about("empty", round.work, &error))?;

@@ -34,8 +34,6 @@ pub struct Remote {
     pub credential: StorageCredential,
     /// The prefix of this round's repositories.
     pub prefix: String,
-    /// The relay that adds the delay, if there is one.
-    relay: Option<Relay>,
 }
 
 impl RemoteArguments {
@@ -45,29 +43,24 @@ impl RemoteArguments {
         let key = |name| std::env::var(name).map_err(|_| BenchError(format!("--s3 needs {name} in the environment")));
         let credential = StorageCredential::new(&key("AWS_ACCESS_KEY_ID")?, &key("AWS_SECRET_ACCESS_KEY")?);
         let mut endpoint = url.trim_end_matches('/').to_owned();
-        let relay = (self.delay_ms > 0).then(|| Relay::start(&endpoint)).transpose()?;
-        if let Some(relay) = &relay {
+        if self.delay_ms > 0 {
+            let relay = Relay::start(&endpoint)?;
             relay.set_round_trip(Duration::from_millis(self.delay_ms));
             endpoint = relay.endpoint();
         }
-        Ok(Some(Remote { endpoint, bucket: bucket.clone(), credential, prefix: String::new(), relay }))
+        Ok(Some(Remote::new(endpoint, bucket, credential)))
     }
 }
 
 impl Remote {
-    /// A bucket that is reached without a relay.
+    /// A whole bucket.
     pub fn new(endpoint: String, bucket: &str, credential: StorageCredential) -> Self {
-        Self { endpoint, bucket: bucket.into(), credential, prefix: String::new(), relay: None }
+        Self { endpoint, bucket: bucket.into(), credential, prefix: String::new() }
     }
 
     /// The same bucket, with `name` appended to the prefix.
     pub fn below(&self, name: &str) -> Self {
         Self { prefix: format!("{}{name}/", self.prefix), ..self.clone() }
-    }
-
-    /// The sequential round trips through the delaying relay so far. Concurrent requests count once.
-    pub fn round_trips(&self) -> u64 {
-        self.relay.as_ref().map_or(0, Relay::round_trips)
     }
 
     /// Opens the repository there.

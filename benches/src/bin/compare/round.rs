@@ -149,7 +149,7 @@ impl Round<'_> {
             let target = self.target(who)?;
             let restore = contender.restore(source, Phase::Edited.name(), &target);
             let usage = measure::run_to_disk(restore, &log, &target)?;
-            self.check(who, source, &contender.restored(source, &target))?;
+            check(who, source, &contender.restored(source, &target))?;
             empty(&target)?;
             usage
         } else {
@@ -187,16 +187,14 @@ impl Round<'_> {
         fs::create_dir(&target).map_err(|error| BenchError::about("make", &target, &error))?;
         Ok(target)
     }
+}
 
-    /// Fails unless a restore is identical to its source.
-    pub fn check(&self, who: &str, source: &Path, restored: &Path) -> Result<(), BenchError> {
-        match tree::difference(source, restored) {
-            Ok(None) => Ok(()),
-            Ok(Some(difference)) => {
-                Err(BenchError(format!("what {who} restored is not what was backed up: {difference}")))
-            }
-            Err(error) => Err(BenchError::about("compare what was restored in", restored, &error)),
-        }
+/// Fails unless a restore is identical to its source.
+pub fn check(who: &str, source: &Path, restored: &Path) -> Result<(), BenchError> {
+    match tree::difference(source, restored) {
+        Ok(None) => Ok(()),
+        Ok(Some(difference)) => Err(BenchError(format!("what {who} restored is not what was backed up: {difference}"))),
+        Err(error) => Err(BenchError::about("compare what was restored in", restored, &error)),
     }
 }
 

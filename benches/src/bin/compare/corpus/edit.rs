@@ -26,15 +26,21 @@ pub fn edit(part: Part, root: &Path, seed: u64) -> io::Result<()> {
     }
 }
 
-fn edit_tree(root: &Path, draws: &mut Draws) -> io::Result<()> {
-    let paths: Vec<PathBuf> = crate::tree::files(root)?.into_iter().map(|path| root.join(path)).collect();
-    for path in draws.sample(&paths, paths.len() / 100) {
+/// Rewrites a part of one file in a hundred.
+pub fn rewrite_some(paths: &[PathBuf], draws: &mut Draws) -> io::Result<()> {
+    for path in draws.sample(paths, paths.len() / 100) {
         let mut content = fs::read(&path)?;
         let start = draws.between(0, content.len());
         let end = (start + 40).min(content.len());
         content.splice(start..end, draws.noise(60));
         fs::write(&path, content)?;
     }
+    Ok(())
+}
+
+fn edit_tree(root: &Path, draws: &mut Draws) -> io::Result<()> {
+    let paths: Vec<PathBuf> = crate::tree::files(root)?.into_iter().map(|path| root.join(path)).collect();
+    rewrite_some(&paths, draws)?;
     let chosen = draws.sample(&paths, 3 * FILES_MOVED);
     for (number, path) in chosen.iter().enumerate() {
         match number / FILES_MOVED {

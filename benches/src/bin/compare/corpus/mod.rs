@@ -18,12 +18,14 @@ use std::{
     path::Path,
 };
 
-use self::draws::Draws;
-pub use self::edit::edit;
+pub use self::{
+    draws::Draws,
+    edit::{edit, rewrite_some},
+};
 
 const MIB: usize = 1 << 20;
 /// Files of a tree at scale 1.
-const FILES: f64 = 60_000.0;
+pub const FILES: f64 = 60_000.0;
 /// Mebibytes of an image at scale 1.
 const IMAGE_MIB: f64 = 2048.0;
 /// The longest file of a tree.

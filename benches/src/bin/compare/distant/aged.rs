@@ -1,0 +1,100 @@
+//! Restores a snapshot whose files and directories many backups wrote, before and after a prune.
+
+use std::{
+    env::consts::ARCH,
+    path::{Path, PathBuf},
+    process::Command,
+    thread,
+};
+
+use benches::{error::BenchError, target::Target};
+
+use super::{
+    lab::Lab,
+    row::{Row, beside_restic, megabytes},
+    sources,
+    subject::Subject,
+};
+use crate::{
+    corpus::{self, Draws},
+    tree,
+};
+
+const FILES: u64 = 20_000;
+/// A client reaches its rate limit after about 70 backups in a row. A restart of the orchestrator resets the limit.
+const BACKUPS_PER_RESTART: u64 = 50;
+
+pub fn run(lab: &Lab<'_>) -> Result<Vec<Target>, BenchError> {
+    let source = lab.path("source");
+    sources::corpus(&source, lab.scaled(FILES))?;
+    let mut writers = lab.writers()?;
+    write_history(&mut writers, &source, lab.arguments.backups)?;
+    let earlier = lab.earlier_reader(&writers[0])?;
+
+    let restore_all = |step: &str| -> Result<Vec<Target>, BenchError> {
+        writers[0].await_leader()?;
+        let mut rows = Vec::new();
+        for reader in writers.iter().chain(&earlier) {
+            rows.push(reader.restore(step, &source, lab.link())?);
+        }
+        let mut targets = beside_restic(&rows, &format!("{step}: bytes"), Row::bytes, 1.2);
+        targets.extend(beside_restic(&rows, &format!("{step}: requests"), Row::requests, 2.0));
+        targets.extend(beside_restic(&rows, &format!("{step}: time"), Row::seconds, 0.7));
+        Ok(targets)
+    };
+    let mut targets = restore_all("aged restore")?;
+    writers.iter().try_for_each(prune)?;
+    targets.extend(restore_all("pruned restore")?);
+    Ok(targets)
+}
+
+fn write_history(writers: &mut [Subject], source: &Path, backups: u64) -> Result<(), BenchError> {
+    let cannot_edit = |error| BenchError::about("edit", source, &error);
+    let files: Vec<PathBuf> = tree::files(source).map_err(cannot_edit)?.iter().map(|name| source.join(name)).collect();
+    let mut draws = Draws::new(1, "history");
+    back_up_together(writers, source)?;
+    for done in 1..backups {
+        if done.is_multiple_of(BACKUPS_PER_RESTART) {
+            eprintln!("{done} of {backups} backups are done");
+            writers.iter_mut().try_for_each(Subject::restart)?;
+        }
+        corpus::rewrite_some(&files, &mut draws).map_err(cannot_edit)?;
+        back_up_together(writers, source)?;
+    }
+    Ok(())
+}
+
+fn back_up_together(writers: &[Subject], source: &Path) -> Result<(), BenchError> {
+    let back_up = |writer: &Subject| {
+        let mut command = writer.backup_command(source);
+        if !writer.tool.is_peer() {
+            age_edits(&mut command);
+        }
+        writer.prepare(command)
+    };
+    thread::scope(|scope| {
+        let threads: Vec<_> = writers.iter().map(|writer| scope.spawn(move || back_up(writer))).collect();
+        threads.into_iter().try_for_each(|thread| thread.join().map_err(|_| BenchError("a backup panicked".into()))?)
+    })
+}
+
+/// Makes the edits look old to a backup, because the next one would otherwise store their directories again. It moves
+/// the command's clock if libfaketime is installed, and waits if not.
+fn age_edits(backup: &mut Command) {
+    let directories = [format!("/usr/lib/{ARCH}-linux-gnu"), "/usr/lib".to_owned()];
+    let libraries = directories.map(|directory| Path::new(&directory).join("faketime/libfaketimeMT.so.1"));
+    let Some(library) = libraries.iter().find(|library| library.exists()) else { return sources::settle() };
+    backup.env("LD_PRELOAD", library).env("FAKETIME", "+3");
+    backup.env("NO_FAKE_STAT", "1").env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+}
+
+fn prune(writer: &Subject) -> Result<(), BenchError> {
+    let who = writer.tool.name();
+    let before = writer.contender().stored_bytes()?;
+    for command in writer.contender().forget_and_prune() {
+        writer.prepare(command)?;
+    }
+    let after = writer.contender().stored_bytes()?;
+    println!("The prune of {who} left {:.1} of {:.1} MB.", megabytes(after), megabytes(before));
+    if after < before { Ok(()) } else { Err(BenchError(format!("the prune of {who} freed nothing"))) }
+}

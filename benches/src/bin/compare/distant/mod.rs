@@ -1,0 +1,162 @@
+//! Measures old, large and distant backups beside restic and an earlier release, on MinIO behind a counting relay.
+//!
+//! Each case prints its measurements as it takes them, and returns its targets. A case that fails does not stop the rest.
+
+mod aged;
+mod directories;
+mod growth;
+mod lab;
+mod memory;
+mod resume;
+mod round_trips;
+mod row;
+mod slow_files;
+mod slow_mount;
+mod sources;
+mod subject;
+mod transfer;
+mod verify;
+
+use std::{path::PathBuf, time::Instant};
+
+use benches::{
+    error::BenchError,
+    node::beside,
+    target::{self, Target},
+};
+use clap::ValueEnum;
+
+use self::lab::Lab;
+use crate::{contender::Tool, measure, prune::KEPT};
+
+/// Measure old, large and distant backups.
+///
+/// Each case starts MinIO on 127.0.0.1, behind a relay that delays, caps and counts. `minio` and `restic` must be on
+/// the PATH.
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    /// The cases to run. Default: all.
+    cases: Vec<Case>,
+    /// The program of this project. Default: the one that was built with this one.
+    #[arg(long, value_name = "FILE")]
+    nuthatch: Option<PathBuf>,
+    /// Also measure this program of an earlier release.
+    #[arg(long, value_name = "FILE")]
+    against: Option<PathBuf>,
+    /// Leave out restic, and the targets that refer to it.
+    #[arg(long)]
+    no_restic: bool,
+    /// Multiply the files, directories, chunks and bytes of each case by this.
+    #[arg(long, default_value_t = 1.0, value_parser = crate::scale)]
+    scale: f64,
+    /// The number of backups in `aged`.
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(KEPT + 1..=1000))]
+    backups: u64,
+    /// The time that each request and each new connection takes longer.
+    #[arg(long, value_name = "MS", default_value_t = 75)]
+    delay_ms: u32,
+    /// The cap on each connection, in megabytes a second. 0 removes it.
+    #[arg(long, value_name = "MB", default_value_t = 80)]
+    rate: u32,
+    /// In `transfer`, multiply the delay and divide the cap by this, so that the processor is not the limit.
+    #[arg(long, value_name = "FACTOR", default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=100))]
+    stretch: u32,
+    /// Kill a measured command after this time, and report what it has used.
+    #[arg(long, value_name = "SECONDS", default_value_t = 300)]
+    timeout: u64,
+    /// The directory for sources, repositories and restores, which take up to 10 GB. Default: the temporary directory.
+    #[arg(long, value_name = "DIR")]
+    work_dir: Option<PathBuf>,
+    /// A directory on a disk for the caches and restores of `memory`, because files in a tmpfs count against the limit.
+    #[arg(long, value_name = "DIR", default_value = "/var/tmp")]
+    disk_dir: PathBuf,
+    /// The cgroup below which `memory` creates its own. Default: that of this process.
+    #[arg(long, value_name = "DIR")]
+    cgroup: Option<PathBuf>,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Case {
+    /// Restore 20,000 files that many backups wrote, before and after a prune.
+    Aged,
+    /// Back up and restore 2 GB.
+    Transfer,
+    /// Verify one snapshot among two million chunks.
+    Verify,
+    /// Back up 300,000 directories twice, and count the downloads of the leader and the client.
+    Directories,
+    /// Kill the restore of a file of 1 GB at half, and repeat it.
+    Resume,
+    /// Back up 20,000 unchanged files on a file system that takes 1 ms for a call.
+    SlowFiles,
+    /// Compare the costs of 5,000 and 50,000 files, directories and chunks.
+    Growth,
+    /// Back up and restore under a memory limit of 256 MiB.
+    Memory,
+    /// Count the round trips of an unchanged backup, and compare 10,000 small files with one large file.
+    RoundTrips,
+}
+
+impl Case {
+    fn name(self) -> String {
+        self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+    }
+
+    fn run(self, lab: &Lab<'_>) -> Result<Vec<Target>, BenchError> {
+        match self {
+            Self::Aged => aged::run(lab),
+            Self::Transfer => transfer::run(lab),
+            Self::Verify => verify::run(lab),
+            Self::Directories => directories::run(lab),
+            Self::Resume => resume::run(lab),
+            Self::SlowFiles => slow_files::run(lab),
+            Self::Growth => growth::run(lab),
+            Self::Memory => memory::run(lab),
+            Self::RoundTrips => round_trips::run(lab),
+        }
+    }
+}
+
+impl Arguments {
+    /// The programs that take part, beginning with this project's.
+    fn tools(&self) -> Vec<Tool> {
+        let mut tools = vec![Tool::Nuthatch];
+        tools.extend(self.against.is_some().then_some(Tool::Earlier));
+        tools.extend((!self.no_restic).then_some(Tool::Restic));
+        tools
+    }
+
+    /// The absolute path of the earlier release for that tool, and of the current program for any other.
+    fn program(&self, tool: Tool) -> Result<PathBuf, BenchError> {
+        let named = if tool == Tool::Earlier { &self.against } else { &self.nuthatch };
+        let program = named.clone().map_or_else(beside, Ok)?;
+        std::path::absolute(&program).map_err(|error| BenchError::about("find", &program, &error))
+    }
+}
+
+/// Runs the cases, and prints their results.
+pub fn run(arguments: &Arguments) -> Result<(), BenchError> {
+    for tool in arguments.tools() {
+        let name = tool.name();
+        let version = tool.version(&arguments.program(tool)?);
+        let version = version.ok_or_else(|| BenchError(format!("the program for {name} does not run: see --help")))?;
+        println!("{name}: {version}");
+    }
+
+    let cases = if arguments.cases.is_empty() { Case::value_variants() } else { &arguments.cases[..] };
+    let mut failed = Vec::new();
+    for case in cases {
+        let name = case.name();
+        let began = Instant::now();
+        println!("\n== {name}, at scale {} and load {:.1}", arguments.scale, measure::load());
+        row::print_heading();
+        match Lab::start(arguments).and_then(|lab| case.run(&lab)) {
+            Ok(targets) => println!("{}\nThe case took {} s.", target::table(&targets), began.elapsed().as_secs()),
+            Err(BenchError(text)) => {
+                eprintln!("{name}: {text}");
+                failed.push(name);
+            }
+        }
+    }
+    if failed.is_empty() { Ok(()) } else { Err(BenchError(format!("these cases failed: {}", failed.join(", ")))) }
+}
