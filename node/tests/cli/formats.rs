@@ -24,6 +24,8 @@ const SOURCE: &str = "srv/source";
 /// The addresses in the samples' records. Only one test may listen on them.
 const ORCHESTRATOR: &str = "127.78.0.1:17300";
 const STORAGE: &str = "127.78.0.1:19300";
+const HOST_0_3_0: &str = "127.78.0.2";
+const HOST_0_4_0: &str = "127.78.0.3";
 
 /// An unpacked sample.
 struct Sample {
@@ -55,6 +57,14 @@ impl Sample {
 
     fn start_storage(&self, listen: &str) -> Node {
         self.serve("storage", listen)
+    }
+
+    /// Starts the storage, the copy and the orchestrator of a release's sample.
+    fn start_release(&self, host: &str) -> [Node; 3] {
+        let storage = self.start_storage(&format!("{host}:19300"));
+        let copy = self.serve("copy", &format!("{host}:19301"));
+        let orchestrator = self.start_orchestrator(&format!("{host}:17300"));
+        [orchestrator, copy, storage]
     }
 
     /// Starts an orchestrator on the sample's data directory.
@@ -172,7 +182,15 @@ fn format_2_runs_with_its_old_data_directories() {
 
 #[test]
 fn release_0_3_0_restores_from_its_storage_and_its_copy_with_the_kit() {
-    let sample = Sample::named("release-0.3.0");
+    assert_kit_restores_from_storage_and_copy(&Sample::named("release-0.3.0"));
+}
+
+#[test]
+fn release_0_4_0_restores_from_its_storage_and_its_copy_with_the_kit() {
+    assert_kit_restores_from_storage_and_copy(&Sample::named("release-0.4.0"));
+}
+
+fn assert_kit_restores_from_storage_and_copy(sample: &Sample) {
     for (number, storage) in ["storage", "copy"].into_iter().enumerate() {
         let id = sample.snapshots[number]["id"].as_str().unwrap();
         sample.run(&format!("restore {id} {number} --from-storage {storage} --kit-file kit")).well();
@@ -185,12 +203,34 @@ fn release_0_3_0_restores_from_its_storage_and_its_copy_with_the_kit() {
 #[test]
 fn release_0_3_0_keeps_its_hold_and_copy_and_is_recovered() {
     let sample = Sample::named("release-0.3.0");
-    let _storage = sample.start_storage("127.78.0.2:19300");
-    let _copy = sample.serve("copy", "127.78.0.2:19301");
-    let _orchestrator = sample.start_orchestrator("127.78.0.2:17300");
+    let _nodes = sample.start_release(HOST_0_3_0);
+    assert_hold_copy_and_recovery(&sample, HOST_0_3_0);
+}
+
+#[test]
+fn release_0_4_0_is_recovered_and_pruned_with_its_dropped_records() {
+    let sample = Sample::named("release-0.4.0");
+    let _nodes = sample.start_release(HOST_0_4_0);
+    assert_hold_copy_and_recovery(&sample, HOST_0_4_0);
+
+    // The commits of the dropped records are still in the storage, and must not stop a prune as unknown.
+    sample.run("storage prune --now --home home").well();
+    let dropped: Vec<String> = serde_json::from_slice(&fs::read(sample.file("dropped.json")).unwrap()).unwrap();
+    assert_eq!(dropped.len(), 4);
+    for id in dropped {
+        assert!(!sample.objects(&id).is_empty(), "the commit {id} is gone");
+        let refusal = sample.run(&format!("snapshot undelete --client sample {id} --home home")).json();
+        assert_eq!(refusal["code"], "not_found", "{refusal}");
+    }
+    let verified = sample.run("verify --read-data --data-dir new").well();
+    assert_eq!(verified["damages"], 0, "{verified}");
+}
+
+/// Fails unless a release's running cluster has its hold, recovers its client into `new`, and copies a new backup.
+fn assert_hold_copy_and_recovery(sample: &Sample, host: &str) {
     assert!(sample.run("client show sample --home home").well().to_string().contains("--release-holds"));
 
-    sample.run("recover --orchestrator 127.78.0.2:17300 --kit-file kit --data-dir new --to back --yes").well();
+    sample.run(&format!("recover --orchestrator {host}:17300 --kit-file kit --data-dir new --to back --yes")).well();
     sample.assert_restored(1, &sample.dir.path().join("back"));
 
     let made = sample.run(&format!("snapshot create {} --data-dir new", sample.file("snapshots.json"))).well();
