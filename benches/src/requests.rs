@@ -16,7 +16,8 @@ const KINDS: [(&str, &str); 8] = [
     ("/nuthatch", "marker"),
 ];
 
-/// The number of requests for each kind of object and method. A page of a listing has the method `LIST`.
+/// The number of requests for each kind of object and method. A page of a listing has the method `LIST`, and
+/// the read of one byte with which a backup confirms an upload has `PROBE`.
 #[derive(Debug, Clone, Default)]
 pub struct Requests(BTreeMap<(&'static str, &'static str), u64>);
 
@@ -31,6 +32,7 @@ impl Requests {
 
         let target = String::from_utf8_lossy(target).replace("%2F", "/");
         let method = if target.contains("list-type=") { "LIST" } else { method };
+        let method = if method == "GET" && is_probe(piece) { "PROBE" } else { method };
         let kind = KINDS.into_iter().find(|(directory, _)| target.contains(directory));
         *self.0.entry((kind.map_or("other", |(_, kind)| kind), method)).or_default() += 1;
     }
@@ -56,6 +58,13 @@ impl Requests {
     }
 }
 
+/// Whether a request asks for an object's last byte and the position after it.
+fn is_probe(request: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(request);
+    let range = text.lines().find_map(|line| line.strip_prefix("range: bytes=")?.split_once('-'));
+    range.is_some_and(|(first, last)| first.parse::<u64>().is_ok_and(|first| last.parse() == Ok(first + 1)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -76,5 +85,9 @@ mod tests {
         assert_eq!(requests.total(), 5);
         assert_eq!(requests.breakdown(1), "commit LIST 1, commit PUT 1, other HEAD 1, pack GET 2");
         assert!(requests.breakdown(4).ends_with("pack GET 0.5"));
+
+        requests.count(b"GET /pack/02 HTTP/1.1\r\nrange: bytes=99-100\r\n");
+        requests.count(b"GET /pack/02 HTTP/1.1\r\nrange: bytes=16-100\r\n");
+        assert_eq!(requests.downloads("pack"), 3);
     }
 }
