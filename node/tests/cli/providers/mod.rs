@@ -1,6 +1,7 @@
 //! Storage providers that differ from the built-in storage, imitated by one proxy.
 
 mod archive_pruning;
+mod downloads;
 pub mod proxy;
 
 use std::time::Duration;

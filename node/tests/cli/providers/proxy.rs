@@ -51,6 +51,18 @@ struct State {
     packs: Vec<String>,
     archived: Vec<String>,
     copies: Vec<String>,
+    pack_reads: PackReads,
+    ticketed_reads_running: usize,
+}
+
+/// The GET requests for packs.
+#[derive(Debug, Default)]
+pub struct PackReads {
+    pub requests: usize,
+    /// The bytes of the answers, with their headers.
+    pub bytes: usize,
+    /// The most requests of clients at one time.
+    pub ticketed_at_once: usize,
 }
 
 /// The proxy. Its threads end with the test process.
@@ -73,7 +85,7 @@ impl Proxy {
         let behind = behind.replace("http://", "");
         let address = testkit::proxy::serve(move |mut stream| {
             let Some(request) = Request::read(&stream) else { return };
-            let answer = refusal(&shared, &request).or_else(|| forward(&shared, &behind, request));
+            let answer = refusal(&shared, &request).or_else(|| forward_and_count(&shared, &behind, request));
             let _ = stream.write_all(&answer.unwrap_or_default());
         });
         Self { endpoint: format!("http://{}", address.unwrap()), state }
@@ -97,6 +109,27 @@ impl Proxy {
     pub fn requests(&self) -> u64 {
         self.state.lock().unwrap().requests
     }
+
+    /// Returns the reads since the previous call.
+    pub fn take_pack_reads(&self) -> PackReads {
+        std::mem::take(&mut self.state.lock().unwrap().pack_reads)
+    }
+}
+
+fn forward_and_count(state: &Mutex<State>, behind: &str, request: Request) -> Option<Vec<u8>> {
+    if request.method != "GET" || !request.path().contains("/pack/") {
+        return forward(state, behind, request);
+    }
+    let ticketed = usize::from(request.header("authorization").is_none());
+    state.lock().unwrap().ticketed_reads_running += ticketed;
+    let answer = forward(state, behind, request);
+
+    let State { pack_reads, ticketed_reads_running, .. } = &mut *state.lock().unwrap();
+    pack_reads.requests += 1;
+    pack_reads.bytes += answer.as_ref().map_or(0, Vec::len);
+    pack_reads.ticketed_at_once = pack_reads.ticketed_at_once.max(*ticketed_reads_running);
+    *ticketed_reads_running -= ticketed;
+    answer
 }
 
 impl Request {
