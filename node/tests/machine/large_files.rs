@@ -102,6 +102,10 @@ async fn resumed_file_keeps_only_its_verified_prefix() {
     let (target, temporary) = interrupted(&world).await;
     open(&temporary).write_all_at(&[&content[..], b"more"].concat(), 0).unwrap();
     assert_eq!(repeat(&world, target.path(), &content).await, 0);
+
+    fs::write(&temporary, "left by the restore of another snapshot").unwrap();
+    let outcome = world.restore_over(Some("/src/image"), target.path().to_str().unwrap(), Overwrite::IfChanged).await;
+    assert!(outcome.unchanged == 1 && !temporary.exists());
 }
 
 #[tokio::test]

@@ -450,6 +450,10 @@ impl Survey {
             Inspection::Blocked => Ok(None),
             Inspection::Taken(destination, found) => {
                 let target_state = self.target_state_of(&destination, part, found)?;
+                if target_state.is_none() && !part.last && self.dry.is_none() {
+                    // No later restore would resume or remove the large temporary file of an interrupted one.
+                    let _ = destination.temporary().remove();
+                }
                 Ok(target_state.map(|target_state| (destination, target_state)))
             }
             Inspection::Free(destination) => {

@@ -60,7 +60,7 @@ const OTHERS_LISTED_MAX: usize = 5;
 ///
 /// If a file to be restored already exists, nothing is restored unless you pass --overwrite. Then only the differences
 /// are downloaded and written. Files that are not in the snapshot are kept, unless you pass --delete. To resume an
-/// interrupted restore, use --overwrite if-changed.
+/// interrupted restore, repeat it with the same --overwrite, or else with --overwrite if-changed.
 ///
 /// A file that can be restored only in part is named NAME.nuthatch-damaged. Owners, devices and attributes that you
 /// lack the privileges to restore are skipped and reported. The data directory in use is never written to.
@@ -255,10 +255,10 @@ async fn restore(session: &mut ReaderSession, args: &Args, target: &Path, output
     note_absent_files(&outcome, &newest_of_other_lineages(all, &snapshot), output);
     let exit = finish(&outcome.problems, "could not be restored completely", output);
     if outcome.no_room > 0 {
-        let option = if args.overwrite.is_none() { " with --overwrite if-changed" } else { "" };
+        let option = resume_options(args.overwrite.is_some());
         // The advice names the id, because `latest` may be another snapshot by then.
         output.note(&format!(
-            "There was not enough disk space for {}. Free some space, then restore {} again{option} to resume.",
+            "There was not enough disk space for {}. Free some space, then restore {} again with {option} to resume.",
             human::counted(outcome.no_room, "item"),
             id.short()
         ));
@@ -324,14 +324,20 @@ async fn run_job(
     let done = follow(output, env.clock.clone(), shown, &progress, &cancel, job).await?;
     // The advice names the id, because `latest` may be another snapshot by then.
     let resume = format!(
-        "The files restored so far are kept. To resume, restore {} again with --overwrite if-changed.",
-        id.short()
+        "The files restored so far are kept. To resume, restore {} again with {}.",
+        id.short(),
+        resume_options(args.overwrite.is_some())
     );
     let outcome = done.map_err(|error| match error.kind {
         Kind::Corrupt => unreadable(error),
         _ => stopped("restore", resume)(error),
     })?;
     Ok((outcome, (env.clock.monotonic() - started).as_secs_f64(), progress))
+}
+
+/// The options that resume a restore. Another --overwrite than the user's would replace or keep the wrong files.
+fn resume_options(has_overwrite: bool) -> &'static str {
+    if has_overwrite { "the same options" } else { "--overwrite if-changed" }
 }
 
 fn options(args: &Args, output: Output) -> RestoreOptions {
