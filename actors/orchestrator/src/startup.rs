@@ -139,7 +139,7 @@ impl State {
             integrity_issue: Shared::new(None),
         };
         // Only attestation and retention get it, because every other reader must notice a loss at once.
-        let read_cache = crate::reads::ReadCache::new(&env);
+        let read_cache = crate::reads::ReadCache::new(env);
         let start = |name, work| background::start(name, &supervisor, work);
         start("the record watcher", Box::pin(upkeep::follow_records(context.clone(), self.gate.clone()))).await?;
         start("the delivery of changes", Box::pin(upkeep::serve_committed(context.clone()))).await?;
