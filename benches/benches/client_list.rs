@@ -25,7 +25,7 @@ fn client(number: u64) -> ClientStatus {
         client: ClientId([number as u8; ClientId::LEN]),
         keys: ClientKeys { tls: key, commit: key, sealing },
         kit: KitKeys { opening: sealing, signing: key },
-        authority: 1,
+        certificate_number: 1,
         name,
         token: TokenId([3; TokenId::LEN]),
         domain: DomainId([4; DomainId::LEN]),

@@ -104,7 +104,7 @@ impl Nodes {
             bucket: BUCKET.into(),
             prefix: PREFIX.into(),
             virtual_host: false,
-            authorities: Vec::new(),
+            ca_certificates: Vec::new(),
             more: Default::default(),
             credential: Default::default(),
         }

@@ -73,11 +73,11 @@ pub fn keys() -> Result<Keys, RepoError> {
     let client = ClientId::of_key(&PublicKey([3; 32]));
     let signer = Signer::from_seed(&[4; 32]);
     let kit = Kit([9; 32]);
-    let authority = kit.authorize(PublicKey([8; 32]), client, signer.public());
+    let key_certificate = kit.authorize(PublicKey([8; 32]), client, signer.public());
     let author = Author {
         signer,
         own: vec![OwnSecret { number: 1, secret: [7; 32] }],
-        authority,
+        key_certificate,
         ring_key: kit.first_ring_key(),
     };
     Keys::new(domain(), author, &[generation()], index_keys())

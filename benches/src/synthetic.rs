@@ -10,7 +10,7 @@ use protocol::{
     crypto::sign::Signer,
     format::{commit::CommitFacts, keys::KeeperKey, kit::KitKeys},
     ids::{
-        ClientId, ClusterId, DomainId, EncryptionKey, LeaseId, LineageId, PublicKey, RepositoryId, Sha256, SnapshotId,
+        ClientId, ClusterId, DomainId, EncryptionKey, LeaseId, PublicKey, RepositoryId, SeriesId, Sha256, SnapshotId,
         TokenId,
     },
     limits,
@@ -101,8 +101,8 @@ impl History {
 pub struct Member {
     /// Its enrollment.
     pub enrollment: Enrollment,
-    /// The lineage of all its snapshots.
-    pub lineage: LineageId,
+    /// The series of all its snapshots.
+    pub series: SeriesId,
 }
 
 /// Clients with synthetic snapshots.
@@ -142,7 +142,7 @@ impl Fleet {
     /// The ledger items of one client, with an even share of the snapshots.
     pub fn items(&self, number: u64) -> Vec<Item> {
         let rng: &dyn Rng = &Seeded::new(number, "synthetic client");
-        let Member { enrollment, lineage } =
+        let Member { enrollment, series } =
             self.real.get(number as usize).cloned().unwrap_or_else(|| self.member(rng, number));
         let client = enrollment.client;
         let repository = self.repository;
@@ -161,7 +161,7 @@ impl Fleet {
                 object,
                 sequence,
                 previous,
-                lineage,
+                series,
                 complete: true,
                 // A small change writes one segment of the index.
                 segments: vec![ObjectName { lease, hash: Sha256(rng.array()) }],
@@ -184,7 +184,7 @@ impl Fleet {
             client: ClientId::of_key(&tls),
             keys: ClientKeys { tls, commit: PublicKey(rng.array()), sealing: EncryptionKey(rng.array()) },
             kit: KitKeys { opening: EncryptionKey(rng.array()), signing: PublicKey(rng.array()) },
-            authority: 1,
+            certificate_number: 1,
             name: format!("machine-{number:06}"),
             token: TokenId([7; 32]),
             domain: self.domain,
@@ -193,7 +193,7 @@ impl Fleet {
             former: None,
             more: Default::default(),
         };
-        Member { enrollment, lineage: LineageId(rng.array()) }
+        Member { enrollment, series: SeriesId(rng.array()) }
     }
 
     /// A ledger that has imported these items of the fleet, as in a rebuild.

@@ -99,10 +99,10 @@ id!(
     SnapshotId, 32, "snapshot id"
 );
 id!(
-    /// A lineage: the backups of one client that build on each other, because they
+    /// A series: the backups of one client that build on each other, because they
     /// have the same sources. Derived from these under the client's own secret, so
     /// it tells others nothing but which backups belong together.
-    LineageId, 16, "lineage id"
+    SeriesId, 16, "series id"
 );
 id!(
     /// A random value that a machine renews each time it reports its presence, for clone detection.

@@ -30,8 +30,8 @@ use protocol::{
         tree::{self, Attributes, Branch, Entry, Names, NodeBuilder, Stream, What, Xattr},
     },
     ids::{
-        ChunkId, ClientId, ClusterId, DomainId, EncryptionKey, Hash, LeaseId, LineageId, NodeId, PublicKey,
-        RepositoryId, Sha256, SnapshotId,
+        ChunkId, ClientId, ClusterId, DomainId, EncryptionKey, Hash, LeaseId, NodeId, PublicKey, RepositoryId,
+        SeriesId, Sha256, SnapshotId,
     },
     names::ObjectName,
     record::{Chunker, Codec, Domain, Keyset, NodeAddress, Orchestrator, Payload, Record, SecretId, Trust, Version},
@@ -166,14 +166,14 @@ fn commit() -> CommitBody {
         lease: LEASE,
         sequence: 7,
         previous: Some(SnapshotId([4; 32])),
-        lineage: LineageId([5; 16]),
+        series: SeriesId([5; 16]),
         complete: true,
         at: UnixMillis(1_700_000_000_000),
         nodes: manifest().encode().1,
         held: vec![reference(9).id],
         segments: vec![name(6)],
         bytes_stored: 12_345,
-        authority: KIT.authorize(PublicKey([10; 32]), ClientId([3; 16]), Signer::from_seed(&[4; 32]).public()),
+        key_certificate: KIT.authorize(PublicKey([10; 32]), ClientId([3; 16]), Signer::from_seed(&[4; 32]).public()),
         ring: Blob(sealed_ring()),
         own: 1,
         manifest: Blob(sealed_manifest()),
@@ -221,9 +221,9 @@ fn a_ring_keeps_the_former_identities_that_fit() {
 }
 
 fn sealed_ring() -> Vec<u8> {
-    let authority = KIT.authorize(PublicKey([10; 32]), ClientId([3; 16]), Signer::from_seed(&[4; 32]).public());
-    let authority = KeyCertificate::open(&authority).unwrap();
-    authority.wrap_ring(&KIT.first_ring_key(), &ring())
+    let key_certificate = KIT.authorize(PublicKey([10; 32]), ClientId([3; 16]), Signer::from_seed(&[4; 32]).public());
+    let key_certificate = KeyCertificate::open(&key_certificate).unwrap();
+    key_certificate.wrap_ring(&KIT.first_ring_key(), &ring())
 }
 
 fn index_keys() -> IndexKeys {
@@ -467,27 +467,27 @@ fn a_kit_opens_the_key_ring_of_a_commit() {
     let signer = Signer::from_seed(&[4; 32]);
     let client = ClientId([3; 16]);
     let stored = CommitObject::seal(&commit(), &signer);
-    let (body, authority) = CommitBody::with_authority(&stored, &client).unwrap();
-    assert!(authority.open_ring(&KIT.ring_key(&authority).unwrap(), &body.ring.0) == Ok(ring()));
-    assert!(Kit([0; 32]).ring_key(&authority).is_none());
-    CommitBody::with_authority(&stored, &ClientId([4; 16])).unwrap_err();
+    let (body, key_certificate) = CommitBody::with_key_certificate(&stored, &client).unwrap();
+    assert!(key_certificate.open_ring(&KIT.ring_key(&key_certificate).unwrap(), &body.ring.0) == Ok(ring()));
+    assert!(Kit([0; 32]).ring_key(&key_certificate).is_none());
+    CommitBody::with_key_certificate(&stored, &ClientId([4; 16])).unwrap_err();
     // An attacker with storage access can copy the key certificate, but lacks the commit key that it names.
     let stranger = Signer::from_seed(&[5; 32]);
-    CommitBody::with_authority(&CommitObject::seal(&commit(), &stranger), &client).unwrap_err();
+    CommitBody::with_key_certificate(&CommitObject::seal(&commit(), &stranger), &client).unwrap_err();
     let own = Kit([6; 32]).authorize(PublicKey([10; 32]), client, stranger.public());
-    let forged = CommitObject::seal(&CommitBody { authority: own, ..commit() }, &stranger);
-    assert!(KIT.ring_key(&CommitBody::with_authority(&forged, &client).unwrap().1).is_none());
+    let forged = CommitObject::seal(&CommitBody { key_certificate: own, ..commit() }, &stranger);
+    assert!(KIT.ring_key(&CommitBody::with_key_certificate(&forged, &client).unwrap().1).is_none());
     // A ring is bound to one key certificate.
-    let later = KeyCertificate { number: 2, ..authority };
+    let later = KeyCertificate { number: 2, ..key_certificate };
     assert!(later.open_ring(&KIT.first_ring_key(), &body.ring.0).is_err());
 }
 
 #[test]
 fn a_new_kit_shows_that_the_one_before_has_handed_over() {
-    let first = KeyCertificate::open(&commit().authority).unwrap();
+    let first = KeyCertificate::open(&commit().key_certificate).unwrap();
     let new = Kit([9; 32]);
     let signed = KIT.authorize_next(&first, PublicKey([5; 32]), &new);
-    let stored = codec::decode("authority", &golden("next-kit", &codec::encode(&signed))).unwrap();
+    let stored = codec::decode("key certificate", &golden("next-kit", &codec::encode(&signed))).unwrap();
     let second = KeyCertificate::open(&stored).unwrap();
     assert!(second.kit == new.keys() && second.follows(&KIT.keys()));
     assert!(!KeyCertificate { number: 3, ..second }.follows(&KIT.keys()));
@@ -497,7 +497,7 @@ fn a_new_kit_shows_that_the_one_before_has_handed_over() {
 /// A replaced machine cannot decrypt its successor's key rings.
 #[test]
 fn each_key_certificate_has_its_own_ring_key() {
-    let first = KeyCertificate::open(&commit().authority).unwrap();
+    let first = KeyCertificate::open(&commit().key_certificate).unwrap();
     let signed = KIT.authorize_next(&first, PublicKey([5; 32]), &KIT);
     let second = KeyCertificate::open(&signed).unwrap();
     assert_eq!((second.number, second.commit_keys()), (2, vec![first.commit, PublicKey([5; 32])]));

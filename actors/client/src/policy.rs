@@ -108,9 +108,9 @@ pub(super) struct Sources {
     pub missing: Vec<String>,
     /// The paths and wildcards that those reasons are about.
     missing_paths: Vec<PathBuf>,
-    /// The names that identify the lineage: each path and each wildcard. A missing source stays among them, because
-    /// retention notices a loss only within a lineage.
-    lineage: Vec<PathBuf>,
+    /// The names that identify the series: each path and each wildcard. A missing source stays among them, because
+    /// retention notices a loss only within a series.
+    series: Vec<PathBuf>,
     /// The policy's exclusions.
     path_rules: Vec<(PathBuf, Rules)>,
     system: System,
@@ -146,17 +146,17 @@ impl Sources {
                              not backed up."
                         ));
                     }
-                    sources.lineage.push(if path == literal { path.clone() } else { link_name(literal) });
+                    sources.series.push(if path == literal { path.clone() } else { link_name(literal) });
                     sources.add(path, literal);
                 }
                 (Ok(None), _) if item.origin == Origin::Default => {}
                 (Ok(None), _) => {
-                    sources.lineage.push(literal.into());
+                    sources.series.push(literal.into());
                     sources.miss(literal, format!("{text} does not exist"));
                 }
                 (Err(why), _) => {
                     let is_link = files.stat(literal).is_ok_and(|found| found.kind == Kind::Symlink);
-                    sources.lineage.push(if is_link { link_name(literal) } else { literal.into() });
+                    sources.series.push(if is_link { link_name(literal) } else { literal.into() });
                     sources.miss(literal, format!("{text} {why}"));
                 }
             }
@@ -185,7 +185,7 @@ impl Sources {
         request.rules.path_rules = self.path_rules;
         request.rules.aliases = self.aliases;
         request.rules.missing_sources = self.missing_paths;
-        request.rules.lineage = Some(self.lineage);
+        request.rules.series = Some(self.series);
         Ok(())
     }
 
@@ -233,13 +233,13 @@ impl Sources {
             }
         }
         if self.found.len() > found_before || self.missing.len() > missing_before {
-            // The prefix keeps it apart from the lineage of the literal path.
-            self.lineage.push(format!("wildcard:{text}").into());
+            // The prefix keeps it apart from the series of the literal path.
+            self.series.push(format!("wildcard:{text}").into());
         }
     }
 }
 
-/// The name in a lineage of a source that is reached through a symbolic link, wherever that leads today. The prefix
+/// The name in a series of a source that is reached through a symbolic link, wherever that leads today. The prefix
 /// keeps it apart from backups of the link itself.
 pub(super) fn link_name(link: &Path) -> PathBuf {
     let mut name = OsString::from("link:");

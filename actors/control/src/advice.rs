@@ -52,7 +52,7 @@ pub fn location_options(location: &Storage) -> String {
 /// The sentence, without its full stop, that says how to fill an empty primary from its copies.
 pub fn refill(storage: &Storage) -> String {
     // A built-in storage makes a new CA on a new disk.
-    let ca_file = if storage.authorities.is_empty() { "" } else { " --ca-file CA_FILE" };
+    let ca_file = if storage.ca_certificates.is_empty() { "" } else { " --ca-file CA_FILE" };
     format!(
         "If its data is permanently lost and an empty disk or bucket has taken its place, `nuthatch storage add {} \
          --refill {}{ca_file}` lets its copies fill it again",
@@ -116,13 +116,13 @@ mod tests {
             bucket: "nuthatch".into(),
             prefix: "repository".into(),
             virtual_host: false,
-            authorities: Vec::new(),
+            ca_certificates: Vec::new(),
             credential: Default::default(),
             more: Default::default(),
         };
         let command = "add main --refill --endpoint https://nas.lan:9300/nuthatch/repository --credentials-file FILE";
         assert!(refill(&storage).contains(&format!("{command}`")), "{}", refill(&storage));
-        storage.authorities.push(vec![1]);
+        storage.ca_certificates.push(vec![1]);
         assert!(refill(&storage).contains(&format!("{command} --ca-file CA_FILE`")), "{}", refill(&storage));
     }
 

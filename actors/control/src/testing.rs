@@ -7,7 +7,7 @@ use protocol::{
     crypto::sign::{self, Signed, Signer},
     format::{commit::CommitFacts, kit::Kit},
     ids::{
-        AttemptId, ClientId, ClusterId, DomainId, EncryptionKey, LeaseId, LineageId, PublicKey, RepositoryId, Sha256,
+        AttemptId, ClientId, ClusterId, DomainId, EncryptionKey, LeaseId, PublicKey, RepositoryId, SeriesId, Sha256,
         TokenId,
     },
     names::{ObjectName, ObjectPrefix},
@@ -50,7 +50,7 @@ pub fn storage_named(name: &str) -> Storage {
         bucket: name.into(),
         prefix: String::new(),
         virtual_host: false,
-        authorities: Vec::new(),
+        ca_certificates: Vec::new(),
         credential: protocol::ids::Hash::of(name.as_bytes()),
         more: Default::default(),
     }
@@ -125,18 +125,18 @@ pub fn client(number: u8) -> ClientId {
 }
 
 /// The first key certificate of a client with these keys.
-pub fn authority(keys: &ClientKeys) -> Signed {
+pub fn key_certificate(keys: &ClientKeys) -> Signed {
     Kit([5; 32]).authorize(key(ROOT), ClientId::of_key(&keys.tls), keys.commit)
 }
 
 pub fn redemption(token_number: u8, keys: ClientKeys, name: &str) -> Signed {
-    let authority = authority(&keys);
+    let key_certificate = key_certificate(&keys);
     let name = name.into();
     let redemption = Redemption {
         cluster: cluster(),
         token: token(token_number),
         keys,
-        authority,
+        key_certificate,
         name,
         exporter: [9; 32],
         more: Default::default(),
@@ -227,7 +227,7 @@ pub fn fresh_grant(ledger: &Ledger, number: u8, repository_number: u8) -> Comman
     Command::GrantLease {
         client: client(number),
         repository: repository(repository_number),
-        lineage: lineage(0),
+        series: series_id(0),
         attempt: AttemptId(attempt),
         after: None,
     }
@@ -257,8 +257,8 @@ pub fn missing(name: ObjectName) -> Suspect {
     Suspect { key: ObjectPrefix::Pack(DOMAIN).object(name), is_missing: true }
 }
 
-pub fn lineage(number: u8) -> LineageId {
-    LineageId([number; 16])
+pub fn series_id(number: u8) -> SeriesId {
+    SeriesId([number; 16])
 }
 
 /// A commit that fits its lease, with one segment.
@@ -268,7 +268,7 @@ pub fn commit_of(lease: &Lease, complete: bool) -> CommitFacts {
         object: object(lease.id, 0),
         sequence: lease.sequence,
         previous: lease.previous,
-        lineage: lease.lineage,
+        series: lease.series,
         complete,
         segments: vec![object(lease.id, 1)],
         bytes_stored: 1000,

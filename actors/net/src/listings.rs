@@ -77,7 +77,7 @@ pub async fn attests(link: &Link, lacking: bool) -> Result<Vec<ClientAttest>, Fa
 mod tests {
     use protocol::{
         format::commit::CommitFacts,
-        ids::{LeaseId, LineageId, RepositoryId, Sha256},
+        ids::{LeaseId, RepositoryId, SeriesId, Sha256},
         names::ObjectName,
         replicated::SnapshotRecord,
         time::UnixMillis,
@@ -92,7 +92,7 @@ mod tests {
             object: ObjectName { lease, hash: Sha256([number; 32]) },
             sequence: number.into(),
             previous: None,
-            lineage: LineageId([1; 16]),
+            series: SeriesId([1; 16]),
             complete: true,
             segments: Vec::new(),
             bytes_stored: 0,

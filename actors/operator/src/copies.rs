@@ -78,7 +78,8 @@ impl Operator {
         let is_known = earlier.as_ref().is_some_and(|earlier| earlier.storage.is_at(&copy));
         let is_marked = copy_checks::check_contents(&self.env, &copy, credential, is_known).await?;
         // Each disk has a CA of its own, so a new CA at the same address may be an older disk.
-        let is_other_disk = |it: &Location| it.settings.is_removable && it.storage.authorities != copy.authorities;
+        let is_other_disk =
+            |it: &Location| it.settings.is_removable && it.storage.ca_certificates != copy.ca_certificates;
         let is_marked = is_marked && !earlier.as_ref().is_some_and(is_other_disk);
         let mut location = Location { slot: storage.next_slot(), storage: copy, settings, since: self.env.clock.now() };
         match earlier {

@@ -136,8 +136,10 @@ impl Operator {
 
     /// Revokes a client's current keys. Its recovery kit can issue new ones.
     pub async fn revoke_keys(&self, client: &Enrollment, reason: &str) -> Result<(), Failure> {
-        self.submit(vec![Payload::ClientRevocation(Revocation::new(client.client, reason).through(client.authority))])
-            .await
+        self.submit(vec![Payload::ClientRevocation(
+            Revocation::new(client.client, reason).through(client.certificate_number),
+        )])
+        .await
     }
 
     /// The keys that a client has had, with their key rings.

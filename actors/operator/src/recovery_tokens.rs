@@ -52,7 +52,7 @@ impl Operator {
         let token = RecoveryToken(self.trust().token(self.env.rng.array()));
         let recovery = RecoveryTerms {
             client: enrollment.client,
-            certificate: enrollment.authority,
+            certificate: enrollment.certificate_number,
             may_replace: new.may_replace,
             revoked,
         };

@@ -36,7 +36,7 @@ pub async fn search_path(
     let names = paths::components(path)?;
     let mut found = PathSearch::default();
     let mut position = 0_usize;
-    // Each manifest is read, because a wildcard gives the snapshots of one lineage different sources. The first
+    // Each manifest is read, because a wildcard gives the snapshots of one series different sources. The first
     // snapshot usually ends the search, so the batches start small.
     while position < snapshots.len() {
         let mut reads = Vec::new();

@@ -13,7 +13,7 @@ use protocol::{
         kit::{FormerIdentity, KeyCertificate, OwnSecret, Ring, RingKey, WrappedRing},
         node::NodeKeys,
     },
-    ids::{ClientId, LineageId, PublicKey, RepositoryId},
+    ids::{ClientId, PublicKey, RepositoryId, SeriesId},
     limits,
     names::{ObjectKey, ObjectName, ObjectPrefix},
     path::PathBuf,
@@ -32,7 +32,7 @@ pub struct Author {
     /// The client's own secrets, from which the keys of trees and manifests are derived.
     pub own: Vec<OwnSecret>,
     /// A `KeyCertificate` that binds the signer's key to a client.
-    pub authority: Signed,
+    pub key_certificate: Signed,
     /// The key that wraps key rings for the client's recovery kit.
     pub ring_key: RingKey,
 }
@@ -127,16 +127,16 @@ impl Keys {
         index: IndexKeys,
         former: Vec<FormerIdentity>,
     ) -> Result<Self, RepoError> {
-        let Author { signer, own, authority: signed, ring_key } = author;
-        let authority =
+        let Author { signer, own, key_certificate: signed, ring_key } = author;
+        let key_certificate =
             KeyCertificate::open(&signed).map_err(|error| RepoError::decoding("the client's keys", error))?;
-        if authority.commit != signer.public() {
+        if key_certificate.commit != signer.public() {
             return Err(RepoError::internal("the client's key certificate is for different keys"));
         }
         let mut ring = Ring { domain, generations: generations.to_vec(), index, own, more: Default::default() };
         ring.add_former(former);
-        let keys = Self::of_ring(&ring, authority.client, authority.commit_keys())?;
-        Ok(Self { writing: Some((signer, WrappedRing::new(signed, &authority, &ring_key, &ring))), ..keys })
+        let keys = Self::of_ring(&ring, key_certificate.client, key_certificate.commit_keys())?;
+        Ok(Self { writing: Some((signer, WrappedRing::new(signed, &key_certificate, &ring_key, &ring))), ..keys })
     }
 
     /// Derives read-only keys from a key ring, for data signed with `commit_keys`.
@@ -202,10 +202,10 @@ impl Keys {
         self.writing.as_ref().ok_or_else(|| RepoError::invalid("these keys are read-only and cannot create backups"))
     }
 
-    /// The lineage of backups of these sources: those that build on each other, on whichever machine.
-    pub fn lineage(&self, sources: &[PathBuf]) -> LineageId {
+    /// The series of backups of these sources: those that build on each other, on whichever machine.
+    pub fn series(&self, sources: &[PathBuf]) -> SeriesId {
         let sources: Vec<&[u8]> = sources.iter().map(|path| path.as_os_str().as_encoded_bytes()).collect();
-        keys::lineage(&self.secrets.earlier.first().unwrap_or(&self.secrets.own).secret, &sources)
+        keys::series(&self.secrets.earlier.first().unwrap_or(&self.secrets.own).secret, &sources)
     }
 
     /// A pad that hides a node's key from a local user. It survives restarts of the agent and rotations of the keys.

@@ -1032,9 +1032,9 @@ async fn a_kit_and_the_storage_restore_everything() {
     let client = world.context.keys.client();
     let commit = ObjectPrefix::Snapshot(client).object(outcome.facts.object);
     let bytes = world.objects.get(&commit, None).await.unwrap();
-    let (commit, authority) = CommitBody::with_authority(&bytes, &client).unwrap();
-    let ring = authority.open_ring(&support::KIT.ring_key(&authority).unwrap(), &commit.ring.0).unwrap();
-    let keys = Keys::of_ring(&ring, client, authority.commit_keys()).unwrap();
+    let (commit, key_certificate) = CommitBody::with_key_certificate(&bytes, &client).unwrap();
+    let ring = key_certificate.open_ring(&support::KIT.ring_key(&key_certificate).unwrap(), &commit.ring.0).unwrap();
+    let keys = Keys::of_ring(&ring, client, key_certificate.commit_keys()).unwrap();
     world.context = Context { keys: Arc::new(keys), cache: Arc::new(support::MemoryCache::default()), ..world.context };
     let restored = world.restore(Some("/src"), "/out").await.unwrap();
     assert_eq!(counts(&restored), (2, 0, 0, 0));

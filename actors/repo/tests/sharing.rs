@@ -17,7 +17,7 @@ use protocol::{
         keys::IndexKeys,
         pack::{self, PackWriter, Tail},
     },
-    ids::{ChunkId, ClientId, DomainId, Hash, LeaseId, LineageId, PublicKey, RepositoryId, Sha256},
+    ids::{ChunkId, ClientId, DomainId, Hash, LeaseId, PublicKey, RepositoryId, SeriesId, Sha256},
     names::{ObjectKey, ObjectName, ObjectPrefix},
     record::{Chunker, Trust},
     replicated::{SharedSegment, SuspectObject},
@@ -105,7 +105,7 @@ fn put_segment(world: &World, table: &[PackRow], rows: &[ChunkRow]) -> SharedSeg
 fn job(world: &World, lease: u64, shared: &[SharedSegment]) -> BackupJob {
     let mut job = world.job(SOURCE);
     job.lease.id = LeaseId { incarnation: 1, index: lease };
-    job.lease.lineage = LineageId([8; 16]);
+    job.lease.series = SeriesId([8; 16]);
     job.lease.view.shared = shared.to_vec();
     job
 }

@@ -305,15 +305,15 @@ async fn view_is_shared_until_it_is_old_or_lacks_a_snapshot() {
 }
 
 #[tokio::test]
-async fn path_search_examines_each_snapshot_of_a_wildcard_lineage() {
+async fn path_search_examines_each_snapshot_of_a_wildcard_series() {
     let mut machine = Machine::new();
     machine.world.files.write("/home/ann/file", "x");
     machine.world.files.write("/home/bob/docs/file", "x");
     let mut whole = machine.back_up_paths(&["/home/ann", "/home/bob"]).await;
     let without = machine.back_up_paths(&["/home/ann"]).await;
     let part = machine.back_up_paths(&["/home/bob/docs"]).await;
-    // The source `/home/*` puts both into one lineage.
-    whole.commit.lineage = without.commit.lineage;
+    // The source `/home/*` puts both into one series.
+    whole.commit.series = without.commit.series;
     let newest_first = [&part, &without, &without, &without, &without, &whole];
     for (path, expected) in [
         ("/home/bob", (Some(0), Some(5))),

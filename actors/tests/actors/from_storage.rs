@@ -120,19 +120,20 @@ fn kit(seed: u8) -> Kit {
 /// A client's first keys, with the first kit.
 fn first_keys(client: ClientId) -> Author {
     let signer = Signer::from_seed(&[client.0[0]; 32]);
-    let authority = kit(1).authorize(PublicKey([8; 32]), client, signer.public());
+    let key_certificate = kit(1).authorize(PublicKey([8; 32]), client, signer.public());
     let own = vec![OwnSecret { number: 1, secret: [client.0[0]; 32] }];
-    Author { signer, own, authority, ring_key: kit(1).first_ring_key() }
+    Author { signer, own, key_certificate, ring_key: kit(1).first_ring_key() }
 }
 
 /// The keys that replace those, with the second kit.
 fn second_keys() -> Author {
     let first = first_keys(CLIENT);
     let signer = Signer::from_seed(&[20; 32]);
-    let authority = kit(1).authorize_next(&KeyCertificate::open(&first.authority).unwrap(), signer.public(), &kit(2));
-    let ring_key = kit(2).ring_key(&KeyCertificate::open(&authority).unwrap()).unwrap();
+    let key_certificate =
+        kit(1).authorize_next(&KeyCertificate::open(&first.key_certificate).unwrap(), signer.public(), &kit(2));
+    let ring_key = kit(2).ring_key(&KeyCertificate::open(&key_certificate).unwrap()).unwrap();
     let own = vec![first.own[0].clone(), OwnSecret { number: 2, secret: [21; 32] }];
-    Author { signer, own, authority, ring_key }
+    Author { signer, own, key_certificate, ring_key }
 }
 
 /// A machine that backs up once an hour, and its storage.
@@ -242,7 +243,7 @@ impl History {
             bucket: "nuts".into(),
             prefix: String::new(),
             virtual_host: false,
-            authorities: Vec::new(),
+            ca_certificates: Vec::new(),
             credential: Default::default(),
             more: Default::default(),
         };

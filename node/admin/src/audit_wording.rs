@@ -246,7 +246,7 @@ mod tests {
             bucket: "b".into(),
             prefix: String::new(),
             virtual_host: false,
-            authorities: Vec::new(),
+            ca_certificates: Vec::new(),
             credential: Hash([0; 32]),
             more: Default::default(),
         }

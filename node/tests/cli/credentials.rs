@@ -65,7 +65,7 @@ impl Bucket {
             bucket: given("S3_BUCKET", "bucket"),
             prefix: blake3::hash(fleet.file("").as_bytes()).to_hex()[..16].into(),
             virtual_host: false,
-            authorities: Vec::new(),
+            ca_certificates: Vec::new(),
             credential: Default::default(),
             more: Default::default(),
         };
@@ -245,22 +245,23 @@ async fn storage_writer_cannot_forge_files_or_keys_for_a_kit() {
     let member = profile(&fleet, "member").client();
     for whose in [client, member] {
         let bytes = bucket.objects(&format!("client/{whose}")).await.remove(0).1;
-        commits.push((CommitBody::with_authority(&bytes, &whose).unwrap(), bytes));
+        commits.push((CommitBody::with_key_certificate(&bytes, &whose).unwrap(), bytes));
     }
-    let [((own, authority), _), ((members, _), as_it_is)] = &commits[..] else { unreachable!() };
+    let [((own, key_certificate), _), ((members, _), as_it_is)] = &commits[..] else { unreachable!() };
 
-    // The next commit of the client: with its authority, and with that of another kit; a member's; and rubbish.
+    // The next commit of the client: with its key certificate, and with that of another kit; a member's; and rubbish.
     let thief = Signer::from_seed(&[1; 32]);
     let thiefs_kit = Kit([2; 32]);
     let next =
         CommitBody { sequence: 2, manifest: members.manifest.clone(), nodes: members.nodes.clone(), ..own.clone() };
-    let signed = thiefs_kit.authorize_next(authority, thief.public(), &thiefs_kit);
+    let signed = thiefs_kit.authorize_next(key_certificate, thief.public(), &thiefs_kit);
     let later = KeyCertificate::open(&signed).unwrap();
     let ring = profile(&fleet, "member").present().author();
-    let ring = KeyCertificate::open(&members.authority).unwrap().open_ring(&ring.ring_key, &members.ring.0).unwrap();
+    let ring =
+        KeyCertificate::open(&members.key_certificate).unwrap().open_ring(&ring.ring_key, &members.ring.0).unwrap();
     let ring = Blob(later.wrap_ring(&thiefs_kit.ring_key(&later).unwrap(), &ring));
-    let forged =
-        [next.clone(), CommitBody { authority: signed, ring, ..next }].map(|body| CommitObject::seal(&body, &thief));
+    let forged = [next.clone(), CommitBody { key_certificate: signed, ring, ..next }]
+        .map(|body| CommitObject::seal(&body, &thief));
     for bytes in forged.iter().chain([as_it_is, &vec![7; 500]]) {
         for index in [0, own.lease.index + 1] {
             let name = ObjectName { lease: LeaseId { index, ..own.lease }, hash: Sha256::of(bytes) };
@@ -301,13 +302,13 @@ async fn forged_key_ring_from_old_keys_breaks_no_later_snapshot() {
 
     // It has rubbish under every number that comes later. A ticket would do to store it.
     let bytes = bucket.objects(&format!("client/{client}")).await.remove(0).1;
-    let (commit, authority) = CommitBody::with_authority(&bytes, &client).unwrap();
-    let mut ring = authority.open_ring(&thief.ring_key, &commit.ring.0).unwrap();
+    let (commit, key_certificate) = CommitBody::with_key_certificate(&bytes, &client).unwrap();
+    let mut ring = key_certificate.open_ring(&thief.ring_key, &commit.ring.0).unwrap();
     let cipher = ring.generations[0].cipher;
     ring.own.extend((2..300).map(|number| OwnSecret { number, secret: [1; 32] }));
     ring.generations.extend((1..300).map(|number| Generation { number, cipher, secret: [2; 32] }));
     let bytes = CommitObject::seal(
-        &CommitBody { ring: Blob(authority.wrap_ring(&thief.ring_key, &ring)), ..commit },
+        &CommitBody { ring: Blob(key_certificate.wrap_ring(&thief.ring_key, &ring)), ..commit },
         &thief.signer,
     );
     let name = ObjectName { lease: commit.lease, hash: Sha256::of(&bytes) };

@@ -70,7 +70,7 @@ fn wildcard_source_keeps_its_series_as_matches_change() {
         let own = review["snapshots"].as_array().unwrap().iter().find(|it| it["id"] == id).unwrap();
         (own["lineage"].as_str().unwrap().to_owned(), listed(&fleet, &files, "kind", "file"))
     };
-    let (lineage, files) = back_up();
+    let (series, files) = back_up();
     assert_eq!(files, ["ann/docs/a"]);
     write(&fleet, &["bob/docs/b"]);
     // Matches that lead into /proc or to the data directory are left out without an error.
@@ -78,7 +78,7 @@ fn wildcard_source_keeps_its_series_as_matches_change() {
         fs::create_dir(fleet.path(&format!("source/{name}"))).unwrap();
         symlink(target, fleet.path(&format!("source/{name}/docs"))).unwrap();
     }
-    assert_eq!(back_up(), (lineage.clone(), vec!["ann/docs/a".into(), "bob/docs/b".into()]));
+    assert_eq!(back_up(), (series.clone(), vec!["ann/docs/a".into(), "bob/docs/b".into()]));
     for (name, is_included) in [("bob/docs/b", true), ("guest/docs/a", false), ("ann/music/a", false)] {
         let tested = fleet.operator(&["policy", "test", "c", &format!("{source}/{name}")]).well();
         assert_eq!(tested["included"], is_included, "{name}");
@@ -88,7 +88,7 @@ fn wildcard_source_keeps_its_series_as_matches_change() {
     fleet.client("c", &["snapshot", "create"]).fails(1, "invalid", &["typo matches nothing"]);
     write(&fleet, &["*/docs/literal"]);
     let (other, files) = back_up();
-    assert!(other != lineage && files == ["*/docs/literal"], "{files:?}");
+    assert!(other != series && files == ["*/docs/literal"], "{files:?}");
 }
 
 #[test]

@@ -75,9 +75,9 @@ async fn separate_with(fleet: &Fleet, old_kit: &str, former: fn(&KeyCertificate)
     let client = Client::open(real.env(), Pace::Busy).unwrap();
     let author = client.profile().present().author();
     ring.own = author.own;
-    let certificate = KeyCertificate::open(&author.authority).unwrap();
+    let certificate = KeyCertificate::open(&author.key_certificate).unwrap();
     ring.add_former(former(&certificate));
-    let ring = WrappedRing::new(author.authority, &certificate, &author.ring_key, &ring);
+    let ring = WrappedRing::new(author.key_certificate, &certificate, &author.ring_key, &ring);
     let deposition =
         Deposition { client: enrollment.client, ring, custody: Custody::default(), more: Default::default() };
     let deposition = Signed::new(&author.signer, sign::DEPOSITION, codec::encode(&deposition));

@@ -39,7 +39,7 @@ pub fn open_store(fleet: &Fleet, endpoint: &str, bucket: &str) -> Arc<dyn Object
         bucket: bucket.into(),
         prefix: "fleet".into(),
         virtual_host: false,
-        authorities: Vec::new(),
+        ca_certificates: Vec::new(),
         credential: Default::default(),
         more: Default::default(),
     };

@@ -18,7 +18,7 @@ impl HttpRaw {
             .retry_policy(RetryPolicy::disabled())
             .redirect_policy(RedirectPolicy::none())
             .default_status_policy(StatusPolicy::Response);
-        for authority in &storage.authorities {
+        for authority in &storage.ca_certificates {
             client = client.tls_root_store(TlsRootStore::Specific).tls_root_ca_der(authority.clone());
         }
         Self(client.build().unwrap())

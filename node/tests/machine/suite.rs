@@ -33,7 +33,7 @@ pub fn storage(endpoint: impl Into<String>, bucket: &str, prefix: &str) -> Stora
         bucket: bucket.into(),
         prefix: prefix.into(),
         virtual_host: false,
-        authorities: Vec::new(),
+        ca_certificates: Vec::new(),
         more: Default::default(),
         credential: Default::default(),
     }
@@ -101,8 +101,8 @@ impl Other {
     fn at(&self, variable_of_endpoint: &str, prefix: &str) -> Storage {
         let endpoint = variable(variable_of_endpoint);
         let pem = std::fs::read(variable("S3_CA_FILE")).unwrap();
-        let authorities = node_s3::client::certificates(&pem).unwrap();
-        Storage { endpoint, authorities, prefix: prefix.into(), ..self.storage.clone() }
+        let ca_certificates = node_s3::client::certificates(&pem).unwrap();
+        Storage { endpoint, ca_certificates, prefix: prefix.into(), ..self.storage.clone() }
     }
 }
 

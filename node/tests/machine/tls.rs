@@ -58,7 +58,7 @@ async fn start_tls(directory: &Path, files: TlsFiles) -> Running {
 }
 
 fn trusting(running: &Running, authority: &Ca) -> Storage {
-    Storage { authorities: vec![authority.der().to_vec()], ..running.storage.clone() }
+    Storage { ca_certificates: vec![authority.der().to_vec()], ..running.storage.clone() }
 }
 
 /// Asserts that all storage operations fail with the same error, and returns it.
@@ -112,7 +112,7 @@ async fn only_the_configured_ca_is_trusted() {
     assert!(error.contains("does not trust") && error.contains("--ca-file"), "{error}");
     // One of several is enough.
     let mut both = trusting(&running, &wrong);
-    both.authorities.push(right.der().to_vec());
+    both.ca_certificates.push(right.der().to_vec());
     storages().store(&both, &credential()).unwrap().put_new("a", body(10, 1)).await.unwrap();
     running.stop().await;
 }
@@ -162,7 +162,7 @@ async fn a_self_signed_certificate_is_its_own_authority() {
     let key = KeyPair::generate().unwrap();
     let certificate = params("127.0.0.1").self_signed(&key).unwrap();
     let running = start_tls(directory.path(), write(directory.path(), &certificate, &key)).await;
-    let storage = Storage { authorities: vec![certificate.der().to_vec()], ..running.storage.clone() };
+    let storage = Storage { ca_certificates: vec![certificate.der().to_vec()], ..running.storage.clone() };
     storages().store(&storage, &credential()).unwrap().put_new("a", body(10, 1)).await.unwrap();
     running.stop().await;
 }

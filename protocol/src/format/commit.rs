@@ -12,7 +12,7 @@ use crate::{
     codec::{self, DecodeError, blob::Blob, extensions::Extensions},
     crypto::sign::{self, Signed, Signer},
     format::{self, Magic, kit::KeyCertificate, list},
-    ids::{ChunkId, ClientId, DomainId, LeaseId, LineageId, PublicKey, RepositoryId, SnapshotId},
+    ids::{ChunkId, ClientId, DomainId, LeaseId, PublicKey, RepositoryId, SeriesId, SnapshotId},
     limits,
     names::ObjectName,
     replicated::Coverage,
@@ -30,10 +30,10 @@ pub struct CommitFacts {
     pub object: ObjectName,
     /// The position in the client's chain of commits, from 1.
     pub sequence: u64,
-    /// The commit before it in the chain, of whatever lineage.
+    /// The commit before it in the chain, of whatever series.
     pub previous: Option<SnapshotId>,
-    /// The lineage it belongs to.
-    pub lineage: LineageId,
+    /// The series it belongs to.
+    pub series: SeriesId,
     /// Whether it is a whole backup, or a part of one that goes on in the next lease.
     pub complete: bool,
     /// Index segments that the client wrote under this lease.
@@ -57,8 +57,8 @@ pub struct CommitBody {
     pub sequence: u64,
     /// The commit before it in the chain.
     pub previous: Option<SnapshotId>,
-    /// The lineage it belongs to.
-    pub lineage: LineageId,
+    /// The series it belongs to.
+    pub series: SeriesId,
     /// Whether it is a whole backup, or a part of one that goes on in the next lease.
     pub complete: bool,
     /// The time of the commit by the client's clock. It is the only source of that time if the ledger is lost.
@@ -72,7 +72,7 @@ pub struct CommitBody {
     /// Bytes of packs and segments written under the lease.
     pub bytes_stored: u64,
     /// The `KeyCertificate` of the commit key, signed by the client's recovery kit.
-    pub authority: Signed,
+    pub key_certificate: Signed,
     /// The client's key ring, wrapped for the recovery kit.
     pub ring: Blob,
     /// The number of the `OwnSecret` that encrypts the manifest.
@@ -154,13 +154,13 @@ impl CommitBody {
 
     /// Decodes a commit, and verifies it against its embedded key certificate. The caller must check that the
     /// certificate's recovery kit is the client's.
-    pub fn with_authority(bytes: &[u8], client: &ClientId) -> Result<(Self, KeyCertificate), DecodeError> {
+    pub fn with_key_certificate(bytes: &[u8], client: &ClientId) -> Result<(Self, KeyCertificate), DecodeError> {
         let what = MAGIC.name;
         let signed: Signed = codec::decode(what, format::body(MAGIC, bytes)?)?;
         let body = CommitObject::open(bytes, &[signed.author])?;
-        let authority = KeyCertificate::open(&body.authority)?;
-        if (authority.client, body.client, authority.commit) == (*client, *client, signed.author) {
-            Ok((body, authority))
+        let key_certificate = KeyCertificate::open(&body.key_certificate)?;
+        if (key_certificate.client, body.client, key_certificate.commit) == (*client, *client, signed.author) {
+            Ok((body, key_certificate))
         } else {
             Err(DecodeError::Forged { what, reason: "its key certificate does not match its author" })
         }
@@ -173,7 +173,7 @@ impl CommitBody {
             object,
             sequence: self.sequence,
             previous: self.previous,
-            lineage: self.lineage,
+            series: self.series,
             complete: self.complete,
             segments: self.segments.clone(),
             bytes_stored: self.bytes_stored,

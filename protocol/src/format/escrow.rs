@@ -105,11 +105,11 @@ impl EscrowKey {
     /// Wraps the ring key of a key certificate for this escrow key.
     pub fn seal(
         &self,
-        authority: &Signed,
+        key_certificate: &Signed,
         key: &RingKey,
         fill: &mut dyn FnMut(&mut [u8]),
     ) -> Result<EncryptedBox, DecodeError> {
-        encryption::seal_to(&self.0, &info(authority), &key.0, fill)
+        encryption::seal_to(&self.0, &info(key_certificate), &key.0, fill)
     }
 }
 
@@ -117,12 +117,13 @@ impl OpenRing {
     /// Recovers a ring's key with a private escrow key. Returns `None` if the ring has no box for that key.
     pub fn of(ring: WrappedRing, secret: &DecryptionKey) -> Option<Result<Self, DecodeError>> {
         let sealed = ring.escrow.iter().find(|sealed| sealed.to == secret.public())?;
-        let key = secret.open(sealed, &info(&ring.authority)).and_then(|key| codec::decode::<RingKey>(WHAT, &key));
+        let key =
+            secret.open(sealed, &info(&ring.key_certificate)).and_then(|key| codec::decode::<RingKey>(WHAT, &key));
         Some(key.and_then(|key| ring.open(&key).map(|_| Self { ring, key })))
     }
 }
 
 /// HPKE's `info`.
-fn info(authority: &Signed) -> Vec<u8> {
-    [&b"nuthatch v2 escrow"[..], &authority.hash().0].concat()
+fn info(key_certificate: &Signed) -> Vec<u8> {
+    [&b"nuthatch v2 escrow"[..], &key_certificate.hash().0].concat()
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, ZeroizeOnDrop};
 
 use super::chunk::ChunkKey;
-use crate::{codec::DecodeError, crypto::aead::Cipher, format::Fields, ids::LineageId};
+use crate::{codec::DecodeError, crypto::aead::Cipher, format::Fields, ids::SeriesId};
 
 /// One generation of the secret that encrypts a domain's shared chunks. A rotation adds the next.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -154,8 +154,8 @@ pub fn manifest_key(client_secret: &[u8; 32]) -> [u8; 32] {
     derive("nuthatch v2 manifest key", client_secret, b"")
 }
 
-/// The lineage of backups of these sources: absolute paths, in any order.
-pub fn lineage(client_secret: &[u8; 32], sources: &[&[u8]]) -> LineageId {
+/// The series of backups of these sources: absolute paths, in any order.
+pub fn series(client_secret: &[u8; 32], sources: &[&[u8]]) -> SeriesId {
     let mut sources = sources.to_vec();
     sources.sort_unstable();
     sources.dedup();
@@ -164,9 +164,9 @@ pub fn lineage(client_secret: &[u8; 32], sources: &[&[u8]]) -> LineageId {
     for source in sources {
         hasher.update(&(source.len() as u64).to_le_bytes()).update(source);
     }
-    let mut id = [0; LineageId::LEN];
+    let mut id = [0; SeriesId::LEN];
     hasher.finalize_xof().fill(&mut id);
-    LineageId(id)
+    SeriesId(id)
 }
 
 /// The key from which the message keys of a client's tree nodes are derived.

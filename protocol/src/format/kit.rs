@@ -100,7 +100,7 @@ pub struct RingKey(pub [u8; 32]);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WrappedRing {
     /// The `KeyCertificate` that it belongs to.
-    pub authority: Signed,
+    pub key_certificate: Signed,
     /// The encrypted `Ring`.
     pub ring: Blob,
     /// The ring key, wrapped for each escrow key (`format::escrow`).
@@ -178,15 +178,15 @@ impl Ring {
 
 impl WrappedRing {
     /// Wraps a ring under a key certificate, which is given in both signed and decoded form.
-    pub fn new(signed: Signed, authority: &KeyCertificate, key: &RingKey, ring: &Ring) -> Self {
-        Self { authority: signed, ring: Blob(authority.wrap_ring(key, ring)), escrow: Vec::new() }
+    pub fn new(signed: Signed, key_certificate: &KeyCertificate, key: &RingKey, ring: &Ring) -> Self {
+        Self { key_certificate: signed, ring: Blob(key_certificate.wrap_ring(key, ring)), escrow: Vec::new() }
     }
 
     /// Verifies the key certificate and decrypts the ring.
     pub fn open(&self, key: &RingKey) -> Result<(KeyCertificate, Ring), DecodeError> {
-        let authority = KeyCertificate::open(&self.authority)?;
-        let ring = authority.open_ring(key, &self.ring.0)?;
-        Ok((authority, ring))
+        let key_certificate = KeyCertificate::open(&self.key_certificate)?;
+        let ring = key_certificate.open_ring(key, &self.ring.0)?;
+        Ok((key_certificate, ring))
     }
 }
 
@@ -234,9 +234,9 @@ impl Kit {
 
     /// Issues a new client's first key certificate.
     pub fn authorize(&self, root: PublicKey, client: ClientId, commit: PublicKey) -> Signed {
-        let authority =
+        let key_certificate =
             KeyCertificate { root, client, number: 1, commit, kit: self.keys(), more: Extensions::default() };
-        self.sign(sign::KEY_CERTIFICATE, &authority)
+        self.sign(sign::KEY_CERTIFICATE, &key_certificate)
     }
 
     /// Issues the certificate that follows `last`, listing the earlier commit keys. `next` may be this kit or a new
@@ -252,10 +252,10 @@ impl Kit {
     /// Issues the certificate that follows `last` as a new kit. `from` signs the handover: it is the key of the
     /// previous kit, or of a recovery token.
     pub fn take_over(&self, last: &KeyCertificate, commit: PublicKey, from: &Signer) -> Signed {
-        let mut authority = last.next(commit, self.keys());
-        let signature = from.sign(sign::NEXT_KIT, &authority.handover());
-        authority.more.set(HANDED_OVER, &signature);
-        self.sign(sign::KEY_CERTIFICATE, &authority)
+        let mut key_certificate = last.next(commit, self.keys());
+        let signature = from.sign(sign::NEXT_KIT, &key_certificate.handover());
+        key_certificate.more.set(HANDED_OVER, &signature);
+        self.sign(sign::KEY_CERTIFICATE, &key_certificate)
     }
 
     /// The ring key of a client's first key certificate.
@@ -264,28 +264,28 @@ impl Kit {
     }
 
     /// The ring key of a key certificate, or `None` if the certificate names another kit.
-    pub fn ring_key(&self, authority: &KeyCertificate) -> Option<RingKey> {
+    pub fn ring_key(&self, key_certificate: &KeyCertificate) -> Option<RingKey> {
         let later = || {
             let mut hasher = blake3::Hasher::new_derive_key("nuthatch v2 later key ring");
-            RingKey(*hasher.update(&self.0).update(&authority.commit.0).finalize().as_bytes())
+            RingKey(*hasher.update(&self.0).update(&key_certificate.commit.0).finalize().as_bytes())
         };
-        let is_own = authority.kit.signing == self.signer().public();
-        is_own.then(|| if authority.number == 1 { self.first_ring_key() } else { later() })
+        let is_own = key_certificate.kit.signing == self.signer().public();
+        is_own.then(|| if key_certificate.number == 1 { self.first_ring_key() } else { later() })
     }
 }
 
 impl KeyCertificate {
     /// Decodes a certificate and checks its self-signature. The caller must check that the kit is the client's.
     pub fn open(signed: &Signed) -> Result<Self, DecodeError> {
-        let authority: Self = signed.open(KEY_CERTIFICATE, sign::KEY_CERTIFICATE)?;
-        if authority.kit.signing != signed.author {
+        let key_certificate: Self = signed.open(KEY_CERTIFICATE, sign::KEY_CERTIFICATE)?;
+        if key_certificate.kit.signing != signed.author {
             return Err(DecodeError::Forged {
                 what: KEY_CERTIFICATE,
                 reason: "it is not signed by the recovery kit that it names",
             });
         }
-        authority.more.read::<Vec<PublicKey>>(KEY_CERTIFICATE, EARLIER)?;
-        authority.more.understood(KEY_CERTIFICATE, &[EARLIER]).map(|()| authority)
+        key_certificate.more.read::<Vec<PublicKey>>(KEY_CERTIFICATE, EARLIER)?;
+        key_certificate.more.understood(KEY_CERTIFICATE, &[EARLIER]).map(|()| key_certificate)
     }
 
     /// Whether a kit has signed it, or has handed over to the one that has.

@@ -82,8 +82,8 @@ impl Revocation<ClientId> {
     const THROUGH: u32 = 2;
 
     /// Limits the revocation to key certificates up to this number, so that the recovery kit can issue new keys.
-    pub fn through(mut self, authority: u64) -> Self {
-        self.more.set(Self::THROUGH, &authority);
+    pub fn through(mut self, certificate_number: u64) -> Self {
+        self.more.set(Self::THROUGH, &certificate_number);
         self
     }
 

@@ -27,7 +27,7 @@ pub struct Storage {
     pub virtual_host: bool,
     /// The CA certificates to trust for the server, in DER and at most `STORAGE_CA_BYTES_MAX` in total. If there are
     /// none, the machine's trust store is used.
-    pub authorities: Vec<Vec<u8>>,
+    pub ca_certificates: Vec<Vec<u8>>,
     /// The `Committed::hash` of the storage's credential.
     pub credential: Hash,
     /// Extension fields.

@@ -20,7 +20,7 @@ pub struct Redemption {
     /// The new client's keys.
     pub keys: ClientKeys,
     /// The first `KeyCertificate`, signed by the new client's recovery kit.
-    pub authority: Signed,
+    pub key_certificate: Signed,
     /// The new client's name, for people.
     pub name: String,
     /// Keying material exported from the TLS session, which prevents a replay on another connection.
@@ -76,7 +76,7 @@ pub struct Separation {
     /// Its new keys.
     pub keys: ClientKeys,
     /// The first `KeyCertificate`, signed by its new recovery kit.
-    pub authority: Signed,
+    pub key_certificate: Signed,
     /// Its new name, for people.
     pub name: String,
     /// The old commit key's signature over the new TLS key, which proves that the machine has the old client's keys.
@@ -106,7 +106,7 @@ pub struct Enrollment {
     /// The public keys of its recovery kit.
     pub kit: KitKeys,
     /// The number of its current key certificate.
-    pub authority: u64,
+    pub certificate_number: u64,
     /// Its name, for people.
     pub name: String,
     /// The token it redeemed.

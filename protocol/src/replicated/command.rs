@@ -11,7 +11,7 @@ use crate::{
     crypto::sign::Signed,
     failure::Failure,
     format::{commit::CommitFacts, keys::KeeperKey},
-    ids::{AttemptId, ClientId, DomainId, Hash, LeaseId, LineageId, NodeId, RepositoryId, SnapshotId, TokenId},
+    ids::{AttemptId, ClientId, DomainId, Hash, LeaseId, NodeId, RepositoryId, SeriesId, SnapshotId, TokenId},
     limits,
     names::{ObjectKey, ObjectName},
     record::{SignedRecord, Slot},
@@ -50,7 +50,7 @@ pub enum Command {
         /// The repository that it will write to.
         repository: RepositoryId,
         /// The series of backups that it continues.
-        lineage: LineageId,
+        series: SeriesId,
         /// The id of this attempt. A repeated attempt gets the same answer.
         attempt: AttemptId,
         /// The lease that this one continues. If another was granted since, the request is refused.
@@ -198,7 +198,7 @@ pub enum Command {
     /// Wraps a command from a client whose keys were replaced. Only its current keys are accepted. Cluster version 4.
     UseKeyCertificate {
         /// The number of their key certificate.
-        authority: u64,
+        certificate_number: u64,
         /// A command that has a `caller`, encoded.
         command: Blob,
     },

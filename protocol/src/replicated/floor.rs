@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     codec::blob::Blob,
-    ids::{LeaseId, LineageId},
+    ids::{LeaseId, SeriesId},
     time::UnixMillis,
 };
 
@@ -30,7 +30,7 @@ impl Floor {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SeriesSummary {
     /// The series.
-    pub lineage: LineageId,
+    pub series: SeriesId,
     /// The sequence number of the last snapshot that it includes.
     pub through: u64,
     /// The lease of that snapshot.

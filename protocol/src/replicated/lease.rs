@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     codec::extensions::Extensions,
-    ids::{DomainId, LeaseId, LineageId, RepositoryId, SnapshotId},
+    ids::{DomainId, LeaseId, RepositoryId, SeriesId, SnapshotId},
     names::ObjectName,
     time::UnixMillis,
 };
@@ -24,10 +24,10 @@ pub struct Lease {
     pub expires: UnixMillis,
     /// The data that the backup may reuse.
     pub view: View,
-    /// The lineage that it continues.
-    pub lineage: LineageId,
+    /// The series that it continues.
+    pub series: SeriesId,
     /// The snapshot it builds on, pinned while the lease is open: the newest of the
-    /// lineage, or the newest of all if the lineage is new.
+    /// series, or the newest of all if the series is new.
     pub parent: Option<ParentSnapshot>,
     /// While the parent is partial: the last complete one, pinned as well.
     pub parent_complete: Option<ParentSnapshot>,

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     crypto::sign::Signed,
     format::{commit::CommitFacts, keys::KeeperKey},
-    ids::{AttemptId, ClientId, Hash, LeaseId, LineageId, RepositoryId, Sha256, SnapshotId},
+    ids::{AttemptId, ClientId, Hash, LeaseId, RepositoryId, SeriesId, Sha256, SnapshotId},
     names::ObjectKey,
     record::SignedRecord,
     replicated::{Presence, View},
@@ -39,8 +39,8 @@ impl Watch {
 pub struct Grant {
     /// The repository to write to.
     pub repository: RepositoryId,
-    /// The lineage to continue.
-    pub lineage: LineageId,
+    /// The series to continue.
+    pub series: SeriesId,
     /// A random idempotency key. A retry gets the same answer, and a delayed one does not close a newer lease.
     pub attempt: AttemptId,
     /// The same process's previous lease. If another was granted since, the request is refused. With `None`, any open

@@ -59,7 +59,7 @@ fn the_simulated_storage_conforms() {
         bucket: "backups".into(),
         prefix: "some/prefix".into(),
         virtual_host: false,
-        authorities: Vec::new(),
+        ca_certificates: Vec::new(),
         more: Default::default(),
         credential: Default::default(),
     };

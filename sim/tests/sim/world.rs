@@ -148,7 +148,7 @@ fn storage() -> Storage {
         bucket: "b".into(),
         prefix: String::new(),
         virtual_host: false,
-        authorities: Vec::new(),
+        ca_certificates: Vec::new(),
         more: Default::default(),
         credential: Default::default(),
     }

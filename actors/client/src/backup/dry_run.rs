@@ -2,7 +2,7 @@
 
 use protocol::{
     failure::Code,
-    ids::{LeaseId, LineageId},
+    ids::{LeaseId, SeriesId},
     names::ObjectName,
     wire,
 };
@@ -19,21 +19,21 @@ impl Client {
         &self,
         configuration: &Configuration,
         request: &BackupRequest,
-    ) -> Result<Option<(LineageId, Vec<ObjectName>, Segments)>, RepoError> {
+    ) -> Result<Option<(SeriesId, Vec<ObjectName>, Segments)>, RepoError> {
         let lease_request = self.lease_request(configuration, request, Some(BEFORE_ALL))?;
-        let wire::Grant { repository, lineage, .. } = lease_request;
+        let wire::Grant { repository, series, .. } = lease_request;
         self.check_quota(configuration, lease_request).await?;
         self.link.call_to_scrub(wire::CheckStorage { repository }).await?;
 
         let mut snapshots = self.snapshots().await?;
         snapshots.retain(|it| it.client == self.enrollment.client && it.repository == repository);
-        let of_series = snapshots.iter().rfind(|it| it.commit.lineage == lineage);
+        let of_series = snapshots.iter().rfind(|it| it.commit.series == series);
         let own = || snapshots.iter().rfind(|it| it.imported().is_none());
         let import = || snapshots.iter().filter(|it| it.commit.complete).max_by_key(|it| it.taken_at());
         let Some(base) = of_series.or_else(own).or_else(import) else { return Ok(None) };
-        let complete = snapshots.iter().rfind(|it| it.commit.complete && it.commit.lineage == base.commit.lineage);
+        let complete = snapshots.iter().rfind(|it| it.commit.complete && it.commit.series == base.commit.series);
         let parents = [base].into_iter().chain(complete.filter(|_| !base.commit.complete));
-        Ok(Some((lineage, parents.map(|it| it.commit.object).collect(), self.segments(base).await?)))
+        Ok(Some((series, parents.map(|it| it.commit.object).collect(), self.segments(base).await?)))
     }
 
     /// Only orchestrators know the usage, and they check it first when a lease is requested. A request to follow

@@ -217,7 +217,7 @@ fn pack(key: &[u8; KEY_LEN], (len, tail_len, tail_hash, trees): Kept<'_>) -> Sto
 #[cfg(test)]
 mod tests {
     use protocol::{
-        ids::{DomainId, LineageId},
+        ids::{DomainId, SeriesId},
         replicated::View,
         time::UnixMillis,
     };
@@ -239,7 +239,7 @@ mod tests {
             view,
             parent: None,
             parent_complete: None,
-            lineage: LineageId([5; 16]),
+            series: SeriesId([5; 16]),
             previous: None,
             sequence: 1,
         }

@@ -135,7 +135,7 @@ impl Standstill {
 mod tests {
     use protocol::{
         format::commit::CommitFacts,
-        ids::{LeaseId, LineageId, Sha256, SnapshotId},
+        ids::{LeaseId, SeriesId, Sha256, SnapshotId},
         names::ObjectName,
     };
     use repo::Problems;
@@ -151,7 +151,7 @@ mod tests {
             object: ObjectName { lease, hash: Sha256([0; 32]) },
             sequence: 1,
             previous: None,
-            lineage: LineageId([0; 16]),
+            series: SeriesId([0; 16]),
             complete,
             segments: Vec::new(),
             bytes_stored: 0,

@@ -64,15 +64,16 @@ impl BackupRequest {
         self.stream.as_ref().and_then(Stream::import_origin)
     }
 
-    /// The paths that determine the lineage. An import adds one that no backup can have, because it contains NULs.
-    fn lineage_paths(&self) -> Vec<PathBuf> {
-        let series = self.import_origin().map(|origin| format!("import\0{}\0{}", origin.series, self.host).into());
+    /// The paths that determine the series. An import adds one that no backup can have, because it contains NULs.
+    fn series_paths(&self) -> Vec<PathBuf> {
+        let import_series =
+            self.import_origin().map(|origin| format!("import\0{}\0{}", origin.series, self.host).into());
         let as_written = |source: &PathBuf| {
             let alias = self.rules.aliases.iter().find(|(target, _)| target == source);
             alias.map_or_else(|| source.clone(), |(_, link)| policy::link_name(link))
         };
-        let names = self.rules.lineage.clone().unwrap_or_else(|| self.sources.iter().map(as_written).collect());
-        names.into_iter().chain(series).collect()
+        let names = self.rules.series.clone().unwrap_or_else(|| self.sources.iter().map(as_written).collect());
+        names.into_iter().chain(import_series).collect()
     }
 }
 
@@ -319,8 +320,8 @@ impl Client {
         request: &BackupRequest,
         after: Option<LeaseId>,
     ) -> Result<wire::Grant, RepoError> {
-        let lineage = self.keys(configuration, &self.enrollment.client)?.lineage(&request.lineage_paths());
+        let series = self.keys(configuration, &self.enrollment.client)?.series(&request.series_paths());
         let attempt = AttemptId(self.env.rng.array());
-        Ok(wire::Grant { repository: configuration.storage.repository, lineage, attempt, after })
+        Ok(wire::Grant { repository: configuration.storage.repository, series, attempt, after })
     }
 }

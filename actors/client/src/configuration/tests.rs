@@ -68,7 +68,7 @@ pub(crate) fn records() -> RecordSet {
         bucket: "b".into(),
         prefix: "p".into(),
         virtual_host: false,
-        authorities: Vec::new(),
+        ca_certificates: Vec::new(),
         more: Default::default(),
         credential: Default::default(),
     };
@@ -94,7 +94,7 @@ fn client_rejects_policies_signed_by_an_orchestrator() {
         client: ClientId([1; 16]),
         kit: KitKeys { signing: key, opening: keys.sealing },
         keys,
-        authority: 1,
+        certificate_number: 1,
         name: "a".into(),
         token: TokenId([1; 32]),
         domain: OURS,

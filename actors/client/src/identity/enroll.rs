@@ -89,18 +89,18 @@ fn resume(profile: Profile, token: &Token) -> Result<Option<Profile>, Failure> {
 async fn join(link: &Link, token: &Token, name: &str, profile: &mut Profile, env: &Env) -> Result<Joined, Failure> {
     let signer = token.signer();
     let keys = profile.keys();
-    let authority = profile.authority();
+    let key_certificate = profile.key_certificate();
     let mut enrollment = link
         .exchange(|peer| {
             let signer = &signer;
-            let authority = authority.clone();
+            let key_certificate = key_certificate.clone();
             let name = name.to_owned();
             async move {
                 let exporter = peer.exporter(wire::REDEMPTION_EXPORTER)?;
                 let cluster = token.cluster();
                 let token = token.id();
                 let redemption =
-                    Redemption { cluster, token, keys, authority, name, exporter, more: Default::default() };
+                    Redemption { cluster, token, keys, key_certificate, name, exporter, more: Default::default() };
                 let redemption = Signed::new(signer, sign::REDEMPTION, codec::encode(&redemption));
                 peer.call(wire::Redeem { redemption }, crate::REDEEM_TIMEOUT).await
             }

@@ -112,7 +112,7 @@ impl Client {
         let ring = self.keys(configuration, &client).and_then(|keys| keys.for_kit().cloned());
         let mut ring = ring.map_err(|error| Failure::internal(error.full_message()))?;
         if let Some(key) = custody.escrow {
-            ring.escrow.push(key.seal(&ring.authority, &author.ring_key, &mut |bytes| self.env.rng.fill(bytes))?);
+            ring.escrow.push(key.seal(&ring.key_certificate, &author.ring_key, &mut |bytes| self.env.rng.fill(bytes))?);
         }
         let deposition = Deposition { client, ring, custody, more: Default::default() };
         let deposition = Signed::new(&author.signer, sign::DEPOSITION, codec::encode(&deposition));

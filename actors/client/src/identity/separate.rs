@@ -37,7 +37,7 @@ impl Client {
         };
         let signer = next.identity().signer();
         let keys = next.public();
-        let authority = next.author().authority;
+        let key_certificate = next.author().key_certificate;
         profile.prepare(Some(next), &*disk)?;
         let warrant = self.profile.commit_signer().sign(sign::WARRANT, &keys.tls.0);
         let separation = Separation {
@@ -45,7 +45,7 @@ impl Client {
             client: self.enrollment.client,
             marker: Memory::load(&self.env).marker(),
             keys,
-            authority,
+            key_certificate,
             name: name.into(),
             warrant,
             more: Default::default(),

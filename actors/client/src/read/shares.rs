@@ -8,7 +8,7 @@ use protocol::{
     codec::{self, blob::Blob},
     crypto::sign::{self, Signed},
     failure::Failure,
-    ids::{LineageId, PublicKey, SnapshotId},
+    ids::{PublicKey, SeriesId, SnapshotId},
     path::{OsStr, OsStrExt as _, PathBuf},
     replicated::{Offer, Share, SnapshotRecord},
     share::{Excerpt, ShareToken},
@@ -28,7 +28,7 @@ const FOLLOWING: &str = "shares";
 struct Following {
     guest: PublicKey,
     salt: [u8; 16],
-    lineage: LineageId,
+    series: SeriesId,
     path: Blob,
     expires: UnixMillis,
 }
@@ -72,7 +72,7 @@ impl Client {
         if new.follows {
             let guest = self.share_token(&salt)?.guest();
             let path = Blob(new.path.as_os_str().as_bytes().to_vec());
-            let following = Following { guest, salt, lineage: new.snapshot.commit.lineage, path, expires: new.expires };
+            let following = Following { guest, salt, series: new.snapshot.commit.series, path, expires: new.expires };
             self.change_following(|all| all.push(following)).await?;
         }
         self.put_share(offers, salt, new).await
@@ -110,8 +110,8 @@ impl Client {
             return Ok(());
         };
         let is_there = |following: &Following| shares.iter().any(|own| own.token.guest() == following.guest);
-        for Following { salt, lineage, path, expires, .. } in following.into_iter().filter(is_there) {
-            if lineage != snapshot.commit.lineage {
+        for Following { salt, series, path, expires, .. } in following.into_iter().filter(is_there) {
+            if series != snapshot.commit.series {
                 continue;
             }
             let new = NewShare {

@@ -7,6 +7,6 @@ use protocol::replicated::SnapshotRecord;
 pub fn predecessor<'a>(snapshots: &'a [SnapshotRecord], chosen: &SnapshotRecord) -> Option<&'a SnapshotRecord> {
     let ordered = in_time_order(snapshots);
     let position = ordered.iter().position(|snapshot| snapshot.id == chosen.id)?;
-    let series = |snapshot: &SnapshotRecord| (snapshot.client, snapshot.repository, snapshot.commit.lineage);
+    let series = |snapshot: &SnapshotRecord| (snapshot.client, snapshot.repository, snapshot.commit.series);
     ordered[..position].iter().copied().rfind(|earlier| earlier.commit.complete && series(earlier) == series(chosen))
 }

@@ -5,7 +5,7 @@ use control::snapshots::{DataState, NoMatch, SnapshotAddress, SnapshotFilter};
 use protocol::{
     failure::Failure,
     format::commit::CommitFacts,
-    ids::{ClientId, LeaseId, LineageId, RepositoryId, Sha256, SnapshotId},
+    ids::{ClientId, LeaseId, RepositoryId, SeriesId, Sha256, SnapshotId},
     names::ObjectName,
     replicated::{Attest, ClientAttest, Forgotten, ForgottenBy, SnapshotRecord},
     time::UnixMillis,
@@ -31,7 +31,7 @@ fn snapshot(number: u8) -> SnapshotRecord {
             object: ObjectName { lease, hash: Sha256([number; 32]) },
             sequence: number.into(),
             previous: None,
-            lineage: LineageId([1; 16]),
+            series: SeriesId([1; 16]),
             complete: true,
             segments: Vec::new(),
             bytes_stored: 0,

@@ -116,13 +116,13 @@ fn alerts(count: usize) -> Option<HealthIssue> {
 /// A recovery takes a key certificate too, so the refusal would come at the worst time.
 fn key_certificates((records, ledger): (&RecordSet, &Ledger)) -> Option<HealthIssue> {
     let limit = limits::KEY_CERTIFICATES_MAX as usize;
-    let near = ledger.enrollments().filter(|enrollment| is_near(enrollment.authority as usize, limit));
-    let worst = near.filter(|it| !records.client_revoked(&it.client)).max_by_key(|it| it.authority)?;
+    let near = ledger.enrollments().filter(|enrollment| is_near(enrollment.certificate_number as usize, limit));
+    let worst = near.filter(|it| !records.client_revoked(&it.client)).max_by_key(|it| it.certificate_number)?;
     let name = records.client_name(worst);
     let text = format!(
         "The machine {name:?} has had {} of at most {limit} sets of keys. At the limit, it can be neither recovered \
          nor given new keys.",
-        worst.authority
+        worst.certificate_number
     );
     // The new enrollment usually has the same name, so the advice gives the id.
     let advice = format!(

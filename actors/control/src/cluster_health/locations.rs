@@ -200,7 +200,7 @@ mod tests {
             bucket: "backups".into(),
             prefix: "home".into(),
             virtual_host: false,
-            authorities: Vec::new(),
+            ca_certificates: Vec::new(),
             credential: Default::default(),
             more: Default::default(),
         };

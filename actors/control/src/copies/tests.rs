@@ -28,7 +28,7 @@ fn bucket(name: &str) -> Storage {
         bucket: name.into(),
         prefix: String::new(),
         virtual_host: false,
-        authorities: Vec::new(),
+        ca_certificates: Vec::new(),
         credential: Hash::of(name.as_bytes()),
         more: Default::default(),
     }

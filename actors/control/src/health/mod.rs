@@ -197,7 +197,7 @@ impl Judge {
             has_recovered,
             failing: reported.and_then(|it| it.failing).map(|since| ledger.corrected(since)),
             joined: ledger.corrected(enrollment.at),
-            is_locked_out: records.keys_revoked(client, enrollment.authority),
+            is_locked_out: records.keys_revoked(client, enrollment.certificate_number),
             is_at_work,
             running: self.observed.running.get(client).copied().filter(|_| is_at_work),
             now,

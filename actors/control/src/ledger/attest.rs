@@ -113,7 +113,7 @@ impl Ledger {
         let is_counted = self.cluster_version() >= cluster_version::KEYS_CHANGE;
         let holder = self.holder(client)?;
         // One per key certificate, so that a thief cannot use up the slots that a replacement machine needs.
-        let most = if is_counted { holder.enrollment.authority as usize } else { limits::KEEPERS_MAX };
+        let most = if is_counted { holder.enrollment.certificate_number as usize } else { limits::KEEPERS_MAX };
         let keepers = &mut holder.keeping.keepers;
         if keepers.contains(keeper) {
             return Ok(());

@@ -18,21 +18,21 @@ const FIRST: u64 = 1;
 impl Ledger {
     /// Binds a command to the key certificate of the client with this TLS key. First keys need no wrapper.
     pub fn with_key_certificate(&self, key: &PublicKey, command: Command) -> Result<Command, Failure> {
-        let authority = self.client_by_key(key).ok_or_else(replaced)?.authority;
-        Ok(if authority == FIRST || self.cluster_version() < cluster_version::FLEET {
+        let certificate_number = self.client_by_key(key).ok_or_else(replaced)?.certificate_number;
+        Ok(if certificate_number == FIRST || self.cluster_version() < cluster_version::FLEET {
             command
         } else {
-            Command::UseKeyCertificate { authority, command: Blob(codec::encode(&command)) }
+            Command::UseKeyCertificate { certificate_number, command: Blob(codec::encode(&command)) }
         })
     }
 
     /// Decodes a wrapped command, and refuses it unless the key certificate is its client's current one.
-    pub(super) fn unwrap(&self, authority: u64, command: &Blob) -> Result<Command, Failure> {
+    pub(super) fn unwrap(&self, certificate_number: u64, command: &Blob) -> Result<Command, Failure> {
         let command: Command = codec::decode("command", &command.0).map_err(refused)?;
         self.check_cluster_version(&command)?;
         let client =
             command.caller().ok_or_else(|| Failure::invalid("this command is not one that a client can request"))?;
-        if self.enrollment(&client).is_some_and(|enrollment| enrollment.authority == authority) {
+        if self.enrollment(&client).is_some_and(|enrollment| enrollment.certificate_number == certificate_number) {
             Ok(command)
         } else {
             Err(replaced())
@@ -42,7 +42,9 @@ impl Ledger {
     /// Refuses an unwrapped command if its client's keys have been replaced.
     pub(super) fn check_first_keys(&self, command: &Command) -> Result<(), Failure> {
         match command.caller().and_then(|client| self.enrollment(&client)) {
-            Some(enrollment) if enrollment.authority != FIRST && self.cluster_version() >= cluster_version::FLEET => {
+            Some(enrollment)
+                if enrollment.certificate_number != FIRST && self.cluster_version() >= cluster_version::FLEET =>
+            {
                 Err(replaced())
             }
             _ => Ok(()),

@@ -83,7 +83,8 @@ impl Client {
     /// Ignores the escrow boxes, which may be added and evicted.
     fn has_tenures_of(&self, was: &Self) -> bool {
         let keys = |it: &Tenure| (it.number, it.keys, it.kit);
-        let ring = |it: &Tenure| it.ring.as_ref().map(|sealed| (sealed.authority.hash(), Hash::of(&sealed.ring.0)));
+        let ring =
+            |it: &Tenure| it.ring.as_ref().map(|sealed| (sealed.key_certificate.hash(), Hash::of(&sealed.ring.0)));
         let is_same = |now, then| keys(now) == keys(then) && (then.ring.is_none() || ring(now) == ring(then));
         let has_approvals = was.approvals.iter().all(|(number, terms)| self.approvals.get(number) == Some(terms));
         has_approvals && was.tenures.iter().all(|then| self.tenures.iter().any(|now| is_same(now, then)))
@@ -92,20 +93,24 @@ impl Client {
     /// Whether every key replacement since `was` is certified by the recovery kit that was current before it, or
     /// approved by an admin.
     fn has_keys_after(&self, was: &Self, is_approved: IsApproved<'_>) -> bool {
-        let Enrollment { client, authority: mut number, mut keys, mut kit, .. } = was.enrollment;
+        let Enrollment { client, certificate_number: mut number, mut keys, mut kit, .. } = was.enrollment;
         let mut signed: Vec<PublicKey> = was.commit_keys().collect();
-        for tenure in self.tenures.iter().filter(|tenure| tenure.number > was.enrollment.authority) {
-            let authority = tenure.ring.as_ref().and_then(|ring| KeyCertificate::open(&ring.authority).ok());
+        for tenure in self.tenures.iter().filter(|tenure| tenure.number > was.enrollment.certificate_number) {
+            let key_certificate =
+                tenure.ring.as_ref().and_then(|ring| KeyCertificate::open(&ring.key_certificate).ok());
             let is_next =
                 |it: &KeyCertificate| (it.client, it.number, it.commit) == (client, number + 1, tenure.keys.commit);
             let is_certified = |it: &KeyCertificate| it.follows(&kit) || is_approved(it);
-            let Some(authority) = authority.filter(|it| is_next(it) && is_certified(it)) else { return false };
-            number = authority.number;
+            let Some(key_certificate) = key_certificate.filter(|it| is_next(it) && is_certified(it)) else {
+                return false;
+            };
+            number = key_certificate.number;
             keys = tenure.keys;
-            kit = authority.kit;
+            kit = key_certificate.kit;
             signed.push(keys.commit);
         }
         let now = &self.enrollment;
-        (now.authority, now.keys, now.kit) == (number, keys, kit) && self.commit_keys().all(|key| signed.contains(&key))
+        (now.certificate_number, now.keys, now.kit) == (number, keys, kit)
+            && self.commit_keys().all(|key| signed.contains(&key))
     }
 }

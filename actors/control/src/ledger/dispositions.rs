@@ -2,14 +2,14 @@
 //!
 //! Invariant: a forgotten snapshot is hidden from lists, health, attestation and the choice of a parent, and its data
 //! is kept until it is purged. A purge is final. Only a signed statement of an admin or owner forgets a snapshot that no
-//! later complete one of its lineage follows, and the ledger keeps every such statement.
+//! later complete one of its series follows, and the ledger keeps every such statement.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::{
     crypto::sign::Signed,
     failure::Failure,
-    ids::{ClientId, LeaseId, LineageId, PublicKey, RepositoryId, SnapshotId},
+    ids::{ClientId, LeaseId, PublicKey, RepositoryId, SeriesId, SnapshotId},
     record::{Payload, Record, Role, SignedRecord},
     replicated::{
         Disposition, DispositionAction, DispositionStatement, Expiry, Forgotten, ForgottenBy, SnapshotRecord,
@@ -24,12 +24,12 @@ use super::{Client, Ledger, lease::Chain, refused, time::Time};
 /// A statement that was applied, with the record that gave its author the owner role.
 pub(super) type Statement = (Signed, Option<SignedRecord>);
 
-/// A lineage, and whether its imports or its ordinary snapshots are meant. A client chooses its lineages, so it could
+/// A series, and whether its imports or its ordinary snapshots are meant. A client chooses its series, so it could
 /// put both into one; neither kind may then displace the other.
-type Series = (LineageId, bool);
+type Series = (SeriesId, bool);
 
-fn series(snapshot: &SnapshotRecord) -> Series {
-    (snapshot.commit.lineage, snapshot.imported().is_some())
+fn series_of(snapshot: &SnapshotRecord) -> Series {
+    (snapshot.commit.series, snapshot.imported().is_some())
 }
 
 /// Facts about a client that hold back expiry and purging.
@@ -52,16 +52,16 @@ impl Chain {
         self.snapshots.values().filter(|snapshot| self.forgotten(snapshot.commit.sequence).is_none())
     }
 
-    /// The sequence number of each lineage's newest complete snapshot that is not forgotten.
+    /// The sequence number of each series' newest complete snapshot that is not forgotten.
     fn newest_complete(&self) -> BTreeMap<Series, u64> {
         let complete = self.visible().filter(|snapshot| snapshot.commit.complete);
-        complete.map(|snapshot| (series(snapshot), snapshot.commit.sequence)).collect()
+        complete.map(|snapshot| (series_of(snapshot), snapshot.commit.sequence)).collect()
     }
 
     /// The same with the forgotten ones.
     fn newest_committed(&self) -> BTreeMap<Series, u64> {
         let complete = self.snapshots.values().filter(|snapshot| snapshot.commit.complete);
-        complete.map(|snapshot| (series(snapshot), snapshot.commit.sequence)).collect()
+        complete.map(|snapshot| (series_of(snapshot), snapshot.commit.sequence)).collect()
     }
 
     /// Whether each record that only an earlier state has can have been purged and then dropped.
@@ -75,7 +75,7 @@ impl Chain {
         let last = self.newest().map_or(0, |last| last.commit.sequence);
         let is_explained = gone.all(|snapshot| {
             let sequence = snapshot.commit.sequence;
-            let is_followed = newest.get(&series(snapshot)).is_some_and(|newest| *newest > sequence);
+            let is_followed = newest.get(&series_of(snapshot)).is_some_and(|newest| *newest > sequence);
             let is_newest = sequence > last || snapshot.commit.complete && !is_followed;
             let actions = actions.get(&snapshot.id).map_or(&[][..], Vec::as_slice);
             let was_purged = may_be_purged(before.dispositions.get(&sequence), actions, is_followed);
@@ -87,10 +87,10 @@ impl Chain {
         is_explained
     }
 
-    /// Whether a later complete snapshot of the same lineage follows this one.
+    /// Whether a later complete snapshot of the same series follows this one.
     fn is_followed(&self, sequence: u64, newest: &BTreeMap<Series, u64>) -> bool {
-        let lineage = self.snapshots.get(&sequence).map(series);
-        lineage.and_then(|lineage| newest.get(&lineage)).is_some_and(|newest| *newest > sequence)
+        let series = self.snapshots.get(&sequence).map(series_of);
+        series.and_then(|series| newest.get(&series)).is_some_and(|newest| *newest > sequence)
     }
 }
 

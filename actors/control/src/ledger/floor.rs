@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use probe::Limit;
 use protocol::{
     failure::Failure,
-    ids::{ClientId, LeaseId, LineageId, RepositoryId},
+    ids::{ClientId, LeaseId, RepositoryId, SeriesId},
     limits,
     replicated::{Floor, SeriesSummary, SnapshotRecord},
     time::UnixMillis,
@@ -52,8 +52,8 @@ impl Chain {
     fn landmarks(&self) -> impl Iterator<Item = u64> {
         let all = || self.snapshots.values();
         let backups = || all().filter(|snapshot| snapshot.commit.complete && snapshot.imported().is_none());
-        let newest_of_series: BTreeMap<LineageId, &SnapshotRecord> =
-            backups().map(|snapshot| (snapshot.commit.lineage, snapshot)).collect();
+        let newest_of_series: BTreeMap<SeriesId, &SnapshotRecord> =
+            backups().map(|snapshot| (snapshot.commit.series, snapshot)).collect();
         let ends = [all().next(), backups().next(), self.newest()].into_iter().flatten();
         let imports = all().filter(|snapshot| snapshot.imported().is_some());
         ends.chain(newest_of_series.into_values()).chain(imports).map(|snapshot| snapshot.commit.sequence)
@@ -62,10 +62,10 @@ impl Chain {
     /// The records that follow a snapshot which is not due. Holds compare a snapshot with its next measured ones, and
     /// the next complete one separates a partial snapshot from later backups.
     fn successors(&self, due: &BTreeSet<u64>) -> Vec<u64> {
-        let mut owed = BTreeMap::<LineageId, Successors>::new();
+        let mut owed = BTreeMap::<SeriesId, Successors>::new();
         let mut needed = Vec::new();
         for (sequence, snapshot) in self.snapshots.iter().filter(|(_, snapshot)| snapshot.imported().is_none()) {
-            let owed = owed.entry(snapshot.commit.lineage).or_default();
+            let owed = owed.entry(snapshot.commit.series).or_default();
             if snapshot.commit.complete {
                 let is_compared = owed.measured > 0 && self.extent(snapshot).is_some();
                 owed.measured -= usize::from(is_compared);
@@ -100,25 +100,24 @@ impl Chain {
 
     /// Whether a record's comparison, if it has one, is included in the summary of its series.
     fn is_summarized(&self, snapshot: &SnapshotRecord) -> bool {
-        let summary = self.summaries.get(&snapshot.commit.lineage);
+        let summary = self.summaries.get(&snapshot.commit.series);
         summary.is_some_and(|summary| summary.through >= snapshot.commit.sequence)
             || self.comparison(snapshot).is_none()
     }
 
     /// Stores a summary, unless a later one is stored.
     fn summarize(&mut self, summary: &SeriesSummary) -> Result<(), Failure> {
-        if self.summaries.get(&summary.lineage).is_some_and(|known| known.through >= summary.through) {
+        if self.summaries.get(&summary.series).is_some_and(|known| known.through >= summary.through) {
             return Ok(());
         }
         let last = self.snapshots.get(&summary.through);
-        let fits =
-            last.is_some_and(|last| (last.commit.lineage, last.commit.lease) == (summary.lineage, summary.lease));
+        let fits = last.is_some_and(|last| (last.commit.series, last.commit.lease) == (summary.series, summary.lease));
         if !fits || summary.changes.0.len() > limits::SUMMARY_BYTES_MAX {
             return Err(Failure::invalid(
                 "the summary of a series is too long, or ends with a snapshot of another one",
             ));
         }
-        self.summaries.insert(summary.lineage, summary.clone());
+        self.summaries.insert(summary.series, summary.clone());
         Ok(())
     }
 
@@ -157,8 +156,8 @@ impl Ledger {
     }
 
     /// The summary from which the holds of a series continue.
-    pub fn summary(&self, client: &ClientId, repository: &RepositoryId, lineage: &LineageId) -> Option<&SeriesSummary> {
-        self.clients.get(client)?.chains.get(repository)?.summaries.get(lineage)
+    pub fn summary(&self, client: &ClientId, repository: &RepositoryId, series: &SeriesId) -> Option<&SeriesSummary> {
+        self.clients.get(client)?.chains.get(repository)?.summaries.get(series)
     }
 
     /// The number of records that the ledger has, and has dropped, for one repository.

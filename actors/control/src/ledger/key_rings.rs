@@ -31,21 +31,26 @@ fn read_succession(signed: &Signed, known: &[u32]) -> Result<(Succession, KeyCer
     check_len(WHAT, signed)?;
     let succession: Succession = signed.open(WHAT, sign::SUCCESSION).map_err(refused)?;
     succession.more.understood(WHAT, known).map_err(refused)?;
-    let authority = KeyCertificate::open(&succession.ring.authority).map_err(refused)?;
-    let named = (ClusterId::of_root(&authority.root), authority.client, authority.commit);
+    let key_certificate = KeyCertificate::open(&succession.ring.key_certificate).map_err(refused)?;
+    let named = (ClusterId::of_root(&key_certificate.root), key_certificate.client, key_certificate.commit);
     if named == (succession.cluster, succession.client, succession.keys.commit) {
-        Ok((succession, authority))
+        Ok((succession, key_certificate))
     } else {
         Err(Failure::denied("the recovery kit's key certificate does not match this client and its new keys"))
     }
 }
 
 /// Checks that the client's current recovery kit has signed a succession, and has certified a new kit in it.
-fn check_kit(signed: &Signed, authority: &KeyCertificate, enrollment: &Enrollment, level: u8) -> Result<(), Failure> {
+fn check_kit(
+    signed: &Signed,
+    key_certificate: &KeyCertificate,
+    enrollment: &Enrollment,
+    level: u8,
+) -> Result<(), Failure> {
     if signed.author != enrollment.kit.signing {
         return Err(Failure::denied("the key replacement is not signed by this client's current recovery kit"));
     }
-    if level >= cluster_version::FLEET && !authority.follows(&enrollment.kit) {
+    if level >= cluster_version::FLEET && !key_certificate.follows(&enrollment.kit) {
         return Err(Failure::denied(
             "the current recovery kit has not certified the new one: upgrade nuthatch on this machine",
         ));
@@ -69,7 +74,7 @@ impl Client {
 
     /// The history entry for the current keys, which is created if it is missing.
     fn tenure(&mut self) -> &mut Tenure {
-        let Enrollment { authority: number, keys, kit, .. } = self.enrollment;
+        let Enrollment { certificate_number: number, keys, kit, .. } = self.enrollment;
         if self.tenures.last().is_none_or(|last| last.number != number) {
             self.tenures.push(Tenure { number, keys, kit, ring: None });
         }
@@ -85,9 +90,9 @@ impl Ledger {
         let holder = self.holder(&client)?;
         let kit_kept = custody.kit_kept || holder.custody.is_some_and(|known| known.kit_kept);
         holder.custody = Some(Custody { kit_kept, ..custody });
-        let WrappedRing { authority, ring, escrow } = ring;
+        let WrappedRing { key_certificate, ring, escrow } = ring;
         let kept = &mut holder.tenure().ring;
-        let boxes = &mut kept.get_or_insert(WrappedRing { authority, ring, escrow: Vec::new() }).escrow;
+        let boxes = &mut kept.get_or_insert(WrappedRing { key_certificate, ring, escrow: Vec::new() }).escrow;
         for sealed in escrow {
             if boxes.iter().all(|known| known.to != sealed.to) {
                 boxes.push(sealed);
@@ -108,9 +113,16 @@ impl Ledger {
         deposition.more.understood(WHAT, &[]).map_err(refused)?;
         let Deposition { client, ring, custody, .. } = &deposition;
         let enrollment = self.signer(client, signed)?;
-        let authority = KeyCertificate::open(&ring.authority).map_err(refused)?;
-        let named = (ClusterId::of_root(&authority.root), authority.client, authority.number, authority.commit);
-        if named != (self.cluster, *client, enrollment.authority, signed.author) || authority.kit != enrollment.kit {
+        let key_certificate = KeyCertificate::open(&ring.key_certificate).map_err(refused)?;
+        let named = (
+            ClusterId::of_root(&key_certificate.root),
+            key_certificate.client,
+            key_certificate.number,
+            key_certificate.commit,
+        );
+        if named != (self.cluster, *client, enrollment.certificate_number, signed.author)
+            || key_certificate.kit != enrollment.kit
+        {
             return Err(Failure::denied("the key ring is not certified by this client's recovery kit"));
         }
         let is_plain = |sealed: &EncryptedBox| sealed.encapsulated.len() + sealed.ciphertext.len() <= BOX_BYTES_MAX;
@@ -141,33 +153,33 @@ impl Ledger {
         approval: Option<&SignedRecord>,
     ) -> Result<(Succession, KeyCertificate, &Enrollment), Failure> {
         let known: &[u32] = if approval.is_some() { &[Succession::BY_TOKEN] } else { &[] };
-        let (succession, authority) = read_succession(signed, known)?;
+        let (succession, key_certificate) = read_succession(signed, known)?;
         let enrollment = self.enrollment(&succession.client).filter(|_| succession.cluster == self.cluster);
         let enrollment =
             enrollment.ok_or_else(|| Failure::denied("the key replacement is not for a client of this cluster"))?;
-        if (enrollment.keys, enrollment.authority) == (succession.keys, authority.number) {
-            return Ok((succession, authority, enrollment));
+        if (enrollment.keys, enrollment.certificate_number) == (succession.keys, key_certificate.number) {
+            return Ok((succession, key_certificate, enrollment));
         }
         match approval {
-            Some(terms) => self.check_approval(terms, &signed.author, enrollment, &authority)?,
-            None => check_kit(signed, &authority, enrollment, self.cluster_version())?,
+            Some(terms) => self.check_approval(terms, &signed.author, enrollment, &key_certificate)?,
+            None => check_kit(signed, &key_certificate, enrollment, self.cluster_version())?,
         }
-        if authority.number != enrollment.authority + 1 {
+        if key_certificate.number != enrollment.certificate_number + 1 {
             return Err(Failure::superseded(
                 "another machine has replaced this client in the meantime: run the command again",
             ));
         }
-        if authority.number > limits::KEY_CERTIFICATES_MAX {
+        if key_certificate.number > limits::KEY_CERTIFICATES_MAX {
             return Err(Failure::denied(format!(
                 "this client has had {} sets of keys, which is the limit: enroll with a token, and restore with \
                  --from-storage",
-                enrollment.authority
+                enrollment.certificate_number
             )));
         }
         if self.is_taken(&succession.keys.tls) || !succession.ring.escrow.is_empty() {
             return Err(Failure::denied("a key replacement needs keys that are all new"));
         }
-        Ok((succession, authority, enrollment))
+        Ok((succession, key_certificate, enrollment))
     }
 
     /// Gives a client the keys that its recovery kit or a recovery token names.
@@ -176,19 +188,20 @@ impl Ledger {
         signed: &Signed,
         approval: Option<&SignedRecord>,
     ) -> Result<Enrollment, Failure> {
-        let (Succession { client, keys, ring, .. }, authority, enrollment) = self.check_succession(signed, approval)?;
+        let (Succession { client, keys, ring, .. }, key_certificate, enrollment) =
+            self.check_succession(signed, approval)?;
         if enrollment.keys == keys {
             return Ok(enrollment.clone());
         }
         let recovered = (self.cluster_version() >= cluster_version::RETENTION).then(|| self.cluster_time());
         let holder = self.holder(&client)?;
         holder.holds.recovered = recovered;
-        let new_kit = authority.kit != holder.tenure().kit;
+        let new_kit = key_certificate.kit != holder.tenure().kit;
         holder.enrollment.keys = keys;
-        holder.enrollment.kit = authority.kit;
-        holder.enrollment.authority = authority.number;
+        holder.enrollment.kit = key_certificate.kit;
+        holder.enrollment.certificate_number = key_certificate.number;
         holder.tenure().ring = Some(ring);
-        holder.approvals.extend(approval.map(|terms| (authority.number, terms.clone())));
+        holder.approvals.extend(approval.map(|terms| (key_certificate.number, terms.clone())));
         // Assume no escrow until the new machine reports its own custody state.
         holder.custody =
             holder.custody.map(|known| Custody { kit_kept: known.kit_kept && !new_kit, escrow: None, ..known });

@@ -14,7 +14,7 @@ use std::{
 use protocol::{
     failure::{Code, Failure},
     format::commit::CommitFacts,
-    ids::{AttemptId, ClientId, DomainId, LeaseId, LineageId, RepositoryId, SnapshotId},
+    ids::{AttemptId, ClientId, DomainId, LeaseId, RepositoryId, SeriesId, SnapshotId},
     limits,
     names::ObjectName,
     replicated::{
@@ -51,7 +51,7 @@ pub struct OpenLease {
     /// The log index of the grant.
     pub index: u64,
     /// The series that it continues.
-    pub lineage: LineageId,
+    pub series: SeriesId,
     /// The snapshot it builds on, pinned.
     pub parent: Option<ParentSnapshot>,
     /// While the parent is partial: the last complete one, pinned as well.
@@ -67,7 +67,7 @@ pub struct OpenLease {
 pub(super) struct LeaseRequest<'a> {
     pub client: &'a ClientId,
     pub repository: &'a RepositoryId,
-    pub lineage: &'a LineageId,
+    pub series: &'a SeriesId,
     pub attempt: &'a AttemptId,
     pub after: &'a Option<LeaseId>,
 }
@@ -95,7 +95,7 @@ pub(super) struct Chain {
     /// The bounds of the dropped records. Level 9.
     pub floor: Option<Floor>,
     /// The summaries of the series whose earlier comparisons were dropped. Level 9.
-    pub summaries: BTreeMap<LineageId, SeriesSummary>,
+    pub summaries: BTreeMap<SeriesId, SeriesSummary>,
 }
 
 impl Chain {
@@ -157,7 +157,7 @@ fn parent(snapshot: &SnapshotRecord) -> ParentSnapshot {
 impl Ledger {
     /// Grants a lease and closes the client's open one in this repository, unless the attempt is repeated or stale.
     pub(super) fn grant(&mut self, place: LogPosition, lease_request: LeaseRequest<'_>) -> Result<Lease, Failure> {
-        let LeaseRequest { client, repository, lineage, attempt, after } = lease_request;
+        let LeaseRequest { client, repository, series, attempt, after } = lease_request;
         let id = self.lease_id(place)?;
         let Some(holder) = self.clients.get_mut(client).map(Arc::make_mut) else {
             return Err(Failure::denied(format!("client {} is not enrolled: enroll it first", client.short())));
@@ -169,9 +169,9 @@ impl Ledger {
         if let Some(granted) = chain.granted_for(attempt) {
             probe::sometimes("a lease is asked for again, by the same attempt");
             return match &chain.lease {
-                Some(lease) if lease.id == granted && lease.lineage == *lineage => Ok(with_view(lease, chain, reuse)),
+                Some(lease) if lease.id == granted && lease.series == *series => Ok(with_view(lease, chain, reuse)),
                 Some(lease) if lease.id == granted => {
-                    Err(Failure::invalid("this lease request was already used for another lineage"))
+                    Err(Failure::invalid("this lease request was already used for another series"))
                 }
                 _ => Err(self.ended(client, &granted)),
             };
@@ -201,14 +201,14 @@ impl Ledger {
         // A parent with chunks that were never stored would pass its dangling references on to the new snapshot.
         let is_whole = |snapshot: &&SnapshotRecord| !hollow.contains(&snapshot.id);
         let newest_first = || chain.visible().rev().filter(is_whole);
-        let of_lineage = || newest_first().filter(|snapshot| snapshot.commit.lineage == *lineage);
-        // A new lineage builds on the machine's own backups if it can: only they have its inode numbers.
+        let of_series = || newest_first().filter(|snapshot| snapshot.commit.series == *series);
+        // A new series builds on the machine's own backups if it can: only they have its inode numbers.
         let own = || newest_first().find(|snapshot| snapshot.imported().is_none());
         let latest_import = || {
             let complete = newest_first().filter(|snapshot| snapshot.commit.complete);
             complete.max_by_key(|snapshot| (snapshot.taken_at(), snapshot.commit.sequence))
         };
-        let base = of_lineage().next().or_else(|| own().or_else(latest_import));
+        let base = of_series().next().or_else(|| own().or_else(latest_import));
         let lease = OpenLease {
             id,
             client: *client,
@@ -218,12 +218,12 @@ impl Ledger {
             expires: self.time.cluster_time().plus_secs(limits::LEASE_SECS_MAX),
             epoch: reuse.epoch,
             index: place.index,
-            lineage: *lineage,
+            series: *series,
             parent: base.map(parent),
             parent_complete: match base {
                 Some(partial) if !partial.commit.complete => {
                     let whole = |snapshot: &&SnapshotRecord| {
-                        snapshot.commit.complete && snapshot.commit.lineage == partial.commit.lineage
+                        snapshot.commit.complete && snapshot.commit.series == partial.commit.series
                     };
                     newest_first().find(whole).map(parent)
                 }
@@ -385,7 +385,7 @@ fn with_view(lease: &OpenLease, chain: &Chain, reuse: &Reuse) -> Lease {
         granted: lease.granted,
         expires: lease.expires,
         view: reuse.view(&lease.client, lease.epoch, lease.index, &chain.left),
-        lineage: lease.lineage,
+        series: lease.series,
         parent: lease.parent,
         parent_complete: lease.parent_complete,
         previous: lease.previous,
@@ -418,8 +418,8 @@ fn check(lease: &OpenLease, commit: &CommitFacts) -> Result<(), Failure> {
     if commit.previous != lease.previous {
         return invalid("this commit does not follow the newest snapshot of its client".into());
     }
-    if commit.lineage != lease.lineage {
-        return invalid("this commit belongs to another lineage than its lease".into());
+    if commit.series != lease.series {
+        return invalid("this commit belongs to another series than its lease".into());
     }
     if commit.object.lease != lease.id {
         return invalid(format!("the commit object {} belongs to another lease", commit.object));

@@ -257,8 +257,8 @@ impl Ledger {
             return Err(Failure::retry("the ledger is being rebuilt from its backup: try again when that is done"));
         }
         match command {
-            Command::UseKeyCertificate { authority, command } => {
-                self.execute(place, &self.unwrap(*authority, command)?)
+            Command::UseKeyCertificate { certificate_number, command } => {
+                self.execute(place, &self.unwrap(*certificate_number, command)?)
             }
             _ => self.check_first_keys(command).and_then(|()| self.execute(place, command)),
         }
@@ -271,8 +271,8 @@ impl Ledger {
             }
             Command::AdmitKeyset { keyset } => self.admit(keyset).map(Applied::Admitted),
             Command::RedeemToken { terms, redemption } => self.redeem(terms, redemption).map(Applied::Redeemed),
-            Command::GrantLease { client, repository, lineage, attempt, after } => {
-                self.grant(place, LeaseRequest { client, repository, lineage, attempt, after }).map(Applied::Granted)
+            Command::GrantLease { client, repository, series, attempt, after } => {
+                self.grant(place, LeaseRequest { client, repository, series, attempt, after }).map(Applied::Granted)
             }
             Command::Commit { client, commit } => self.commit(client, commit, None).map(Applied::Committed),
             Command::CommitImport { client, commit, original } => {

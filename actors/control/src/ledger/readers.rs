@@ -61,7 +61,7 @@ impl Ledger {
         let enrollment = self.enrollment(&admission.client).filter(|_| admission.cluster == self.cluster);
         let enrollment = enrollment
             .ok_or_else(|| Failure::denied("the request to read snapshots is not for a client of this cluster"))?;
-        if enrollment.authority != admission.certificate {
+        if enrollment.certificate_number != admission.certificate {
             return Err(Failure::denied(
                 "the client has got new keys since this command began: run it again, with the current recovery kit \
                  or a new token",

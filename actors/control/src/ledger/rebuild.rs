@@ -195,7 +195,7 @@ impl Ledger {
             }
             Item::Floor { client, repository, floor } => self.imported_chain(client, repository)?.floor = Some(*floor),
             Item::Summary { client, repository, summary } => {
-                self.imported_chain(client, repository)?.summaries.insert(summary.lineage, summary.clone());
+                self.imported_chain(client, repository)?.summaries.insert(summary.series, summary.clone());
             }
             Item::Leap { from, to } => self.time.take_leap(*from, *to),
             Item::Reading { decided, clock } => self.time.take_reading(*decided, *clock),

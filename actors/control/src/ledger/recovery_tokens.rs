@@ -44,7 +44,7 @@ impl Ledger {
         let enrollment = enrollment.ok_or_else(|| {
             Failure::denied(format!("token {name} is not for a client of this cluster: ask an admin for a new one"))
         })?;
-        if enrollment.authority != recovery.certificate {
+        if enrollment.certificate_number != recovery.certificate {
             return Err(Failure::denied(format!(
                 "token {name} is spent: its client has got new keys since it was created; ask an admin for a new one"
             )));
@@ -101,7 +101,7 @@ impl Ledger {
     pub fn uses_of(&self, terms: &TokenTerms) -> u32 {
         let Some(recovery) = terms.recovery() else { return self.redeemed(&terms.token) };
         let enrollment = self.enrollment(&recovery.client);
-        enrollment.is_some_and(|enrollment| enrollment.authority != recovery.certificate).into()
+        enrollment.is_some_and(|enrollment| enrollment.certificate_number != recovery.certificate).into()
     }
 
     fn read_approval(&self, signed: &SignedRecord) -> Result<Approval, Failure> {

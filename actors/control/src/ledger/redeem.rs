@@ -106,7 +106,7 @@ impl Ledger {
         if self.later_keys.contains_key(&redemption.keys.tls) {
             return Err(Failure::denied("these keys are already enrolled: to enroll again, create new keys"));
         }
-        let kit = self.read_key_certificate(&redemption.authority, &client, &redemption.keys)?;
+        let kit = self.read_key_certificate(&redemption.key_certificate, &client, &redemption.keys)?;
         let terms = self.read_terms(terms, &redemption.token)?;
         let decided = self.cluster_time();
         let name = redemption.token.short();
@@ -129,7 +129,7 @@ impl Ledger {
             client,
             keys: redemption.keys,
             kit,
-            authority: 1,
+            certificate_number: 1,
             name: redemption.name,
             token: redemption.token,
             domain: terms.domain,
@@ -149,10 +149,15 @@ impl Ledger {
         client: &ClientId,
         keys: &ClientKeys,
     ) -> Result<KitKeys, Failure> {
-        let authority = KeyCertificate::open(signed).map_err(refused)?;
-        let named = (ClusterId::of_root(&authority.root), authority.client, authority.number, authority.commit);
+        let key_certificate = KeyCertificate::open(signed).map_err(refused)?;
+        let named = (
+            ClusterId::of_root(&key_certificate.root),
+            key_certificate.client,
+            key_certificate.number,
+            key_certificate.commit,
+        );
         if named == (self.cluster, *client, 1, keys.commit) {
-            Ok(authority.kit)
+            Ok(key_certificate.kit)
         } else {
             Err(Failure::denied("the recovery kit's key certificate does not match this client and its keys"))
         }

@@ -183,7 +183,7 @@ impl Ledger {
     ///
     /// The client may have crashed before it registered the commit, or the backup succeeded and the ledger went back to
     /// a time when it still ran. Both look the same. So that a crash does not stop pruning for good, the doubt ends with
-    /// the next complete snapshot of the lineage, or after `ABANDON_SECS`.
+    /// the next complete snapshot of the series, or after `ABANDON_SECS`.
     pub fn may_be_lost_snapshot(
         &self,
         (client, repository): (&ClientId, &RepositoryId),
@@ -191,7 +191,7 @@ impl Ledger {
         now: UnixMillis,
     ) -> bool {
         let later = || self.newest_of(client, repository).take_while(|it| it.commit.lease > commit.lease);
-        let is_replaced = later().any(|it| it.commit.complete && it.commit.lineage == commit.lineage);
+        let is_replaced = later().any(|it| it.commit.complete && it.commit.series == commit.series);
         // The client's clock may be wrong, so the ledger's dates on both sides bound it.
         let previous = self.newest_of(client, repository).find(|it| it.commit.lease < commit.lease);
         let earliest = previous.map(|it| it.at).or_else(|| self.enrollment(client).map(|it| it.at));

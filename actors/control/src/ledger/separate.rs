@@ -66,7 +66,7 @@ impl Ledger {
         signed.verify(WHAT, sign::SEPARATION).map_err(refused)?;
         let separation: Separation = codec::decode(WHAT, &signed.body).map_err(refused)?;
         separation.more.understood(WHAT, &[]).map_err(refused)?;
-        let Separation { cluster, client: from, marker, keys, authority, name, warrant, .. } = separation;
+        let Separation { cluster, client: from, marker, keys, key_certificate, name, warrant, .. } = separation;
         if (cluster, from, signed.author) != (self.cluster, *client, keys.tls) {
             return Err(Failure::denied(
                 "the separation request is for another client, or is not signed with its new key",
@@ -82,7 +82,7 @@ impl Ledger {
         if self.is_taken(&keys.tls) {
             return Err(Failure::denied("this key is already in use: a client needs its own"));
         }
-        let kit = self.read_key_certificate(&authority, &id, &keys)?;
+        let kit = self.read_key_certificate(&key_certificate, &id, &keys)?;
         let eldest = self.original_client(&from);
         let separated = self
             .enrollments()
@@ -103,7 +103,7 @@ impl Ledger {
             client: id,
             keys,
             kit,
-            authority: 1,
+            certificate_number: 1,
             name,
             at: self.time.cluster_time(),
             former,

@@ -415,8 +415,9 @@ impl RecordSet {
     }
 
     /// Whether a client's key certificate of this number is revoked.
-    pub fn keys_revoked(&self, id: &ClientId, authority: u64) -> bool {
-        self.winner(&Subject::ClientRevocation(*id)).is_some_and(|revocation| authority <= revoked_through(revocation))
+    pub fn keys_revoked(&self, id: &ClientId, certificate_number: u64) -> bool {
+        self.winner(&Subject::ClientRevocation(*id))
+            .is_some_and(|revocation| certificate_number <= revoked_through(revocation))
     }
 
     /// Whether a token was revoked.

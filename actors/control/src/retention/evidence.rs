@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::{
-    ids::{ClientId, LineageId, RepositoryId},
+    ids::{ClientId, RepositoryId, SeriesId},
     limits,
     replicated::{SeriesSummary, SnapshotRecord},
 };
@@ -32,13 +32,13 @@ pub fn unneeded(
     (client, repository): (&ClientId, &RepositoryId),
     droppable: &BTreeSet<u64>,
 ) -> Vec<Unneeded> {
-    let mut candidates = BTreeMap::<LineageId, BTreeSet<u64>>::new();
+    let mut candidates = BTreeMap::<SeriesId, BTreeSet<u64>>::new();
     for snapshot in ledger.history_in(client, repository).filter(|it| droppable.contains(&it.commit.sequence)) {
-        candidates.entry(snapshot.commit.lineage).or_default().insert(snapshot.commit.sequence);
+        candidates.entry(snapshot.commit.series).or_default().insert(snapshot.commit.sequence);
     }
     let mut measured = Holds::default().measured_series(ledger, client);
-    let each = candidates.into_iter().filter_map(|(lineage, snapshots)| {
-        let series = measured.remove(&(*repository, lineage)).unwrap_or_default();
+    let each = candidates.into_iter().filter_map(|(id, snapshots)| {
+        let series = measured.remove(&(*repository, id)).unwrap_or_default();
         unneeded_in((records, ledger), &series, snapshots)
     });
     each.filter(|unneeded| !unneeded.snapshots.is_empty()).collect()
@@ -59,7 +59,7 @@ fn unneeded_in(
     let summary = last.filter(|last| series[*last].sequence() > stored).map(|last| {
         let SnapshotRecord { client, at, commit, .. } = series[last].record;
         let changes = Changes::of(ledger, &series[..=last], records.released_holds(client)).encode();
-        SeriesSummary { lineage: commit.lineage, through: commit.sequence, lease: commit.lease, at: *at, changes }
+        SeriesSummary { series: commit.series, through: commit.sequence, lease: commit.lease, at: *at, changes }
     });
     if summary.as_ref().is_some_and(|summary| summary.changes.0.len() > limits::SUMMARY_BYTES_MAX) {
         return None;
@@ -105,7 +105,7 @@ fn correction(ledger: &Ledger, series: &[Measured<'_>]) -> Vec<u64> {
     let SnapshotRecord { client, repository, commit, .. } = first.record;
     let predecessor = ledger.history_in(client, repository).find(|earlier| {
         let is_backup = earlier.commit.complete && earlier.imported().is_none();
-        is_backup && earlier.commit.lineage == commit.lineage && earlier.commit.sequence < commit.sequence
+        is_backup && earlier.commit.series == commit.series && earlier.commit.sequence < commit.sequence
     });
     predecessor.map(|earlier| earlier.commit.sequence).into_iter().chain([commit.sequence]).collect()
 }

@@ -11,7 +11,7 @@ use std::{
 };
 
 use protocol::{
-    ids::{ClientId, LeaseId, LineageId, RepositoryId, SnapshotId},
+    ids::{ClientId, LeaseId, RepositoryId, SeriesId, SnapshotId},
     limits,
     record::{Payload, Subject},
     replicated::{
@@ -61,7 +61,7 @@ impl Measured<'_> {
 
     /// The stored summary of its series.
     pub fn summary<'l>(&self, ledger: &'l Ledger) -> Option<&'l SeriesSummary> {
-        ledger.summary(&self.record.client, &self.record.repository, &self.record.commit.lineage)
+        ledger.summary(&self.record.client, &self.record.repository, &self.record.commit.series)
     }
 
     pub fn has_corrected_defaults(&self) -> bool {
@@ -105,7 +105,7 @@ impl Changes {
     /// The changes of a snapshot's series up to its predecessor.
     pub fn before((records, ledger): (&RecordSet, &Ledger), snapshot: &SnapshotRecord) -> Self {
         let mut all = Holds::default().measured_series(ledger, &snapshot.client);
-        let mut series = all.remove(&(snapshot.repository, snapshot.commit.lineage)).unwrap_or_default();
+        let mut series = all.remove(&(snapshot.repository, snapshot.commit.series)).unwrap_or_default();
         series.retain(|earlier| earlier.record.commit.sequence < snapshot.commit.sequence);
         Self::of(ledger, &series, records.released_holds(&snapshot.client))
     }
@@ -151,13 +151,13 @@ impl Holds {
         &mut self,
         ledger: &'a Ledger,
         client: &'a ClientId,
-    ) -> BTreeMap<(RepositoryId, LineageId), Vec<Measured<'a>>> {
+    ) -> BTreeMap<(RepositoryId, SeriesId), Vec<Measured<'a>>> {
         let lacking = ledger.lacking_snapshots(client);
         let mut all = BTreeMap::<_, Vec<Measured<'_>>>::new();
         // For each series, whether its previous snapshot is measured. Otherwise a loss may hide in the gap.
         let mut is_measured = BTreeMap::new();
         for (record, disposition, extent) in ledger.extents(client) {
-            let key = (record.repository, record.commit.lineage);
+            let key = (record.repository, record.commit.series);
             let series = all.entry(key).or_default();
             let follows_measured = is_measured.insert(key, extent.is_some()) == Some(true);
             let is_judged = is_judged(disposition);

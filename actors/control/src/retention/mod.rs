@@ -254,7 +254,7 @@ impl History {
         ids.filter(|id| kept.get(id).is_some_and(|reasons| !reasons.is_empty())).collect()
     }
 
-    /// Applies the rules to each repository and lineage, and apart from each other to its imports and its ordinary
+    /// Applies the rules to each repository and series, and apart from each other to its imports and its ordinary
     /// snapshots. Snapshots without a date are left out.
     fn evaluate<'a>(
         &self,
@@ -262,7 +262,7 @@ impl History {
         date: impl Fn(&SnapshotRecord) -> Option<UnixMillis>,
         lacking: &BTreeSet<SnapshotId>,
     ) -> BTreeMap<SnapshotId, BTreeSet<Reason>> {
-        let mut lineages: BTreeMap<_, (Vec<SnapshotId>, Vec<Dated>)> = BTreeMap::new();
+        let mut by_series: BTreeMap<_, (Vec<SnapshotId>, Vec<Dated>)> = BTreeMap::new();
         let mut unaccepted = Vec::new();
         for snapshot in snapshots {
             let is_import = snapshot.imported().is_some();
@@ -271,13 +271,13 @@ impl History {
                 continue;
             }
             let Some(at) = date(snapshot) else { continue };
-            let (ids, dated) = lineages.entry((snapshot.repository, snapshot.commit.lineage, is_import)).or_default();
+            let (ids, dated) = by_series.entry((snapshot.repository, snapshot.commit.series, is_import)).or_default();
             let sequence = snapshot.commit.sequence;
             let is_complete = snapshot.commit.complete;
             ids.push(snapshot.id);
             dated.push(Dated { sequence, at, is_complete, is_missing_data: lacking.contains(&snapshot.id) });
         }
-        let judged = lineages.into_iter().flat_map(|((.., is_import), (ids, dated))| {
+        let judged = by_series.into_iter().flat_map(|((.., is_import), (ids, dated))| {
             let mut all = self.keep.reasons(&dated);
             for reasons in all.iter_mut().filter(|_| is_import) {
                 if reasons.remove(&Reason::Newest) {

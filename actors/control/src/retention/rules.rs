@@ -1,4 +1,4 @@
-//! The `keep_*` rules, applied to the snapshots of one lineage. They keep everything that restic's rules keep.
+//! The `keep_*` rules, applied to the snapshots of one series. They keep everything that restic's rules keep.
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 
@@ -42,7 +42,7 @@ pub enum Reason {
     Shared,
     /// No rule is set.
     NoRules,
-    /// It is the newest complete snapshot of its lineage.
+    /// It is the newest complete snapshot of its series.
     Newest,
     /// `keep_last`.
     Last,
@@ -84,7 +84,7 @@ pub enum Reason {
     Unmeasured,
     /// It is imported, and no admin has accepted that retention applies to it.
     Imported,
-    /// It is the last import of its lineage, which need not be the newest by its original time.
+    /// It is the last import of its series, which need not be the newest by its original time.
     ImportedLast,
 }
 
@@ -171,7 +171,7 @@ impl Keep {
         counts.chain(self.within.map(|within| format!("keep_within={}", duration_text(within)))).collect()
     }
 
-    /// The reasons for keeping each of these snapshots of one lineage, in their order.
+    /// The reasons for keeping each of these snapshots of one series, in their order.
     pub fn reasons(&self, snapshots: &[Dated]) -> Vec<BTreeSet<Reason>> {
         if self.is_off() {
             return vec![BTreeSet::from([Reason::NoRules]); snapshots.len()];

@@ -50,7 +50,7 @@ impl ForgetSelection<'_> {
 /// The id of a snapshot and, if it is complete, the ids of the partial snapshots that led up to it.
 fn with_parts(snapshot: &SnapshotRecord, all: &[ReviewedSnapshot]) -> Vec<SnapshotId> {
     let earlier = all.iter().rev().map(|it| &it.record).filter(|it| {
-        (it.repository, it.commit.lineage) == (snapshot.repository, snapshot.commit.lineage)
+        (it.repository, it.commit.series) == (snapshot.repository, snapshot.commit.series)
             && it.commit.sequence < snapshot.commit.sequence
     });
     let parts = earlier.take_while(|it| snapshot.commit.complete && !it.commit.complete);

@@ -22,7 +22,7 @@ pub use self::{
     replacement::{last_before_replacement, series_up_to},
     select::{
         NoMatch, STRICT_PREFIX_DIGITS_MIN, find_by_prefix, find_forgotten, find_reviewed, latest_candidates,
-        newest_of_other_lineages, partition_current,
+        newest_of_other_series, partition_current,
     },
     shrinkage::{Contents, ShrinkageSearch},
     state::{DataState, RetentionState},

@@ -23,7 +23,7 @@ pub fn series_up_to<'a>(
     chosen: &SnapshotRecord,
 ) -> Vec<&'a SnapshotRecord> {
     let earlier = in_time_order(snapshots).into_iter().rev().skip_while(|snapshot| snapshot.id != chosen.id);
-    let in_series = earlier.filter(|snapshot| snapshot.commit.lineage == chosen.commit.lineage);
+    let in_series = earlier.filter(|snapshot| snapshot.commit.series == chosen.commit.series);
     let mut series: Vec<_> = in_series.take(SERIES_MAX).collect();
     series.reverse();
     series

@@ -119,10 +119,10 @@ fn only_match<'a, T>(
 }
 
 /// The newest complete snapshot of each set of source paths other than that of `selected`, newest first.
-pub fn newest_of_other_lineages(snapshots: Vec<SnapshotRecord>, selected: &SnapshotRecord) -> Vec<SnapshotRecord> {
-    let mut seen = BTreeSet::from([selected.commit.lineage]);
+pub fn newest_of_other_series(snapshots: Vec<SnapshotRecord>, selected: &SnapshotRecord) -> Vec<SnapshotRecord> {
+    let mut seen = BTreeSet::from([selected.commit.series]);
     let newest_first = in_time_order(&snapshots).into_iter().rev();
-    newest_first.filter(|other| other.commit.complete && seen.insert(other.commit.lineage)).cloned().collect()
+    newest_first.filter(|other| other.commit.complete && seen.insert(other.commit.series)).cloned().collect()
 }
 
 /// Splits snapshots into those with the same client and repository as the newest one, and the rest.

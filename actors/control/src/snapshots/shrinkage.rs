@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::{
     format::manifest::Manifest,
-    ids::{LineageId, SnapshotId},
+    ids::{SeriesId, SnapshotId},
     limits,
     path::{OsStr, OsStrExt as _, Path, PathBuf},
     replicated::SnapshotRecord,
@@ -63,7 +63,7 @@ pub struct ShrinkageSearch<'a> {
     /// The last earlier snapshot of each other series, unless an admin has confirmed a loss after it.
     others: Vec<&'a SnapshotRecord>,
     /// The series that have a snapshot after the first one of the chosen series.
-    continued: BTreeSet<LineageId>,
+    continued: BTreeSet<SeriesId>,
     /// `None` stands for a manifest that cannot be read.
     read: BTreeMap<SnapshotId, Option<Contents>>,
 }
@@ -74,15 +74,15 @@ impl<'a> ShrinkageSearch<'a> {
         let complete = in_time_order(snapshots).into_iter().rev().filter(|snapshot| snapshot.commit.complete);
         let complete: Vec<_> = complete.collect();
         let earlier: Vec<_> = complete.iter().copied().skip_while(|snapshot| snapshot.id != chosen.id).collect();
-        let series = earlier.iter().copied().filter(|snapshot| snapshot.commit.lineage == chosen.commit.lineage);
+        let series = earlier.iter().copied().filter(|snapshot| snapshot.commit.series == chosen.commit.series);
         let series: Vec<_> = series.collect();
 
         let first = series.last().map_or(chosen.id, |first| first.id);
         let since_first = complete.iter().take_while(|snapshot| snapshot.id != first);
-        let continued = since_first.map(|snapshot| snapshot.commit.lineage).collect();
+        let continued = since_first.map(|snapshot| snapshot.commit.series).collect();
 
-        let mut seen = BTreeSet::from([chosen.commit.lineage]);
-        let last_of_series = earlier.windows(2).filter(|pair| seen.insert(pair[1].commit.lineage));
+        let mut seen = BTreeSet::from([chosen.commit.series]);
+        let last_of_series = earlier.windows(2).filter(|pair| seen.insert(pair[1].commit.series));
         let others = last_of_series.filter(|pair| !pair[0].is_loss_confirmed()).map(|pair| pair[1]);
         Self { series, others: others.take(OTHER_SERIES_MAX).collect(), continued, read: BTreeMap::new() }
     }
@@ -130,7 +130,7 @@ impl<'a> ShrinkageSearch<'a> {
         let covers_all = before.sources.iter().all(|source| after.covers(source));
         let covers_some = before.sources.iter().any(|source| after.covers(source));
         // A missing source can start a new series. If the old one goes on, the smaller backup is deliberate.
-        let has_ended = !self.continued.contains(&other.commit.lineage);
+        let has_ended = !self.continued.contains(&other.commit.series);
         (covers_all || covers_some && has_ended) && before.shrinks_to(after)
     }
 

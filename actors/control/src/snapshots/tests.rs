@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use protocol::{
     format::{commit::CommitFacts, manifest::Stats},
-    ids::{ClientId, LeaseId, LineageId, RepositoryId, Sha256, SnapshotId},
+    ids::{ClientId, LeaseId, RepositoryId, SeriesId, Sha256, SnapshotId},
     names::ObjectName,
     replicated::{Attest, ClientAttest, Disposition, Forgotten, ForgottenBy, IncompleteSnapshot, SnapshotRecord},
     time::UnixMillis,
@@ -29,7 +29,7 @@ fn snapshot(number: u8) -> SnapshotRecord {
             object: ObjectName { lease, hash: Sha256([number; 32]) },
             sequence: number.into(),
             previous: None,
-            lineage: LineageId([1; 16]),
+            series: SeriesId([1; 16]),
             complete: true,
             segments: Vec::new(),
             bytes_stored: 0,
@@ -49,8 +49,8 @@ fn partial(number: u8) -> SnapshotRecord {
     record
 }
 
-fn in_lineage(mut record: SnapshotRecord, lineage: u8) -> SnapshotRecord {
-    record.commit.lineage = LineageId([lineage; 16]);
+fn in_series(mut record: SnapshotRecord, series: u8) -> SnapshotRecord {
+    record.commit.series = SeriesId([series; 16]);
     record
 }
 
@@ -129,15 +129,15 @@ fn changing_a_snapshot_needs_four_digits_of_its_id() {
 }
 
 #[test]
-fn other_lineages_are_represented_by_their_newest_complete_snapshot() {
+fn other_series_are_represented_by_their_newest_complete_snapshot() {
     let all = vec![
-        in_lineage(snapshot(1), 2),
-        in_lineage(snapshot(2), 2),
-        in_lineage(snapshot(3), 3),
-        in_lineage(partial(4), 2),
+        in_series(snapshot(1), 2),
+        in_series(snapshot(2), 2),
+        in_series(snapshot(3), 3),
+        in_series(partial(4), 2),
         snapshot(5),
     ];
-    assert_eq!(numbers(&newest_of_other_lineages(all, &snapshot(5))), [3, 2]);
+    assert_eq!(numbers(&newest_of_other_series(all, &snapshot(5))), [3, 2]);
 }
 
 #[test]
@@ -175,7 +175,7 @@ fn retention_state_combines_the_rules_and_the_disposition() {
 
 #[test]
 fn forgetting_a_complete_snapshot_includes_its_partial_ones() {
-    let all = [partial(1), snapshot(2), partial(3), in_lineage(partial(4), 2), partial(5), snapshot(6)]
+    let all = [partial(1), snapshot(2), partial(3), in_series(partial(4), 2), partial(5), snapshot(6)]
         .map(|record| reviewed(record, None, None));
     let named = |index: usize| ForgetSelection { named: vec![&all[index].record], ..Default::default() }.apply(&all);
     assert_eq!(numbers(&named(5)), [3, 5, 6]);
@@ -308,7 +308,7 @@ fn held_snapshot_is_named_whatever_its_size_and_a_confirmed_loss_is_not() {
 
 #[test]
 fn other_series_counts_only_if_the_chosen_snapshot_covers_its_sources() {
-    let all = [in_lineage(snapshot(0), 2), in_lineage(snapshot(1), 3), snapshot(2)];
+    let all = [in_series(snapshot(0), 2), in_series(snapshot(1), 3), snapshot(2)];
     let contents = |number| match number {
         0 => sized(100, "/home/ada"),
         1 => sized(100, "/srv"),
@@ -323,7 +323,7 @@ fn series_with_more_sources_counts_unless_it_continues() {
         let both = Contents { files: 100, bytes: 1000, sources: vec!["/data".into(), "/home".into()] };
         search_shrinkage(all, |number| if number < 10 { Some(both.clone()) } else { sized(1, source) }).0
     };
-    let old = |number| in_lineage(snapshot(number), 2);
+    let old = |number| in_series(snapshot(number), 2);
     let replaced = [old(0), snapshot(10), snapshot(11)];
     assert_eq!(found(&replaced, "/home"), [0]);
     assert!(found(&replaced, "/home/ada").is_empty());

@@ -133,7 +133,7 @@ fn change_dispositions(
 mod tests {
     use protocol::{
         format::commit::CommitFacts,
-        ids::{LeaseId, LineageId, Sha256},
+        ids::{LeaseId, SeriesId, Sha256},
         time::UnixMillis,
     };
 
@@ -149,7 +149,7 @@ mod tests {
             object: ObjectName { lease: LEASE, hash: Sha256([number; 32]) },
             sequence: number.into(),
             previous: None,
-            lineage: LineageId([1; 16]),
+            series: SeriesId([1; 16]),
             complete: true,
             segments: Vec::new(),
             bytes_stored: 0,

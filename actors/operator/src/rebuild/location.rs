@@ -62,13 +62,13 @@ pub async fn with_new_ca(
     named: &Storage,
     credential: &StorageCredential,
 ) -> Option<Storage> {
-    if known.authorities == named.authorities
+    if known.ca_certificates == named.ca_certificates
         || !known.endpoint.starts_with("https://")
-        || named.authorities.is_empty() && answers(env, known, credential).await
+        || named.ca_certificates.is_empty() && answers(env, known, credential).await
     {
         return None;
     }
-    let renewed = Storage { authorities: named.authorities.clone(), ..known.clone() };
+    let renewed = Storage { ca_certificates: named.ca_certificates.clone(), ..known.clone() };
     (is_same(known, named) || answers(env, &renewed, credential).await).then_some(renewed)
 }
 

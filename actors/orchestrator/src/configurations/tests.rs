@@ -63,7 +63,7 @@ fn records() -> RecordSet {
         bucket: "b".into(),
         prefix: "p".into(),
         virtual_host: false,
-        authorities: Vec::new(),
+        ca_certificates: Vec::new(),
         more: Default::default(),
         credential: Default::default(),
     };

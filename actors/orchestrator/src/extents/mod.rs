@@ -78,11 +78,11 @@ pub async fn measure_new(context: &Context, client: &ClientId, reads: &Reads) ->
         for (snapshot, known) in chain {
             let mut size = *known;
             if size.is_none() {
-                let predecessor = predecessors.get(&snapshot.commit.lineage).copied();
+                let predecessor = predecessors.get(&snapshot.commit.series).copied();
                 size = record(&trees, snapshot, predecessor, generation).await?;
             }
             if let Some(size) = size {
-                predecessors.insert(snapshot.commit.lineage, Predecessor { sequence: snapshot.commit.sequence, size });
+                predecessors.insert(snapshot.commit.series, Predecessor { sequence: snapshot.commit.sequence, size });
             }
         }
     }

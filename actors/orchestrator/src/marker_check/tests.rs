@@ -85,7 +85,7 @@ fn guarded(bucket: Bucket) -> (Arc<Bucket>, VerifiedStore) {
         bucket: String::new(),
         prefix: String::new(),
         virtual_host: false,
-        authorities: Vec::new(),
+        ca_certificates: Vec::new(),
         more: Default::default(),
         credential: Default::default(),
     };

@@ -26,8 +26,8 @@ pub async fn grant(
     check_storage_of(context, &client, &call.repository)?;
     checked(context, || check_version(context, &client, &call.repository)).await?;
     checked(context, || check_quota(context, &client)).await?;
-    let wire::Grant { repository, lineage, attempt, after } = call;
-    match caller.propose(context, Command::GrantLease { client, repository, lineage, attempt, after }).await? {
+    let wire::Grant { repository, series, attempt, after } = call;
+    match caller.propose(context, Command::GrantLease { client, repository, series, attempt, after }).await? {
         Applied::Granted(lease) => Ok(lease),
         other => Err(unexpected(&other)),
     }

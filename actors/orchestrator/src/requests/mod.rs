@@ -346,7 +346,7 @@ pub fn client_status(
     let client = &enrollment.client;
     let mut status = wire::ClientStatus {
         enrollment: Enrollment { name: records.client_name(enrollment).into(), ..enrollment.clone() },
-        revoked: records.keys_revoked(client, enrollment.authority),
+        revoked: records.keys_revoked(client, enrollment.certificate_number),
         connected,
         snapshots: summaries.totals(ledger, client).snapshots,
         newest: ledger.last_taken(client),

@@ -437,7 +437,7 @@ impl Parent {
                     if snapshot.commit.complete {
                         all.bytes = snapshot.manifest.stats.bytes_source;
                     }
-                    if snapshot.commit.lineage == job.lease.lineage {
+                    if snapshot.commit.series == job.lease.series {
                         all.disks.expect_from(&snapshot, &context.keys, &job.rules);
                         if snapshot.commit.complete {
                             let not_stored = snapshot.manifest.not_stored();

@@ -1,6 +1,6 @@
 //! The exclusion rules of a backup, as the command line and the policy give them. `matcher` applies them.
 //!
-//! Exclusions are not part of a lineage: a backup with other exclusions still builds on the previous one.
+//! Exclusions are not part of a series: a backup with other exclusions still builds on the previous one.
 
 use std::io;
 
@@ -48,8 +48,8 @@ pub struct Rules {
     pub aliases: Vec<(PathBuf, PathBuf)>,
     /// Sources that are block devices, or links to them. Each is stored as a regular file with the device's content.
     pub devices: Vec<PathBuf>,
-    /// The names that identify the lineage in place of the sources, which wildcards may have selected.
-    pub lineage: Option<Vec<PathBuf>>,
+    /// The names that identify the series in place of the sources, which wildcards may have selected.
+    pub series: Option<Vec<PathBuf>>,
     /// The sources of a policy that were not found. The commit records them, so that retention holds their snapshots.
     pub missing_sources: Vec<PathBuf>,
     /// The default exclusions of a place.
@@ -67,11 +67,11 @@ impl Rules {
     }
 
     /// Gives the sources their spelling on disk, here as well, so that each way of typing a path continues the same
-    /// lineage. Blocks.
+    /// series. Blocks.
     pub fn respell(&mut self, files: &dyn Files, sources: &mut [PathBuf]) {
         let mut speller = Speller::new(files);
         let targets = self.aliases.iter_mut().map(|(target, _)| target);
-        for path in sources.iter_mut().chain(targets).chain(self.lineage.iter_mut().flatten()) {
+        for path in sources.iter_mut().chain(targets).chain(self.series.iter_mut().flatten()) {
             *path = speller.spell(path);
         }
     }

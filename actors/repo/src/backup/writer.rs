@@ -402,7 +402,7 @@ impl WriterState {
         }
         let (manifest, nodes) =
             ChunkEncryptor::new(keys.domain.codec)?.encrypt_manifest(keys, &job.lease.id, &manifest);
-        let WrappedRing { authority, ring, .. } = keys.for_kit()?.clone();
+        let WrappedRing { key_certificate, ring, .. } = keys.for_kit()?.clone();
         let body = CommitBody {
             repository: keys.repository,
             domain: keys.domain.id,
@@ -410,14 +410,14 @@ impl WriterState {
             lease: job.lease.id,
             sequence: job.lease.sequence,
             previous: job.lease.previous,
-            lineage: job.lease.lineage,
+            series: job.lease.series,
             complete,
             at: finished,
             nodes,
             held: held.into_iter().collect(),
             segments: self.segments.iter().map(|segment| segment.key.name).collect(),
             bytes_stored: self.bytes_stored,
-            authority,
+            key_certificate,
             ring,
             own: keys.secrets.own.number,
             manifest: Blob(manifest),

@@ -50,7 +50,7 @@ impl NamedPaths {
     pub fn of(newest_first: &[Snapshot]) -> Self {
         let mut series = BTreeSet::new();
         let mut named = BTreeMap::new();
-        for snapshot in newest_first.iter().filter(|snapshot| series.insert(snapshot.commit.lineage)) {
+        for snapshot in newest_first.iter().filter(|snapshot| series.insert(snapshot.commit.series)) {
             let role = if is_stream(snapshot) { Role::Apart } else { Role::Wanted };
             sources(snapshot).for_each(|source| assign(&mut named, source, role));
 

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::{
     format::{manifest::Problem, tree::What},
-    ids::LineageId,
+    ids::SeriesId,
     path::PathBuf,
 };
 
@@ -44,8 +44,8 @@ pub struct LastState<'a> {
     /// The position of the next snapshot to consider.
     next: usize,
     /// For each series, its snapshot that was considered last.
-    successors: BTreeMap<LineageId, &'a Snapshot>,
-    scopes: BTreeMap<LineageId, Scope>,
+    successors: BTreeMap<SeriesId, &'a Snapshot>,
+    scopes: BTreeMap<SeriesId, Scope>,
     /// The paths that a snapshot has covered so far.
     covered: Region,
     /// The gaps that are stored as directories without their files. They stay in their layer unless an older snapshot
@@ -75,8 +75,8 @@ impl<'a> LastState<'a> {
             let index = self.next;
             let snapshot = self.snapshots.get(index)?;
             self.next += 1;
-            let successor = self.successors.insert(snapshot.commit.lineage, snapshot);
-            let scope = self.scopes.entry(snapshot.commit.lineage).or_insert_with(|| Scope::of(snapshot));
+            let successor = self.successors.insert(snapshot.commit.series, snapshot);
+            let scope = self.scopes.entry(snapshot.commit.series).or_insert_with(|| Scope::of(snapshot));
             if let Some(successor) = successor {
                 scope.add_missing_sources(snapshot, successor);
             }
@@ -121,7 +121,7 @@ impl<'a> LastState<'a> {
     }
 
     fn uncovered_in(&self, snapshot: &Snapshot) -> Region {
-        let Some(scope) = self.scopes.get(&snapshot.commit.lineage) else { return Region::default() };
+        let Some(scope) = self.scopes.get(&snapshot.commit.series) else { return Region::default() };
         Region::of(sources(snapshot)).intersection(&scope.region).minus(&self.covered)
     }
 

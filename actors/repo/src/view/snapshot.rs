@@ -79,16 +79,17 @@ fn open(keys: &Keys, object: ObjectName, bytes: &[u8]) -> Result<Snapshot, RepoE
         return Err(RepoError::corrupt(format!("commit {key} is damaged: its bytes do not match its name")));
     }
     let fail = |error| RepoError::decoding(format_args!("commit {key}"), error);
-    let commit = CommitObject::open(bytes, keys.commit_keys()).map_err(|error| {
-        match CommitBody::with_authority(bytes, &keys.client) {
-            Ok((_, later)) if later.commit_keys().iter().any(|key| keys.commit_keys().contains(key)) => {
-                RepoError::invalid(
-                    "it was created after the client's keys were rotated: use the client's newest recovery kit",
-                )
+    let commit =
+        CommitObject::open(bytes, keys.commit_keys()).map_err(|error| {
+            match CommitBody::with_key_certificate(bytes, &keys.client) {
+                Ok((_, later)) if later.commit_keys().iter().any(|key| keys.commit_keys().contains(key)) => {
+                    RepoError::invalid(
+                        "it was created after the client's keys were rotated: use the client's newest recovery kit",
+                    )
+                }
+                _ => fail(error),
             }
-            _ => fail(error),
-        }
-    })?;
+        })?;
     if commit.repository != keys.repository || commit.client != keys.client || commit.lease != object.lease {
         return Err(RepoError::corrupt(format!("commit {key} was made for another repository, client or lease")));
     }

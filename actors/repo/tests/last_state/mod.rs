@@ -10,7 +10,7 @@ use std::{
 
 use env::files::Kind;
 use proptest::prelude::*;
-use protocol::{ids::LineageId, replicated::ParentSnapshot, time::UnixMillis};
+use protocol::{ids::SeriesId, replicated::ParentSnapshot, time::UnixMillis};
 use repo::{
     BackupJob, EntrySource, ImportEntry, ImportKind, ImportMetadata, ImportOrigin, LastState, Outcome, Overwrite,
     RestoreOutcome, Stream, View,
@@ -40,10 +40,10 @@ impl Desk {
 
     fn store(&mut self, series: &str, sources: &[&str], adjust: impl FnOnce(&mut BackupJob)) {
         let mut job = self.world.job(sources);
-        let lineage = LineageId(blake3::hash(series.as_bytes()).as_bytes()[..16].try_into().unwrap());
-        let previous = self.world.history.iter().rfind(|it| it.facts.lineage == lineage);
+        let series = SeriesId(blake3::hash(series.as_bytes()).as_bytes()[..16].try_into().unwrap());
+        let previous = self.world.history.iter().rfind(|it| it.facts.series == series);
         job.lease.parent = previous.map(|it| ParentSnapshot { id: it.snapshot, object: it.facts.object, epoch: 0 });
-        job.lease.lineage = lineage;
+        job.lease.series = series;
         adjust(&mut job);
         let outcome = block_on(self.world.try_backup(job)).unwrap();
         self.world.clock.wall_ms.fetch_add(60_000, Ordering::SeqCst);

@@ -70,7 +70,7 @@ async fn patterns_leave_out_and_directories_left_out_are_not_walked() {
     let shown = repo::show(&world.context, outcome.facts.object).await.unwrap();
     assert_eq!(shown.manifest.excludes, ["*.o", "!keep.o", "/build", "node_modules/"]);
 
-    // With other rules it is still the same lineage, and builds on what there is.
+    // With other rules it is still the same series, and builds on what there is.
     world.clock.advance_ms(60_000);
     backup(&mut world, &["/src"], patterns(&["node_modules"])).await;
     let third = backup(&mut world, &["/src"], patterns(&["node_modules", "*.o"])).await;

@@ -23,7 +23,7 @@ fn wildcard_matches_leave_out_virtual_file_systems_and_the_data_directory() {
         bucket: "bucket".into(),
         prefix: String::new(),
         virtual_host: false,
-        authorities: Vec::new(),
+        ca_certificates: Vec::new(),
         credential: Default::default(),
         more: Default::default(),
     };

@@ -24,7 +24,7 @@ use protocol::{
         keys::{Generation, IndexKeys},
         kit::{Kit, OwnSecret},
     },
-    ids::{ClientId, DomainId, LeaseId, LineageId, PublicKey, RepositoryId, Sha256},
+    ids::{ClientId, DomainId, LeaseId, PublicKey, RepositoryId, SeriesId, Sha256},
     names::{ObjectKey, ObjectPrefix},
     record::{Chunker, Codec, Domain, Trust},
     replicated::{Lease, ParentSnapshot, View},
@@ -207,11 +207,11 @@ pub fn keys(domain: Domain) -> Keys {
 /// An author with keys derived from these seeds, and the recovery kit `KIT`.
 pub fn author(client: ClientId, signer: u8, secret: u8) -> Author {
     let signer = Signer::from_seed(&[signer; 32]);
-    let authority = KIT.authorize(PublicKey([8; 32]), client, signer.public());
+    let key_certificate = KIT.authorize(PublicKey([8; 32]), client, signer.public());
     Author {
         signer,
         own: vec![OwnSecret { number: 1, secret: [secret; 32] }],
-        authority,
+        key_certificate,
         ring_key: KIT.first_ring_key(),
     }
 }
@@ -266,7 +266,7 @@ impl World {
                 }
                 _ => None,
             },
-            lineage: LineageId([5; 16]),
+            series: SeriesId([5; 16]),
             previous: self.history.last().map(|last| last.snapshot),
             sequence: number,
         }

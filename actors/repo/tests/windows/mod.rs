@@ -143,10 +143,10 @@ async fn selection_of_a_restore_ignores_case() {
 fn sources_take_their_spelling_on_disk() {
     let world = windows_with(&["Documents/Ärger"]);
     let mut sources = ["/C:/users/ADA/DOCUME~1/äRGER", "/C:/USERS/absent/x"].map(PathBuf::from);
-    let mut rules = Rules { lineage: Some(sources.to_vec()), ..Rules::default() };
+    let mut rules = Rules { series: Some(sources.to_vec()), ..Rules::default() };
     rules.respell(&*world.files, &mut sources);
     assert_eq!(sources, ["/C:/Users/Ada/Documents/Ärger", "/C:/Users/absent/x"].map(PathBuf::from));
-    assert_eq!(rules.lineage.unwrap(), sources);
+    assert_eq!(rules.series.unwrap(), sources);
     for (system, matches) in [(System::Windows, true), (System::Linux, false)] {
         let expansion = Wildcard::parse_on("/C:/Users/a*/doc*", system).unwrap().expand(&*world.files);
         assert_eq!(expansion.paths.len(), usize::from(matches));

@@ -74,7 +74,7 @@ impl Remote {
             bucket: self.bucket.clone(),
             prefix: self.prefix.trim_end_matches('/').into(),
             virtual_host: false,
-            authorities: Vec::new(),
+            ca_certificates: Vec::new(),
             more: Default::default(),
             credential: Default::default(),
         };

@@ -86,11 +86,11 @@ impl Machine {
         Ok(Profile::enrolled(&*self.env.disk)?.0)
     }
 
-    /// Its enrollment, and the lineage that its backups will have.
+    /// Its enrollment, and the series that its backups will have.
     pub fn member(&self) -> Result<Member, BenchError> {
         let (profile, enrollment, _) = Profile::enrolled(&*self.env.disk)?;
         let secret = first_secret(&profile)?;
-        Ok(Member { enrollment, lineage: keys::lineage(&secret, &[self.source.as_os_str().as_encoded_bytes()]) })
+        Ok(Member { enrollment, series: keys::series(&secret, &[self.source.as_os_str().as_encoded_bytes()]) })
     }
 
     /// Adds one file to the source, and backs it up.

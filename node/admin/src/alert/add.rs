@@ -15,7 +15,7 @@ use node_session::{
     },
     session::OperatorSession,
     settings::units::lifetime,
-    storage::read_authorities,
+    storage::read_ca_certificates,
     terminal::{input, json_help, output::Output},
 };
 use protocol::{
@@ -169,7 +169,7 @@ fn certificates(path: &Path, channel: &Channel) -> Result<Vec<Vec<u8>>, CliError
     if !notify::uses_tls(channel) {
         return Err(CliError::usage("this address is reached without TLS, so it has no certificate: omit --ca-file"));
     }
-    let certificates = read_authorities(path)?;
+    let certificates = read_ca_certificates(path)?;
     if certificates.iter().map(Vec::len).sum::<usize>() > CERTIFICATES_BYTES_MAX {
         return Err(CliError::invalid(format!("the certificates exceed the limit of {CERTIFICATES_BYTES_MAX} bytes"))
             .hint("Give only the server's certificate, or that of its CA."));

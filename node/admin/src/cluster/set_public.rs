@@ -103,7 +103,7 @@ async fn set(session: &OperatorSession, args: &Args) -> Result<Report, CliError>
         report.warnings.push(failed_test("orchestrator", &failure.message, "`tcp_listen`"));
     }
     let Some(storage) = storage else {
-        let is_local_only = |it: &Storage| !it.authorities.is_empty() && it.public_address().is_none();
+        let is_local_only = |it: &Storage| !it.ca_certificates.is_empty() && it.public_address().is_none();
         if !args.remove && all.iter().any(is_local_only) {
             let advice = "Clients outside must reach the storage too. Add --storage NAME --storage-address HOST:PORT.";
             report.warnings.push(advice.into());
@@ -164,7 +164,7 @@ fn choose_storage(all: &[Storage], node: &Orchestrator, args: &Args) -> Result<O
         return Ok(Some(storage.clone()));
     }
     let host = |address: &str| TunnelUrl::parse(address).map(|url| url.host().to_owned());
-    let mut local = all.iter().filter(|it| !it.authorities.is_empty() && host(&it.endpoint) == host(&node.address));
+    let mut local = all.iter().filter(|it| !it.ca_certificates.is_empty() && host(&it.endpoint) == host(&node.address));
     match (local.next(), local.next()) {
         (Some(only), None) => Ok(Some(only.clone())),
         (None, _) if args.storage_address.is_none() => Ok(None),

@@ -130,7 +130,7 @@ pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
 }
 
 fn certificate_number(ring: &WrappedRing) -> Option<u64> {
-    KeyCertificate::open(&ring.authority).ok().map(|certificate| certificate.number)
+    KeyCertificate::open(&ring.key_certificate).ok().map(|certificate| certificate.number)
 }
 
 /// The rings of one client in a request.
@@ -148,7 +148,7 @@ fn requested(path: &Path) -> Result<Vec<Requested>, CliError> {
         let (word, name) = line.split_once(' ').unwrap_or((line, ""));
         let ring: WrappedRing = REQUEST.read(word).map_err(|error| CliError::invalid(error.to_string()))?;
         // What a client has left may be anything.
-        let Ok(KeyCertificate { client, .. }) = KeyCertificate::open(&ring.authority) else { continue };
+        let Ok(KeyCertificate { client, .. }) = KeyCertificate::open(&ring.key_certificate) else { continue };
         match all.last_mut().filter(|last| last.client == client) {
             Some(last) => last.rings.push(ring),
             None => all.push(Requested { client, name: name.trim().into(), rings: vec![ring] }),

@@ -36,7 +36,7 @@ struct Commit {
     _lease: LeaseId,
     _sequence: u64,
     previous: Option<[u8; 32]>,
-    _lineage: [u8; 16],
+    _series: [u8; 16],
     complete: bool,
     _reference_list: Option<ObjectName>,
     _index_segments: Vec<ObjectName>,

@@ -128,7 +128,7 @@ impl Bucket {
             bucket: self.name,
             prefix: self.prefix,
             virtual_host: self.virtual_host,
-            authorities: Vec::new(),
+            ca_certificates: Vec::new(),
             credential: Default::default(),
             more: Default::default(),
         }

@@ -10,7 +10,7 @@ use super::location::BucketLocation;
 /// The reason, if an error's cause is that the server could not prove its name.
 pub fn reason(place: &BucketLocation, error: &(dyn Error + 'static)) -> Option<String> {
     let endpoint = &place.origin;
-    let own = !place.authorities.is_empty();
+    let own = !place.ca_certificates.is_empty();
     Some(match tls_error(error)? {
         rustls::Error::InvalidCertificate(error) => match error {
             // The signature is bad if an authority was made anew under its old name.

@@ -93,7 +93,7 @@ impl StorageConnection {
         pool_max: usize,
     ) -> Result<Self, StoreError> {
         let client = |place, roots| client(place, roots, proxy, pool_max);
-        let http = match place.tls && place.authorities.is_empty() {
+        let http = match place.tls && place.ca_certificates.is_empty() {
             // The machine's own roots know a company's CA. A machine without any
             // gets those of Mozilla.
             true => client(&place, TlsRootStore::System).or_else(|_| client(&place, TlsRootStore::WebPki)),
@@ -316,7 +316,7 @@ fn client(place: &BucketLocation, roots: TlsRootStore, proxy: &Proxy, pool_max: 
         .pool_max_idle_per_host(pool_max)
         .tls_root_store(roots);
     let builder = if roots == TlsRootStore::System { node_host::tls_roots::trust_system(builder) } else { builder };
-    place.authorities.iter().fold(builder, |builder, authority| builder.tls_root_ca_der(authority.clone())).build()
+    place.ca_certificates.iter().fold(builder, |builder, authority| builder.tls_root_ca_der(authority.clone())).build()
 }
 
 /// The total timeout for a transfer of `len` bytes.

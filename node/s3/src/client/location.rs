@@ -36,7 +36,7 @@ pub struct BucketLocation {
     /// The prefix of every key: empty, or ending with a slash.
     pub key_prefix: String,
     /// The DER certificates of the only CAs trusted for this server. If empty, the machine's CAs are trusted.
-    pub authorities: Vec<Vec<u8>>,
+    pub ca_certificates: Vec<Vec<u8>>,
     /// The optional headers of uploads.
     pub form: UploadForm,
     /// Whether an admin has objects archived on purpose.
@@ -89,7 +89,7 @@ impl BucketLocation {
             bucket: bucket.clone(),
             virtual_host: storage.virtual_host,
             key_prefix,
-            authorities: authorities(&storage.authorities, tls)?,
+            ca_certificates: ca_certificates(&storage.ca_certificates, tls)?,
             form: UploadForm::of(storage),
             allows_archive: storage.has(StorageFlag::Archive),
         })
@@ -181,7 +181,7 @@ pub fn is_bucket(name: &str) -> bool {
 }
 
 /// Checks that a storage's CAs are certificates within the size limit, and that it uses TLS.
-fn authorities(given: &[Vec<u8>], tls: bool) -> Result<Vec<Vec<u8>>, StoreError> {
+fn ca_certificates(given: &[Vec<u8>], tls: bool) -> Result<Vec<Vec<u8>>, StoreError> {
     if !given.is_empty() && !tls {
         return invalid("a storage that uses plain HTTP has no certificate: omit --ca-file".into());
     }
@@ -220,7 +220,7 @@ mod tests {
             bucket: "backups".into(),
             prefix: prefix.into(),
             virtual_host,
-            authorities: Vec::new(),
+            ca_certificates: Vec::new(),
             more: Default::default(),
             credential: Default::default(),
         }
@@ -263,20 +263,23 @@ mod tests {
 
     #[test]
     fn authorities_are_certificates_for_tls() {
-        let with = |endpoint: &str, authorities: Vec<Vec<u8>>| {
-            BucketLocation::of(&Storage { authorities, ..storage(endpoint, "", false) })
+        let with = |endpoint: &str, ca_certificates: Vec<Vec<u8>>| {
+            BucketLocation::of(&Storage { ca_certificates, ..storage(endpoint, "", false) })
         };
         let key = rcgen::KeyPair::generate().unwrap();
         let made = rcgen::CertificateParams::new(vec!["x".into()]).unwrap().self_signed(&key).unwrap();
         let good = made.der().to_vec();
-        assert_eq!(with("https://example.org", vec![good.clone()]).unwrap().authorities, std::slice::from_ref(&good));
-        for (endpoint, authorities, word) in [
+        assert_eq!(
+            with("https://example.org", vec![good.clone()]).unwrap().ca_certificates,
+            std::slice::from_ref(&good)
+        );
+        for (endpoint, ca_certificates, word) in [
             ("http://127.0.0.1:1", vec![good.clone()], "plain HTTP"),
             ("https://example.org", vec![good.clone(), vec![0x30; 40]], "certificate 2"),
             ("https://example.org", vec![Vec::new()], "certificate 1"),
             ("https://example.org", vec![vec![0x30; STORAGE_CA_BYTES_MAX + 1]], "at most"),
         ] {
-            let error = with(endpoint, authorities).unwrap_err().to_string();
+            let error = with(endpoint, ca_certificates).unwrap_err().to_string();
             assert!(error.contains(word), "{error}");
         }
     }

@@ -57,7 +57,7 @@ async fn try_find(
 
 /// The newest held one of `all` snapshots that precedes `chosen` in its series. It reads no manifest.
 pub fn hold_before<'a>(all: impl Iterator<Item = &'a SnapshotRecord>, chosen: &SnapshotRecord) -> Option<Shrinkage> {
-    let in_series = all.filter(|snapshot| snapshot.commit.lineage == chosen.commit.lineage);
+    let in_series = all.filter(|snapshot| snapshot.commit.series == chosen.commit.series);
     let held = in_series.filter(|snapshot| snapshot.is_held() && snapshot.taken_at() < chosen.taken_at());
     let earlier = held.max_by_key(|snapshot| snapshot.taken_at())?;
     Some(Shrinkage { earlier: earlier.clone(), before: None, after: None, is_replaced: false })

@@ -29,7 +29,7 @@ pub fn read_credential(args: &CredentialArgs) -> Result<StorageCredential, CliEr
 }
 
 /// The certificates of the authorities in a file.
-pub fn read_authorities(path: &Path) -> Result<Vec<Vec<u8>>, CliError> {
+pub fn read_ca_certificates(path: &Path) -> Result<Vec<Vec<u8>>, CliError> {
     certificates(&input::read_bytes(path)?)
         .map_err(|reason| CliError::invalid(format!("{} cannot be used: {reason}", path.display())))
 }

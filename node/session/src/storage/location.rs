@@ -12,7 +12,7 @@ use protocol::record::{Storage, StorageCredential, StorageFlag};
 use super::{
     args::{BucketArgs, CredentialArgs, ProvisionArgs},
     probe::about,
-    read_authorities, read_credential,
+    read_ca_certificates, read_credential,
 };
 use crate::{error::CliError, terminal::output::Output};
 
@@ -59,7 +59,7 @@ pub fn read_storage(address: &str, options: &BucketArgs, name: &str) -> Result<S
     let mut storage = bucket.storage(name);
     storage.virtual_host |= options.virtual_host;
     s3::region::choose(&mut storage, options.region.clone(), s3::region::of_environment());
-    storage.authorities = options.ca_file.as_deref().map(read_authorities).transpose()?.unwrap_or_default();
+    storage.ca_certificates = options.ca_file.as_deref().map(read_ca_certificates).transpose()?.unwrap_or_default();
     storage.set(StorageFlag::PlainHttp, options.allow_http && s3::is_remote_http(&storage.endpoint));
     Ok(storage)
 }

@@ -18,7 +18,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 pub use self::{
-    credential::{read_authorities, read_credential},
+    credential::{read_ca_certificates, read_credential},
     location::read_place,
     new_storage::{Added, NewStorage, is_reachable, name_taken},
 };
@@ -101,7 +101,7 @@ pub fn object(storage: &Storage) -> StorageJson {
         bucket: storage.bucket.clone(),
         prefix: storage.prefix.clone(),
         virtual_host: storage.virtual_host,
-        authorities: storage.authorities.len(),
+        authorities: storage.ca_certificates.len(),
         flags: FLAGS.iter().filter(|(flag, _)| storage.has(*flag)).map(|(_, name)| *name).collect(),
     }
 }

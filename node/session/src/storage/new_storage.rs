@@ -118,17 +118,17 @@ impl NewStorage {
         };
         // Who renews a credential does not mean that the server has another certificate: this machine may trust it by
         // itself, and others not.
-        let kept = same.filter(|same| same.endpoint == self.storage.endpoint).map(|same| &same.authorities);
-        let kept = kept.filter(|kept| !kept.is_empty() && self.storage.authorities.is_empty());
+        let kept = same.filter(|same| same.endpoint == self.storage.endpoint).map(|same| &same.ca_certificates);
+        let kept = kept.filter(|kept| !kept.is_empty() && self.storage.ca_certificates.is_empty());
         if let Some(kept) = kept {
-            self.storage.authorities.clone_from(kept);
+            self.storage.ca_certificates.clone_from(kept);
         }
         if same.is_some() {
             actors_operator::refuse_foreign(env, &self.storage, &self.credential).await?;
         }
         let mut findings = probe::adapt(env, &mut self.storage, &self.credential).await;
         if findings.is_err() && kept.is_some() {
-            self.storage.authorities.clear();
+            self.storage.ca_certificates.clear();
             findings = probe::adapt(env, &mut self.storage, &self.credential).await;
         }
         let findings = findings

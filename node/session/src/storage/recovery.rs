@@ -11,7 +11,7 @@ pub fn options(flag: &str, storage: &Storage) -> Vec<String> {
     lines.extend(needed.map(|(option, value, _)| format!("{option} {}", word(value))));
     lines.extend(storage.virtual_host.then(|| "--virtual-host".to_owned()));
     lines.extend(storage.has(StorageFlag::PlainHttp).then(|| "--allow-http".to_owned()));
-    lines.extend((!storage.authorities.is_empty()).then(|| "--ca-file CA_FILE".to_owned()));
+    lines.extend((!storage.ca_certificates.is_empty()).then(|| "--ca-file CA_FILE".to_owned()));
     lines
 }
 
@@ -21,14 +21,14 @@ pub fn certificates(storage: &Storage) -> Vec<String> {
         let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
         pem::encode_config(&pem::Pem::new("CERTIFICATE", der.clone()), config)
     };
-    storage.authorities.iter().map(pem).collect()
+    storage.ca_certificates.iter().map(pem).collect()
 }
 
 /// A command that begins with `start` and uses a storage, followed by the CA certificates that it needs.
 pub fn command(start: &str, flag: &str, storage: &Storage) -> String {
     let options = options(flag, storage).join(OPTION_BREAK);
     let mut text = format!("  {start}{OPTION_BREAK}{options}{OPTION_BREAK}--credentials-file CREDENTIAL\n");
-    if !storage.authorities.is_empty() {
+    if !storage.ca_certificates.is_empty() {
         text += &format!("\nFor this command, CA_FILE is a file with:\n\n{}", certificates(storage).join("\n"));
     }
     text

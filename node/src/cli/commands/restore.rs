@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use actors_client::{JobLimits, RestoreRequest, snapshots::Shrinkage};
-use control::snapshots::{SnapshotAddress, SnapshotRef, newest_of_other_lineages};
+use control::snapshots::{SnapshotAddress, SnapshotRef, newest_of_other_series};
 use node_host::{
     human,
     text::{safe, safe_path},
@@ -252,7 +252,7 @@ async fn restore(session: &mut ReaderSession, args: &Args, target: &Path, output
     });
     progress.warnings().iter().for_each(|warning| output.note(&format!("Warning: {}", safe(warning))));
     summary::left(&outcome, output);
-    note_absent_files(&outcome, &newest_of_other_lineages(all, &snapshot), output);
+    note_absent_files(&outcome, &newest_of_other_series(all, &snapshot), output);
     let exit = finish(&outcome.problems, "could not be restored completely", output);
     if outcome.no_room > 0 {
         let option = resume_options(args.overwrite.is_some());

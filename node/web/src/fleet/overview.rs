@@ -246,7 +246,7 @@ mod tests {
             client: ClientId([5; ClientId::LEN]),
             keys: ClientKeys { tls: key, commit: key, sealing },
             kit: KitKeys { opening: sealing, signing: key },
-            authority: 1,
+            certificate_number: 1,
             name: name.into(),
             token: TokenId([3; TokenId::LEN]),
             domain: DomainId([4; DomainId::LEN]),

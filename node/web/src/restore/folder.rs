@@ -219,7 +219,7 @@ fn choices(listing: &[ListedSnapshot], selected: &ListedSnapshot) -> Vec<Choice>
     let offered = listing.iter().rev().enumerate().filter(|(age, listed)| *age < CHOICES_MAX || is_selected(listed));
     let choice = |(age, listed): (usize, &ListedSnapshot)| {
         let mut parts = vec![human::time(listed.record.taken_at())];
-        let has_other_sources = listed.record.commit.lineage != selected.record.commit.lineage;
+        let has_other_sources = listed.record.commit.series != selected.record.commit.series;
         let marks = [
             (age == 0, "newest"),
             (!listed.record.commit.complete, "partial"),

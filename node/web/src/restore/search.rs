@@ -225,8 +225,8 @@ async fn missing_paths(state: &State, found: &SearchResults) -> BTreeSet<PathBuf
 fn describe(found: &SearchResults, path: &FoundPath, is_missing: bool) -> Option<Match> {
     let newest = path.versions.first()?;
     let last = newest.snapshots.iter().next_back()?;
-    let lineage = found.listing.get(last)?.record.commit.lineage;
-    let supersedes = |listed: &ListedSnapshot| listed.can_be_latest() && listed.record.commit.lineage == lineage;
+    let series = found.listing.get(last)?.record.commit.series;
+    let supersedes = |listed: &ListedSnapshot| listed.can_be_latest() && listed.record.commit.series == series;
     let source = found.source_of(newest)?.record.id;
     Some(Match {
         row: Row::new(&source, &path.path, &newest.entry),

@@ -42,7 +42,7 @@ fn location(slot: u8, name: &str) -> Location {
         bucket: name.into(),
         prefix: "p".into(),
         virtual_host: false,
-        authorities: Vec::new(),
+        ca_certificates: Vec::new(),
         credential: Hash([slot; 32]),
         more: Default::default(),
     };

@@ -120,7 +120,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let changes = vec![AlertChange::Holds(condition()), AlertChange::Over(KEY), notified, AlertChange::Forget(KEY)];
     let record_runs = Command::RecordRuns { client: CLIENT, report: Box::new(report()) };
     vec![
-        ("Under", Command::UseKeyCertificate { authority: 2, command: Blob(codec::encode(&record_runs)) }),
+        ("Under", Command::UseKeyCertificate { certificate_number: 2, command: Blob(codec::encode(&record_runs)) }),
         ("Amend", Command::AmendPolicies { after: Some(KEY), index: record() }),
         ("Tell", record_runs),
         ("Order", Command::AddOrder { order: record(), person: Some(record()) }),

@@ -2,7 +2,7 @@
 
 use protocol::{
     codec::{self, blob::Blob},
-    ids::{ClientId, LeaseId, LineageId, RepositoryId},
+    ids::{ClientId, LeaseId, RepositoryId, SeriesId},
     replicated::{Floor, PruneStep, SeriesSummary, ledger::Item},
     time::UnixMillis,
     wire::{self, Reply, Request},
@@ -19,8 +19,8 @@ pub fn calls() -> Vec<(Request, Reply)> {
 
 /// Types that travel inside others.
 pub fn others() -> Vec<(&'static str, Vec<u8>)> {
-    let lineage = LineageId([0x33; 16]);
-    let summary = SeriesSummary { lineage, through: 3, lease: LEASE, at: UnixMillis(4), changes: Blob(vec![5]) };
+    let series = SeriesId([0x33; 16]);
+    let summary = SeriesSummary { series, through: 3, lease: LEASE, at: UnixMillis(4), changes: Blob(vec![5]) };
     let step = PruneStep::Drop { client: CLIENT, snapshots: vec![3], summary: Some(summary.clone()) };
     let floor = Floor { lease: LEASE, at: UnixMillis(4), dropped: 6 };
     let items = [

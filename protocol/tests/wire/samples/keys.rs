@@ -19,7 +19,9 @@ use protocol::{
     wire::{self, Reply, Request},
 };
 
-use super::{DOMAIN, admin, authority, client_status, cluster, enrollment, keys, keyset, kit, machine, root, sealing};
+use super::{
+    DOMAIN, admin, client_status, cluster, enrollment, key_certificate, keys, keyset, kit, machine, root, sealing,
+};
 
 const CLIENT: ClientId = ClientId([0x31; 16]);
 
@@ -32,9 +34,9 @@ fn escrow_key() -> EscrowKey {
 }
 
 pub fn ring() -> WrappedRing {
-    let authority = authority(&keys());
-    let escrow = vec![escrow_key().seal(&authority, &kit().first_ring_key(), &mut fill).unwrap()];
-    WrappedRing { authority, ring: Blob(vec![0xa1; 3]), escrow }
+    let key_certificate = key_certificate(&keys());
+    let escrow = vec![escrow_key().seal(&key_certificate, &kit().first_ring_key(), &mut fill).unwrap()];
+    WrappedRing { key_certificate, ring: Blob(vec![0xa1; 3]), escrow }
 }
 
 fn custody() -> Custody {

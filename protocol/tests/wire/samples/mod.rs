@@ -136,7 +136,7 @@ pub fn payloads() -> Vec<(&'static str, Payload)> {
         bucket: "backups".into(),
         prefix: "nuthatch".into(),
         virtual_host: true,
-        authorities: vec![vec![0x30, 0x03], vec![0x30]],
+        ca_certificates: vec![vec![0x30, 0x03], vec![0x30]],
         credential: Hash([0x26; 32]),
         more: Default::default(),
     };
@@ -191,15 +191,23 @@ fn kit() -> Kit {
     Kit([0x45; 32])
 }
 
-fn authority(keys: &ClientKeys) -> Signed {
+fn key_certificate(keys: &ClientKeys) -> Signed {
     kit().authorize(PublicKey([0x46; 32]), ClientId::of_key(&keys.tls), keys.commit)
 }
 
 pub fn redemption() -> Redemption {
     let name = "laptop-7".into();
-    let authority = authority(&keys());
+    let key_certificate = key_certificate(&keys());
     let more = Default::default();
-    Redemption { cluster: cluster(), token: token().id(), keys: keys(), authority, name, exporter: [0x44; 32], more }
+    Redemption {
+        cluster: cluster(),
+        token: token().id(),
+        keys: keys(),
+        key_certificate,
+        name,
+        exporter: [0x44; 32],
+        more,
+    }
 }
 
 pub fn signed_redemption() -> Signed {
@@ -212,7 +220,7 @@ pub fn commit_facts() -> CommitFacts {
         object: object(),
         sequence: 2,
         previous: Some(SnapshotId([0x51; 32])),
-        lineage: LineageId([0x57; 16]),
+        series: SeriesId([0x57; 16]),
         complete: false,
         segments: vec![ObjectName { hash: Sha256([0xbb; 32]), ..object() }],
         bytes_stored: 1 << 33,
@@ -229,7 +237,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
             Command::GrantLease {
                 client,
                 repository: RepositoryId([0x22; 16]),
-                lineage: LineageId([0x57; 16]),
+                series: SeriesId([0x57; 16]),
                 attempt: AttemptId([0x58; 16]),
                 after: Some(lease_id()),
             },
@@ -306,11 +314,11 @@ fn separation() -> Signed {
     let client = ClientId([0x31; 16]);
     let keys = ClientKeys { tls: admin().public(), ..keys() };
     let marker = Some(MarkerId([0x59; 16]));
-    let authority = authority(&keys);
+    let key_certificate = key_certificate(&keys);
     let name = "laptop-2".into();
     let warrant = root().sign(sign::WARRANT, &keys.tls.0);
     let more = Default::default();
-    let separation = Separation { cluster: cluster(), client, marker, keys, authority, name, warrant, more };
+    let separation = Separation { cluster: cluster(), client, marker, keys, key_certificate, name, warrant, more };
     Signed::new(&admin(), sign::SEPARATION, codec::encode(&separation))
 }
 
@@ -386,7 +394,7 @@ fn enrollment() -> Enrollment {
         client: ClientId::of_key(&keys().tls),
         keys: keys(),
         kit: kit().keys(),
-        authority: 1,
+        certificate_number: 1,
         name: "laptop-7".into(),
         token: token().id(),
         domain: DOMAIN,
@@ -416,7 +424,7 @@ fn lease() -> Lease {
         },
         parent: Some(parent),
         parent_complete: None,
-        lineage: LineageId([0x57; 16]),
+        series: SeriesId([0x57; 16]),
         previous: Some(SnapshotId([0x51; 32])),
         sequence: 2,
     }
@@ -609,7 +617,7 @@ pub fn calls() -> Vec<(Request, Reply)> {
         (
             wire::Grant {
                 repository,
-                lineage: LineageId([0x57; 16]),
+                series: SeriesId([0x57; 16]),
                 attempt: AttemptId([0x58; 16]),
                 after: Some(lease_id()),
             }

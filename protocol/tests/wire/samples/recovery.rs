@@ -15,7 +15,7 @@ use protocol::{
 };
 
 use super::{
-    DOMAIN, authority, client_status, cluster, keys,
+    DOMAIN, client_status, cluster, key_certificate, keys,
     keys::{ring, tenure},
     record_of, welcome,
 };
@@ -74,7 +74,7 @@ pub fn calls() -> Vec<(Request, Reply)> {
 
 /// Types that travel inside others, and text encodings.
 pub fn others() -> Vec<(&'static str, Vec<u8>)> {
-    let last = KeyCertificate::open(&authority(&keys())).unwrap();
+    let last = KeyCertificate::open(&key_certificate(&keys())).unwrap();
     let certificate = Kit([6; 32]).take_over(&last, PublicKey([5; 32]), &token().0.signer());
     vec![
         ("recovery token", token().to_text().into_bytes()),

@@ -4,7 +4,7 @@ use protocol::{
     codec,
     crypto::sign::Signed,
     format::commit::CommitFacts,
-    ids::{ClientId, LeaseId, LineageId, RepositoryId, Sha256, SnapshotId},
+    ids::{ClientId, LeaseId, RepositoryId, SeriesId, Sha256, SnapshotId},
     names::ObjectName,
     replicated::{
         ClientUsage, Command, Disposition, DispositionAction, DispositionStatement, Expiry, Forgotten, ForgottenBy,
@@ -92,7 +92,7 @@ pub fn calls() -> Vec<(Request, Reply)> {
         object: NAME,
         sequence: 1,
         previous: None,
-        lineage: LineageId([0x35; 16]),
+        series: SeriesId([0x35; 16]),
         complete: true,
         segments: Vec::new(),
         bytes_stored: 2,

@@ -10,7 +10,7 @@ use protocol::{
         index::{ChunkRow, PackRow},
         pack::{TRAILER_LEN, Tail},
     },
-    ids::{AttemptId, ChunkId, Hash, LineageId, SnapshotId},
+    ids::{AttemptId, ChunkId, Hash, SeriesId, SnapshotId},
     names::{ObjectName, ObjectPrefix},
     replicated::Lease,
     token::Token,
@@ -48,7 +48,7 @@ pub async fn exceed(me: Player<Script>) -> anyhow::Result<()> {
     let hand = Hand::open(&me.env).await?;
     let repository = hand.storage.repository;
     let attempt = AttemptId(me.env.rng.array());
-    let grant = wire::Grant { repository, lineage: LineageId([9; 16]), attempt, after: None };
+    let grant = wire::Grant { repository, series: SeriesId([9; 16]), attempt, after: None };
     let lease = hand.ask(grant).await.context("grant")?;
     let segments = if me.script().stores { store(&hand, &lease).await? } else { name(&hand, &lease).await? };
     commit(&hand, &lease, segments).await?;

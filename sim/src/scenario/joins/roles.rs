@@ -9,7 +9,7 @@ use anyhow::{Context, bail, ensure};
 use protocol::{
     crypto::sign::Signer,
     failure::{Code, Failure},
-    ids::{AttemptId, ClientId, ClusterId, LineageId, Sha256},
+    ids::{AttemptId, ClientId, ClusterId, SeriesId, Sha256},
     names::{ObjectName, ObjectPrefix},
     record::{Admin, Codec, Domain, Payload, Record, Revocation, Version},
     replicated::Lease,
@@ -163,7 +163,7 @@ pub async fn come_late(me: Player<Script>) -> anyhow::Result<()> {
 async fn use_lease(me: &Player<Script>, client: &Client) -> anyhow::Result<()> {
     let repository = person::repository(me, client).await?;
     let attempt = AttemptId(me.env.rng.array());
-    let grant = wire::Grant { repository, lineage: LineageId([7; 16]), attempt, after: None };
+    let grant = wire::Grant { repository, series: SeriesId([7; 16]), attempt, after: None };
     let lease: Lease = me.retry(|| client.link().call(grant.clone())).await.context("grant")?;
     let is_first = me.script().leased.is_none();
     if is_first {

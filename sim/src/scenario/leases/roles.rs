@@ -8,7 +8,7 @@ use protocol::{
     crypto::aead::Cipher,
     failure::{Code, Failure},
     format::commit::{CommitBody, CommitObject},
-    ids::{AttemptId, LineageId, SnapshotId},
+    ids::{AttemptId, SeriesId, SnapshotId},
     names::{ObjectKey, ObjectName, ObjectPrefix},
     record::{Payload, Subject, Trust},
     replicated::Lease,
@@ -156,7 +156,7 @@ impl Client {
     fn lease_request(&self, after: Option<&Lease>) -> wire::Grant {
         wire::Grant {
             repository: self.hand.storage.repository,
-            lineage: LineageId([7; 16]),
+            series: SeriesId([7; 16]),
             attempt: AttemptId(self.hand.env.rng.array()),
             after: after.map(|lease| lease.id),
         }

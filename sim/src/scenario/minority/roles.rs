@@ -9,7 +9,7 @@ use anyhow::{Context, bail, ensure};
 use protocol::{
     crypto::sign::Signer,
     failure::{Code, Failure},
-    ids::{AttemptId, ClientId, ClusterId, LeaseId, LineageId, RepositoryId, Sha256, SnapshotId},
+    ids::{AttemptId, ClientId, ClusterId, LeaseId, RepositoryId, SeriesId, Sha256, SnapshotId},
     names::{ObjectName, ObjectPrefix},
     record::{Admin, Domain, Payload, Record, Subject, Version},
     wire,
@@ -197,10 +197,10 @@ async fn ask_alone(me: &Player<Script>, repository: RepositoryId, client: &Clien
     let rights = peer.call(wire::MintGets { repository, objects }, TIMEOUT).await.context("rights of a minority")?;
     ensure!(rights.len() == 1, "a minority gives {} rights", rights.len());
     me.script().served += 1;
-    let lineage = LineageId([1; 16]);
+    let series = SeriesId([1; 16]);
     let attempt = AttemptId(me.env.rng.array());
     let answers = [
-        peer.call(wire::Grant { repository, lineage, attempt, after: None }, TIMEOUT).await.map(drop),
+        peer.call(wire::Grant { repository, series, attempt, after: None }, TIMEOUT).await.map(drop),
         peer.call(wire::ListSnapshots { client: None, after: None }, TIMEOUT).await.map(drop),
         peer.call(wire::GetView { repository }, TIMEOUT).await.map(drop),
     ];

@@ -101,7 +101,7 @@ fn storage() -> Storage {
         bucket: "bucket".to_owned(),
         prefix: "nuts".to_owned(),
         virtual_host: false,
-        authorities: Vec::new(),
+        ca_certificates: Vec::new(),
         more: Default::default(),
         credential: Default::default(),
     }

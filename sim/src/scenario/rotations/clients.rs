@@ -131,7 +131,8 @@ async fn keep_kit_and_share(me: &Player<Script>, client: &mut Client) -> anyhow:
 async fn spoil(me: &Player<Script>, client: &Client) -> anyhow::Result<()> {
     let (profile, enrollment, secrets) = Profile::enrolled(&*me.env.disk)?;
     let author = profile.present().author();
-    let ring = WrappedRing { authority: author.authority.clone(), ring: Blob(vec![0; 64]), escrow: Vec::new() };
+    let ring =
+        WrappedRing { key_certificate: author.key_certificate.clone(), ring: Blob(vec![0; 64]), escrow: Vec::new() };
     let custody = Custody { generation: secrets.generation().saturating_sub(1), ..Custody::default() };
     let deposition = Deposition { client: enrollment.client, ring, custody, more: Default::default() };
     let deposition = Signed::new(&author.signer, sign::DEPOSITION, codec::encode(&deposition));
@@ -144,7 +145,7 @@ async fn spoil(me: &Player<Script>, client: &Client) -> anyhow::Result<()> {
     let keys = MachineKeys::next(
         &*me.env.rng,
         &Kit(me.env.rng.array()),
-        &KeyCertificate::open(&author.authority)?,
+        &KeyCertificate::open(&author.key_certificate)?,
         ring,
         false,
     )?;
@@ -185,7 +186,7 @@ async fn replace_kit(me: &Player<Script>) -> anyhow::Result<()> {
     let (home, domain) = known(me).await;
     let client = Profile::enrolled(&*me.env.disk)?.1.client;
     let replacement = Replacement { client, domain: &domain, escrow: None };
-    replacement.run(me, || home.clone(), |enrollment| enrollment.authority >= 3).await?;
+    replacement.run(me, || home.clone(), |enrollment| enrollment.certificate_number >= 3).await?;
     let kit = Profile::enrolled(&*me.env.disk)?.0.present().kit().context("a token brings a new kit")?;
     *me.script().kit = Some(kit);
     sometimes("rotations: a lost kit is replaced with a token");
@@ -199,17 +200,17 @@ async fn replace_through_escrow(me: &Player<Script>) -> anyhow::Result<()> {
     let client = me.script().clients[&me.info.node];
     let [.., seed] = *me.script().seeds;
     let replacement = Replacement { client, domain: &domain, escrow: Some(&DecryptionKey::from_seed(&seed)) };
-    replacement.run(me, || home.clone(), |enrollment| enrollment.authority >= 2).await?;
+    replacement.run(me, || home.clone(), |enrollment| enrollment.certificate_number >= 2).await?;
     sometimes("rotations: a lost machine is replaced through escrow");
     let mut client = Client::open(&me.env, Pace::Busy)?;
     client.consent(Consent { ownership: Ownership::Company, escrow: None }).await?;
     Ok(client.close().await?)
 }
 
-/// Obtains key certificate number `authority`, backs up, and restores every snapshot with an empty cache.
-async fn hold(me: &Player<Script>, authority: u64) -> anyhow::Result<()> {
+/// Obtains key certificate number `key_certificate`, backs up, and restores every snapshot with an empty cache.
+async fn hold(me: &Player<Script>, certificate_number: u64) -> anyhow::Result<()> {
     let work = async {
-        succeed(me, authority).await?;
+        succeed(me, key_certificate).await?;
         let mut client = person::open(me).await?;
         back_up_under_newest(me, &mut client).await?;
         client.close().await?;
@@ -223,13 +224,13 @@ async fn hold(me: &Player<Script>, authority: u64) -> anyhow::Result<()> {
         }
         Ok(client.close().await?)
     };
-    me.once(Step::Held(authority), Box::pin(work)).await
+    me.once(Step::Held(key_certificate), Box::pin(work)).await
 }
 
-/// Runs `recover` or `key rotate` until this machine has key certificate number `authority`.
-async fn succeed(me: &Player<Script>, authority: u64) -> anyhow::Result<()> {
+/// Runs `recover` or `key rotate` until this machine has key certificate number `key_certificate`.
+async fn succeed(me: &Player<Script>, certificate_number: u64) -> anyhow::Result<()> {
     let words = me.script().kit.0.clone().context("the laptop has a kit")?;
-    person::take_over(me, &words, authority).await
+    person::take_over(me, &words, key_certificate).await
 }
 
 /// The company's machine, which is off for a year.

@@ -53,7 +53,7 @@ pub fn storage(repository: RepositoryId) -> Storage {
         bucket: "nuts".into(),
         prefix: "hoard".into(),
         virtual_host: false,
-        authorities: Vec::new(),
+        ca_certificates: Vec::new(),
         more: Default::default(),
         credential: Default::default(),
     }

@@ -16,9 +16,7 @@ use protocol::{
         keys::{self, KeeperKey},
         pack::PackWriter,
     },
-    ids::{
-        AttemptId, ChunkId, ClientId, Hash, LeaseId, LineageId, MarkerId, RepositoryId, Sha256, SnapshotId, TokenId,
-    },
+    ids::{AttemptId, ChunkId, ClientId, Hash, LeaseId, MarkerId, RepositoryId, SeriesId, Sha256, SnapshotId, TokenId},
     limits,
     names::{ObjectKey, ObjectName, ObjectPrefix},
     record::SignedRecord,
@@ -47,7 +45,7 @@ pub async fn lie<S>(me: &Player<S>, token: &str, contents: &[Vec<u8>]) -> anyhow
     let hand = Hand::open(&me.env).await?;
     let repository = hand.storage.repository;
     let attempt = AttemptId(me.env.rng.array());
-    let grant = wire::Grant { repository, lineage: LineageId([9; 16]), attempt, after: None };
+    let grant = wire::Grant { repository, series: SeriesId([9; 16]), attempt, after: None };
     let lease: Lease = hand.ask(grant).await.context("grant")?;
 
     let mut pack = PackWriter::new(0);
@@ -136,7 +134,7 @@ pub async fn pester<S>(me: &Player<S>, hand: &Hand, other: ClientId, is_over: im
     let repository = hand.storage.repository;
     while !is_over(&me.script()) {
         let attempt = AttemptId(me.env.rng.array());
-        let grant = wire::Grant { repository, lineage: LineageId(me.env.rng.array()), attempt, after: None };
+        let grant = wire::Grant { repository, series: SeriesId(me.env.rng.array()), attempt, after: None };
         let number = hand.below(ORCHESTRATORS);
         let lease = hand.ask_one(number, grant).await.ok();
         for request in untruths(hand, lease.as_ref(), other) {
@@ -180,7 +178,7 @@ fn untruths(hand: &Hand, lease: Option<&Lease>, other: ClientId) -> Vec<wire::Re
         object: name(),
         sequence: u64::MAX,
         previous: Some(SnapshotId(rng.array())),
-        lineage: LineageId(rng.array()),
+        series: SeriesId(rng.array()),
         complete: true,
         segments: (0..hand.below(100)).map(|_| name()).collect(),
         bytes_stored: u64::MAX,

@@ -64,14 +64,16 @@ fn keep_keys<S>(me: &Player<S>, client: &ClientId) -> std::io::Result<()> {
     me.info.copies.keep(&client.to_string(), copy)
 }
 
-/// Runs `recover` or `key rotate` until this machine has key certificate number `authority`, and saves a key copy.
-pub async fn take_over<S>(me: &Player<S>, words: &KitWords, authority: u64) -> anyhow::Result<()> {
+/// Runs `recover` or `key rotate` until this machine has key certificate number `key_certificate`, and saves a key copy.
+pub async fn take_over<S>(me: &Player<S>, words: &KitWords, certificate_number: u64) -> anyhow::Result<()> {
     let addresses: Vec<String> = (0..ORCHESTRATORS).map(|number| candidate(number).address).collect();
     let attempt = || async {
         if Recovery::resume(&me.env, "person").await?.is_some() {
             sometimes("rotations: a succession is gone on with after an interruption");
         }
-        if Profile::enrolled(&*me.env.disk).is_ok_and(|(_, enrollment, _)| enrollment.authority >= authority) {
+        if Profile::enrolled(&*me.env.disk)
+            .is_ok_and(|(_, enrollment, _)| enrollment.certificate_number >= key_certificate)
+        {
             return Ok(());
         }
         Recovery::find(&me.env, words, &addresses).await?.replace_keys(&me.env, false, "person").await.map(drop)

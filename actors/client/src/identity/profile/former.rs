@@ -17,7 +17,7 @@ impl Profile {
         let Some(last) = self.enrollment.as_ref().and_then(|enrollment| enrollment.former) else { return Vec::new() };
         let own = self.former.iter().rev().filter_map(|keys| {
             let author = keys.author();
-            let commit_keys = KeyCertificate::open(&author.authority).ok()?.commit_keys();
+            let commit_keys = KeyCertificate::open(&author.key_certificate).ok()?.commit_keys();
             // Only the lease of the last separation is known. It is later than those of the others.
             Some(FormerIdentity { client: keys.client(), until: last.until, commit_keys, own: author.own })
         });

@@ -49,7 +49,7 @@ pub struct MachineKeys {
     /// The secrets that encrypt trees and manifests, newest last. See FORMAT.md.
     own: Vec<OwnSecret>,
     /// The key certificate in which the recovery kit signs the commit key.
-    authority: Signed,
+    key_certificate: Signed,
     ring_key: RingKey,
     /// The recovery kit. It allows taking over the client, so it is kept only until the user has saved it.
     kit: Option<Kit>,
@@ -66,10 +66,10 @@ impl MachineKeys {
     pub(super) fn first(seeds: Seeds, secret: [u8; 32], kit: Kit, root: PublicKey) -> Self {
         let keys = seeds.public();
         let client = ClientId::of_key(&keys.tls);
-        let authority = kit.authorize(root, client, keys.commit);
+        let key_certificate = kit.authorize(root, client, keys.commit);
         let ring_key = kit.first_ring_key();
         let own = vec![OwnSecret { number: 1, secret }];
-        Self { client, seeds, own, authority, ring_key, kit: Some(kit), succession: None }
+        Self { client, seeds, own, key_certificate, ring_key, kit: Some(kit), succession: None }
     }
 
     /// Generates successors to the keys in `last`, signed by `kit`. They decrypt everything that `ring` does. With
@@ -114,9 +114,9 @@ impl MachineKeys {
         mut ring: Ring,
         sign_succession: impl FnOnce(Succession) -> Signed,
     ) -> Result<Self, Failure> {
-        let authority = KeyCertificate::open(&signed)?;
+        let key_certificate = KeyCertificate::open(&signed)?;
         let ring_key = next_kit
-            .ring_key(&authority)
+            .ring_key(&key_certificate)
             .ok_or_else(|| Failure::internal("the recovery kit does not match the key certificate that it signed"))?;
         // Leave a random gap to avoid reusing a number: a rebuilt ledger may lack the last succession.
         let highest = ring.own.iter().map(|own| own.number).max().unwrap_or(1);
@@ -125,18 +125,18 @@ impl MachineKeys {
             number.ok_or_else(|| Failure::corrupt("the client's key ring has a secret with a forged number"))?;
         ring.own.push(OwnSecret { number, secret: rng.array() });
         let succession = Succession {
-            cluster: ClusterId::of_root(&authority.root),
-            client: authority.client,
+            cluster: ClusterId::of_root(&key_certificate.root),
+            client: key_certificate.client,
             keys: seeds.public(),
-            ring: WrappedRing::new(signed.clone(), &authority, &ring_key, &ring),
+            ring: WrappedRing::new(signed.clone(), &key_certificate, &ring_key, &ring),
             more: Default::default(),
         };
         let succession = Some(sign_succession(succession));
         Ok(Self {
-            client: authority.client,
+            client: key_certificate.client,
             seeds,
             own: ring.own.clone(),
-            authority: signed,
+            key_certificate: signed,
             ring_key,
             kit: None,
             succession,
@@ -166,9 +166,9 @@ impl MachineKeys {
     /// The keys that sign, encrypt and decrypt snapshots.
     pub fn author(&self) -> Author {
         let own = self.own.clone();
-        let authority = self.authority.clone();
+        let key_certificate = self.key_certificate.clone();
         let ring_key = self.ring_key.clone();
-        Author { signer: Signer::from_seed(&self.seeds.commit), own, authority, ring_key }
+        Author { signer: Signer::from_seed(&self.seeds.commit), own, key_certificate, ring_key }
     }
 
     /// The signed succession that introduces these keys. `None` for a client's first keys.
@@ -178,7 +178,7 @@ impl MachineKeys {
 
     /// Whether the succession also replaced the recovery kit.
     pub fn has_new_kit(&self) -> bool {
-        self.succession.as_ref().is_some_and(|succession| succession.author != self.authority.author)
+        self.succession.as_ref().is_some_and(|succession| succession.author != self.key_certificate.author)
     }
 
     /// Whether the user has proved to have the recovery kit, so that it is no longer on this machine.
@@ -193,7 +193,7 @@ impl MachineKeys {
 
     /// Whether this is the client's recovery kit.
     pub fn has_kit(&self, words: &KitWords) -> bool {
-        self.authority.author == words.kit().keys().signing && self.client.0.starts_with(&words.beginning())
+        self.key_certificate.author == words.kit().keys().signing && self.client.0.starts_with(&words.beginning())
     }
 
     /// Stores or erases the local copy of the kit.

@@ -244,8 +244,8 @@ impl Profile {
     }
 
     /// The key certificate in which the recovery kit signs the commit key.
-    pub fn authority(&self) -> Signed {
-        self.keys.author().authority
+    pub fn key_certificate(&self) -> Signed {
+        self.keys.author().key_certificate
     }
 
     /// The client's id.

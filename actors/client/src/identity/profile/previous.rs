@@ -67,7 +67,10 @@ mod tests {
         let author = profile.present().author();
         let client = ClientId::of_key(&Signer::from_seed(&seeds[0]).public());
         assert_eq!((profile.client(), profile.trust()), (client, Trust::new(root, 3, vec!["one:7300".into()])));
-        assert_eq!(KeyCertificate::open(&author.authority).unwrap().commit, Signer::from_seed(&seeds[1]).public());
+        assert_eq!(
+            KeyCertificate::open(&author.key_certificate).unwrap().commit,
+            Signer::from_seed(&seeds[1]).public()
+        );
         assert!(author.own[0].secret == secret && author.ring_key == kit.first_ring_key());
         assert!(profile.present().kit().is_some_and(|words| words.kit() == kit));
     }

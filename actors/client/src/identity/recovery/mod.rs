@@ -55,7 +55,7 @@ pub struct Recovery {
     /// The orchestrators' information about the client.
     pub found: wire::Predecessor,
     trust: Trust,
-    authority: KeyCertificate,
+    key_certificate: KeyCertificate,
     /// All of the client's past and current secrets.
     ring: Ring,
     /// The deposited rings that were decrypted for a token, with their keys.
@@ -141,7 +141,7 @@ impl Recovery {
             approver: Approver::Token { token: client.token, escrow },
             found: client.found,
             trust: client.trust,
-            authority: opened.certificate,
+            key_certificate: opened.certificate,
             ring: opened.ring,
             deposited: opened.deposited,
         }
@@ -177,10 +177,10 @@ impl Recovery {
     /// Checks what an orchestrator has answered.
     fn of(words: &KitWords, found: wire::Predecessor, address: &str, known: Option<&Trust>) -> Result<Self, Failure> {
         let kit = words.kit();
-        let key = kit.ring_key(&KeyCertificate::open(&found.ring.authority)?);
-        let (authority, mut ring) =
+        let key = kit.ring_key(&KeyCertificate::open(&found.ring.key_certificate)?);
+        let (key_certificate, mut ring) =
             found.ring.open(&key.ok_or_else(|| Failure::corrupt("it sent the key ring of another recovery kit"))?)?;
-        let mut trust = known.cloned().unwrap_or_else(|| Trust::new(authority.root, 0, Vec::new()));
+        let mut trust = known.cloned().unwrap_or_else(|| Trust::new(key_certificate.root, 0, Vec::new()));
         let configuration = Configuration::read(found.records.clone(), &trust, &ring.domain.id)?;
         if let Some((number, keyset)) = configuration.records.keyset() {
             trust.keyset_floor = number;
@@ -189,9 +189,9 @@ impl Recovery {
         trust.addresses = vec![address.to_owned()];
         trust.addresses.extend(addresses::of_roster(&configuration.records.roster(), None));
         let mut secrets = ring.welcome();
-        configuration.add_generations(authority.client, &kit.opener(), &mut secrets);
+        configuration.add_generations(key_certificate.client, &kit.opener(), &mut secrets);
         ring.add_welcome(&secrets);
-        Ok(Self { approver: Approver::Kit(words.clone()), found, trust, authority, ring, deposited: Vec::new() })
+        Ok(Self { approver: Approver::Kit(words.clone()), found, trust, key_certificate, ring, deposited: Vec::new() })
     }
 
     /// Whether this machine will consent to a recovery key, because its words were entered here.
@@ -201,7 +201,7 @@ impl Recovery {
 
     /// Whether this machine has the client's current keys.
     pub fn is_done(&self, env: &Env) -> bool {
-        Profile::enrolled(&*env.disk).is_ok_and(|(profile, ..)| profile.keys().commit == self.authority.commit)
+        Profile::enrolled(&*env.disk).is_ok_and(|(profile, ..)| profile.keys().commit == self.key_certificate.commit)
     }
 
     /// Whether this machine has replaced this kit by a new one.
@@ -233,7 +233,7 @@ impl Recovery {
     pub async fn replace_keys(&self, env: &Env, new_kit: bool, me: &str) -> Result<Enrollment, Failure> {
         let _locks = (take_backup_lock(env, me)?, Profile::lock_soon(env).await?);
         let mut ring = self.ring.clone();
-        let known = Self::local_profile(env, &self.authority.client.0)?;
+        let known = Self::local_profile(env, &self.key_certificate.client.0)?;
         if let Some(profile) = &known {
             // Local secrets take precedence over the deposited ring, because backups were encrypted with them.
             let ring_to_save = ring.clone();
@@ -248,9 +248,9 @@ impl Recovery {
         self.add_former_identities(env, &mut ring, new_kit).await;
         let secrets = ring.welcome();
         let next = match &self.approver {
-            Approver::Token { token, .. } => MachineKeys::next_by_token(&*env.rng, token, &self.authority, ring)?,
+            Approver::Token { token, .. } => MachineKeys::next_by_token(&*env.rng, token, &self.key_certificate, ring)?,
             Approver::Kit(words) => {
-                let mut next = MachineKeys::next(&*env.rng, &words.kit(), &self.authority, ring, new_kit)?;
+                let mut next = MachineKeys::next(&*env.rng, &words.kit(), &self.key_certificate, ring, new_kit)?;
                 // Keep a kit that the user has not confirmed yet: this may be its only copy.
                 if !new_kit && known.as_ref().is_some_and(|profile| profile.present().kit().as_ref() == Some(words)) {
                     next.set_kit(Some(words.kit()));

@@ -23,7 +23,7 @@ impl Recovery {
             enrollment: self.found.status.enrollment.clone(),
             trust: self.trust.clone(),
             opened: OpenedRing {
-                certificate: self.authority.clone(),
+                certificate: self.key_certificate.clone(),
                 ring: self.ring.clone(),
                 deposited: self.deposited.clone(),
             },

@@ -144,7 +144,7 @@ impl TokenClient {
             ))
         })?;
         let author = profile.present().author();
-        let own = KeyCertificate::open(&author.authority)?;
+        let own = KeyCertificate::open(&author.key_certificate)?;
         if !own.commit_keys().contains(&self.found.status.enrollment.keys.commit) {
             return Err(Failure::denied(format!(
                 "another machine has taken over {name:?}, so a kit made here would not decrypt all of its snapshots: \
@@ -212,12 +212,12 @@ impl TokenClient {
 fn ring_key(opener: &RingOpener, ring: &WrappedRing) -> Option<RingKey> {
     match opener {
         RingOpener::Escrow(rings) => {
-            rings.iter().find(|open| open.ring.authority == ring.authority).map(|open| open.key.clone())
+            rings.iter().find(|open| open.ring.key_certificate == ring.key_certificate).map(|open| open.key.clone())
         }
         RingOpener::Kit(words) if words.escrow_key().is_some() => {
             OpenRing::of(ring.clone(), &words.kit().opener())?.ok().map(|open| open.key)
         }
-        RingOpener::Kit(words) => words.kit().ring_key(&KeyCertificate::open(&ring.authority).ok()?),
+        RingOpener::Kit(words) => words.kit().ring_key(&KeyCertificate::open(&ring.key_certificate).ok()?),
     }
 }
 

@@ -69,7 +69,7 @@ fn tenure(number: u64, first_secret: u8, own: &[(u32, u8)]) -> Tenure {
     };
     let mut ring = WrappedRing::new(signed, &certificate, &key, &ring);
     let escrow_key = recovery_key().escrow_key().unwrap();
-    ring.escrow.push(escrow_key.seal(&ring.authority, &key, &mut |bytes| bytes.fill(1)).unwrap());
+    ring.escrow.push(escrow_key.seal(&ring.key_certificate, &key, &mut |bytes| bytes.fill(1)).unwrap());
     let keys = ClientKeys { tls: PublicKey([1; 32]), commit, sealing: EncryptionKey([2; 32]) };
     Tenure { number, keys, kit: kit.keys(), ring: Some(ring) }
 }
@@ -94,7 +94,7 @@ fn found(tenures: Vec<Tenure>) -> TokenClient {
         client: CLIENT,
         keys: last.keys,
         kit: last.kit,
-        authority: last.number,
+        certificate_number: last.number,
         name: "desk".into(),
         token: TokenId([0; 32]),
         domain: OURS,

@@ -62,10 +62,10 @@ struct Gathered {
 
 impl Gathered {
     fn add(&mut self, commit: Option<ObjectName>, opened: Option<(KeyCertificate, Ring)>) {
-        let Some((authority, ring)) = opened else { return self.others.extend(commit) };
-        self.newest = self.newest.max(authority.number);
+        let Some((key_certificate, ring)) = opened else { return self.others.extend(commit) };
+        self.newest = self.newest.max(key_certificate.number);
         self.newest_lease = self.newest_lease.max(commit.map(|name| name.lease));
-        self.commit_keys.extend(authority.commit_keys());
+        self.commit_keys.extend(key_certificate.commit_keys());
         match self.rings.last_mut().filter(|(last, _)| *last == ring) {
             Some((_, commits)) => commits.extend(commit),
             None => self.rings.push((ring, commit.into_iter().collect())),
@@ -101,7 +101,7 @@ impl RingOpener {
         match self {
             Self::Kit(words) => words.client(),
             Self::Escrow(_) => {
-                self.opened().next().map(|(authority, _)| authority.client.to_string()).unwrap_or_default()
+                self.opened().next().map(|(key_certificate, _)| key_certificate.client.to_string()).unwrap_or_default()
             }
         }
     }
@@ -113,12 +113,13 @@ impl RingOpener {
     }
 
     /// The key of a commit's ring, if this opener covers the commit's author.
-    pub(crate) fn key(&self, commit: &CommitBody, authority: &KeyCertificate) -> Option<RingKey> {
+    pub(crate) fn key(&self, commit: &CommitBody, key_certificate: &KeyCertificate) -> Option<RingKey> {
         match self {
-            Self::Kit(words) => words.kit().ring_key(authority),
-            Self::Escrow(rings) => {
-                rings.iter().find(|open| open.ring.authority == commit.authority).map(|open| open.key.clone())
-            }
+            Self::Kit(words) => words.kit().ring_key(key_certificate),
+            Self::Escrow(rings) => rings
+                .iter()
+                .find(|open| open.ring.key_certificate == commit.key_certificate)
+                .map(|open| open.key.clone()),
         }
     }
 
@@ -158,7 +159,7 @@ impl RingOpener {
         let mut gathered = Gathered::default();
         let mut failed = None;
         self.opened()
-            .filter(|(authority, _)| authority.client == client)
+            .filter(|(key_certificate, _)| key_certificate.client == client)
             .for_each(|ring| gathered.add(None, Some(ring)));
         let get = |name: ObjectName| async move {
             (name, objects.get(&ObjectPrefix::Snapshot(client).object(name), None).await)
@@ -188,14 +189,14 @@ impl RingOpener {
 
     /// The serial number of a commit's certificate, if this opener does not cover it.
     fn uncovered(&self, commit: &[u8], client: &ClientId) -> Option<u64> {
-        let (commit, authority) = CommitBody::with_authority(commit, client).ok()?;
-        self.key(&commit, &authority).is_none().then_some(authority.number)
+        let (commit, key_certificate) = CommitBody::with_key_certificate(commit, client).ok()?;
+        self.key(&commit, &key_certificate).is_none().then_some(key_certificate.number)
     }
 
     fn open(&self, commit: &[u8], client: &ClientId) -> Option<(KeyCertificate, Ring)> {
-        let (commit, authority) = CommitBody::with_authority(commit, client).ok()?;
-        let ring = authority.open_ring(&self.key(&commit, &authority)?, &commit.ring.0).ok()?;
-        Some((authority, ring))
+        let (commit, key_certificate) = CommitBody::with_key_certificate(commit, client).ok()?;
+        let ring = key_certificate.open_ring(&self.key(&commit, &key_certificate)?, &commit.ring.0).ok()?;
+        Some((key_certificate, ring))
     }
 }
 

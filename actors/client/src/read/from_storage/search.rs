@@ -181,12 +181,12 @@ impl<'a> Search<'a> {
                 }
                 Err(error) => return Err(error),
             };
-            let authority = KeyCertificate::open(&author.authority).map_err(Failure::from)?;
-            let open = |commit: &[u8]| CommitObject::open(commit, &authority.commit_keys());
+            let key_certificate = KeyCertificate::open(&author.key_certificate).map_err(Failure::from)?;
+            let open = |commit: &[u8]| CommitObject::open(commit, &key_certificate.commit_keys());
             let keys_as_of = |commit: &CommitBody| {
                 // These keys may be an old copy, and the domain have got secrets since.
                 let mut secrets = welcome.clone();
-                if let Ok(ring) = authority.open_ring(&author.ring_key, &commit.ring.0) {
+                if let Ok(ring) = key_certificate.open_ring(&author.ring_key, &commit.ring.0) {
                     secrets.add(&ring.welcome());
                 }
                 // What the client signed says which repository this is, whatever became of its marker.
@@ -266,7 +266,7 @@ impl<'a> Search<'a> {
         }
         // If the commit is intact, it is the keys that are lacking.
         let bytes = self.objects.fetched_commit(&key);
-        self.is_doubtful |= bytes.is_some_and(|bytes| CommitBody::with_authority(&bytes, &client).is_ok());
+        self.is_doubtful |= bytes.is_some_and(|bytes| CommitBody::with_key_certificate(&bytes, &client).is_ok());
         self.found.damaged.push((key, error));
     }
 
@@ -283,7 +283,7 @@ impl<'a> Search<'a> {
         let is_left_behind = |key: &ObjectKey| {
             let ObjectPrefix::Snapshot(client) = key.place else { return false };
             let Some(bytes) = self.objects.fetched_commit(key) else { return false };
-            CommitBody::with_authority(&bytes, &client)
+            CommitBody::with_key_certificate(&bytes, &client)
                 .is_ok_and(|(commit, _)| chain.has_left_behind(client, key.name.lease, commit.sequence))
         };
         let orphans = damaged.extract_if(.., |(key, error)| {

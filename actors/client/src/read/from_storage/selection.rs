@@ -138,7 +138,7 @@ impl Selection {
     /// Fetches a commit for its sequence number. It has no state if it is unreadable, which is reported later.
     async fn state(&self, client: ClientId, name: ObjectName) -> Result<(ObjectName, Option<CommitState>), RepoError> {
         let commit = match self.objects.get(&ObjectPrefix::Snapshot(client).object(name), None).await {
-            Ok(bytes) => CommitBody::with_authority(&bytes, &client).ok(),
+            Ok(bytes) => CommitBody::with_key_certificate(&bytes, &client).ok(),
             Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound | Kind::Denied | Kind::Invalid) => None,
             Err(error) => return Err(error),
         };

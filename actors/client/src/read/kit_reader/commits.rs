@@ -94,7 +94,7 @@ impl KitReader {
 /// Returns `None` if the commit is lost, damaged or archived. A listing reports that.
 async fn read_commit(context: Context, key: ObjectKey) -> Result<Option<(CommitBody, KeyCertificate)>, RepoError> {
     match context.objects.get(&key, None).await {
-        Ok(bytes) => Ok(CommitBody::with_authority(&bytes, &context.keys.client()).ok()),
+        Ok(bytes) => Ok(CommitBody::with_key_certificate(&bytes, &context.keys.client()).ok()),
         Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound | Kind::Denied) => Ok(None),
         Err(error) => Err(error),
     }

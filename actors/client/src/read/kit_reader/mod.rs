@@ -85,7 +85,7 @@ impl KitReader {
     /// Has the orchestrators admit the reader.
     pub(crate) async fn open(env: &Env, unlocked: Unlocked) -> Result<Self, RepoError> {
         let Unlocked { enrollment, trust, opened, credential, opener } = unlocked;
-        let admission = credential.admit(trust.cluster(), opened.certificate.client, enrollment.authority);
+        let admission = credential.admit(trust.cluster(), opened.certificate.client, enrollment.certificate_number);
         let identity = Identity::of_client(*credential.tls_seed(), env.rng.array());
         let endpoint = Endpoint::bind(env, &identity, any_port(&trust.addresses), false)?;
         let link = Link::new(env, endpoint, trust, Pace::Busy, REMEDY);
@@ -112,7 +112,7 @@ impl KitReader {
 
     async fn prepare(&mut self) -> Result<(), RepoError> {
         self.admit().await?;
-        if self.certificate.number < self.enrollment.authority {
+        if self.certificate.number < self.enrollment.certificate_number {
             self.exclude_later_keys().await?;
         }
         if self.enrollment.former.is_some() && self.ring.former().is_empty() {

@@ -57,7 +57,7 @@ impl Standing {
                 return Self::Reader(client);
             }
             let owner = ledger.share(key).and_then(|(owner, _)| ledger.enrollment(&owner));
-            return match owner.filter(|owner| !records.keys_revoked(&owner.client, owner.authority)) {
+            return match owner.filter(|owner| !records.keys_revoked(&owner.client, owner.certificate_number)) {
                 Some(owner) => Self::Guest(owner.client),
                 // A revocation applies even if this replica has not seen the enrollment yet.
                 None if records.keys_revoked(&ClientId::of_key(key), 1) => Self::Revoked,
@@ -67,7 +67,11 @@ impl Standing {
         if holder.keys.tls != *key {
             return Self::Replaced;
         }
-        if records.keys_revoked(&holder.client, holder.authority) { Self::Revoked } else { Self::Client(holder.client) }
+        if records.keys_revoked(&holder.client, holder.certificate_number) {
+            Self::Revoked
+        } else {
+            Self::Client(holder.client)
+        }
     }
 
     /// The client whose objects it reads: itself, the one that shares with it, or the one that it was admitted to.

@@ -1,7 +1,7 @@
 use proptest::prelude::*;
 use protocol::{
     format::commit::CommitFacts,
-    ids::{ClientId, LeaseId, LineageId, PublicKey, RepositoryId, Sha256},
+    ids::{ClientId, LeaseId, PublicKey, RepositoryId, SeriesId, Sha256},
     names::ObjectName,
     time::UnixMillis,
 };
@@ -23,7 +23,7 @@ pub(super) fn commit(lease: u64, after: Option<&SnapshotRecord>) -> SnapshotReco
             object: ObjectName { lease: lease_id, hash },
             sequence: after.map_or(0, |after| after.commit.sequence) + 1,
             previous: after.map(|after| after.id),
-            lineage: LineageId([1; 16]),
+            series: SeriesId([1; 16]),
             complete: true,
             segments: Vec::new(),
             bytes_stored: 0,

@@ -9,7 +9,7 @@ mod tests;
 use protocol::{
     failure::Failure,
     format::commit::{CommitFacts, CommitObject},
-    ids::{ClientId, LeaseId, LineageId, PublicKey, RepositoryId, Sha256, SnapshotId},
+    ids::{ClientId, LeaseId, PublicKey, RepositoryId, SeriesId, Sha256, SnapshotId},
     names::ObjectName,
     time::UnixMillis,
 };
@@ -29,8 +29,8 @@ pub struct ReadCommit {
     pub sequence: u64,
     /// The commit before it.
     pub previous: Option<SnapshotId>,
-    /// The lineage that it names.
-    pub lineage: LineageId,
+    /// The series that it names.
+    pub series: SeriesId,
     /// Whether it is a whole backup.
     pub complete: bool,
     /// The index segments it names; `None` if commits of its format name none.
@@ -50,7 +50,7 @@ impl ReadCommit {
             lease: body.lease,
             sequence: body.sequence,
             previous: body.previous,
-            lineage: body.lineage,
+            series: body.series,
             complete: body.complete,
             imported: body.imported(),
             segments: Some(body.segments),
@@ -87,7 +87,7 @@ pub fn agree(expected: Expected<'_>, read: &ReadCommit) -> Result<(), Failure> {
         ("lease", read.lease == claimed.lease && name.lease == claimed.lease),
         ("sequence number", read.sequence == claimed.sequence),
         ("previous commit", read.previous == claimed.previous),
-        ("lineage", read.lineage == claimed.lineage),
+        ("series", read.series == claimed.series),
         ("completeness", read.complete == claimed.complete),
         ("index segments", read.segments.as_ref().is_none_or(|segments| *segments == claimed.segments)),
     ];

@@ -13,7 +13,7 @@ use std::{
 
 use protocol::{
     codec::{self, DecodeError},
-    ids::{ClientId, ClusterId, DomainId, Hash, LeaseId, LineageId, OrderId, RepositoryId, TokenId},
+    ids::{ClientId, ClusterId, DomainId, Hash, LeaseId, OrderId, RepositoryId, SeriesId, TokenId},
     names::ObjectName,
     record::Slot,
     replicated::{Comparison, Disposition, Enrollment, Extent, SnapshotRecord, audit::AuditEntry, cluster_version},
@@ -122,7 +122,7 @@ pub enum OfClient {
     /// The floor of its chain in a repository. Level 9.
     Floor(RepositoryId),
     /// The summary of one of its series in a repository. Level 9.
-    Summary(RepositoryId, LineageId),
+    Summary(RepositoryId, SeriesId),
 }
 
 /// The parts of a domain's deduplication state. Objects are sharded by the first byte of their SHA-256, and lost leases
@@ -269,8 +269,8 @@ impl Ledger {
             PartKey::Client(id, OfClient::Floor(repository)) => {
                 self.chain_mut(&id, &repository)?.floor = Some(read(bytes)?);
             }
-            PartKey::Client(id, OfClient::Summary(repository, lineage)) => {
-                self.chain_mut(&id, &repository)?.summaries.insert(lineage, read(bytes)?);
+            PartKey::Client(id, OfClient::Summary(repository, series)) => {
+                self.chain_mut(&id, &repository)?.summaries.insert(series, read(bytes)?);
             }
             PartKey::UsageDays(repository, domain) => _ = self.usage_days.insert((repository, domain), read(bytes)?),
             PartKey::Location(repository, slot) => _ = self.locations.insert((repository, slot), read(bytes)?),
@@ -359,8 +359,8 @@ impl Client {
             let Chain { lease, snapshots, left, attempts, dispositions, usage, extents, comparisons, floor, summaries } =
                 chain;
             parts.extend(floor.iter().map(|floor| part(OfClient::Floor(*repository), codec::encode(floor))));
-            for (lineage, summary) in summaries {
-                parts.insert(PartKey::Client(id, OfClient::Summary(*repository, *lineage)), codec::encode(summary));
+            for (series, summary) in summaries {
+                parts.insert(PartKey::Client(id, OfClient::Summary(*repository, *series)), codec::encode(summary));
             }
             let comparisons = gathered(comparisons.iter().map(|entry| (entry.0 / EXTENTS_PER_PART, entry)));
             parts

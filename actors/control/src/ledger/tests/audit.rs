@@ -35,7 +35,7 @@ fn acts_are_entered_once_with_who_and_when() {
 
 #[test]
 fn a_storage_with_certificates_is_kept_whole_from_version_9() {
-    let storage = Storage { authorities: vec![vec![0; 1500]; 5], ..storage_named("main") };
+    let storage = Storage { ca_certificates: vec![vec![0; 1500]; 5], ..storage_named("main") };
     let record = record(ADMINS[0], 1, Payload::Storage(storage));
     for (version, is_kept) in [(cluster_version::COPIES, false), (cluster_version::RECOVERY, true)] {
         let mut ledger = admitted();

@@ -30,7 +30,7 @@ const EXPIRES: u64 = 60;
 enum Event {
     Admit { version: u8, without_second_admin: bool },
     Redeem { token: u8, terms: u8, joiner: u8 },
-    Grant { client: u8, repository: u8, lineage: u8, attempt: u8, after: Option<usize> },
+    Grant { client: u8, repository: u8, series: u8, attempt: u8, after: Option<usize> },
     Commit { client: Option<u8>, lease: usize, complete: bool, spoil: Spoil },
     CommitAgain { commit: usize },
     Close { client: Option<u8>, lease: usize },
@@ -65,7 +65,7 @@ fn event(signed_weight: u32) -> BoxedStrategy<Event> {
     ];
     let unsigned = prop_oneof![
         5 => (0..CLIENTS, 0..2u8, 0..2u8, 0..24u8, proptest::option::weighted(0.3, lease())).prop_map(
-            |(client, repository, lineage, attempt, after)| Event::Grant { client, repository, lineage, attempt, after }
+            |(client, repository, series, attempt, after)| Event::Grant { client, repository, series, attempt, after }
         ),
         6 => (actor(), lease(), any::<bool>(), spoil)
             .prop_map(|(client, lease, complete, spoil)| Event::Commit { client, lease, complete, spoil }),
@@ -166,10 +166,10 @@ impl History {
                 terms: POOL.terms[&(token, terms)].clone(),
                 redemption: POOL.redemptions[&(token, joiner)].clone(),
             },
-            Event::Grant { client: number, repository: place, lineage: of, attempt, after } => Command::GrantLease {
+            Event::Grant { client: number, repository: place, series: of, attempt, after } => Command::GrantLease {
                 client: client(number),
                 repository: repository(place),
-                lineage: lineage(of),
+                series: series_id(of),
                 attempt: AttemptId([attempt; 16]),
                 after: after.and_then(|back| self.lease(back)).map(|(_, lease)| lease.id),
             },
@@ -211,11 +211,11 @@ impl History {
                 assert_eq!(self.granted_for(client, repository, attempt), Some(lease.id), "one attempt, two leases");
                 assert!(!self.ended.contains(&lease.id), "a lease that had ended was granted again");
             }
-            (Command::GrantLease { client, repository, lineage, attempt, after }, Err(failure)) => {
+            (Command::GrantLease { client, repository, series, attempt, after }, Err(failure)) => {
                 let known = self.granted_for(client, repository, attempt);
                 let over = known.is_some_and(|lease| {
                     let granted = self.leases.iter().find(|(_, granted)| granted.id == lease);
-                    self.ended.contains(&lease) || granted.is_some_and(|(_, granted)| granted.lineage != *lineage)
+                    self.ended.contains(&lease) || granted.is_some_and(|(_, granted)| granted.series != *series)
                 });
                 let last = self.leases_in(client, repository).last().map(|lease| lease.id);
                 let between = known.is_none() && after.is_some_and(|after| last.is_some_and(|last| last > after));
@@ -359,13 +359,13 @@ fn invariant_a_view_names_the_own_segments(commits: &[&CommitFacts], lease: &Lea
     assert_eq!(lease.view.own, own);
     assert_eq!(lease.sequence, commits.len() as u64 + 1);
     assert_eq!(lease.previous.map(|id| id.0), commits.last().map(|commit| commit.object.hash.0));
-    // It builds on the newest of its lineage, or on the newest of all if that is new.
-    let newest_of = |lineage| commits.iter().rev().find(|commit| commit.lineage == lineage);
-    let base = newest_of(lease.lineage).or(commits.last());
+    // It builds on the newest of its series, or on the newest of all if that is new.
+    let newest_of = |series| commits.iter().rev().find(|commit| commit.series == series);
+    let base = newest_of(lease.series).or(commits.last());
     assert_eq!(lease.parent.map(|parent| parent.object), base.map(|commit| commit.object));
     let partial = base.filter(|base| !base.complete);
     let complete = partial
-        .and_then(|partial| commits.iter().rev().find(|commit| commit.complete && commit.lineage == partial.lineage));
+        .and_then(|partial| commits.iter().rev().find(|commit| commit.complete && commit.series == partial.series));
     assert_eq!(lease.parent_complete.map(|parent| parent.object), complete.map(|commit| commit.object));
 }
 

@@ -208,8 +208,8 @@ fn the_floor_does_not_fall_when_an_older_record_goes_later() {
 #[test]
 fn imports_and_the_newest_of_the_chain_and_of_each_series_stay_although_they_are_purged() {
     let mut machine = Machine::new();
-    for (lineage, is_import) in [(1, false), (2, false), (2, false), (3, true), (3, true), (1, false), (1, false)] {
-        machine.commit((1, lineage, is_import), None);
+    for (series, is_import) in [(1, false), (2, false), (2, false), (3, true), (3, true), (1, false), (1, false)] {
+        machine.commit((1, series, is_import), None);
     }
     for _ in 0..2 {
         let commit = commit_of(&grant(&mut machine.ledger, 0, 1), false);
@@ -265,9 +265,9 @@ fn only_the_current_run_drops_and_only_while_pruning_is_allowed() {
     assert_eq!(code(machine.step(deposed, step.clone())), Code::Fenced);
 
     let lease = machine.record(3).commit.lease;
-    let summary = SeriesSummary { lineage: lineage(1), through: 3, lease, at: UnixMillis(1), changes: Blob(vec![]) };
+    let summary = SeriesSummary { series: series_id(1), through: 3, lease, at: UnixMillis(1), changes: Blob(vec![]) };
     let too_long = SeriesSummary { changes: Blob(vec![0; limits::SUMMARY_BYTES_MAX + 1]), ..summary.clone() };
-    for summary in [too_long, SeriesSummary { lineage: lineage(2), ..summary }] {
+    for summary in [too_long, SeriesSummary { series: series_id(2), ..summary }] {
         let step = PruneStep::Drop { client: client(0), snapshots: vec![2], summary: Some(summary) };
         assert_eq!(code(machine.step(run, step)), Code::Invalid);
     }

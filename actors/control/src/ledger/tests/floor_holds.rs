@@ -102,7 +102,7 @@ fn a_hold_on_replaced_data_outlasts_its_comparisons_and_a_rebuild_until_it_is_re
     let mut series = Series::calm();
     assert_eq!(series.replace(0..90).back_up(1), [3]);
     assert_eq!(weeks(&mut series, 7), [3]);
-    let summary = series.machine.ledger.summary(&client(0), &repository(1), &lineage(1)).unwrap();
+    let summary = series.machine.ledger.summary(&client(0), &repository(1), &series_id(1)).unwrap();
     assert!(summary.through > 10 && summary.changes.0.len() < 200, "{summary:?}");
     assert!(series.machine.sequences().len() < 40);
 
@@ -195,6 +195,6 @@ proptest! {
             prop_assert_eq!(held(&dropping.machine), held(&keeping.machine), "backup {}", number);
             prop_assert_eq!(dropping.kept(), keeping.kept(), "backup {}", number);
         }
-        prop_assert!(twins[0].machine.ledger.summary(&client(0), &repository(1), &lineage(1)).is_some());
+        prop_assert!(twins[0].machine.ledger.summary(&client(0), &repository(1), &series_id(1)).is_some());
     }
 }

@@ -20,7 +20,7 @@ use crate::{Ledger, RecordSet, health::Judge, retention::History, testing::*};
 
 const DAY: u64 = 86_400_000;
 
-/// A storage, a lineage, and whether the snapshots are imports.
+/// A storage, a series, and whether the snapshots are imports.
 type Series = (u8, u8, bool);
 
 /// One client under `keep_last=1`.
@@ -52,7 +52,7 @@ impl Machine {
         else {
             unreachable!()
         };
-        let grant = Command::GrantLease { client, repository, lineage: lineage(number), attempt, after };
+        let grant = Command::GrantLease { client, repository, series: series_id(number), attempt, after };
         let Applied::Granted(lease) = self.apply(grant) else { unreachable!() };
         let commit = commit_of(&lease, true);
         let original = self.ledger.cluster_time();

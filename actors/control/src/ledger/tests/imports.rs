@@ -28,22 +28,22 @@ pub(super) fn ledger() -> Ledger {
     ledger
 }
 
-fn lease(ledger: &mut Ledger, lineage_number: u8) -> Lease {
+fn lease(ledger: &mut Ledger, series_number: u8) -> Lease {
     let mut attempt = [0; 16];
     attempt[..8].copy_from_slice(&ledger.applied().unwrap().to_le_bytes());
     let client = client(0);
     let repository = repository(1);
-    let lineage = lineage(lineage_number);
-    let grant = Command::GrantLease { client, repository, lineage, attempt: AttemptId(attempt), after: None };
+    let series = series_id(series_number);
+    let grant = Command::GrantLease { client, repository, series, attempt: AttemptId(attempt), after: None };
     let now = ledger.cluster_time().0;
     let Ok(Applied::Granted(lease)) = apply(ledger, now, grant) else { panic!("no lease") };
     lease
 }
 
 /// Commits a snapshot on a day, as an import if it has an original day.
-fn commit(ledger: &mut Ledger, lineage: u8, day: u64, original: Option<u64>) -> SnapshotId {
+fn commit(ledger: &mut Ledger, series: u8, day: u64, original: Option<u64>) -> SnapshotId {
     let client = client(0);
-    let commit = commit_of(&lease(ledger, lineage), true);
+    let commit = commit_of(&lease(ledger, series), true);
     let id = SnapshotId(commit.object.hash.0);
     let command = match original {
         Some(original) => Command::CommitImport { client, commit, original: UnixMillis(original * DAY) },
@@ -95,7 +95,7 @@ fn import_needs_cluster_version_6() {
 }
 
 #[test]
-fn new_lineage_builds_on_the_latest_import_only_without_an_own_backup() {
+fn new_series_builds_on_the_latest_import_only_without_an_own_backup() {
     let mut ledger = ledger();
     let [latest, _] = [50, 20].map(|original| commit(&mut ledger, 1, 100, Some(original)));
     assert_eq!(lease(&mut ledger, 2).parent.map(|parent| parent.id), Some(latest));
@@ -148,7 +148,7 @@ fn imports_expire_by_original_time_once_accepted() {
 }
 
 #[test]
-fn imports_in_an_ordinary_lineage_displace_none_of_its_snapshots() {
+fn imports_in_an_ordinary_series_displace_none_of_its_snapshots() {
     let mut ledger = ledger();
     let mut records = records(&["keep_daily=2"]);
     commit(&mut ledger, 0, 10, None);

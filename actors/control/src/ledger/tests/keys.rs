@@ -39,8 +39,8 @@ fn standing(ledger: &Ledger, more: &[Record], key: &PublicKey) -> Standing {
     Standing::of(&records, ledger, key)
 }
 
-fn ring(authority: Signed, content: u8) -> WrappedRing {
-    WrappedRing { authority, ring: Blob(vec![content]), escrow: Vec::new() }
+fn ring(key_certificate: Signed, content: u8) -> WrappedRing {
+    WrappedRing { key_certificate, ring: Blob(vec![content]), escrow: Vec::new() }
 }
 
 /// A deposit for client 0, signed with the commit key of machine `by`, optionally with an escrow box.
@@ -48,7 +48,8 @@ pub(super) fn deposit(by: u8, content: u8, escrow: Option<u8>) -> Command {
     let escrow = escrow.map(|key| EscrowKey(EncryptionKey([key; 32])));
     let sealed =
         |key: EscrowKey| EncryptedBox { algorithm: 1, to: key.0, encapsulated: Vec::new(), ciphertext: vec![content] };
-    let ring = WrappedRing { escrow: escrow.map(sealed).into_iter().collect(), ..ring(authority(&keys(0)), content) };
+    let ring =
+        WrappedRing { escrow: escrow.map(sealed).into_iter().collect(), ..ring(key_certificate(&keys(0)), content) };
     let custody = Custody { escrow, kit_kept: content == 1, ..Custody::default() };
     let deposition = Deposition { client: client(0), ring, custody, more: Default::default() };
     Command::DepositKeyRing { deposition: Signed::new(&signer(150 + by), sign::DEPOSITION, codec::encode(&deposition)) }
@@ -56,7 +57,8 @@ pub(super) fn deposit(by: u8, content: u8, escrow: Option<u8>) -> Command {
 
 /// A key replacement for client 0, signed by `by`, that follows certificate `last` and names `keys` and `kit`.
 pub(super) fn succeed(by: &Kit, last: u64, keys: ClientKeys, kit: &Kit) -> Command {
-    let last = KeyCertificate { number: last, ..KeyCertificate::open(&authority(&crate::testing::keys(0))).unwrap() };
+    let last =
+        KeyCertificate { number: last, ..KeyCertificate::open(&key_certificate(&crate::testing::keys(0))).unwrap() };
     let ring = ring(by.authorize_next(&last, keys.commit, kit), 9);
     let succession = Succession { cluster: cluster(), client: client(0), keys, ring, more: Default::default() };
     Command::ReplaceKeys { succession: by.sign(sign::SUCCESSION, &succession) }
@@ -108,7 +110,7 @@ fn a_kit_gives_its_client_new_keys_and_ends_the_old_ones() {
     let first = decide(&mut ledger, succeed(&KITS[0], 1, keys(7), &KITS[0])).unwrap();
     assert_eq!(decide(&mut ledger, succeed(&KITS[0], 1, keys(7), &KITS[0])), Ok(first), "the answer was lost");
     let now = ledger.enrollment(&client(0)).unwrap();
-    assert_eq!((now.keys, now.authority, &*now.name), (keys(7), 2, "client 0"));
+    assert_eq!((now.keys, now.certificate_number, &*now.name), (keys(7), 2, "client 0"));
     let of = |key: &PublicKey| standing(&ledger, &[], key);
     assert_eq!(
         [keys(0).tls, keys(7).tls, key(90)].map(|key| of(&key)),
@@ -271,15 +273,16 @@ fn lagging_orchestrator_cannot_commit_for_replaced_keys() {
     let mut ledger = ledger();
     decide(&mut ledger, deposit(0, 1, None)).unwrap();
     let keep = Command::StoreKeeperKey { client: client(0), keeper: KeeperKey([1; 32]) };
-    for (authority, old, new) in [(1, 0, 7), (2, 7, 8)] {
+    for (key_certificate, old, new) in [(1, 0, 7), (2, 7, 8)] {
         let lagging = ledger.clone();
-        decide(&mut ledger, succeed(&KITS[0], authority, keys(new), &KITS[0])).unwrap();
+        decide(&mut ledger, succeed(&KITS[0], key_certificate, keys(new), &KITS[0])).unwrap();
         let taken = lagging.with_key_certificate(&keys(old).tls, keep.clone()).unwrap();
         assert_eq!(code(decide(&mut ledger, taken)), Code::Retry);
         ledger.with_key_certificate(&keys(old).tls, keep.clone()).unwrap_err();
         let taken = ledger.with_key_certificate(&keys(new).tls, keep.clone()).unwrap();
         assert_eq!(decide(&mut ledger, taken), Ok(Applied::KeeperKeyStored));
     }
-    let within = |command: &Command| Command::UseKeyCertificate { authority: 3, command: Blob(codec::encode(command)) };
+    let within =
+        |command: &Command| Command::UseKeyCertificate { certificate_number: 3, command: Blob(codec::encode(command)) };
     assert_eq!(code(decide(&mut ledger, within(&within(&keep)))), Code::Invalid);
 }

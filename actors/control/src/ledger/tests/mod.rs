@@ -129,14 +129,14 @@ fn key_certificate_must_match_the_enrolling_keys() {
     let mut ledger = admitted();
     let terms = terms_record(ADMINS[0], 1, terms(1, 1, 100));
     let kit = Kit([5; 32]);
-    let mut with = |authority| {
+    let mut with = |key_certificate| {
         let cluster = cluster();
         let keys = keys(1);
         let exporter = [9; 32];
         let token = token(1);
         let name = "x".into();
         let more = Default::default();
-        let redemption = Redemption { cluster, token, keys, authority, name, exporter, more };
+        let redemption = Redemption { cluster, token, keys, key_certificate, name, exporter, more };
         let signed = Signed::new(&token_signer(1), sign::REDEMPTION, codec::encode(&redemption));
         apply(&mut ledger, 1, redeem(terms.clone(), signed)).map_err(|failure| failure.code)
     };
@@ -312,7 +312,7 @@ fn leases_of_one_entry_have_different_ids() {
     let grants = [(0, 1, 1), (0, 2, 2), (1, 1, 3), (0, 1, 4)].map(|(number, place, attempt)| Command::GrantLease {
         client: client(number),
         repository: repository(place),
-        lineage: lineage(0),
+        series: series_id(0),
         attempt: AttemptId([attempt; 16]),
         after: None,
     });
@@ -383,7 +383,7 @@ fn a_commit_must_fit_its_lease() {
     type Spoil<'a> = &'a dyn Fn(&mut CommitFacts);
     let spoils: [(&str, Spoil<'_>); 9] = [
         ("sequence", &|commit| commit.sequence += 1),
-        ("other lineage", &|commit| commit.lineage = lineage(9)),
+        ("other series", &|commit| commit.series = series_id(9)),
         ("no previous", &|commit| commit.previous = None),
         ("other previous", &|commit| commit.previous = Some(SnapshotId([1; 32]))),
         ("object's lease", &|commit| commit.object.lease = first.id),
@@ -421,14 +421,14 @@ fn snapshots_per_day_are_limited() {
 }
 
 #[test]
-fn each_lineage_builds_on_its_own_newest_snapshot() {
+fn each_series_builds_on_its_own_newest_snapshot() {
     let mut ledger = enrolled(1);
-    let home = lineage(1);
-    let etc = lineage(2);
-    let grant = |ledger: &mut Ledger, lineage| {
+    let home = series_id(1);
+    let etc = series_id(2);
+    let grant = |ledger: &mut Ledger, series| {
         let mut command = fresh_grant(ledger, 0, 1);
-        if let Command::GrantLease { lineage: of, .. } = &mut command {
-            *of = lineage;
+        if let Command::GrantLease { series: of, .. } = &mut command {
+            *of = series;
         }
         match apply(ledger, 0, command) {
             Ok(Applied::Granted(lease)) => lease,
@@ -436,9 +436,9 @@ fn each_lineage_builds_on_its_own_newest_snapshot() {
         }
     };
     let mut snapshots = Vec::new();
-    for lineage in [home, etc, home] {
-        let lease = grant(&mut ledger, lineage);
-        assert_eq!(lease.previous, snapshots.last().copied(), "the chain is one, whatever the lineage");
+    for series in [home, etc, home] {
+        let lease = grant(&mut ledger, series);
+        assert_eq!(lease.previous, snapshots.last().copied(), "the chain is one, whatever the series");
         let commit = commit_of(&lease, true);
         snapshots.push(SnapshotId(commit.object.hash.0));
         apply(&mut ledger, 0, Command::Commit { client: client(0), commit }).unwrap();
@@ -446,7 +446,7 @@ fn each_lineage_builds_on_its_own_newest_snapshot() {
     let parent = |lease: &protocol::replicated::Lease| lease.parent.map(|parent| parent.id);
     assert_eq!(parent(&grant(&mut ledger, etc)), Some(snapshots[1]));
     assert_eq!(parent(&grant(&mut ledger, home)), Some(snapshots[2]));
-    assert_eq!(parent(&grant(&mut ledger, lineage(3))), Some(snapshots[2]), "a new lineage starts from the newest");
+    assert_eq!(parent(&grant(&mut ledger, series_id(3))), Some(snapshots[2]), "a new series starts from the newest");
 }
 
 #[test]
@@ -473,13 +473,13 @@ fn an_attempt_at_a_lease_has_one_answer() {
     let granted = apply(&mut ledger, 1, first.clone()).unwrap();
     assert_eq!(apply(&mut ledger, 1, first.clone()), Ok(granted.clone()), "the same lease, and not another");
     let Applied::Granted(lease) = granted else { panic!("{granted:?}") };
-    let other_lineage = match first.clone() {
+    let other_series = match first.clone() {
         Command::GrantLease { client, repository, attempt, after, .. } => {
-            Command::GrantLease { client, repository, lineage: lineage(7), attempt, after }
+            Command::GrantLease { client, repository, series: series_id(7), attempt, after }
         }
         other => other,
     };
-    assert_eq!(code(apply(&mut ledger, 1, other_lineage)), Code::Invalid);
+    assert_eq!(code(apply(&mut ledger, 1, other_series)), Code::Invalid);
     let close = Command::CloseLease { client: client(0), lease: lease.id };
     apply(&mut ledger, 1, close).unwrap();
     assert_eq!(code(apply(&mut ledger, 1, first.clone())), Code::Fenced, "it is over, and another may be asked for");
@@ -495,8 +495,8 @@ fn an_attempt_at_a_lease_has_one_answer() {
 fn a_lease_that_follows_another_is_refused_once_someone_came_between() {
     let mut ledger = enrolled(1);
     let follow = |ledger: &Ledger, lease: &protocol::replicated::Lease| match fresh_grant(ledger, 0, 1) {
-        Command::GrantLease { client, repository, lineage, attempt, .. } => {
-            Command::GrantLease { client, repository, lineage, attempt, after: Some(lease.id) }
+        Command::GrantLease { client, repository, series, attempt, .. } => {
+            Command::GrantLease { client, repository, series, attempt, after: Some(lease.id) }
         }
         other => other,
     };

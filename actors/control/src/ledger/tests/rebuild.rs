@@ -102,7 +102,7 @@ fn commit_of_open(open: &crate::OpenLease) -> protocol::format::commit::CommitFa
         object: object(open.id, 0),
         sequence: open.sequence,
         previous: open.previous,
-        lineage: open.lineage,
+        series: open.series,
         complete: true,
         segments: Vec::new(),
         bytes_stored: 1,

@@ -32,9 +32,9 @@ fn approval(recovery: &RecoveryTerms) -> SignedRecord {
 
 /// A succession of client 0 to the keys of `machine` and the second kit, after certificate `last`.
 fn succession(signed_by: u8, handed_over_by: u8, last: u64, machine: u8) -> Signed {
-    let last = KeyCertificate { number: last, ..KeyCertificate::open(&authority(&keys(0))).unwrap() };
-    let authority = KITS[1].take_over(&last, keys(machine).commit, &token_signer(handed_over_by));
-    let ring = WrappedRing { authority, ring: Blob(vec![9]), escrow: Vec::new() };
+    let last = KeyCertificate { number: last, ..KeyCertificate::open(&key_certificate(&keys(0))).unwrap() };
+    let key_certificate = KITS[1].take_over(&last, keys(machine).commit, &token_signer(handed_over_by));
+    let ring = WrappedRing { key_certificate, ring: Blob(vec![9]), escrow: Vec::new() };
     let mut succession =
         Succession { cluster: cluster(), client: client(0), keys: keys(machine), ring, more: Default::default() };
     succession.more.set(Succession::BY_TOKEN, &());
@@ -61,7 +61,7 @@ fn a_token_replaces_keys_and_kit_once() {
     assert_eq!(ledger.uses_of(&terms_with(&recovery())), 0);
     let first = decide(&mut ledger, replace(approval(&recovery()))).unwrap();
     let now = ledger.enrollment(&client(0)).unwrap();
-    assert_eq!((now.keys, now.kit, now.authority), (keys(7), KITS[1].keys(), 2));
+    assert_eq!((now.keys, now.kit, now.certificate_number), (keys(7), KITS[1].keys(), 2));
     assert_eq!((&*now.name, &now.tags[..]), ("client 0", &["tag".to_owned()][..]));
     assert!(matches!(ledger.audit(0).last().unwrap().act, Act::Succeeded { new_kit: true, .. }));
     assert!(!ledger.custody(&client(0)).unwrap().kit_kept);

@@ -147,7 +147,7 @@ proptest! {
 
 fn separation(number: u8, new: u8, marker: Option<MarkerId>) -> Command {
     let keys = keys(new);
-    let authority = authority(&keys);
+    let key_certificate = key_certificate(&keys);
     let name = format!("new {new}");
     let warrant = signer(150 + number).sign(sign::WARRANT, &keys.tls.0);
     let separation = Separation {
@@ -155,7 +155,7 @@ fn separation(number: u8, new: u8, marker: Option<MarkerId>) -> Command {
         client: client(number),
         marker,
         keys,
-        authority,
+        key_certificate,
         name,
         warrant,
         more: Default::default(),

@@ -2,7 +2,7 @@
 
 use protocol::{
     format::commit::CommitFacts,
-    ids::LineageId,
+    ids::SeriesId,
     limits::ABANDON_SECS,
     names::{ObjectKey, ObjectPrefix},
     replicated::{Command, CopyRound, Floor},
@@ -41,7 +41,7 @@ fn a_complete_commit_is_unknown_until_it_is_replaced_or_old() {
     assert!(!is_unknown(&ledger, &stray, made.plus_secs(ABANDON_SECS), ABANDON_SECS), "its date lies in the future");
     back_up(&mut ledger, 0, true);
     assert!(!is_unknown(&ledger, &stray, made, 0));
-    assert!(is_unknown(&ledger, &CommitFacts { lineage: LineageId([99; 16]), ..stray }, made, 0));
+    assert!(is_unknown(&ledger, &CommitFacts { series: SeriesId([99; 16]), ..stray }, made, 0));
 }
 
 #[test]

@@ -53,7 +53,7 @@ fn storage(author: u8, id: u8, name: &str) -> Record {
         bucket: "b".into(),
         prefix: String::new(),
         virtual_host: false,
-        authorities: Vec::new(),
+        ca_certificates: Vec::new(),
         credential: Hash::default(),
         more: Extensions::default(),
     });

@@ -145,8 +145,8 @@ pub async fn find(
                     .get(&enrollment.client)
                     .map_or(std::slice::from_ref(&enrollment.keys.commit), Vec::as_slice);
                 let Ok(body) = CommitObject::open(&bytes, keys) else {
-                    let later = CommitBody::with_authority(&bytes, &enrollment.client);
-                    if later.is_ok_and(|(_, authority)| authority.number > enrollment.authority) {
+                    let later = CommitBody::with_key_certificate(&bytes, &enrollment.client);
+                    if later.is_ok_and(|(_, key_certificate)| key_certificate.number > enrollment.certificate_number) {
                         roots.succeeded.insert(enrollment.name.clone());
                     }
                     continue;

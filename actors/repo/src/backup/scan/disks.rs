@@ -140,6 +140,6 @@ fn push(digests: &mut Vec<u64>, digest: u64) {
 
 /// A digest that only the client can compute, and that stays the same when its keys are rotated.
 fn digest(keys: &Keys, path: &Path) -> u64 {
-    let [a, b, c, d, e, f, g, h, ..] = keys.lineage(&["coverage".into(), path.into()]).0;
+    let [a, b, c, d, e, f, g, h, ..] = keys.series(&["coverage".into(), path.into()]).0;
     u64::from_le_bytes([a, b, c, d, e, f, g, h])
 }

@@ -6,7 +6,7 @@ use env::files::{Directory, Kind, Metadata, Name, Names};
 use protocol::{
     codec::blob::Blob,
     format::tree::{Entry, What},
-    ids::LineageId,
+    ids::SeriesId,
     names::ObjectName,
     path::{OsStr, Path, PathBuf},
 };
@@ -70,13 +70,13 @@ pub(super) struct Dry {
     outcome: DryRunOutcome,
 }
 
-/// Reports what a backup of `sources` would store and exclude. `parents` has its lineage and the commits that it would
+/// Reports what a backup of `sources` would store and exclude. `parents` has its series and the commits that it would
 /// build on, newest first, with their index: only they show that a directory has become empty.
 pub async fn dry_run(
     context: Context,
     sources: Vec<PathBuf>,
     rules: Rules,
-    parents: Option<(LineageId, Vec<ObjectName>, Segments)>,
+    parents: Option<(SeriesId, Vec<ObjectName>, Segments)>,
     listener: DryRunListener,
     progress: Arc<Progress>,
     cancel: CancellationToken,
@@ -86,11 +86,11 @@ pub async fn dry_run(
     let blocking = context.blocking.clone();
     let keys = context.keys.clone();
     let wind_up = cancel.clone();
-    let lineage = parents.as_ref().map(|(lineage, ..)| *lineage);
+    let series = parents.as_ref().map(|(series, ..)| *series);
     let (commits, view) = parents.map(|(_, commits, segments)| (commits, View::new(context.clone(), segments))).unzip();
     let start = move |parents: Vec<Snapshot>| {
         let mut disks = Disks::default();
-        let of_series = parents.iter().filter(|parent| Some(parent.commit.lineage) == lineage);
+        let of_series = parents.iter().filter(|parent| Some(parent.commit.series) == series);
         of_series.for_each(|parent| disks.expect_from(parent, &keys, &rules));
         sources::check(&*files, &sources, &rules, &progress)?;
         let (matcher, protected) = sources::prepare(&*files, &sources, &rules, &progress)?;

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Instant};
 use actors_client::JobLimits;
 use benches::{error::BenchError, process, target::Target};
 use protocol::{
-    ids::{LeaseId, LineageId},
+    ids::{LeaseId, SeriesId},
     replicated::{Lease, ParentSnapshot, View},
     time::UnixMillis,
 };
@@ -76,7 +76,7 @@ fn job(parts: &[Outcome], started: UnixMillis) -> BackupJob {
         granted: started,
         expires: started.plus_secs(protocol::limits::LEASE_SECS_MAX),
         view: View { index: number, own, ..View::default() },
-        lineage: LineageId([5; 16]),
+        series: SeriesId([5; 16]),
         parent: parts.last().map(|part| ParentSnapshot { id: part.snapshot, object: part.facts.object, epoch: 0 }),
         parent_complete: None,
         previous: parts.last().map(|part| part.snapshot),

@@ -244,7 +244,7 @@ fn would(remains: &Remains, args: &Args) -> Vec<String> {
         would.push(format!("change the address of the storage {name} to {}", text::safe(&location)));
     }
     if let Some(storage) = &remains.new_ca {
-        let ca = if storage.authorities.is_empty() { "their system's CAs" } else { "the given CA" };
+        let ca = if storage.ca_certificates.is_empty() { "their system's CAs" } else { "the given CA" };
         would.push(format!("make all machines trust {ca} for the storage {}", text::safe(&storage.name)));
     }
     if let Some(storage) = &remains.promoted {

@@ -20,7 +20,7 @@ fn client(health: Health) -> ClientStatus {
         client: ClientId([5; ClientId::LEN]),
         keys: ClientKeys { tls: key, commit: key, sealing },
         kit: KitKeys { opening: sealing, signing: key },
-        authority: 1,
+        certificate_number: 1,
         name: "a".into(),
         token: TokenId([3; TokenId::LEN]),
         domain: DomainId([4; DomainId::LEN]),

@@ -214,9 +214,9 @@ impl NewCopy {
                 .hint("A copy needs another bucket, at best at another provider."));
         }
         if let Some(earlier) = earlier.as_ref().filter(|it| it.storage.endpoint == copy.endpoint)
-            && copy.authorities.is_empty()
+            && copy.ca_certificates.is_empty()
         {
-            copy.authorities.clone_from(&earlier.storage.authorities);
+            copy.ca_certificates.clone_from(&earlier.storage.ca_certificates);
         }
         let credential = keys.prepare(&mut copy, &options, output).await?;
         let settings = earlier.map(|earlier| earlier.settings).unwrap_or_default();

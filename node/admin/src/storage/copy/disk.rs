@@ -10,7 +10,7 @@ use node_s3::server::Access;
 use node_session::{
     error::CliError,
     settings::Settings,
-    storage::{location::expand_home, read_authorities},
+    storage::{location::expand_home, read_ca_certificates},
     systemd::STORAGE_CONFIG,
 };
 use protocol::{format::marker, limits, names::MARKER, record::Storage};
@@ -71,9 +71,9 @@ impl Disk {
             return Err(CliError::invalid(format!("{shown} holds another repository"))
                 .hint("Choose another disk, or delete that directory if you no longer need those backups."));
         }
-        let ca = read_authorities(&Access::of(&self.directory).ca_file()).ok();
+        let ca = read_ca_certificates(&Access::of(&self.directory).ca_file()).ok();
         let mut others = storage.locations().into_iter().filter(|location| location.storage.name != name);
-        let Some(same) = others.find(|location| Some(&location.storage.authorities) == ca.as_ref()) else {
+        let Some(same) = others.find(|location| Some(&location.storage.ca_certificates) == ca.as_ref()) else {
             return Ok(());
         };
         let adopt = adopt_command(&same.storage.name, self.directory.parent().unwrap_or(&self.mount_point));

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use node_host::text::word;
 use node_s3::server::{Access, trash};
-use node_session::{error::CliError, storage::read_authorities};
+use node_session::{error::CliError, storage::read_ca_certificates};
 use protocol::record::{Location, Storage};
 
 use super::disk::is_mount_point;
@@ -33,13 +33,13 @@ pub(super) fn check(directory: &Path, copy: &Location, known: &[Storage]) -> Res
             ))
         });
     }
-    let Ok(authorities) = read_authorities(&ca_file) else { return Ok(()) };
-    if authorities == copy.storage.authorities {
+    let Ok(ca_certificates) = read_ca_certificates(&ca_file) else { return Ok(()) };
+    if ca_certificates == copy.storage.ca_certificates {
         return Ok(());
     }
 
     let mut locations = known.iter().flat_map(Storage::locations);
-    if let Some(found) = locations.find(|location| location.storage.authorities == authorities) {
+    if let Some(found) = locations.find(|location| location.storage.ca_certificates == ca_certificates) {
         let other = &found.storage.name;
         return Err(CliError::invalid(format!("the disk at {shown} is the copy {other:?}, not {name:?}"))
             .hint(format!("{mount_right_disk} To update this disk instead, run {}.", run_command(other))));

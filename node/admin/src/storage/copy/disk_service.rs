@@ -19,7 +19,7 @@ use node_session::{
     error::CliError,
     session::OperatorSession,
     settings::{Settings, StorageRole},
-    storage::{args::CredentialArgs, read_authorities, read_credential},
+    storage::{args::CredentialArgs, read_ca_certificates, read_credential},
     systemd,
     terminal::output::Output,
 };
@@ -239,7 +239,7 @@ impl DiskService {
         let access = Access::of(&self.role.dir);
         let bucket =
             Bucket { endpoint: self.endpoint(), name: BUCKET.into(), prefix: PREFIX.into(), virtual_host: false };
-        let storage = Storage { authorities: read_authorities(&access.ca_file())?, ..bucket.storage(name) };
+        let storage = Storage { ca_certificates: read_ca_certificates(&access.ca_file())?, ..bucket.storage(name) };
         let file = CredentialArgs { credentials_file: Some(access.credentials_file()), ..Default::default() };
         Ok((storage, read_credential(&file)?))
     }

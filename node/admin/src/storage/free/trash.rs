@@ -114,8 +114,8 @@ fn serves(settings: Settings, storage: &Storage) -> Result<bool, CliError> {
     let Some(role) = settings.storage else { return Ok(false) };
     // All locations hold the same repository, but each built-in storage has a CA of its own.
     let ca_file = node_s3::server::Access::of(&role.dir).ca_file();
-    let own = node_session::storage::read_authorities(&ca_file).unwrap_or_default();
-    let is_another = !own.is_empty() && !storage.authorities.is_empty() && own != storage.authorities;
+    let own = node_session::storage::read_ca_certificates(&ca_file).unwrap_or_default();
+    let is_another = !own.is_empty() && !storage.ca_certificates.is_empty() && own != storage.ca_certificates;
     if is_another {
         return Ok(false);
     }

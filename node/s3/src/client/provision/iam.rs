@@ -33,7 +33,7 @@ pub async fn create_key(
     let region = Partition::of(&storage.region).iam_region.into();
     let mut service = Storage { endpoint: endpoint.into(), region, ..storage.clone() };
     service.virtual_host = false;
-    service.authorities = Vec::new();
+    service.ca_certificates = Vec::new();
     // These calls are not idempotent, so they are not repeated.
     let admin = Admin { store: storages.s3_store(&service, credential)?, storages };
     let bucket: String = storage.bucket.chars().take(BUCKET_CHARS_MAX).collect();

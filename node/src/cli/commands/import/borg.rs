@@ -141,7 +141,7 @@ impl History for Args {
 /// The facts about an archive that its export does not have, or has too late.
 #[derive(Debug, Default)]
 struct Survey {
-    /// Borg does not record its sources, and they determine the lineage before the export is read.
+    /// Borg does not record its sources, and they determine the series before the export is read.
     sources: BTreeSet<PathBuf>,
     /// Files with lost data.
     broken: Vec<PathBuf>,

@@ -36,9 +36,9 @@ async fn is_made_up(client: &mut Client, layers: &[Layer], shrunk: &Layer, findi
         return false;
     }
     let mut bytes = after.bytes;
-    let series = [shrunk.record.commit.lineage, finding.earlier.commit.lineage];
+    let series = [shrunk.record.commit.series, finding.earlier.commit.series];
     for layer in layers.iter().skip_while(|layer| layer.record.id != shrunk.record.id).skip(1) {
-        if series.contains(&layer.record.commit.lineage) {
+        if series.contains(&layer.record.commit.series) {
             bytes = bytes.saturating_add(bytes_in(client, layer).await);
         }
     }

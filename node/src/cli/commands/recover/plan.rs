@@ -112,7 +112,7 @@ impl Plan {
         let mut readable = Vec::new();
         let mut series = BTreeSet::new();
         for (record, snapshot) in all.iter().zip(shown) {
-            let is_newest = series.insert(record.commit.lineage);
+            let is_newest = series.insert(record.commit.series);
             match snapshot {
                 Ok(snapshot) => readable.push((record.clone(), snapshot)),
                 Err(error) if is_newest || is_outage(record, &all[0], &error) => self.skip(record, &all[0], error)?,
@@ -138,8 +138,8 @@ impl Plan {
 
     /// Names the series that supply nothing.
     fn note_unused(&mut self, records: &[SnapshotRecord], snapshots: &[Snapshot], layers: &[repo::Layer]) {
-        let mut series: BTreeSet<_> = layers.iter().map(|layer| records[layer.index].commit.lineage).collect();
-        let unused = records.iter().zip(snapshots).filter(|(record, _)| series.insert(record.commit.lineage));
+        let mut series: BTreeSet<_> = layers.iter().map(|layer| records[layer.index].commit.series).collect();
+        let unused = records.iter().zip(snapshots).filter(|(record, _)| series.insert(record.commit.series));
         for (record, snapshot) in unused.take(LISTED_MAX) {
             self.notes.push(format!(
                 "Note: {} is not used, because newer snapshots cover {}. To get its files anyway: nuthatch restore {} \
@@ -158,7 +158,7 @@ impl Plan {
             let rules = &snapshots[layer.index].manifest.excludes;
             let mut series = BTreeSet::new();
             for (record, older) in records.iter().zip(snapshots).skip(layer.index + 1) {
-                let is_previous = series.insert(record.commit.lineage);
+                let is_previous = series.insert(record.commit.series);
                 if is_previous
                     && repo::sources(older).any(|source| layer.region.overlaps(&source))
                     && let Some(rule) = rules.iter().find(|rule| !older.manifest.excludes.contains(rule))

@@ -81,7 +81,7 @@ impl Repository {
             view: View { index: number, own: self.segments(), ..View::default() },
             parent: last.map(|last| ParentSnapshot { id: last.snapshot, object: last.facts.object, epoch: 0 }),
             parent_complete: None,
-            lineage: keys.lineage(&sources),
+            series: keys.series(&sources),
             previous: last.map(|last| last.snapshot),
             sequence: number,
         };
@@ -167,9 +167,9 @@ fn random_keys(rng: &dyn Rng) -> Result<Keys, RepoError> {
     };
     let kit = Kit(rng.array());
     let signer = Signer::from_seed(&rng.array());
-    let authority = kit.authorize(signer.public(), ClientId::of_key(&signer.public()), signer.public());
+    let key_certificate = kit.authorize(signer.public(), ClientId::of_key(&signer.public()), signer.public());
     let own = vec![OwnSecret { number: 1, secret: rng.array() }];
-    let author = Author { signer, own, authority, ring_key: kit.first_ring_key() };
+    let author = Author { signer, own, key_certificate, ring_key: kit.first_ring_key() };
     let generation = Generation { number: 0, cipher: Cipher::Aes256Gcm, secret: rng.array() };
     Keys::new(domain, author, &[generation], IndexKeys::new(rng.array()))
 }

@@ -18,7 +18,8 @@ use node_session::{
     lookup::domain::domains,
     session::OperatorSession,
     storage::{
-        NewStorage, args::CredentialArgs, location::Keys, probe::dangers, read_authorities, read_credential, storages,
+        NewStorage, args::CredentialArgs, location::Keys, probe::dangers, read_ca_certificates, read_credential,
+        storages,
     },
     terminal::output::Output,
 };
@@ -187,7 +188,7 @@ async fn built_in(state: &State, directory: &Path) -> Result<(Storage, StorageCr
     let endpoint = format!("https://{}", state.socket(state.storage_port));
     let mut storage =
         Bucket { endpoint, name: BUCKET.into(), prefix: PREFIX.into(), virtual_host: false }.storage(STORAGE);
-    storage.authorities = read_authorities(&access.ca_file())?;
+    storage.ca_certificates = read_ca_certificates(&access.ca_file())?;
     let file = CredentialArgs { credentials_file: Some(access.credentials_file()), ..Default::default() };
     Ok((storage, read_credential(&file)?))
 }

@@ -154,7 +154,7 @@ async fn list(args: &ReadArgs, latest: Option<u32>, output: Output) -> Result<Ex
 /// One warning for each snapshot with data that the newest one of a series lacks.
 fn shrinkage_warnings(listed: &[ListedSnapshot], args: &ReadArgs) -> Vec<String> {
     let mut series = BTreeSet::new();
-    let newest = listed.iter().rev().filter(|it| it.can_be_latest() && series.insert(it.record.commit.lineage));
+    let newest = listed.iter().rev().filter(|it| it.can_be_latest() && series.insert(it.record.commit.series));
     let options = if args.is_from_storage() {
         " Add the options that name the storage and the keys."
     } else if args.kit_options().is_empty() {
@@ -174,14 +174,14 @@ fn shrinkage_warnings(listed: &[ListedSnapshot], args: &ReadArgs) -> Vec<String>
     warnings
 }
 
-/// Keeps the last `count` snapshots of each lineage. Interrupted commits are listed last whatever their age, so they
+/// Keeps the last `count` snapshots of each series. Interrupted commits are listed last whatever their age, so they
 /// are left out.
 fn keep_newest(listed: &mut Vec<ListedSnapshot>, count: u32) {
     let mut seen = BTreeMap::new();
     listed.retain(|it| it.is_committed);
     listed.reverse();
     listed.retain(|it| {
-        let seen = seen.entry(it.record.commit.lineage).or_insert(0_u32);
+        let seen = seen.entry(it.record.commit.series).or_insert(0_u32);
         *seen += 1;
         *seen <= count
     });

@@ -135,7 +135,7 @@ fn item(snapshot: &ReviewedSnapshot) -> Item {
     let record = &snapshot.record;
     Item {
         record: RecordInfo::new(record),
-        lineage: record.commit.lineage.to_string(),
+        lineage: record.commit.series.to_string(),
         repository: record.repository.to_string(),
         state: RetentionState::of(snapshot).name(),
         reasons: snapshot.keep.clone().unwrap_or_default(),
@@ -145,25 +145,25 @@ fn item(snapshot: &ReviewedSnapshot) -> Item {
 
 /// One table for each set of source paths in each storage, because the rules apply to each by itself.
 fn tables(review: &SnapshotReview) -> String {
-    let mut lineages: BTreeMap<_, Vec<&ReviewedSnapshot>> = BTreeMap::new();
+    let mut by_series: BTreeMap<_, Vec<&ReviewedSnapshot>> = BTreeMap::new();
     for snapshot in &review.snapshots.items {
-        lineages.entry((snapshot.record.repository, snapshot.record.commit.lineage)).or_default().push(snapshot);
+        by_series.entry((snapshot.record.repository, snapshot.record.commit.series)).or_default().push(snapshot);
     }
-    let mut lineages: Vec<Vec<&ReviewedSnapshot>> = lineages.into_values().collect();
-    for imports in lineages.iter_mut().filter(|it| it[0].record.imported().is_some()) {
+    let mut by_series: Vec<Vec<&ReviewedSnapshot>> = by_series.into_values().collect();
+    for imports in by_series.iter_mut().filter(|it| it[0].record.imported().is_some()) {
         imports.sort_by_key(|it| it.record.taken_at());
     }
-    lineages.sort_by_key(|snapshots| snapshots.last().map(|last| last.record.taken_at()));
+    by_series.sort_by_key(|snapshots| snapshots.last().map(|last| last.record.taken_at()));
     let mut text = String::new();
-    for (number, snapshots) in (1..).zip(&lineages) {
+    for (number, snapshots) in (1..).zip(&by_series) {
         let mut rows = vec![["ID", "TIME", "ADDED", "STATE", "REASON"].map(String::from).to_vec()];
         rows.extend(snapshots.iter().map(|it| row(it)));
         let kind = if snapshots[0].record.imported().is_some() { " (imported)" } else { "" };
-        let head = format!("Set of paths {number} of {}{kind}:\n", lineages.len());
-        let head = if lineages.len() > 1 { head } else { String::new() };
+        let head = format!("Set of paths {number} of {}{kind}:\n", by_series.len());
+        let head = if by_series.len() > 1 { head } else { String::new() };
         text += &format!("\n{head}{}", human::columns(&rows, &[2]));
     }
-    if lineages.len() > 1 {
+    if by_series.len() > 1 {
         text += "\nThe rules apply to each set of source paths by itself. Snapshots of paths that are no longer \
                  backed up do not age. Keep them while you need those files: they may be the only copy.\n";
     }

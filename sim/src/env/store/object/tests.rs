@@ -14,7 +14,7 @@ fn storage() -> Storage {
         bucket: "bucket".into(),
         prefix: "nuts".into(),
         virtual_host: false,
-        authorities: Vec::new(),
+        ca_certificates: Vec::new(),
         more: Default::default(),
         credential: Default::default(),
     }

@@ -202,8 +202,8 @@ fn expire_without_a_policy(director: &mut Director<'_>, member: Member, made: &M
 fn displace_by_an_invented_commit(director: &mut Director<'_>, member: Member, real: &Made) -> anyhow::Result<()> {
     let client = member.id;
     let repository = director.domain.repository;
-    let lineage = real.facts.lineage;
-    let grant = Command::GrantLease { client, repository, lineage, attempt: AttemptId([6; 16]), after: None };
+    let series = real.facts.series;
+    let grant = Command::GrantLease { client, repository, series, attempt: AttemptId([6; 16]), after: None };
     let Applied::Granted(lease) = propose(director, grant)?? else {
         bail!("a forged request for a lease is not granted")
     };

@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 use env::{Env, Files as _, files::Name};
 use protocol::{
     format::commit::CommitFacts,
-    ids::{AttemptId, ClientId, LeaseId, LineageId, RepositoryId, SnapshotId},
+    ids::{AttemptId, ClientId, LeaseId, RepositoryId, SeriesId, SnapshotId},
     names::ObjectName,
     replicated::Lease,
     wire,
@@ -169,7 +169,7 @@ impl Director<'_> {
         let job = self.start(member.node, "taking a lease", move |me| async move {
             let client = person::open(&me).await?;
             let attempt = AttemptId(me.env.rng.array());
-            let grant = wire::Grant { repository, lineage: LineageId([1; 16]), attempt, after: None };
+            let grant = wire::Grant { repository, series: SeriesId([1; 16]), attempt, after: None };
             let lease: Lease = me.retry(|| client.link().call(grant.clone())).await?;
             me.retry(|| client.link().call(wire::Close { lease: lease.id })).await?;
             client.close().await?;

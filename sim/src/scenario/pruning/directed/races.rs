@@ -195,7 +195,7 @@ fn only_partial_snapshots_stay(director: &mut Director<'_>, member: Member) -> a
     let parts: Vec<SnapshotId> = records.filter(|it| !it.commit.complete).map(|it| it.id).collect();
     let commits = director.objects(|key, _| key.place == ObjectPrefix::Snapshot(member.id));
     let commits = commits.iter().filter_map(|target| director.stage.world.store().object(target));
-    if commits.filter_map(|it| CommitBody::with_authority(&it, &member.id).ok()).any(|it| !it.0.held.is_empty()) {
+    if commits.filter_map(|it| CommitBody::with_key_certificate(&it, &member.id).ok()).any(|it| !it.0.held.is_empty()) {
         sometimes("prune-races: a partial snapshot holds a part of a file");
     }
     director.forget_except(member, &parts)?;

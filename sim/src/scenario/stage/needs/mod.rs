@@ -168,7 +168,7 @@ impl Needs {
 
     /// Returns all nodes and chunks that a commit needs.
     fn walk(&mut self, client: ClientId, bytes: &[u8]) -> anyhow::Result<BTreeSet<Chunk>> {
-        let (commit, _) = CommitBody::with_authority(bytes, &client)?;
+        let (commit, _) = CommitBody::with_key_certificate(bytes, &client)?;
         self.followed.extend(commit.previous);
         let keepers = self.keys.keepers.get(&client).context("no machine has its keys")?;
         let domain = commit.domain;
