@@ -13,18 +13,12 @@ use protocol::{
     time::UnixMillis,
 };
 
-use crate::{Ledger, RecordSet};
+use crate::{Ledger, RecordSet, health::table::describe};
 
 /// The time for which the notification of a resolved alert is retried.
 const OVER_SECS: u64 = 7 * 24 * 3600;
 /// The bounds of the reminder interval. The minimum lets a node that was offline catch up.
 const WAIT_SECS: std::ops::RangeInclusive<u64> = 60..=24 * 3600;
-/// The kinds of issue that, when critical, prevent the detection of late clients.
-const HIDING: [IssueKind; 3] = [IssueKind::Unfounded, IssueKind::OrchestratorDown, IssueKind::Clocks];
-/// The kinds that a silence does not hold back: they are about the stored snapshots, which a machine's absence does not
-/// explain, and waiting can make the loss permanent.
-pub const NEVER_SILENCED: [IssueKind; 5] =
-    [IssueKind::Damaged, IssueKind::Unfounded, IssueKind::Forgotten, IssueKind::Held, IssueKind::Cloned];
 /// The limit on the targets that one alert names.
 const NOTIFIED_MAX: usize = 16;
 
@@ -40,7 +34,7 @@ impl RecordSet {
     /// Whether a silence holds back the alert about a condition.
     pub fn is_silenced(&self, condition: &Condition, now: UnixMillis) -> bool {
         condition.client.is_some_and(|client| self.silence(&client, now).is_some())
-            && !NEVER_SILENCED.contains(&condition.issue.kind)
+            && !describe(condition.issue.kind.clone()).is_never_silenced
     }
 
     /// Whether a silence suppresses the notifications of an alert. Its resolution is always sent.
@@ -63,6 +57,12 @@ impl RecordSet {
     }
 }
 
+/// The names of the kinds that a silence does not hold back.
+pub fn never_silenced() -> Vec<String> {
+    let kinds = IssueKind::ALL.into_iter().filter(|kind| describe(kind.clone()).is_never_silenced);
+    kinds.map(|kind| kind.to_string()).collect()
+}
+
 /// The existing targets among those that a policy names. If none of them exists, alerts go to all targets (`*`).
 pub fn notified(records: &RecordSet, names: &[String]) -> Vec<String> {
     let is_there = |name: &&String| *name == "*" || records.targets().any(|(target, _)| target.name == **name);
@@ -76,7 +76,7 @@ pub fn is_routed_to(target: &Target, condition: &Condition) -> bool {
     let issue = &condition.issue;
     let is_anybodys = condition.client.is_none() || condition.notify.iter().any(|name| name == "*");
     // These can conceal late clients, so they match `late`. Cluster-wide ones bypass the tag and name filters.
-    let hides = issue.severity == Severity::Critical && HIDING.contains(&issue.kind);
+    let hides = issue.severity == Severity::Critical && describe(issue.kind.clone()).hides_lateness;
     let is_of_kind = |kind: IssueKind| kind == issue.kind || kind == IssueKind::Late && hides;
     let is_in_scope = (matcher.tags.is_empty() || matcher.tags.iter().any(|tag| condition.tags.contains(tag)))
         && (condition.notify.contains(&target.name) || is_anybodys && !matcher.only_named);

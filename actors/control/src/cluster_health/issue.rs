@@ -5,6 +5,7 @@ use std::fmt;
 use protocol::replicated::{HealthIssue, IssueKind, Severity};
 
 use super::Coverage;
+use crate::health::table::describe;
 
 /// One health issue of the cluster. It displays as its text, followed by its next step.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,8 +27,7 @@ pub struct ClusterIssue {
 impl ClusterIssue {
     /// A health issue of a storage or an orchestrator.
     pub fn of(about: &str, HealthIssue { kind, severity, text, advice }: HealthIssue) -> Self {
-        use IssueKind::{Lagging, LeasesOverdue, Membership, Network, NoLeader, Rebuilding};
-        let is_transient = matches!(kind, NoLeader | Rebuilding | Network | Membership | Lagging | LeasesOverdue);
+        let is_transient = describe(kind.clone()).is_transient;
         Self { kind, about: about.into(), severity, text, next_step: advice, is_transient }
     }
 
@@ -113,7 +113,7 @@ impl ClusterIssues {
 
     /// Whether the cluster can commit changes.
     pub fn can_commit(&self) -> bool {
-        !self.0.iter().any(|it| matches!(it.kind, IssueKind::NoQuorum | IssueKind::NoLeader | IssueKind::Rebuilding))
+        !self.0.iter().any(|it| describe(it.kind.clone()).blocks_commits)
     }
 
     /// Whether some issue may be gone in a few seconds, so that checking again is worthwhile.

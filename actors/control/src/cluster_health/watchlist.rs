@@ -8,6 +8,7 @@ use protocol::{
 };
 
 use super::{ClusterIssue, ClusterIssues};
+use crate::health::table::describe;
 
 /// The time for which most issues may last without an alert, to allow for a restart or an election.
 const GRACE: Duration = Duration::from_secs(60);
@@ -80,15 +81,7 @@ impl Watchlist {
 fn grace(cluster_issue: &ClusterIssue) -> Option<Duration> {
     match cluster_issue.kind {
         IssueKind::Cloned if cluster_issue.about.is_empty() => None,
-        IssueKind::StorageFull
-        | IssueKind::StorageLow
-        | IssueKind::LedgerBackup
-        | IssueKind::Lifecycle
-        | IssueKind::Prune
-        | IssueKind::CopyLate
-        | IssueKind::CopyFailing
-        | IssueKind::CopyDamaged
-        | IssueKind::Repaired => Some(Duration::ZERO),
+        _ if describe(cluster_issue.kind.clone()).is_alerted_at_once => Some(Duration::ZERO),
         _ => Some(GRACE),
     }
 }

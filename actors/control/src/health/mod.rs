@@ -12,6 +12,7 @@ mod observed;
 mod reported;
 pub mod sighting;
 mod summaries;
+pub mod table;
 #[cfg(test)]
 mod tests;
 

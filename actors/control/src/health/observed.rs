@@ -9,7 +9,7 @@ use protocol::{
     wire::{RunningBackup, StorageCopies},
 };
 
-use super::Case;
+use super::{Case, table::describe};
 use crate::advice::free_space;
 
 /// An orchestrator's recent observations.
@@ -36,7 +36,7 @@ pub enum StorageState {
 
 /// Whether a client's issue only repeats an issue of its storage, which has one alert for all clients.
 pub fn is_of_storage(issue: &HealthIssue) -> bool {
-    matches!(issue.kind, IssueKind::StorageFull | IssueKind::StorageUnreachable)
+    describe(issue.kind.clone()).is_of_storage
 }
 
 impl Case<'_> {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use control::alerts::NEVER_SILENCED;
+use control::alerts::never_silenced;
 use node_host::{human, text::word};
 use node_session::{
     error::CliError,
@@ -102,7 +102,7 @@ pub async fn begin(args: Args, output: Output) -> Result<(), CliError> {
              nuthatch alert unsilence {}",
             client.name,
             human::time(until),
-            NEVER_SILENCED.map(|kind| kind.to_string()).join(", "),
+            never_silenced().join(", "),
             word(&client.name)
         )
     });
