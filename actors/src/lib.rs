@@ -145,15 +145,15 @@ impl Actor for Root {
     async fn handle(
         &self,
         myself: ActorRef<Message>,
-        Message::Restart(place): Message,
+        Message::Restart(index): Message,
         state: &mut State,
     ) -> Result<(), ActorProcessingErr> {
-        let Some(running) = state.roles.get_mut(place) else { return Ok(()) };
+        let Some(running) = state.roles.get_mut(index) else { return Ok(()) };
         match (running.role.start)(myself.get_cell()).await {
             Ok(actor) => running.actor = Some(actor.get_id()),
             Err(failure) => {
                 tracing::error!(role = running.role.name, %failure, "cannot restart a role");
-                state.restart_later(&myself, place)?;
+                state.restart_later(&myself, index)?;
             }
         }
         Ok(())
@@ -170,15 +170,15 @@ impl Actor for Root {
             SupervisionEvent::ActorTerminated(actor, _, reason) => (actor, reason.unwrap_or_default()),
             _ => return Ok(()),
         };
-        let place = state.roles.iter().position(|running| running.actor == Some(ended.get_id()));
-        if let Some(place) = place {
-            let role = state.roles[place].role.name;
+        let index = state.roles.iter().position(|running| running.actor == Some(ended.get_id()));
+        if let Some(index) = index {
+            let role = state.roles[index].role.name;
             if reason == KEYS_CHANGED {
                 tracing::info!(role, reason, "restarting a role");
             } else {
                 tracing::error!(role, reason, "a role stopped; restarting it");
             }
-            state.restart_later(&myself, place)?;
+            state.restart_later(&myself, index)?;
         }
         Ok(())
     }
@@ -191,8 +191,8 @@ impl Actor for Root {
 }
 
 impl State {
-    fn restart_later(&mut self, myself: &ActorRef<Message>, place: usize) -> Result<(), ActorProcessingErr> {
-        let running = &mut self.roles[place];
+    fn restart_later(&mut self, myself: &ActorRef<Message>, index: usize) -> Result<(), ActorProcessingErr> {
+        let running = &mut self.roles[index];
         running.actor = None;
         if !running.restarts.add(self.env.clock.monotonic()) {
             return Err(format!("the role {} keeps failing: see the errors above", running.role.name).into());
@@ -201,7 +201,7 @@ impl State {
         let myself = myself.clone();
         self.tasks.spawn(async move {
             clock.sleep(RESTART_PAUSE).await;
-            let _ = myself.cast(Message::Restart(place));
+            let _ = myself.cast(Message::Restart(index));
         });
         Ok(())
     }

@@ -137,7 +137,7 @@ impl Backups {
             let items = fleet.items(number);
             for item in &items {
                 if let Item::Snapshot(SnapshotRecord { client, commit, .. }) = item {
-                    stored(&ObjectKey { place: ObjectPrefix::Snapshot(*client), name: commit.object })?;
+                    stored(&ObjectKey { prefix: ObjectPrefix::Snapshot(*client), name: commit.object })?;
                 }
             }
             let ledger = fleet.ledger(&self.root, &items)?;
@@ -163,10 +163,10 @@ impl Backups {
         Ok(())
     }
 
-    async fn put(&self, place: &str, head: &Head, bytes: Vec<u8>) -> Result<ObjectName, BenchError> {
+    async fn put(&self, directory: &str, head: &Head, bytes: Vec<u8>) -> Result<ObjectName, BenchError> {
         let hash = Sha256::of(&bytes);
         let named = name(head.incarnation, head.applied, hash);
-        let path = format!("{place}/{named}");
+        let path = format!("{directory}/{named}");
         match self.store.put_new(&path, bytes.into()).await {
             Ok(()) | Err(StoreError::Exists { .. }) => Ok(named),
             Err(error) => Err(trouble(&path, &error)),

@@ -40,10 +40,10 @@ type Block = (Blob, u32, u32, [u8; 32]);
 
 /// Appends one encrypted block to `blocks`, and returns its table's entry for the header.
 fn table<R: Row>(number: u32, rows: &[u8], blocks: &mut Vec<u8>) -> (u32, Vec<Block>) {
-    let place = [number.to_le_bytes(), [0; 4]].concat();
+    let position = [number.to_le_bytes(), [0; 4]].concat();
     let mut sealed = rows.to_vec();
     let key = keys::index_object_key(index_keys().newest());
-    let tag = siv::seal_in_place(&key, &place, &mut sealed);
+    let tag = siv::seal_in_place(&key, &position, &mut sealed);
     blocks.extend_from_slice(&sealed);
     let first = Blob(rows.get(..R::KEY_LEN).unwrap_or_default().to_vec());
     (R::KIND, vec![(first, (rows.len() / R::LEN) as u32, rows.len() as u32, tag)])

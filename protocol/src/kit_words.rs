@@ -30,10 +30,10 @@ const TYPOS_MAX: usize = 2;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WordsError {
     /// A word is not in the list.
-    #[error("word {place} of the recovery kit, {word:?}, is not in the word list{}", perhaps(*.like))]
+    #[error("word {position} of the recovery kit, {word:?}, is not in the word list{}", perhaps(*.like))]
     Unknown {
         /// Its position, from 1.
-        place: usize,
+        position: usize,
         /// As it was typed.
         word: String,
         /// The closest word in the list.
@@ -138,8 +138,8 @@ impl Typed {
             let (number, word) =
                 part.split_at(part.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(part.len()));
             // Ignore other numbers, such as a year.
-            if let Some(place) = number.parse().ok().filter(|place| (1..=WORDS).contains(place)) {
-                next = place;
+            if let Some(position) = number.parse().ok().filter(|position| (1..=WORDS).contains(position)) {
+                next = position;
             }
             if !word.is_empty() {
                 let word = known_or_like(next, word)?;
@@ -188,12 +188,12 @@ pub fn known(typed: &str) -> Option<&'static str> {
     }
 }
 
-fn known_or_like(place: usize, typed: &str) -> Result<&'static str, WordsError> {
+fn known_or_like(position: usize, typed: &str) -> Result<&'static str, WordsError> {
     known(typed).ok_or_else(|| {
         let word = typed.to_lowercase();
         let all = Language::English.word_list().iter().map(|known| (strsim::osa_distance(known, &word), *known));
         let like = all.min_by_key(|(typos, _)| *typos).filter(|(typos, _)| *typos <= TYPOS_MAX);
-        WordsError::Unknown { place, word, like: like.map(|(_, known)| known) }
+        WordsError::Unknown { position, word, like: like.map(|(_, known)| known) }
     })
 }
 
@@ -255,9 +255,9 @@ mod tests {
 
         let mut typed = Typed::default();
         let wrong = typed.take(&format!("{} {} abandno {}", words[0], words[1], words[3])).unwrap_err();
-        assert_eq!(wrong, WordsError::Unknown { place: 3, word: "abandno".into(), like: Some("abandon") });
+        assert_eq!(wrong, WordsError::Unknown { position: 3, word: "abandno".into(), like: Some("abandon") });
         assert!(wrong.to_string().contains("word 3") && wrong.to_string().ends_with("mean \"abandon\"?"), "{wrong}");
-        assert!(matches!(typed.take("qqqqqqqq"), Err(WordsError::Unknown { place: 3, like: None, .. })));
+        assert!(matches!(typed.take("qqqqqqqq"), Err(WordsError::Unknown { position: 3, like: None, .. })));
         assert_eq!((typed.next(), typed.words()), (3, words[..2].to_vec()));
         typed.take(&words[2..].join(" ")).unwrap();
         typed.take("4 abandon 5 ability").unwrap();
@@ -268,14 +268,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_kit_comes_back_from_its_words(seed: [u8; 16], place in 0..WORDS, other in 0..2048usize) {
+        fn any_kit_comes_back_from_its_words(seed: [u8; 16], position in 0..WORDS, other in 0..2048usize) {
             let kit = kit(seed);
             let mut words = kit.words();
             prop_assert_eq!(&typed(&words.join(" ")).unwrap(), &kit);
             // Another word makes it another kit, or none.
             let other = Language::English.word_list()[other];
-            if words[place] != other {
-                words[place] = other;
+            if words[position] != other {
+                words[position] = other;
                 prop_assert!(typed(&words.join(" ")) != Ok(kit));
             }
         }

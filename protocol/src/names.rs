@@ -53,7 +53,7 @@ pub enum ObjectPrefix {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ObjectKey {
     /// The part of the repository.
-    pub place: ObjectPrefix,
+    pub prefix: ObjectPrefix,
     /// The object's name within it.
     pub name: ObjectName,
 }
@@ -71,7 +71,7 @@ pub fn is_path(path: &str) -> bool {
 impl ObjectPrefix {
     /// The key of the object with this name under this prefix.
     pub const fn object(self, name: ObjectName) -> ObjectKey {
-        ObjectKey { place: self, name }
+        ObjectKey { prefix: self, name }
     }
 }
 
@@ -80,7 +80,7 @@ impl ObjectPrefix {
 impl fmt::Display for ObjectKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = &self.name;
-        match self.place {
+        match self.prefix {
             ObjectPrefix::Pack(domain) => write!(f, "domain/{domain}/pack/{:02x}/{name}", name.hash.0[0]),
             ObjectPrefix::Index(domain) => write!(f, "domain/{domain}/index/{name}"),
             ObjectPrefix::Snapshot(client) => write!(f, "client/{client}/snapshot/{name}"),

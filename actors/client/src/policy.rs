@@ -73,12 +73,12 @@ pub fn path_rules(layers: &Layers, adjust: impl Fn(Resolved) -> Resolved) -> Vec
             ..Rules::default()
         }
     };
-    let mut places: Vec<(PathBuf, Rules)> = paths.into_iter().map(|path| (path.clone(), rules(&path))).collect();
+    let mut by_path: Vec<(PathBuf, Rules)> = paths.into_iter().map(|path| (path.clone(), rules(&path))).collect();
     if layers.system.ignores_case() {
         // By bytes, `/Users/ada` sorts before its parent `/users`.
-        places.sort_by_key(|(path, _)| path.components().count());
+        by_path.sort_by_key(|(path, _)| path.components().count());
     }
-    if places.iter().all(|(_, rules)| *rules == Rules::default()) { Vec::new() } else { places }
+    if by_path.iter().all(|(_, rules)| *rules == Rules::default()) { Vec::new() } else { by_path }
 }
 
 fn built_in(resolved: &Resolved) -> BuiltIn {

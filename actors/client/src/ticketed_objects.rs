@@ -538,7 +538,7 @@ mod tests {
     #[test]
     fn tail_matches_only_the_exact_object() {
         for len in [0, 10, TAIL_LEN, 10 * TAIL_LEN] {
-            let body: Vec<u8> = (0..len).map(|place| place as u8).collect();
+            let body: Vec<u8> = (0..len).map(|offset| offset as u8).collect();
             let (range, expected) = tail(&body);
             let is_known = |stored: &[u8]| {
                 let end = stored.len().min(range.end as usize);

@@ -134,14 +134,14 @@ impl Connections {
             connection.close(CLOSE_FULL, b"this orchestrator has reached its connection limit");
             return None;
         }
-        let place = ConnectionSlot { connections: self.clone(), key, id };
+        let slot = ConnectionSlot { connections: self.clone(), key, id };
         // Rank it after registering it, so that a concurrent revocation finds it.
         let rank = ranks.rank(&key).unwrap_or(Rank::Unauthenticated);
         self.with(|listing| listing.rank(&key, id, rank));
         if rank == Rank::Unauthenticated {
             self.with(|listing| listing.add_unauthenticated(key, connection, ranks, now));
         }
-        connection.close_reason().is_none().then_some(place)
+        connection.close_reason().is_none().then_some(slot)
     }
 
     /// Keys with an open connection, and the bytes each has sent over it.
@@ -209,7 +209,7 @@ impl Listing {
         let own = (key, connection.stable_id());
         let from = connection.remote_address().ip();
         let leaves = match self.unauthenticated.take(own, from, now) {
-            Some(place) => place.evicted,
+            Some(slot) => slot.evicted,
             None => Some(own),
         };
         let Some((key, id)) = leaves else { return };

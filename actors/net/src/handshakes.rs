@@ -59,10 +59,10 @@ impl Drop for HandshakeSlot {
 
 impl Handshakes {
     /// Creates a pool with this many shared slots. An orchestrator uses `limits::HANDSHAKES_MAX`.
-    pub fn new(places: usize) -> Self {
+    pub fn new(capacity: usize) -> Self {
         Self {
-            validation_threshold: places / 4,
-            slots: Arc::new(Mutex::new(Slots::new(places))),
+            validation_threshold: capacity / 4,
+            slots: Arc::new(Mutex::new(Slots::new(capacity))),
             of_peers: Arc::new(Semaphore::new(limits::HANDSHAKES_OF_PEERS_MAX)),
         }
     }
@@ -91,11 +91,11 @@ impl Handshakes {
         {
             return Some(Handshake { incoming, right: Right::Peer(permit) });
         }
-        let Some(place) = self.take(from, now) else {
+        let Some(slot) = self.take(from, now) else {
             incoming.refuse();
             return None;
         };
-        Some(Handshake { incoming, right: Right::Shared(place) })
+        Some(Handshake { incoming, right: Right::Shared(slot) })
     }
 
     fn take(&self, from: SocketAddr, now: Duration) -> Option<HandshakeSlot> {
@@ -112,7 +112,7 @@ impl Handshake {
         let lost = async {
             match &mut self.right {
                 // This resolves only when the sender is dropped.
-                Right::Shared(place) => drop((&mut place.lost).await),
+                Right::Shared(slot) => drop((&mut slot.lost).await),
                 Right::Peer(_) => std::future::pending().await,
             }
         };

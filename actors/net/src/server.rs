@@ -95,7 +95,7 @@ async fn serve_connection(connection: Connection, service: Arc<dyn Service>, con
         connection.close(CLOSE_DENIED, b"the certificate holds no Ed25519 key");
         return;
     };
-    let Some(_place) = connections.add(key, &connection, &*service, on.now()) else { return };
+    let Some(_slot) = connections.add(key, &connection, &*service, on.now()) else { return };
     let tunnels = on.tunnels.as_ref().filter(|_| matches!(service.rank(&key), Some(Rank::Client | Rank::Member)));
     let _exemption = tunnels.map(|tunnels| tunnels.exempt(connection.remote_address()));
     let calls = Tasks::new();

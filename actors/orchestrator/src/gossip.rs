@@ -81,7 +81,7 @@ impl Gossip {
     ) -> Result<Self, Failure> {
         let gossip = Self { alive: Shared::new(BTreeSet::new()), inbox: Shared::new(None) };
         let (handle, inbox) = spawn(&start, &peers).await?;
-        gossip.inbox.write(|place| *place = Some(inbox));
+        gossip.inbox.write(|slot| *slot = Some(inbox));
         let state =
             State { env: env.clone(), start, peers, handle, gossip: gossip.clone(), records, tasks: Tasks::new() };
         Actor::spawn_linked(None, Gossiper, state, supervisor.clone())
@@ -258,7 +258,7 @@ impl Actor for Gossiper {
             Message::Tick => state.tick().await,
             Message::Died(reason) => {
                 tracing::warn!(reason, "the gossip task stopped; restarting it");
-                state.gossip.inbox.write(|place| *place = None);
+                state.gossip.inbox.write(|slot| *slot = None);
                 state.gossip.alive.write(BTreeSet::clear);
                 let clock = state.env.clock.clone();
                 state.tasks.spawn(async move {
@@ -271,7 +271,7 @@ impl Actor for Gossiper {
                 state.start.generation += 1;
                 let (handle, inbox) = spawn(&state.start, &state.peers).await?;
                 state.handle = handle;
-                state.gossip.inbox.write(|place| *place = Some(inbox));
+                state.gossip.inbox.write(|slot| *slot = Some(inbox));
                 state.watch(&myself);
             }
         }

@@ -41,13 +41,13 @@ async fn nothing_is_committed_that_the_store_has_lost_meanwhile() {
     let mut world = World::new();
     sample(&world);
     world.context.objects =
-        Arc::new(Exchanged(world.objects.clone(), |place| matches!(place, ObjectPrefix::Index(_)), |_| false));
+        Arc::new(Exchanged(world.objects.clone(), |prefix| matches!(prefix, ObjectPrefix::Index(_)), |_| false));
     let error = world.try_backup(world.job(&["/src"])).await.unwrap_err();
     assert_eq!(error.kind, Kind::Poisoned, "{error:?}");
     assert!(world.objects.paths("/snapshot/").is_empty());
     let distrusted = world.context.damaged.keys();
-    assert!(distrusted.iter().any(|key| matches!(key.place, ObjectPrefix::Pack(_))));
-    assert!(distrusted.iter().all(|key| matches!(key.place, ObjectPrefix::Pack(_))));
+    assert!(distrusted.iter().any(|key| matches!(key.prefix, ObjectPrefix::Pack(_))));
+    assert!(distrusted.iter().all(|key| matches!(key.prefix, ObjectPrefix::Pack(_))));
 }
 
 /// A store that acknowledges every object, and drops the last byte of those of one kind.
@@ -60,7 +60,7 @@ impl Objects for Truncating {
     }
     async fn get(&self, key: &ObjectKey, range: Option<std::ops::Range<u64>>) -> Result<Bytes, RepoError> {
         let whole = self.0.get(key, None).await?;
-        let len = whole.len() as u64 - u64::from(self.1(&key.place));
+        let len = whole.len() as u64 - u64::from(self.1(&key.prefix));
         let range = range.unwrap_or(0..len);
         Ok(whole.slice(range.start.min(len) as usize..range.end.min(len) as usize))
     }
@@ -78,7 +78,7 @@ async fn nothing_is_committed_that_the_store_has_truncated() {
         assert!(error.kind == Kind::Poisoned && error.message.contains("truncated"), "{error:?}");
         assert!(world.objects.paths("/snapshot/").is_empty());
         let distrusted = world.context.damaged.keys();
-        assert!(!distrusted.is_empty() && distrusted.iter().all(|key| is_truncated(&key.place)));
+        assert!(!distrusted.is_empty() && distrusted.iter().all(|key| is_truncated(&key.prefix)));
     }
 }
 
@@ -88,7 +88,7 @@ async fn backup_fails_if_the_storage_disk_is_swapped_before_the_commit() {
     for stays in [|_: &str| false, |path: &str| !path.contains("/index/")] {
         let mut world = World::with_chunker(Chunker { min: 64, average: 256, max: 1024 });
         sample(&world);
-        let is_commit = |place: &ObjectPrefix| matches!(place, ObjectPrefix::Snapshot(_));
+        let is_commit = |prefix: &ObjectPrefix| matches!(prefix, ObjectPrefix::Snapshot(_));
         world.context.objects = Arc::new(Exchanged(world.objects.clone(), is_commit, stays));
         let error = world.try_backup(world.job(&["/src"])).await.unwrap_err();
         assert_eq!(error.kind, Kind::Poisoned, "{error:?}");
@@ -97,7 +97,7 @@ async fn backup_fails_if_the_storage_disk_is_swapped_before_the_commit() {
     let mut world = World::with_chunker(Chunker { min: 64, average: 256, max: 1024 });
     sample(&world);
     world.backup(&["/src"]).await;
-    let is_commit = |place: &ObjectPrefix| matches!(place, ObjectPrefix::Snapshot(_));
+    let is_commit = |prefix: &ObjectPrefix| matches!(prefix, ObjectPrefix::Snapshot(_));
     let stays = |path: &str| !path.contains("/snapshot/");
     world.context.objects = Arc::new(Exchanged(world.objects.clone(), is_commit, stays));
     let error = world.try_backup(world.job(&["/src"])).await.unwrap_err();

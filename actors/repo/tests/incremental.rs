@@ -88,7 +88,7 @@ async fn index_segment_that_survives_only_in_the_cache_is_not_reused() {
     world.backup(&["/src"]).await;
     for path in world.objects.paths("/domain/") {
         world.objects.remove(&path);
-        if let Ok(ObjectKey { place: ObjectPrefix::Index(_), name }) = path.parse() {
+        if let Ok(ObjectKey { prefix: ObjectPrefix::Index(_), name }) = path.parse() {
             world.context.damaged.reread(name);
         }
     }

@@ -172,7 +172,7 @@ async fn store_error_while_adopting_packs_fails_the_backup() {
 async fn loss_of_an_adopted_pack_prevents_the_commit() {
     let mut world = world();
     let left = interrupt(&world, 1, 3).await;
-    let is_index = |place: &ObjectPrefix| matches!(place, ObjectPrefix::Index(_));
+    let is_index = |prefix: &ObjectPrefix| matches!(prefix, ObjectPrefix::Index(_));
     world.context.objects = Arc::new(Exchanged(world.objects.clone(), is_index, |_| false));
     let mut job = job_under(&world, 2, &[1]);
     job.left = left;

@@ -57,8 +57,8 @@ async fn both_ends_of_every_pack_are_checked() {
             let world = sample().await;
             let path = pack(&world);
             world.objects.damage(&path, |bytes| {
-                let place = if at < 0 { bytes.len() - at.unsigned_abs() as usize } else { at as usize };
-                bytes[place] ^= 4;
+                let offset = if at < 0 { bytes.len() - at.unsigned_abs() as usize } else { at as usize };
+                bytes[offset] ^= 4;
             });
             let report = world.verify(false).await;
             assert_eq!(only(&report), (path.as_str(), Cost::Nothing, only(&report).2), "at {at}");

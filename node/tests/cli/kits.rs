@@ -71,8 +71,8 @@ fn fifteen_words_bring_everything_back() {
     fleet.client("a", &print).well();
     let text = fs::read_to_string(&page).unwrap();
     assert!(kit.split(' ').all(|word| text.contains(&format!("<li>{word}</li>"))) && text.contains("<svg"), "{text}");
-    let places = [&fleet.storage.said[0], "--prefix fleet", &fleet.orchestrator.said[0]];
-    assert!(places.iter().all(|place| text.contains(place)), "{text}");
+    let locations = [&fleet.storage.said[0], "--prefix fleet", &fleet.orchestrator.said[0]];
+    assert!(locations.iter().all(|location| text.contains(location)), "{text}");
     assert_eq!(fs::metadata(&page).unwrap().mode() & 0o777, 0o600);
     fleet.client("a", &print).fails(1, "invalid", &["kit.html"]);
     fs::remove_file(fleet.path("kit")).unwrap();

@@ -35,8 +35,8 @@ fn backup_detects_mmap_write_with_unchanged_mtime() {
     let mut program = command.spawn().expect("python3 is installed");
     let mut input = program.stdin.take().unwrap();
     let mut said = BufReader::new(program.stdout.take().unwrap());
-    let mut store = |place: u32| {
-        writeln!(input, "{place}").unwrap();
+    let mut store = |offset: u32| {
+        writeln!(input, "{offset}").unwrap();
         said.read_line(&mut String::new()).unwrap();
     };
     let backup = || fleet.client("c", &["snapshot", "create", database.to_str().unwrap()]).well();

@@ -113,8 +113,8 @@ fn heads(cluster: &Cluster) -> Vec<PathBuf> {
     found
 }
 
-fn is_in(path: &Path, place: &str) -> bool {
-    path.parent().is_some_and(|parent| parent.ends_with(place))
+fn is_in(path: &Path, directory: &str) -> bool {
+    path.parent().is_some_and(|parent| parent.ends_with(directory))
 }
 
 /// Writes over an object: storages lose and damage what they hold.
@@ -157,8 +157,9 @@ fn rebuild_reports_damaged_ledger_backups_and_uses_an_older_one() {
     std::fs::remove_file(forged).unwrap();
 
     // The newest is cut short, and one byte of the one before it is another.
-    let name =
-        |place: usize| all[all.len() - place].file_name().unwrap().to_str().unwrap().trim_end_matches('=').to_owned();
+    let name = |from_end: usize| {
+        all[all.len() - from_end].file_name().unwrap().to_str().unwrap().trim_end_matches('=').to_owned()
+    };
     damage(&all[all.len() - 1], |bytes| bytes.truncate(bytes.len() / 2));
     says(&rebuild(&cluster, &named, &[]).well(), 1, &["cluster/ledger", &name(1)]);
     damage(&all[all.len() - 2], |bytes| bytes[40] ^= 1);
@@ -298,8 +299,8 @@ fn lose_all_and_put_back(cluster: &mut Cluster, now: &Path, then: &Path) -> Vec<
 fn rebuild_uses_the_newest_ledger_backup_of_all_storages() {
     let (mut cluster, _) = at_work();
     add_servers(&cluster);
-    let place = |prefix: &str| cluster.fleet.path("storage/objects/buckets/bucket").join(prefix).join("cluster");
-    let now = place("fleet");
+    let directory = |prefix: &str| cluster.fleet.path("storage/objects/buckets/bucket").join(prefix).join("cluster");
+    let now = directory("fleet");
     let then = cluster.fleet.path("then");
     copy_tree(&now, &then);
     cluster.fleet.enroll("d", &cluster.fleet.token(&[])).well();
@@ -320,8 +321,8 @@ fn a_storage_that_has_moved_since_the_backup_is_found_where_it_is() {
     let secret = cluster.fleet.path("secret");
     let add = |name: &str, bucket: &str, more: &[&str]| {
         let keys = ["--access-key-file", access.to_str().unwrap(), "--secret-key-file", secret.to_str().unwrap()];
-        let place = ["--endpoint", &cluster.fleet.storage.said[0], "--bucket", bucket, "--prefix", name];
-        cluster.fleet.operator(&[&["storage", "add", name], &place[..], &keys, more].concat()).well();
+        let location = ["--endpoint", &cluster.fleet.storage.said[0], "--bucket", bucket, "--prefix", name];
+        cluster.fleet.operator(&[&["storage", "add", name], &location[..], &keys, more].concat()).well();
     };
     add("second", "attic", &[]);
     add("third", "bucket", &[]);

@@ -74,11 +74,11 @@ impl Siege {
             let mut known = Vec::new();
             while let Ok(len) = front.recv(&mut packet).await {
                 let Some((from, _)) = ids(&packet[..len]) else { continue };
-                let place = known.iter().position(|other| other == from).unwrap_or_else(|| {
+                let index = known.iter().position(|other| other == from).unwrap_or_else(|| {
                     known.push(from.to_vec());
                     known.len() - 1
                 });
-                backs[place % backs.len()].send_to(&packet[..len], target).await.unwrap();
+                backs[index % backs.len()].send_to(&packet[..len], target).await.unwrap();
             }
         });
         for _ in 0..HALVES {

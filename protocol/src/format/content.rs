@@ -85,18 +85,18 @@ impl Item for Piece {
     }
 
     fn node(items: &[Self]) -> Node {
-        let mut places = ChunkPositions::default();
-        let placed: Vec<Piece<PositionedRef>> =
-            items.iter().cloned().map(|piece| positioned(piece, &mut places)).collect();
+        let mut positions = ChunkPositions::default();
+        let stored: Vec<Piece<PositionedRef>> =
+            items.iter().cloned().map(|piece| positioned(piece, &mut positions)).collect();
         let mut body = vec![Kind::Pieces as u8];
-        body.extend_from_slice(&codec::encode(&placed));
-        Node { needs: places.finish(), body }
+        body.extend_from_slice(&codec::encode(&stored));
+        Node { needs: positions.finish(), body }
     }
 }
 
-fn positioned(piece: Piece, places: &mut ChunkPositions) -> Piece<PositionedRef> {
-    let Ok(placed) = piece.map(&mut |reference, is_node| Ok::<_, Infallible>(places.positioned(reference, is_node)));
-    placed
+fn positioned(piece: Piece, positions: &mut ChunkPositions) -> Piece<PositionedRef> {
+    let Ok(stored) = piece.map(&mut |reference, is_node| Ok::<_, Infallible>(positions.positioned(reference, is_node)));
+    stored
 }
 
 /// The total length of the pieces in bytes.
@@ -118,9 +118,9 @@ pub(super) fn check(pieces: &[Piece]) -> Result<(), DecodeError> {
 /// Reads the node of a list.
 pub fn decode(node: &Node, list: &PieceList) -> Result<Vec<Piece>, DecodeError> {
     let (Kind::Pieces, body) = node.read()? else { return Err(malformed("it has no pieces of a file")) };
-    let placed: Vec<Piece<PositionedRef>> = codec::decode("list of pieces", body)?;
+    let stored: Vec<Piece<PositionedRef>> = codec::decode("list of pieces", body)?;
     let mut finder = Finder::new(&node.needs);
-    let pieces = placed.into_iter().map(|piece| piece.map(&mut |placed, is_node| finder.find(placed, is_node)));
+    let pieces = stored.into_iter().map(|piece| piece.map(&mut |stored, is_node| finder.find(stored, is_node)));
     let pieces: Vec<Piece> = pieces.collect::<Result<_, _>>()?;
     finder.finish()?;
     list::check_node(&pieces)?;

@@ -117,7 +117,7 @@ pub struct Exclusions {
     /// The rules of the command line.
     pub rules: ExclusionRules,
     /// The policy's rules at and below some absolute paths, parents first.
-    pub places: Vec<(Blob, ExclusionRules)>,
+    pub path_rules: Vec<(Blob, ExclusionRules)>,
     /// Sources that were reached through a symbolic link, each with the path of the link.
     pub aliases: Vec<(Blob, Blob)>,
 }
@@ -176,10 +176,10 @@ impl Omissions {
 impl Manifest {
     /// Its bytes, and the nodes of its root, which the commit names.
     pub fn encode(&self) -> (Vec<u8>, Vec<ChunkId>) {
-        let mut places = ChunkPositions::default();
-        let mut place = |reference, is_node| Ok::<_, Infallible>(places.positioned(reference, is_node));
-        let Ok(root) = self.root.clone().map(&mut place);
-        (codec::encode(&(self, root)), places.finish().nodes)
+        let mut positions = ChunkPositions::default();
+        let mut position = |reference, is_node| Ok::<_, Infallible>(positions.positioned(reference, is_node));
+        let Ok(root) = self.root.clone().map(&mut position);
+        (codec::encode(&(self, root)), positions.finish().nodes)
     }
 
     /// Decodes a manifest, given the nodes that its commit lists.
@@ -187,7 +187,7 @@ impl Manifest {
         let (manifest, root): (Self, Entry<PositionedRef>) = codec::decode(WHAT, bytes)?;
         let needs = Needs { nodes: nodes.to_vec(), chunks: Vec::new() };
         let mut finder = Finder::new(&needs);
-        let root = root.map(&mut |placed, is_node| finder.find(placed, is_node))?;
+        let root = root.map(&mut |stored, is_node| finder.find(stored, is_node))?;
         finder.finish()?;
         root.check()?;
         manifest.more.understood(WHAT, &[])?;

@@ -55,9 +55,9 @@ pub struct Needs {
 impl Needs {
     /// Collects references, each given with whether it points to a node.
     pub fn of<'a>(references: impl Iterator<Item = (&'a ChunkRef, bool)>) -> Self {
-        let mut places = ChunkPositions::default();
-        references.for_each(|(reference, is_node)| _ = places.positioned(*reference, is_node));
-        places.finish()
+        let mut positions = ChunkPositions::default();
+        references.for_each(|(reference, is_node)| _ = positions.positioned(*reference, is_node));
+        positions.finish()
     }
 
     fn encode(&self) -> Vec<u8> {
@@ -97,7 +97,7 @@ impl Needs {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PositionedRef {
     /// The index into `Needs::nodes` or `Needs::chunks`.
-    pub place: u32,
+    pub position: u32,
     /// The key that decrypts the chunk.
     pub key: MessageKey,
     /// Length of the plaintext in bytes.
@@ -118,11 +118,11 @@ impl ChunkPositions {
     pub fn positioned(&mut self, reference: ChunkRef, is_node: bool) -> PositionedRef {
         let ChunkRef { id, key, len, under } = reference;
         let list = if is_node { &mut self.needs.nodes } else { &mut self.needs.chunks };
-        let place = *self.known.entry((is_node, id)).or_insert_with(|| {
+        let position = *self.known.entry((is_node, id)).or_insert_with(|| {
             list.push(id);
             list.len() as u32 - 1
         });
-        PositionedRef { place, key, len, under }
+        PositionedRef { position, key, len, under }
     }
 
     /// The needs collected so far.
@@ -149,13 +149,13 @@ impl<'a> Finder<'a> {
     }
 
     /// Resolves a reference. Positions must first appear in ascending order, without gaps.
-    pub fn find(&mut self, placed: PositionedRef, is_node: bool) -> Result<ChunkRef, DecodeError> {
-        let PositionedRef { place, key, len, under } = placed;
-        let place = place as usize;
+    pub fn find(&mut self, stored: PositionedRef, is_node: bool) -> Result<ChunkRef, DecodeError> {
+        let PositionedRef { position, key, len, under } = stored;
+        let position = position as usize;
         let list = if is_node { &self.needs.nodes } else { &self.needs.chunks };
         let met = &mut self.met[usize::from(is_node)];
-        let id = list.get(place).filter(|_| place <= *met);
-        *met += usize::from(place == *met);
+        let id = list.get(position).filter(|_| position <= *met);
+        *met += usize::from(position == *met);
         let id = *id.ok_or_else(|| malformed("it refers to a chunk out of the listed order"))?;
         Ok(ChunkRef { id, key, len, under })
     }

@@ -59,16 +59,16 @@ impl Item for Branch {
     }
 
     fn node(items: &[Self]) -> Node {
-        let mut places = ChunkPositions::default();
-        let mut place = |reference, is_node| Ok::<_, Infallible>(places.positioned(reference, is_node));
-        let placed = items.iter().cloned().map(|branch| {
-            let Ok(placed) = branch.map(&mut place);
-            placed
+        let mut positions = ChunkPositions::default();
+        let mut position = |reference, is_node| Ok::<_, Infallible>(positions.positioned(reference, is_node));
+        let stored = items.iter().cloned().map(|branch| {
+            let Ok(stored) = branch.map(&mut position);
+            stored
         });
-        let placed: Vec<Branch<PositionedRef>> = placed.collect();
+        let stored: Vec<Branch<PositionedRef>> = stored.collect();
         let mut body = vec![Kind::Branches as u8];
-        body.extend_from_slice(&codec::encode(&placed));
-        Node { needs: places.finish(), body }
+        body.extend_from_slice(&codec::encode(&stored));
+        Node { needs: positions.finish(), body }
     }
 }
 
@@ -316,13 +316,13 @@ impl NodeBuilder {
             self.first.clone_from(&entry.name);
             self.body.push(Kind::Entries as u8);
         }
-        let places = &mut self.positions;
-        let Ok(placed) =
-            entry.map(&mut |reference, is_node| Ok::<_, Infallible>(places.positioned(reference, is_node)));
+        let positions = &mut self.positions;
+        let Ok(stored) =
+            entry.map(&mut |reference, is_node| Ok::<_, Infallible>(positions.positioned(reference, is_node)));
         let start = self.body.len();
-        codec::append(&placed, &mut self.body);
+        codec::append(&stored, &mut self.body);
         let len = self.body.len();
-        let ends_here = || draw(&placed.name.0) * NODE_BYTES_MORE < ((len - start) as u64) << 32;
+        let ends_here = || draw(&stored.name.0) * NODE_BYTES_MORE < ((len - start) as u64) << 32;
         if len >= NODE_BYTES_MAX || len >= NODE_BYTES_MIN && ends_here() { self.finish() } else { None }
     }
 
@@ -333,8 +333,8 @@ impl NodeBuilder {
 
     /// The last node, if there is anything in it.
     pub fn finish(&mut self) -> Option<(Blob, Node)> {
-        let Self { first, positions: places, body } = std::mem::take(self);
-        (!body.is_empty()).then(|| (first, Node { needs: places.finish(), body }))
+        let Self { first, positions, body } = std::mem::take(self);
+        (!body.is_empty()).then(|| (first, Node { needs: positions.finish(), body }))
     }
 }
 
@@ -368,9 +368,9 @@ pub fn decode(node: &Node, branch: &Branch) -> Result<Names, DecodeError> {
 }
 
 fn decode_branches(node: &Node, body: &[u8]) -> Result<Vec<Branch>, DecodeError> {
-    let placed: Vec<Branch<PositionedRef>> = codec::decode(WHAT, body)?;
+    let stored: Vec<Branch<PositionedRef>> = codec::decode(WHAT, body)?;
     let mut finder = Finder::new(&node.needs);
-    let branches = placed.into_iter().map(|branch| branch.map(&mut |placed, is_node| finder.find(placed, is_node)));
+    let branches = stored.into_iter().map(|branch| branch.map(&mut |stored, is_node| finder.find(stored, is_node)));
     let branches: Vec<Branch> = branches.collect::<Result<_, _>>()?;
     finder.finish()?;
     list::check_node(&branches)?;
@@ -384,7 +384,7 @@ fn decode_entries(node: &Node, mut rest: &[u8]) -> Result<Vec<Entry>, DecodeErro
     while !rest.is_empty() {
         let (entry, after): (Entry<PositionedRef>, _) =
             postcard::take_from_bytes(rest).map_err(|error| malformed(&error.to_string()))?;
-        let entry = entry.map(&mut |placed, is_node| finder.find(placed, is_node))?;
+        let entry = entry.map(&mut |stored, is_node| finder.find(stored, is_node))?;
         check_name(&entry.name.0)?;
         entry.check()?;
         if entries.last().is_some_and(|last| last.name >= entry.name) {

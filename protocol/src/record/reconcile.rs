@@ -33,8 +33,8 @@ impl Prefix {
     }
 
     /// The digit at a position, from 0.
-    pub const fn digit(self, place: u8) -> usize {
-        (self.value >> (4 * (self.digits - 1 - place)) & 0xf) as usize
+    pub const fn digit(self, position: u8) -> usize {
+        (self.value >> (4 * (self.digits - 1 - position)) & 0xf) as usize
     }
 
     /// The subrange with one more digit, or `None` at the maximum length.
@@ -50,7 +50,7 @@ impl Prefix {
 
     /// Whether a hash lies in it.
     pub fn holds(self, hash: &Hash) -> bool {
-        (0..self.digits).all(|place| self.digit(place) == digit_of(hash, place))
+        (0..self.digits).all(|position| self.digit(position) == digit_of(hash, position))
     }
 
     /// Whether a received prefix is well-formed: not too long, and without bits beyond its digits.
@@ -60,9 +60,9 @@ impl Prefix {
 }
 
 /// A hexadecimal digit of a hash.
-pub const fn digit_of(hash: &Hash, place: u8) -> usize {
-    let byte = hash.0[(place / 2) as usize];
-    (if place.is_multiple_of(2) { byte >> 4 } else { byte & 0xf }) as usize
+pub const fn digit_of(hash: &Hash, position: u8) -> usize {
+    let byte = hash.0[(position / 2) as usize];
+    (if position.is_multiple_of(2) { byte >> 4 } else { byte & 0xf }) as usize
 }
 
 /// The caller's fingerprint of a range.

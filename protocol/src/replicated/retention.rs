@@ -42,7 +42,7 @@ impl Disposition {
 pub struct Forgotten {
     /// The decided time at which it was forgotten, or purged if it has been.
     pub at: UnixMillis,
-    /// The authority by which it was forgotten.
+    /// What authorized forgetting it.
     pub by: ForgottenBy,
     /// The log position of the purge. A purged snapshot cannot be undeleted.
     pub purged: Option<LeaseId>,
@@ -55,7 +55,7 @@ impl Forgotten {
     }
 }
 
-/// The authority by which a snapshot was forgotten.
+/// What authorized forgetting a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ForgottenBy {
     /// The retention policy, as it was after the amendment with this entry number.

@@ -351,7 +351,7 @@ pub struct NodeDiagnostics {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskSpaceReport {
     /// The node's data directory.
-    pub place: String,
+    pub directory: String,
     /// The bytes available to the node.
     pub free: u64,
     /// The capacity in bytes.

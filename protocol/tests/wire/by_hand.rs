@@ -42,9 +42,9 @@ fn signature_is_invalid_in_another_context() {
     let head = samples::record().signed().head.clone();
     assert!(head.verify("record", sign::RECORD).is_ok());
     assert!(head.verify("record", sign::REDEMPTION).is_err());
-    for place in 0..head.body.len() {
+    for offset in 0..head.body.len() {
         let mut signed = head.clone();
-        signed.body[place] ^= 1 << (place % 8);
+        signed.body[offset] ^= 1 << (offset % 8);
         assert!(signed.verify("record", sign::RECORD).is_err());
     }
     let mut other_author = head.clone();

@@ -114,10 +114,10 @@ fn a_token_says_what_is_wrong_with_it() {
     for end in 15..text.len() {
         assert!(matches!(error(&text[..end]), TextError::Garbled(_)), "cut at {end}");
     }
-    for place in 15..text.len() {
-        let other = if text.as_bytes()[place] == b'a' { "b" } else { "a" };
-        let mistyped = format!("{}{other}{}", &text[..place], &text[place + 1..]);
-        assert!(matches!(error(&mistyped), TextError::Garbled(_)), "mistyped at {place}");
+    for offset in 15..text.len() {
+        let other = if text.as_bytes()[offset] == b'a' { "b" } else { "a" };
+        let mistyped = format!("{}{other}{}", &text[..offset], &text[offset + 1..]);
+        assert!(matches!(error(&mistyped), TextError::Garbled(_)), "mistyped at {offset}");
     }
     assert!(matches!(error(&with_sum(&[3, 2, 3])), TextError::UnknownVersion(_, 3)));
     assert!(matches!(error(&with_sum(&[])), TextError::Garbled(_)));
@@ -144,9 +144,9 @@ proptest! {
         damage in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
     ) {
         let mut bytes = ALL[which.index(ALL.len())].1.clone();
-        for (place, byte) in damage {
-            let place = place.index(bytes.len());
-            bytes[place] = byte;
+        for (offset, byte) in damage {
+            let offset = offset.index(bytes.len());
+            bytes[offset] = byte;
         }
         read_as_anything(&bytes);
     }

@@ -102,10 +102,10 @@ fn golden_signatures_and_seals_hold() {
 #[test]
 fn every_call_has_a_reply_of_its_own() {
     let calls = samples::calls();
-    for (place, (request, reply)) in calls.iter().enumerate() {
+    for (index, (request, reply)) in calls.iter().enumerate() {
         // On the wire both have the same number: that is how a table of calls can be numbered.
-        assert_eq!(codec::encode(request)[0] as usize, place, "{}", request.name());
-        assert_eq!(codec::encode(reply)[0] as usize, place, "{}", request.name());
+        assert_eq!(codec::encode(request)[0] as usize, index, "{}", request.name());
+        assert_eq!(codec::encode(reply)[0] as usize, index, "{}", request.name());
     }
     let hello = |reply| <protocol::wire::Hello as Call>::reply(reply).is_some();
     assert_eq!(calls.iter().filter(|(_, reply)| hello(reply.clone())).count(), 1);

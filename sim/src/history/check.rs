@@ -126,14 +126,14 @@ fn invariant_snapshots_stay_in_order(history: &[Event], found: &mut Vec<String>)
             })
             .collect();
         made.sort_by_key(|(event, _)| event.to_ms);
-        let place = |snapshot: &String| list.iter().position(|listed| listed == snapshot);
+        let position_of = |snapshot: &String| list.iter().position(|listed| listed == snapshot);
         for (event, snapshot) in &made {
-            let Some(at) = place(snapshot) else {
+            let Some(at) = position_of(snapshot) else {
                 found.push(format!("I3: snapshot {snapshot} of {client} was acknowledged, and is gone"));
                 continue;
             };
             let earlier = made.iter().filter(|(before, _)| before.to_ms < event.from_ms);
-            for (_, other) in earlier.filter(|(_, other)| place(other).is_some_and(|other| other >= at)) {
+            for (_, other) in earlier.filter(|(_, other)| position_of(other).is_some_and(|other| other >= at)) {
                 found.push(format!("I3: snapshot {snapshot} of {client} is listed before {other}, which is older"));
             }
         }

@@ -45,7 +45,7 @@ struct Seen {
 #[must_use]
 pub struct Asked {
     recorder: Recorder,
-    place: usize,
+    index: usize,
 }
 
 impl Recorder {
@@ -58,7 +58,7 @@ impl Recorder {
     pub fn ask(&self, unclear: What) -> Asked {
         let mut history = lock(&self.history);
         history.push(Event { from_ms: self.now_ms(), to_ms: NEVER_MS, what: unclear });
-        Asked { recorder: self.clone(), place: history.len() - 1 }
+        Asked { recorder: self.clone(), index: history.len() - 1 }
     }
 
     /// Records an instantaneous event.
@@ -146,7 +146,7 @@ impl Asked {
     /// Records the request's outcome at the current time.
     pub fn finish(self, what: What) {
         let to_ms = self.recorder.now_ms();
-        if let Some(event) = lock(&self.recorder.history).get_mut(self.place) {
+        if let Some(event) = lock(&self.recorder.history).get_mut(self.index) {
             event.to_ms = to_ms;
             event.what = what;
         }

@@ -105,18 +105,18 @@ impl Search {
         loop {
             match self.search(fault, first)? {
                 End::Found(Found { scenario, seed, number, is_timeout: true, .. }) => {
-                    let place = format!("{}, {seed}", scenario.name);
-                    println!("{name:22} {breaks:9} {:>5} {place:22} NOT CAUGHT; the run timed out", number + 1);
+                    let run_name = format!("{}, {seed}", scenario.name);
+                    println!("{name:22} {breaks:9} {:>5} {run_name:22} NOT CAUGHT; the run timed out", number + 1);
                     return Ok(false);
                 }
                 End::Found(Found { scenario, seed, number, failure, .. }) => {
                     let without = run_apart(scenario, &Run::of(seed));
                     let without = without.map_or_else(|error| Some(format!("{error:#}")), |report| report.failure);
-                    let place = format!("{}, {seed}", scenario.name);
+                    let run_name = format!("{}, {seed}", scenario.name);
                     if let Some(failure) = without {
                         // The seed also fails without the planted fault, so this is a real bug.
                         println!(
-                            "{name:22} {breaks:9} {:>5} {place:22} FAILS WITHOUT IT: {}",
+                            "{name:22} {breaks:9} {:>5} {run_name:22} FAILS WITHOUT IT: {}",
                             number + 1,
                             summarize_failure(&failure)
                         );
@@ -124,7 +124,7 @@ impl Search {
                         is_clean = false;
                         continue;
                     }
-                    println!("{name:22} {breaks:9} {:>5} {place:22} {}", number + 1, summarize_failure(&failure));
+                    println!("{name:22} {breaks:9} {:>5} {run_name:22} {}", number + 1, summarize_failure(&failure));
                     return Ok(is_clean);
                 }
                 End::NotFound { struck } => {

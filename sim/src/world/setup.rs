@@ -126,8 +126,8 @@ struct Kept {
 impl Copies {
     /// Saves a client's keys unless a copy exists, because real users also copy them only once.
     pub fn keep(&self, client: &str, copy: impl FnOnce() -> std::io::Result<KeyCopy>) -> std::io::Result<()> {
-        if let Entry::Vacant(place) = lock(&self.0).keys.entry(client.to_owned()) {
-            place.insert(copy()?);
+        if let Entry::Vacant(vacant) = lock(&self.0).keys.entry(client.to_owned()) {
+            vacant.insert(copy()?);
         }
         Ok(())
     }

@@ -135,8 +135,8 @@ impl Client {
                 let file = || SampledFile { path: path.to_owned(), entry: entry.clone(), len };
                 if sample.len() < limits::CHECK_SAMPLE_FILES_MAX {
                     sample.push(file());
-                } else if let Some(place) = sample.get_mut((u64::from_le_bytes(rng.array()) % seen) as usize) {
-                    *place = file();
+                } else if let Some(slot) = sample.get_mut((u64::from_le_bytes(rng.array()) % seen) as usize) {
+                    *slot = file();
                 }
             }
             !cancel.is_cancelled()

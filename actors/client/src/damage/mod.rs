@@ -79,15 +79,15 @@ impl DamageReport {
     }
 
     /// Whether this finding must still be kept.
-    fn is_of_use(&self, place: ObjectPrefix, now: UnixMillis) -> bool {
-        self.asked < REPORTS_MAX || is_avoided(place) && now.0.saturating_sub(self.found.0) < AVOIDED_MS
+    fn is_of_use(&self, prefix: ObjectPrefix, now: UnixMillis) -> bool {
+        self.asked < REPORTS_MAX || is_avoided(prefix) && now.0.saturating_sub(self.found.0) < AVOIDED_MS
     }
 }
 
 /// Whether backups avoid such an object even if its damage is unconfirmed. They avoid packs: an orchestrator can check
 /// a pack's hash but not the encryption of its chunks, and backups reuse packs without reading them.
-fn is_avoided(place: ObjectPrefix) -> bool {
-    matches!(place, ObjectPrefix::Pack(_))
+fn is_avoided(prefix: ObjectPrefix) -> bool {
+    matches!(prefix, ObjectPrefix::Pack(_))
 }
 
 impl Unconfirmed {
@@ -97,7 +97,7 @@ impl Unconfirmed {
         let mut objects =
             kept.filter(|kept| kept.repository == repository).map(|kept| kept.objects).unwrap_or_default();
         let now = env.clock.now();
-        objects.retain(|key, damage| damage.is_of_use(key.place, now));
+        objects.retain(|key, damage| damage.is_of_use(key.prefix, now));
         Self { repository, objects }
     }
 
@@ -164,8 +164,8 @@ impl Unconfirmed {
 /// Passes the unconfirmed damage from earlier jobs to a backup.
 pub(super) fn load_unconfirmed(env: &Env, repository: RepositoryId, distrust: &DamagedObjects) {
     for key in Unconfirmed::load(env, repository).objects.into_keys() {
-        match key.place {
-            place if is_avoided(place) => distrust.note_earlier(key),
+        match key.prefix {
+            prefix if is_avoided(prefix) => distrust.note_earlier(key),
             // Bypass the cache: if only this machine can still read the segment, nobody notices that its packs are
             // unindexed.
             ObjectPrefix::Index(_) => distrust.reread(key.name),
@@ -176,7 +176,7 @@ pub(super) fn load_unconfirmed(env: &Env, repository: RepositoryId, distrust: &D
 
 /// The packs that readers avoid although their damage is unconfirmed.
 pub(super) fn avoided_packs(env: &Env, repository: RepositoryId) -> impl Iterator<Item = ObjectKey> {
-    Unconfirmed::load(env, repository).objects.into_keys().filter(|key| is_avoided(key.place))
+    Unconfirmed::load(env, repository).objects.into_keys().filter(|key| is_avoided(key.prefix))
 }
 
 impl Client {
@@ -195,7 +195,7 @@ impl Client {
     }
 
     fn may_report(&self, key: &ObjectKey) -> bool {
-        match key.place {
+        match key.prefix {
             ObjectPrefix::Pack(_) | ObjectPrefix::Index(_) => true,
             // Skip objects that this machine stored under a former client identity.
             ObjectPrefix::Snapshot(client) => client == self.enrollment.client,
@@ -378,11 +378,11 @@ mod tests {
 
     #[test]
     fn only_packs_are_avoided_without_confirmation() {
-        let pack = key(1).place;
+        let pack = key(1).prefix;
         let segment = ObjectPrefix::Index(DomainId([0; 16]));
         let found = UnixMillis(5);
         let last = UnixMillis(0);
-        let is_of_use = |place, now, asked| DamageReport { found, asked, last }.is_of_use(place, UnixMillis(now));
+        let is_of_use = |prefix, now, asked| DamageReport { found, asked, last }.is_of_use(prefix, UnixMillis(now));
         assert!(is_of_use(pack, 4 + AVOIDED_MS, REPORTS_MAX) && !is_of_use(pack, 5 + AVOIDED_MS, REPORTS_MAX));
         assert!(is_of_use(pack, 0, REPORTS_MAX), "a clock was set back");
         assert!(is_of_use(segment, 5, REPORTS_MAX - 1) && !is_of_use(segment, 5, REPORTS_MAX));

@@ -87,7 +87,10 @@ pub(super) fn disks(view: &ClusterView<'_>, answers: &Answers, wording: &Wording
         issues
             .warn(
                 IssueKind::OrchestratorDisk,
-                format!("{} has {free} left of {total} on the disk of its data directory ({}).", node.name, disk.place),
+                format!(
+                    "{} has {free} left of {total} on the disk of its data directory ({}).",
+                    node.name, disk.directory
+                ),
                 "Free some space there. An orchestrator stops taking part while its disk is full.",
             )
             .about(&node.name);

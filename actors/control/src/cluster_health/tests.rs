@@ -98,17 +98,17 @@ fn well() -> Roster {
 
 pub(super) fn change(change: impl Fn(usize, &mut NodeStatus)) -> ClusterIssues {
     let mut roster = well();
-    for (place, (_, status)) in roster.nodes.iter_mut().enumerate() {
-        change(place, status.as_mut().unwrap());
+    for (index, (_, status)) in roster.nodes.iter_mut().enumerate() {
+        change(index, status.as_mut().unwrap());
     }
     check_health(&roster, &answers(&roster), UnixMillis(NOW))
 }
 
 /// Takes these orchestrators offline.
 fn silence(roster: &mut Roster, silent: &[usize]) {
-    for (place, (_, status)) in roster.nodes.iter_mut().enumerate() {
+    for (index, (_, status)) in roster.nodes.iter_mut().enumerate() {
         match status {
-            Ok(status) if !silent.contains(&place) => silent.iter().for_each(|gone| status.peers[*gone].alive = false),
+            Ok(status) if !silent.contains(&index) => silent.iter().for_each(|gone| status.peers[*gone].alive = false),
             _ => *status = Err(Failure::retry("cannot reach it: no answer")),
         }
     }
@@ -122,7 +122,7 @@ fn without(silent: &[usize]) -> ClusterIssues {
 
 /// Healthy answers from every reachable orchestrator.
 fn answers(roster: &Roster) -> Answers {
-    let disk = DiskSpaceReport { place: "/var/lib/nuthatch".into(), free: 20 << 30, total: 40 << 30 };
+    let disk = DiskSpaceReport { directory: "/var/lib/nuthatch".into(), free: 20 << 30, total: 40 << 30 };
     let examination = NodeDiagnostics { disk: Some(disk), unreachable: vec![] };
     Answers {
         inspections: inspections(roster),
@@ -135,8 +135,8 @@ fn answers(roster: &Roster) -> Answers {
 fn examine(change: impl Fn(usize, &mut NodeDiagnostics)) -> ClusterIssues {
     let roster = well();
     let mut answers = answers(&roster);
-    for (place, seen) in answers.examinations.iter_mut().enumerate() {
-        change(place, seen.as_mut().unwrap());
+    for (index, seen) in answers.examinations.iter_mut().enumerate() {
+        change(index, seen.as_mut().unwrap());
     }
     check_health(&roster, &answers, UnixMillis(NOW))
 }
@@ -144,9 +144,9 @@ fn examine(change: impl Fn(usize, &mut NodeDiagnostics)) -> ClusterIssues {
 #[test]
 fn a_disk_that_is_about_to_be_full_is_reported() {
     let room = |free: u64, total: u64| {
-        examine(move |place, seen| {
+        examine(move |index, seen| {
             let disk = seen.disk.as_mut().unwrap();
-            (disk.free, disk.total) = if place == 1 { (free, total) } else { (disk.free, disk.total) };
+            (disk.free, disk.total) = if index == 1 { (free, total) } else { (disk.free, disk.total) };
         })
     };
     warns(
@@ -161,8 +161,8 @@ fn a_disk_that_is_about_to_be_full_is_reported() {
 #[test]
 fn a_storage_that_orchestrators_do_not_reach_is_reported_once() {
     let cut_off = |whom: &'static [usize]| {
-        examine(move |place, seen| {
-            if whom.contains(&place) {
+        examine(move |index, seen| {
+            if whom.contains(&index) {
                 seen.unreachable.push(Unreachable { storage: "main".into(), why: "connection refused".into() });
             }
         })
@@ -235,7 +235,7 @@ fn orchestrator_that_blocks_an_upgrade_is_named() {
 fn inspect(silent: &[usize], change: impl Fn(&mut Inspection)) -> ClusterIssues {
     let mut roster = well();
     let mut answers = answers(&roster);
-    silent.iter().for_each(|place| roster.nodes[*place].1 = Err(Failure::retry("it is not ready")));
+    silent.iter().for_each(|index| roster.nodes[*index].1 = Err(Failure::retry("it is not ready")));
     change(answers.inspections[silent.first().copied().unwrap_or(0)].as_mut().unwrap());
     check_health(&roster, &answers, UnixMillis(NOW))
 }
@@ -292,30 +292,30 @@ fn one_that_is_silent_is_named_and_two_are_a_problem() {
 
 #[test]
 fn without_a_leader_nothing_is_decided() {
-    let none = change(|place, status| status.leader = (place == 1).then_some(1));
+    let none = change(|index, status| status.leader = (index == 1).then_some(1));
     assert_eq!(problems(&none).len(), 1, "{none:?}");
     assert!(none.is_transient() && problems(&none)[0].contains("not elected a leader"));
     // One of three that is late does not matter.
-    assert_eq!(change(|place, status| status.leader = (place != 1).then_some(1)), ClusterIssues::default());
+    assert_eq!(change(|index, status| status.leader = (index != 1).then_some(1)), ClusterIssues::default());
 }
 
 #[test]
 fn status_anomalies_cause_warnings() {
-    warns(&change(|place, status| status.clock.0 += 90_000 * (place == 2) as u64), &["o3's", "90 s ahead", "NTP"]);
-    let years = |place: usize| YEAR * 10 * (place == 0) as u64;
-    warns(&change(|place, status| status.clock.0 -= years(place)), &["o1's clock is 315360000 s behind", "redirects"]);
+    warns(&change(|index, status| status.clock.0 += 90_000 * (index == 2) as u64), &["o3's", "90 s ahead", "NTP"]);
+    let years = |index: usize| YEAR * 10 * (index == 0) as u64;
+    warns(&change(|index, status| status.clock.0 -= years(index)), &["o1's clock is 315360000 s behind", "redirects"]);
     warns(&change(|_, status| status.clock.0 += YEAR), &["This machine's clock is 31536000 s behind"]);
     let ahead = TimeAhead { clients: 2, snapshots: 31, leases: 0 };
-    let once = change(|place, status| {
+    let once = change(|index, status| {
         status.decided.0 = NOW + 10 * YEAR;
-        status.time_ahead = Some(ahead).filter(|_| place > 0);
-        status.applied += place as u64;
+        status.time_ahead = Some(ahead).filter(|_| index > 0);
+        status.applied += index as u64;
     });
     warns(&once, &["315360000 s ahead", "31 snapshots, 2 clients.", "set-time"]);
-    warns(&change(|place, status| status.records.0[0] += (place == 0) as u8), &["records differ"]);
-    warns(&change(|place, status| status.applied -= 900 * (place == 1) as u64), &["o2 is 900 changes behind"]);
-    warns(&change(|place, status| status.keyset -= (place == 1) as u64), &["o2 still has keyset 3"]);
-    warns(&change(|place, status| status.peers[2].alive = place != 0), &["o1 cannot reach o3"]);
+    warns(&change(|index, status| status.records.0[0] += (index == 0) as u8), &["records differ"]);
+    warns(&change(|index, status| status.applied -= 900 * (index == 1) as u64), &["o2 is 900 changes behind"]);
+    warns(&change(|index, status| status.keyset -= (index == 1) as u64), &["o2 still has keyset 3"]);
+    warns(&change(|index, status| status.peers[2].alive = index != 0), &["o1 cannot reach o3"]);
     warns(&change(|_, status| status.tokens_overused = 1), &["stolen", "token list"]);
     warns(&change(|_, status| status.leases_overdue = 2), &["2 leases"]);
     warns(&change(|_, status| status.suspect_objects = 3), &["3 objects", "verify"]);

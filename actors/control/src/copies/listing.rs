@@ -75,7 +75,7 @@ impl Object {
 
 impl From<ObjectKey> for Object {
     fn from(key: ObjectKey) -> Self {
-        let directory = match key.place {
+        let directory = match key.prefix {
             ObjectPrefix::Pack(domain) => Directory::Pack(domain),
             ObjectPrefix::Index(domain) => Directory::Index(domain),
             ObjectPrefix::Snapshot(client) => Directory::Snapshot(client),

@@ -45,7 +45,7 @@ impl SuspectSet {
     }
 
     pub fn get(&self, key: &ObjectKey) -> Option<&SuspectEntry> {
-        match key.place {
+        match key.prefix {
             ObjectPrefix::Pack(_) => self.packs.get(&key.name),
             ObjectPrefix::Index(_) => self.segments.get(&key.name),
             ObjectPrefix::Snapshot(client) => self.private.get(&client)?.get(key),
@@ -54,7 +54,7 @@ impl SuspectSet {
 
     /// Records that a missing object has reappeared but is corrupt.
     pub fn mark_corrupt(&mut self, key: &ObjectKey) {
-        let entry = match key.place {
+        let entry = match key.prefix {
             ObjectPrefix::Pack(_) => self.packs.get_mut(&key.name),
             ObjectPrefix::Index(_) => self.segments.get_mut(&key.name),
             ObjectPrefix::Snapshot(client) => self.private.get_mut(&client).and_then(|private| private.get_mut(key)),
@@ -92,7 +92,7 @@ impl SuspectSet {
 
     pub fn insert(&mut self, entry: SuspectEntry) {
         let key = entry.suspect.key;
-        match key.place {
+        match key.prefix {
             ObjectPrefix::Pack(_) => _ = self.packs.insert(key.name, entry),
             ObjectPrefix::Index(_) => _ = self.segments.insert(key.name, entry),
             ObjectPrefix::Snapshot(client) => {
@@ -109,7 +109,7 @@ impl SuspectSet {
     }
 
     pub fn remove(&mut self, key: &ObjectKey) -> Option<SuspectEntry> {
-        match key.place {
+        match key.prefix {
             ObjectPrefix::Pack(_) => self.packs.remove(&key.name),
             ObjectPrefix::Index(_) => self.segments.remove(&key.name),
             ObjectPrefix::Snapshot(client) => {

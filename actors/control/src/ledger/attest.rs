@@ -137,7 +137,8 @@ impl Ledger {
         repository: &RepositoryId,
         found: &Attest,
     ) -> Result<(), Failure> {
-        let epoch = self.reuse.iter().filter(|((place, _), _)| place == repository).map(|(_, reuse)| reuse.epoch).max();
+        let epoch =
+            self.reuse.iter().filter(|((stored_in, _), _)| stored_in == repository).map(|(_, reuse)| reuse.epoch).max();
         let holder = self.holder(client)?;
         let chain = holder.chains.get(repository);
         let newest = chain.and_then(Chain::newest).map_or(0, |newest| newest.commit.sequence);
@@ -185,7 +186,8 @@ impl Ledger {
         let end = of.map_or(Bound::Unbounded, Bound::Included);
         // The oldest epoch whose results are valid. `None` if the suspect set is too full to record every loss.
         let newest = |reuse: &Reuse| reuse.has_room().then(|| reuse.suspects.newest_shared());
-        let epochs: BTreeMap<_, _> = self.reuse.iter().map(|(place, reuse)| (*place, newest(reuse))).collect();
+        let epochs: BTreeMap<_, _> =
+            self.reuse.iter().map(|(domain_key, reuse)| (*domain_key, newest(reuse))).collect();
         self.clients.range((start, end)).flat_map(move |(client, holder)| {
             let attests = holder.keeping.attests.iter();
             let attests = attests.filter(|(repository, _)| after.is_none_or(|after| (*client, **repository) > after));
@@ -240,7 +242,7 @@ impl Ledger {
             && reuse.lost.is_empty()
             && !reuse.needs_reindex()
             && members.all(|member| self.is_whole(member, repository, epoch));
-        let is_damaged_pack = |it: &Suspect| !it.is_missing && matches!(it.key.place, ObjectPrefix::Pack(_));
+        let is_damaged_pack = |it: &Suspect| !it.is_missing && matches!(it.key.prefix, ObjectPrefix::Pack(_));
         reuse.suspects().filter(|suspect| !is_resolved || is_damaged_pack(suspect)).count() as u64
     }
 
@@ -291,7 +293,7 @@ impl Ledger {
     /// The clients, starting at `from`, that are due for attestation. Skips those with unpublished segments.
     pub fn unattested(&self, from: Option<ClientId>) -> impl Iterator<Item = (ClientId, RepositoryId)> {
         let epochs: BTreeMap<_, _> =
-            self.reuse.iter().map(|(place, reuse)| (*place, reuse.suspects.newest_shared())).collect();
+            self.reuse.iter().map(|(domain_key, reuse)| (*domain_key, reuse.suspects.newest_shared())).collect();
         let from = from.map_or(Bound::Unbounded, Bound::Included);
         self.clients.range((from, Bound::Unbounded)).flat_map(move |(id, client)| {
             let is_due = |repository: &&RepositoryId| {

@@ -104,9 +104,9 @@ pub fn kept(backups: &[Vec<ObjectName>], newest: usize) -> Vec<bool> {
     let mut wholes = BTreeSet::new();
     let newest_first = backups.iter().rev().enumerate();
     let mut kept: Vec<bool> = newest_first
-        .map(|(place, volumes)| {
+        .map(|(index, volumes)| {
             let is_other = wholes.insert(volumes.first());
-            place < newest || (is_other && wholes.len() <= newest / 4)
+            index < newest || (is_other && wholes.len() <= newest / 4)
         })
         .collect();
     kept.reverse();
@@ -143,8 +143,8 @@ mod tests {
         let backups: Vec<Vec<ObjectName>> =
             (0..60).map(|number| vec![name(number / 10), name(1000 + number)]).collect();
         let kept = kept(&backups, 16);
-        let places: Vec<usize> = (0..60).filter(|place| kept[*place]).collect();
-        assert_eq!(places, [vec![29, 39], (44..60).collect()].concat());
+        let indices: Vec<usize> = (0..60).filter(|index| kept[*index]).collect();
+        assert_eq!(indices, [vec![29, 39], (44..60).collect()].concat());
         assert!(super::kept(&backups[..16], 16).iter().all(|kept| *kept));
     }
 

@@ -45,13 +45,13 @@ impl Machines {
         }
         // Forget clones that have gone silent, so that a later disk rollback is not mistaken for a clone.
         self.shared = self.shared.filter(|_| self.are_shared(now));
-        let place = self.known.iter().position(|known| last.is_some() && known.markers.last() == last.as_ref());
-        let mut known = match place {
-            Some(place) => {
-                if place + 1 < self.known.len() {
+        let index = self.known.iter().position(|known| last.is_some() && known.markers.last() == last.as_ref());
+        let mut known = match index {
+            Some(index) => {
+                if index + 1 < self.known.len() {
                     self.shared = Some(now);
                 }
-                self.known.remove(place)
+                self.known.remove(index)
             }
             None => {
                 let machine = Machine { host: host.clone(), since: now, seen: now };

@@ -242,7 +242,7 @@ impl Ledger {
     /// The client whose recovery kit has signed this proof.
     pub fn client_of_kit(&self, kit: &PublicKey, proof: &KitProof) -> Result<&Enrollment, Failure> {
         let [first, last] = [0, u8::MAX]
-            .map(|rest| ClientId(std::array::from_fn(|place| proof.client.get(place).copied().unwrap_or(rest))));
+            .map(|rest| ClientId(std::array::from_fn(|index| proof.client.get(index).copied().unwrap_or(rest))));
         let alike = || self.clients.range(first..=last).map(|(_, client)| client);
         if let Some(client) = alike().find(|client| client.enrollment.kit.signing == *kit) {
             return Ok(&client.enrollment);

@@ -156,9 +156,13 @@ fn parent(snapshot: &SnapshotRecord) -> ParentSnapshot {
 
 impl Ledger {
     /// Grants a lease and closes the client's open one in this repository, unless the attempt is repeated or stale.
-    pub(super) fn grant(&mut self, place: LogPosition, lease_request: LeaseRequest<'_>) -> Result<Lease, Failure> {
+    pub(super) fn grant(
+        &mut self,
+        log_position: LogPosition,
+        lease_request: LeaseRequest<'_>,
+    ) -> Result<Lease, Failure> {
         let LeaseRequest { client, repository, series, attempt, after } = lease_request;
-        let id = self.lease_id(place)?;
+        let id = self.lease_id(log_position)?;
         let Some(holder) = self.clients.get_mut(client).map(Arc::make_mut) else {
             return Err(Failure::denied(format!("client {} is not enrolled: enroll it first", client.short())));
         };
@@ -217,7 +221,7 @@ impl Ledger {
             granted: self.time.cluster_time(),
             expires: self.time.cluster_time().plus_secs(limits::LEASE_SECS_MAX),
             epoch: reuse.epoch,
-            index: place.index,
+            index: log_position.index,
             series: *series,
             parent: base.map(parent),
             parent_complete: match base {
@@ -308,9 +312,9 @@ impl Ledger {
     }
 
     /// Ends a lease without a snapshot. Ending it again is no failure.
-    pub(super) fn close(&mut self, place: LogPosition, client: &ClientId, id: &LeaseId) -> Result<(), Failure> {
+    pub(super) fn close(&mut self, log_position: LogPosition, client: &ClientId, id: &LeaseId) -> Result<(), Failure> {
         let Some((holder, repository)) = self.open.get(id).copied() else {
-            return if *id < self.lease_id(place)? {
+            return if *id < self.lease_id(log_position)? {
                 Ok(())
             } else {
                 Err(Failure::not_found(format!("no lease {id} was ever granted")))
@@ -363,11 +367,14 @@ impl Ledger {
     }
 
     /// The id of a lease granted here. Ids grow with the log.
-    pub(super) fn lease_id(&self, place: LogPosition) -> Result<LeaseId, Failure> {
-        if place.index >> (u64::BITS - POSITION_BITS) != 0 {
+    pub(super) fn lease_id(&self, log_position: LogPosition) -> Result<LeaseId, Failure> {
+        if log_position.index >> (u64::BITS - POSITION_BITS) != 0 {
             return Err(Failure::internal("the log has run out of lease numbers: rebuild the ledger"));
         }
-        Ok(LeaseId { incarnation: self.incarnation, index: place.index << POSITION_BITS | place.position as u64 })
+        Ok(LeaseId {
+            incarnation: self.incarnation,
+            index: log_position.index << POSITION_BITS | log_position.position as u64,
+        })
     }
 
     /// Whether exactly this commit of this client is a snapshot already.

@@ -24,7 +24,7 @@ pub struct DroppedCommits {
 impl DroppedCommits {
     /// Whether this object is one of them.
     pub fn contains(&self, key: &ObjectKey) -> bool {
-        let ObjectPrefix::Snapshot(client) = key.place else { return false };
+        let ObjectPrefix::Snapshot(client) = key.prefix else { return false };
         self.floors.get(&client).is_some_and(|floor| floor.covers(key.name.lease)) && !self.recorded.contains(&key.name)
     }
 }
@@ -51,7 +51,7 @@ impl Chain {
 impl Ledger {
     /// Whether `stray_commits` could report this object, now or later.
     pub fn may_be_stray(&self, repository: &RepositoryId, domain: &DomainId, key: &ObjectKey) -> bool {
-        let ObjectPrefix::Snapshot(client) = key.place else { return false };
+        let ObjectPrefix::Snapshot(client) = key.prefix else { return false };
         let is_foreign = self.enrollment(&client).is_some_and(|enrollment| enrollment.domain != *domain);
         !is_foreign && !self.is_below_floor(repository, key) && !self.has_record(repository, key)
     }
@@ -70,12 +70,12 @@ impl Ledger {
 
     /// Whether this is a commit that its chain's floor covers.
     pub(super) fn is_below_floor(&self, repository: &RepositoryId, key: &ObjectKey) -> bool {
-        let ObjectPrefix::Snapshot(client) = key.place else { return false };
+        let ObjectPrefix::Snapshot(client) = key.prefix else { return false };
         self.floor(&client, repository).is_some_and(|floor| floor.covers(key.name.lease))
     }
 
     fn has_record(&self, repository: &RepositoryId, key: &ObjectKey) -> bool {
-        let ObjectPrefix::Snapshot(client) = key.place else { return false };
+        let ObjectPrefix::Snapshot(client) = key.prefix else { return false };
         let chain = self.clients.get(&client).and_then(|client| client.chains.get(repository));
         let snapshot = chain.and_then(|chain| chain.committed_under(key.name.lease));
         snapshot.is_some_and(|snapshot| snapshot.commit.object == key.name)

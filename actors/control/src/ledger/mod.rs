@@ -239,12 +239,15 @@ impl Ledger {
         self.applied = Some(index);
         self.advance_time(entry.at);
         self.note_changed(index, entry);
-        let places = (0..).map(|position| LogPosition { index, position });
-        places.zip(&entry.commands).map(|(place, command)| self.check_and_execute(place, command)).collect()
+        let log_positions = (0..).map(|position| LogPosition { index, position });
+        log_positions
+            .zip(&entry.commands)
+            .map(|(log_position, command)| self.check_and_execute(log_position, command))
+            .collect()
     }
 
-    fn check_and_execute(&mut self, place: LogPosition, command: &Command) -> Outcome {
-        if place.position >= limits::COMMANDS_PER_ENTRY_MAX {
+    fn check_and_execute(&mut self, log_position: LogPosition, command: &Command) -> Outcome {
+        if log_position.position >= limits::COMMANDS_PER_ENTRY_MAX {
             return Err(Failure::invalid(format!(
                 "a log entry holds at most {} commands: propose the rest in another entry",
                 limits::COMMANDS_PER_ENTRY_MAX
@@ -258,34 +261,36 @@ impl Ledger {
         }
         match command {
             Command::UseKeyCertificate { certificate_number, command } => {
-                self.execute(place, &self.unwrap(*certificate_number, command)?)
+                self.execute(log_position, &self.unwrap(*certificate_number, command)?)
             }
-            _ => self.check_first_keys(command).and_then(|()| self.execute(place, command)),
+            _ => self.check_first_keys(command).and_then(|()| self.execute(log_position, command)),
         }
     }
 
-    fn execute(&mut self, place: LogPosition, command: &Command) -> Outcome {
+    fn execute(&mut self, log_position: LogPosition, command: &Command) -> Outcome {
         match command {
             Command::UseKeyCertificate { .. } => {
                 Err(Failure::invalid("a command cannot be wrapped in more than one key certificate"))
             }
             Command::AdmitKeyset { keyset } => self.admit(keyset).map(Applied::Admitted),
             Command::RedeemToken { terms, redemption } => self.redeem(terms, redemption).map(Applied::Redeemed),
-            Command::GrantLease { client, repository, series, attempt, after } => {
-                self.grant(place, LeaseRequest { client, repository, series, attempt, after }).map(Applied::Granted)
-            }
+            Command::GrantLease { client, repository, series, attempt, after } => self
+                .grant(log_position, LeaseRequest { client, repository, series, attempt, after })
+                .map(Applied::Granted),
             Command::Commit { client, commit } => self.commit(client, commit, None).map(Applied::Committed),
             Command::CommitImport { client, commit, original } => {
                 self.commit(client, commit, Some(*original)).map(Applied::Committed)
             }
-            Command::CloseLease { client, lease } => self.close(place, client, lease).map(|()| Applied::Closed),
+            Command::CloseLease { client, lease } => self.close(log_position, client, lease).map(|()| Applied::Closed),
             Command::AcknowledgeToken { client, token } => {
                 self.acknowledge(client, token).map(|()| Applied::Acknowledged)
             }
             Command::ClaimPublisher { node, repository, domain } => {
-                self.claim(place, node, repository, domain).map(Applied::Claimed)
+                self.claim(log_position, node, repository, domain).map(Applied::Claimed)
             }
-            Command::PublishSegments { publication } => self.publish(place, publication).map(|()| Applied::Published),
+            Command::PublishSegments { publication } => {
+                self.publish(log_position, publication).map(|()| Applied::Published)
+            }
             Command::MarkSuspect { repository, domain, objects } => {
                 self.mark_suspect(repository, domain, objects).map(Applied::SuspectMarked)
             }
@@ -308,7 +313,7 @@ impl Ledger {
                 self.record_presence(client, presence).map(Applied::PresenceRecorded)
             }
             Command::SeparateClone { client, separation } => {
-                self.separate(place, client, separation).map(Applied::Separated)
+                self.separate(log_position, client, separation).map(Applied::Separated)
             }
             Command::StoreKeeperKey { client, keeper } => {
                 self.store_keeper_key(client, keeper).map(|()| Applied::KeeperKeyStored)
@@ -330,7 +335,7 @@ impl Ledger {
             Command::RecordRuns { client, report } => self.record_runs(client, report).map(|()| Applied::Noted),
             Command::AddOrder { order, person } => self.order(order, person.as_ref()).map(|()| Applied::Noted),
             Command::UpdateAlerts { changes } => {
-                changes.iter().for_each(|change| self.alert(place.index, change));
+                changes.iter().for_each(|change| self.alert(log_position.index, change));
                 Ok(Applied::Noted)
             }
             Command::MarkSnapshots { statement, person } => {
@@ -347,17 +352,17 @@ impl Ledger {
                 self.request_copy(repository, *slot, *request).map(Applied::CopyRequested)
             }
             Command::ClaimLocation { repository, slot } => {
-                self.claim_location(place, repository, *slot).map(Applied::Claimed)
+                self.claim_location(log_position, repository, *slot).map(Applied::Claimed)
             }
             Command::Copy { repository, slot, claim, step } => {
                 self.copy_step((repository, *slot), claim, step).map(|()| Applied::Noted)
             }
-            Command::OrderPrune { statement } => self.order_prune(place, statement).map(|()| Applied::Noted),
+            Command::OrderPrune { statement } => self.order_prune(log_position, statement).map(|()| Applied::Noted),
             Command::BeginPrune { repository, domain } => {
-                self.begin_prune(place, repository, domain).map(Applied::Claimed)
+                self.begin_prune(log_position, repository, domain).map(Applied::Claimed)
             }
             Command::Prune { repository, domain, run, step } => {
-                self.prune(place, (repository, domain), run, step).map(|()| Applied::Noted)
+                self.prune(log_position, (repository, domain), run, step).map(|()| Applied::Noted)
             }
             Command::RecordUsage { repository, domain, measurement } => {
                 self.record_usage(repository, domain, measurement).map(|()| Applied::Noted)

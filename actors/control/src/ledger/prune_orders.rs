@@ -48,7 +48,7 @@ pub enum PruneTask {
 
 impl Ledger {
     /// Applies an admin's statement about a storage.
-    pub(super) fn order_prune(&mut self, place: LogPosition, signed: &Signed) -> Result<(), Failure> {
+    pub(super) fn order_prune(&mut self, log_position: LogPosition, signed: &Signed) -> Result<(), Failure> {
         let PruneStatement { cluster, incarnation, repository, number, action, .. } =
             PruneStatement::open(signed).map_err(refused)?;
         let by = self.admin_name(&signed.author).filter(|_| (cluster, incarnation) == (self.cluster, self.incarnation));
@@ -57,7 +57,7 @@ impl Ledger {
             return Ok(());
         }
         let (statements, mut schedule) = self.prune_schedule(&repository);
-        let position = self.lease_id(place)?;
+        let position = self.lease_id(log_position)?;
         if number != statements + 1 {
             return Err(Failure::superseded("somebody else gave an instruction about this storage meanwhile"));
         }

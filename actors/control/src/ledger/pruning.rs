@@ -260,7 +260,7 @@ impl Reuse {
 
     /// Whether pruning may have deleted this object on purpose. Then its absence is no damage.
     pub(super) fn may_be_deleted(&self, key: &ObjectKey) -> bool {
-        match key.place {
+        match key.prefix {
             ObjectPrefix::Pack(_) => self.pruning.condemned.contains(&key.name),
             ObjectPrefix::Index(_) if self.pruning.is_pruned() => {
                 !self.published.contains_key(&key.name) && self.own.iter().all(|(_, name)| *name != key.name)
@@ -307,11 +307,11 @@ impl Ledger {
     /// Begins a run, or takes over the open batch. Returns the run's claim.
     pub(super) fn begin_prune(
         &mut self,
-        place: LogPosition,
+        log_position: LogPosition,
         repository: &RepositoryId,
         domain: &DomainId,
     ) -> Result<LeaseId, Failure> {
-        let claim = self.lease_id(place)?.of_claim();
+        let claim = self.lease_id(log_position)?.of_claim();
         let is_ordered = self.prune_options(repository, domain).is_some();
         let reuse = self.pruned_mut(repository, domain)?;
         let state = &mut reuse.pruning.state;
@@ -339,12 +339,12 @@ impl Ledger {
     /// Takes one step of a run.
     pub(super) fn prune(
         &mut self,
-        place: LogPosition,
+        log_position: LogPosition,
         (repository, domain): (&RepositoryId, &DomainId),
         run: &LeaseId,
         step: &PruneStep,
     ) -> Result<(), Failure> {
-        let position = self.lease_id(place)?;
+        let position = self.lease_id(log_position)?;
         let at = self.cluster_time();
         let is_ordered = self.prune_options(repository, domain).is_some();
         let packs_max = self.prune_batch_max();

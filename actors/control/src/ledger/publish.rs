@@ -273,19 +273,19 @@ impl Ledger {
 
     pub(super) fn claim(
         &mut self,
-        place: LogPosition,
+        log_position: LogPosition,
         node: &NodeId,
         repository: &RepositoryId,
         domain: &DomainId,
     ) -> Result<LeaseId, Failure> {
-        let id = self.lease_id(place)?.of_claim();
+        let id = self.lease_id(log_position)?.of_claim();
         self.reuse.entry((*repository, *domain)).or_default().claim = Some(Claim { id, node: *node });
         Ok(id)
     }
 
-    pub(super) fn publish(&mut self, place: LogPosition, publication: &Publication) -> Result<(), Failure> {
+    pub(super) fn publish(&mut self, log_position: LogPosition, publication: &Publication) -> Result<(), Failure> {
         let Publication { claim, repository, domain, scope, segments, covers_own, covers, repairs } = publication;
-        let run = self.lease_id(place)?;
+        let run = self.lease_id(log_position)?;
         let reuse = self.reuse.entry((*repository, *domain)).or_default();
         if reuse.claim.is_none_or(|current| current.id != *claim) {
             probe::sometimes("segments are published under a claim that has ended");
@@ -324,7 +324,7 @@ impl Ledger {
         let reuse = self.reuse.entry((*repository, *domain)).or_default();
         // Views identify suspects by name alone, so ignore a pack that has the name of a published segment.
         let is_segment =
-            |key: &ObjectKey| matches!(key.place, ObjectPrefix::Pack(_)) && reuse.published.contains_key(&key.name);
+            |key: &ObjectKey| matches!(key.prefix, ObjectPrefix::Pack(_)) && reuse.published.contains_key(&key.name);
         let damaged = objects.iter().filter(|suspect| !suspect.is_missing);
         damaged.for_each(|suspect| reuse.suspects.mark_corrupt(&suspect.key));
         let fresh = objects.iter().filter(|suspect| !reuse.is_suspect(&suspect.key) && !is_segment(&suspect.key));
@@ -338,7 +338,7 @@ impl Ledger {
             reuse.own.iter().filter(|(_, name)| is_fresh(name)).copied().collect();
         // Clients' own segments and commits do not count against the limit: they are in no other client's view, and an
         // emptied storage loses some for every backup ever made.
-        let shared = fresh.keys().filter(|key| matches!(key.place, ObjectPrefix::Pack(_) | ObjectPrefix::Index(_)));
+        let shared = fresh.keys().filter(|key| matches!(key.prefix, ObjectPrefix::Pack(_) | ObjectPrefix::Index(_)));
         // After a rebuild, two dishonest clients may have claimed the same segment.
         let own = lost.iter().map(|(_, name)| name).collect::<BTreeSet<_>>().len();
         if reuse.suspects.shared() + shared.count() - own > limits::SUSPECT_OBJECTS_MAX {
@@ -375,7 +375,7 @@ impl Ledger {
             let Some(entry) = reuse.suspects.remove(key) else { continue };
             probe::sometimes("an object is in use again that was in doubt");
             // It may hold chunks or rows that the published index lacks.
-            match (entry.own, key.place) {
+            match (entry.own, key.prefix) {
                 (Some(client), ObjectPrefix::Pack(_)) => _ = reuse.lost.insert((client, key.name.lease)),
                 // Its packs may have been deleted since, so those that are left are indexed instead.
                 (Some(client), _) if reuse.pruning.is_pruned() => {

@@ -35,14 +35,14 @@ const EPOCH_BITS: u32 = 32;
 pub(super) struct Import {
     charter: Charter,
     /// The number of items imported so far.
-    place: u64,
+    imported: u64,
     /// The running digest of those items.
     digest: Hash,
 }
 
 impl Import {
     fn is_whole(&self) -> bool {
-        (self.place, self.digest) == (self.charter.items, self.charter.digest)
+        (self.imported, self.digest) == (self.charter.items, self.charter.digest)
     }
 }
 
@@ -56,7 +56,7 @@ impl Ledger {
     pub(super) fn begin_rebuild(&mut self, signed: &Signed) -> Result<u64, Failure> {
         let charter = Charter::open(signed, &self.cluster, &self.root()).map_err(refused)?;
         if let Some(import) = self.import.as_ref().filter(|import| import.charter == charter) {
-            return Ok(import.place);
+            return Ok(import.imported);
         }
         let is_new = self.clients.is_empty() && self.tokens.is_empty() && self.reuse.is_empty();
         if !is_new && !self.is_importing() {
@@ -81,7 +81,7 @@ impl Ledger {
         self.open.clear();
         self.reuse.clear();
         self.later_keys.clear();
-        self.import = Some(Import { charter, place: 0, digest: EMPTY_DIGEST });
+        self.import = Some(Import { charter, imported: 0, digest: EMPTY_DIGEST });
     }
 
     /// Imports items that start at position `from`, skipping those already imported. Returns the new total.
@@ -89,11 +89,11 @@ impl Ledger {
         if items.len() > limits::IMPORT_ITEMS_MAX {
             return Err(Failure::invalid(format!("{} ledger items are too many for one import request", items.len())));
         }
-        let Some(Import { place, .. }) = self.import.clone() else {
+        let Some(Import { imported, .. }) = self.import.clone() else {
             return Err(Failure::invalid("this ledger is not being rebuilt, so nothing can be imported"));
         };
-        let Some(known) = place.checked_sub(from) else {
-            return Err(Failure::invalid(format!("ledger items {place} to {from} are missing")));
+        let Some(known) = imported.checked_sub(from) else {
+            return Err(Failure::invalid(format!("ledger items {imported} to {from} are missing")));
         };
         let was_importing = self.is_importing();
         let fresh = items.iter().skip(usize::try_from(known).unwrap_or(usize::MAX));
@@ -110,13 +110,13 @@ impl Ledger {
 
     fn take(&mut self, item: &Item) -> Result<(), Failure> {
         let full = || Failure::invalid("the import has more ledger items than the rebuild charter lists");
-        if self.import.as_ref().is_none_or(|import| import.place >= import.charter.items) {
+        if self.import.as_ref().is_none_or(|import| import.imported >= import.charter.items) {
             return Err(full());
         }
         self.put(item)?;
         if let Some(import) = &mut self.import {
             import.digest = ledger::digest(&import.digest, item);
-            import.place += 1;
+            import.imported += 1;
         }
         Ok(())
     }
@@ -124,8 +124,8 @@ impl Ledger {
     /// Once all items have arrived, completes the import, or restarts it if the digest does not match.
     fn end_import(&mut self, was_importing: bool) -> Result<u64, Failure> {
         let Some(import) = &self.import else { return Ok(0) };
-        let place = import.place;
-        if place == import.charter.items && !import.is_whole() {
+        let imported = import.imported;
+        if imported == import.charter.items && !import.is_whole() {
             let charter = import.charter.clone();
             self.begin_import(charter);
             return Err(Failure::corrupt("the imported ledger does not match the rebuild charter: import it again"));
@@ -135,7 +135,7 @@ impl Ledger {
             let least = u64::from(self.incarnation) << EPOCH_BITS;
             self.reuse.values_mut().for_each(|reuse| reuse.epoch = reuse.epoch.max(least));
         }
-        Ok(place)
+        Ok(imported)
     }
 
     fn put(&mut self, item: &Item) -> Result<(), Failure> {

@@ -58,7 +58,7 @@ impl Ledger {
     /// Makes a machine a client of its own.
     pub(super) fn separate(
         &mut self,
-        place: LogPosition,
+        log_position: LogPosition,
         client: &ClientId,
         signed: &Signed,
     ) -> Result<Enrollment, Failure> {
@@ -77,7 +77,7 @@ impl Ledger {
         check_name(&name)?;
         let id = ClientId::of_key(&keys.tls);
         if self.enrollment(&id).is_some() {
-            return self.separate_again(place, &from, (&id, keys), marker);
+            return self.separate_again(log_position, &from, (&id, keys), marker);
         }
         if self.is_taken(&keys.tls) {
             return Err(Failure::denied("this key is already in use: a client needs its own"));
@@ -88,7 +88,7 @@ impl Ledger {
             .enrollments()
             .filter(|one| one.former.is_some() && self.original_client(&one.client) == eldest)
             .count();
-        let until = self.lease_id(place)?;
+        let until = self.lease_id(log_position)?;
         let old = self.clients.get_mut(&from).map(Arc::make_mut).ok_or_else(|| not_enrolled(client))?;
         if separated >= limits::SEPARATED_MAX {
             return Err(Failure::denied(format!(
@@ -119,14 +119,14 @@ impl Ledger {
     /// its read access is extended unless it has already begun a backup as the new one.
     fn separate_again(
         &mut self,
-        place: LogPosition,
+        log_position: LogPosition,
         from: &ClientId,
         (id, keys): (&ClientId, ClientKeys),
         marker: Option<MarkerId>,
     ) -> Result<Enrollment, Failure> {
         probe::sometimes("a machine separates again, with the same keys");
         let has_begun = !self.history(id).is_empty() || self.leases(id).next().is_some();
-        let until = self.lease_id(place)?;
+        let until = self.lease_id(log_position)?;
         let new = self.clients.get_mut(id).map(Arc::make_mut).ok_or_else(|| not_enrolled(id))?;
         let former = new.enrollment.former.as_mut().filter(|former| former.client == *from);
         let (Some(former), true) = (former, new.enrollment.keys == keys) else {

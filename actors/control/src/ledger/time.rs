@@ -97,10 +97,10 @@ impl Time {
 
     fn read(&mut self, reading: Reading) {
         if self.readings.len() >= limits::READINGS_MAX {
-            let mut place = 0;
+            let mut index = 0;
             self.readings.retain(|_| {
-                place += 1;
-                place % 2 == 1
+                index += 1;
+                index % 2 == 1
             });
         }
         self.readings.push(reading);
@@ -110,7 +110,7 @@ impl Time {
     pub fn corrected(&self, date: UnixMillis) -> UnixMillis {
         let Some(first) = self.readings.first() else { return date };
         let after = self.readings.partition_point(|reading| reading.decided <= date);
-        let corrected = match after.checked_sub(1).and_then(|place| self.readings.get(place)) {
+        let corrected = match after.checked_sub(1).and_then(|index| self.readings.get(index)) {
             Some(reading) => reading.clock,
             None => self.corrected_before(first, date),
         };

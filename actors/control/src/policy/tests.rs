@@ -118,7 +118,7 @@ fn nothing_is_resolved_while_a_policy_is_withheld() {
     let all = testing::policy_records(1, &policies);
     let selected = |withheld: usize| {
         let mut records = RecordSet::new(testing::cluster(), testing::key(testing::ROOT));
-        let given = all.iter().enumerate().filter(|(place, _)| *place != withheld).map(|(_, record)| record.clone());
+        let given = all.iter().enumerate().filter(|(index, _)| *index != withheld).map(|(_, record)| record.clone());
         records.insert_all(given.chain([testing::keyset(1)]));
         Selection::of(&records, &enrollment).ok().map(|selection| selection.policies.len())
     };

@@ -33,10 +33,10 @@ impl RecordSet {
     pub fn fetch<'a>(&'a self, hashes: &'a [Hash]) -> impl Iterator<Item = &'a Record> {
         let mut bytes_left = limits::RECORDS_BYTES_MAX;
         let found = hashes.iter().filter_map(|hash| self.get(hash)).take(limits::RECORDS_PER_FRAME_MAX);
-        found.enumerate().map_while(move |(place, record)| {
+        found.enumerate().map_while(move |(index, record)| {
             let left = bytes_left.checked_sub(record.signed().len_max());
             bytes_left = left.unwrap_or(0);
-            (left.is_some() || place == 0).then_some(record)
+            (left.is_some() || index == 0).then_some(record)
         })
     }
 }
@@ -44,5 +44,5 @@ impl RecordSet {
 /// The number of requested hashes that a reply ending with `last` has settled. Earlier hashes that it omits no longer
 /// exist, and later ones did not fit. An empty reply means that none exists.
 pub fn served(asked: &[Hash], last: Option<Hash>) -> usize {
-    asked.iter().position(|hash| Some(*hash) == last).map_or(asked.len(), |place| place + 1)
+    asked.iter().position(|hash| Some(*hash) == last).map_or(asked.len(), |index| index + 1)
 }

@@ -135,7 +135,7 @@ impl RecordSet {
                 best.insert(record.subject_and_author(), record);
             }
         }
-        let before = |place| self.kept.get(place).into_iter().chain(self.boxes.get(place));
+        let before = |slot| self.kept.get(slot).into_iter().chain(self.boxes.get(slot));
         let replaced = best.keys().flat_map(before).map(|record| *record.hash()).collect();
         Sifted { fresh: best.into_values().collect(), replaced }
     }
@@ -180,10 +180,10 @@ impl RecordSet {
         let boxes = std::mem::take(&mut self.boxes);
         self.by_hash = Trie::default();
         // Subjects sort so that the keyset comes first.
-        for (place, record) in kept.into_iter().chain(boxes) {
+        for (slot, record) in kept.into_iter().chain(boxes) {
             match self.judge(&record) {
                 Inserted::New => self.keep(record),
-                Inserted::Refused if matches!(place.0, Subject::Secret(_)) => _ = self.boxes.insert(place, record),
+                Inserted::Refused if matches!(slot.0, Subject::Secret(_)) => _ = self.boxes.insert(slot, record),
                 _ => {}
             }
         }

@@ -150,16 +150,16 @@ impl What {
         Ok(database)
     }
 
-    fn failure(&self, place: &str, error: &redb::Error) -> Failure {
+    fn failure(&self, directory: &str, error: &redb::Error) -> Failure {
         let Self { name, remedy } = self;
         match error {
             redb::Error::Corrupted(reason) => {
-                Failure::corrupt(format!("the database {name} in {place} is damaged ({reason}): {remedy}"))
+                Failure::corrupt(format!("the database {name} in {directory} is damaged ({reason}): {remedy}"))
             }
-            redb::Error::Io(error) if error.kind() == io::ErrorKind::StorageFull => {
-                Failure::internal(format!("the database {name} in {place} cannot grow: free some space on that disk"))
-            }
-            _ => Failure::internal(format!("the database {name} in {place} failed: {error}")),
+            redb::Error::Io(error) if error.kind() == io::ErrorKind::StorageFull => Failure::internal(format!(
+                "the database {name} in {directory} cannot grow: free some space on that disk"
+            )),
+            _ => Failure::internal(format!("the database {name} in {directory} failed: {error}")),
         }
     }
 }

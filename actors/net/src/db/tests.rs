@@ -90,7 +90,7 @@ fn examine(bytes: &[u8], states: &[Rows], what: &str) -> bool {
 }
 
 /// The offsets to corrupt: throughout the header, and in each non-empty page.
-fn places(bytes: &[u8]) -> Vec<usize> {
+fn offsets(bytes: &[u8]) -> Vec<usize> {
     let header = (0..320).step_by(5);
     let parts = bytes.chunks(2048).enumerate().filter(|(_, part)| part.iter().any(|byte| *byte != 0));
     header.chain(parts.map(|(number, part)| number * 2048 + number * 61 % part.len())).collect()
@@ -111,13 +111,13 @@ fn flipped_bits_are_an_error_or_harmless() {
     // After a kill, redb treats a bad last transaction as unfinished and falls back to the previous one.
     for (name, sound, states) in [("stopped", &stopped, &states[2..]), ("killed", &killed, &states[1..])] {
         let mut refused = 0;
-        let places = places(sound);
-        for at in &places {
+        let offsets = offsets(sound);
+        for at in &offsets {
             let mut damaged = sound.clone();
             damaged[*at] ^= 1 << (at % 8);
             refused += u32::from(!examine(&damaged, states, &format!("{name}, bit {} of byte {at}", at % 8)));
         }
-        assert!(refused > 20, "{name}: {refused} of {} damages were noticed", places.len());
+        assert!(refused > 20, "{name}: {refused} of {} damages were noticed", offsets.len());
     }
 }
 

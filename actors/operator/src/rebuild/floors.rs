@@ -35,9 +35,9 @@ pub async fn adjust(
     for item in items {
         if let Item::Floor { client, repository: of, floor } = item
             && *of == repository
-            && let Ok(place) = covered.binary_search_by_key(&*client, |(owner, _)| *owner)
+            && let Ok(index) = covered.binary_search_by_key(&*client, |(owner, _)| *owner)
         {
-            let lowest = covered[place].1.lease;
+            let lowest = covered[index].1.lease;
             floor.lease = floor.lease.min(LeaseId { index: lowest.index.saturating_sub(1), ..lowest });
         }
     }

@@ -184,12 +184,12 @@ impl Remains {
         // The given storage may have been offline or rolled back. Others may hold a newer backup, with later
         // revocations and storage addresses.
         let (mut searched, mut away): (Vec<StorageAccess>, Vec<(StorageAccess, Failure)>) = Default::default();
-        let is_other = |place: &StorageAccess| place.0.repository != repository && !is_left_out(&place.0);
-        while let Some(place) =
-            remains.storage_accesses().into_iter().find(|place| is_other(place) && !searched.contains(place))
+        let is_other = |access: &StorageAccess| access.0.repository != repository && !is_left_out(&access.0);
+        while let Some(access) =
+            remains.storage_accesses().into_iter().find(|access| is_other(access) && !searched.contains(access))
         {
-            searched.push(place.clone());
-            let search = async { Search::of(env, &*remains.store(env, &place.0)?, root, without, known).await };
+            searched.push(access.clone());
+            let search = async { Search::of(env, &*remains.store(env, &access.0)?, root, without, known).await };
             match search.await {
                 Ok(search) => {
                     if let Some(newer) = search.found.filter(|found| found.age() > remains.age()) {
@@ -197,11 +197,11 @@ impl Remains {
                         skipped = search.skipped;
                     }
                 }
-                Err(failure) => away.push((place, failure)),
+                Err(failure) => away.push((access, failure)),
             }
         }
-        if let Some((place, failure)) = away.iter().find(|(place, _)| remains.storage_accesses().contains(place)) {
-            return Err(lost_too(&place.0, failure));
+        if let Some((access, failure)) = away.iter().find(|(access, _)| remains.storage_accesses().contains(access)) {
+            return Err(lost_too(&access.0, failure));
         }
         remains.skipped = skipped;
         let last = remains.incarnation.saturating_add(INCARNATIONS_LATER_MAX);

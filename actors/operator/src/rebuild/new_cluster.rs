@@ -233,20 +233,20 @@ impl Remains {
     }
 
     async fn import(&self, operator: &Operator, root: &Signer) -> Result<(), Failure> {
-        let mut place = self.begin(operator, root).await?;
-        while let Some(rest) = self.items.get(usize::try_from(place).unwrap_or(usize::MAX)..)
+        let mut imported = self.begin(operator, root).await?;
+        while let Some(rest) = self.items.get(usize::try_from(imported).unwrap_or(usize::MAX)..)
             && !rest.is_empty()
         {
             let most = if probe::buggify(Point::PieceByPiece) { 1 } else { limits::IMPORT_ITEMS_MAX };
             let items = fitting(rest, most).to_vec();
-            let after = operator.call(wire::Import { from: place, items }).await?;
-            if after <= place {
+            let after = operator.call(wire::Import { from: imported, items }).await?;
+            if after <= imported {
                 return Err(Failure::new(
                     Code::Internal,
                     "the import is making no progress: run the same command again",
                 ));
             }
-            place = after;
+            imported = after;
             if probe::buggify(Point::RebuildBreaksOff) {
                 return Err(Failure::retry("the rebuild was interrupted on the operator's machine"));
             }

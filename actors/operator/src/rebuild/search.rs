@@ -48,10 +48,10 @@ impl Search {
         // Prefer the newest keyset, since a removed orchestrator may have left backups with later names. Fall back to
         // any keyset, since the newest may not have been backed up.
         for floor in [keyset_floor, 0] {
-            let mut place = None;
+            let mut found_lease = None;
             for (path, _) in heads.iter().rev().filter(|(path, _)| !is_left_out(path)) {
-                let own_place = named(path).map(|name| name.lease);
-                if place.is_some() && place != own_place {
+                let own_lease = named(path).map(|name| name.lease);
+                if found_lease.is_some() && found_lease != own_lease {
                     break;
                 }
                 match backup::read(store, path, &*env.clock, (&cluster, root), floor, &behind, &mut spoilt).await {
@@ -60,7 +60,7 @@ impl Search {
                             behind.insert(author);
                         } else {
                             // An idle log can have several backups at the same position.
-                            place = own_place;
+                            found_lease = own_lease;
                         }
                         found = found.into_iter().chain([remains]).max_by_key(Remains::age);
                     }

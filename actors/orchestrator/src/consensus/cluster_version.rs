@@ -24,8 +24,8 @@ pub struct VersionMarker {
 }
 
 impl VersionMarker {
-    /// Fails unless this program supports the saved mark. `place` names the directory in the error.
-    pub fn new(levels: ClusterVersions, marker: u8, place: &str) -> Result<Self, Failure> {
+    /// Fails unless this program supports the saved mark. `directory` names the directory in the error.
+    pub fn new(levels: ClusterVersions, marker: u8, directory: &str) -> Result<Self, Failure> {
         if levels.speaks(marker) {
             return Ok(Self { versions: levels, marker: Arc::new(AtomicU8::new(marker)) });
         }
@@ -35,7 +35,7 @@ impl VersionMarker {
             "upgrade nuthatch in smaller steps, as the changelog describes"
         };
         Err(Failure::invalid(format!(
-            "the Raft log in {place} is at cluster version {marker}, but this program supports {levels}: {remedy}; \
+            "the Raft log in {directory} is at cluster version {marker}, but this program supports {levels}: {remedy}; \
              nothing was changed"
         )))
     }

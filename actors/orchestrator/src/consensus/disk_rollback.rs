@@ -61,16 +61,16 @@ pub enum Verdict {
 
 /// Checks the disk for a rollback. It may be moved or copied freely until it holds a Raft log.
 pub fn check(env: &Env) -> Result<Verdict, Failure> {
-    let place = env.disk.location();
+    let directory = env.disk.location();
     if let Some(why) = small_file::read::<String>(&*env.disk, OLD_FILE)? {
-        return Ok(Verdict::Old(format!("{why}. The data directory {place} can no longer be used: {REMEDY}")));
+        return Ok(Verdict::Old(format!("{why}. The data directory {directory} can no longer be used: {REMEDY}")));
     }
     let now = marker(env)?;
     let kept = if log_marker::is_noted(env)? { small_file::read::<Kept>(&*env.disk, MARKER_FILE)? } else { None };
     let touched = kept.as_ref().is_some_and(|kept| kept.changed_ns != now.changed_ns);
     match kept.and_then(|kept| kept.differs_from(&now)) {
         Some(what) => Ok(Verdict::Old(format!(
-            "the data directory {place} was moved or restored ({what}). The node may have lost votes or log entries \
+            "the data directory {directory} was moved or restored ({what}). The node may have lost votes or log entries \
              that it acknowledged, so it does not join the cluster. If the directory was restored from an older \
              copy: {REMEDY}. If it was only moved or changed owner while the node was stopped, confirm that with \
              `nuthatch node vouch`"

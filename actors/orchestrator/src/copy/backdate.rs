@@ -34,7 +34,7 @@ impl Task {
     fn oldest_snapshot_among(&self, objects: &BTreeSet<ObjectKey>) -> Option<UnixMillis> {
         let ledger = self.context.log.ledger().read();
         let time_of = |key: &ObjectKey| {
-            let ObjectPrefix::Snapshot(client) = key.place else { return None };
+            let ObjectPrefix::Snapshot(client) = key.prefix else { return None };
             let mut history = ledger.history_in(&client, &self.repository());
             let snapshot = history.find(|snapshot| snapshot.commit.object == key.name)?;
             (!ledger.is_forgotten(snapshot)).then(|| ledger.corrected(snapshot.at))

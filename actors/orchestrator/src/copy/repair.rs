@@ -47,7 +47,7 @@ impl Task {
         let is_pruned = |domain| ledger.reuse(&self.repository(), &domain).is_some_and(|it| it.pruning().is_pruned());
         suspects
             .into_keys()
-            .filter(|key| matches!(key.place, ObjectPrefix::Index(domain) if is_pruned(domain)))
+            .filter(|key| matches!(key.prefix, ObjectPrefix::Index(domain) if is_pruned(domain)))
             .collect()
     }
 

@@ -318,7 +318,7 @@ pub async fn known(
 ) -> Result<Vec<Suspect>, Failure> {
     let store = DomainStore::open(context, repository, domain)?;
     let segments = store.segments(client);
-    let is_pack = |suspect: &&Suspect| matches!(suspect.key.place, ObjectPrefix::Pack(_));
+    let is_pack = |suspect: &&Suspect| matches!(suspect.key.prefix, ObjectPrefix::Pack(_));
     let packs: Vec<ObjectName> = suspects.iter().filter(is_pack).map(|suspect| suspect.key.name).collect();
     let published: BTreeSet<ObjectName> = store.published(|_| true).into_iter().map(|(name, _)| name).collect();
     let mut named = BTreeMap::new();
@@ -343,7 +343,7 @@ pub async fn known(
         }
     }
     // A pack that appears only in the client's own segments counts against its quota.
-    let is_known = |suspect: &Suspect| match suspect.key.place {
+    let is_known = |suspect: &Suspect| match suspect.key.prefix {
         ObjectPrefix::Pack(_) => match named.get(&suspect.key.name) {
             Some(is_own) => !is_own || charge(suspect.key.name),
             None => !all_read && charge(suspect.key.name),

@@ -67,7 +67,7 @@ pub async fn reread(store: &DomainStore) -> Result<(), Failure> {
 async fn there(store: &DomainStore, keys: Vec<ObjectKey>) -> Result<Vec<ObjectKey>, Failure> {
     let checks = stream::iter(keys).map(|key| async move {
         let there = match store.objects.head(&key.to_string()).await {
-            Ok(len) => match (key.place, u32::try_from(len)) {
+            Ok(len) => match (key.prefix, u32::try_from(len)) {
                 // Reading it may have shown that it came back damaged.
                 (ObjectPrefix::Pack(_), Ok(len)) => match repair::locations(store, key, len).await {
                     Ok(Ok(rows)) => !rows.is_empty() && !store.is_damaged(&key),

@@ -159,7 +159,7 @@ fn judge_bytes(key: &ObjectKey, bytes: &[u8], index: &IndexKeys) -> Verdict {
     if Sha256::of(bytes) != key.name.hash {
         return bad("its content does not match the hash in its name".into());
     }
-    match key.place {
+    match key.prefix {
         ObjectPrefix::Pack(_) => match false_chunks(bytes, index) {
             Ok(0) => Verdict::Sound,
             Ok(count) => bad(format!("{count} chunks listed in its table of contents are not in it")),

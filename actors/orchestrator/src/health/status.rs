@@ -71,7 +71,7 @@ pub async fn last_diagnostics(context: &Context) -> wire::NodeDiagnostics {
     let space = run_blocking(&*context.env.blocking, move || disk.space()).await.ok();
     wire::NodeDiagnostics {
         disk: space.map(|it| wire::DiskSpaceReport {
-            place: context.env.disk.location(),
+            directory: context.env.disk.location(),
             free: it.free,
             total: it.total,
         }),

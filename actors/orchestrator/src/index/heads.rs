@@ -80,7 +80,7 @@ impl Heads {
         }
         let mut kept = self.kept();
         kept.segments.retain(|(repository, key), _| {
-            let is_of_domain = *repository == store.repository && key.place == ObjectPrefix::Index(store.domain);
+            let is_of_domain = *repository == store.repository && key.prefix == ObjectPrefix::Index(store.domain);
             !is_of_domain || sound.contains(&key.name)
         });
         kept.bytes = kept.segments.values().map(Opened::bytes).sum();

@@ -109,46 +109,46 @@ impl Work {
     }
 
     async fn round(&self) {
-        for place in self.context.stored_domains() {
+        for domain_key in self.context.stored_domains() {
             let now = || self.context.env.clock.monotonic();
-            if self.memory(|memory| memory.rests.get(&place).is_some_and(|(until, _)| *until > now())) {
+            if self.memory(|memory| memory.rests.get(&domain_key).is_some_and(|(until, _)| *until > now())) {
                 continue;
             }
-            let Err(failure) = self.turn(place.0, place.1).await else {
-                self.memory(|memory| memory.rests.remove(&place));
+            let Err(failure) = self.turn(domain_key.0, domain_key.1).await else {
+                self.memory(|memory| memory.rests.remove(&domain_key));
                 continue;
             };
-            tracing::warn!(%failure, domain = place.1.short(), "cannot publish index segments");
+            tracing::warn!(%failure, domain = domain_key.1.short(), "cannot publish index segments");
             self.memory(|memory| match failure.code {
                 // The next turn takes a new claim.
                 Code::Fenced => {}
                 // The storage or the log rejects writes. Back off, because each attempt wastes many reads.
                 _ => {
-                    let previous = memory.rests.get(&place).map_or(Duration::ZERO, |(_, pause)| *pause);
+                    let previous = memory.rests.get(&domain_key).map_or(Duration::ZERO, |(_, pause)| *pause);
                     let pause = Backoff::new(INTERVAL, REST_MAX).after(previous);
-                    memory.rests.insert(place, (now() + pause, pause));
+                    memory.rests.insert(domain_key, (now() + pause, pause));
                 }
             });
         }
     }
 
     async fn turn(&self, repository: RepositoryId, domain: DomainId) -> Result<(), Failure> {
-        let place = (repository, domain);
+        let domain_key = (repository, domain);
         let now = self.context.env.clock.monotonic();
-        let is_due = |at: &BTreeMap<_, Duration>| at.get(&place).is_none_or(|at| *at <= now);
+        let is_due = |at: &BTreeMap<_, Duration>| at.get(&domain_key).is_none_or(|at| *at <= now);
         if self.memory(|memory| is_due(&memory.review_at)) {
-            self.memory(|memory| memory.review_at.insert(place, now + REVIEW_INTERVAL));
+            self.memory(|memory| memory.review_at.insert(domain_key, now + REVIEW_INTERVAL));
             let turn = (now.as_secs() / REVIEW_INTERVAL.as_secs()) as usize;
             crate::damage::recheck::review(&DomainStore::open(&self.context, repository, domain)?, Some(turn)).await?;
         }
         if self.memory(|memory| is_due(&memory.reread_at)) {
-            self.memory(|memory| memory.reread_at.insert(place, now + REREAD_INTERVAL));
+            self.memory(|memory| memory.reread_at.insert(domain_key, now + REREAD_INTERVAL));
             crate::damage::recheck::reread(&DomainStore::open(&self.context, repository, domain)?).await?;
         }
         if self.memory(|memory| is_due(&memory.compare_at)) || probe::buggify(Point::ComparisonEarly) {
-            self.memory(|memory| memory.compare_at.insert(place, now + COMPARISON_AGAIN));
+            self.memory(|memory| memory.compare_at.insert(domain_key, now + COMPARISON_AGAIN));
             crate::damage::inventory::check_all(&self.context, repository, domain).await?;
-            self.memory(|memory| memory.compare_at.insert(place, now + COMPARISON_INTERVAL));
+            self.memory(|memory| memory.compare_at.insert(domain_key, now + COMPARISON_INTERVAL));
         }
         // Even if this fails, the chores merge what it has published, so that the next attempt has room.
         let reindexed = self.reindex(repository, domain).await;

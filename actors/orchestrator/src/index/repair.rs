@@ -44,7 +44,7 @@ pub async fn repair(
     for (path, len) in listed {
         let len = u32::try_from(len).ok().filter(|len| *len as usize <= limits::OBJECT_BYTES_MAX);
         if let (Ok(key), Some(len)) = (path.parse::<ObjectKey>(), len)
-            && key.place == ObjectPrefix::Pack(publisher.domain)
+            && key.prefix == ObjectPrefix::Pack(publisher.domain)
             && let Some(packs) = packs.get_mut(&key.name.lease)
         {
             packs.push((key, len));

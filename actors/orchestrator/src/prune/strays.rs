@@ -57,7 +57,7 @@ async fn list_unmatched(context: &Context, store: &DomainStore) -> Result<Vec<Ob
 /// Judges a commit whose lease ended without it. One that cannot be read at present may be complete.
 async fn may_be_lost_snapshot(context: &Context, store: &DomainStore, key: ObjectKey) -> Result<bool, Failure> {
     let read = with_retries(&store.env, || store.read(key)).await?;
-    let (Read::Sound(bytes), ObjectPrefix::Snapshot(client)) = (read, key.place) else { return Ok(true) };
+    let (Read::Sound(bytes), ObjectPrefix::Snapshot(client)) = (read, key.prefix) else { return Ok(true) };
     let Ok(body) = CommitObject::open(&bytes, &store.commit_keys(&client)) else { return Ok(false) };
     let now = context.now();
     let made = body.at;
@@ -74,7 +74,7 @@ pub fn check_known(context: &Context, strays: &StrayCommits, options: PruneOptio
     };
     let records = context.records.set().read();
     let ledger = context.log.ledger().read();
-    let owner = if let ObjectPrefix::Snapshot(client) = first.place { ledger.enrollment(&client) } else { None };
+    let owner = if let ObjectPrefix::Snapshot(client) = first.prefix { ledger.enrollment(&client) } else { None };
     let id = SnapshotId(first.name.hash.0).short();
     let first = owner.map_or_else(|| first.to_string(), |it| format!("{id} of {:?}", records.client_name(it)));
     Err(Failure::invalid(format!(

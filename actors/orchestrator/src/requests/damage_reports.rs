@@ -78,9 +78,9 @@ pub async fn check_storage(
     context.log.sync().await?;
     let domain = context.log.ledger().read().enrollment(&client).map(|enrollment| enrollment.domain);
     let domain = domain.ok_or_else(not_here_yet)?;
-    let place = (repository, domain);
-    let shared = scrubs.checks.turn(place, None);
-    let own = scrubs.checks.turn(place, Some(client));
+    let domain_key = (repository, domain);
+    let shared = scrubs.checks.turn(domain_key, None);
+    let own = scrubs.checks.turn(domain_key, Some(client));
     let checking = context.clone();
     let charged = scrubs.charged.clone();
     let (answer, answered) = oneshot::channel();
@@ -90,7 +90,7 @@ pub async fn check_storage(
         if answer.is_closed() {
             return;
         }
-        let mut checked = inventory::check(&checking, place, asked, &early, &mut compared).await;
+        let mut checked = inventory::check(&checking, domain_key, asked, &early, &mut compared).await;
         drop(compared);
         if checked.is_ok() {
             // Checking one client's own segments must not block other clients.
@@ -100,7 +100,7 @@ pub async fn check_storage(
             if answer.is_closed() {
                 return;
             }
-            checked = inventory::check_own(&checking, place, client, &early, &mut own, &believe).await;
+            checked = inventory::check_own(&checking, domain_key, client, &early, &mut own, &believe).await;
         }
         let _ = answer.send(checked);
     });
@@ -134,7 +134,7 @@ pub async fn report(
     context.log.check_clock()?;
     checked(context, || tickets::may_report(&context.log.ledger().read(), &client, &call)).await?;
     let domain = context.log.ledger().read().enrollment(&client).map(|enrollment| enrollment.domain);
-    let place = (call.repository, domain.ok_or_else(not_here_yet)?);
+    let domain_key = (call.repository, domain.ok_or_else(not_here_yet)?);
     // One at a time for each client, so that a noisy one leaves others their turn.
     let turn = scrubs.clients.begin(client)?;
     let turns = scrubs.turns.clone();
@@ -142,7 +142,7 @@ pub async fn report(
     let checks = scrubs.checks.clone();
     let checking_copies = scrubs.checking_copies.clone();
     let scrub =
-        ReportScrub { context: context.clone(), client, place, turns, charged, waiting: scrubs.unsettled.clone() };
+        ReportScrub { context: context.clone(), client, domain_key, turns, charged, waiting: scrubs.unsettled.clone() };
     let (answer, answered) = oneshot::channel();
     scrubs.tasks.spawn(async move {
         let mut found = scrub.at(&call.objects).await;
@@ -153,14 +153,14 @@ pub async fn report(
         let more_missing = decided.as_ref().is_ok_and(|(_, more_missing)| *more_missing);
         let _ = answer.send(decided.map(|(bad, _)| bad));
         if more_missing {
-            checks.compare(&scrub.context, place).await;
+            checks.compare(&scrub.context, domain_key).await;
         }
         if scrub.again(unsettled).await {
-            checks.compare(&scrub.context, place).await;
+            checks.compare(&scrub.context, domain_key).await;
         }
         if !sound.is_empty()
             && let Ok(_turn) = checking_copies.begin(client)
-            && let Ok(primary) = DomainStore::open(&scrub.context, place.0, place.1)
+            && let Ok(primary) = DomainStore::open(&scrub.context, domain_key.0, domain_key.1)
         {
             Box::pin(in_copies::request_repairs(&scrub.context, &primary, &client, &sound)).await;
         }
@@ -172,7 +172,7 @@ pub async fn report(
 struct ReportScrub {
     context: Context,
     client: ClientId,
-    place: (RepositoryId, DomainId),
+    domain_key: (RepositoryId, DomainId),
     turns: Arc<Semaphore>,
     charged: Arc<Mutex<Charged>>,
     /// Objects with a scheduled recheck.
@@ -194,7 +194,7 @@ struct Found {
 impl ReportScrub {
     /// Scrubs these objects.
     async fn at(&self, objects: &[ObjectKey]) -> Result<Found, Failure> {
-        let Self { context, client, place: (repository, domain), .. } = self;
+        let Self { context, client, domain_key: (repository, domain), .. } = self;
         let store = DomainStore::open(context, *repository, *domain)?;
         let mut found = Found::default();
         for key in objects {
@@ -221,7 +221,7 @@ impl ReportScrub {
         }
         let eldest = store.eldest(client);
         let charge = |object| lock(&self.charged).charge(&eldest, &[object]);
-        found.suspects = inventory::known(context, self.place, client, found.suspects, charge).await?;
+        found.suspects = inventory::known(context, self.domain_key, client, found.suspects, charge).await?;
         Ok(found)
     }
 
@@ -232,10 +232,10 @@ impl ReportScrub {
         if suspects.is_empty() {
             return Ok((bad, false));
         }
-        let is_shared = |key: &ObjectKey| matches!(key.place, ObjectPrefix::Pack(_) | ObjectPrefix::Index(_));
+        let is_shared = |key: &ObjectKey| matches!(key.prefix, ObjectPrefix::Pack(_) | ObjectPrefix::Index(_));
         let is_missing = suspects.iter().any(|suspect| suspect.is_missing && is_shared(&suspect.key));
         let log = &self.context.log;
-        let (repository, domain) = self.place;
+        let (repository, domain) = self.domain_key;
         let epoch = log.ledger().read().reuse(&repository, &domain).map_or(0, |reuse| reuse.epoch());
         match log.propose(Command::MarkSuspect { repository, domain, objects: suspects }).await? {
             Applied::SuspectMarked(now) => Ok((bad, is_missing && now > epoch)),
@@ -287,14 +287,14 @@ impl Checks {
     }
 
     /// Runs a full comparison, since one missing object suggests more. The next backup waits for it.
-    async fn compare(&self, context: &Context, place: (RepositoryId, DomainId)) {
-        if !lock(&self.waiting).insert(place) {
+    async fn compare(&self, context: &Context, domain_key: (RepositoryId, DomainId)) {
+        if !lock(&self.waiting).insert(domain_key) {
             return;
         }
-        let _turn = self.turn(place, None).lock_owned().await;
+        let _turn = self.turn(domain_key, None).lock_owned().await;
         // This comparison may miss later losses, so allow another to be queued.
-        lock(&self.waiting).remove(&place);
-        let (repository, domain) = place;
+        lock(&self.waiting).remove(&domain_key);
+        let (repository, domain) = domain_key;
         if let Err(failure) = inventory::check_all(context, repository, domain).await {
             tracing::warn!(%failure, domain = domain.short(), "cannot check the storage for missing objects");
         }

@@ -36,7 +36,7 @@ struct FilePatterns(Vec<Patterns>);
 
 impl FilePatterns {
     fn new(rules: &Rules, texts: fn(&Rules) -> &[String]) -> Result<Self, RepoError> {
-        let lists = rules.path_rules.iter().map(|(_, place)| texts(place));
+        let lists = rules.path_rules.iter().map(|(_, scoped)| texts(scoped));
         if lists.clone().all(<[String]>::is_empty) {
             return Ok(Self(Vec::new()));
         }
@@ -62,19 +62,19 @@ struct Match {
 impl Matcher {
     /// Compiles the rules.
     pub fn new(rules: &Rules) -> Result<Self, RepoError> {
-        let places = rules
+        let path_patterns = rules
             .path_rules
             .iter()
-            .map(|(_, place)| Patterns::parse(&place.patterns, rules.ignores_case))
+            .map(|(_, scoped)| Patterns::parse(&scoped.patterns, rules.ignores_case))
             .collect::<Result<_, _>>()?;
         let command_line = if rules.ignores_case {
             Patterns::parse(&[&rules.patterns[..], &rules.caseless_patterns[..]].concat(), true)?
         } else {
             Patterns::parse_mixed(&rules.patterns, &rules.caseless_patterns)?
         };
-        let always_read = FilePatterns::new(rules, |place| &place.always_read)?;
-        let allow_inconsistent = FilePatterns::new(rules, |place| &place.allow_inconsistent)?;
-        Ok(Self { rules: rules.clone(), command_line, path_patterns: places, always_read, allow_inconsistent })
+        let always_read = FilePatterns::new(rules, |scoped| &scoped.always_read)?;
+        let allow_inconsistent = FilePatterns::new(rules, |scoped| &scoped.allow_inconsistent)?;
+        Ok(Self { rules: rules.clone(), command_line, path_patterns, always_read, allow_inconsistent })
     }
 
     /// The rules that were compiled.
@@ -134,13 +134,13 @@ impl Matcher {
         if let Some(pattern) = self.command_line.decide(applying.map(|it| it.index)) {
             return Some(pattern);
         }
-        let of_places = self.path_rules_at(path).filter_map(|place| {
-            let patterns = &self.path_patterns[place];
+        let path_matches = self.path_rules_at(path).filter_map(|index| {
+            let patterns = &self.path_patterns[index];
             let matches = self.spellings(path).flat_map(|path| patterns.matches(below_root(&path), is_dir));
             let pattern = patterns.decide(matches)?;
-            Some((self.rules.path_rules[place].1.overriding.contains(&pattern.text), pattern))
+            Some((self.rules.path_rules[index].1.overriding.contains(&pattern.text), pattern))
         });
-        match of_places.max_by_key(|(is_overriding, pattern)| (*is_overriding, !pattern.is_negated)) {
+        match path_matches.max_by_key(|(is_overriding, pattern)| (*is_overriding, !pattern.is_negated)) {
             Some((true, pattern)) => Some(pattern),
             policy => ignore_file.or(policy.map(|(_, pattern)| pattern)),
         }
@@ -148,7 +148,7 @@ impl Matcher {
 
     /// All rules that apply at a path. For rules other than patterns, any of them can exclude it.
     pub fn rules_at<'a>(&'a self, path: &'a Path) -> impl Iterator<Item = &'a Rules> {
-        [&self.rules].into_iter().chain(self.path_rules_at(path).map(|place| &self.rules.path_rules[place].1))
+        [&self.rules].into_iter().chain(self.path_rules_at(path).map(|index| &self.rules.path_rules[index].1))
     }
 
     /// The names of the marker files that exclude the contents of a directory.
@@ -189,7 +189,7 @@ impl Matcher {
             };
             file.ancestors().find_map(decide).is_some_and(|pattern| !pattern.is_negated)
         };
-        !lists.is_empty() && self.path_rules_at(file).any(|place| is_selected_by(&lists[place]))
+        !lists.is_empty() && self.path_rules_at(file).any(|index| is_selected_by(&lists[index]))
     }
 
     /// The path patterns of the command line that have matched nothing so far.
@@ -219,16 +219,18 @@ impl Matcher {
     /// The index of the deepest place for each spelling of a path. A place includes the rules of its parents, and may
     /// relax them, so a parent of another spelling's place is dropped.
     fn path_rules_at(&self, path: &Path) -> impl Iterator<Item = usize> {
-        let places = &self.rules.path_rules;
+        let path_rules = &self.rules.path_rules;
         let deepest = |path: &Path| {
-            places.iter().rposition(|(place, _)| spelling::starts_with(path, place, self.rules.ignores_case))
+            path_rules
+                .iter()
+                .rposition(|(directory, _)| spelling::starts_with(path, directory, self.rules.ignores_case))
         };
         if self.rules.aliases.is_empty() {
             return deepest(path).into_iter().chain(Vec::new());
         }
         let all: Vec<usize> = self.spellings(path).filter_map(|path| deepest(&path)).collect();
         let is_parent =
-            |one: usize| all.iter().any(|other| *other != one && places[*other].0.starts_with(&places[one].0));
+            |one: usize| all.iter().any(|other| *other != one && path_rules[*other].0.starts_with(&path_rules[one].0));
         None.into_iter().chain(all.iter().copied().filter(|one| !is_parent(*one)).collect::<Vec<_>>())
     }
 }

@@ -18,7 +18,7 @@ impl Rules {
         let blob = |path: &PathBuf| paths::blob(path.as_os_str());
         let record = Exclusions {
             rules: self.record(),
-            places: self.path_rules.iter().map(|(path, rules)| (blob(path), rules.record())).collect(),
+            path_rules: self.path_rules.iter().map(|(path, rules)| (blob(path), rules.record())).collect(),
             aliases: self.aliases.iter().map(|(source, alias)| (blob(source), blob(alias))).collect(),
         };
         let mut extensions = Extensions::default();
@@ -33,8 +33,11 @@ impl Rules {
         let record = manifest.more.read::<Exclusions>("exclusions", Exclusions::TAG);
         let record = record.map_err(|error| RepoError::decoding("the snapshot's exclusion rules", error))?;
         let path = |path: &Blob| PathBuf::from(paths::os(path));
-        Ok(record.map(|Exclusions { rules, places, aliases }| Self {
-            path_rules: places.into_iter().map(|(place, rules)| (path(&place), Self::of_record(rules))).collect(),
+        Ok(record.map(|Exclusions { rules, path_rules, aliases }| Self {
+            path_rules: path_rules
+                .into_iter()
+                .map(|(directory, rules)| (path(&directory), Self::of_record(rules)))
+                .collect(),
             aliases: aliases.iter().map(|(source, alias)| (path(source), path(alias))).collect(),
             ignores_case: manifest.system().ignores_case(),
             ..Self::of_record(rules)

@@ -61,20 +61,20 @@ pub(super) struct Blocks {
 }
 
 impl Blocks {
-    pub fn get<R: Row>(&mut self, place: &BlockKey) -> Option<Arc<Vec<R>>> {
+    pub fn get<R: Row>(&mut self, key: &BlockKey) -> Option<Arc<Vec<R>>> {
         self.uses += 1;
-        let (used, rows) = self.by_key.get_mut(place)?;
+        let (used, rows) = self.by_key.get_mut(key)?;
         *used = self.uses;
         rows.clone().downcast().ok()
     }
 
-    pub fn insert<R: Row>(&mut self, place: BlockKey, rows: Arc<Vec<R>>) {
+    pub fn insert<R: Row>(&mut self, key: BlockKey, rows: Arc<Vec<R>>) {
         self.uses += 1;
         if self.by_key.len() >= probe::limit(Limit::OpenIndexBlocks, limits::INDEX_BLOCKS_OPEN_MAX) {
-            let oldest = self.by_key.iter().min_by_key(|(_, (used, _))| *used).map(|(place, _)| *place);
-            oldest.and_then(|place| self.by_key.remove(&place));
+            let oldest = self.by_key.iter().min_by_key(|(_, (used, _))| *used).map(|(key, _)| *key);
+            oldest.and_then(|key| self.by_key.remove(&key));
         }
-        self.by_key.insert(place, (self.uses, rows));
+        self.by_key.insert(key, (self.uses, rows));
     }
 }
 

@@ -26,8 +26,8 @@ impl Index {
         if is_shunned || lock(&self.damaged).contains_key(&named.name) || lock(&self.locked).contains(&named.name) {
             return Ok(None);
         }
-        let place = lock(&self.heads).cell(&named.name);
-        match place.get_or_try_init(|| self.read_intact_head(&named)).await {
+        let cell = lock(&self.heads).cell(&named.name);
+        match cell.get_or_try_init(|| self.read_intact_head(&named)).await {
             Ok(opened) => Ok(Some(opened.clone())),
             Err(error) => self.tolerate(named.name, error).map(|()| None),
         }
@@ -112,7 +112,7 @@ impl Index {
     }
 
     pub(super) fn block_name<R: Row>(&self, name: &ObjectName, number: usize) -> [u8; 32] {
-        let place = [u64::from(R::KIND).to_le_bytes(), (number as u64).to_le_bytes()].concat();
-        self.context.keys.cache_name(b"page", &[name.to_string().as_bytes(), &place])
+        let position = [u64::from(R::KIND).to_le_bytes(), (number as u64).to_le_bytes()].concat();
+        self.context.keys.cache_name(b"page", &[name.to_string().as_bytes(), &position])
     }
 }

@@ -30,8 +30,8 @@ impl Sample {
             self.taken.push((id, home));
             return;
         }
-        let place = u64::from_le_bytes(rng.array()) % self.offered;
-        if let Some(taken) = usize::try_from(place).ok().and_then(|place| self.taken.get_mut(place)) {
+        let slot = u64::from_le_bytes(rng.array()) % self.offered;
+        if let Some(taken) = usize::try_from(slot).ok().and_then(|slot| self.taken.get_mut(slot)) {
             *taken = (id, home);
         }
     }
@@ -76,7 +76,7 @@ impl Index {
     /// Fails if a pack was found missing or damaged during the job, which may already have reused its chunks.
     pub fn check_trust(&self) -> Result<(), RepoError> {
         let is_news =
-            |key: &ObjectKey| matches!(key.place, ObjectPrefix::Pack(_)) && !self.avoided_at_start.contains(&key.name);
+            |key: &ObjectKey| matches!(key.prefix, ObjectPrefix::Pack(_)) && !self.avoided_at_start.contains(&key.name);
         match self.context.damaged.keys().into_iter().find(is_news) {
             None => Ok(()),
             Some(pack) => Err(RepoError::new(

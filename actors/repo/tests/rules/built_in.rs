@@ -98,8 +98,8 @@ async fn a_backup_is_marked_only_if_built_in_exclusions_explain_what_it_lacks() 
         let patterns = vec!["/src/cache".to_owned()];
         let built_in =
             BuiltIn { patterns: if is_default { patterns.clone() } else { Vec::new() }, ..BuiltIn::default() };
-        let place = Rules { patterns, built_in, ..Rules::default() };
-        let rules = Rules { path_rules: vec![("/".into(), place)], ..Rules::default() };
+        let scoped = Rules { patterns, built_in, ..Rules::default() };
+        let rules = Rules { path_rules: vec![("/".into(), scoped)], ..Rules::default() };
         backup(&mut world, &["/src"], rules.clone()).await;
         assert_eq!(is_marked(&world).await, expected, "{is_default} {deleted:?}");
         backup(&mut world, &["/src"], rules).await;

@@ -130,7 +130,7 @@ pub struct Exchanged(pub Arc<MemoryObjects>, pub fn(&ObjectPrefix) -> bool, pub 
 #[async_trait]
 impl Objects for Exchanged {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
-        if let (true, Ok(mut objects)) = (self.1(&key.place), self.0.objects.lock()) {
+        if let (true, Ok(mut objects)) = (self.1(&key.prefix), self.0.objects.lock()) {
             // Keep the objects that the other disk also has.
             objects.retain(|path, _| self.2(path));
         }

@@ -113,9 +113,9 @@ async fn cloud_only_entries_are_counted_and_never_deleted() {
 async fn rules_ignore_case_in_the_backup_and_in_a_later_deletion() {
     let mut world = windows_with(&["a.TMP", "a.ISO", "a.LOG", "A\u{308}RGER", "kept"]);
     world.files.write(at(".nuthatchignore"), "*.log");
-    let place = Rules { patterns: vec!["*.iso".into()], ..Rules::default() };
+    let scoped = Rules { patterns: vec!["*.iso".into()], ..Rules::default() };
     let patterns = vec!["*.tmp".into(), "/c:/users/ada/ärger".into()];
-    let rules = Rules { patterns, path_rules: vec![("/C:/users".into(), place)], ..Rules::default() };
+    let rules = Rules { patterns, path_rules: vec![("/C:/users".into(), scoped)], ..Rules::default() };
     let outcome = world.try_backup(BackupJob { rules, ..world.job(&[HOME]) }).await.unwrap();
     assert_eq!((outcome.stats.files, outcome.stats.excluded), (2, 4));
     world.history.push(outcome);

@@ -117,10 +117,10 @@ fn measure_objects(round: &Round<'_>, objects: u64) -> Result<ManyObjects, Bench
 fn add_objects(repository: &Path, objects: u64) -> io::Result<()> {
     let files = tree::files(repository)?;
     let mut keys = files.iter().filter_map(|file| file.to_str()?.strip_suffix('=')?.parse::<ObjectKey>().ok());
-    let pack = keys.find(|key| matches!(key.place, ObjectPrefix::Pack(_)));
+    let pack = keys.find(|key| matches!(key.prefix, ObjectPrefix::Pack(_)));
     let pack = pack.ok_or_else(|| io::Error::other("it holds no pack"))?;
     for bytes in (0..objects).map(u64::to_le_bytes) {
-        let key = pack.place.object(ObjectName { hash: Sha256::of(&bytes), ..pack.name });
+        let key = pack.prefix.object(ObjectName { hash: Sha256::of(&bytes), ..pack.name });
         let path = repository.join(format!("{key}="));
         fs::create_dir_all(path.parent().unwrap_or(repository))?;
         fs::write(path, bytes)?;

@@ -26,8 +26,8 @@ impl Change {
     pub fn of(decided: Duration, mut took: Vec<Duration>) -> Self {
         took.sort_unstable();
         let part = |percent: usize| {
-            let place = (took.len() * percent).div_ceil(100).saturating_sub(1);
-            took.get(place).copied().unwrap_or_default()
+            let index = (took.len() * percent).div_ceil(100).saturating_sub(1);
+            took.get(index).copied().unwrap_or_default()
         };
         Self { decided, half: part(50), most: part(99), all: part(100) }
     }

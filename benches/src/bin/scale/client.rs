@@ -77,7 +77,7 @@ impl Storage {
 #[async_trait]
 impl Objects for Storage {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
-        if matches!(key.place, ObjectPrefix::Pack(_)) {
+        if matches!(key.prefix, ObjectPrefix::Pack(_)) {
             return Ok(());
         }
         let written = fs::write(object_path(&self.directory, &key.name), body);

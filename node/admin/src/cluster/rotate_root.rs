@@ -82,7 +82,7 @@ async fn rotate(session: &OperatorSession, args: &Args, output: Output) -> Resul
             "The root key is now {} (keyset {keyset}).\n\
              It is in {}. Make a copy of the new root.json now, and keep its passphrase.",
             next.public().short(),
-            session.home.place()
+            session.home.location()
         )
     });
     output.note(&format!("Keep your copy of the old root.json too. Only it opens the ledger backups in {copies}."));

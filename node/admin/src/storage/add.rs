@@ -9,7 +9,7 @@ use node_session::{
     session::OperatorSession,
     storage::{
         Added, NewStorage,
-        args::{ProvisionArgs, StoragePlaceArgs},
+        args::{ProvisionArgs, StorageLocationArgs},
         location,
         location::Keys,
         name_taken,
@@ -52,7 +52,7 @@ pub struct Args {
     #[arg(value_parser = label)]
     name: String,
     #[command(flatten)]
-    place: StoragePlaceArgs,
+    location: StorageLocationArgs,
     #[command(flatten)]
     provision: ProvisionArgs,
     /// Do not report objects in an archive storage class as damaged.
@@ -96,8 +96,8 @@ struct StartOver<'a> {
 }
 
 pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
-    let mut storage = location::read_storage(&args.place.endpoint, &args.place.options, &args.name)?;
-    let keys = Keys::read(&args.place.options, &args.provision)?;
+    let mut storage = location::read_storage(&args.location.endpoint, &args.location.options, &args.name)?;
+    let keys = Keys::read(&args.location.options, &args.provision)?;
     let would = [
         format!("restart the storage {:?} as empty, at {}/{}", storage.name, storage.bucket, storage.prefix),
         "make every client upload everything again in its next backup".into(),
@@ -112,7 +112,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         if let Some(same) = storages(session).await?.iter().find(|known| known.name == args.name && !may_exist) {
             return Err(name_taken(same));
         }
-        let credential = keys.prepare(&mut storage, &args.place.options, output).await?;
+        let credential = keys.prepare(&mut storage, &args.location.options, output).await?;
         let adopt = args.adopt || args.refill;
         let refill = args.refill;
         let start_over = args.start_over;

@@ -9,7 +9,7 @@ use node_session::{
     options::{args::HomeArgs, since::SinceArgs, value_parsers::label},
     render::trash::{amount, reindex_advice},
     session::OperatorSession,
-    storage::{args::BucketArgs, chosen, read_credential, read_place, storages},
+    storage::{args::BucketArgs, chosen, read_credential, read_location, storages},
     terminal::{json_help, output::Output},
 };
 use protocol::record::{Storage, StorageCredential};
@@ -64,7 +64,7 @@ struct Report {
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let options = &args.options;
     if let Some(endpoint) = &args.endpoint {
-        let (storage, credential) = read_place(endpoint, options, endpoint).await?;
+        let (storage, credential) = read_location(endpoint, options, endpoint).await?;
         let next = "Next, restore files with --from-storage, or run `nuthatch cluster rebuild`.";
         return undelete_in(&storage, &credential, &args, next, output).await;
     }

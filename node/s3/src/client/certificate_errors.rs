@@ -8,9 +8,9 @@ use rustls::CertificateError;
 use super::location::BucketLocation;
 
 /// The reason, if an error's cause is that the server could not prove its name.
-pub fn reason(place: &BucketLocation, error: &(dyn Error + 'static)) -> Option<String> {
-    let endpoint = &place.origin;
-    let own = !place.ca_certificates.is_empty();
+pub fn reason(location: &BucketLocation, error: &(dyn Error + 'static)) -> Option<String> {
+    let endpoint = &location.origin;
+    let own = !location.ca_certificates.is_empty();
     Some(match tls_error(error)? {
         rustls::Error::InvalidCertificate(error) => match error {
             // The signature is bad if an authority was made anew under its old name.

@@ -52,7 +52,7 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(120);
 
 /// The connection pool for one storage.
 pub struct StorageConnection {
-    pub place: Arc<BucketLocation>,
+    pub location: Arc<BucketLocation>,
     http: Client,
     /// Present if the environment names a proxy.
     fallback: Option<ProxyFallback>,
@@ -66,20 +66,20 @@ pub struct StorageConnection {
 
 impl StorageConnection {
     /// Connects when there is something to send, and keeps up to `pool_max` unused connections.
-    pub fn new(place: Arc<BucketLocation>, clock: Arc<dyn Clock>, pool_max: usize) -> Result<Self, StoreError> {
-        Self::preferring(Proxy::for_origin(&place.origin), place, clock, pool_max)
+    pub fn new(location: Arc<BucketLocation>, clock: Arc<dyn Clock>, pool_max: usize) -> Result<Self, StoreError> {
+        Self::preferring(Proxy::for_origin(&location.origin), location, clock, pool_max)
     }
 
     /// The same with a given proxy, which is bypassed while it cannot be reached.
     pub fn preferring(
         proxy: Proxy,
-        place: Arc<BucketLocation>,
+        location: Arc<BucketLocation>,
         clock: Arc<dyn Clock>,
         pool_max: usize,
     ) -> Result<Self, StoreError> {
-        let mut connection = Self::through(&proxy, place.clone(), clock.clone(), pool_max)?;
+        let mut connection = Self::through(&proxy, location.clone(), clock.clone(), pool_max)?;
         if proxy.address().is_some() {
-            let direct = Self::through(&Proxy::NONE, place, clock.clone(), pool_max)?.http;
+            let direct = Self::through(&Proxy::NONE, location, clock.clone(), pool_max)?.http;
             connection.fallback = Some(ProxyFallback::new(proxy, direct, clock));
         }
         Ok(connection)
@@ -88,21 +88,21 @@ impl StorageConnection {
     /// The same with a proxy that is always used.
     pub fn through(
         proxy: &Proxy,
-        place: Arc<BucketLocation>,
+        location: Arc<BucketLocation>,
         clock: Arc<dyn Clock>,
         pool_max: usize,
     ) -> Result<Self, StoreError> {
-        let client = |place, roots| client(place, roots, proxy, pool_max);
-        let http = match place.tls && place.ca_certificates.is_empty() {
+        let client = |location, roots| client(location, roots, proxy, pool_max);
+        let http = match location.tls && location.ca_certificates.is_empty() {
             // The machine's own roots know a company's CA. A machine without any
             // gets those of Mozilla.
-            true => client(&place, TlsRootStore::System).or_else(|_| client(&place, TlsRootStore::WebPki)),
-            false if place.tls => client(&place, TlsRootStore::Specific),
-            false => client(&place, TlsRootStore::WebPki),
+            true => client(&location, TlsRootStore::System).or_else(|_| client(&location, TlsRootStore::WebPki)),
+            false if location.tls => client(&location, TlsRootStore::Specific),
+            false => client(&location, TlsRootStore::WebPki),
         };
         match http {
             Ok(http) => Ok(Self {
-                place,
+                location,
                 http,
                 fallback: None,
                 is_roaming: false,
@@ -110,7 +110,7 @@ impl StorageConnection {
                 not_before: Mutex::default(),
                 expiring: Mutex::default(),
             }),
-            Err(error) => invalid(format!("cannot create an HTTP client for {}: {error}", place.endpoint)),
+            Err(error) => invalid(format!("cannot create an HTTP client for {}: {error}", location.endpoint)),
         }
     }
 
@@ -171,8 +171,8 @@ impl StorageConnection {
     /// Fails if a status is that of a proxy which cannot reach the storage. Within TLS, only the storage can answer.
     pub fn check_proxy_status(&self, what: &str, status: StatusCode) -> Result<(), StoreError> {
         let is_proxied = self.fallback.is_some() && !self.bypasses_proxy();
-        if is_proxied && !self.place.tls && matches!(status.as_u16(), 502 | 504) {
-            let reason = format!("no answer from {} (HTTP {})", self.place.origin, status.as_u16());
+        if is_proxied && !self.location.tls && matches!(status.as_u16(), 502 | 504) {
+            let reason = format!("no answer from {} (HTTP {})", self.location.origin, status.as_u16());
             return Err(self.with_route(StoreError::Unclear { what: what.to_string(), reason }));
         }
         Ok(())
@@ -220,7 +220,7 @@ impl StorageConnection {
 
     /// Converts a transport error.
     pub fn broken(&self, what: &str, error: &(dyn std::error::Error + 'static)) -> StoreError {
-        let error = match certificate_errors::reason(&self.place, error) {
+        let error = match certificate_errors::reason(&self.location, error) {
             Some(reason) if self.is_roaming => {
                 let reason = format!("TLS failed: {PORTAL_ADVICE}. Otherwise: {reason}");
                 StoreError::Unclear { what: what.to_string(), reason }
@@ -229,7 +229,7 @@ impl StorageConnection {
             None if is_connect_failure(error) => {
                 // The outer errors only name the layers of the HTTP client.
                 let cause = std::iter::successors(Some(error), |&error| error.source()).last().unwrap_or(error);
-                let reason = format!("cannot connect to {}: {cause}", self.place.origin);
+                let reason = format!("cannot connect to {}: {cause}", self.location.origin);
                 unclear(what, &std::io::Error::other(reason))
             }
             None => unclear(what, error),
@@ -302,9 +302,9 @@ pub fn silent(what: &str) -> StoreError {
     StoreError::Unclear { what: what.to_string(), reason }
 }
 
-fn client(place: &BucketLocation, roots: TlsRootStore, proxy: &Proxy, pool_max: usize) -> reqx::Result<Client> {
+fn client(location: &BucketLocation, roots: TlsRootStore, proxy: &Proxy, pool_max: usize) -> reqx::Result<Client> {
     let builder = proxy
-        .apply(Client::builder(&place.origin))
+        .apply(Client::builder(&location.origin))
         .client_name("nuthatch")
         // After a failed PUT, the caller checks whether the object exists before it retries.
         .retry_policy(RetryPolicy::disabled())
@@ -316,7 +316,11 @@ fn client(place: &BucketLocation, roots: TlsRootStore, proxy: &Proxy, pool_max: 
         .pool_max_idle_per_host(pool_max)
         .tls_root_store(roots);
     let builder = if roots == TlsRootStore::System { node_host::tls_roots::trust_system(builder) } else { builder };
-    place.ca_certificates.iter().fold(builder, |builder, authority| builder.tls_root_ca_der(authority.clone())).build()
+    location
+        .ca_certificates
+        .iter()
+        .fold(builder, |builder, authority| builder.tls_root_ca_der(authority.clone()))
+        .build()
 }
 
 /// The total timeout for a transfer of `len` bytes.

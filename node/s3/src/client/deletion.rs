@@ -55,7 +55,7 @@ pub async fn probe(store: &S3ObjectStore, path: &str) -> Result<Deletion, StoreE
     // A full storage is the one that most needs pruning. Deleting a name that does not exist shows enough there.
     let (version, full) = match store.put_new(path, Bytes::from_static(BODY)).await {
         Ok(()) => {
-            let response = store.ask(path, Method::HEAD, &store.line.place.key(path)?, &[], 0).await?;
+            let response = store.ask(path, Method::HEAD, &store.line.location.key(path)?, &[], 0).await?;
             (version_id(store.well(path, response).await?.headers()), None)
         }
         Err(full @ StoreError::Full { .. }) => (None, Some(full)),
@@ -92,7 +92,7 @@ pub async fn probe(store: &S3ObjectStore, path: &str) -> Result<Deletion, StoreE
 
 /// Explains a delete that left no marker.
 async fn why_no_marker(store: &S3ObjectStore) -> Result<&'static str, StoreError> {
-    if region::is_r2(&store.line.place.endpoint) {
+    if region::is_r2(&store.line.location.endpoint) {
         return Ok(R2_HAS_NO_VERSIONING);
     }
     Ok(match setting(store, "versioning").await? {
@@ -105,7 +105,7 @@ async fn why_no_marker(store: &S3ObjectStore) -> Result<&'static str, StoreError
 /// Deletes an object or one of its versions. Returns the answer's headers, or None if permission was denied.
 async fn delete(store: &S3ObjectStore, path: &str, version: Option<&str>) -> Result<Option<HeaderMap>, StoreError> {
     let query = version.map(|version| ("versionId", version));
-    let response = store.ask(path, Method::DELETE, &store.line.place.key(path)?, query.as_slice(), 0).await?;
+    let response = store.ask(path, Method::DELETE, &store.line.location.key(path)?, query.as_slice(), 0).await?;
     let status = response.status();
     // The built-in storage shows that it has a trash even if its disk is too full to move the probe there.
     if status.is_success() || (status == 507 && response.headers().contains_key(TRASH_HEADER)) {

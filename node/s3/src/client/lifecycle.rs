@@ -97,7 +97,7 @@ impl Rules {
     /// Reads the rules. Returns None if the storage does not show them.
     pub async fn read(store: &S3ObjectStore) -> Result<Option<Self>, StoreError> {
         match setting(store, "lifecycle").await? {
-            (200, _, document) => Ok(Self::parse(&document, &store.line.place.key_prefix)),
+            (200, _, document) => Ok(Self::parse(&document, &store.line.location.key_prefix)),
             (404, _, document) if document.contains("NoSuchLifecycle") => Ok(Some(Self::default())),
             (status, _, document) if is_transient(status) => {
                 Err(failure_in("the bucket's lifecycle", status, document.as_bytes()))
@@ -167,7 +167,7 @@ async fn expiry_under(store: &S3ObjectStore, rules: Option<&Rules>) -> Result<Op
     // A test object stands in for the others only if the rules are unknown.
     let seen = store.line.expiring().filter(|path| rules.is_none() || !path.starts_with(PROBES));
     for path in [Some(MARKER), seen.as_deref()].into_iter().flatten() {
-        let response = store.ask(path, Method::HEAD, &store.line.place.key(path)?, &[], 0).await?;
+        let response = store.ask(path, Method::HEAD, &store.line.location.key(path)?, &[], 0).await?;
         if let Some(value) = response.headers().get(EXPIRATION_HEADER) {
             let value = String::from_utf8_lossy(value.as_bytes());
             if !rules.is_some_and(|rules| rules.is_about_old_versions(&value)) {

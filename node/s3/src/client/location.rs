@@ -286,17 +286,17 @@ mod tests {
 
     #[test]
     fn both_styles_put_the_bucket_where_they_say() {
-        let place = BucketLocation::of(&storage("https://Example.org:443/", "fleet/one", false)).unwrap();
-        assert_eq!(place.origin, "https://example.org");
-        assert_eq!(place.request_path(&place.key("a/b").unwrap()), "/backups/fleet/one/a/b");
-        assert_eq!(place.path_of("/backups/fleet/one/a/b"), Some("a/b"));
+        let location = BucketLocation::of(&storage("https://Example.org:443/", "fleet/one", false)).unwrap();
+        assert_eq!(location.origin, "https://example.org");
+        assert_eq!(location.request_path(&location.key("a/b").unwrap()), "/backups/fleet/one/a/b");
+        assert_eq!(location.path_of("/backups/fleet/one/a/b"), Some("a/b"));
         for foreign in ["/backups/fleet/two/a", "/other/fleet/one/a", "/backups/fleet/one/../a", "/backups/fleet/one/"]
         {
-            assert_eq!(place.path_of(foreign), None);
+            assert_eq!(location.path_of(foreign), None);
         }
-        let place = BucketLocation::of(&storage("https://example.org:8443", "", true)).unwrap();
-        assert_eq!(place.host, "backups.example.org:8443");
-        assert_eq!(place.request_path(&place.key("a/b").unwrap()), "/a/b");
+        let location = BucketLocation::of(&storage("https://example.org:8443", "", true)).unwrap();
+        assert_eq!(location.host, "backups.example.org:8443");
+        assert_eq!(location.request_path(&location.key("a/b").unwrap()), "/a/b");
         BucketLocation::of(&storage("https://192.0.2.1", "", true)).unwrap_err();
     }
 }

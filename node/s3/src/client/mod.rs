@@ -163,7 +163,7 @@ impl Storages for S3Storages {
         let mut connection = StorageConnection::new(location, self.clock.clone(), connection::CLIENT_POOL_MAX)?;
         connection.is_roaming = true;
         let store = S3TicketedStore(Arc::new(connection));
-        match storage.public_address().filter(|_| store.0.place.tls) {
+        match storage.public_address().filter(|_| store.0.location.tls) {
             Some(public) => Ok(Arc::new(roaming::RoamingStore::new(store, public, self.clock.clone()))),
             None => Ok(Arc::new(store)),
         }

@@ -73,14 +73,14 @@ pub struct S3ObjectStore {
 impl S3ObjectStore {
     /// Creates a store that connects on first use.
     pub fn new(
-        place: Arc<BucketLocation>,
+        location: Arc<BucketLocation>,
         credential: &StorageCredential,
         clock: Arc<dyn Clock>,
         blocking: Arc<dyn Blocking>,
     ) -> Result<Self, StoreError> {
-        let s3 = signer(&place, credential)?;
-        let line = Arc::new(StorageConnection::new(place.clone(), clock.clone(), ORCHESTRATOR_POOL_MAX)?);
-        let signer = TicketSigner::new(place, credential)?;
+        let s3 = signer(&location, credential)?;
+        let line = Arc::new(StorageConnection::new(location.clone(), clock.clone(), ORCHESTRATOR_POOL_MAX)?);
+        let signer = TicketSigner::new(location, credential)?;
         Ok(Self { ticketed: S3TicketedStore(line.clone()), line, signer, s3, clock, blocking, retries: 0 })
     }
 
@@ -144,10 +144,10 @@ impl S3ObjectStore {
     /// Tries to overwrite an object, and returns whether that was allowed.
     pub(super) async fn overwrite(&self, path: &str, body: Bytes) -> Result<bool, StoreError> {
         // A bucket that demands a checksum would refuse a pre-signed upload for that reason alone.
-        let mut place = BucketLocation::clone(&self.line.place);
-        place.form.conditional = false;
+        let mut location = BucketLocation::clone(&self.line.location);
+        location.form.conditional = false;
         let ticket =
-            self.signer.at(Arc::new(place)).put(path, body.len() as u64, &Sha256::of(&body), self.clock.now())?;
+            self.signer.at(Arc::new(location)).put(path, body.len() as u64, &Sha256::of(&body), self.clock.now())?;
         self.is_accepted(&ticket, body).await
     }
 
@@ -161,7 +161,8 @@ impl S3ObjectStore {
     }
 
     fn presigned(&self, what: &str, method: &Method, key: &str, query: &[(&str, &str)]) -> Result<String, StoreError> {
-        let request = self.s3.objects().presign(method.clone(), &*self.line.place.bucket, key).expires_in(OWN_REQUEST);
+        let request =
+            self.s3.objects().presign(method.clone(), &*self.line.location.bucket, key).expires_in(OWN_REQUEST);
         let request = query.iter().fold(request, |request, (name, value)| request.query_param(*name, *value));
         Ok(request.build().map_err(|error| failure_of(what, &error))?.url.to_string())
     }
@@ -185,7 +186,7 @@ impl S3ObjectStore {
 
     /// Visits the same objects page by page, in the server's order.
     async fn visit(&self, prefix: String, with_archived: bool, visit: &mut ListVisitor<'_>) -> Result<(), StoreError> {
-        let place = &self.line.place;
+        let location = &self.line.location;
         let what = format!("the listing of {prefix:?}");
         let mut token = None;
         let mut tokens = BTreeSet::new();
@@ -199,7 +200,8 @@ impl S3ObjectStore {
                 return endless(what);
             }
             for object in page.contents {
-                let Some(name) = object.key.strip_prefix(&place.key_prefix).filter(|_| object.key.starts_with(&prefix))
+                let Some(name) =
+                    object.key.strip_prefix(&location.key_prefix).filter(|_| object.key.starts_with(&prefix))
                 else {
                     return invalid(format!("asked for objects below {prefix:?}, the storage lists {:?}", object.key));
                 };
@@ -221,8 +223,8 @@ impl S3ObjectStore {
     /// The prefix of all keys below a path.
     fn directory(&self, path: &str) -> Result<String, StoreError> {
         Ok(match path.trim_end_matches('/') {
-            "" => self.line.place.key_prefix.clone(),
-            path => format!("{}/", self.line.place.key(path)?),
+            "" => self.line.location.key_prefix.clone(),
+            path => format!("{}/", self.line.location.key(path)?),
         })
     }
 
@@ -240,16 +242,16 @@ impl S3ObjectStore {
 }
 
 /// Builds the client that pre-signs requests.
-fn signer(place: &BucketLocation, credential: &StorageCredential) -> Result<s3::Client, StoreError> {
-    let unusable = |error: s3::Error| failure_of(&place.endpoint, &error);
-    let style = if place.virtual_host { s3::AddressingStyle::VirtualHosted } else { s3::AddressingStyle::Path };
+fn signer(location: &BucketLocation, credential: &StorageCredential) -> Result<s3::Client, StoreError> {
+    let unusable = |error: s3::Error| failure_of(&location.endpoint, &error);
+    let style = if location.virtual_host { s3::AddressingStyle::VirtualHosted } else { s3::AddressingStyle::Path };
     let mut key = s3::Credentials::new(&*credential.access_key, &*credential.secret_key).map_err(unusable)?;
     if let Some(token) = &credential.session_token {
         key = key.with_session_token(token).map_err(unusable)?;
     }
-    s3::Client::builder(&place.endpoint)
+    s3::Client::builder(&location.endpoint)
         .map_err(unusable)?
-        .region(&*place.region)
+        .region(&*location.region)
         .auth(s3::Auth::Static(key))
         .addressing_style(style)
         .build()
@@ -267,7 +269,7 @@ impl ObjectStore for S3ObjectStore {
     }
 
     async fn head(&self, path: &str) -> Result<u64, StoreError> {
-        let response = self.ask(path, Method::HEAD, &self.line.place.key(path)?, &[], 0).await?;
+        let response = self.ask(path, Method::HEAD, &self.line.location.key(path)?, &[], 0).await?;
         let response = self.well(path, response).await?;
         self.line.note_expiration(path, response.headers());
         let class = response.headers().get("x-amz-storage-class").and_then(|class| class.to_str().ok());
@@ -276,7 +278,7 @@ impl ObjectStore for S3ObjectStore {
         // Only a read shows whether it has been thawed. An archived marker still shows that the repository is there.
         if may_be_archived
             && path != MARKER
-            && !self.line.place.allows_archive
+            && !self.line.location.allows_archive
             && let Err(archived @ StoreError::Archived { .. }) = self.get_range(path, 0..1).await
         {
             return Err(archived);
@@ -327,11 +329,11 @@ impl ObjectStore for S3ObjectStore {
     }
 
     async fn list_readable(&self, path: &str) -> Result<Vec<(String, u64)>, StoreError> {
-        self.listed(self.directory(path)?, self.line.place.allows_archive).await
+        self.listed(self.directory(path)?, self.line.location.allows_archive).await
     }
 
     async fn list_prefix(&self, start: &str) -> Result<Vec<(String, u64)>, StoreError> {
-        match self.listed(self.line.place.key(start)?, true).await {
+        match self.listed(self.line.location.key(start)?, true).await {
             // A server that encrypts names can list only whole directories. It refuses other prefixes, or finds nothing.
             Err(StoreError::Refused { .. }) => {}
             Ok(listed) if listed.is_empty() => {}
@@ -343,7 +345,7 @@ impl ObjectStore for S3ObjectStore {
     }
 
     async fn delete(&self, path: &str) -> Result<(), StoreError> {
-        let response = self.ask(path, Method::DELETE, &self.line.place.key(path)?, &[], 0).await?;
+        let response = self.ask(path, Method::DELETE, &self.line.location.key(path)?, &[], 0).await?;
         match self.well(path, response).await {
             Ok(_) | Err(StoreError::NotFound { .. }) => Ok(()),
             Err(error) => Err(error),
@@ -363,7 +365,7 @@ impl ObjectStore for S3ObjectStore {
     }
 
     async fn space(&self) -> Result<StoreSpace, StoreError> {
-        let response = self.ask(MARKER, Method::HEAD, &self.line.place.key(MARKER)?, &[], 0).await?;
+        let response = self.ask(MARKER, Method::HEAD, &self.line.location.key(MARKER)?, &[], 0).await?;
         let response = self.well(MARKER, response).await?;
         let number = |name: &str| response.headers().get(name)?.to_str().ok()?.parse::<u64>().ok();
         let disk = number(built_in::FREE_HEADER).zip(number(built_in::CAPACITY_HEADER));

@@ -84,7 +84,7 @@ fn is_region(text: &str) -> bool {
 /// Makes one request, and returns the region that a refusal names.
 pub async fn ask(store: &S3ObjectStore) -> Option<String> {
     const WHAT: &str = "the bucket's region";
-    let query = [("list-type", "2"), ("max-keys", "1"), ("prefix", &store.line.place.key_prefix)];
+    let query = [("list-type", "2"), ("max-keys", "1"), ("prefix", &store.line.location.key_prefix)];
     let response = store.ask(WHAT, Method::GET, "", &query, STORE_ERROR_BYTES_MAX as u64).await.ok()?;
     if response.status().is_success() {
         return None;

@@ -35,7 +35,7 @@ use super::location::{BucketLocation, invalid};
 /// Holds the credential, and signs with it. Debug output of `Identity` hides it.
 #[derive(Debug, Clone)]
 pub struct TicketSigner {
-    place: Arc<BucketLocation>,
+    location: Arc<BucketLocation>,
     identity: Identity,
     in_headers: SigningSettings,
     in_query: SigningSettings,
@@ -43,7 +43,7 @@ pub struct TicketSigner {
 
 impl TicketSigner {
     /// A signer for one repository.
-    pub fn new(place: Arc<BucketLocation>, credential: &StorageCredential) -> Result<Self, StoreError> {
+    pub fn new(location: Arc<BucketLocation>, credential: &StorageCredential) -> Result<Self, StoreError> {
         let token = credential.session_token.clone();
         if token.as_ref().is_some_and(|token| token.len() > SESSION_TOKEN_BYTES_MAX) {
             return invalid(format!("the session token is longer than {SESSION_TOKEN_BYTES_MAX} bytes"));
@@ -58,12 +58,12 @@ impl TicketSigner {
         in_query.payload_checksum_kind = PayloadChecksumKind::NoHeader;
         in_query.signature_location = SignatureLocation::QueryParams;
         in_query.expires_in = Some(Duration::from_secs(READ_TICKET_SECS));
-        Ok(Self { place, identity: key.into(), in_headers, in_query })
+        Ok(Self { location, identity: key.into(), in_headers, in_query })
     }
 
     /// A signer with the same credential for other settings.
-    pub fn at(&self, place: Arc<BucketLocation>) -> Self {
-        Self { place, ..self.clone() }
+    pub fn at(&self, location: Arc<BucketLocation>) -> Self {
+        Self { location, ..self.clone() }
     }
 
     /// The right to store `len` bytes with this hash at `path`, once.
@@ -73,13 +73,13 @@ impl TicketSigner {
                 "no ticket can be minted for {path}: it has {len} bytes, and the limit is {OBJECT_BYTES_MAX}"
             ));
         }
-        let request_path = self.place.request_path(&self.place.key(path)?);
-        let url = format!("{}{request_path}", self.place.origin);
+        let request_path = self.location.request_path(&self.location.key(path)?);
+        let url = format!("{}{request_path}", self.location.origin);
         let len_text = len.to_string();
-        let form = self.place.form;
+        let form = self.location.form;
         let checksum = data_encoding::BASE64.encode(&hash.0);
         // Clients do not send `host` themselves, but those of 0.1.0 refuse a ticket that lacks it.
-        let mut given = vec![("host", self.place.host.as_str()), ("content-length", len_text.as_str())];
+        let mut given = vec![("host", self.location.host.as_str()), ("content-length", len_text.as_str())];
         given.extend(form.conditional.then_some(("if-none-match", "*")));
         given.extend(form.acl.then_some(("x-amz-acl", "private")));
         given.extend(form.checksum.then_some(("x-amz-checksum-sha256", checksum.as_str())));
@@ -94,8 +94,8 @@ impl TicketSigner {
 
     /// The right to read the object at `path` for a while.
     pub fn get(&self, path: &str, now: UnixMillis) -> Result<ReadTicket, StoreError> {
-        let url = format!("{}{}", self.place.origin, self.place.request_path(&self.place.key(path)?));
-        let given = [("host", self.place.host.as_str())];
+        let url = format!("{}{}", self.location.origin, self.location.request_path(&self.location.key(path)?));
+        let given = [("host", self.location.host.as_str())];
         let signed = self.sign("s3", ("GET", &url), &given, SignableBody::UnsignedPayload, &self.in_query, now)?;
         let mut request = Request::get(&url).body(()).map_err(|error| cannot_sign(&error))?;
         signed.apply_to_request_http1x(&mut request);
@@ -111,7 +111,7 @@ impl TicketSigner {
         body: &[u8],
         now: UnixMillis,
     ) -> Result<Vec<(String, String)>, StoreError> {
-        let given = [&[("host", self.place.host.as_str())], headers].concat();
+        let given = [&[("host", self.location.host.as_str())], headers].concat();
         let signed = self.sign(service, request, &given, SignableBody::Bytes(body), &self.in_headers, now)?;
         let all = headers.iter().copied().chain(signed.headers());
         Ok(all.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
@@ -129,7 +129,7 @@ impl TicketSigner {
         let time: SystemTime = UNIX_EPOCH + Duration::from_millis(now.0);
         let params = v4::SigningParams::builder()
             .identity(&self.identity)
-            .region(&self.place.region)
+            .region(&self.location.region)
             .name(service)
             .time(time)
             .settings(settings.clone())

@@ -63,7 +63,7 @@ impl S3TicketedStore {
             (416, Some(_)) => Ok(Bytes::new()),
             (status, _) => Err(match failure_in(what, status, &error_of(&self.0, what, response).await) {
                 StoreError::Archived { what, .. } => {
-                    StoreError::Archived { what, is_intended: self.0.place.allows_archive }
+                    StoreError::Archived { what, is_intended: self.0.location.allows_archive }
                 }
                 error => error,
             }),
@@ -142,7 +142,7 @@ impl S3TicketedStore {
 
     /// The path that a ticket is for, if it may be used here.
     fn check_put<'a>(&self, ticket: &'a PutTicket, body: &Bytes) -> Result<&'a str, StoreError> {
-        let Some(what) = self.0.place.path_of(&ticket.path) else {
+        let Some(what) = self.0.location.path_of(&ticket.path) else {
             return invalid(format!("the ticket for {:?} is not for this repository", ticket.path));
         };
         let header =
@@ -161,11 +161,11 @@ impl S3TicketedStore {
             return invalid(format!("{what} has {} bytes, but its ticket is for {}", body.len(), ticket.len));
         }
         let mut required = vec![
-            ("host", self.0.place.host.clone()),
+            ("host", self.0.location.host.clone()),
             ("content-length", ticket.len.to_string()),
             ("x-amz-content-sha256", ticket.hash.to_string()),
         ];
-        required.extend(self.0.place.form.conditional.then(|| ("if-none-match", "*".into())));
+        required.extend(self.0.location.form.conditional.then(|| ("if-none-match", "*".into())));
         match required.iter().find(|(name, value)| header(name) != Some(value)) {
             Some((name, _)) => invalid(format!("the ticket for {what} has no matching header {name}")),
             None => Ok(what),
@@ -173,7 +173,7 @@ impl S3TicketedStore {
     }
 
     fn path_of_url<'a>(&self, url: &'a str) -> Option<&'a str> {
-        self.0.place.path_of(url.strip_prefix(&self.0.place.origin)?.split('?').next()?)
+        self.0.location.path_of(url.strip_prefix(&self.0.location.origin)?.split('?').next()?)
     }
 
     fn check_read<'a>(&self, ticket: &'a ReadTicket) -> Result<&'a str, StoreError> {
@@ -204,7 +204,7 @@ impl TicketedStore for S3TicketedStore {
     }
 
     fn object_at(&self, address: &str) -> Option<String> {
-        self.path_of_url(address).or_else(|| self.0.place.path_of(address)).map(str::to_owned)
+        self.path_of_url(address).or_else(|| self.0.location.path_of(address)).map(str::to_owned)
     }
 
     async fn get(&self, ticket: &ReadTicket, range: Option<Range<u64>>) -> Result<Bytes, StoreError> {

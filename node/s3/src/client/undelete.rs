@@ -75,9 +75,9 @@ pub async fn undelete(store: &S3ObjectStore, since: UnixMillis, dry_run: bool) -
     // The listing is finished first, because a page continues from a version that must still exist.
     let mut plan = Plan { since, ..Plan::default() };
     for directory in DIRECTORIES {
-        list(store, &format!("{}/", store.line.place.key(directory)?), &mut plan).await?;
+        list(store, &format!("{}/", store.line.location.key(directory)?), &mut plan).await?;
     }
-    list(store, &store.line.place.key(MARKER)?, &mut plan).await?;
+    list(store, &store.line.location.key(MARKER)?, &mut plan).await?;
     if plan.has_unmarked && plan.markers.is_empty() {
         return Err(UndeleteError::NoMarkers);
     }

@@ -35,7 +35,7 @@ pub struct Connection {
 
 struct State {
     /// Its unauthenticated slot, if it holds one.
-    place: Option<u64>,
+    slot: Option<u64>,
     /// Whether its last request was allowed.
     is_known: bool,
 }
@@ -56,22 +56,22 @@ impl Connections {
     /// A connection that was just accepted. None if it is one too many.
     pub fn open(self: &Arc<Self>, from: IpAddr) -> Option<Connection> {
         let leave = CancellationToken::new();
-        let state = State { place: Some(self.place(from, &leave)?), is_known: false };
+        let state = State { slot: Some(self.take_slot(from, &leave)?), is_known: false };
         Some(Connection { all: self.clone(), from, state: Mutex::new(state), leave })
     }
 
     /// Takes an unauthenticated slot, possibly by evicting its holder.
-    fn place(&self, from: IpAddr, leave: &CancellationToken) -> Option<u64> {
-        let place = lock(&self.unauthenticated).take(leave.clone(), from, self.clock.monotonic())?;
-        place.evicted.inspect(CancellationToken::cancel);
-        Some(place.number)
+    fn take_slot(&self, from: IpAddr, leave: &CancellationToken) -> Option<u64> {
+        let slot = lock(&self.unauthenticated).take(leave.clone(), from, self.clock.monotonic())?;
+        slot.evicted.inspect(CancellationToken::cancel);
+        Some(slot.number)
     }
 }
 
 impl Connection {
     /// Marks the start of a request, during which the connection cannot be evicted.
     pub fn begin(&self) {
-        if let Some(number) = lock(&self.state).place.take() {
+        if let Some(number) = lock(&self.state).slot.take() {
             lock(&self.all.unauthenticated).give_back(number);
             self.all.others.send_modify(|others| *others += 1);
         }
@@ -82,8 +82,8 @@ impl Connection {
         let mut state = lock(&self.state);
         state.is_known = is_allowed;
         if !state.is_known {
-            state.place = self.all.place(self.from, &self.leave);
-            match state.place {
+            state.slot = self.all.take_slot(self.from, &self.leave);
+            match state.slot {
                 Some(_) => self.all.others.send_modify(|others| *others -= 1),
                 None => self.leave.cancel(),
             }
@@ -93,7 +93,7 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        match lock(&self.state).place {
+        match lock(&self.state).slot {
             Some(number) => drop(lock(&self.all.unauthenticated).give_back(number)),
             None => self.all.others.send_modify(|others| *others -= 1),
         }

@@ -182,13 +182,13 @@ async fn open_with_retries(
             io::Result::Ok(directory)
         });
         tries += 1;
-        let place = settings.directory.display();
+        let shown_path = settings.directory.display();
         match opened.await {
             Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
-                return Err(io::Error::new(error.kind(), format!("{place} cannot hold a storage: {error}")));
+                return Err(io::Error::new(error.kind(), format!("{shown_path} cannot hold a storage: {error}")));
             }
             Err(error) if tries == OPEN_TRIES => {
-                return Err(io::Error::new(error.kind(), format!("another process serves {place} already")));
+                return Err(io::Error::new(error.kind(), format!("another process serves {shown_path} already")));
             }
             Err(_) => clock.sleep(OPEN_PAUSE).await,
             Ok(directory) => return Ok(directory),

@@ -126,7 +126,7 @@ enum Usable {
 fn usable_by(key: &str) -> Usable {
     let mut starts = std::iter::once(0).chain(key.match_indices('/').map(|(slash, _)| slash + 1));
     let object = starts.find_map(|start| key[start..].parse::<ObjectKey>().ok());
-    match object.map(|object| (object.place, object.name.lease.is_claim())) {
+    match object.map(|object| (object.prefix, object.name.lease.is_claim())) {
         None | Some((ObjectPrefix::Index(_), true)) => Usable::All,
         Some((ObjectPrefix::Pack(_), true)) => Usable::Half,
         Some(_) => Usable::Nothing,

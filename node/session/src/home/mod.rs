@@ -108,16 +108,17 @@ impl Home {
     }
 
     /// Its location, for messages.
-    pub fn place(&self) -> String {
+    pub fn location(&self) -> String {
         self.disk.location()
     }
 
     /// Takes the exclusive lock for changes.
     pub fn lock(&self) -> Result<Box<dyn Guard>, Failure> {
         self.disk.lock("lock").map_err(|error| match error.kind() {
-            io::ErrorKind::WouldBlock => {
-                Failure::retry(format!("another nuthatch command is changing {}: wait for it to finish", self.place()))
-            }
+            io::ErrorKind::WouldBlock => Failure::retry(format!(
+                "another nuthatch command is changing {}: wait for it to finish",
+                self.location()
+            )),
             _ => self.failure("lock", &error),
         })
     }
@@ -133,7 +134,7 @@ impl Home {
             None => Ok(()),
             Some(cluster) => Err(Failure::invalid(format!(
                 "{} already holds the keys of the cluster {:?}: for another cluster, use another --home",
-                self.place(),
+                self.location(),
                 cluster.name
             ))),
         }
@@ -157,7 +158,7 @@ impl Home {
                 "{} holds no cluster: give --home the directory with the cluster's keys, or a copy of it. If you \
                  have only root.json, run `nuthatch admin recover`. To create a new, unrelated cluster, run \
                  `nuthatch cluster init`",
-                self.place()
+                self.location()
             ))),
         }
     }
@@ -228,13 +229,13 @@ impl Home {
             return Err(Failure::invalid(format!(
                 "{}/{name} is in format 1, which predates the first release: set up a new cluster, and import each \
                  client's snapshots with `nuthatch import nuthatch-v1`",
-                self.place()
+                self.location()
             )));
         }
         if found != VERSION {
             return Err(Failure::invalid(format!(
                 "{}/{name} has version {found}, but this program knows {VERSION}: update nuthatch",
-                self.place()
+                self.location()
             )));
         }
         serde_json::from_slice(&bytes).map(Some).map_err(damaged)
@@ -247,11 +248,11 @@ impl Home {
     }
 
     fn failure(&self, verb: &str, error: &io::Error) -> Failure {
-        Failure::internal(format!("cannot {verb} the operator's directory {}: {error}", self.place()))
+        Failure::internal(format!("cannot {verb} the operator's directory {}: {error}", self.location()))
     }
 
     fn damaged(&self, name: &str, reason: &str) -> Failure {
-        Failure::corrupt(format!("{}/{name} is damaged ({reason}): restore it from a copy", self.place()))
+        Failure::corrupt(format!("{}/{name} is damaged ({reason}): restore it from a copy", self.location()))
     }
 }
 

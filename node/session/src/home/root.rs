@@ -59,7 +59,7 @@ impl Home {
         let sealed = self.read::<EncryptedKeyFile>(ROOT)?.ok_or_else(|| {
             Failure::not_found(format!(
                 "the root key is not in {}: run this where the cluster was created, or copy its {ROOT} there",
-                self.place()
+                self.location()
             ))
         })?;
         sealed.open(KeyKind::Root, passphrase)

@@ -33,8 +33,8 @@ pub fn reason(text: &str) -> Result<String, String> {
 pub fn candidate(text: &str) -> Result<Candidate, String> {
     let (rest, code) = text.split_once('#').ok_or_else(|| format!("{text:?} lacks #CODE: {NotACode}"))?;
     let code = code.parse().map_err(|error| format!("{code:?} after # is not a valid code: {error}"))?;
-    let (name, place) = rest.split_once('=').unwrap_or((rest, rest));
-    Ok(Candidate { name: label(name)?, address: address(place)?, code })
+    let (name, host) = rest.split_once('=').unwrap_or((rest, rest));
+    Ok(Candidate { name: label(name)?, address: address(host)?, code })
 }
 
 /// A public address: `HOST:PORT` or a URL.

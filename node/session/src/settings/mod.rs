@@ -206,7 +206,7 @@ impl Settings {
         if roles.is_empty() {
             return Err("roles is empty: name one or more of orchestrator, client, storage".into());
         }
-        if let Some(twice) = roles.iter().enumerate().find(|(place, role)| roles[..*place].contains(role)) {
+        if let Some(twice) = roles.iter().enumerate().find(|(index, role)| roles[..*index].contains(role)) {
             return Err(format!("roles lists {:?} twice", twice.1));
         }
         let storage = match (roles.contains(&RoleName::Storage), file.storage) {

@@ -18,7 +18,7 @@ pub struct ProvisionArgs {
 
 /// A storage's address and credential.
 #[derive(Debug, Args)]
-pub struct StoragePlaceArgs {
+pub struct StorageLocationArgs {
     /// The address: `https://HOST[:PORT][/BUCKET[/PREFIX]]`, `s3://BUCKET[/PREFIX]` for AWS, or restic's
     /// `s3:https://HOST/BUCKET`.
     #[arg(long, value_name = "URL")]

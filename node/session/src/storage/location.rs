@@ -65,7 +65,7 @@ pub fn read_storage(address: &str, options: &BucketArgs, name: &str) -> Result<S
 }
 
 /// The same with its credential, and with the region that the server names.
-pub async fn read_place(
+pub async fn read_location(
     address: &str,
     options: &BucketArgs,
     name: &str,
@@ -83,7 +83,7 @@ pub async fn read_source(address: &str, options: &BucketArgs) -> Result<(Storage
         Address::Directory(path) => {
             Ok((s3::directory_storage(&path, NAME).map_err(CliError::not_found)?, StorageCredential::new("", "")))
         }
-        Address::Bucket(_) => read_place(address, options, NAME).await,
+        Address::Bucket(_) => read_location(address, options, NAME).await,
     }
 }
 

@@ -19,7 +19,7 @@ use serde::Serialize;
 
 pub use self::{
     credential::{read_ca_certificates, read_credential},
-    location::read_place,
+    location::read_location,
     new_storage::{Added, NewStorage, is_reachable, name_taken},
 };
 use super::session::OperatorSession;

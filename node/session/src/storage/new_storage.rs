@@ -86,9 +86,9 @@ impl NewStorage {
         if let Some(same) = same {
             self.storage.name.clone_from(&same.name);
         }
-        let place = |storage: &Storage| (storage.endpoint.clone(), storage.bucket.clone(), storage.prefix.clone());
+        let location = |storage: &Storage| (storage.endpoint.clone(), storage.bucket.clone(), storage.prefix.clone());
         let here = known.iter().find(|known| {
-            place(known) == place(&self.storage) && same.is_none_or(|same| same.repository != known.repository)
+            location(known) == location(&self.storage) && same.is_none_or(|same| same.repository != known.repository)
         });
         if let Some(other) = here {
             return Err(CliError::invalid(format!("the storage {:?} already uses this location", other.name))

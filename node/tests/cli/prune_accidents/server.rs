@@ -76,8 +76,8 @@ impl Server {
         fs::remove_dir_all(self.path("home/server")).unwrap();
         let [storage, address, code] = &self.start().said.clone()[..] else { panic!() };
         let access = "--ca-file disk/nuthatch/access/ca.pem --credentials-file disk/nuthatch/access/credentials";
-        let places = format!("--orchestrator nas={address}#{code} --endpoint {storage}/nuthatch/repository");
-        self.run(&format!("cluster rebuild --passphrase-file passphrase {places} {access} --yes")).well();
+        let addresses = format!("--orchestrator nas={address}#{code} --endpoint {storage}/nuthatch/repository");
+        self.run(&format!("cluster rebuild --passphrase-file passphrase {addresses} {access} --yes")).well();
     }
 
     /// Waits for a ledger backup that has everything up to now. A second client serves as the sign.

@@ -144,10 +144,10 @@ fn table<R: Row>(key: &[u8; 32], number: usize, rows: &[R], blocks: &mut Vec<u8>
 
 /// The associated data that binds a block to its position.
 fn associated_data(table: usize, block: usize) -> [u8; 8] {
-    let mut place = [0; 8];
-    place[..4].copy_from_slice(&(table as u32).to_le_bytes());
-    place[4..].copy_from_slice(&(block as u32).to_le_bytes());
-    place
+    let mut position = [0; 8];
+    position[..4].copy_from_slice(&(table as u32).to_le_bytes());
+    position[4..].copy_from_slice(&(block as u32).to_le_bytes());
+    position
 }
 
 /// The message that the author signs.

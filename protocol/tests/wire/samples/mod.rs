@@ -683,7 +683,11 @@ pub fn calls() -> Vec<(Request, Reply)> {
         (
             wire::GetDiagnostics {}.into(),
             Reply::Diagnostics(wire::NodeDiagnostics {
-                disk: Some(wire::DiskSpaceReport { place: "/var/lib/nuthatch".into(), free: 1 << 30, total: 1 << 35 }),
+                disk: Some(wire::DiskSpaceReport {
+                    directory: "/var/lib/nuthatch".into(),
+                    free: 1 << 30,
+                    total: 1 << 35,
+                }),
                 unreachable: vec![wire::Unreachable { storage: "main".into(), why: "no answer".into() }],
             }),
         ),

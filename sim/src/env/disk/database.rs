@@ -107,7 +107,7 @@ impl Database {
 }
 
 /// Converts an offset and length to a range. Fails with `StorageFull` beyond `DATABASE_BYTES_MAX`.
-pub fn place(offset: u64, length: usize) -> io::Result<Range<usize>> {
+pub fn byte_range(offset: u64, length: usize) -> io::Result<Range<usize>> {
     let end = offset.checked_add(length as u64).filter(|end| *end <= DATABASE_BYTES_MAX);
     let end = end.ok_or(io::ErrorKind::StorageFull)?;
     Ok(offset as usize..end as usize)
@@ -115,8 +115,8 @@ pub fn place(offset: u64, length: usize) -> io::Result<Range<usize>> {
 
 /// Fills `out` from `offset`, or fails if the file is too short.
 pub fn read_at(file: &[u8], offset: u64, out: &mut [u8]) -> io::Result<()> {
-    let place = place(offset, out.len())?;
-    out.copy_from_slice(file.get(place).ok_or(io::ErrorKind::UnexpectedEof)?);
+    let byte_range = byte_range(offset, out.len())?;
+    out.copy_from_slice(file.get(byte_range).ok_or(io::ErrorKind::UnexpectedEof)?);
     Ok(())
 }
 
@@ -132,14 +132,14 @@ impl redb::StorageBackend for Copy {
         read_at(&lock(&self.0), offset, out)
     }
     fn set_len(&self, len: u64) -> Result<(), io::Error> {
-        Change::Length(place(len, 0)?.start).apply(&mut lock(&self.0));
+        Change::Length(byte_range(len, 0)?.start).apply(&mut lock(&self.0));
         Ok(())
     }
     fn sync_data(&self) -> Result<(), io::Error> {
         Ok(())
     }
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), io::Error> {
-        let offset = place(offset, data.len())?.start;
+        let offset = byte_range(offset, data.len())?.start;
         Change::Write { offset, bytes: data.to_vec() }.apply(&mut lock(&self.0));
         Ok(())
     }

@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use database::{Change, Copy, Database, place, read_at};
+use database::{Change, Copy, Database, byte_range, read_at};
 
 use crate::kernel::{Life, fault::Moment, lock, rng::Stream};
 
@@ -321,7 +321,7 @@ impl redb::StorageBackend for Backend {
     }
 
     fn set_len(&self, len: u64) -> Result<(), io::Error> {
-        let length = place(len, 0)?.start;
+        let length = byte_range(len, 0)?.start;
         let grows = self.with(|database| Ok(length > database.seen.len()))?;
         if grows {
             check_space(&self.disk.life)?;
@@ -345,9 +345,9 @@ impl redb::StorageBackend for Backend {
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), io::Error> {
         check_space(&self.disk.life)?;
-        let place = place(offset, data.len())?;
+        let byte_range = byte_range(offset, data.len())?;
         self.with(|database| {
-            database.change(Change::Write { offset: place.start, bytes: data.to_vec() });
+            database.change(Change::Write { offset: byte_range.start, bytes: data.to_vec() });
             Ok(())
         })
     }

@@ -107,5 +107,5 @@ fn bad_packs(stage: &Stage<'_, Script>) -> BTreeSet<ObjectName> {
         target.is_none_or(|target| store.disk(|disk| disk.unreadable(target, None).is_some()))
     };
     let found = stage.script().found.clone();
-    found.iter().filter(|key| matches!(key.place, ObjectPrefix::Pack(_))).filter(is_bad).map(|key| key.name).collect()
+    found.iter().filter(|key| matches!(key.prefix, ObjectPrefix::Pack(_))).filter(is_bad).map(|key| key.name).collect()
 }

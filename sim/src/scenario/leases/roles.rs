@@ -209,8 +209,8 @@ impl Client {
         if synced.is_err() {
             return Ok(());
         }
-        let place = ObjectPrefix::Pack(old.lease.domain);
-        let key = self.hand.name(&old.lease, place, b"late");
+        let prefix = ObjectPrefix::Pack(old.lease.domain);
+        let key = self.hand.name(&old.lease, prefix, b"late");
         let objects = vec![wire::PutRequest { key, len: 4 }];
         let mint = wire::MintPuts { lease: old.lease.id, repository: old.lease.repository, objects };
         invariant_refused("I9: a ticket under a lease that has ended", self.hand.ask_one(number, mint).await)
@@ -226,8 +226,8 @@ impl Client {
             (domain.context("another domain")?, client.context("another client")?)
         };
         let name = ObjectName { lease: lease.id, ..self.hand.name(lease, ObjectPrefix::Pack(domain), b"theirs").name };
-        for place in [ObjectPrefix::Pack(domain), ObjectPrefix::Index(domain), ObjectPrefix::Snapshot(client)] {
-            let key = place.object(name);
+        for prefix in [ObjectPrefix::Pack(domain), ObjectPrefix::Index(domain), ObjectPrefix::Snapshot(client)] {
+            let key = prefix.object(name);
             let get = wire::MintGets { repository: lease.repository, objects: vec![key] };
             invariant_refused(&format!("I10: a ticket to read {key}"), self.hand.ask(get).await)?;
             let objects = vec![wire::PutRequest { key, len: 6 }];

@@ -228,13 +228,13 @@ fn held(world: &World, node: Node) -> anyhow::Result<Held> {
     }
     let ledger = open("ledger")?;
     let image = ledger.begin_read()?;
-    let place = image.open_table(META)?.get("place")?.map(|place| place.value().to_vec());
+    let log_position = image.open_table(META)?.get("place")?.map(|log_position| log_position.value().to_vec());
     let mut parts = Parts::new();
     for row in image.open_table(PARTS)?.iter()? {
         let (key, part) = row?;
         parts.insert(key.value().to_vec(), part.value().to_vec());
     }
-    Ok(Held { records, entries, image: place.map(|place| (place, parts)) })
+    Ok(Held { records, entries, image: log_position.map(|log_position| (log_position, parts)) })
 }
 
 fn check_disks(world: &World) -> anyhow::Result<()> {

@@ -144,7 +144,7 @@ async fn forget_lies(me: &Player<Script>, operator: &Operator) -> anyhow::Result
 fn release_old_snapshots(me: &Player<Script>, id: ClientId) {
     let objects = me.script().store.objects();
     let keys = objects.keys().filter_map(|target| object_key(target));
-    let mut commits: Vec<_> = keys.filter(|key| key.place == ObjectPrefix::Snapshot(id)).map(|key| key.name).collect();
+    let mut commits: Vec<_> = keys.filter(|key| key.prefix == ObjectPrefix::Snapshot(id)).map(|key| key.name).collect();
     commits.sort_unstable();
     commits.pop();
     for name in commits {

@@ -113,8 +113,8 @@ impl Hand {
     }
 
     /// The key of an object with these bytes under this lease.
-    pub fn name(&self, lease: &Lease, place: ObjectPrefix, bytes: &[u8]) -> ObjectKey {
-        place.object(ObjectName { lease: lease.id, hash: Sha256::of(bytes) })
+    pub fn name(&self, lease: &Lease, prefix: ObjectPrefix, bytes: &[u8]) -> ObjectKey {
+        prefix.object(ObjectName { lease: lease.id, hash: Sha256::of(bytes) })
     }
 
     /// Builds the body of a commit without files.

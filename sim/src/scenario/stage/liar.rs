@@ -171,8 +171,9 @@ fn untruths(hand: &Hand, lease: Option<&Lease>, other: ClientId) -> Vec<wire::Re
         shared.map(|segment| ObjectPrefix::Index(domain).object(segment.name)).take(limits::REPORT_OBJECTS_MAX / 2);
     let mut lost: Vec<ObjectKey> = shared.collect();
     lost.resize_with(limits::REPORT_OBJECTS_MAX, || ObjectPrefix::Pack(domain).object(name()));
-    let places = [ObjectPrefix::Pack(domain), ObjectPrefix::Index(domain), ObjectPrefix::Snapshot(other)];
-    let huge = places.map(|place| wire::PutRequest { key: place.object(name()), len: limits::OBJECT_BYTES_MAX as u64 });
+    let prefixes = [ObjectPrefix::Pack(domain), ObjectPrefix::Index(domain), ObjectPrefix::Snapshot(other)];
+    let huge =
+        prefixes.map(|prefix| wire::PutRequest { key: prefix.object(name()), len: limits::OBJECT_BYTES_MAX as u64 });
     let facts = CommitFacts {
         lease: id,
         object: name(),
@@ -195,7 +196,7 @@ fn untruths(hand: &Hand, lease: Option<&Lease>, other: ClientId) -> Vec<wire::Re
         wire::Acknowledge { token: TokenId(rng.array()) }.into(),
         wire::Configure {}.into(),
         wire::MintPuts { lease: id, repository, objects: huge.to_vec() }.into(),
-        wire::MintGets { repository, objects: places.map(|place| place.object(name())).to_vec() }.into(),
+        wire::MintGets { repository, objects: prefixes.map(|prefix| prefix.object(name())).to_vec() }.into(),
         wire::Commit { repository, commit: facts }.into(),
         wire::ListSnapshots { client: Some(other), after: None }.into(),
         wire::CheckStorage { repository }.into(),

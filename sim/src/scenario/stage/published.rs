@@ -42,7 +42,7 @@ pub fn invariant_published_rows_are_true(
 pub fn invariant_pack_is_never_published(world: &World, index: &IndexKeys, pack: ObjectName) -> anyhow::Result<()> {
     for target in world.store().objects().into_keys() {
         let key = target.find("domain/").and_then(|start| target[start..].parse::<ObjectKey>().ok());
-        let Some(ObjectKey { place: ObjectPrefix::Index(_), name }) = key.filter(|key| key.name.lease.is_claim())
+        let Some(ObjectKey { prefix: ObjectPrefix::Index(_), name }) = key.filter(|key| key.name.lease.is_claim())
         else {
             continue;
         };

@@ -124,10 +124,10 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     stage.world.boot_all();
 
     stage.wait("first backups", |script| script.seen == Some(0) && script.snapshots() >= CLIENTS as usize)?;
-    for (place, node) in order.iter().enumerate() {
+    for (index, node) in order.iter().enumerate() {
         stage.script().newer[node.0 as usize] = true;
         stage.restart(*node);
-        stage.wait("new program at work", |script| script.seen == Some(place + 1))?;
+        stage.wait("new program at work", |script| script.seen == Some(index + 1))?;
         let before = stage.script().snapshots();
         stage.wait("backups beside it", |script| script.snapshots() > before)?;
     }

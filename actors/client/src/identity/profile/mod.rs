@@ -88,9 +88,9 @@ impl Profile {
         if !disk.exists(clone_detection::FILE).map_err(|error| small_file::failure("read", disk, &error))? {
             return Ok(());
         }
-        let place = disk.location();
+        let directory = disk.location();
         Err(Failure::invalid(format!(
-            "the file {FILE} in {place}, which holds the client's keys, is missing: restore it from a copy. If you \
+            "the file {FILE} in {directory}, which holds the client's keys, is missing: restore it from a copy. If you \
              have no copy, run `nuthatch recover` with the client's recovery kit; nothing else can decrypt its \
              backups. To enroll as a new client, use another data directory"
         )))

@@ -152,7 +152,7 @@ impl FallbackObjects {
         }
         let not_copied =
             || RepoError::new(Kind::NotFound, format!("the storage is unreachable, and no copy has {key}"));
-        if is_snapshot_copied && matches!(key.place, ObjectPrefix::Index(_)) {
+        if is_snapshot_copied && matches!(key.prefix, ObjectPrefix::Index(_)) {
             return Err(not_copied());
         }
         // A pack may be newly repacked, but the copy may also have lost it, so the primary gets its usual retries.

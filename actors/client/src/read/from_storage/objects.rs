@@ -146,7 +146,7 @@ impl Objects for StoredObjects {
     }
 
     async fn get(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError> {
-        if range.is_some() || !matches!(key.place, ObjectPrefix::Snapshot(_)) {
+        if range.is_some() || !matches!(key.prefix, ObjectPrefix::Snapshot(_)) {
             return self.fetch(key, range).await;
         }
         if let Some(bytes) = self.fetched_commit(key) {

@@ -281,7 +281,7 @@ impl<'a> Search<'a> {
     fn set_aside_orphans(&mut self) {
         let Found { chain, damaged, orphaned, newer, .. } = &mut self.found;
         let is_left_behind = |key: &ObjectKey| {
-            let ObjectPrefix::Snapshot(client) = key.place else { return false };
+            let ObjectPrefix::Snapshot(client) = key.prefix else { return false };
             let Some(bytes) = self.objects.fetched_commit(key) else { return false };
             CommitBody::with_key_certificate(&bytes, &client)
                 .is_ok_and(|(commit, _)| chain.has_left_behind(client, key.name.lease, commit.sequence))
@@ -308,14 +308,14 @@ impl<'a> Search<'a> {
 
 /// Builds an error that explains why no commits were found.
 async fn nothing(objects: &StoredObjects, storage: &Storage, lacks: &str) -> RepoError {
-    let place = format!("{}/{}", storage.bucket, storage.prefix);
-    let place = place.trim_end_matches('/');
+    let location = format!("{}/{}", storage.bucket, storage.prefix);
+    let location = location.trim_end_matches('/');
     match objects.whole(MARKER, limits::MARKER_BYTES_MAX).await {
-        Ok(_) => RepoError::new(Kind::NotFound, format!("{place} has {lacks}")),
+        Ok(_) => RepoError::new(Kind::NotFound, format!("{location} has {lacks}")),
         Err(error) if error.kind == Kind::NotFound => RepoError::new(
             Kind::NotFound,
             format!(
-                "{place} holds no repository: use --prefix to name the part of the bucket that contains `client` and \
+                "{location} holds no repository: use --prefix to name the part of the bucket that contains `client` and \
                  `domain`. If the prefix is right, the storage currently appears empty. If its objects were deleted, \
                  `nuthatch storage undelete` brings them back on a versioned bucket, and `nuthatch node restore-trash` \
                  on the built-in storage"

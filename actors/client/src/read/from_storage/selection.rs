@@ -181,7 +181,7 @@ impl Selection {
 fn by_client(listed: Vec<(String, u64)>) -> BTreeMap<ClientId, Vec<ObjectName>> {
     let mut clients: BTreeMap<ClientId, Vec<ObjectName>> = BTreeMap::new();
     for key in listed.into_iter().filter_map(|(path, _)| path.parse::<ObjectKey>().ok()) {
-        if let ObjectPrefix::Snapshot(client) = key.place {
+        if let ObjectPrefix::Snapshot(client) = key.prefix {
             clients.entry(client).or_default().push(key.name);
         }
     }

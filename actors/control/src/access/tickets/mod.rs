@@ -36,11 +36,11 @@ pub fn may_put(ledger: &Ledger, client: &ClientId, request: &MintPuts) -> Result
 pub fn may_get(ledger: &Ledger, client: &ClientId, request: &MintGets) -> Result<(), Failure> {
     check_count(request.objects.len())?;
     let enrollment = enrollment(ledger, client)?;
-    let was_own = |key: &ObjectKey| match key.place {
+    let was_own = |key: &ObjectKey| match key.prefix {
         ObjectPrefix::Snapshot(whose) => ledger.inherits_object(client, &whose, &key.name),
         _ => false,
     };
-    match request.objects.iter().find(|key| !is_own(enrollment, key.place) && !was_own(key)) {
+    match request.objects.iter().find(|key| !is_own(enrollment, key.prefix) && !was_own(key)) {
         None => Ok(()),
         Some(key) => Err(Failure::denied(format!("{key} belongs to another client or domain"))),
     }
@@ -48,7 +48,7 @@ pub fn may_get(ledger: &Ledger, client: &ClientId, request: &MintGets) -> Result
 
 /// Checks that a guest of `owner` may have these read tickets. Commits are refused, since they contain the key ring.
 pub fn guest_may_get(ledger: &Ledger, owner: &ClientId, request: &MintGets) -> Result<(), Failure> {
-    match request.objects.iter().find(|key| matches!(key.place, ObjectPrefix::Snapshot(_))) {
+    match request.objects.iter().find(|key| matches!(key.prefix, ObjectPrefix::Snapshot(_))) {
         None => may_get(ledger, owner, request),
         Some(key) => Err(Failure::denied(format!("{key} is not shared"))),
     }
@@ -63,7 +63,7 @@ pub fn may_report(ledger: &Ledger, client: &ClientId, request: &Report) -> Resul
             limits::REPORT_OBJECTS_MAX
         )));
     }
-    match request.objects.iter().find(|key| !is_own(enrollment, key.place)) {
+    match request.objects.iter().find(|key| !is_own(enrollment, key.prefix)) {
         None => Ok(()),
         Some(key) => Err(Failure::denied(format!("{key} belongs to another client or domain"))),
     }
@@ -71,13 +71,13 @@ pub fn may_report(ledger: &Ledger, client: &ClientId, request: &Report) -> Resul
 
 fn check_put(enrollment: &Enrollment, lease: &OpenLease, object: &PutRequest) -> Result<(), Failure> {
     let PutRequest { key, len } = object;
-    if !is_own(enrollment, key.place) {
+    if !is_own(enrollment, key.prefix) {
         return Err(Failure::denied(format!("{key} belongs to another client or domain")));
     }
     if key.name.lease != lease.id {
         return Err(Failure::denied(format!("{key} does not belong to lease {}", lease.id)));
     }
-    let most = match key.place {
+    let most = match key.prefix {
         ObjectPrefix::Snapshot(_) => limits::COMMIT_BYTES_MAX,
         _ => limits::OBJECT_BYTES_MAX,
     };
@@ -91,8 +91,8 @@ fn check_put(enrollment: &Enrollment, lease: &OpenLease, object: &PutRequest) ->
 }
 
 /// Whether a prefix belongs to the client or its domain.
-fn is_own(enrollment: &Enrollment, place: ObjectPrefix) -> bool {
-    match place {
+fn is_own(enrollment: &Enrollment, prefix: ObjectPrefix) -> bool {
+    match prefix {
         ObjectPrefix::Pack(domain) | ObjectPrefix::Index(domain) => domain == enrollment.domain,
         ObjectPrefix::Snapshot(client) => client == enrollment.client,
     }

@@ -7,15 +7,15 @@ use protocol::{
 use super::*;
 use crate::testing::{DOMAIN, client, commit_of, enrolled, grant, object, repository};
 
-fn key(place: ObjectPrefix, lease: LeaseId) -> ObjectKey {
-    place.object(object(lease, 1))
+fn key(prefix: ObjectPrefix, lease: LeaseId) -> ObjectKey {
+    prefix.object(object(lease, 1))
 }
 
-fn own_places() -> [ObjectPrefix; 3] {
+fn own_prefixes() -> [ObjectPrefix; 3] {
     [ObjectPrefix::Pack(DOMAIN), ObjectPrefix::Index(DOMAIN), ObjectPrefix::Snapshot(client(0))]
 }
 
-fn foreign_places() -> [ObjectPrefix; 3] {
+fn foreign_prefixes() -> [ObjectPrefix; 3] {
     let domain = DomainId([8; 16]);
     [ObjectPrefix::Pack(domain), ObjectPrefix::Index(domain), ObjectPrefix::Snapshot(client(1))]
 }
@@ -34,12 +34,12 @@ fn client_writes_only_its_own_prefixes_under_its_own_lease() {
     let mut ledger = enrolled(2);
     let lease = grant(&mut ledger, 0, 1).id;
     let put = |request: &MintPuts| code(may_put(&ledger, &client(0), request));
-    assert_eq!(put(&puts(lease, own_places().map(|place| key(place, lease)), 1)), Ok(()));
-    for place in foreign_places() {
+    assert_eq!(put(&puts(lease, own_prefixes().map(|prefix| key(prefix, lease)), 1)), Ok(()));
+    for prefix in foreign_prefixes() {
         assert_eq!(
-            put(&puts(lease, [key(own_places()[0], lease), key(place, lease)], 1)),
+            put(&puts(lease, [key(own_prefixes()[0], lease), key(prefix, lease)], 1)),
             Err(Code::Denied),
-            "{place:?}"
+            "{prefix:?}"
         );
     }
     let earlier = LeaseId { index: lease.index - 1, ..lease };
@@ -102,8 +102,8 @@ fn a_client_reports_a_few_packs_and_segments_that_it_could_use() {
     {
         assert_eq!(report(vec![pack; count]), expected);
     }
-    for place in foreign_places() {
-        assert_eq!(report(vec![pack, key(place, lease)]), Err(Code::Denied), "{place:?}");
+    for prefix in foreign_prefixes() {
+        assert_eq!(report(vec![pack, key(prefix, lease)]), Err(Code::Denied), "{prefix:?}");
     }
 }
 
@@ -111,13 +111,13 @@ fn a_client_reports_a_few_packs_and_segments_that_it_could_use() {
 fn a_client_reads_its_domain_and_its_own_snapshots() {
     let ledger = enrolled(2);
     let lease = LeaseId { incarnation: 0, index: 0 };
-    let get = |places: &[ObjectPrefix]| {
-        let objects = places.iter().map(|place| key(*place, lease)).collect();
+    let get = |prefixes: &[ObjectPrefix]| {
+        let objects = prefixes.iter().map(|prefix| key(*prefix, lease)).collect();
         code(may_get(&ledger, &client(0), &MintGets { repository: repository(1), objects }))
     };
-    assert_eq!(get(&own_places()), Ok(()), "under whichever lease it was written");
-    for place in foreign_places() {
-        assert_eq!(get(&[own_places()[0], place]), Err(Code::Denied), "{place:?}");
+    assert_eq!(get(&own_prefixes()), Ok(()), "under whichever lease it was written");
+    for prefix in foreign_prefixes() {
+        assert_eq!(get(&[own_prefixes()[0], prefix]), Err(Code::Denied), "{prefix:?}");
     }
     let stranger = MintGets { repository: repository(1), objects: vec![] };
     assert_eq!(code(may_get(&ledger, &client(9), &stranger)), Err(Code::Denied));

@@ -55,8 +55,8 @@ fn snapshots_are_attested_once_and_again_when_suspects_change() {
     attest(&mut ledger, 2, 0, &[], false).unwrap();
 
     let lost = object(grant(&mut ledger, 0, 1).id, 9);
-    let place = (repository(1), DOMAIN);
-    let suspect = Command::MarkSuspect { repository: place.0, domain: place.1, objects: vec![missing(lost)] };
+    let domain_key = (repository(1), DOMAIN);
+    let suspect = Command::MarkSuspect { repository: domain_key.0, domain: domain_key.1, objects: vec![missing(lost)] };
     assert_eq!(apply(&mut ledger, 1, suspect), Ok(Applied::SuspectMarked(1)));
     assert_eq!(due(&ledger), [first, second]);
     attest(&mut ledger, 2, 0, &[], false).unwrap();
@@ -71,17 +71,18 @@ fn snapshots_are_attested_once_and_again_when_suspects_change() {
     let of = |number, after| ledger.attests(Some(client(number)), after).count();
     assert_eq!((of(0, None), of(1, None), of(0, Some((client(0), repository(1))))), (1, 0, 0));
     let objects = vec![ObjectPrefix::Pack(DOMAIN).object(lost)];
-    apply(&mut ledger, 1, Command::ClearSuspect { repository: place.0, domain: place.1, objects }).unwrap();
+    apply(&mut ledger, 1, Command::ClearSuspect { repository: domain_key.0, domain: domain_key.1, objects }).unwrap();
     assert_eq!(due(&ledger), [first], "it may be whole since");
     attest(&mut ledger, 3, 1, &[], false).unwrap();
     // Any snapshot may need a newly lost pack, so all are due again.
-    let suspect = Command::MarkSuspect { repository: place.0, domain: place.1, objects: vec![missing(lost)] };
+    let suspect = Command::MarkSuspect { repository: domain_key.0, domain: domain_key.1, objects: vec![missing(lost)] };
     apply(&mut ledger, 1, suspect).unwrap();
     assert_eq!((due(&ledger), shown(&ledger)), (vec![first, second, third], Some(0)));
     // A suspect commit does not make snapshots due again.
     attest(&mut ledger, 3, 2, &[], false).unwrap();
     let own = Suspect { key: ObjectPrefix::Snapshot(client(0)).object(lost), is_missing: true };
-    apply(&mut ledger, 1, Command::MarkSuspect { repository: place.0, domain: place.1, objects: vec![own] }).unwrap();
+    apply(&mut ledger, 1, Command::MarkSuspect { repository: domain_key.0, domain: domain_key.1, objects: vec![own] })
+        .unwrap();
     assert!(due(&ledger).is_empty());
     // A result that names an unknown snapshot, sequence number or epoch is refused.
     for (through, epoch, lacking) in [(3, 3, &[SnapshotId([0; 32])][..]), (4, 3, &[]), (3, 4, &[])] {

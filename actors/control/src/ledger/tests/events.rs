@@ -166,9 +166,9 @@ impl History {
                 terms: POOL.terms[&(token, terms)].clone(),
                 redemption: POOL.redemptions[&(token, joiner)].clone(),
             },
-            Event::Grant { client: number, repository: place, series: of, attempt, after } => Command::GrantLease {
+            Event::Grant { client: number, repository: storage, series: of, attempt, after } => Command::GrantLease {
                 client: client(number),
-                repository: repository(place),
+                repository: repository(storage),
                 series: series_id(of),
                 attempt: AttemptId([attempt; 16]),
                 after: after.and_then(|back| self.lease(back)).map(|(_, lease)| lease.id),
@@ -260,7 +260,7 @@ impl History {
 
     /// The lease granted for an attempt, if the ledger must still remember it.
     fn granted_for(&self, client: &ClientId, repository: &RepositoryId, attempt: &AttemptId) -> Option<LeaseId> {
-        let of = self.attempts.iter().rev().filter(|(by, place, ..)| by == client && place == repository);
+        let of = self.attempts.iter().rev().filter(|(by, storage, ..)| by == client && storage == repository);
         of.take(limits::ATTEMPTS_KEPT_MAX).find(|(_, _, known, _)| known == attempt).map(|(.., lease)| *lease)
     }
 

@@ -309,9 +309,9 @@ fn a_new_lease_fences_the_old_one_of_its_repository() {
 #[test]
 fn leases_of_one_entry_have_different_ids() {
     let mut ledger = enrolled(2);
-    let grants = [(0, 1, 1), (0, 2, 2), (1, 1, 3), (0, 1, 4)].map(|(number, place, attempt)| Command::GrantLease {
+    let grants = [(0, 1, 1), (0, 2, 2), (1, 1, 3), (0, 1, 4)].map(|(number, storage, attempt)| Command::GrantLease {
         client: client(number),
-        repository: repository(place),
+        repository: repository(storage),
         series: series_id(0),
         attempt: AttemptId([attempt; 16]),
         after: None,

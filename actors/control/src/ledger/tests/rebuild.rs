@@ -65,9 +65,9 @@ fn rebuild_restores_committed_state_in_a_new_incarnation() {
     let mut new = admitted();
     let charter = charter_of(&items, INCARNATION + 1);
     assert_eq!(found(&mut new, &charter), Ok(Applied::Imported(0)));
-    for (place, item) in (0..).zip(&items) {
+    for (index, item) in (0..).zip(&items) {
         assert!(new.is_importing());
-        assert_eq!(import(&mut new, place, std::slice::from_ref(item)), Ok(Applied::Imported(place + 1)));
+        assert_eq!(import(&mut new, index, std::slice::from_ref(item)), Ok(Applied::Imported(index + 1)));
     }
     assert!(!new.is_importing());
     assert!(new.enrollments().eq(old.enrollments()));

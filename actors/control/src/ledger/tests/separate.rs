@@ -135,7 +135,7 @@ proptest! {
                     Clones::default()
                 }
                 Event::Again(ago) => match said.len().checked_sub(ago + 1) {
-                    Some(place) => machines.record_presence(&said[place], UnixMillis(now * DAY)),
+                    Some(index) => machines.record_presence(&said[index], UnixMillis(now * DAY)),
                     None => Clones::default(),
                 },
             };

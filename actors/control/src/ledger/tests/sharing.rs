@@ -379,7 +379,7 @@ fn private_suspects_are_exempt_from_the_limit_and_only_in_their_clients_view() {
     };
     assert_eq!(suspect(names.iter().copied().map(missing_segment).collect()), Ok(Applied::SuspectMarked(1)));
     // Commits do not count against the limit either.
-    let alone = |place: ObjectPrefix, hash| names.iter().map(move |name| place.object(object(name.lease, hash)));
+    let alone = |prefix: ObjectPrefix, hash| names.iter().map(move |name| prefix.object(object(name.lease, hash)));
     let keys = alone(ObjectPrefix::Snapshot(client(0)), 2).chain(alone(ObjectPrefix::Snapshot(client(0)), 3));
     assert_eq!(suspect(keys.map(|key| Suspect { key, is_missing: true }).collect()), Ok(Applied::SuspectMarked(2)));
     assert_eq!(suspect(vec![missing(names[0])]), Ok(Applied::SuspectMarked(3)));
@@ -401,8 +401,8 @@ fn suspect_does_not_affect_other_objects_of_the_same_name() {
     let repository = repository(1);
     let domain = DOMAIN;
     let before = ledger.reuse(&repository, &domain).unwrap().own().clone();
-    let mut suspect = |place: ObjectPrefix| {
-        let objects = vec![Suspect { key: place.object(own), is_missing: true }];
+    let mut suspect = |prefix: ObjectPrefix| {
+        let objects = vec![Suspect { key: prefix.object(own), is_missing: true }];
         apply(&mut ledger, 1, Command::MarkSuspect { repository, domain, objects }).unwrap();
         let reuse = ledger.reuse(&repository, &domain).unwrap();
         (reuse.is_segment_suspect(&own), *reuse.own() == before, reuse.suspects().count())

@@ -86,7 +86,7 @@ fn a_floor_explains_the_dropped_commits_of_its_own_chain_and_no_later_one() {
 
     // The ledger loses a record above the floor, and never knew a second commit under a recorded lease.
     ledger.holder(&client(0)).unwrap().chains.get_mut(&repository(1)).unwrap().snapshots.remove(&8);
-    let twin = listed[8].place.object(object(listed[8].name.lease, 7));
+    let twin = listed[8].prefix.object(object(listed[8].name.lease, 7));
     let of_other_client = ObjectPrefix::Snapshot(client(1)).object(listed[1].name);
     listed.extend([twin, of_other_client]);
     let strays = ledger.stray_commits(&repository(1), &DOMAIN, &listed);

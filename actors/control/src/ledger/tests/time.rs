@@ -137,9 +137,9 @@ proptest! {
         let mut dated = Vec::new();
         let mut slack = limits::READING_MS;
         for (pauses, ahead) in [(&before, 0), (&wrong, ahead), (&after, 0)] {
-            for (place, pause) in pauses.iter().enumerate() {
+            for (index, pause) in pauses.iter().enumerate() {
                 now += pause;
-                if std::ptr::eq(pauses, &after) && place == 0 {
+                if std::ptr::eq(pauses, &after) && index == 0 {
                     slack += pause;
                 }
                 let last = time.cluster_time();

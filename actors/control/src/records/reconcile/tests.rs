@@ -171,7 +171,7 @@ fn answers_to_something_else_are_refused() {
     let hashes = |hashes: Vec<Hash>| Content::Hashes(hashes);
     let low = Hash([0; 32]);
     let high = Hash([0xff; 32]);
-    let part = |place: usize, content| Part { range: ranges[place], content };
+    let part = |index: usize, content| Part { range: ranges[index], content };
     let mut close = low;
     let many = (0..=limits::RANGE_HASHES_MAX as u8).map(|number| {
         close.0[31] = number;
@@ -204,7 +204,7 @@ fn hashes_that_share_all_digits_are_one_list() {
     let hashes: Set = (0..80).map(|number| Hash([&[3; 31][..], &[number]].concat().try_into().unwrap())).collect();
     let mut all = trie(&hashes);
     let range =
-        (0..Prefix::DIGITS_MAX).fold(Prefix::ALL, |range, place| range.child([0, 3][usize::from(place) % 2]).unwrap());
+        (0..Prefix::DIGITS_MAX).fold(Prefix::ALL, |range, index| range.child([0, 3][usize::from(index) % 2]).unwrap());
     assert_eq!(all.fingerprint(range), fingerprint_of_hashes(&hashes));
     assert_eq!(all.content(range), Content::Hashes(hashes.iter().copied().collect()));
     assert_eq!(all.fingerprint(Prefix::ALL), by_rule(&hashes, Prefix::ALL));

@@ -110,10 +110,10 @@ impl<T: Hashed> Trie<T> {
     /// The lowest node that holds all of a range, and whether it holds nothing else.
     fn node(&self, range: Prefix) -> (&Node<T>, bool) {
         let mut node = &self.0;
-        for place in 0..range.digits() {
+        for position in 0..range.digits() {
             match &node.below {
                 Below::Few(_) => return (node, false),
-                Below::Parts(parts) => node = &parts[range.digit(place)],
+                Below::Parts(parts) => node = &parts[range.digit(position)],
             }
         }
         (node, true)
@@ -130,8 +130,8 @@ impl<T: Hashed> Node<T> {
         let inserted = match &mut self.below {
             Below::Few(few) => match position(few, item.hash()) {
                 Ok(_) => false,
-                Err(place) => {
-                    few.insert(place, item);
+                Err(index) => {
+                    few.insert(index, item);
                     true
                 }
             },

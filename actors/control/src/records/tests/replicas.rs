@@ -59,10 +59,10 @@ impl Network {
             Event::Begin(from, to) if from != to => self.begin(from, to),
             Event::Begin(..) => {}
             Event::Arrive(number) | Event::Repeat(number) | Event::Lose(number) if !self.packets.is_empty() => {
-                let place = number % self.packets.len();
+                let index = number % self.packets.len();
                 let packet = match event {
-                    Event::Repeat(_) => self.packets[place].clone(),
-                    _ => self.packets.remove(place),
+                    Event::Repeat(_) => self.packets[index].clone(),
+                    _ => self.packets.remove(index),
                 };
                 if !matches!(event, Event::Lose(_)) {
                     self.arrive(packet);

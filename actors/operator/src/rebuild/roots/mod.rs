@@ -105,7 +105,7 @@ pub async fn find(
             continue;
         };
         roots.incarnation = roots.incarnation.max(key.name.lease.incarnation);
-        let ObjectPrefix::Snapshot(client) = key.place else { continue };
+        let ObjectPrefix::Snapshot(client) = key.prefix else { continue };
         let Some(enrollment) = clients.get(&client) else {
             roots.unknown.insert(client);
             continue;

@@ -124,7 +124,7 @@ impl Shelf {
         let bytes = CommitObject::seal(&body, &client.signer);
         let hash = Sha256::of(&bytes);
         let name = ObjectName { lease, hash };
-        self.objects.insert(ObjectKey { place: ObjectPrefix::Snapshot(client.id()), name }.to_string(), bytes);
+        self.objects.insert(ObjectKey { prefix: ObjectPrefix::Snapshot(client.id()), name }.to_string(), bytes);
         SnapshotId(hash.0)
     }
 }

@@ -153,7 +153,7 @@ impl Work {
             return INTERVAL;
         }
         let now = self.context.env.clock.monotonic();
-        self.targets.values_mut().filter_map(|place| place.last.as_mut()).for_each(|last| last.written.forget(now));
+        self.targets.values_mut().filter_map(|target| target.last.as_mut()).for_each(|last| last.written.forget(now));
         let mut pause = INTERVAL;
         if let Some(state) = self.fingerprint() {
             let due = self.due(&state, now);
@@ -178,7 +178,7 @@ impl Work {
             let id = done.as_ref().map_or_else(|error| error.id(), |(id, _)| *id);
             let Some(storage) = self.busy.remove(&id) else { continue };
             match done {
-                Ok((_, (place, done))) => self.handle_result(storage, place, done),
+                Ok((_, (target, done))) => self.handle_result(storage, target, done),
                 Err(error) => {
                     self.handle_result(storage, BackupTarget::default(), Done::Failed(error.to_string().into()))
                 }
@@ -198,9 +198,9 @@ impl Work {
         self.targets.retain(|storage, _| known.contains(storage));
         self.newest.retain(|storage, _| known.contains(storage));
         self.troubles.retain(|about, _| about.is_none_or(|storage| known.contains(&storage)));
-        let ready = self.targets.iter().filter(|(_, place)| place.rests_until <= now);
+        let ready = self.targets.iter().filter(|(_, target)| target.rests_until <= now);
         let ready: Vec<(RepositoryId, Option<Last>)> =
-            ready.map(|(storage, place)| (*storage, place.last(now))).collect();
+            ready.map(|(storage, target)| (*storage, target.last(now))).collect();
         let is_well = |storage: &RepositoryId| !self.troubles.contains_key(&Some(*storage));
         let asks = self.context.backups_asked.load(Ordering::Relaxed);
         let all = ready.iter().any(|(storage, last)| is_well(storage) && is_due(last.as_ref(), state, asks));
@@ -210,41 +210,41 @@ impl Work {
 
     fn begin(&mut self, storage: RepositoryId, content: &Arc<Content>) {
         self.context.backups_asked.store(false, Ordering::Relaxed);
-        let Some(place) = self.targets.remove(&storage) else { return };
+        let Some(target) = self.targets.remove(&storage) else { return };
         let context = self.context.clone();
         let content = content.clone();
-        let task = self.at_work.spawn(async move { place.write(&context, &storage, &content).await });
+        let task = self.at_work.spawn(async move { target.write(&context, &storage, &content).await });
         self.busy.insert(task.id(), storage);
     }
 
     /// Handles the result of a storage's task.
-    fn handle_result(&mut self, storage: RepositoryId, mut place: BackupTarget, done: Done) {
+    fn handle_result(&mut self, storage: RepositoryId, mut target: BackupTarget, done: Done) {
         let now = self.context.env.clock.monotonic();
         match done {
             Done::Tidied => {}
             Done::Failed(Failed { why, bytes }) => {
                 // Retry sooner while there is no backup at all.
                 let rest = if self.newest.is_empty() { AFTER_TROUBLE } else { RETRY_DELAY };
-                place.rests_until = now + rest.max(time_for(bytes));
+                target.rests_until = now + rest.max(time_for(bytes));
                 self.trouble(Some(storage), Some(why), now);
             }
             Done::Written(backup, records) => {
                 self.newest.insert(storage, (backup, records));
                 self.trouble(Some(storage), None, now);
-                if let (Ok(store), Some(last)) = (self.context.secrets.store(&storage), &place.last) {
+                if let (Ok(store), Some(last)) = (self.context.secrets.store(&storage), &target.last) {
                     let env = self.context.env.clone();
                     let newest = last.written.head;
                     let cluster = *self.context.log.ledger().read().cluster();
                     let task = self.at_work.spawn(async move {
-                        place.heads.tidy(&env, &*store, &cluster, &newest).await;
-                        (place, Done::Tidied)
+                        target.heads.tidy(&env, &*store, &cluster, &newest).await;
+                        (target, Done::Tidied)
                     });
                     self.busy.insert(task.id(), storage);
                     return;
                 }
             }
         }
-        self.targets.insert(storage, place);
+        self.targets.insert(storage, target);
     }
 
     /// Sets or clears the failure of one storage, or with `None` of all.

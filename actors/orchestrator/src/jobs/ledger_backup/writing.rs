@@ -219,9 +219,9 @@ impl Written {
 }
 
 /// Whether the storage has this object with the expected length. `None` if it gives no clear answer.
-async fn has(env: &Env, store: &dyn ObjectStore, place: &str, name: &ObjectName, len: u64) -> Option<bool> {
+async fn has(env: &Env, store: &dyn ObjectStore, directory: &str, name: &ObjectName, len: u64) -> Option<bool> {
     for _ in 0..CHECK_ATTEMPTS_MAX {
-        match tokio::time::timeout(TIMEOUT, store.head(&format!("{place}/{name}"))).await {
+        match tokio::time::timeout(TIMEOUT, store.head(&format!("{directory}/{name}"))).await {
             Ok(Ok(found)) => return Some(found == len),
             Ok(Err(StoreError::NotFound { .. })) => return Some(false),
             _ => env.clock.sleep(PAUSE).await,
@@ -406,12 +406,12 @@ fn named(head: &Head, bytes: &[u8]) -> ObjectName {
 async fn put(
     env: &Env,
     store: &dyn ObjectStore,
-    place: &str,
+    directory: &str,
     head: &Head,
     bytes: &Bytes,
 ) -> Result<ObjectName, Reason> {
     let named = named(head, bytes);
-    let path = format!("{place}/{named}");
+    let path = format!("{directory}/{named}");
     let put = async {
         for _ in 1..PUTS_MAX {
             match store.put_new(&path, bytes.clone()).await {

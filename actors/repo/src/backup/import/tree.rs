@@ -166,9 +166,9 @@ impl Tree {
         let mut shared = (0..=first.len()).take_while(|&len| split.iter().all(|it| it.starts_with(&first[..len])));
         let Some(len) = shared.find(|&len| self.is_within(self.root, split.iter().map(|it| &it[len..]).collect()))
         else {
-            let Some(places) = self.full_paths(&split) else { return Ok(self.derive_sources()) };
+            let Some(inodes_by_path) = self.full_paths(&split) else { return Ok(self.derive_sources()) };
             self.root = self.implied_directory();
-            for (path, inode) in places {
+            for (path, inode) in inodes_by_path {
                 let Some((name, parents)) = path.split_last() else { continue };
                 let parent = self.make_directories(parents, &mut Vec::new());
                 self.insert(parent, name.clone(), inode);
@@ -186,19 +186,20 @@ impl Tree {
     /// Finds the full path of each name in the root, as after `tar -C /srv www -C /var mail`. Returns `None` if a name
     /// fits no source or several, or would replace another entry.
     fn full_paths<'a>(&self, sources: &'a [Vec<Blob>]) -> Option<BTreeMap<&'a [Blob], usize>> {
-        let mut places = BTreeMap::new();
+        let mut inodes_by_path = BTreeMap::new();
         for (name, &inode) in self.children(self.root).filter(|_| sources.len() <= PLACED_SOURCES_MAX)? {
             let paths = sources.iter().flat_map(|source| (1..=source.len()).map(move |len| &source[..len]));
             let mut paths: BTreeSet<&[Blob]> = paths.filter(|path| path.last() == Some(name)).collect();
             paths
                 .retain(|path| self.is_within(inode, sources.iter().filter_map(|it| it.strip_prefix(*path)).collect()));
-            places.insert(*paths.first().filter(|_| paths.len() == 1)?, inode);
+            inodes_by_path.insert(*paths.first().filter(|_| paths.len() == 1)?, inode);
         }
         let is_taken = |outer: usize, name: &Blob| self.children(outer).is_none_or(|names| names.contains_key(name));
         let collides = |path: &&[Blob]| {
-            (1..path.len()).any(|len| places.get(&path[..len]).is_some_and(|&outer| is_taken(outer, &path[len])))
+            (1..path.len())
+                .any(|len| inodes_by_path.get(&path[..len]).is_some_and(|&outer| is_taken(outer, &path[len])))
         };
-        (!places.keys().any(collides)).then_some(places)
+        (!inodes_by_path.keys().any(collides)).then_some(inodes_by_path)
     }
 
     /// Gives each implied directory the attributes that `local` finds at its path, except for the time.

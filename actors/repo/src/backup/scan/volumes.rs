@@ -22,8 +22,8 @@ pub struct Volumes {
 
 impl Volumes {
     /// Starts with the volume paths of the previous snapshot.
-    pub fn new(places: Vec<Blob>) -> Self {
-        Self { paths: places, ..Self::default() }
+    pub fn new(mount_points: Vec<Blob>) -> Self {
+        Self { paths: mount_points, ..Self::default() }
     }
 
     /// The volume number of `device`, seen in or at `directory`. `None` if the volume table is full.
@@ -31,19 +31,19 @@ impl Volumes {
         if let Some(number) = self.numbers.get(&device) {
             return Some(*number);
         }
-        let place = paths::blob(directory.as_os_str());
-        let is_known = |(number, was): &(u32, &Blob)| !self.met.contains(number) && **was == place;
+        let mount_point = paths::blob(directory.as_os_str());
+        let is_known = |(number, was): &(u32, &Blob)| !self.met.contains(number) && **was == mount_point;
         let numbered = || (0..).zip(&self.paths);
         let free = numbered().find(|(_, was)| was.0.is_empty());
-        let (number, _) = numbered().find(is_known).or(free).unwrap_or((self.paths.len() as u32, &place));
+        let (number, _) = numbered().find(is_known).or(free).unwrap_or((self.paths.len() as u32, &mount_point));
         let at = number as usize;
-        let bytes = self.paths.iter().map(|place| place.0.len()).sum::<usize>() + place.0.len();
+        let bytes = self.paths.iter().map(|mount_point| mount_point.0.len()).sum::<usize>() + mount_point.0.len();
         if at >= limits::VOLUMES_MAX || bytes > limits::VOLUMES_BYTES_MAX {
             return None;
         }
         match self.paths.get_mut(at) {
-            Some(was) => *was = place,
-            None => self.paths.push(place),
+            Some(was) => *was = mount_point,
+            None => self.paths.push(mount_point),
         }
         self.met.insert(number);
         self.numbers.insert(device, number);
@@ -57,15 +57,17 @@ impl Volumes {
 
     /// Whether the previous snapshot had a volume here that this backup has not seen.
     pub fn is_gone(&self, directory: &Path) -> bool {
-        let place = directory.as_os_str().as_encoded_bytes();
-        (0..).zip(&self.paths).any(|(number, was)| was.0 == place && !self.met.contains(&number))
+        let mount_point = directory.as_os_str().as_encoded_bytes();
+        (0..).zip(&self.paths).any(|(number, was)| was.0 == mount_point && !self.met.contains(&number))
     }
 
     /// The volume paths for the manifest. A complete backup frees the numbers of volumes that it has not seen.
     pub fn paths(&self, is_whole: bool) -> Vec<Blob> {
         let is_there = |number: &u32| !is_whole || self.met.contains(number);
-        let places = (0..).zip(&self.paths);
-        places.map(|(number, place)| if is_there(&number) { place.clone() } else { Blob::default() }).collect()
+        let mount_points = (0..).zip(&self.paths);
+        mount_points
+            .map(|(number, mount_point)| if is_there(&number) { mount_point.clone() } else { Blob::default() })
+            .collect()
     }
 }
 

@@ -72,9 +72,9 @@ impl Draws {
     pub fn sample<T: Clone>(&mut self, from: &[T], count: usize) -> Vec<T> {
         let mut all = from.to_vec();
         let count = count.min(all.len());
-        for place in 0..count {
-            let other = self.between(place, all.len() - 1);
-            all.swap(place, other);
+        for index in 0..count {
+            let other = self.between(index, all.len() - 1);
+            all.swap(index, other);
         }
         all.truncate(count);
         all

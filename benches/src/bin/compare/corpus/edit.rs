@@ -57,22 +57,22 @@ fn edit_tree(root: &Path, draws: &mut Draws) -> io::Result<()> {
 
 fn edit_image(path: &Path, draws: &mut Draws) -> io::Result<()> {
     let len = fs::metadata(path)?.len() as usize;
-    let mut places: Vec<usize> = (0..INSERTIONS).map(|_| draws.below(len)).collect();
-    places.sort_unstable();
+    let mut offsets: Vec<usize> = (0..INSERTIONS).map(|_| draws.below(len)).collect();
+    offsets.sort_unstable();
     let edited = path.with_extension("edited");
     let mut from = File::open(path)?;
     let mut to = File::create_new(&edited)?;
     let mut buffer = vec![0; MIB];
     let mut at = 0;
-    for place in places.into_iter().map(Some).chain([None]) {
-        let until = place.unwrap_or(len);
+    for offset in offsets.into_iter().map(Some).chain([None]) {
+        let until = offset.unwrap_or(len);
         while at < until {
             let piece = &mut buffer[..MIB.min(until - at)];
             from.read_exact(piece)?;
             to.write_all(piece)?;
             at += piece.len();
         }
-        if place.is_some() {
+        if offset.is_some() {
             let inserted = draws.between(1, 4096);
             to.write_all(&draws.noise(inserted))?;
         }

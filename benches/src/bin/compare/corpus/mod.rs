@@ -85,8 +85,8 @@ fn text(draws: &mut Draws, words: &[Vec<u8>]) -> Vec<u8> {
     while text.len() < TEXT_LEN {
         let indent = 4 * draws.between(0, 4);
         text.resize(text.len() + indent, b' ');
-        for place in 0..draws.between(2, 11) {
-            if place > 0 {
+        for index in 0..draws.between(2, 11) {
+            if index > 0 {
                 text.push(b' ');
             }
             text.extend_from_slice(draws.pick::<Vec<u8>>(words));
@@ -124,8 +124,8 @@ fn make_tree(root: &Path, draws: &mut Draws, texts: &[Vec<u8>], files: usize) ->
             let start = draws.below(TEXT_LEN);
             let mut content = cut(draws.pick::<Vec<u8>>(texts), start, len);
             for _ in 0..if len > 64 { 1 + len / 200 } else { 0 } {
-                let place = draws.below(len);
-                content[place] = draws.between(32, 126) as u8;
+                let index = draws.below(len);
+                content[index] = draws.between(32, 126) as u8;
             }
             content
         } else if kind < 0.95 {

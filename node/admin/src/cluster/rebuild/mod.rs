@@ -17,7 +17,7 @@ use node_session::{
     options::{args::RootChangeArgs, value_parsers},
     real_env::RealEnv,
     session::operator_env,
-    storage::{args::StoragePlaceArgs, read_place},
+    storage::{args::StorageLocationArgs, read_location},
     terminal::{json_help, output::Output},
 };
 use protocol::{names::ObjectName, record::Storage};
@@ -51,7 +51,7 @@ pub struct Args {
     #[arg(value_parser = value_parsers::candidate)]
     orchestrators: Vec<Candidate>,
     #[command(flatten)]
-    place: StoragePlaceArgs,
+    location: StorageLocationArgs,
     /// A copy of root.json. Use this to recreate the operator's directory if that is lost too.
     #[arg(long, value_name = "FILE")]
     root_key: Option<PathBuf>,
@@ -142,7 +142,7 @@ async fn rebuild(real: &RealEnv, args: &Args, output: Output) -> Result<Exit, Cl
     let env = real.env();
     let home = Home::of(real.env());
     let _guard = home.lock()?;
-    let (storage, credential) = read_place(&args.place.endpoint, &args.place.options, "the storage").await?;
+    let (storage, credential) = read_location(&args.location.endpoint, &args.location.options, "the storage").await?;
     if args.root_key.is_none() {
         // Fail before prompting for a passphrase.
         home.admin()?;

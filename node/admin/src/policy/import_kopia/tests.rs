@@ -44,11 +44,9 @@ impl Outcome {
 
     /// Whether a backup of `source` leaves out the file at `path`.
     fn excludes(&self, source: &str, path: &str) -> bool {
-        let rules =
-            |place: &Path| Rules { patterns: self.layers.resolve_at(place).values().exclude, ..Rules::default() };
-        let places = [Path::new("/").to_owned()].into_iter().chain(self.layers.paths());
-        let all =
-            Rules { path_rules: places.map(|place| (place.clone(), rules(&place))).collect(), ..Rules::default() };
+        let rules = |path: &Path| Rules { patterns: self.layers.resolve_at(path).values().exclude, ..Rules::default() };
+        let paths = [Path::new("/").to_owned()].into_iter().chain(self.layers.paths());
+        let all = Rules { path_rules: paths.map(|path| (path.clone(), rules(&path))).collect(), ..Rules::default() };
         all.pattern_on(Path::new(source), Path::new(path), false).unwrap().is_some_and(|(excludes, _)| excludes)
     }
 

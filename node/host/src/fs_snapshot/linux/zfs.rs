@@ -126,8 +126,8 @@ mod tests {
         for (number, line) in lines.iter().enumerate() {
             let fields: Vec<&str> = line.split(' ').collect();
             let device = lines.iter().position(|other| other.ends_with(&format!(" {}", fields[3]))).unwrap();
-            let [place, file_system] = [fields[..2].join(" "), fields[2..].join(" ")];
-            text += &format!("{number} 0 0:{device} {place} rw - {file_system} rw\n");
+            let [mount, file_system] = [fields[..2].join(" "), fields[2..].join(" ")];
+            text += &format!("{number} 0 0:{device} {mount} rw - {file_system} rw\n");
         }
         let mounts = mount_table::parse(text.as_bytes()).unwrap();
         assert_eq!(mounts.len(), lines.len());

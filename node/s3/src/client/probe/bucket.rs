@@ -52,7 +52,7 @@ pub async fn settings(probe: &Probe<'_>) -> Result<Settings, StoreError> {
             "Pruning frees space only when a lifecycle rule expires old versions. Keep them for at least 14 days, so \
              that a delete can be undone. Some servers ignore If-None-Match here.",
         ),
-        _ if region::is_r2(&probe.store.line.place.endpoint) => {
+        _ if region::is_r2(&probe.store.line.location.endpoint) => {
             ProbeResult::note("versioning", "The storage has no versioning.", deletion::R2_HAS_NO_VERSIONING)
         }
         (200, false) => ProbeResult::note(
@@ -157,7 +157,7 @@ pub async fn private(probe: &Probe<'_>) -> Result<ProbeResult, StoreError> {
 /// Whether an object can be read anonymously.
 pub async fn anyone_reads(probe: &Probe<'_>, path: &str) -> Result<bool, StoreError> {
     let line = &probe.store.line;
-    let path = line.place.request_path(&line.place.key(path)?);
+    let path = line.location.request_path(&line.location.key(path)?);
     let response =
         probe.store.send("a test object", || line.http().get(path.clone()), STORE_ERROR_BYTES_MAX as u64).await?;
     match response.status().as_u16() {

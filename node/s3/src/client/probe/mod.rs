@@ -73,7 +73,7 @@ impl<'a> Probe<'a> {
     }
 
     async fn try_all(&self, settings: bucket::Settings) -> Result<Vec<ProbeResult>, StoreError> {
-        let mut findings = vec![settings.clock, self.store.line.place.form.finding()];
+        let mut findings = vec![settings.clock, self.store.line.location.form.finding()];
         findings.extend(writes::kept(self).await?);
         if !settings.is_built_in {
             findings.push(writes::large(self).await?);

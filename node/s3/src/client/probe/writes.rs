@@ -76,7 +76,7 @@ pub async fn large(probe: &Probe<'_>) -> Result<ProbeResult, StoreError> {
 /// That a second ticket does not overwrite.
 pub async fn written_once(probe: &Probe<'_>) -> Result<ProbeResult, StoreError> {
     const CHECK: &str = "conditional_writes";
-    if !probe.store.line.place.form.conditional {
+    if !probe.store.line.location.form.conditional {
         let follows = "An object's name fixes its contents, so a client can only upload the same bytes again, \
                        and no backup is at risk.";
         return Ok(ProbeResult::note(

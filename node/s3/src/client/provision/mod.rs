@@ -154,7 +154,7 @@ impl Admin<'_> {
     }
 
     async fn put_setting(&self, what: &str, query: &str, document: String) -> Result<(), StoreError> {
-        let bucket = self.store.line.place.request_path("");
+        let bucket = self.store.line.location.request_path("");
         let bucket = bucket.strip_suffix('/').filter(|path| !path.is_empty()).unwrap_or("/");
         let md5 = data_encoding::BASE64.encode(&Md5::digest(&document));
         let request = (Method::PUT, &*format!("{bucket}{query}"));
@@ -171,7 +171,7 @@ impl Admin<'_> {
         body: Bytes,
     ) -> Result<String, StoreError> {
         let store = &self.store;
-        let url = format!("{}{path}", self.store.line.place.origin);
+        let url = format!("{}{path}", self.store.line.location.origin);
         let headers =
             store.signer.authorize(service, (method.as_str(), &url), headers, &body, self.storages.clock.now())?;
         let request = || {

@@ -77,7 +77,7 @@ struct Prober {
 
 impl RoamingStore {
     pub fn new(local: S3TicketedStore, public: String, clock: Arc<dyn Clock>) -> Self {
-        let prober = Arc::new(Prober::new(local.0.place.clone(), public, clock));
+        let prober = Arc::new(Prober::new(local.0.location.clone(), public, clock));
         Self { local, prober, task: OnceLock::new() }
     }
 

@@ -177,7 +177,7 @@ mod tests {
         let mut words = kit.words();
         words[6] = "abandno";
         let text = format!("Whoever has these words can read the backups.\n\n{}\nThe end of it.\n", rows(&words));
-        assert!(matches!(found(&text), Err(Some(WordsError::Unknown { place: 7, .. }))), "{:?}", found(&text));
+        assert!(matches!(found(&text), Err(Some(WordsError::Unknown { position: 7, .. }))), "{:?}", found(&text));
         for other in ["", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY\n", "aws_access_key_id = ABC\n"] {
             assert_eq!(found(other), Err(None));
         }

@@ -60,7 +60,7 @@ pub async fn play(args: &Args, output: Output, stage: &mut Stage) -> Result<Repo
     // changed less than two seconds before is read again by the next backup.
     let real = client_env(&stage.path("client")).await?;
     let player = Player { env: real.env().clone(), output };
-    let extra = sample::place(&stage.path(""), own.is_none());
+    let extra = sample::location(&stage.path(""), own.is_none());
     step(if own.is_none() { "creating a sample tree" } else { "creating a few extra files to change later" });
     player.make(&extra, own.is_none()).await?;
     let settled = player.env.clock.monotonic() + SETTLES;
@@ -195,9 +195,9 @@ struct Player {
 impl Player {
     async fn make(&self, root: &Path, alone: bool) -> Result<(), CliError> {
         let files = self.env.files.clone();
-        let place = root.to_path_buf();
+        let directory = root.to_path_buf();
         let size = if alone { sample::WHOLE } else { sample::SMALL };
-        let made = run_blocking(&*self.env.blocking, move || sample::make(&*files, &place, size)).await;
+        let made = run_blocking(&*self.env.blocking, move || sample::make(&*files, &directory, size)).await;
         made.map_err(|error| CliError::file("create", root, &error))
     }
 

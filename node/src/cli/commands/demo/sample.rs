@@ -205,12 +205,12 @@ fn prose(number: u32, len: usize) -> Vec<u8> {
     let words: Vec<&str> = WORDS.split_whitespace().collect();
     let mut text = Vec::with_capacity(len + 16);
     // A word takes more than one byte, so this is enough of them.
-    for (place, choice) in noise(number ^ 0x7000_0000, len / 2 + 1).into_iter().enumerate() {
+    for (index, choice) in noise(number ^ 0x7000_0000, len / 2 + 1).into_iter().enumerate() {
         if text.len() >= len {
             break;
         }
         text.extend_from_slice(words[choice as usize % words.len()].as_bytes());
-        text.push(if place % 12 == 11 { b'\n' } else { b' ' });
+        text.push(if index % 12 == 11 { b'\n' } else { b' ' });
     }
     text.truncate(len);
     text
@@ -237,6 +237,6 @@ fn log(number: u32) -> Vec<u8> {
 }
 
 /// The path of the sample tree. `alone` means that it is the only source.
-pub fn place(work: &Path, alone: bool) -> PathBuf {
+pub fn location(work: &Path, alone: bool) -> PathBuf {
     work.join(if alone { "sample" } else { "beside" })
 }

@@ -10,7 +10,7 @@ use node_session::{
     error::CliError,
     storage::{
         args::{BucketArgs, CredentialArgs},
-        location::read_place,
+        location::read_location,
     },
 };
 use protocol::record::{Storage, StorageCredential};
@@ -61,7 +61,7 @@ impl StorageAccess {
             ca_file: args.ca_file.clone(),
             allow_http: args.allow_http,
         };
-        let (mut storage, credential) = read_place(address, &options, "demo").await?;
+        let (mut storage, credential) = read_location(address, &options, "demo").await?;
         storage.prefix = format!("{}/nuthatch-demo-{}", storage.prefix, random(16)).trim_start_matches('/').into();
         Ok(Some(Self { storage, credential }))
     }

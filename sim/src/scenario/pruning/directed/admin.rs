@@ -180,7 +180,7 @@ impl Director<'_> {
 
     /// Lets the storage lose all published index segments for good.
     pub fn lose_published_segments(&self) -> anyhow::Result<()> {
-        self.take_away(|key, _| matches!(key.place, ObjectPrefix::Index(_)) && key.name.lease.is_claim()).map(drop)
+        self.take_away(|key, _| matches!(key.prefix, ObjectPrefix::Index(_)) && key.name.lease.is_claim()).map(drop)
     }
 
     /// Puts objects back into the storage.

@@ -246,7 +246,7 @@ fn delete_packs(director: &mut Director<'_>, member: Member) -> anyhow::Result<(
     director.admin("alert target add", move |it| async move {
         Ok(it.me.decide(|| it.operator.submit(vec![target.clone()])).await?)
     })?;
-    let trash = director.take_away(|key, len| matches!(key.place, ObjectPrefix::Pack(_)) && len >= FILE_BYTES)?;
+    let trash = director.take_away(|key, len| matches!(key.prefix, ObjectPrefix::Pack(_)) && len >= FILE_BYTES)?;
     // The integrity check runs soon after each start, and then weekly.
     probe::shrink(|limit| {
         Some(if limit == Limit::IntegrityPauseSecs { INTEGRITY_PAUSE_SECS } else { probe::limit(limit, usize::MAX) })

@@ -65,7 +65,7 @@ fn fence_covers_a_run_of_several_segments(director: &mut Director<'_>, member: M
     director.forget_except(member, &[kept.id])?;
     let rows = probe::limit(Limit::PublishedSegmentRows, usize::MAX);
     limit_segment_rows(2);
-    let segments = |director: &Director<'_>| director.objects(|key, _| matches!(key.place, ObjectPrefix::Index(_)));
+    let segments = |director: &Director<'_>| director.objects(|key, _| matches!(key.prefix, ObjectPrefix::Index(_)));
     let earlier = segments(director);
     // This publishes all packs as one run.
     director.order(PruneAction::Reindex)?;
@@ -178,7 +178,7 @@ fn commit_is_never_registered(director: &mut Director<'_>, member: Member) -> an
     director.release(killed.hold);
     director.take_lease(member)?;
     let commits =
-        director.objects(|key, _| key.place == ObjectPrefix::Snapshot(member.id) && key.name.lease == killed.lease);
+        director.objects(|key, _| key.prefix == ObjectPrefix::Snapshot(member.id) && key.name.lease == killed.lease);
     let problem = director.try_prune(THOROUGH)?;
     ensure!(commits.is_empty() || problem.is_some(), "I13: a prune has given up the complete commit {commits:?}");
     let made = director.back_up(member, &contents)?;
@@ -193,7 +193,7 @@ fn only_partial_snapshots_stay(director: &mut Director<'_>, member: Member) -> a
     director.back_up_in_parts(member, &[large | LARGE], 1 << 20)?;
     let records = director.review(member)?.snapshots.items.into_iter().map(|it| it.record);
     let parts: Vec<SnapshotId> = records.filter(|it| !it.commit.complete).map(|it| it.id).collect();
-    let commits = director.objects(|key, _| key.place == ObjectPrefix::Snapshot(member.id));
+    let commits = director.objects(|key, _| key.prefix == ObjectPrefix::Snapshot(member.id));
     let commits = commits.iter().filter_map(|target| director.stage.world.store().object(target));
     if commits.filter_map(|it| CommitBody::with_key_certificate(&it, &member.id).ok()).any(|it| !it.0.held.is_empty()) {
         sometimes("prune-races: a partial snapshot holds a part of a file");

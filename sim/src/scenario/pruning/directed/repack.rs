@@ -56,7 +56,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
 }
 
 fn is_pack(key: &ObjectKey) -> bool {
-    matches!(key.place, ObjectPrefix::Pack(_))
+    matches!(key.prefix, ObjectPrefix::Pack(_))
 }
 
 /// The directories of a kept snapshot are missing for a while. Its file would look unneeded, so the run has to stop.

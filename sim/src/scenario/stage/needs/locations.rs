@@ -112,7 +112,7 @@ impl Needs {
                 hidden.iter().try_for_each(|id| self.catalog.check_one_is_listed(world, root, id))?;
             }
         } else if let Some(key) = object_key(target)
-            && let ObjectPrefix::Snapshot(client) = key.place
+            && let ObjectPrefix::Snapshot(client) = key.prefix
         {
             let id = SnapshotId(key.name.hash.0);
             self.catalog.commits.insert(id, (client, path.to_owned()));

@@ -101,7 +101,7 @@ impl Needs {
                 Change::Damaged => self.damaged_at = self.position,
                 Change::PacksListed(node) => _ = self.listed_at.insert(node, self.position),
                 Change::Stored { target, bytes } => {
-                    match object_key(&target).map(|key| (key.place, key.name)) {
+                    match object_key(&target).map(|key| (key.prefix, key.name)) {
                         Some((ObjectPrefix::Pack(domain), _)) => self.add_pack(domain, target.clone(), &bytes),
                         Some((ObjectPrefix::Snapshot(client), name)) => {
                             self.add_commit(client, SnapshotId(name.hash.0), &bytes)
@@ -117,7 +117,7 @@ impl Needs {
                 }
                 Change::Deleted { node, target, bytes } => {
                     let is_commit =
-                        object_key(&target).is_some_and(|key| matches!(key.place, ObjectPrefix::Snapshot(_)));
+                        object_key(&target).is_some_and(|key| matches!(key.prefix, ObjectPrefix::Snapshot(_)));
                     ensure!(!is_commit, "I13: {node} has deleted the commit {target}");
                     self.delete_pack(world, node, (&target, &bytes), &released);
                 }

@@ -19,7 +19,7 @@ pub fn whole_snapshots(world: &World, roots: &[String]) -> BTreeSet<SnapshotId> 
     for (target, _) in roots.iter().flat_map(|root| world.store().disk(|disk| disk.list(root))) {
         let Some((key, (root, path))) = object_key(&target).zip(split_address(&target)) else { continue };
         let Some(bytes) = read(world, root, path).filter(|bytes| is_intact(path, bytes)) else { continue };
-        match key.place {
+        match key.prefix {
             ObjectPrefix::Pack(domain) => needs.add_pack(domain, target, &bytes),
             ObjectPrefix::Snapshot(client) => commits.push((client, SnapshotId(key.name.hash.0), bytes)),
             ObjectPrefix::Index(_) => {}

@@ -328,12 +328,12 @@ fn note_policy(followed: &Followed, overrides: &Layer, is_by_policy: bool, has_r
             (policy, now) => format!("For this run {field} is {now:?}; the policy says {policy:?}."),
         });
     }
-    let has_places = !path_rules(&followed.layers, Resolved::without_default_exclusions).is_empty();
+    let has_path_rules = !path_rules(&followed.layers, Resolved::without_default_exclusions).is_empty();
     match is_by_policy {
         true if has_rules || !overrides.is_empty() => {
             output.note("The options override the policy for this run, so it does not count as a scheduled backup.")
         }
-        false if has_places => output.note(
+        false if has_path_rules => output.note(
             "The given paths replace the policy's sources and hooks. Its exclusions still apply; `nuthatch snapshot \
              show` lists them.",
         ),
