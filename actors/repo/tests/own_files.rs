@@ -44,7 +44,7 @@ impl Relay for Agent {
     }
 
     async fn names(&self, masked: &Branch) -> Result<Names, RepoError> {
-        self.user.names(&self.view, masked.clone()).await
+        Ok(self.user.names(&self.view, masked.clone()).await?.names)
     }
 
     async fn chunks(&self, ids: Vec<ChunkId>) -> Result<Chunks, RepoError> {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     codec::{at_most, blob::Blob},
     failure::Failure,
-    format::tree::Branch,
+    format::tree::{Branch, Names},
     ids::{ChunkId, ClientId, RepositoryId, SnapshotId},
     limits,
     record::Domain,
@@ -37,6 +37,22 @@ pub enum FileRequest {
         #[serde(deserialize_with = "at_most::<{ limits::LOCAL_CHUNKS_MAX }, _, _>")]
         ids: Vec<ChunkId>,
     },
+    /// Like `Names`, but the answer is [`OwnNames`]. Agents before 0.5.0 refuse it as invalid.
+    OwnNames {
+        /// The snapshots that the node belongs to.
+        source: Source,
+        /// A masked reference from an excerpt or an earlier answer.
+        branch: Branch,
+    },
+}
+
+/// The caller's part of a directory node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OwnNames {
+    /// The caller's entries, or the node's branches.
+    pub names: Names,
+    /// Whether the node also has entries of others.
+    pub has_withheld: bool,
 }
 
 /// The snapshots that are read with the same keys from the same storage.
@@ -95,6 +111,10 @@ mod tests {
         let requests = [
             (FileRequest::Snapshots, vec![0]),
             (FileRequest::Excerpt(SnapshotId([7; 32])), [&[1][..], &[7; 32]].concat()),
+            (
+                FileRequest::OwnNames { source: SOURCE, branch: branch.clone() },
+                [&[4][..], &source, &[1, b'a'], &[3; 32], &[4; 32], &[5, 0, 6]].concat(),
+            ),
             (
                 FileRequest::Names { source: SOURCE, branch },
                 [&[2][..], &source, &[1, b'a'], &[3; 32], &[4; 32], &[5, 0, 6]].concat(),

@@ -11,6 +11,7 @@ use protocol::{
         manifest::Manifest,
         tree::{Branch, Entry, Names, What},
     },
+    local::files::OwnNames,
     path,
     system::System,
 };
@@ -67,15 +68,17 @@ impl Filter {
     }
 
     /// Removes the entries of others, and masks all references to directory nodes.
-    pub fn apply(self, keys: &Keys, user: &LocalUser, mut names: Names) -> Names {
+    pub fn apply(self, keys: &Keys, user: &LocalUser, mut names: Names) -> OwnNames {
+        let mut has_withheld = false;
         match &mut names {
             Names::Branches(branches) => self.mask_branches(keys, user, branches),
             Names::Entries(entries) => {
+                has_withheld = !entries.iter().all(|entry| self.admits(entry));
                 entries.retain(|entry| self.admits(entry));
                 entries.iter_mut().for_each(|entry| self.mask_entry(keys, user, entry));
             }
         }
-        names
+        OwnNames { names, has_withheld }
     }
 
     pub fn mask_entry(self, keys: &Keys, user: &LocalUser, entry: &mut Entry) {

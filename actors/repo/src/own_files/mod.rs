@@ -15,11 +15,11 @@ use protocol::{
     format::{
         chunk::{ChunkRef, MessageKey, Under},
         manifest::Manifest,
-        tree::{self, Branch, Entry, Names, What},
+        tree::{self, Branch, Entry, What},
     },
     ids::ChunkId,
     limits,
-    local::files::OwnExcerpt,
+    local::files::{OwnExcerpt, OwnNames},
     path::{Path, PathBuf},
 };
 
@@ -90,7 +90,7 @@ impl LocalUser {
     }
 
     /// Opens the directory node of a masked reference, and returns this user's part of it.
-    pub async fn names(&self, view: &View, masked: Branch) -> Result<Names, RepoError> {
+    pub async fn names(&self, view: &View, masked: Branch) -> Result<OwnNames, RepoError> {
         // The bytes are verified by their id alone, so that a wrong key is never taken for damage.
         let sealed = view.trees.encrypted(&masked.node.id).await?;
         let keys = view.context.keys.clone();

@@ -77,6 +77,9 @@ impl OwnFiles {
             FileRequest::Snapshots => success(&list(&catalog).await?),
             FileRequest::Excerpt(id) => success(&excerpt(&catalog, user, id).await?),
             FileRequest::Names { source, branch } => {
+                success(&user.names(&*view(&catalog, source).await?, branch).await?.names)
+            }
+            FileRequest::OwnNames { source, branch } => {
                 success(&user.names(&*view(&catalog, source).await?, branch).await?)
             }
             FileRequest::Chunks { source, ids } => success(&self.chunks(&*view(&catalog, source).await?, &ids).await?),
