@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use control::RecordSet;
+use control::{RecordSet, policy::Policies};
 use futures_util::future::join_all;
 use protocol::{
     crypto::sign::Signer,
@@ -15,7 +15,7 @@ use protocol::{
     wire,
 };
 
-use super::{Operator, records::batches, roster::Roster};
+use super::{Operator, policies::all_of, records::batches, roster::Roster};
 
 /// The timeout for reaching a majority, and the delay between attempts.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -69,6 +69,20 @@ impl Leaving<'_> {
         self.known.about(subject).any(|record| *record.author() != self.admin.key)
     }
 
+    /// The policies in force, and those that apply if this admin's revision is left out.
+    pub fn reverted_policies(&self) -> Result<(Policies, Policies), Failure> {
+        let in_force = |records: &RecordSet| all_of(&records.policy_index()?.cloned().unwrap_or_default(), &self.known);
+        Ok((in_force(&self.known)?, in_force(&self.without(&[Subject::Policies].into()))?))
+    }
+
+    /// All known records, except this admin's about these subjects.
+    fn without(&self, except: &BTreeSet<Subject>) -> RecordSet {
+        let is_left_out = |record: &&Record| except.contains(&record.subject()) && self.is_theirs(record);
+        let mut rest = self.operator.trust().records();
+        rest.insert_all(self.known.iter().filter(|record| !is_left_out(record)).cloned());
+        rest
+    }
+
     /// Removes the admin, which invalidates all their signatures. This operator re-signs their effective records; the
     /// subjects in `except` revert to other authors' records instead.
     pub async fn remove(&self, except: &BTreeSet<Subject>, root: &Signer) -> Result<ChangedAdmins, Failure> {
@@ -77,9 +91,7 @@ impl Leaving<'_> {
         operator.check_root(root)?;
         let mut keyset = self.roster.keyset.clone();
         keyset.admins.retain(|admin| admin.key != self.admin.key);
-        let is_left_out = |record: &&Record| except.contains(&record.subject()) && self.is_theirs(record);
-        let mut rest = operator.trust().records();
-        rest.insert_all(self.known.iter().filter(|record| !is_left_out(record)).cloned());
+        let mut rest = self.without(except);
 
         // Re-sign before the keyset changes, so that there is no gap. If an attacker has used the highest version, the
         // copy takes effect after the removal.

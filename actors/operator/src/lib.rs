@@ -14,6 +14,7 @@ mod fleet;
 mod names;
 mod offline;
 mod policies;
+mod policy_preview;
 mod public_address;
 mod rebuild;
 mod records;

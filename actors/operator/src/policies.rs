@@ -1,11 +1,18 @@
 //! Reads and changes the policies.
 //!
 //! Invariant: a change builds on the newest admin-signed index found on a majority. Its policies are stored on a
-//! majority before the index is proposed. Without a quorum, nothing is signed.
+//! majority before the index is proposed. Without a quorum, nothing is signed. The result has the preview of exactly
+//! the change that was signed, also if another admin's change came first.
 
 use std::time::Duration;
 
-use control::{RecordSet, policy::Policies};
+use control::{
+    RecordSet,
+    policy::{
+        Policies,
+        preview::{Fleet, Preview},
+    },
+};
 use protocol::{
     codec,
     failure::{Code, Failure},
@@ -33,6 +40,8 @@ pub struct Amended {
     pub before: Policies,
     /// The policies after it.
     pub after: Policies,
+    /// Its effects on the machines.
+    pub preview: Preview,
 }
 
 /// A change to the policies.
@@ -70,9 +79,14 @@ impl Operator {
     }
 
     /// Changes the policies. `Unavailable` says that no majority answers, and that nothing was changed.
-    pub async fn amend(&self, message: &str, mut revision: Revision<'_>) -> Result<Amended, Failure> {
+    pub async fn amend(
+        &self,
+        message: &str,
+        mut revision: Revision<'_>,
+        fleet: Option<&Fleet<'_>>,
+    ) -> Result<Amended, Failure> {
         for _ in 0..TRIES_MAX {
-            match self.amend_once(message, &mut revision).await? {
+            match self.amend_once(message, &mut revision, fleet).await? {
                 Some(amended) => return Ok(amended),
                 None => probe::sometimes("another admin's change of the policies has come first"),
             }
@@ -91,7 +105,12 @@ impl Operator {
     }
 
     /// None if another change has come first.
-    async fn amend_once(&self, message: &str, revision: &mut Revision<'_>) -> Result<Option<Amended>, Failure> {
+    async fn amend_once(
+        &self,
+        message: &str,
+        revision: &mut Revision<'_>,
+        fleet: Option<&Fleet<'_>>,
+    ) -> Result<Option<Amended>, Failure> {
         let base = self.policy_base().await?;
         let roster = self.roster().await?;
         let mut records = self.trust().records();
@@ -117,10 +136,13 @@ impl Operator {
             }
         };
         after.retain(|_, layer| !layer.is_empty());
-        if before.as_ref() == Some(&after) {
-            return Ok(Some(Amended { number: last.number, before: after.clone(), after }));
-        }
+        let is_unchanged = before.as_ref() == Some(&after);
         let before = before.unwrap_or_default();
+        let preview = Preview::new(&before, &after, fleet);
+        if is_unchanged {
+            return Ok(Some(Amended { number: last.number, before, after, preview }));
+        }
+
         let keyset = roster.record.version().keyset;
         let mut index = PolicyIndex { number: last.number.saturating_add(1), message: message.into(), ..last.clone() };
         let mut fresh = Vec::new();
@@ -144,7 +166,7 @@ impl Operator {
             .await
         {
             Err(failure) if failure.code == Code::Superseded => Ok(None),
-            decided => decided.map(|()| Some(Amended { number, before, after })),
+            decided => decided.map(|()| Some(Amended { number, before, after, preview })),
         }
     }
 
@@ -161,7 +183,7 @@ fn subjects(index: &PolicyIndex) -> Vec<Subject> {
     index.policies.values().map(|hash| Subject::Policy(*hash)).collect()
 }
 
-fn all_of(index: &PolicyIndex, records: &RecordSet) -> Result<Policies, Failure> {
+pub(super) fn all_of(index: &PolicyIndex, records: &RecordSet) -> Result<Policies, Failure> {
     index.policies.iter().map(|(selector, hash)| Ok((selector.clone(), records.policy(hash)?.1.clone()))).collect()
 }
 

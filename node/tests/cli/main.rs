@@ -57,6 +57,7 @@ mod output;
 mod own_files;
 mod people;
 mod policies;
+mod policy_preview;
 mod providers;
 mod prune_accidents;
 mod prune_under_load;

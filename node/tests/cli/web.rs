@@ -19,7 +19,7 @@ use super::{
 pub struct Reply {
     pub status: u16,
     head: String,
-    body: String,
+    pub body: String,
 }
 
 impl Reply {
@@ -55,7 +55,7 @@ pub fn send(socket: &str, request: &str, headers: &[(&str, &str)], body: &str) -
 }
 
 /// A running `nuthatch web` for an operator's directory, with one session.
-struct Web {
+pub struct Web {
     child: Process,
     lines: Lines<BufReader<ChildStdout>>,
     host: String,
@@ -64,7 +64,7 @@ struct Web {
 }
 
 impl Web {
-    fn start(fleet: &Fleet, home: &str) -> Self {
+    pub fn start(fleet: &Fleet, home: &str) -> Self {
         let mut command = nuthatch();
         command.args(["web", "--json", "--home", &fleet.file(home), "--data-dir", &fleet.file("not-enrolled")]);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
@@ -90,11 +90,11 @@ impl Web {
         send(&self.host, request, headers, body)
     }
 
-    fn get(&self, path: &str) -> Reply {
+    pub fn get(&self, path: &str) -> Reply {
         self.send(&format!("GET {}{path}", self.base), &[("host", &self.host), ("cookie", &self.cookie)], "")
     }
 
-    fn post(&self, path: &str, form: &[(&str, &str)]) -> Reply {
+    pub fn post(&self, path: &str, form: &[(&str, &str)]) -> Reply {
         let origin = format!("http://{}", self.host);
         let body = form_urlencoded::Serializer::new(String::new()).extend_pairs(form).finish();
         let headers = [("host", &*self.host), ("cookie", &*self.cookie), ("origin", &*origin)];

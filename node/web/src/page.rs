@@ -20,7 +20,7 @@ use axum::{
 };
 use node_session::error::CliError;
 
-use super::{command::CommandLine, error::PageError};
+use super::{command::CommandLine, error::PageError, fleet::policy_preview::Effects};
 
 /// The role of the server's key. It only selects what is shown; the orchestrators enforce it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -68,6 +68,8 @@ pub(super) struct Notice {
     pub(super) command: CommandLine,
     /// A new enrollment token, which is kept only until it has been shown.
     pub(super) token: Option<String>,
+    /// The effects of a policy change.
+    pub(super) effects: Option<Effects>,
 }
 
 /// An entry of the navigation bar.
@@ -195,7 +197,7 @@ impl Page {
 
     /// Ends an action: redirects to `path`, which follows the prefix, and shows there what was done.
     pub(super) fn done(&self, path: &str, text: impl Into<String>, command: CommandLine) -> Response {
-        self.redirect(path, Notice { text: text.into(), command, token: None })
+        self.redirect(path, Notice { text: text.into(), command, token: None, effects: None })
     }
 
     pub(super) fn redirect(&self, path: &str, notice: Notice) -> Response {

@@ -8,6 +8,7 @@
 mod change;
 mod exclusions;
 mod fields;
+pub mod preview;
 mod resolved;
 mod review;
 mod rollout;
@@ -34,7 +35,7 @@ pub use self::{
     exclusions::KeptDirectory,
     fields::{FIELDS, Field, Scope, Values},
     resolved::{Item, Layers, Origin, Resolved, Unheeded},
-    review::{Requirement, abbreviate, normalize, normalize_path, requirements, unexpanded_variable, warnings},
+    review::{abbreviate, normalize, normalize_path, unexpanded_variable},
     rollout::Rollout,
     systems::{shown_value, windows_pattern},
     values::{Bandwidth, Battery, FileErrors, FsSnapshot, Overdue, action, percent},
@@ -148,28 +149,14 @@ impl<'a> Selection<'a> {
         values
     }
 
-    /// Returns the storage that the client backs up to. Of several with one name it is the one with the lowest id, as
-    /// for clients of 0.1.0: refusing would stop backups that work. `cluster status` warns of the shared name.
+    /// Returns the storage that the client backs up to.
     pub fn storage(&self, records: &'a RecordSet) -> Result<&'a Storage, Failure> {
-        let lowest = self.storage_candidates(records)?.into_iter().min_by_key(|storage| storage.repository);
-        lowest.ok_or_else(|| Failure::internal("the policy of this client names no storage"))
+        records.storage_for(self.only("storage").storage.as_deref(), &self.member.domain)
     }
 
     /// Returns the storages that the client's policy may mean. There are several if they share a name.
     pub fn storage_candidates(&self, records: &'a RecordSet) -> Result<Vec<&'a Storage>, Failure> {
-        match self.only("storage").storage {
-            Some(name) => Some(records.storages_called(&name)).filter(|found| !found.is_empty()).ok_or_else(|| {
-                Failure::retry(format!(
-                    "the policy of this client names the storage {name:?}, but no storage of that name is known"
-                ))
-            }),
-            None => {
-                let storage =
-                    records.domain(&self.member.domain).and_then(|domain| records.storage(&domain.repository));
-                let missing = || Failure::retry("the storage of this client's domain is not known");
-                Ok(vec![storage.ok_or_else(missing)?])
-            }
-        }
+        records.storage_candidates(self.only("storage").storage.as_deref(), &self.member.domain)
     }
 }
 
@@ -194,6 +181,28 @@ pub fn reported_system(client: &ClientStatus) -> Option<System> {
 }
 
 impl RecordSet {
+    /// The storage that a policy names, or else the domain's. Of several with one name it is the one with the lowest id,
+    /// as for clients of 0.1.0: refusing would stop backups that work. `cluster status` warns of the shared name.
+    fn storage_for(&self, named: Option<&str>, domain: &DomainId) -> Result<&Storage, Failure> {
+        let lowest = self.storage_candidates(named, domain)?.into_iter().min_by_key(|storage| storage.repository);
+        lowest.ok_or_else(|| Failure::internal("the policy of this client names no storage"))
+    }
+
+    fn storage_candidates(&self, named: Option<&str>, domain: &DomainId) -> Result<Vec<&Storage>, Failure> {
+        match named {
+            Some(name) => Some(self.storages_called(name)).filter(|found| !found.is_empty()).ok_or_else(|| {
+                Failure::retry(format!(
+                    "the policy of this client names the storage {name:?}, but no storage of that name is known"
+                ))
+            }),
+            None => {
+                let storage = self.domain(domain).and_then(|domain| self.storage(&domain.repository));
+                let missing = || Failure::retry("the storage of this client's domain is not known");
+                Ok(vec![storage.ok_or_else(missing)?])
+            }
+        }
+    }
+
     /// The index of policies, if there is one.
     pub fn policy_index(&self) -> Result<Option<&PolicyIndex>, Failure> {
         match self.winner(&Subject::Policies).map(Record::payload) {

@@ -228,8 +228,8 @@ fn the_first_drive_in_a_list_draws_warnings() {
     let layer = |changes: &[&str]| layers_on(System::Linux, changes, &[]).layers.remove(0).1;
     let before = layer(&["sources=/home"]);
     let after = layer(&["sources=/home", r"sources+=D:\x"]);
-    assert!(warnings(&after, Some(&before))[0].contains(r"C:\Users"));
-    assert_eq!(requirements(&after, Some(&before))[0].version.to_string(), "0.3.0");
-    assert!(warnings(&layer(&["sources+=/a", r"sources+=D:\x"]), Some(&layer(&["sources+=/a"]))).is_empty());
-    assert_eq!(warnings(&layer(&[r"exclude+=Downloads\*.iso", r"sources=C:\a;D:\b"]), None).len(), 2);
+    assert!(review::warnings(&after, Some(&before))[0].contains(r"C:\Users"));
+    assert_eq!(review::requirements(&after, Some(&before))[0].version.to_string(), "0.3.0");
+    assert!(review::warnings(&layer(&["sources+=/a", r"sources+=D:\x"]), Some(&layer(&["sources+=/a"]))).is_empty());
+    assert_eq!(review::warnings(&layer(&[r"exclude+=Downloads\*.iso", r"sources=C:\a;D:\b"]), None).len(), 2);
 }

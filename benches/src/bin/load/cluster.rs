@@ -97,7 +97,7 @@ impl Cluster {
     pub async fn change_policy(&self, number: u32) -> Result<Version, BenchError> {
         let mut layer = Layer::default();
         Change::apply_all(&[Change::parse(&format!("jitter={number}m")).map_err(BenchError)?], &mut layer, None, None);
-        self.operator.amend("", Revision::All([(Selector::Cluster, layer)].into())).await?;
+        self.operator.amend("", Revision::All([(Selector::Cluster, layer)].into()), None).await?;
         let records = self.operator.records(vec![Subject::Policies]).await?;
         let version = records.first().map(|record| record.version());
         version.ok_or_else(|| BenchError("the policies that were just changed are not there".into()))

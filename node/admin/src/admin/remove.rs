@@ -1,7 +1,8 @@
 //! The `admin remove` command.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
+use actors_operator::Leaving;
 use node_host::{human, text};
 use node_session::{
     error::CliError,
@@ -14,12 +15,20 @@ use protocol::record::{Payload, Record, SecretId, Subject};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::person;
+use crate::{
+    person,
+    policy::{
+        amendment::Amendment,
+        consequences::{Consequences, ConsequencesReport},
+    },
+};
 
 /// The most records that the text lists one by one.
 const SHOWN_MAX: usize = 40;
 /// The digits of an id that the text shows.
 const SHORT: usize = 8;
+/// The longest time for which the preview of the policies may delay the removal of a stolen key.
+const PREVIEW_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Remove an admin and stop trusting their key.
 ///
@@ -50,6 +59,8 @@ struct Plan<'a> {
     name: &'a str,
     key: String,
     signed: Vec<Signed>,
+    /// The consequences of `--except policies`, if they are known.
+    policies: Option<ConsequencesReport>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -80,9 +91,16 @@ async fn remove(session: &OperatorSession, args: &Args, output: Output) -> Resul
     let leaving = session.operator.leaving(admin).await?;
     let signed: Vec<&Record> = leaving.signed().collect();
     let except = chosen(&signed, &args.except)?;
+    let reverted = if except.contains(&Subject::Policies) {
+        Box::pin(preview_policies(session, &leaving, !args.change.yes, output)).await
+    } else {
+        None
+    };
+    let policies = reverted.as_ref().map(Consequences::report);
+
     let is_kept = |record: &Record| !except.contains(&record.subject());
     let shown = signed.iter().map(|record| Signed { id: id(record), what: what(record), again: is_kept(record) });
-    let plan = Plan { name: &admin.name, key: admin.key.to_string(), signed: shown.collect() };
+    let plan = Plan { name: &admin.name, key: admin.key.to_string(), signed: shown.collect(), policies };
     let (kept, dropped): (Vec<&Record>, Vec<&Record>) = signed.into_iter().partition(|record| is_kept(record));
     let name = text::safe(&admin.name);
     let mut would = vec![format!("remove the admin {name}, and stop trusting their past and future signatures")];
@@ -95,6 +113,7 @@ async fn remove(session: &OperatorSession, args: &Args, output: Output) -> Resul
         would.push(format!("sign {} again (--json lists all)", human::counted(more as u64, "other record")));
     }
     if !choose::decided(output, args.change.yes, &would, &plan) {
+        reverted.iter().for_each(|consequences| consequences.note(output));
         return Ok(());
     }
     // The admin may have signed more since the preview, so the result lists the records too.
@@ -106,12 +125,32 @@ async fn remove(session: &OperatorSession, args: &Args, output: Output) -> Resul
         let records = human::counted(changed.signed_again as u64, "record");
         format!("Removed the admin {name}, and signed {records} again.{listed}")
     });
+    reverted.iter().for_each(|consequences| consequences.note(output));
     output.note(
         "The removed admin still knows the domains' secrets. If the key may be in other hands, run `nuthatch domain \
          rotate` for each domain. Also replace each storage credential that was on that machine, with `nuthatch \
          storage add --adopt`.",
     );
     Ok(())
+}
+
+/// Previews the return to the policies that another admin has signed. A failure does not prevent the removal.
+async fn preview_policies(
+    session: &OperatorSession,
+    leaving: &Leaving<'_>,
+    is_dry: bool,
+    output: Output,
+) -> Option<Consequences> {
+    let preview = async {
+        let (before, after) = leaving.reverted_policies().ok()?;
+        let amendment = Amendment::new(session, "", is_dry).await.ok()?;
+        Some(amendment.preview(&before, &after).await)
+    };
+    let consequences = tokio::time::timeout(PREVIEW_TIMEOUT, Box::pin(preview)).await.ok().flatten();
+    if consequences.is_none() {
+        output.note("Warning: The effects of the earlier policies on the machines could not be determined.");
+    }
+    consequences
 }
 
 /// The records that are not to be signed again.

@@ -1,10 +1,16 @@
-//! The steps that every policy change shares: validation, replication, and a report of the differences.
+//! The steps that every policy change shares: validation, the preview, replication, and a report of the differences.
 
 use std::collections::BTreeSet;
 
 use actors_client::policy::path_rules;
 use actors_operator::{Amended, Revision};
-use control::policy::{self, Layers, Policies};
+use control::{
+    RecordSet,
+    policy::{
+        self, Layers, Policies,
+        preview::{Fleet, Preview},
+    },
+};
 use node_host::{human, text};
 use node_session::{
     error::CliError,
@@ -12,19 +18,21 @@ use node_session::{
     options::{args::HomeArgs, value_parsers::reason},
     render::policy_text,
     session::OperatorSession,
-    storage::{check_policy_value, storages},
+    storage::check_policy_value,
     terminal::output::Output,
 };
 use protocol::{
     failure::{Code, Failure},
     record::{Layer, Selector, Value as Given},
-    replicated::Enrollment,
 };
 use repo::Rules;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{expiring::Expiring, warnings};
+use super::{
+    consequences::{Consequences, ConsequencesReport, warn},
+    expiring::Expiring,
+};
 
 /// The options of every command that changes policies.
 #[derive(Debug, clap::Args)]
@@ -45,10 +53,8 @@ pub struct AmendReport {
     acted: bool,
     number: u64,
     changes: Vec<Difference>,
-    /// The number of affected clients, if the cluster could list them.
-    clients: Option<u64>,
-    /// The most snapshots that expire by this change, if all clients could be evaluated.
-    expiring: Option<u64>,
+    #[serde(flatten)]
+    consequences: ConsequencesReport,
 }
 
 /// The settings that were removed from and added to one policy.
@@ -63,19 +69,14 @@ pub struct Difference {
 }
 
 /// The effect that a change had, or would have.
-pub struct Outcome<'a> {
+#[must_use = "the admin must be shown the consequences of a change"]
+pub struct Outcome {
     /// The revision that is in force.
     pub number: u64,
-    /// The current policies.
-    pub before: Policies,
-    /// The policies with the change.
-    pub after: Policies,
-    /// The differences between the two.
+    /// The differences between the policies before and after it.
     pub changes: Vec<Difference>,
-    /// The clients whose policies differ, if the cluster could list them.
-    pub affected: Option<Vec<&'a Enrollment>>,
-    /// Likely mistakes that do not prevent the change.
-    pub warnings: Vec<String>,
+    /// What it does to the machines.
+    pub consequences: Consequences,
 }
 
 /// A policy change in progress.
@@ -90,7 +91,8 @@ pub struct Amendment<'a> {
 
 /// The names that policies can refer to.
 struct Known {
-    storages: Vec<protocol::record::Storage>,
+    /// The storages and domains.
+    records: RecordSet,
     targets: Vec<String>,
 }
 
@@ -105,9 +107,9 @@ impl<'a> Amendment<'a> {
 
     /// Starts a change or a dry run, without checking for a quorum.
     pub async fn new(session: &'a OperatorSession, message: &'a str, is_dry: bool) -> Result<Self, CliError> {
-        let storages = storages(session).await?;
+        let records = session.operator.storages_and_domains().await?;
         let targets = session.operator.targets().await?.into_iter().map(|target| target.name).collect();
-        Ok(Self { session, message, is_dry, names: Names::new(session), known: Known { storages, targets } })
+        Ok(Self { session, message, is_dry, names: Names::new(session), known: Known { records, targets } })
     }
 
     /// Changes one policy.
@@ -133,78 +135,79 @@ impl<'a> Amendment<'a> {
         change: impl Fn(&Policies) -> Result<Policies, Failure> + Sync,
         output: Output,
     ) -> Result<(), CliError> {
-        let expiring = Box::pin(self.expiring(&change)).await;
-        self.print(self.apply(&change).await, expiring, output)
-    }
-
-    /// Counts the snapshots that a change would make expire. None if the policies or the clients cannot be read.
-    async fn expiring(&self, change: &(dyn Fn(&Policies) -> Result<Policies, Failure> + Sync)) -> Option<Expiring> {
-        let (_, before) = self.session.operator.policies().await.ok()?;
-        let after = change(&before).ok()?;
-        // Retention also applies to revoked clients.
-        let all = self.names.clients().await.ok()?.iter().map(|client| &client.enrollment);
-        let affected: Vec<_> = all.filter(|client| Layers::of(&before, client) != Layers::of(&after, client)).collect();
-        Some(Expiring::evaluate(self.session, (&before, &after), &affected, |_, _| {}).await)
+        self.print(self.apply(&change).await, output)
     }
 
     /// Checks the change and, unless this is a dry run, commits it. Prints nothing.
     pub async fn apply(
         &self,
         change: &(dyn Fn(&Policies) -> Result<Policies, Failure> + Sync),
-    ) -> Result<Outcome<'_>, Failure> {
+    ) -> Result<Outcome, Failure> {
         let known = &self.known;
         let mut checked =
             |before: &Policies| change(before).and_then(|after| check(before, &after, known).map(|()| after));
-        self.make(Revision::Of(&mut checked)).await
+        Box::pin(self.make(Revision::Of(&mut checked))).await
     }
 
     /// Replaces all policies, even if the current ones cannot be read.
     pub async fn replace(&self, policies: Policies, output: Output) -> Result<(), CliError> {
         check(&self.session.operator.policies().await.unwrap_or_default().1, &policies, &self.known)?;
-        let expiring = Box::pin(self.expiring(&|_| Ok(policies.clone()))).await;
-        self.print(self.make(Revision::All(policies)).await, expiring, output)
+        self.print(Box::pin(self.make(Revision::All(policies))).await, output)
     }
 
-    async fn make(&self, revision: Revision<'_>) -> Result<Outcome<'_>, Failure> {
+    /// Previews a change of the policies, and saves nothing.
+    pub async fn preview(&self, before: &Policies, after: &Policies) -> Consequences {
+        let fleet = self.fleet(before, after).await;
+        self.consequences(Preview::new(before, after, fleet.as_ref())).await
+    }
+
+    async fn fleet(&self, before: &Policies, after: &Policies) -> Option<Fleet<'_>> {
+        let clients = self.names.clients().await.ok()?;
+        Some(Box::pin(self.session.operator.fleet_for((before, after), clients, &self.known.records)).await)
+    }
+
+    async fn consequences(&self, preview: Preview) -> Consequences {
+        let expiring = Box::pin(Expiring::evaluate(self.session, &preview)).await;
+        Consequences { preview, expiring, is_dry: self.is_dry }
+    }
+
+    async fn make(&self, mut revision: Revision<'_>) -> Result<Outcome, Failure> {
+        if !self.is_dry {
+            return self.save(revision).await;
+        }
+        let (number, before) = self.session.operator.policies().await?;
+        let after = revised(&before, &mut revision)?;
+        let consequences = self.preview(&before, &after).await;
+        Ok(Outcome { number, changes: differences(&self.names, &before, &after).await, consequences })
+    }
+
+    async fn save(&self, mut revision: Revision<'_>) -> Result<Outcome, Failure> {
         let operator = &self.session.operator;
-        let Amended { number, before, after } = if self.is_dry {
-            let (number, before) = operator.policies().await?;
-            let after = match revision {
-                Revision::Of(change) => change(&before)?,
-                Revision::All(all) => all,
-            };
-            Amended { number, before, after }
+        // This orchestrator's policies may be outdated or lost, so only `amend` may refuse the change.
+        let current = operator.policies().await.unwrap_or_default().1;
+        let expected = revised(&current, &mut revision).unwrap_or_else(|_| current.clone());
+        let fleet = self.fleet(&current, &expected).await;
+        // Snapshots are counted first, because they begin to expire as soon as the change is saved.
+        let predicted = self.consequences(Preview::new(&current, &expected, fleet.as_ref())).await;
+
+        #[allow(clippy::disallowed_methods, reason = "this call has the fleet, and its preview is shown")]
+        let Amended { number, before, after, preview } = operator.amend(self.message, revision, fleet.as_ref()).await?;
+
+        let consequences = if preview.retention == predicted.preview.retention {
+            Consequences { preview, ..predicted }
         } else {
-            operator.amend(self.message, revision).await?
+            self.consequences(preview).await
         };
-        let changes = differences(&self.names, &before, &after).await;
-        // The count reveals a mistyped tag, which affects no client.
-        let clients = self.names.clients().await.ok();
-        let affected = clients.map(|all| {
-            let active = all.iter().filter(|client| !client.is_ended()).map(|client| &client.enrollment);
-            active.filter(|client| Layers::of(&before, client) != Layers::of(&after, client)).collect()
-        });
-        let warnings = warnings::about_change(&before, &after, clients);
-        Ok(Outcome { number, before, after, changes, affected, warnings })
+        Ok(Outcome { number, changes: differences(&self.names, &before, &after).await, consequences })
     }
 
-    fn print(
-        &self,
-        outcome: Result<Outcome<'_>, Failure>,
-        expiring: Option<Expiring>,
-        output: Output,
-    ) -> Result<(), CliError> {
+    fn print(&self, outcome: Result<Outcome, Failure>, output: Output) -> Result<(), CliError> {
         let is_dry = self.is_dry;
-        let Outcome { number, changes, affected, warnings, .. } =
+        let Outcome { number, changes, consequences } =
             outcome.map_err(|failure| if is_dry { failure.into() } else { repeat(failure) })?;
-        let affected = affected.map(|clients| clients.len() as u64);
-        let report = AmendReport {
-            acted: !is_dry && !changes.is_empty(),
-            number,
-            changes,
-            clients: affected,
-            expiring: expiring.as_ref().filter(|it| it.unchecked == 0).map(Expiring::at_most),
-        };
+        let acted = !is_dry && !changes.is_empty();
+        let report = AmendReport { acted, number, changes, consequences: consequences.report() };
+        let affected = report.consequences.clients;
         output.result(&report, || {
             if report.changes.is_empty() {
                 return "The policies already have these settings; nothing was changed.".into();
@@ -215,11 +218,21 @@ impl<'a> Amendment<'a> {
                 (false, Some(clients)) => format!("Saved policy revision {number}, which affects {clients}."),
                 (false, None) => format!("Saved policy revision {number}."),
             };
-            differences_text(&report.changes) + &summary + &expiring.map(|it| it.text(is_dry)).unwrap_or_default()
+            differences_text(&report.changes) + &summary + &consequences.text()
         });
-        warnings::report(&warnings, output);
+        warn(&consequences.preview.warnings, output);
         Ok(())
     }
+}
+
+/// The policies that a revision leads to.
+fn revised(before: &Policies, revision: &mut Revision<'_>) -> Result<Policies, Failure> {
+    let mut after = match revision {
+        Revision::Of(change) => change(before)?,
+        Revision::All(all) => all.clone(),
+    };
+    after.retain(|_, layer| !layer.is_empty());
+    Ok(after)
 }
 
 /// Rejects settings that clients could not apply.
@@ -232,7 +245,7 @@ fn check(before: &Policies, after: &Policies, known: &Known) -> Result<(), Failu
         if let Some(Given::One(name)) = layer.settings.get("storage").map(|setting| &setting.value)
             && name != "default"
         {
-            check_policy_value(&known.storages, name)?;
+            check_policy_value(&Vec::from_iter(known.records.storages().cloned()), name)?;
         }
         let named_before = BTreeSet::from_iter(notified(before.get(selector)));
         let mut new = notified(Some(layer)).iter().filter(|name| *name != "*" && !named_before.contains(name));

@@ -21,7 +21,7 @@ use serde::Serialize;
 
 use super::{
     amendment::{AmendArgs, AmendReport, Amendment},
-    warnings,
+    consequences::warn,
 };
 
 /// Replace all policies with the files in a directory.
@@ -135,7 +135,7 @@ async fn apply_files(session: &OperatorSession, args: &ApplyArgs, output: Output
     let mut skipped = Vec::new();
     let files = files_in(&args.dir, &mut skipped)?;
     let amendment = Amendment::begin(session, &args.amend).await?;
-    warnings::report(&skipped, output);
+    warn(&skipped, output);
     // If the current policies cannot be read, they are lost, and applying the files repairs that.
     let mut policies = Policies::new();
     let before = session.operator.policies().await.unwrap_or_default().1;

@@ -3,16 +3,18 @@
 use std::time::Duration;
 
 use control::{
-    policy::{FIELDS, Layers, Policies},
-    retention::{self, Reason},
+    policy::preview::{Preview, RetentionChange},
+    retention::Reason,
     snapshots::RetentionState,
 };
 use node_host::human;
 use node_session::session::OperatorSession;
-use protocol::{replicated::Enrollment, wire::SnapshotReview};
+use protocol::wire::SnapshotReview;
 
 /// Evaluating a client reads from the storage. The clients that are not reached in this time are counted.
 const TIMEOUT: Duration = Duration::from_secs(15);
+/// The most reviews that are kept for display, because each one lists all snapshots of a client.
+const REVIEWS_MAX: usize = 60;
 
 /// The totals over the clients whose retention a change alters.
 #[derive(Default)]
@@ -25,39 +27,39 @@ pub struct Expiring {
     pub checked: u64,
     /// The clients that were not.
     pub unchecked: u64,
+    /// The name and the review of the first clients that lose snapshots, or whose retention is on hold.
+    pub reviews: Vec<(String, SnapshotReview)>,
 }
 
 impl Expiring {
-    /// Evaluates a change that has not been saved yet, and passes each client's review to `visit`.
-    pub async fn evaluate(
-        session: &OperatorSession,
-        (before, after): (&Policies, &Policies),
-        clients: &[&Enrollment],
-        mut visit: impl FnMut(&Enrollment, &SnapshotReview),
-    ) -> Self {
+    /// Evaluates a change that has not been saved yet. Returns `None` if the machines are unknown.
+    pub(super) async fn evaluate(session: &OperatorSession, preview: &Preview) -> Option<Self> {
+        preview.affected.as_ref()?;
         let clock = &session.env().clock;
         let mut totals = Self::default();
         let deadline = clock.monotonic() + TIMEOUT;
-        for client in clients {
-            let changed = changed_rules(before, after, client);
-            if changed.is_empty() {
-                continue;
-            }
+        for RetentionChange { machine, rules } in &preview.retention {
             let left = deadline.saturating_sub(clock.monotonic());
-            let review = tokio::time::timeout(left, session.operator.review_snapshots(client.client, Some(changed)));
+            let review =
+                tokio::time::timeout(left, session.operator.review_snapshots(machine.client, Some(rules.clone())));
             let review = if left.is_zero() { None } else { review.await.ok().and_then(Result::ok) };
             let Some(review) = review else {
                 totals.unchecked += 1;
                 continue;
             };
+
             totals.checked += 1;
+            let counted_before = totals.snapshots;
             for snapshot in &review.snapshots.items {
                 totals.snapshots += u64::from(RetentionState::of(snapshot) == RetentionState::Expire);
                 totals.unmeasured += u64::from(Reason::Unmeasured.keeps(snapshot));
             }
-            visit(client, &review);
+            let is_notable = totals.snapshots > counted_before || review.hold.is_some();
+            if is_notable && totals.reviews.len() < REVIEWS_MAX {
+                totals.reviews.push((machine.name.clone(), review));
+            }
         }
-        totals
+        Some(totals)
     }
 
     /// The most snapshots of the evaluated clients that can expire.
@@ -88,14 +90,4 @@ impl Expiring {
         }
         text
     }
-}
-
-/// The new values of the retention settings that change for a client.
-fn changed_rules(before: &Policies, after: &Policies, client: &Enrollment) -> Vec<(String, String)> {
-    let [old, new] = [before, after].map(|policies| Layers::of(policies, client).resolve());
-    let names = FIELDS.iter().map(|field| field.name).filter(|name| retention::depends_on(name));
-    names
-        .filter(|name| old.texts(name) != new.texts(name))
-        .map(|name| (name.into(), new.texts(name).concat()))
-        .collect()
 }

@@ -1,8 +1,10 @@
 //! `nuthatch policy`: the settings that say what clients back up, when, and where to.
 
 pub mod amendment;
+pub mod consequences;
 mod directory;
 mod edit;
+pub mod effects;
 pub mod expiring;
 pub mod explain;
 mod fields;
@@ -12,7 +14,6 @@ mod list;
 mod set;
 pub mod tag;
 mod test_path;
-mod warnings;
 
 use clap::Subcommand;
 use node_session::{

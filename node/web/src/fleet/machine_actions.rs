@@ -18,8 +18,17 @@ use protocol::{
 };
 use serde::Deserialize;
 
-use super::{Fleet, Shared, read, widgets::shown};
-use crate::{command::CommandLine, error::PageError, page::Page};
+use super::{
+    Fleet, Shared,
+    policy_preview::{Preview, saved},
+    read,
+    widgets::shown,
+};
+use crate::{
+    command::CommandLine,
+    error::PageError,
+    page::{Page, render},
+};
 
 /// The defaults of `nuthatch order`: the lifetime of an order and of a pause, and the percentage that `verify` reads.
 const ONE_DAY: Duration = Duration::from_secs(86_400);
@@ -47,6 +56,9 @@ pub(super) struct ActionForm {
     action: Action,
     #[serde(default)]
     tag: String,
+    /// Whether to show what a change of tags would do, instead of saving it.
+    #[serde(default)]
+    preview: bool,
     /// The machine's name, typed to confirm a revocation.
     #[serde(default)]
     confirm: String,
@@ -101,7 +113,7 @@ pub(super) async fn act(
         }
         Action::Diagnose => order(&fleet, client, Task::Diagnose, "to report its recent errors").await,
         Action::Silence | Action::Unsilence => silence(&fleet, client, form.action == Action::Silence).await,
-        Action::Tag | Action::Untag => Box::pin(tag(&fleet, client, &form)).await,
+        Action::Tag | Action::Untag => return Box::pin(tag(&fleet, page, client, &form, command)).await,
         Action::Revoke | Action::RevokeKeys => {
             command = command.flag("--yes");
             Box::pin(revoke(&fleet, client, &form)).await
@@ -127,19 +139,32 @@ async fn silence(fleet: &Fleet, client: &ClientStatus, begins: bool) -> Result<S
     })
 }
 
-async fn tag(fleet: &Fleet, client: &ClientStatus, form: &ActionForm) -> Result<String, PageError> {
+async fn tag(
+    fleet: &Fleet,
+    page: Page,
+    client: &ClientStatus,
+    form: &ActionForm,
+    command: CommandLine,
+) -> Result<Response, PageError> {
     fleet.require_admin("change tags", "client tag").await?;
     let tag = value_parsers::label(form.tag.trim()).map_err(|why| PageError::invalid(format!("Tag: {why}")))?;
-    let (sign, done) = if form.action == Action::Tag { ('+', "Added") } else { ('-', "Removed") };
+    let (action, sign, done) =
+        if form.action == Action::Tag { ("tag", '+', "Added") } else { ("untag", '-', "Removed") };
     let changes = [Change::parse(&format!("tags{sign}={tag}")).map_err(PageError::invalid)?];
     let change = |before: &Policies| -> Result<Policies, Failure> {
         let mut after = before.clone();
         Change::apply_all(&changes, after.entry(Selector::Client(client.enrollment.client)).or_default(), None, None);
         Ok(after)
     };
-    let amendment = read(Amendment::new(&fleet.session, "", false)).await?;
+
+    let amendment = read(Amendment::new(&fleet.session, "", form.preview)).await?;
     let outcome = amendment.apply(&change).await?;
-    Ok(shown(&format!("{done} the tag {tag}, in policy revision {}. {}", outcome.number, outcome.warnings.join(" "))))
+    if form.preview {
+        let inputs = vec![("action".into(), action.into()), ("tag".into(), tag)];
+        return render(&Preview::of_tag(page, &client.enrollment, inputs, outcome, command));
+    }
+    let text = shown(&format!("{done} the tag {tag}, in policy revision {}.", outcome.number));
+    Ok(saved(&page, &format!("/fleet/{}", client.enrollment.client), text, &outcome, command))
 }
 
 async fn revoke(fleet: &Fleet, client: &ClientStatus, form: &ActionForm) -> Result<String, PageError> {

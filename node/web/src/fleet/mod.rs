@@ -15,7 +15,7 @@ mod policies;
 mod policy_controls;
 mod policy_editor;
 mod policy_form;
-mod policy_preview;
+pub(super) mod policy_preview;
 mod report;
 mod sample;
 mod space;

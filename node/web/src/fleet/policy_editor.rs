@@ -27,7 +27,7 @@ use super::{
     Fleet, Shared,
     policy_controls::{Choice, choices, suggestions},
     policy_form::{Edit, Inputs, Submitted, merge, setting},
-    policy_preview::Preview,
+    policy_preview::{Preview, saved},
     read,
     widgets::{label, shown, with_query},
 };
@@ -308,11 +308,13 @@ async fn change(
     };
     let outcome = amendment.apply(&replace).await?;
     if saves {
-        let count = outcome.affected.as_ref().map(|affected| human::counted(affected.len() as u64, "machine"));
+        let affected = outcome.consequences.preview.affected.as_ref();
+        let count = affected.map(|affected| human::counted(affected.len() as u64, "machine"));
         let reach = count.map(|count| format!(", which affects {count}")).unwrap_or_default();
-        return Ok(page.done("/policies", format!("Saved policy revision {}{reach}.", outcome.number), command));
+        let text = format!("Saved policy revision {}{reach}.", outcome.number);
+        return Ok(saved(page, "/policies", text, &outcome, command));
     }
-    render(&Preview::new(fleet, page.clone(), &subject.who, form, outcome, command, is_admin).await)
+    render(&Preview::new(page.clone(), &subject.who, form, outcome, command, is_admin))
 }
 
 #[cfg(test)]

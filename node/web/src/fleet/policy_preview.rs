@@ -1,18 +1,30 @@
-//! The preview of a policy change: the differences, the affected machines, and the snapshots that would expire.
+//! The preview of a policy change: the differences, the effects on machines, and the snapshots that would expire.
 
 use askama::Template;
+use axum::response::Response;
 use control::snapshots::RetentionState;
-use node_admin::policy::{amendment::Outcome, expiring};
+use node_admin::policy::{
+    amendment::Outcome,
+    consequences::Consequences,
+    effects::{self, Paragraph},
+    expiring,
+};
 use node_host::human;
-use protocol::{replicated::Severity, wire::SnapshotReview};
+use protocol::{
+    ids::ClientId,
+    replicated::{Enrollment, Severity},
+    wire::SnapshotReview,
+};
 
 use super::{
-    Fleet,
     policies::Diff,
     policy_form::Submitted,
     widgets::{Issue, shown},
 };
-use crate::{command::CommandLine, page::Page};
+use crate::{
+    command::CommandLine,
+    page::{Notice, Page, Prose},
+};
 
 /// The most machines that are named, and the most snapshots that are listed for each. The rest are counted.
 const MACHINES_MAX: usize = 60;
@@ -23,15 +35,48 @@ const SNAPSHOTS_MAX: usize = 100;
 pub(super) struct Preview {
     page: Page,
     title: String,
-    /// The editor's inputs, which the buttons submit again.
+    /// The machine whose tags change, unless the change comes from the editor.
+    tagged: Option<ClientId>,
+    /// The form's inputs, which the buttons submit again.
     inputs: Vec<(String, String)>,
     diff: Diff,
-    warnings: Vec<Issue>,
+    effects: Effects,
     reach: String,
     machines: Vec<String>,
     retention: Retention,
     command: CommandLine,
     is_admin: bool,
+}
+
+/// The effects and warnings of a change, which are shown both before and after it is saved.
+#[derive(Template)]
+#[template(path = "fleet/effects.html")]
+pub(crate) struct Effects {
+    /// Each effect with its advice.
+    effects: Vec<(Paragraph, Option<Prose>)>,
+    warnings: Vec<Issue>,
+}
+
+impl Effects {
+    fn new(consequences: &Consequences) -> Self {
+        let effects = effects::paragraphs(&consequences.effects()).into_iter().map(|paragraph| {
+            let advice = paragraph.advice.map(Prose::new);
+            (paragraph, advice)
+        });
+        let warnings = consequences.preview.warnings.iter().map(|text| Issue::new(Severity::Warning, text, ""));
+        Self { effects: effects.collect(), warnings: warnings.collect() }
+    }
+}
+
+/// Ends a change that was saved: redirects to `path`, and shows its consequences there.
+pub(super) fn saved(page: &Page, path: &str, text: String, outcome: &Outcome, command: CommandLine) -> Response {
+    let mut effects = Effects::new(&outcome.consequences);
+    if let Some(expiring) = &outcome.consequences.expiring
+        && (expiring.at_most() > 0 || expiring.unchecked > 0)
+    {
+        effects.warnings.push(Issue::new(Severity::Warning, &expiring.text(false), ""));
+    }
+    page.redirect(path, Notice { text, command, token: None, effects: Some(effects) })
 }
 
 #[derive(Default)]
@@ -52,32 +97,26 @@ struct Expiring {
 }
 
 impl Retention {
-    async fn evaluate(fleet: &Fleet, outcome: &Outcome<'_>) -> Self {
-        let Some(affected) = &outcome.affected else {
+    fn new(totals: Option<&expiring::Expiring>) -> Self {
+        let Some(totals) = totals else {
             let summary = "The machines could not be listed, so the effect on their snapshots is unknown.".into();
             return Self { summary, ..Self::default() };
         };
-        let mut retention = Self::default();
-        let policies = (&outcome.before, &outcome.after);
-        let totals = expiring::Expiring::evaluate(&fleet.session, policies, affected, |client, review| {
-            retention.add(&client.name, review);
-        })
-        .await;
+        let machines = totals.reviews.iter().map(|(name, review)| Expiring::new(name, review)).collect();
         let checked = human::counted(totals.checked, "machine");
         let summary = match totals.at_most() {
             _ if totals.checked + totals.unchecked == 0 => "This change does not alter any machine's retention.".into(),
             0 => format!("Checked {checked} with new rules. No snapshot would be forgotten now."),
             _ => format!("Checked {checked} with new rules. {} would be forgotten.", totals.counted()),
         };
-        Self { summary, expiring: totals.at_most(), unchecked: totals.unchecked, ..retention }
+        Self { summary, expiring: totals.at_most(), unchecked: totals.unchecked, machines }
     }
+}
 
-    fn add(&mut self, name: &str, review: &SnapshotReview) {
+impl Expiring {
+    fn new(name: &str, review: &SnapshotReview) -> Self {
         let all = || review.snapshots.items.iter();
         let expiring: Vec<_> = all().filter(|it| RetentionState::of(it) == RetentionState::Expire).collect();
-        if (expiring.is_empty() && review.hold.is_none()) || self.machines.len() == MACHINES_MAX {
-            return;
-        }
         let kept = all().filter(|it| RetentionState::of(it) == RetentionState::Keep).count() as u64;
         let summary = match &review.hold {
             Some(hold) => shown(&format!("nothing expires at present: {hold}")),
@@ -89,24 +128,23 @@ impl Retention {
         if expiring.len() > SNAPSHOTS_MAX {
             snapshots.push((String::new(), format!("and {} older ones", expiring.len() - SNAPSHOTS_MAX)));
         }
-        self.machines.push(Expiring { name: shown(name), summary, snapshots });
+        Self { name: shown(name), summary, snapshots }
     }
 }
 
 impl Preview {
-    pub(super) async fn new(
-        fleet: &Fleet,
+    pub(super) fn new(
         page: Page,
         who: &str,
         form: &Submitted,
-        outcome: Outcome<'_>,
+        outcome: Outcome,
         command: CommandLine,
         is_admin: bool,
     ) -> Self {
-        let retention = Retention::evaluate(fleet, &outcome).await;
-        let mut machines: Vec<String> = outcome.affected.iter().flatten().map(|it| shown(&it.name)).collect();
-        machines.sort();
-        let reach = match &outcome.affected {
+        let retention = Retention::new(outcome.consequences.expiring.as_ref());
+        let affected = &outcome.consequences.preview.affected;
+        let mut machines: Vec<String> = affected.iter().flatten().map(|it| shown(&it.name)).collect();
+        let reach = match affected {
             Some(affected) => format!("Affects {}", human::counted(affected.len() as u64, "machine")),
             None => "The affected machines are unknown".into(),
         };
@@ -115,9 +153,21 @@ impl Preview {
             machines.push(format!("and {} more", human::count(more)));
         }
         let inputs = form.clone().into_iter().filter(|(name, _)| name != "action" && name != "message").collect();
-        let warnings = outcome.warnings.iter().map(|text| Issue::new(Severity::Warning, text, "")).collect();
+        let effects = Effects::new(&outcome.consequences);
         let title = shown(who);
         let diff = Diff::new(outcome.changes);
-        Self { page, title, inputs, diff, warnings, reach, machines, retention, command, is_admin }
+        Self { page, title, tagged: None, inputs, diff, effects, reach, machines, retention, command, is_admin }
+    }
+
+    /// The preview of a change to a machine's tags. Its button submits `inputs` to the machine's page.
+    pub(super) fn of_tag(
+        page: Page,
+        machine: &Enrollment,
+        inputs: Vec<(String, String)>,
+        outcome: Outcome,
+        command: CommandLine,
+    ) -> Self {
+        let preview = Self::new(page, &machine.name, &Submitted::default(), outcome, command, true);
+        Self { tagged: Some(machine.client), inputs, ..preview }
     }
 }

@@ -148,6 +148,7 @@ async fn issue(fleet: &Fleet, page: &Page, form: &TokenForm) -> Result<Notice, P
     let machines = human::counted(uses.into(), "machine");
     let until = human::time(UnixMillis(expires_ms));
     Ok(Notice {
+        effects: None,
         token: Some(token.to_text()),
         text: format!("The token can enroll {machines} until {until}. It is shown only once."),
         command: tags.iter().fold(command, |command, tag| command.option("--tag", tag)),

@@ -31,6 +31,7 @@ pub async fn orchestrate(mut me: Player<Script>) -> anyhow::Result<()> {
 }
 
 /// The first admin: makes the cluster, changes the policies, and gives the orders.
+#[allow(clippy::disallowed_methods, reason = "no person reads the preview of this policy change")]
 pub async fn rule(me: Player<Script>) -> anyhow::Result<()> {
     let founded = founding::found(&me.env).await?;
     let operator = &founded.operator;
@@ -70,7 +71,7 @@ pub async fn rule(me: Player<Script>) -> anyhow::Result<()> {
     me.script().ruled = Some(Step::Withheld);
 
     me.until(|script| script.step == Step::Lying).await;
-    me.decide(|| operator.amend("", Revision::All(policies.clone()))).await.context("policy apply")?;
+    me.decide(|| operator.amend("", Revision::All(policies.clone()), None)).await.context("policy apply")?;
     me.decide(|| set_policy(operator, &scheduled, &["overdue=20s"])).await?;
     let matcher = Matcher { kinds: vec!["late".into()], ..Matcher::default() };
     let target = Target {

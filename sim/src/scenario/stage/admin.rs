@@ -24,6 +24,7 @@ const POLL: Duration = Duration::from_millis(500);
 const LAST_RUNS_MAX: usize = 6;
 
 /// `policy set`.
+#[allow(clippy::disallowed_methods, reason = "no person reads the preview of this policy change")]
 pub async fn set_policy(operator: &Operator, who: &Selector, changes: &[&str]) -> Result<(), Failure> {
     let changes =
         changes.iter().map(|text| Change::parse(text)).collect::<Result<Vec<_>, _>>().map_err(Failure::invalid)?;
@@ -32,7 +33,7 @@ pub async fn set_policy(operator: &Operator, who: &Selector, changes: &[&str]) -
         Change::apply_all(&changes, after.entry(who.clone()).or_default(), None, None);
         Ok(after)
     };
-    operator.amend("", Revision::Of(&mut change)).await.map(drop)
+    operator.amend("", Revision::Of(&mut change), None).await.map(drop)
 }
 
 /// `snapshot forget --now` for the snapshots of a client that `choose` selects, unless they have been given up already.

@@ -2,10 +2,10 @@
 
 use std::{path::Path, time::Duration};
 
-use actors_operator::{Candidate, Revision};
+use actors_operator::Candidate;
 use control::policy::Policies;
 use env::Clock as _;
-use node_admin::storage::copy::Target;
+use node_admin::{policy::amendment::Amendment, storage::copy::Target};
 use node_host::{DataDir, SystemClock, host_name};
 use node_s3::{
     client::{Bucket, PLAIN_HTTP_RISK},
@@ -102,7 +102,7 @@ pub async fn configure(
             if domains(session).await?.is_empty() {
                 session.create_domain(&name, &storage.name, Trust::Trusting, Cipher::Aes256Gcm).await?;
             }
-            set_policy(session, &answers.policy).await?;
+            Box::pin(set_policy(session, &answers.policy, output)).await?;
             if let Some(key) = answers.recovery_key {
                 recovery_key::set(session, args, &name, key, answers.passphrase.as_ref()).await?;
             }
@@ -193,13 +193,15 @@ async fn built_in(state: &State, directory: &Path) -> Result<(Storage, StorageCr
     Ok((storage, read_credential(&file)?))
 }
 
-async fn set_policy(session: &OperatorSession, policy: &Layer) -> Result<(), CliError> {
-    let mut change = |before: &Policies| {
+async fn set_policy(session: &OperatorSession, policy: &Layer, output: Output) -> Result<(), CliError> {
+    let change = |before: &Policies| {
         let mut after = before.clone();
         after.entry(Selector::Cluster).or_default().settings.extend(policy.settings.clone());
         Ok(after)
     };
-    Ok(session.operator.amend("setup", Revision::Of(&mut change)).await.map(drop)?)
+    let amendment = Amendment::new(session, "setup", false).await?;
+    amendment.apply(&change).await?.consequences.note(output);
+    Ok(())
 }
 
 /// The orchestrator refuses pruning on a storage that does not delay deletion. Backups work all the same.

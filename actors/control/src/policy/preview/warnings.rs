@@ -1,27 +1,31 @@
 //! Warnings about a policy change: probable mistakes, and clients that are too old for a setting.
 
-use control::policy::{self, Layers, Policies, Requirement};
-use node_host::{human, text};
-use node_session::terminal::output::Output;
 use protocol::{record::Selector, wire::ClientStatus};
+
+use super::reported_agent;
+use crate::{
+    policy::{
+        self, Layers, Policies,
+        review::{self, Requirement},
+    },
+    text,
+};
 
 /// Client names in one warning, and warnings of one kind about one policy. The rest is counted.
 const LISTED_MAX: usize = 20;
 
-/// Shows warnings to the user.
-pub fn report(warnings: &[String], output: Output) {
-    warnings.iter().for_each(|warning| output.note(&format!("Warning: {}", text::safe(warning))));
-}
-
 /// Returns the warnings about a change. `clients` is `None` if the cluster could not list them.
 pub fn about_change(before: &Policies, after: &Policies, clients: Option<&[ClientStatus]>) -> Vec<String> {
     let mut warnings = Vec::new();
+    if clients.is_none() && before != after {
+        warnings.push("The machines could not be listed, so the effects of this change on them are unknown.".into());
+    }
     for (selector, layer) in after {
-        let mistakes = policy::warnings(layer, before.get(selector));
+        let mistakes = review::warnings(layer, before.get(selector));
         let more = mistakes.len().saturating_sub(LISTED_MAX);
         warnings.extend(mistakes.into_iter().take(LISTED_MAX));
         warnings.extend((more > 0).then(|| format!("{more} more values have similar problems.")));
-        for requirement in policy::requirements(layer, before.get(selector)) {
+        for requirement in review::requirements(layer, before.get(selector)) {
             let programs = clients.map(|clients| programs(clients, after, selector));
             warnings.extend(ignored_by(&requirement, programs.as_deref()));
         }
@@ -34,8 +38,7 @@ fn programs(clients: &[ClientStatus], policies: &Policies, selector: &Selector) 
     let is_selected = |client: &&ClientStatus| {
         !client.is_ended() && Layers::of(policies, &client.enrollment).layers.iter().any(|(of, _)| of == selector)
     };
-    let agent = |client: &ClientStatus| Some(client.health()?.report?.1.agent);
-    clients.iter().filter(is_selected).map(|client| (client.enrollment.name.clone(), agent(client))).collect()
+    clients.iter().filter(is_selected).map(|client| (client.enrollment.name.clone(), reported_agent(client))).collect()
 }
 
 /// Names the clients that will ignore a setting, or may ignore it because they have reported no version.
@@ -59,7 +62,7 @@ fn ignored_by(requirement: &Requirement, programs: Option<&[(String, Option<Stri
     if count > LISTED_MAX {
         names.push(format!("and {} more (see `nuthatch release status`)", count - LISTED_MAX));
     }
-    let clients = human::counted(count as u64, "client");
+    let clients = text::counted(count as u64, "client");
     (count > 0).then(|| format!("{needs} {clients} will {effect} until upgraded: {}.", names.join(", ")))
 }
 

@@ -1,0 +1,151 @@
+//! Finds the settings of an effective policy that keep a machine from backing up.
+
+use jiff::tz::TimeZone;
+use protocol::{path::Path, system::System};
+use semver::Version;
+
+use super::{Effect, Effective, reported_agent};
+use crate::policy::{FsSnapshot, Origin, check_version_for};
+
+/// A reason why a machine makes no backups.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Obstacle {
+    /// Its program is older than this minimum.
+    MinVersion(Version),
+    /// Its list of sources is empty.
+    NoSources,
+    /// A pattern excludes the whole content of each source.
+    AllExcluded,
+    /// Its schedule is `manual`, or has no time in the future.
+    NoSchedule,
+    /// Its storage does not exist.
+    StorageMissing,
+    /// Its program is too old for the storage of this name.
+    StorageNeedsUpgrade(String),
+    /// The storage of this name is full.
+    StorageFull(String),
+    /// The storage of this name cannot be read.
+    StorageUnreachable(String),
+    /// It has reached its quota.
+    Quota,
+    /// Its domain has reached its quota.
+    DomainQuota,
+    /// It must take file system snapshots, and cannot.
+    NoFsSnapshots,
+    /// It lacks the `before` hook of this name.
+    HookMissing(String),
+}
+
+impl Obstacle {
+    /// The stable name that scripts match on.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::MinVersion(_) => "min_version",
+            Self::NoSources => "no_sources",
+            Self::AllExcluded => "all_excluded",
+            Self::NoSchedule => "no_schedule",
+            Self::StorageMissing => "storage_missing",
+            Self::StorageNeedsUpgrade(_) => "storage_needs_upgrade",
+            Self::StorageFull(_) => "storage_full",
+            Self::StorageUnreachable(_) => "storage_unreachable",
+            Self::Quota => "quota",
+            Self::DomainQuota => "domain_quota",
+            Self::NoFsSnapshots => "no_fs_snapshots",
+            Self::HookMissing(_) => "hook_missing",
+        }
+    }
+
+    /// The effect of this obstacle. `applies` is `None` if the fact that decides it is unknown.
+    fn effect(self, applies: Option<bool>) -> Option<Effect> {
+        match applies {
+            Some(true) => Some(Effect::Stops(self)),
+            Some(false) => None,
+            None => Some(Effect::MayStop(self)),
+        }
+    }
+}
+
+impl Effective<'_> {
+    /// Every obstacle that stops the machine's backups, or may stop them.
+    pub(super) fn obstacles(&self) -> Vec<Effect> {
+        [self.run_obstacles(), self.version_obstacles(), self.storage_obstacles(), self.quota_obstacles()].concat()
+    }
+
+    fn run_obstacles(&self) -> Vec<Effect> {
+        let mut found = Vec::new();
+        let sources = self.resolved.items("sources");
+        if sources.is_empty() {
+            found.push(Effect::Stops(Obstacle::NoSources));
+        } else if sources.iter().all(|source| self.excludes_all_of(&source.text)) {
+            found.push(Effect::Stops(Obstacle::AllExcluded));
+        }
+
+        let timetable = self.values.backups(&self.client.enrollment.client, TimeZone::UTC);
+        if timetable.slot_after(self.fleet.now).is_none() {
+            found.push(Effect::Stops(Obstacle::NoSchedule));
+        }
+
+        if self.values.fs_snapshot == FsSnapshot::Required {
+            // On the other systems it depends on the disks, which machines do not report.
+            let is_impossible = (self.layers.system == System::MacOs).then_some(true);
+            found.extend(Obstacle::NoFsSnapshots.effect(is_impossible));
+        }
+        found.extend(self.values.before.iter().map(|hook| Effect::MayStop(Obstacle::HookMissing(hook.clone()))));
+        found
+    }
+
+    /// Whether a pattern matches every name in a source, and no later pattern includes anything again.
+    fn excludes_all_of(&self, source: &str) -> bool {
+        let matches_all = |pattern: &str| {
+            let rest = pattern.strip_prefix(source.trim_end_matches('/'));
+            matches!(pattern, "*" | "**" | "**/*" | "/**") || matches!(rest, Some("/*" | "/**"))
+        };
+        let resolved = self.layers.resolve_at(Path::new(source));
+        let written = resolved.items("exclude").iter().filter(|item| item.origin != Origin::Default);
+        written.rev().take_while(|item| !item.text.starts_with('!')).any(|item| matches_all(&item.text))
+    }
+
+    fn version_obstacles(&self) -> Vec<Effect> {
+        let agent = reported_agent(self.client);
+        let agent = agent.as_deref();
+        // A machine that has not reported yet may turn out to be new enough.
+        let effect = if agent.is_some() { Effect::Stops } else { Effect::MayStop };
+
+        let mut found = Vec::new();
+        if let Some(least) = &self.values.least_version
+            && self.values.check_version(agent).is_err()
+        {
+            found.push(effect(Obstacle::MinVersion(least.clone())));
+        }
+        if let Some(storage) = self.storage
+            && check_version_for(storage, agent).is_err()
+        {
+            found.push(effect(Obstacle::StorageNeedsUpgrade(storage.name.clone())));
+        }
+        found
+    }
+
+    fn storage_obstacles(&self) -> Vec<Effect> {
+        let Some(storage) = self.storage else { return vec![Effect::Stops(Obstacle::StorageMissing)] };
+        let name = &storage.name;
+        let unusable = self.fleet.unusable.as_ref();
+        if unusable.is_some_and(|unusable| unusable.full.contains(name)) {
+            return vec![Effect::Stops(Obstacle::StorageFull(name.clone()))];
+        }
+        let is_unreachable = unusable.map(|unusable| unusable.unreachable.contains(name));
+        Vec::from_iter(Obstacle::StorageUnreachable(name.clone()).effect(is_unreachable))
+    }
+
+    fn quota_obstacles(&self) -> Vec<Effect> {
+        let mut found = Vec::new();
+        if let Some(limit) = self.values.quota {
+            let is_reached = self.client.activity().map(|activity| activity.bytes >= limit);
+            found.extend(Obstacle::Quota.effect(is_reached));
+        }
+        if let Some(limit) = self.values.domain_quota {
+            let bytes = self.fleet.domain_bytes.as_ref().and_then(|all| all.get(&self.client.enrollment.domain));
+            found.extend(Obstacle::DomainQuota.effect(bytes.map(|bytes| *bytes >= limit)));
+        }
+        found
+    }
+}

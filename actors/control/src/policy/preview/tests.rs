@@ -1,0 +1,183 @@
+use protocol::{
+    record::{Location, LocationSettings, Payload, Selector, StorageFlag},
+    replicated::ClientReport,
+    wire::{Activity, Health},
+};
+
+use super::{
+    Effect::{DropsSources, LosesCopy, MayStop, Moves, NeedsNewKit, Stops},
+    *,
+};
+use crate::{policy::Change, testing};
+
+/// A machine that stores 1,000 bytes, and has reported this version.
+fn machine(version: Option<&str>, system: System) -> ClientStatus {
+    let mut client = ClientStatus {
+        enrollment: testing::enrolled(1).enrollment(&testing::client(0)).unwrap().clone(),
+        revoked: false,
+        connected: true,
+        snapshots: 1,
+        newest: None,
+        lease: None,
+        machines: Vec::new(),
+        more: Default::default(),
+    };
+    let report = version.map(|version| ClientReport { agent: format!("nuthatch/{version}"), ..Default::default() });
+    let report = report.map(|report| (UnixMillis(1), report.with_system(system)));
+    client.more.set(ClientStatus::HEALTH, &Health { report, ..Health::default() });
+    client.more.set(ClientStatus::ACTIVITY, &Activity { bytes: 1000, ..Activity::default() });
+    client
+}
+
+fn records() -> RecordSet {
+    let mut records = RecordSet::new(testing::cluster(), testing::key(testing::ROOT));
+    records.insert_all([testing::keyset(1)]);
+    for (name, number) in ["main", "copied", "full", "down", "plain"].into_iter().zip(1..) {
+        let mut storage = Storage { repository: testing::repository(number), ..testing::storage_named(name) };
+        storage.set(StorageFlag::PlainHttp, name == "plain");
+        if name == "copied" {
+            let usb = Storage { repository: storage.repository, ..testing::storage_named("usb") };
+            let settings = LocationSettings::default();
+            let copy = Location { slot: storage.next_slot(), storage: usb, settings, since: UnixMillis(1) };
+            storage.set_location(copy).unwrap();
+        }
+        records.insert_all([testing::record(testing::ADMINS[0], 1, Payload::Storage(storage))]);
+    }
+    records
+}
+
+fn fleet<'a>(clients: &'a [ClientStatus], records: &'a RecordSet) -> Fleet<'a> {
+    Fleet {
+        clients,
+        records,
+        now: UnixMillis(1_800_000_000_000),
+        domain_bytes: Some([(testing::DOMAIN, 5000)].into()),
+        unusable: Some(UnusableStorages { full: ["full".into()].into(), unreachable: ["down".into()].into() }),
+    }
+}
+
+fn with(mut policies: Policies, selector: Selector, settings: &str) -> Policies {
+    let changes: Vec<Change> = settings.split_whitespace().map(|text| Change::parse(text).unwrap()).collect();
+    Change::apply_all(&changes, policies.entry(selector).or_default(), None, None);
+    policies
+}
+
+fn policies(settings: &str) -> Policies {
+    with(Policies::new(), Selector::Cluster, &format!("storage=main {settings}"))
+}
+
+fn effects_on(client: &ClientStatus, before: &str, after: &str) -> Vec<Effect> {
+    let records = records();
+    let fleet = fleet(std::slice::from_ref(client), &records);
+    Preview::new(&policies(before), &policies(after), Some(&fleet)).effects.into_keys().collect()
+}
+
+#[test]
+fn an_obstacle_is_reported_only_by_the_change_that_introduces_it() {
+    let client = machine(Some("0.1.0"), System::Linux);
+    for (setting, effect) in [
+        ("min_version=0.2.0", Stops(Obstacle::MinVersion(semver::Version::new(0, 2, 0)))),
+        ("sources=", Stops(Obstacle::NoSources)),
+        ("exclude+=*", Stops(Obstacle::AllExcluded)),
+        ("sources=/srv exclude+=/srv/**", Stops(Obstacle::AllExcluded)),
+        ("schedule=manual", Stops(Obstacle::NoSchedule)),
+        ("schedule=2027-01-05", Stops(Obstacle::NoSchedule)),
+        ("storage=gone", Stops(Obstacle::StorageMissing)),
+        ("storage=plain", Stops(Obstacle::StorageNeedsUpgrade("plain".into()))),
+        ("storage=full", Stops(Obstacle::StorageFull("full".into()))),
+        ("storage=down", Stops(Obstacle::StorageUnreachable("down".into()))),
+        ("quota=1kB", Stops(Obstacle::Quota)),
+        ("domain_quota=5kB", Stops(Obstacle::DomainQuota)),
+        ("fs_snapshot=required", MayStop(Obstacle::NoFsSnapshots)),
+        ("before+=dump", MayStop(Obstacle::HookMissing("dump".into()))),
+    ] {
+        assert_eq!(effects_on(&client, "", setting).first(), Some(&effect), "{setting}");
+        assert_eq!(effects_on(&client, setting, &format!("{setting} nice=1")), [], "{setting}");
+        assert!(!effects_on(&client, setting, "").contains(&effect), "{setting}");
+    }
+}
+
+#[test]
+fn harmless_changes_have_no_effect() {
+    let client = machine(Some("0.4.0"), System::Linux);
+    for setting in [
+        "min_version=0.4.0",
+        "quota=1001B",
+        "domain_quota=5001B",
+        "schedule=weekly",
+        "sources=/",
+        "sources=/*",
+        "exclude+=* exclude+=!*.txt",
+        "exclude+=/srv/*",
+        &format!("storage={}", testing::repository(1)),
+    ] {
+        assert_eq!(effects_on(&client, "", setting), [], "{setting}");
+    }
+}
+
+#[test]
+fn a_wildcard_covers_only_the_sources_that_it_matches() {
+    for (source, path, expected) in [
+        ("/srv/*.conf", "/srv/db", false),
+        ("/srv/*.conf", "/srv/db.conf", true),
+        ("/home/a*", "/home/*", false),
+        ("/home/*", "/home/a*/Documents", true),
+        ("/home/a*", "/home/a*", true),
+        ("/a*b*c", "/a-b-c", true),
+        ("/a*b*c", "/a-c", false),
+        ("/a*a", "/a", false),
+    ] {
+        assert_eq!(covers(source, path, System::Linux), expected, "{source} {path}");
+    }
+}
+
+#[test]
+fn a_move_needs_a_new_kit_and_can_lose_a_copy() {
+    let client = machine(Some("0.4.0"), System::Linux);
+    let moves = |from: &str, to: &str| Moves { from: Some(from.into()), to: to.into() };
+    assert_eq!(effects_on(&client, "", "storage=copied"), [moves("main", "copied"), NeedsNewKit]);
+    let loss = LosesCopy { before: vec!["usb".into()], after: Vec::new() };
+    assert_eq!(effects_on(&client, "storage=copied", ""), [moves("copied", "main"), loss, NeedsNewKit]);
+}
+
+#[test]
+fn a_policy_is_read_as_on_the_system_of_the_machine() {
+    let [linux, windows, mac] = [System::Linux, System::Windows, System::MacOs].map(|it| machine(Some("0.4.0"), it));
+    assert_eq!(effects_on(&linux, "", r"sources=D:\Work"), []);
+    assert_eq!(effects_on(&windows, "", r"sources=D:\Work"), [DropsSources(vec![r"C:\Users".into()])]);
+    assert_eq!(effects_on(&windows, "", r"sources=C:\users"), []);
+    assert_eq!(effects_on(&linux, "sources=/srv2", "sources=/srv"), [DropsSources(vec!["/srv2".into()])]);
+    assert_eq!(effects_on(&mac, "", "fs_snapshot=required"), [Stops(Obstacle::NoFsSnapshots)]);
+}
+
+#[test]
+fn unknown_facts_are_not_taken_for_good_ones() {
+    let clients = [machine(None, System::Linux)];
+    let records = records();
+    let fleet = Fleet { domain_bytes: None, unusable: None, ..fleet(&clients, &records) };
+    for setting in ["min_version=0.1.0", "domain_quota=1TB", "storage=copied"] {
+        let preview = Preview::new(&policies(""), &policies(setting), Some(&fleet));
+        assert!(matches!(preview.effects.keys().next(), Some(MayStop(_))), "{setting}");
+    }
+
+    let preview = Preview::new(&policies(""), &policies("nice=1"), None);
+    assert_eq!(preview.affected, None);
+    assert!(preview.warnings.concat().contains("could not be listed"));
+}
+
+#[test]
+fn a_setting_that_a_more_specific_policy_overrides_has_no_effect() {
+    let clients = [machine(Some("0.4.0"), System::Linux)];
+    let overridden = |settings| with(policies(settings), Selector::Client(testing::client(0)), "schedule=hourly");
+    let preview = Preview::new(&overridden(""), &overridden("schedule=manual"), Some(&fleet(&clients, &records())));
+    assert_eq!(preview.affected.unwrap().len(), 1);
+    assert!(preview.effects.is_empty());
+}
+
+#[test]
+fn only_retention_applies_to_a_revoked_machine() {
+    let clients = [ClientStatus { revoked: true, ..machine(None, System::Linux) }];
+    let preview = Preview::new(&policies(""), &policies("keep_last=1 sources="), Some(&fleet(&clients, &records())));
+    assert!(preview.effects.is_empty() && preview.affected.unwrap().is_empty());
+    assert_eq!(preview.retention[0].rules, [("keep_last".into(), "1".into())]);
+}

@@ -1,0 +1,71 @@
+//! The preview of a policy change together with the snapshots that expire, as every command and page receives it.
+
+use control::policy::preview::Preview;
+use node_host::text;
+use node_session::terminal::output::Output;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{
+    effects::{self, EffectReport},
+    expiring::Expiring,
+};
+
+/// What a change does, or would do, to the machines and their snapshots.
+#[must_use = "the admin must be shown the consequences of a change"]
+pub struct Consequences {
+    /// The effects on the machines.
+    pub preview: Preview,
+    /// The snapshots that expire, unless the machines or the policies could not be read.
+    pub expiring: Option<Expiring>,
+    /// Whether the change is not saved.
+    pub is_dry: bool,
+}
+
+/// The consequences of a change in JSON.
+#[derive(Serialize, JsonSchema)]
+pub struct ConsequencesReport {
+    /// The number of affected clients, if the cluster could list them.
+    pub(super) clients: Option<u64>,
+    /// The most snapshots that expire by this change, if all clients could be evaluated.
+    expiring: Option<u64>,
+    /// The effects on the clients, if the cluster could list them.
+    effects: Option<Vec<EffectReport>>,
+}
+
+impl Consequences {
+    /// The effects in words.
+    pub fn effects(&self) -> Vec<EffectReport> {
+        effects::reports(&self.preview, self.is_dry)
+    }
+
+    /// The form for scripts.
+    pub fn report(&self) -> ConsequencesReport {
+        let affected = self.preview.affected.as_ref();
+        ConsequencesReport {
+            clients: affected.map(|machines| machines.len() as u64),
+            expiring: self.expiring.as_ref().filter(|it| it.unchecked == 0).map(Expiring::at_most),
+            effects: affected.map(|_| self.effects()),
+        }
+    }
+
+    /// The lines that follow a command's summary.
+    pub(super) fn text(&self) -> String {
+        let expiring = self.expiring.as_ref().map(|it| it.text(self.is_dry)).unwrap_or_default();
+        expiring + &effects::terminal_text(&self.effects())
+    }
+
+    /// Prints everything as notes, for a command whose result is about something else.
+    pub fn note(&self, output: Output) {
+        let text = self.text();
+        if !text.is_empty() {
+            output.note(text.trim_start());
+        }
+        warn(&self.preview.warnings, output);
+    }
+}
+
+/// Shows warnings to the user.
+pub(super) fn warn(warnings: &[String], output: Output) {
+    warnings.iter().for_each(|warning| output.note(&format!("Warning: {}", text::safe(warning))));
+}
