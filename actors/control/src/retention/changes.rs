@@ -17,7 +17,7 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::holds::TINY;
+use super::thresholds;
 
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
@@ -323,8 +323,7 @@ impl Tracker {
 
         let change = self.change(before, step.size, loss);
         let is_return = self.is_return(step, change);
-        let is_tiny = before.chunks < TINY.chunks || before.bytes < TINY.bytes;
-        if change.is_notable_loss() && !is_tiny {
+        if change.is_notable_loss() && !thresholds::is_tiny(before) {
             let state = if is_return || !self.has_history { Some(State::Passed) } else { self.watch(step, change) };
             if let Some(state) = state {
                 let size = change.before;

@@ -13,7 +13,8 @@ use protocol::{
 
 use super::{
     Changes, Holds, SUDDEN_BACKUPS,
-    holds::{Measured, TINY, has_halved, is_about_as_large},
+    holds::Measured,
+    thresholds::{TINY, has_halved, is_about_as_large},
 };
 use crate::{Ledger, RecordSet};
 

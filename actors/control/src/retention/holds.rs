@@ -15,18 +15,15 @@ use protocol::{
     limits,
     record::{Payload, Subject},
     replicated::{
-        Comparison, Coverage, Disposition, Extent, ForgottenBy, SeriesSummary, SnapshotRecord, TreeSize,
-        cluster_version,
+        Comparison, Coverage, Disposition, Extent, ForgottenBy, SeriesSummary, SnapshotRecord, cluster_version,
     },
 };
 
-use super::{Changes, Reason, Step, is_judged};
+use super::{
+    Changes, Reason, Step, is_judged,
+    thresholds::{SUDDEN_BACKUPS, TINY, has_halved, is_about_as_large},
+};
 use crate::{Ledger, RecordSet};
-
-/// A series that was smaller than this by one measure gets no hold for shrinking by that measure.
-pub(super) const TINY: TreeSize = TreeSize { chunks: 20, bytes: 100_000 };
-/// A loss is sudden if it happens within this many backups, because one may run in the middle of a deletion.
-pub(crate) const SUDDEN_BACKUPS: usize = 3;
 
 /// The holds of one client.
 #[derive(Debug, Clone, Default)]
@@ -264,19 +261,4 @@ impl Holds {
             self.with_disk.push(having.into_iter().map(|index| series[index].record.id).collect());
         }
     }
-}
-
-/// The measures by which `before` is not tiny, each with its value in `after`. Bytes alone would miss the loss of many
-/// small files, and chunks alone that of a few large ones.
-fn measures(before: TreeSize, after: TreeSize) -> impl Iterator<Item = (u64, u64)> {
-    let chunks = (before.chunks >= TINY.chunks).then_some((before.chunks, after.chunks));
-    chunks.into_iter().chain((before.bytes >= TINY.bytes).then_some((before.bytes, after.bytes)))
-}
-
-pub(super) fn has_halved(before: TreeSize, after: TreeSize) -> bool {
-    measures(before, after).any(|(before, after)| after < before.div_ceil(2))
-}
-
-pub(super) fn is_about_as_large(before: TreeSize, after: TreeSize) -> bool {
-    measures(before, after).all(|(before, after)| after >= before - before / 10)
 }

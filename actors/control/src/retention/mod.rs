@@ -12,6 +12,7 @@ mod holds;
 mod rules;
 #[cfg(test)]
 mod tests;
+pub mod thresholds;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +33,7 @@ pub use self::{
 };
 pub(crate) use self::{
     evidence::{Unneeded, unneeded},
-    holds::SUDDEN_BACKUPS,
+    thresholds::SUDDEN_BACKUPS,
 };
 use crate::{
     Ledger, RecordSet,

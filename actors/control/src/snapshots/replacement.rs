@@ -3,12 +3,13 @@
 //! Orchestrators compare trees. This rule uses only the statistics in the manifests, so it needs no further request,
 //! but it misses data that is replaced in slices.
 
-use protocol::{format::manifest::Stats, replicated::SnapshotRecord};
-
-use super::{
-    in_time_order,
-    shrinkage::{BYTES_MIN, FILES_MIN},
+use protocol::{
+    format::manifest::Stats,
+    replicated::{SnapshotRecord, TreeSize},
 };
+
+use super::in_time_order;
+use crate::retention::thresholds::{is_lost, is_tiny};
 
 /// A replacement is reported for this long, because nothing in a storage says that an admin has confirmed it.
 const RECENT_SECS: u64 = 30 * 24 * 3600;
@@ -66,7 +67,7 @@ pub fn last_before_replacement<'a>(series: &[(&'a SnapshotRecord, Stats)]) -> Op
 
 /// Whether less than half of the earlier data can be left, although the size has not halved.
 fn is_replaced(before: &Stats, after: &Stats, bytes_new: u64) -> bool {
-    let is_tiny = before.files < FILES_MIN || before.bytes_source < BYTES_MIN;
-    let half = before.bytes_source.div_ceil(2);
-    !is_tiny && after.bytes_source >= half && after.bytes_source.saturating_sub(bytes_new) < half
+    let size = TreeSize { chunks: before.files, bytes: before.bytes_source };
+    let bytes_old = after.bytes_source.saturating_sub(bytes_new);
+    !is_tiny(size) && !is_lost(size.bytes, after.bytes_source) && is_lost(size.bytes, bytes_old)
 }

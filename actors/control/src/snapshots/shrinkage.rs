@@ -11,17 +11,12 @@ use protocol::{
     ids::{SeriesId, SnapshotId},
     limits,
     path::{OsStr, OsStrExt as _, Path, PathBuf},
-    replicated::SnapshotRecord,
+    replicated::{SnapshotRecord, TreeSize},
 };
 
 use super::in_time_order;
+use crate::retention::thresholds::{SUDDEN_BACKUPS, has_halved};
 
-/// Fewer files than this can halve without a loss worth a warning.
-pub(super) const FILES_MIN: u64 = 20;
-/// The same for bytes.
-pub(super) const BYTES_MIN: u64 = 100_000;
-/// A loss is sudden if it happens within this many backups, because one may run in the middle of a deletion.
-const SUDDEN_BACKUPS: usize = 3;
 /// The most other series that are compared, newest first. Each costs a request.
 const OTHER_SERIES_MAX: usize = 16;
 
@@ -45,9 +40,13 @@ impl Contents {
 
     /// Whether `later` is blank, or has less than half of the files or bytes.
     fn shrinks_to(&self, later: &Self) -> bool {
-        let has_halved = |before: u64, after: u64, min: u64| before >= min && after < before.div_ceil(2);
         let is_blank = self.files > 0 && later.files == 0;
-        is_blank || has_halved(self.files, later.files, FILES_MIN) || has_halved(self.bytes, later.bytes, BYTES_MIN)
+        is_blank || has_halved(self.size(), later.size())
+    }
+
+    /// A manifest does not count chunks, so its files stand in for them.
+    fn size(&self) -> TreeSize {
+        TreeSize { chunks: self.files, bytes: self.bytes }
     }
 
     fn covers(&self, source: &Path) -> bool {

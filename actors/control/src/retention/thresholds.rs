@@ -1,0 +1,42 @@
+//! The thresholds at which a series has lost data, and at which that data is back.
+//!
+//! Holds apply them to the chunks that an orchestrator has measured, and readers to the files that a manifest counts.
+
+use protocol::replicated::TreeSize;
+
+/// A series that was smaller than this by one measure loses nothing notable by that measure.
+pub const TINY: TreeSize = TreeSize { chunks: 20, bytes: 100_000 };
+/// A loss is sudden if it happens within this many backups, because one may run in the middle of a deletion.
+pub const SUDDEN_BACKUPS: usize = 3;
+
+/// Whether a snapshot is too small for the replacement of its data to be notable.
+pub fn is_tiny(size: TreeSize) -> bool {
+    size.chunks < TINY.chunks || size.bytes < TINY.bytes
+}
+
+/// Whether so little is left of an amount that it counts as lost.
+pub fn is_lost(before: u64, after: u64) -> bool {
+    after < before.div_ceil(2)
+}
+
+/// Whether enough of an amount is there for a loss to have ended.
+pub fn is_back(before: u64, after: u64) -> bool {
+    after >= before - before / 10
+}
+
+/// Whether data was lost by any measure.
+pub fn has_halved(before: TreeSize, after: TreeSize) -> bool {
+    measures(before, after).any(|(before, after)| is_lost(before, after))
+}
+
+/// Whether the data is back by every measure.
+pub fn is_about_as_large(before: TreeSize, after: TreeSize) -> bool {
+    measures(before, after).all(|(before, after)| is_back(before, after))
+}
+
+/// The measures by which `before` is not tiny, each with its value in `after`. Bytes alone would miss the loss of many
+/// small files, and chunks alone that of a few large ones.
+fn measures(before: TreeSize, after: TreeSize) -> impl Iterator<Item = (u64, u64)> {
+    let chunks = (before.chunks >= TINY.chunks).then_some((before.chunks, after.chunks));
+    chunks.into_iter().chain((before.bytes >= TINY.bytes).then_some((before.bytes, after.bytes)))
+}
