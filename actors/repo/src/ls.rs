@@ -72,7 +72,7 @@ pub async fn ls_measured(
                 visit(&path, &entry, size)
             }
             Event::Other(path, entry) => visit(&path, &entry, None),
-            Event::Leave(..) => true,
+            Event::Leave(_) | Event::Withheld(_) => true,
             Event::Damaged(path, error) => {
                 let reason = format!("part of {} cannot be read and is not listed", path.display());
                 unread.get_or_insert(RepoError::corrupt(reason).because(error));

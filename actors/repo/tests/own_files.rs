@@ -10,10 +10,10 @@ use protocol::{
         content::Piece,
         keys::IndexKeys,
         node,
-        tree::{Branch, Entry, Names, What},
+        tree::{Branch, Entry, What},
     },
     ids::ChunkId,
-    local::files::{Chunks, OwnExcerpt},
+    local::files::{Chunks, OwnExcerpt, OwnNames},
     names::ObjectName,
     share::Excerpt,
     system::System,
@@ -43,8 +43,8 @@ impl Relay for Agent {
         self.own.excerpt.nodes.iter().find(|node| chunk::id_of(&node.0) == *id).cloned()
     }
 
-    async fn names(&self, masked: &Branch) -> Result<Names, RepoError> {
-        Ok(self.user.names(&self.view, masked.clone()).await?.names)
+    async fn names(&self, masked: &Branch) -> Result<OwnNames, RepoError> {
+        self.user.names(&self.view, masked.clone()).await
     }
 
     async fn chunks(&self, ids: Vec<ChunkId>) -> Result<Chunks, RepoError> {

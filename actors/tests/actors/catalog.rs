@@ -67,7 +67,7 @@ impl Machine {
         let world = World::new();
         let cluster = Arc::new(Cluster::default());
         let reader = Box::new(MemoryReader(cluster.clone(), world.context.clone()));
-        Self { catalog: Catalog::new(reader, Vec::new(), Default::default(), world.clock.clone()), world, cluster }
+        Self { catalog: Catalog::new(reader, Default::default(), world.clock.clone()), world, cluster }
     }
 
     /// Backs up `/src`, empties the cache, and refreshes the catalog.
@@ -286,7 +286,7 @@ async fn view_is_shared_until_it_is_old_or_lacks_a_snapshot() {
     machine.world.files.write("/src/file", "the second");
     let second = machine.back_up().await;
     let Machine { catalog, cluster, .. } = &machine;
-    assert_eq!(catalog.latest().unwrap().record.id, second.id);
+    assert_eq!(catalog.overview(None).await.unwrap().latest, Some(second.id));
     let view = catalog.view(&second).await.unwrap();
     assert!(!Arc::ptr_eq(&view, &before_backup));
     catalog.refresh().await.unwrap();

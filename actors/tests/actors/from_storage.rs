@@ -10,13 +10,13 @@ use std::{
 
 use actors_client::{
     JobLimits, Reader as _, RestoreRequest, RingOpener, StorageReader,
-    snapshots::{self, SelectError},
+    snapshots::{self, Scope, SelectError},
 };
 use async_trait::async_trait;
 use bytes::Bytes;
 use control::{
     prune::{RecordMerge, RecordReading},
-    snapshots::{SnapshotAddress, SnapshotFilter},
+    snapshots::SnapshotAddress,
 };
 use env::{Env, ObjectStore, Storages, TicketedStore, store::StoreError};
 use protocol::{
@@ -278,7 +278,7 @@ impl History {
 async fn select(reader: &mut StorageReader, address: &str) -> Result<SnapshotRecord, SelectError> {
     let listed = reader.snapshots().await.unwrap();
     let address = SnapshotAddress::parse(address);
-    snapshots::select(reader, &listed, &[], &address, &SnapshotFilter::default(), &mut |_| {}).await
+    Ok(snapshots::select(reader, &Scope::of(&listed), &address, None).await?.snapshot)
 }
 
 async fn listed(reader: &StorageReader) -> Vec<SnapshotId> {

@@ -6,15 +6,18 @@ use std::{
     time::Duration,
 };
 
-use actors_client::snapshots::{Catalog, ListedSnapshot, Listing};
+use actors_client::snapshots::{ListedSnapshot, Listing};
 use actors_net::tasks::Tasks;
 use env::Clock;
 use jiff::{Timestamp, tz::TimeZone};
+use node_session::reader::ReaderSession;
 use protocol::{
     codec::blob::Blob,
     format::tree::{Directory, Entry, What},
+    ids::SnapshotId,
     time::UnixMillis,
 };
+use repo::RepoError;
 
 use super::{
     lock,
@@ -31,8 +34,9 @@ const LATEST_AGE_MAX: Duration = Duration::from_secs(10);
 /// A request waits this long for the orchestrators, and then continues with the snapshots that are known.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The snapshots of a session, as the top directories of a mount.
 pub struct Layout {
-    catalog: Arc<Catalog>,
+    pub(crate) session: Arc<ReaderSession>,
     clock: Arc<dyn Clock>,
     names: Arc<Mutex<Arc<Names>>>,
     /// The monotonic time at which the last refresh ended. It is locked while one is under way.
@@ -49,18 +53,20 @@ struct Names {
 }
 
 impl Layout {
-    pub fn new(catalog: Arc<Catalog>, clock: Arc<dyn Clock>) -> Self {
-        let names = Arc::new(Mutex::new(Arc::new(Names::new(catalog.snapshots()))));
+    /// Lists the snapshots. The session shows their cautions, now and whenever a new snapshot has further ones.
+    pub async fn open(session: Arc<ReaderSession>) -> Result<Self, RepoError> {
+        let names = Arc::new(Mutex::new(Arc::new(Names::list(&session).await?)));
+        let clock = session.env().clock.clone();
         // The first listing always refreshes, so that a snapshot made right after mounting appears at once.
-        Self { catalog, clock, names, refreshed: Arc::default(), tasks: Tasks::new() }
+        Ok(Self { session, clock, names, refreshed: Arc::default(), tasks: Tasks::new() })
     }
 
-    pub fn top(&self) -> Arc<Node> {
+    pub(crate) fn top(&self) -> Arc<Node> {
         Node::new(0, Role::Top, directory_entry("", self.clock.now()), None)
     }
 
     /// Returns all nodes in one of the layout's directories.
-    pub async fn list(&self, parent: &Arc<Node>) -> Vec<Arc<Node>> {
+    pub(crate) async fn list(&self, parent: &Arc<Node>) -> Vec<Arc<Node>> {
         self.refresh(LISTING_AGE_MAX).await;
         let names = lock(&self.names).clone();
         let listed: Vec<&str> = match parent.role {
@@ -72,7 +78,7 @@ impl Layout {
     }
 
     /// Returns the node with this name in one of the layout's directories.
-    pub async fn lookup(&self, parent: &Arc<Node>, name: &str) -> Option<Arc<Node>> {
+    pub(crate) async fn lookup(&self, parent: &Arc<Node>, name: &str) -> Option<Arc<Node>> {
         if name == LATEST {
             self.refresh(LATEST_AGE_MAX).await;
         }
@@ -84,7 +90,7 @@ impl Layout {
         find()
     }
 
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         self.tasks.abort_all();
     }
 
@@ -94,12 +100,12 @@ impl Layout {
         if !refreshed.is_zero() && self.clock.monotonic() < *refreshed + age_max {
             return;
         }
-        let catalog = self.catalog.clone();
+        let session = self.session.clone();
         let clock = self.clock.clone();
         let names = self.names.clone();
         self.tasks.spawn(async move {
-            match Box::pin(catalog.refresh()).await {
-                Ok(listing) => *lock(&names) = Arc::new(Names::new(listing)),
+            match Box::pin(Names::list(&session)).await {
+                Ok(listed) => *lock(&names) = Arc::new(listed),
                 Err(error) => tracing::warn!("cannot check for new snapshots: {}", error.full_message()),
             }
             *refreshed = clock.monotonic();
@@ -112,7 +118,12 @@ impl Layout {
 }
 
 impl Names {
-    fn new(listing: Listing) -> Self {
+    async fn list(session: &ReaderSession) -> Result<Self, RepoError> {
+        let (listing, latest) = session.list_with_latest().await?;
+        Ok(Self::new(listing, latest))
+    }
+
+    fn new(listing: Listing, latest: Option<SnapshotId>) -> Self {
         let mut ids = BTreeMap::new();
         let mut times = BTreeMap::new();
         let zone = TimeZone::system();
@@ -125,7 +136,7 @@ impl Names {
             ids.insert(id, position);
             times.insert(time, position);
         }
-        Self { latest: listing.iter().rposition(ListedSnapshot::can_be_latest), listing, ids, times }
+        Self { latest: listing.iter().position(|snapshot| Some(snapshot.record.id) == latest), listing, ids, times }
     }
 
     fn child(&self, parent: &Arc<Node>, name: &str) -> Option<Arc<Node>> {

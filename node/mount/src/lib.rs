@@ -20,7 +20,6 @@ use std::{
     time::Duration,
 };
 
-use actors_client::snapshots::Catalog;
 use actors_net::tasks::Tasks;
 use env::Clock;
 use fuser::{Config, MountOption, Session, SessionACL, SessionUnmounter};
@@ -32,6 +31,7 @@ use node_session::error::CliError;
 use rustix::{fs::Access, io::Errno};
 use tokio::sync::watch;
 
+pub use self::layout::Layout;
 use self::{fuse::Fuse, tree::Tree};
 
 const FUSE_DEVICE: &str = "/dev/fuse";
@@ -90,18 +90,14 @@ pub fn check_mount_point(directory: &Path) -> Result<PathBuf, CliError> {
 }
 
 impl Mount {
-    /// Mounts the catalog's snapshots on a directory that has passed [`check_mount_point`].
+    /// Mounts the layout's snapshots on a directory that has passed [`check_mount_point`].
     ///
     /// Only the user who mounts has access, and can read every file. With `allow_other`, all users have access, and
     /// the kernel enforces the stored owners, modes and ACLs.
-    pub fn new(
-        catalog: Arc<Catalog>,
-        clock: Arc<dyn Clock>,
-        directory: &Path,
-        allow_other: bool,
-    ) -> Result<Self, CliError> {
+    pub fn new(layout: Layout, directory: &Path, allow_other: bool) -> Result<Self, CliError> {
         let tasks = Tasks::new();
-        let tree = Tree::start(catalog, clock.clone(), &tasks);
+        let clock = layout.session.env().clock.clone();
+        let tree = Tree::start(layout, clock.clone(), &tasks);
         let mut config = Config::default();
         config.mount_options = vec![
             MountOption::FSName(SNAPSHOT_MOUNT_SOURCE.into()),

@@ -56,11 +56,11 @@ pub struct Page {
 
 impl Tree {
     /// Creates the tree, and starts its background work in `tasks`.
-    pub fn start(catalog: Arc<Catalog>, clock: Arc<dyn Clock>, tasks: &Tasks) -> Arc<Self> {
+    pub fn start(layout: Layout, clock: Arc<dyn Clock>, tasks: &Tasks) -> Arc<Self> {
         let (started_files, started) = mpsc::channel(STARTED_FILES_MAX);
         let tree = Arc::new(Self {
-            layout: Layout::new(catalog.clone(), clock.clone()),
-            catalog,
+            catalog: layout.session.catalog.clone(),
+            layout,
             cache: ChunkCache::default(),
             readers: Mutex::default(),
             started_files,

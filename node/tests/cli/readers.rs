@@ -136,7 +136,7 @@ fn a_recovery_key_and_a_token_read_escrowed_snapshots() {
     fleet.client("new", &["snapshot", "create", &fleet.file("private")]).well();
     read_only_token(&fleet, "a", "token");
     let listed = with_token(&fleet, "words", "token", &["snapshots"]);
-    assert!(snapshot_count(&listed) == 1 && listed.stderr.contains("are left out"), "{listed:?}");
+    assert!(snapshot_count(&listed) == 1 && listed.stdout.contains("cannot open 1 newer snapshot"), "{listed:?}");
     let restore = |snapshot: &str| with_token(&fleet, "words", "token", &["restore", snapshot, &fleet.file("back")]);
     let older = listed.json()["snapshots"][0]["id"].as_str().unwrap().to_owned();
     restore("latest").fails(1, "invalid", &["cannot open 1 newer snapshot", &older[..8]]);

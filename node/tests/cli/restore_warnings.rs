@@ -194,7 +194,7 @@ fn stale_journal_fails_a_restore_unless_it_is_deleted() {
 }
 
 #[test]
-fn warning_precedes_the_restore_and_is_not_given_for_a_single_file() {
+fn warning_precedes_the_restore_and_is_not_given_for_an_unchanged_file() {
     let fleet = fleet();
     put(&fleet.path("source/fresh"), "fresh");
     lose_files(&fleet);

@@ -87,7 +87,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         return service::commands::run(command, output).await.map(|()| Exit::Success);
     }
     let server = match args.kit.open(&args.data, output).await? {
-        Some(session) => Server::start_with_kit(args.port, session, &args.kit, &args.data).await?,
+        Some(source) => Server::start_with_kit(args.port, source, &args.kit, &args.data).await?,
         None if is_for_user(&args) => Server::start_for_user(args.port, args.data.agent()).await?,
         None => Server::start(options(&args)?).await?,
     };

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use actors_client::LocalLink;
+use actors_client::{KitReader, LocalLink};
 use actors_net::tasks::Tasks;
 use axum::{
     Router,
@@ -19,7 +19,7 @@ use node_session::{
     error::CliError,
     home,
     options::args::DataArgs,
-    reader::{KitArgs, KitSession},
+    reader::{KitArgs, Source},
 };
 use tokio::net::TcpListener;
 
@@ -90,7 +90,7 @@ impl Server {
     /// Starts to serve the snapshots that a recovery kit has opened.
     pub(super) async fn start_with_kit(
         port: u16,
-        session: KitSession,
+        source: Source<KitReader>,
         kit: &KitArgs,
         data: &DataArgs,
     ) -> Result<Self, CliError> {
@@ -102,7 +102,7 @@ impl Server {
             kit_options: kit.options(),
             ..Site::default()
         };
-        Ok(Self::serve(listener, port, site, None, Some(Arc::new(restore::State::of_kit(session, data)))))
+        Ok(Self::serve(listener, port, site, None, Some(Arc::new(restore::State::of_kit(source, data)))))
     }
 
     /// Starts to serve the page "My backups". `link` leads to the agent, if the machine is enrolled.

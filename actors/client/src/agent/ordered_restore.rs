@@ -11,7 +11,7 @@ use std::{io, sync::Arc};
 
 use control::{
     orders::{check_restore_path, restore_directory_name},
-    snapshots::{NoMatch, SnapshotAddress, SnapshotFilter, SnapshotRef},
+    snapshots::{Caution, NoMatch, SnapshotAddress, SnapshotRef},
 };
 use env::{
     Files,
@@ -31,7 +31,7 @@ use crate::{
     Client, JobLimits, Reader, RestoreRequest,
     backup::by_policy::cause,
     self_test,
-    snapshots::{SelectError, select},
+    snapshots::{Scope, SelectError, Selection, select},
 };
 
 /// The mode of a restore directory that the agent creates: users can reach their subdirectories.
@@ -57,7 +57,9 @@ impl From<SelectError> for Refusal {
             SelectError::Access(error) | SelectError::Search(error) => error.into(),
             SelectError::NoMatch(reason) => {
                 let cause = match reason {
-                    NoMatch::NoSnapshots | NoMatch::OnlyPartial { .. } => Cause::NO_SNAPSHOT,
+                    NoMatch::NoSnapshots | NoMatch::OnlyPartial { .. } | NoMatch::OnlyOfClones { .. } => {
+                        Cause::NO_SNAPSHOT
+                    }
                     NoMatch::PathNotFound(_) => Cause::PATH_NOT_FOUND,
                     _ => Cause::SNAPSHOT_NOT_FOUND,
                 };
@@ -128,7 +130,17 @@ impl Client {
         self.record_presence(&self.env.host.name()).await;
         let snapshots = self.snapshots().await.map_err(RepoError::from)?;
         let address = SnapshotAddress { snapshot, path: Some(path.into()) };
-        let snapshot = select(self, &snapshots, &[], &address, &SnapshotFilter::default(), &mut |_| {}).await?;
+        let Selection { snapshot, cautions, .. } =
+            Box::pin(select(self, &Scope::of(&snapshots), &address, None)).await?;
+        // The answer to an order has no text, so only the machine's log can name the other snapshot.
+        for loss in cautions.iter().filter_map(Caution::loss) {
+            tracing::warn!(
+                "the ordered restore reads snapshot {}, which may lack files that snapshot {} has",
+                snapshot.id.short(),
+                loss.earlier.id.short()
+            );
+        }
+
         // Listing a directory yields its entries; listing anything else yields the path itself.
         let mut is_directory = true;
         let mut visit = |listed: &Path, _: &Entry| {

@@ -14,15 +14,11 @@ use env::Env;
 use protocol::{
     codec::blob::Blob,
     failure::{Code, Failure},
-    format::{
-        chunk,
-        keys::IndexKeys,
-        tree::{Branch, Names},
-    },
+    format::{chunk, keys::IndexKeys, tree::Branch},
     ids::{ChunkId, SnapshotId},
     local::{
         Request,
-        files::{Chunks, FileRequest, OwnExcerpt, SnapshotList, Source},
+        files::{Chunks, FileRequest, OwnExcerpt, OwnNames, SnapshotList, Source},
     },
     names::{ObjectKey, ObjectName},
     replicated::SnapshotRecord,
@@ -55,6 +51,8 @@ struct Known {
     /// The last excerpt that arrived for each source. It names every cipher that the earlier ones use.
     last: BTreeMap<Source, OwnExcerpt>,
     of_clones: BTreeSet<SnapshotId>,
+    /// Whether the agent is of a release that does not report withheld entries.
+    is_outdated: bool,
 }
 
 impl LocalReader {
@@ -139,6 +137,10 @@ impl Reader for LocalReader {
         Err(needs_keys())
     }
 
+    fn is_own_files_only(&self) -> bool {
+        true
+    }
+
     fn made(&self, snapshot: &SnapshotRecord) -> bool {
         !self.agent.known().of_clones.contains(&snapshot.id)
     }
@@ -169,9 +171,17 @@ impl Relay for SourceRelay {
         self.agent.known().nodes.get(id).cloned()
     }
 
-    async fn names(&self, masked: &Branch) -> Result<Names, RepoError> {
+    async fn names(&self, masked: &Branch) -> Result<OwnNames, RepoError> {
+        let is_outdated = self.agent.known().is_outdated;
+        if !is_outdated {
+            let request = FileRequest::OwnNames { source: self.source, branch: masked.clone() };
+            match self.agent.trees.call::<OwnNames>(&Request::Files(request)).await {
+                Err(failure) if failure.code == Code::Invalid => self.agent.known().is_outdated = true,
+                answer => return Ok(answer?),
+            }
+        }
         let request = FileRequest::Names { source: self.source, branch: masked.clone() };
-        Ok(self.agent.trees.call(&Request::Files(request)).await?)
+        Ok(OwnNames { names: self.agent.trees.call(&Request::Files(request)).await?, has_withheld: false })
     }
 
     async fn chunks(&self, ids: Vec<ChunkId>) -> Result<Chunks, RepoError> {

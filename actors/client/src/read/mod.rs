@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use actors_net::Link;
 use async_trait::async_trait;
-use control::damage::Rescue;
+use control::{damage::Rescue, snapshots::Unlisted};
 use env::Clock;
 use protocol::{
     failure::Failure,
@@ -62,6 +62,18 @@ pub type ChangeVisitor<'a> = dyn FnMut(&Change<'_>) -> bool + Send + 'a;
 pub trait Reader: Send + Sync {
     /// The client's snapshots, oldest first.
     async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure>;
+    /// The snapshots that the last call of `snapshots` has left out, because this reader cannot read them.
+    fn unlisted(&self) -> Vec<Unlisted> {
+        Vec::new()
+    }
+    /// The commits that reached the storage and that the orchestrators never accepted. Only a storage shows them.
+    fn uncommitted(&self) -> Vec<SnapshotRecord> {
+        Vec::new()
+    }
+    /// Whether it shows only the files of a local user.
+    fn is_own_files_only(&self) -> bool {
+        false
+    }
     /// The job context for a snapshot and its client's earlier ones. That client may be this machine's former identity.
     async fn reading(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError>;
     /// Whether both snapshots can be read with one context.
@@ -297,6 +309,10 @@ impl Reader for Client {
         }
         self.locations.keep_copied(&mut snapshots).await?;
         Ok(snapshots)
+    }
+
+    fn unlisted(&self) -> Vec<Unlisted> {
+        self.locations.uncopied()
     }
 
     async fn reading(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError> {

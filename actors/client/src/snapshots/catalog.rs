@@ -1,4 +1,4 @@
-//! The catalog of a client's snapshots, for programs that read many of them or run for hours.
+//! The catalog of a client's snapshots, through which every command and page reads them.
 //!
 //! Snapshots with the same keys and repository share one [`View`], and so its caches. A view renews its read tickets
 //! by itself, but its list of index segments goes out of date as backups add segments and prunes replace them. The
@@ -17,12 +17,13 @@ use protocol::{
     failure::Failure,
     ids::{RepositoryId, SnapshotId},
     names::ObjectKey,
+    path::Path,
     replicated::SnapshotRecord,
 };
 use repo::{CancellationToken, DamagedObjects, Kind, Progress, RepoError, RestoreOutcome, View};
 use tokio::sync::MappedMutexGuard;
 
-use super::{ListedSnapshot, Notice, SelectError, list, select};
+use super::{ListedSnapshot, Overview, Scope, SelectError, Selection, list, overview::overview, select};
 use crate::{Reader, RestoreRequest, read::PreparedRestore};
 
 /// The age at which a view is replaced. An older view still finds data that a prune has moved, but only after failed
@@ -36,7 +37,6 @@ pub type Listing = Arc<[ListedSnapshot]>;
 pub struct Catalog {
     /// `None` after [`Catalog::close`]. The lock is never held while trees or files are read for a view.
     reader: tokio::sync::Mutex<Option<BoxedReader>>,
-    uncommitted: Vec<SnapshotRecord>,
     filter: SnapshotFilter,
     clock: Arc<dyn Clock>,
     state: Mutex<State>,
@@ -62,6 +62,8 @@ impl DerefMut for BoxedReader {
 
 #[derive(Default)]
 struct State {
+    /// All snapshots, whatever the filter. They are fetched when they are first needed, and at each refresh.
+    records: Option<Arc<[SnapshotRecord]>>,
     listing: Listing,
     /// One for each set of keys and repository that the client has used.
     groups: Vec<Group>,
@@ -95,21 +97,8 @@ impl State {
 
 impl Catalog {
     /// A catalog of the snapshots that match `filter`. It is empty until the first [`Catalog::refresh`].
-    ///
-    /// `uncommitted` are the commits that a storage shows and that the orchestrators never accepted.
-    pub fn new(
-        reader: Box<dyn Reader>,
-        uncommitted: Vec<SnapshotRecord>,
-        filter: SnapshotFilter,
-        clock: Arc<dyn Clock>,
-    ) -> Self {
-        Self {
-            reader: tokio::sync::Mutex::new(Some(BoxedReader(reader))),
-            uncommitted,
-            filter,
-            clock,
-            state: Mutex::default(),
-        }
+    pub fn new(reader: Box<dyn Reader>, filter: SnapshotFilter, clock: Arc<dyn Clock>) -> Self {
+        Self { reader: tokio::sync::Mutex::new(Some(BoxedReader(reader))), filter, clock, state: Mutex::default() }
     }
 
     /// Lists the snapshots again. If that fails, the previous listing stays in use.
@@ -118,7 +107,8 @@ impl Catalog {
     pub async fn refresh(&self) -> Result<Listing, RepoError> {
         let mut reader = self.reader().await?;
         let records = reader.snapshots().await?;
-        let listing: Listing = list(&mut **reader, &records, &self.uncommitted, &self.filter).await?.into();
+        let uncommitted = reader.uncommitted();
+        let listing: Listing = list(&mut **reader, &records, &uncommitted, &self.filter).await?.into();
         let ids = |listing: &Listing| listing.iter().map(|it| it.record.id).collect::<BTreeSet<_>>();
         let listed = ids(&listing);
         let mut state = self.state();
@@ -126,6 +116,7 @@ impl Catalog {
             state.groups.iter_mut().for_each(|group| group.is_behind = true);
         }
         state.group_of.retain(|id, _| listed.contains(id));
+        state.records = Some(records.into());
         state.listing = listing.clone();
         Ok(listing)
     }
@@ -140,20 +131,42 @@ impl Catalog {
         self.snapshots().iter().find(|it| it.record.id == *id).cloned()
     }
 
-    /// The snapshot that `latest` means: the newest complete one that this machine created.
-    pub fn latest(&self) -> Option<ListedSnapshot> {
-        self.snapshots().iter().rfind(|it| it.can_be_latest()).cloned()
+    /// The conditions on the listed snapshots and on `latest`.
+    pub fn filter(&self) -> &SnapshotFilter {
+        &self.filter
     }
 
-    /// Selects the snapshot that an address names, as [`select`] does, among the snapshots that exist now.
-    pub async fn select(
-        &self,
-        address: &SnapshotAddress,
-        notify: &mut (dyn FnMut(Notice) + Send),
-    ) -> Result<SnapshotRecord, SelectError> {
+    /// The records of all snapshots, oldest first, whether they match the filter or not. No manifest is read.
+    pub async fn records(&self) -> Result<Arc<[SnapshotRecord]>, RepoError> {
+        let reader = self.reader().await?;
+        self.records_from(&**reader).await
+    }
+
+    async fn records_from(&self, reader: &dyn Reader) -> Result<Arc<[SnapshotRecord]>, RepoError> {
+        let known = self.state().records.clone();
+        if let Some(records) = known {
+            return Ok(records);
+        }
+        let records = reader.snapshots().await?;
+        Ok(self.state().records.insert(records.into()).clone())
+    }
+
+    /// Selects the snapshot that an address names, as [`select`] does.
+    pub async fn select(&self, address: &SnapshotAddress, focus: Option<&Path>) -> Result<Selection, SelectError> {
         let mut reader = self.reader().await.map_err(SelectError::Access)?;
-        let records = reader.snapshots().await.map_err(|failure| SelectError::Access(failure.into()))?;
-        select(&mut **reader, &records, &self.uncommitted, address, &self.filter, notify).await
+        let records = self.records_from(&**reader).await.map_err(SelectError::Access)?;
+        let listing = self.snapshots();
+        let scope = Scope::of(&records).with_filter(self.filter.clone()).with_listing(&listing);
+        Box::pin(select(&mut **reader, &scope, address, focus)).await
+    }
+
+    /// Finds `latest`, and the cautions of the newest snapshots. Only the losses count that can affect `focus`.
+    pub async fn overview(&self, focus: Option<&Path>) -> Result<Overview, RepoError> {
+        let mut reader = self.reader().await?;
+        let records = self.records_from(&**reader).await?;
+        let listing = self.snapshots();
+        let scope = Scope::of(&records).with_filter(self.filter.clone()).with_listing(&listing);
+        Ok(Box::pin(overview(&mut **reader, &scope, focus)).await)
     }
 
     /// The view that reads a snapshot.
@@ -240,7 +253,7 @@ impl Catalog {
         done
     }
 
-    /// The reader, for short calls. Refreshes and new views wait until the guard is dropped.
+    /// The reader. Selections, refreshes and new views wait until the guard is dropped.
     pub async fn reader(&self) -> Result<MappedMutexGuard<'_, BoxedReader>, RepoError> {
         tokio::sync::MutexGuard::try_map(self.reader.lock().await, Option::as_mut).map_err(|_| RepoError::cancelled())
     }

@@ -5,11 +5,14 @@
 //! and trees. It returns facts, and leaves the wording to its caller.
 
 mod catalog;
+mod cautions;
 mod find;
 mod list;
+mod losses;
+mod overview;
 mod predecessor;
+mod scope;
 mod select;
-mod shrinkage;
 #[cfg(test)]
 mod tests;
 
@@ -17,7 +20,8 @@ pub use self::{
     catalog::{Catalog, Listing},
     find::{SearchResults, Unreadable, find, versions},
     list::{ListedSnapshot, list},
+    overview::Overview,
     predecessor::predecessor,
-    select::{Notice, SelectError, select},
-    shrinkage::{Shrinkage, shrinkage, shrinkage_in},
+    scope::Scope,
+    select::{SelectError, Selection, select},
 };

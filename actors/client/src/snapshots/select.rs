@@ -1,53 +1,28 @@
-//! Resolution of a snapshot address to one snapshot.
+//! Resolution of a snapshot address to one snapshot and its cautions.
 //!
 //! An id prefix is looked up directly. `latest~N` is resolved in three steps: list the complete snapshots, newest
 //! first; narrow them by the filter and the path; skip N of them.
 
 use control::snapshots::{
-    NoMatch, SnapshotAddress, SnapshotFilter, SnapshotRef, find_by_prefix, find_forgotten, in_time_order,
+    Caution, NoMatch, OlderForPath, SnapshotAddress, SnapshotRef, find_by_prefix, find_forgotten, in_time_order,
     latest_candidates,
 };
-use protocol::{
-    ids::SnapshotId,
-    path::{Path, PathBuf},
-    replicated::SnapshotRecord,
-    time::UnixMillis,
-};
+use protocol::{path::Path, replicated::SnapshotRecord};
 use repo::{PathSearch, RepoError};
 
+use super::{Scope, cautions};
 use crate::Reader;
 
-/// A fact that the user should know about the selection.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Notice {
-    /// The newest complete snapshot was skipped, because a clone of this machine created it.
-    SkippedClone(SnapshotId),
-    /// This machine has no record of creating the newest complete snapshot, although no clone is known.
-    UnknownOrigin(SnapshotId),
-    /// The filter had no effect, because the snapshot was named by its id.
-    FilterIgnored(SnapshotId),
-    /// An older snapshot was selected, because the newest does not contain the path.
-    PathOnlyInOlder {
-        /// The path of the address.
-        path: PathBuf,
-        /// The snapshot that `latest` means without the path.
-        newest: SnapshotId,
-        /// The selected snapshot.
-        selected: SnapshotId,
-        /// The time of the selected snapshot.
-        at: UnixMillis,
-    },
-    /// An older snapshot was selected, because a newer one holds only a part of the path.
-    PathPartlyInNewer {
-        /// The path of the address.
-        path: PathBuf,
-        /// The newest snapshot that holds a part of it.
-        newer: SnapshotId,
-        /// The selected snapshot.
-        selected: SnapshotId,
-        /// The time of the selected snapshot.
-        at: UnixMillis,
-    },
+/// A selected snapshot, with all that the user must learn about it.
+#[derive(Debug, Clone)]
+#[must_use]
+pub struct Selection {
+    /// The snapshot.
+    pub snapshot: SnapshotRecord,
+    /// The reasons why it may not have the files that the user expects.
+    pub cautions: Vec<Caution>,
+    /// Whether the user asked for `latest`, and a newer snapshot exists that cannot be read.
+    pub is_outdated: bool,
 }
 
 /// The reason why no snapshot was selected.
@@ -69,73 +44,120 @@ impl From<NoMatch> for SelectError {
 
 /// Selects the snapshot that `address` names.
 ///
-/// `snapshots` is the result of [`Reader::snapshots`], so that a caller can resolve many addresses against one listing.
-/// The `uncommitted` ones that a storage shows can be selected only by id. `notify` may be called even if the selection
-/// then fails. A reader learns of new clones through [`Reader::detect_clones`], so call that before resolving `latest`.
-///
-/// `filter` narrows the meaning of `latest`. An id is selected whether it matches or not.
+/// Only the losses count that can affect `focus`, which defaults to the path of the address. A reader learns of new
+/// clones through [`Reader::detect_clones`], so call that before resolving `latest`.
 pub async fn select(
     reader: &mut dyn Reader,
-    snapshots: &[SnapshotRecord],
-    uncommitted: &[SnapshotRecord],
+    scope: &Scope<'_>,
     address: &SnapshotAddress,
-    filter: &SnapshotFilter,
-    notify: &mut (dyn FnMut(Notice) + Send),
+    focus: Option<&Path>,
+) -> Result<Selection, SelectError> {
+    let mut cautions = Vec::new();
+    let snapshot = choose(reader, scope, address, &mut cautions).await?;
+
+    let unreadable = cautions::of_unlisted(reader, scope, Some(&snapshot), address.path.is_some());
+    let is_outdated = !unreadable.is_empty() && !matches!(address.snapshot, SnapshotRef::IdPrefix(_));
+    cautions.extend(unreadable);
+    cautions.extend(cautions::of_snapshot(reader, scope, &snapshot, focus.or(address.path.as_deref())).await);
+    Ok(Selection { snapshot, cautions, is_outdated })
+}
+
+/// Finds the snapshot, and adds the cautions about the ones that it passes over.
+pub(super) async fn choose(
+    reader: &mut dyn Reader,
+    scope: &Scope<'_>,
+    address: &SnapshotAddress,
+    cautions: &mut Vec<Caution>,
 ) -> Result<SnapshotRecord, SelectError> {
     let steps = match &address.snapshot {
         SnapshotRef::Latest => 0,
         SnapshotRef::BeforeLatest(steps) => *steps,
         SnapshotRef::IdPrefix(prefix) => {
-            let selected = match find_by_prefix(snapshots.iter().chain(uncommitted), prefix) {
-                Err(NoMatch::UnknownId(_)) => {
-                    let forgotten = reader.forgotten_matching(prefix).await.map_err(SelectError::Access)?;
-                    find_forgotten(&forgotten, prefix)?.clone()
-                }
-                found => found?.clone(),
-            };
-            if !filter.is_empty() {
-                notify(Notice::FilterIgnored(selected.id));
-            }
-            return Ok(selected);
+            let snapshot = by_prefix(reader, scope, prefix).await?;
+            cautions.extend((!scope.filter.is_empty()).then_some(Caution::FilterIgnored(snapshot.id)));
+            return Ok(snapshot);
         }
     };
-    let (candidates, unreadable) = candidates(reader, snapshots, filter, notify).await?;
-    match (count_back(reader, &candidates, address.path.as_deref(), steps, notify).await, unreadable) {
+
+    refuse_outdated_keys(reader, scope)?;
+    let candidates = candidates(reader, scope, cautions)?;
+    let (matching, unreadable) = narrow_by_manifest(reader, scope, candidates).await?;
+    match (count_back(reader, &matching, address.path.as_deref(), steps, cautions).await, unreadable) {
         (Err(SelectError::NoMatch(_)), Some(error)) => Err(SelectError::Search(error)),
         (selected, _) => Ok(selected?.clone()),
     }
 }
 
-/// The snapshots that `latest` can mean, newest first.
-///
-/// If the filter needs a manifest that cannot be read, the list ends there and the error is returned with it. Skipping
-/// that snapshot could silently select older data.
-async fn candidates<'a>(
-    reader: &mut dyn Reader,
-    snapshots: &'a [SnapshotRecord],
-    filter: &SnapshotFilter,
-    notify: &mut (dyn FnMut(Notice) + Send),
-) -> Result<(Vec<&'a SnapshotRecord>, Option<RepoError>), SelectError> {
-    let is_shared = reader.is_shared();
-    if let Some(newest) = in_time_order(snapshots).into_iter().rfind(|it| it.commit.complete && filter.accepts_time(it))
-        && !reader.made(newest)
-    {
-        notify(if is_shared { Notice::SkippedClone(newest.id) } else { Notice::UnknownOrigin(newest.id) });
+/// Looks up an id. That is the only way to select an uncommitted or a purged snapshot.
+async fn by_prefix(reader: &mut dyn Reader, scope: &Scope<'_>, prefix: &str) -> Result<SnapshotRecord, SelectError> {
+    let uncommitted = reader.uncommitted();
+    match find_by_prefix(scope.snapshots.iter().chain(&uncommitted), prefix) {
+        Err(NoMatch::UnknownId(_)) => {
+            let forgotten = reader.forgotten_matching(prefix).await.map_err(SelectError::Access)?;
+            Ok(find_forgotten(&forgotten, prefix)?.clone())
+        }
+        found => Ok(found?.clone()),
     }
+}
+
+fn refuse_outdated_keys(reader: &dyn Reader, scope: &Scope<'_>) -> Result<(), NoMatch> {
+    let mut undecryptable = reader.unlisted();
+    undecryptable.retain(|snapshot| snapshot.obstacle.refuses_latest());
+    let Some(first) = undecryptable.first() else { return Ok(()) };
+
+    let readable = in_time_order(scope.snapshots).into_iter().rfind(|snapshot| snapshot.commit.complete);
+    Err(NoMatch::OutdatedKeys {
+        count: undecryptable.len() as u64,
+        obstacle: first.obstacle.clone(),
+        readable: readable.map(|snapshot| (snapshot.id, snapshot.taken_at())),
+    })
+}
+
+/// The snapshots that `latest` can mean by their records, newest first.
+fn candidates<'a>(
+    reader: &dyn Reader,
+    scope: &Scope<'a>,
+    cautions: &mut Vec<Caution>,
+) -> Result<Vec<&'a SnapshotRecord>, NoMatch> {
+    let is_shared = reader.is_shared();
+    let is_in_time = |snapshot: &&SnapshotRecord| snapshot.commit.complete && scope.filter.accepts_time(snapshot);
+    let newest = in_time_order(scope.snapshots).into_iter().rfind(is_in_time);
+    let foreign = newest.filter(|newest| !reader.made(newest)).map(|newest| newest.id);
+    cautions.extend(foreign.map(if is_shared { Caution::SkippedClone } else { Caution::UnknownOrigin }));
+
     // A cloned machine must not get the files of its clone.
-    let mut candidates = latest_candidates(snapshots, |snapshot| !is_shared || reader.made(snapshot))?;
-    candidates.retain(|snapshot| filter.accepts_time(snapshot));
-    if !filter.needs_manifest() {
+    let own = latest_candidates(scope.snapshots, |snapshot| !is_shared || reader.made(snapshot));
+    match (own, foreign) {
+        (Err(NoMatch::NoSnapshots), Some(newest)) => Err(NoMatch::OnlyOfClones { newest }),
+        (own, _) => Ok(own?.into_iter().filter(is_in_time).collect()),
+    }
+}
+
+/// Keeps the candidates whose tags and sources match the filter.
+///
+/// If a manifest cannot be read, the list ends there and the error is returned with it. Skipping that snapshot could
+/// silently select older data.
+async fn narrow_by_manifest<'a>(
+    reader: &mut dyn Reader,
+    scope: &Scope<'_>,
+    candidates: Vec<&'a SnapshotRecord>,
+) -> Result<(Vec<&'a SnapshotRecord>, Option<RepoError>), SelectError> {
+    if !scope.filter.needs_manifest() {
         return Ok((candidates, None));
     }
-    let records: Vec<SnapshotRecord> = candidates.iter().copied().cloned().collect();
-    let contents = reader.show_all(&records).await.map_err(SelectError::Access)?;
+    let mut read = Vec::new();
+    if !scope.has_listing() {
+        let records: Vec<SnapshotRecord> = candidates.iter().copied().cloned().collect();
+        read = reader.show_all(&records).await.map_err(SelectError::Access)?;
+    }
+
     let mut matching = Vec::new();
-    for (candidate, contents) in candidates.into_iter().zip(contents) {
-        match contents {
-            Ok(snapshot) if filter.accepts_manifest(&snapshot.manifest) => matching.push(candidate),
-            Ok(_) => {}
-            Err(error) => return Ok((matching, Some(error))),
+    for (position, candidate) in candidates.into_iter().enumerate() {
+        match read.get(position).or_else(|| scope.contents(candidate)) {
+            Some(Ok(snapshot)) if scope.filter.accepts_manifest(&snapshot.manifest) => matching.push(candidate),
+            Some(Err(error)) => return Ok((matching, Some(error.clone()))),
+            // A listing leaves out the snapshots that do not match.
+            Some(Ok(_)) | None => {}
         }
     }
     Ok((matching, None))
@@ -147,7 +169,7 @@ async fn count_back<'a>(
     candidates: &[&'a SnapshotRecord],
     path: Option<&Path>,
     steps: usize,
-    notify: &mut (dyn FnMut(Notice) + Send),
+    cautions: &mut Vec<Caution>,
 ) -> Result<&'a SnapshotRecord, SelectError> {
     let newest = *candidates.first().ok_or(NoMatch::FilteredOut)?;
     let Some(path) = path else {
@@ -161,12 +183,13 @@ async fn count_back<'a>(
             found => found?.1,
         };
     }
-    let path = path.to_owned();
-    let at = selected.taken_at();
+
+    let passing_over =
+        |newer| OlderForPath { path: path.into(), newer, selected: selected.id, at: selected.taken_at() };
     if steps == 0 && selected.id != first.id {
-        notify(Notice::PathPartlyInNewer { path, newer: first.id, selected: selected.id, at });
+        cautions.push(Caution::PathPartlyInNewer(passing_over(first.id)));
     } else if steps == 0 && selected.id != newest.id {
-        notify(Notice::PathOnlyInOlder { path, newest: newest.id, selected: selected.id, at });
+        cautions.push(Caution::PathOnlyInOlder(passing_over(newest.id)));
     }
     Ok(selected)
 }

@@ -1,7 +1,7 @@
 //! Tests of selection and listing, with a reader that has records and no storage.
 
 use async_trait::async_trait;
-use control::snapshots::{DataState, NoMatch, SnapshotAddress, SnapshotFilter};
+use control::snapshots::{Caution, DataState, NoMatch, Obstacle, SnapshotAddress, SnapshotFilter, Unlisted};
 use protocol::{
     failure::Failure,
     format::commit::CommitFacts,
@@ -51,12 +51,21 @@ struct FakeReader {
     is_shared: bool,
     /// The snapshots that this machine did not create.
     foreign: Vec<SnapshotId>,
+    unlisted: Vec<Unlisted>,
 }
 
 #[async_trait]
 impl Reader for FakeReader {
     async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
         Ok(vec![snapshot(1), snapshot(2)])
+    }
+
+    fn unlisted(&self) -> Vec<Unlisted> {
+        self.unlisted.clone()
+    }
+
+    fn uncommitted(&self) -> Vec<SnapshotRecord> {
+        vec![snapshot(3)]
     }
 
     async fn reading(&mut self, _: &SnapshotRecord) -> Result<Context, RepoError> {
@@ -93,7 +102,7 @@ impl Reader for FakeReader {
     }
 }
 
-async fn resolve(reader: FakeReader, text: &str) -> (Result<SnapshotId, SelectError>, Vec<Notice>) {
+async fn resolve(reader: FakeReader, text: &str) -> (Result<SnapshotId, SelectError>, Vec<Caution>) {
     resolve_with(reader, text, SnapshotFilter::default()).await
 }
 
@@ -101,38 +110,39 @@ async fn resolve_with(
     mut reader: FakeReader,
     text: &str,
     filter: SnapshotFilter,
-) -> (Result<SnapshotId, SelectError>, Vec<Notice>) {
+) -> (Result<SnapshotId, SelectError>, Vec<Caution>) {
     let snapshots = reader.snapshots().await.unwrap();
     let address = SnapshotAddress::parse(text);
-    let mut notices = Vec::new();
-    let selected =
-        select(&mut reader, &snapshots, &[snapshot(3)], &address, &filter, &mut |notice| notices.push(notice)).await;
-    (selected.map(|snapshot| snapshot.id), notices)
+    match select(&mut reader, &Scope::of(&snapshots).with_filter(filter), &address, None).await {
+        Ok(selection) => (Ok(selection.snapshot.id), selection.cautions),
+        Err(error) => (Err(error), Vec::new()),
+    }
 }
 
 #[tokio::test]
 async fn uncommitted_snapshot_is_selected_only_by_id() {
-    let (latest, notices) = resolve(FakeReader::default(), "latest").await;
-    assert_eq!((latest.unwrap(), notices), (id(2), vec![]));
+    let (latest, cautions) = resolve(FakeReader::default(), "latest").await;
+    assert_eq!((latest.unwrap(), cautions), (id(2), vec![]));
     assert_eq!(resolve(FakeReader::default(), "03").await.0.unwrap(), id(3));
 }
 
 #[tokio::test]
 async fn latest_skips_the_snapshots_of_a_clone() {
-    let cloned = |foreign| FakeReader { is_shared: true, foreign };
-    let (latest, notices) = resolve(cloned(vec![id(2)]), "latest").await;
-    assert_eq!((latest.unwrap(), notices), (id(1), vec![Notice::SkippedClone(id(2))]));
-    assert_eq!(resolve(cloned(vec![id(2)]), "02").await.0.unwrap(), id(2));
+    let cloned = |foreign| FakeReader { is_shared: true, foreign, unlisted: Vec::new() };
+    let (latest, cautions) = resolve(cloned(vec![id(2)]), "latest").await;
+    assert_eq!((latest.unwrap(), cautions), (id(1), vec![Caution::SkippedClone(id(2))]));
+    let (named, cautions) = resolve(cloned(vec![id(2)]), "02").await;
+    assert_eq!((named.unwrap(), cautions), (id(2), vec![Caution::OfClone(id(2))]));
 
-    let (latest, notices) = resolve(cloned(vec![id(1), id(2)]), "latest").await;
-    assert!(matches!(latest, Err(SelectError::NoMatch(NoMatch::NoSnapshots))), "{latest:?}");
-    assert_eq!(notices, [Notice::SkippedClone(id(2))]);
+    let (latest, _) = resolve(cloned(vec![id(1), id(2)]), "latest").await;
+    assert!(matches!(latest, Err(SelectError::NoMatch(NoMatch::OnlyOfClones { newest })) if newest == id(2)));
 }
 
 #[tokio::test]
 async fn latest_keeps_a_snapshot_of_unknown_origin_if_no_clone_is_known() {
-    let (latest, notices) = resolve(FakeReader { is_shared: false, foreign: vec![id(2)] }, "latest").await;
-    assert_eq!((latest.unwrap(), notices), (id(2), vec![Notice::UnknownOrigin(id(2))]));
+    let (latest, cautions) =
+        resolve(FakeReader { is_shared: false, foreign: vec![id(2)], unlisted: Vec::new() }, "latest").await;
+    assert_eq!((latest.unwrap(), cautions), (id(2), vec![Caution::UnknownOrigin(id(2))]));
 }
 
 #[tokio::test]
@@ -152,7 +162,7 @@ async fn only_latest_with_a_path_reads_the_storage() {
 
 #[tokio::test]
 async fn listing_reports_the_state_of_each_snapshot_even_if_it_is_unreadable() {
-    let mut reader = FakeReader { is_shared: true, foreign: vec![id(2)] };
+    let mut reader = FakeReader { is_shared: true, foreign: vec![id(2)], unlisted: Vec::new() };
     let listed =
         list(&mut reader, &[snapshot(1), snapshot(2)], &[snapshot(3)], &SnapshotFilter::default()).await.unwrap();
     assert!(listed.iter().all(|it| it.contents.is_err()));
@@ -177,8 +187,8 @@ async fn latest_counts_back_among_the_snapshots_that_match() {
     assert_eq!(resolve_with(FakeReader::default(), "latest", until(1)).await.0.unwrap(), id(1));
     let (found, _) = resolve_with(FakeReader::default(), "latest", until(0)).await;
     assert!(matches!(found, Err(SelectError::NoMatch(NoMatch::FilteredOut))), "{found:?}");
-    let (found, notices) = resolve_with(FakeReader::default(), "02", until(0)).await;
-    assert_eq!((found.unwrap(), notices), (id(2), vec![Notice::FilterIgnored(id(2))]));
+    let (found, cautions) = resolve_with(FakeReader::default(), "02", until(0)).await;
+    assert_eq!((found.unwrap(), cautions), (id(2), vec![Caution::FilterIgnored(id(2))]));
 }
 
 #[tokio::test]
@@ -196,15 +206,43 @@ async fn imports_are_ordered_by_their_original_time_and_others_by_their_commits(
     let filter = SnapshotFilter::default();
     let listed = list(&mut reader, &all, &[], &filter).await.unwrap();
     assert_eq!(listed.iter().map(|it| it.record.id).collect::<Vec<_>>(), [id(1), id(7), id(5), id(6)]);
-    let latest = select(&mut reader, &all, &[], &SnapshotAddress::parse("latest"), &filter, &mut drop::<Notice>).await;
-    assert_eq!(latest.unwrap().id, id(6));
+    let latest = select(&mut reader, &Scope::of(&all), &SnapshotAddress::parse("latest"), None).await;
+    assert_eq!(latest.unwrap().snapshot.id, id(6));
 }
 
 #[tokio::test]
-async fn shrinkage_search_leaves_out_other_repositories() {
+async fn search_for_losses_leaves_out_other_repositories() {
     let mut all = [snapshot(1), snapshot(2)];
     all[0].more.set(SnapshotRecord::HELD, &());
-    assert_eq!(shrinkage(&mut FakeReader::default(), &all, &all[1]).await.unwrap().len(), 1);
+    assert_eq!(losses::find(&mut FakeReader::default(), &Scope::of(&all), &all[1], None).await.unwrap().len(), 1);
     all[0].repository = RepositoryId([2; 16]);
-    assert!(shrinkage(&mut FakeReader::default(), &all, &all[1]).await.unwrap().is_empty());
+    assert_eq!(losses::find(&mut FakeReader::default(), &Scope::of(&all), &all[1], None).await.unwrap(), []);
+}
+
+#[tokio::test]
+async fn latest_is_outdated_only_by_a_snapshot_that_it_could_have_meant() {
+    let damaged = |number| Unlisted { record: None, ..Unlisted::of(snapshot(number), Obstacle::Damaged) };
+    let uncopied = |record| Unlisted::of(record, Obstacle::NotInCopy("far".into()));
+    let mut partial = snapshot(9);
+    partial.commit.complete = false;
+    let old_import = snapshot(9).with_imported(Some(UnixMillis(1)));
+
+    let all = [snapshot(4), snapshot(6), snapshot(8)];
+    for (unlisted, address, until, is_outdated) in [
+        (damaged(9), "latest", None, true),
+        (damaged(9), "08", None, false),
+        (damaged(7), "latest", None, false),
+        (damaged(7), "latest~1", None, true),
+        (damaged(7), "latest", Some(7), true),
+        (damaged(7), "latest", Some(5), false),
+        (uncopied(snapshot(9)), "latest", None, true),
+        (uncopied(snapshot(9)), "latest", Some(8), false),
+        (uncopied(partial), "latest", None, false),
+        (uncopied(old_import), "latest", None, false),
+    ] {
+        let scope = Scope::of(&all).with_filter(SnapshotFilter { until: until.map(UnixMillis), ..Default::default() });
+        let mut reader = FakeReader { unlisted: vec![unlisted], ..FakeReader::default() };
+        let selection = select(&mut reader, &scope, &SnapshotAddress::parse(address), None).await.unwrap();
+        assert_eq!(selection.is_outdated, is_outdated, "{address} until {until:?} with {:?}", reader.unlisted);
+    }
 }

@@ -4,6 +4,7 @@
 //! adds the steps that read from the storage.
 
 mod address;
+mod caution;
 mod filter;
 mod forget;
 mod hold_flags;
@@ -13,9 +14,11 @@ mod shrinkage;
 mod state;
 #[cfg(test)]
 mod tests;
+mod unlisted;
 
 pub use self::{
     address::{SnapshotAddress, SnapshotRef},
+    caution::{Caution, Loss, LossKind, OlderForPath},
     filter::{SnapshotFilter, in_time_order},
     forget::{ForgetSelection, leaves_no_complete_snapshot},
     hold_flags::HoldFlags,
@@ -26,4 +29,5 @@ pub use self::{
     },
     shrinkage::{Contents, ShrinkageSearch},
     state::{DataState, RetentionState},
+    unlisted::{Obstacle, Unlisted},
 };

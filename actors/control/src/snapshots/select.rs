@@ -10,7 +10,7 @@ use protocol::{
     wire::ReviewedSnapshot,
 };
 
-use super::filter::in_time_order;
+use super::{Obstacle, filter::in_time_order};
 
 /// The digits of an id that are needed to forget, undelete or pin a snapshot. A shorter prefix could be a typing error.
 pub const STRICT_PREFIX_DIGITS_MIN: usize = 4;
@@ -24,6 +24,20 @@ pub enum NoMatch {
     OnlyPartial {
         /// The newest partial snapshot.
         newest: SnapshotId,
+    },
+    /// `latest` was requested, and a clone of this machine has made all complete snapshots.
+    OnlyOfClones {
+        /// The newest of them.
+        newest: SnapshotId,
+    },
+    /// `latest` was requested with keys that do not decrypt the newest snapshots.
+    OutdatedKeys {
+        /// The number of those snapshots.
+        count: u64,
+        /// The kind of keys.
+        obstacle: Obstacle,
+        /// The newest snapshot that the keys decrypt, with its time.
+        readable: Option<(SnapshotId, UnixMillis)>,
     },
     /// There are snapshots, but no complete one matches the filter.
     FilteredOut,

@@ -6,13 +6,10 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use protocol::{
     codec::blob::Blob,
-    format::{
-        chunk::ChunkRef,
-        tree::{Branch, Names},
-    },
+    format::{chunk::ChunkRef, tree::Branch},
     ids::ChunkId,
     limits,
-    local::files::Chunks,
+    local::files::{Chunks, OwnNames},
     names::ObjectName,
     share::Excerpt,
 };
@@ -27,7 +24,7 @@ pub trait Relay: Send + Sync {
     /// One of the nodes above the home directory, which came with an excerpt.
     fn excerpt_node(&self, id: &ChunkId) -> Option<Blob>;
     /// The user's part of any other directory node.
-    async fn names(&self, masked: &Branch) -> Result<Names, RepoError>;
+    async fn names(&self, masked: &Branch) -> Result<OwnNames, RepoError>;
     /// The stored bytes of the first of these chunks.
     async fn chunks(&self, ids: Vec<ChunkId>) -> Result<Chunks, RepoError>;
 }

@@ -218,6 +218,8 @@ pub struct RestoreOutcome {
     pub has_damage: bool,
     /// Whether some of that data is archived on purpose.
     pub has_archived: bool,
+    /// Whether entries were left out because they belong to other accounts than that of the local user.
+    pub has_withheld: bool,
     /// The number of items that the backup could not read, or stored while they changed.
     pub never_saved: u64,
     /// The items that the backup left out because they were cloud-only.
@@ -263,6 +265,7 @@ impl RestoreOutcome {
     fn merge(&mut self, more: Self) {
         self.no_room += more.no_room;
         self.has_damage |= more.has_damage;
+        self.has_withheld |= more.has_withheld;
         self.has_archived |= more.has_archived;
         self.stale_journals.extend(more.stale_journals);
         self.never_saved += more.never_saved;

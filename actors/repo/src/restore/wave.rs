@@ -181,6 +181,11 @@ impl WaveReader {
                     filling.walked.steps.push(Step::Leave(level.attributes));
                 }
             }
+            Event::Withheld(path) => {
+                // A pattern may match a withheld name, but a directory that only leads to a selected path loses nothing.
+                let below = path.strip_prefix(&self.target).unwrap_or(&path);
+                filling.walked.outcome.has_withheld |= self.chooser.is_within_paths(below);
+            }
             Event::Damaged(path, error) => {
                 let reason = format!("part of it cannot be read from the snapshot: {}", error.full_message());
                 filling.walked.outcome.has_damage = true;

@@ -253,7 +253,7 @@ impl Verifier {
                         self.file(&path, content, &mut wave).await?;
                     }
                 }
-                Event::Leave(path) => self.take_trees(&mut wave, &path),
+                Event::Leave(path) | Event::Withheld(path) => self.take_trees(&mut wave, &path),
                 Event::Damaged(path, error) => {
                     let file = path.to_string_lossy();
                     let thing = Thing::Other(format!("tree of {file}"));

@@ -17,6 +17,7 @@ use protocol::{
         tree::{self, Branch, Directory, Entry, Names, What},
     },
     ids::ChunkId,
+    local::files::OwnNames,
 };
 
 use super::{frontier::Frontier, tree_packs::TreePacks};
@@ -239,22 +240,23 @@ impl TreeReader {
 
     /// Reads one node of a directory, for a reader that walks the tree.
     pub async fn names(&self, branch: &Branch) -> Result<Names, RepoError> {
-        self.read_names(branch, Access::Walk).await
+        Ok(self.read_names(branch, Access::Walk).await?.names)
     }
 
     /// The same without reading ahead.
     pub(crate) async fn names_alone(&self, branch: &Branch) -> Result<Names, RepoError> {
-        self.read_names(branch, Access::Lookup).await
+        Ok(self.read_names(branch, Access::Lookup).await?.names)
     }
 
-    async fn read_names(&self, branch: &Branch, access: Access) -> Result<Names, RepoError> {
+    async fn read_names(&self, branch: &Branch, access: Access) -> Result<OwnNames, RepoError> {
         if let Some(agent) = &self.context.relay
             && agent.excerpt_node(&branch.node.id).is_none()
         {
             return agent.names(branch).await;
         }
         let node = self.open(&branch.node, access).await?;
-        tree::decode(&node, branch).map_err(|error| RepoError::decoding(format_args!("tree {}", branch.node.id), error))
+        let undecodable = |error| RepoError::decoding(format_args!("tree {}", branch.node.id), error);
+        Ok(OwnNames { names: tree::decode(&node, branch).map_err(undecodable)?, has_withheld: false })
     }
 
     /// The pieces of a list.
@@ -357,6 +359,8 @@ pub struct DirectoryStream {
     last: Option<Blob>,
     /// Names up to and including this one are skipped.
     after: Option<Blob>,
+    /// Whether the agent has removed entries of other accounts from the nodes so far.
+    pub(crate) has_withheld: bool,
 }
 
 impl DirectoryStream {
@@ -368,7 +372,7 @@ impl DirectoryStream {
     /// Starts at the first entry whose name follows `after`, without reading the nodes before it.
     pub fn after(directory: Directory, after: Option<Blob>) -> Self {
         let cursor = Cursor::new(branches_from(directory, after.as_ref()));
-        Self { cursor, entries: Vec::new().into_iter(), last: None, after }
+        Self { cursor, entries: Vec::new().into_iter(), last: None, after, has_withheld: false }
     }
 
     /// The next entry. After an error, the next call continues past the unreadable node.
@@ -385,7 +389,9 @@ impl DirectoryStream {
                 return Ok(Some(entry));
             }
             let Some(branch) = self.cursor.next() else { return Ok(None) };
-            match trees.names(&branch).await? {
+            let node = trees.read_names(&branch, Access::Walk).await?;
+            self.has_withheld |= node.has_withheld;
+            match node.names {
                 Names::Entries(entries) => self.entries = entries.into_iter(),
                 Names::Branches(branches) => self.cursor.enter(branches_from(branches, self.after.as_ref())),
             }

@@ -26,6 +26,8 @@ pub enum Event {
     Other(PathBuf, Entry),
     /// A part of this directory cannot be read.
     Damaged(PathBuf, RepoError),
+    /// This directory has further entries, which the agent withholds because they belong to other accounts.
+    Withheld(PathBuf),
 }
 
 /// The walk.
@@ -84,6 +86,9 @@ impl Walk {
                 Ok(Some(Event::Enter(path, entry)))
             }
             Ok(None) => {
+                if level.stream.take().is_some_and(|stream| stream.has_withheld) {
+                    return Ok(Some(Event::Withheld(level.path.clone())));
+                }
                 let ended = self.stack.pop();
                 // The starting directory had no `Enter`, so it gets no `Leave`.
                 Ok(ended.filter(|_| !self.stack.is_empty()).map(|level| Event::Leave(level.path)))

@@ -60,6 +60,8 @@ pub struct Summary {
     pub sockets: u64,
     /// Other entries that the format cannot hold.
     pub skipped: Problems,
+    /// Directories with entries that the agent withholds from a local user.
+    pub withheld: Problems,
     /// Items at or below the exported path that the backup could not read.
     pub never_saved: Problems,
 }
@@ -250,6 +252,10 @@ impl Export {
             None => match archive.walk.next().await? {
                 Some(Event::Enter(path, entry) | Event::Other(path, entry)) => (path, entry),
                 Some(Event::Leave(_)) => return Ok(true),
+                Some(Event::Withheld(path)) => {
+                    self.summary.withheld.add(&path, "it has files of other accounts, which an admin can restore");
+                    return Ok(true);
+                }
                 Some(Event::Damaged(path, error)) => return Err(unreadable(&path, error)),
                 None => return archive.finish(&self.summary).map(|()| false).map_err(encoding_failed),
             },

@@ -28,6 +28,7 @@ pub(super) fn list(summary: &Summary) -> String {
     for (problems, heading) in [
         (&summary.never_saved, "could not be read or changed during the backup, and may be missing or inconsistent"),
         (&summary.skipped, "could not be put into this archive; a tar archive also holds devices and named pipes"),
+        (&summary.withheld, "could be read only in part"),
     ] {
         if problems.count > 0 {
             text += &format!("{} {heading}.\n", human::counted(problems.count, "item"));

@@ -8,13 +8,12 @@ use std::{
 
 use actors_client::{KitReader, Profile, RingOpener};
 use protocol::{kit_words::KitWords, recovery_token::RecoveryToken};
-use tempfile::TempDir;
 
+use super::{Source, source::Workspace};
 use crate::{
     error::CliError,
     keys::{kit, recovery_token},
     options::{args::DataArgs, value_parsers::address_or_url},
-    real_env::RealEnv,
     session::reader_env,
     terminal::output::Output,
 };
@@ -42,16 +41,6 @@ pub struct KitArgs {
 
 const HEADING: &str = "Reading another machine's snapshots";
 
-/// An admitted reader, with its environment.
-pub struct KitSession {
-    /// The environment.
-    pub real: RealEnv,
-    /// The reader.
-    pub reader: KitReader,
-    /// The empty stand-in for the data directory, which must outlive the environment.
-    pub scratch: TempDir,
-}
-
 /// The secrets with which a reader is opened.
 enum Access {
     Kit { words: KitWords, addresses: Vec<String> },
@@ -74,28 +63,21 @@ impl KitArgs {
     }
 
     /// Opens the reader, or returns `None` without --kit-file. `data` supplies only the default addresses.
-    pub async fn open(&self, data: &DataArgs, output: Output) -> Result<Option<KitSession>, CliError> {
+    pub async fn open(&self, data: &DataArgs, output: Output) -> Result<Option<Source<KitReader>>, CliError> {
         let Some(kit_file) = &self.kit_file else { return Ok(None) };
         let access = match &self.token_file {
             Some(token_file) => self.token_access(kit_file, token_file)?,
             None => self.kit_access(kit_file, data).await?,
         };
-        let scratch = scratch_directory()?;
-        let real = reader_env(scratch.path()).await?;
+        let workspace = Workspace::scratch().await?;
+        let env = workspace.env();
         let opened = match access {
-            Access::Kit { words, addresses } => Box::pin(KitReader::with_kit(real.env(), &words, &addresses)).await,
-            Access::Token { token, opener } => Box::pin(KitReader::with_token(real.env(), &token, opener)).await,
+            Access::Kit { words, addresses } => Box::pin(KitReader::with_kit(env, &words, &addresses)).await,
+            Access::Token { token, opener } => Box::pin(KitReader::with_token(env, &token, opener)).await,
         };
-        match opened {
-            Ok(reader) => {
-                output.status(&format!("Reading the snapshots of {:?}. The audit log records this.", reader.name()));
-                Ok(Some(KitSession { real, reader, scratch }))
-            }
-            Err(error) => {
-                real.close().await;
-                Err(error.into())
-            }
-        }
+        let source = workspace.with_reader(opened).await?;
+        output.status(&format!("Reading the snapshots of {:?}. The audit log records this.", source.reader.name()));
+        Ok(Some(source))
     }
 
     fn token_access(&self, kit_file: &Path, token_file: &Path) -> Result<Access, CliError> {
@@ -139,9 +121,4 @@ async fn own_addresses(data: &DataArgs) -> Result<Vec<String>, CliError> {
     let profile = Profile::load(&*real.env().disk);
     real.close().await;
     Ok(profile?.ok_or_else(unknown)?.trust().addresses)
-}
-
-/// Creates an empty stand-in for the data directory.
-pub(super) fn scratch_directory() -> Result<TempDir, CliError> {
-    tempfile::tempdir().map_err(|error| CliError::file("create a directory in", &std::env::temp_dir(), &error))
 }

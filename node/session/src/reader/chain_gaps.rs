@@ -4,67 +4,56 @@ use std::{collections::BTreeSet, ops::RangeInclusive};
 
 use actors_client::StorageReader;
 use node_host::human;
-use protocol::{ids::SnapshotId, replicated::SnapshotRecord};
+use repo::{Cost, Damage};
 
 use crate::{error::CliError, terminal::output::Output};
 
-/// Irregularities in a client's chain of commits. Most are visible only when reading directly from a storage.
+/// The most sequence numbers of missing snapshots that JSON output lists.
+const MISSING_LISTED_MAX: usize = 1000;
+
+/// Irregularities in a client's chain of commits. They are visible only when reading directly from a storage.
 #[derive(Debug, Default)]
-pub(super) struct ChainGaps {
-    pub uncommitted: Vec<SnapshotRecord>,
-    pub missing: Vec<RangeInclusive<u64>>,
-    pub damaged: Vec<(String, CliError)>,
-    /// Those of `damaged` that are unreadable only because the recovery kit was replaced.
-    pub newer: BTreeSet<String>,
-    /// The number of newer snapshots that the orchestrators list, and that the given keys do not decrypt.
-    pub undecryptable: usize,
+pub struct ChainGaps {
+    missing: Vec<RangeInclusive<u64>>,
+    damaged: Vec<(String, CliError)>,
+    /// Those of `damaged` that are unreadable only because the recovery kit was replaced. A caution reports them.
+    newer: BTreeSet<String>,
     /// The number of commits that the cluster has lost together with their keys.
-    pub orphaned: usize,
-    /// A selected snapshot that was purged, and is read from what is left of it.
-    pub purged: Option<SnapshotId>,
+    orphaned: usize,
 }
 
 impl ChainGaps {
-    pub fn of(reader: &StorageReader) -> Self {
-        let chain = reader.chain();
+    pub(super) fn of(reader: &StorageReader) -> Self {
         let damaged = reader.damaged().iter().map(|(key, error)| (key.to_string(), CliError::from(error.clone())));
-        let newer = reader.newer().map(ToString::to_string).collect();
         Self {
-            uncommitted: chain.undecided.clone(),
-            missing: chain.missing.clone(),
+            missing: reader.chain().missing.clone(),
             damaged: damaged.collect(),
-            newer,
-            undecryptable: 0,
+            newer: reader.newer().map(ToString::to_string).collect(),
             orphaned: reader.orphaned().len(),
-            purged: None,
         }
     }
 
-    /// The error for `latest` if the keys do not open the newest snapshots, so that it would select an older one.
-    pub fn refuse_latest(&self) -> Option<CliError> {
-        let refusal = |reason: String| CliError::invalid(format!("`latest` cannot be used: {reason}"));
-        if !self.newer.is_empty() {
-            Some(refusal(self.replaced_text()).hint("Use the new kit, or give the id of an older snapshot."))
-        } else if self.undecryptable > 0 {
-            let newer = human::counted(self.undecryptable as u64, "newer snapshot");
-            Some(refusal(format!("these keys cannot open {newer}")).hint(
-                "Use the machine's current recovery kit, get its keys from escrow again if it still uses escrow, or \
-                 give the id of an older snapshot.",
-            ))
-        } else {
-            None
-        }
+    /// The first sequence numbers of the snapshots that are missing from the storage.
+    pub fn missing(&self) -> Vec<u64> {
+        self.missing.iter().cloned().flatten().take(MISSING_LISTED_MAX).collect()
     }
 
-    fn replaced_text(&self) -> String {
-        let newer = human::counted(self.newer.len() as u64, "newer snapshot");
-        format!("this recovery kit was replaced, and cannot open {newer}")
+    /// The commit objects in the storage that cannot be read, each with the reason.
+    pub fn damaged(&self) -> impl Iterator<Item = (&str, &CliError)> {
+        self.damaged.iter().map(|(object, error)| (&**object, error))
     }
 
-    pub fn report(&self, output: Output) {
-        if !self.newer.is_empty() {
-            output.note(&format!("Warning: {}. The new kit opens all of them.", self.replaced_text()));
-        }
+    /// The missing and the damaged snapshots, as findings of a verification.
+    pub fn lost(&self) -> impl Iterator<Item = Damage> {
+        let damage = |object, reason| Damage { object, reason, cost: Cost::Snapshot, files: Vec::new() };
+        // The sequence number of a damaged commit is unknown, so it also counts as missing.
+        let missing = self.missing_text().filter(|(count, _)| *count > self.damaged.len() as u64);
+        let missing = missing
+            .map(|(_, numbers)| damage(format!("snapshot number {numbers}"), "it is missing from the storage".into()));
+        self.damaged().map(move |(object, error)| damage(object.to_owned(), error.message.clone())).chain(missing)
+    }
+
+    pub(super) fn report(&self, output: Output) {
         for (object, error) in self.damaged.iter().filter(|(object, _)| !self.newer.contains(object)) {
             output.note(&format!("Note: a snapshot cannot be read: {object}: {}", error.message));
         }
@@ -88,7 +77,7 @@ impl ChainGaps {
     }
 
     /// The count and the sequence numbers of the missing snapshots, if there are any.
-    pub fn missing_text(&self) -> Option<(u64, String)> {
+    fn missing_text(&self) -> Option<(u64, String)> {
         let count: u64 = self.missing.iter().map(|range| range.end() - range.start() + 1).sum();
         let ranges = self.missing.iter().map(|range| match (range.start(), range.end()) {
             (start, end) if start == end => start.to_string(),

@@ -2,20 +2,22 @@
 
 mod filter;
 pub mod purged;
-pub mod shrinkage;
+mod reporter;
+mod wording;
 
-use actors_client::{
-    Reader, snapshots,
-    snapshots::{Notice, SelectError},
-};
+use actors_client::{Reader, snapshots::SelectError};
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use control::snapshots::{NoMatch, STRICT_PREFIX_DIGITS_MIN, SnapshotAddress, SnapshotFilter, SnapshotRef};
+use control::snapshots::{NoMatch, STRICT_PREFIX_DIGITS_MIN, SnapshotAddress, SnapshotFilter};
 use node_host::{human, text::safe_path};
-use protocol::{path::PathBuf, replicated::SnapshotRecord};
+use protocol::path::PathBuf;
 use repo::{Kind, RepoError};
 
-pub use self::filter::FilterArgs;
-use crate::{error::CliError, keys::clones, terminal::output::Output};
+pub use self::{
+    filter::FilterArgs,
+    reporter::Reporter,
+    wording::{Level, Wording},
+};
+use crate::error::CliError;
 
 /// The parser of a `SNAPSHOT[:PATH]` argument. The path need not be UTF-8.
 pub fn address_parser() -> impl TypedValueParser<Value = SnapshotAddress> {
@@ -45,32 +47,17 @@ pub fn either_path(address: &SnapshotAddress, separate: Option<PathBuf>) -> Resu
     }
 }
 
-/// Selects the snapshot that an address names, and prints what the user should know about the choice. `all` is the
-/// result of [`Reader::snapshots`].
-pub async fn resolve(
-    reader: &mut dyn Reader,
-    all: &[SnapshotRecord],
-    uncommitted: &[SnapshotRecord],
-    address: &SnapshotAddress,
-    filter: &SnapshotFilter,
-    output: Output,
-) -> Result<SnapshotRecord, CliError> {
-    if !matches!(address.snapshot, SnapshotRef::IdPrefix(_)) {
-        clones::warn(reader).await;
-    }
-    let mut notify = |notice| report(notice, output);
-    let selected = snapshots::select(reader, all, uncommitted, address, filter, &mut notify).await;
-    if let Err(SelectError::NoMatch(NoMatch::Purged { id, at })) = selected {
-        return Err(purged::error(reader, id, at).await);
-    }
-    selected.map_err(|error| match error {
+/// The error of a selection, with the advice that depends on the reader and the filter.
+pub async fn explain(error: SelectError, reader: &mut dyn Reader, filter: &SnapshotFilter) -> CliError {
+    match error {
+        SelectError::NoMatch(NoMatch::Purged { id, at }) => purged::error(reader, id, at).await,
         SelectError::NoMatch(NoMatch::PathNotFound(path)) if !filter.is_empty() => CliError::not_found(format!(
             "{} is not in any complete snapshot that matches the options",
             safe_path(&path)
         ))
         .hint("`nuthatch versions PATH` shows the snapshots that contain a path."),
         error => error.into(),
-    })
+    }
 }
 
 impl From<SelectError> for CliError {
@@ -80,39 +67,6 @@ impl From<SelectError> for CliError {
             SelectError::Access(error) => error.into(),
             SelectError::Search(error) => unreadable(error),
         }
-    }
-}
-
-fn report(notice: Notice, output: Output) {
-    match notice {
-        Notice::SkippedClone(id) => tracing::warn!(
-            "snapshot {} is newer, but was skipped because another machine made it. To use it, give its id",
-            id.short()
-        ),
-        Notice::UnknownOrigin(id) => tracing::warn!(
-            "this machine has no record of making snapshot {}: either its data directory was restored from an older \
-             copy, or a clone made the snapshot. `nuthatch snapshot list` shows the other snapshots",
-            id.short()
-        ),
-        Notice::FilterIgnored(id) => output.note(&format!(
-            "Note: --at, --since, --tag and --source apply only to `latest`, and not to the id {}.",
-            id.short()
-        )),
-        Notice::PathOnlyInOlder { path, newest, selected, at } => output.note(&format!(
-            "Note: {} is not in the newest snapshot, {}. The newest snapshot that contains it is {} from {}.",
-            safe_path(&path),
-            newest.short(),
-            selected.short(),
-            human::time(at)
-        )),
-        Notice::PathPartlyInNewer { path, newer, selected, at } => output.note(&format!(
-            "Note: using snapshot {} from {}, the newest that backed up all of {}. The newer snapshot {} holds only a \
-             part of it; to use that one, give its id.",
-            selected.short(),
-            human::time(at),
-            safe_path(&path),
-            newer.short()
-        )),
     }
 }
 
@@ -141,6 +95,17 @@ impl From<NoMatch> for CliError {
                     "Run the backup again to resume it, or read the newest partial snapshot by its id, {}.",
                     newest.short()
                 ))
+            }
+            NoMatch::OnlyOfClones { newest } => Self::not_found("this machine has no snapshot of its own yet").hint(
+                format!("Another machine with the same keys made snapshot {}. To use it, give its id.", newest.short()),
+            ),
+            NoMatch::OutdatedKeys { count, obstacle, readable } => {
+                let mut hint = format!("{}, or give the id of an older snapshot.", wording::way_around(&obstacle));
+                if let Some((id, at)) = readable {
+                    hint += &format!(" The newest that this kit opens is {} from {}.", id.short(), human::time(at));
+                }
+                Self::invalid(format!("`latest` cannot be used: {}", wording::obstacle_text(count, &obstacle)))
+                    .hint(hint)
             }
             NoMatch::FilteredOut => Self::not_found("no complete snapshot matches --at, --since, --tag and --source")
                 .hint("`nuthatch snapshot list` shows the time, tags and source paths of each snapshot."),

@@ -28,11 +28,13 @@ struct Stdout {
     held: Option<Value>,
     /// The notes for the last JSON object.
     notes: Vec<String>,
+    /// Further keys for the last JSON object.
+    attached: Vec<(&'static str, Value)>,
     /// The first failed write.
     error: Option<io::Error>,
 }
 
-static STDOUT: Mutex<Stdout> = Mutex::new(Stdout { held: None, notes: Vec::new(), error: None });
+static STDOUT: Mutex<Stdout> = Mutex::new(Stdout { held: None, notes: Vec::new(), attached: Vec::new(), error: None });
 
 impl Stdout {
     fn lock() -> MutexGuard<'static, Self> {
@@ -121,6 +123,13 @@ impl Output {
         }
     }
 
+    /// Sets a key of the last JSON object, whether that is the result or an error.
+    pub fn attach(&self, key: &'static str, value: Value) {
+        let mut stdout = Stdout::lock();
+        stdout.attached.retain(|(other, _)| *other != key);
+        stdout.attached.push((key, value));
+    }
+
     /// A line on stderr that says what the command is doing. Scripts do not get it.
     pub fn status(&self, text: &str) {
         if !self.json {
@@ -140,6 +149,10 @@ impl Output {
     /// Prints what was held back. Returns `exit`, or a failure if any output could not be written.
     pub fn finish(&self, exit: Exit) -> Exit {
         let mut stdout = Stdout::lock();
+        let attached = std::mem::take(&mut stdout.attached);
+        if let Some(object) = &mut stdout.held {
+            attached.into_iter().for_each(|(key, value)| object[key] = value);
+        }
         let notes = std::mem::take(&mut stdout.notes);
         match &mut stdout.held {
             Some(object) => match object["notes"].as_array_mut() {

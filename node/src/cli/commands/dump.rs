@@ -4,10 +4,9 @@ use std::{
     fs::File,
     io::{self, IsTerminal as _, Write as _},
     path::{Path, PathBuf},
-    sync::Arc,
 };
 
-use control::snapshots::SnapshotAddress;
+use control::snapshots::{Caution, SnapshotAddress};
 use node_formats::archive::{Export, Format};
 use node_host::{human, text::safe_path};
 use node_session::{
@@ -21,9 +20,8 @@ use node_session::{
 use protocol::{
     format::tree::{Entry, What},
     path::{StoredPath, StoredPathBuf},
-    replicated::SnapshotRecord,
 };
-use repo::{CancellationToken, RepoError, View};
+use repo::RepoError;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -35,7 +33,7 @@ const REDIRECT_HINT: &str = "Redirect the output to a file or a program, or use 
 ///
 /// Names in an archive start with the last component of PATH. If anything cannot be read, the command stops with exit
 /// code 1, and tar and unzip reject the output. The exit code is 3 if entries were left out because the format cannot
-/// hold them.
+/// hold them or they belong to other accounts, or if `latest` had to pass over a snapshot that cannot be read.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Report>("\
 Examples:
@@ -89,23 +87,14 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
         _ => {}
     }
     let mut session = Box::pin(args.read.open(output)).await?;
-    let done = Box::pin(select_and_dump(&args, &mut session, output)).await;
+    session.cautions.has_destination = args.target.is_some();
+    let done = Box::pin(dump(&args, &session, output)).await;
     session.close(done).await
 }
 
-async fn select_and_dump(args: &Args, session: &mut ReaderSession, output: Output) -> Result<Exit, CliError> {
-    let record = session.resolve(args.address.clone(), output).await?;
-    let context = session.reader.reading(&record).await?;
-    let damaged = context.damaged.clone();
-    session.reader.damaged(record.repository).into_iter().for_each(|key| damaged.note_earlier(key));
-    let view = Arc::new(View::new(context, session.reader.segments(&record).await?));
-    let done = Box::pin(dump(args, view, &record, output)).await;
-    // The next backup then stores the damaged data again.
-    session.reader.report(record.repository, &damaged.found(), &CancellationToken::new()).await;
-    done
-}
-
-async fn dump(args: &Args, view: Arc<View>, record: &SnapshotRecord, output: Output) -> Result<Exit, CliError> {
+async fn dump(args: &Args, session: &ReaderSession, output: Output) -> Result<Exit, CliError> {
+    let record = session.resolve(&args.address, None).await?;
+    let view = session.catalog.view(&record).await?;
     let path = args.address.path.as_deref().unwrap_or(StoredPath::new("/"));
     let snapshot = view.snapshot(record.commit.object).await.map_err(selection::unreadable)?;
     let entry = view.lookup(&snapshot, path).await?;
@@ -150,8 +139,8 @@ async fn dump(args: &Args, view: Arc<View>, record: &SnapshotRecord, output: Out
             )
         });
     }
-    if format.is_some() && !record.commit.complete {
-        output.note(&format!("Note: snapshot {} is partial, so the archive may lack files.", record.id.short()));
+    if summary.withheld.count > 0 {
+        session.cautions.show(&Caution::Withheld);
     }
     job_result::note_never_saved(summary.never_saved.count, output);
     if summary.sockets > 0 {

@@ -3,13 +3,14 @@
 use std::{
     io,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use node_host::{human, text::safe_path, text_file};
-use node_mount::Mount;
+use node_mount::{Layout, Mount};
 use node_session::{
     error::{CliError, Exit},
-    reader::{CatalogSession, ReadArgs},
+    reader::{ReadArgs, ReaderSession},
     terminal::{json_help, output, output::Output, signals::StopSignals},
 };
 use schemars::JsonSchema;
@@ -23,7 +24,7 @@ const STATUS_BYTES_MAX: u64 = 1 << 20;
 ///
 /// DIR gets the directories `ids` and `snapshots`, which hold the snapshots by id and by time, and a link `latest`.
 /// Data is downloaded when it is read. The command runs until Ctrl-C, SIGTERM or `fusermount3 -u DIR`. The exit code is
-/// 3 if any read failed.
+/// 3 if any read failed, or if a newer snapshot than `latest` exists and cannot be read.
 ///
 /// New snapshots appear by themselves. With --from-storage, mount again to see them.
 #[derive(Debug, clap::Args)]
@@ -56,23 +57,23 @@ struct Report {
 /// Runs `mount`.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let directory = node_mount::check_mount_point(&args.directory)?;
-    let session = Box::pin(args.read.open_without_disk_cache(output)).await?;
-    let session = Box::pin(session.into_catalog()).await?;
+    let session = Arc::new(Box::pin(args.read.open_without_disk_cache(output)).await?);
     let served = Box::pin(serve(&session, &directory, args.allow_other, output)).await;
     session.close(served).await
 }
 
 async fn serve(
-    session: &CatalogSession,
+    session: &Arc<ReaderSession>,
     directory: &Path,
     allow_other: bool,
     output: Output,
 ) -> Result<Exit, CliError> {
+    let layout = Layout::open(session.clone()).await?;
     let no_signals = |error: io::Error| CliError::new("internal", format!("cannot handle signals: {error}"));
     let mut signals = StopSignals::listen().map_err(no_signals)?;
     let mut hangup = listen_for_hangup();
-    let mut mount = Mount::new(session.catalog.clone(), session.env().clock.clone(), directory, allow_other)?;
-    announce(directory, session.catalog.snapshots().len(), output);
+    let mut mount = Mount::new(layout, directory, allow_other)?;
+    announce(directory, session, output);
     tokio::select! {
         () = signals.next() => {}
         Some(()) = async { hangup.as_mut()?.recv().await } => {}
@@ -90,11 +91,13 @@ async fn serve(
     Ok(Exit::FileErrors)
 }
 
-fn announce(directory: &Path, snapshots: usize, output: Output) {
+fn announce(directory: &Path, session: &ReaderSession, output: Output) {
+    let snapshots = session.catalog.snapshots().len();
     if output.is_json() {
         // `Output` would hold the object back until the command ends.
         let mut object = serde_json::json!(Report { directory: directory.to_string_lossy().into_owned(), snapshots });
         object["ok"] = true.into();
+        object["cautions"] = session.cautions.json();
         output::line(&object.to_string());
         return;
     }

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use actors_client::{JobLimits, RestoreRequest, snapshots::Shrinkage};
-use control::snapshots::{SnapshotAddress, SnapshotRef, newest_of_other_series};
+use actors_client::{JobLimits, Reader, RestoreRequest};
+use control::snapshots::{Caution, SnapshotAddress, SnapshotRef, newest_of_other_series};
+use env::Env;
 use node_host::{
     human,
     text::{safe, safe_path},
@@ -23,7 +24,7 @@ use node_session::{
         target,
         target::OverwriteMode,
     },
-    selection::{address_parser, require_absolute, shrinkage, unreadable},
+    selection::{address_parser, require_absolute, unreadable},
     terminal::{
         json_help,
         output::{Output, line},
@@ -52,8 +53,8 @@ const OTHERS_LISTED_MAX: usize = 5;
 /// directly into DEST, and a file becomes DEST/NAME. If DEST is PATH, the file returns to its place. `latest:PATH` is
 /// the newest complete snapshot that contains PATH.
 ///
-/// If `latest` is blank or much smaller than an earlier snapshot, or if a hold keeps an earlier one, a warning names that
-/// snapshot.
+/// If an earlier snapshot has much data that this one lacks, a warning names that snapshot. The exit code is 3 if
+/// `latest` had to pass over a snapshot that cannot be read, or if files of other accounts were left out.
 ///
 /// DEST takes the owner and permissions of the restored directory if it was empty, or if its own path ends with PATH,
 /// as /mnt/home/ann does for /home/ann. DEST may contain other files, and may be a symbolic link to a directory.
@@ -185,32 +186,25 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
     args.exclude = patterns::expand(&args.exclude, &[&target, &start])?;
     allocator::reuse_restore_buffers();
     let mut session = args.read.open(output).await?;
-    let done = Box::pin(restore(&mut session, &args, &target, output)).await;
+    session.cautions.has_destination = true;
+    let done = Box::pin(restore(&session, &args, &target, output)).await;
     session.close(done).await
 }
 
-async fn restore(session: &mut ReaderSession, args: &Args, target: &Path, output: Output) -> Result<Exit, CliError> {
-    let snapshot = session.resolve(args.source.clone(), output).await?;
+async fn restore(session: &ReaderSession, args: &Args, target: &Path, output: Output) -> Result<Exit, CliError> {
+    let snapshot = session.resolve(&args.source, None).await?;
     let id = snapshot.id;
-    let complete = snapshot.commit.complete;
-    if !complete {
-        output.note(&format!(
-            "Note: snapshot {} is partial. It is a checkpoint of a longer backup, and has only the files that were \
-             backed up until then.",
-            id.short()
-        ));
-    }
-    // A snapshot that the user has named is compared with no others.
-    let is_latest = args.source.snapshot == SnapshotRef::Latest;
-    let all = if is_latest { session.reader.snapshots().await? } else { Vec::new() };
     output.status(&format!("Snapshot {} from {}", id.short(), human::time(snapshot.taken_at())));
-    // The warning must come before anything is overwritten or deleted.
-    let larger = shrinkage::find(&mut *session.reader, &all, &snapshot, args.source.path.as_deref(), output).await;
-    larger.iter().for_each(|found| output.note(&shrinkage_warning(&snapshot, found)));
-    warn_of_running_system(session, args, &snapshot, target, output).await;
+    let other_series = match args.source.snapshot {
+        SnapshotRef::Latest => newest_of_other_series(session.catalog.records().await?.to_vec(), &snapshot),
+        _ => Vec::new(),
+    };
+
+    let reader = &mut **session.catalog.reader().await?;
+    warn_of_running_system(reader, args, &snapshot, target, output).await;
     // With --delete, the parent must not become the target, because the user has not named its other files.
     let target = if args.source.path.as_deref() == Some(target) && !args.delete {
-        target::original_place(&mut *session.reader, &snapshot, target).await
+        target::original_place(reader, &snapshot, target).await
     } else {
         target
     };
@@ -223,19 +217,21 @@ async fn restore(session: &mut ReaderSession, args: &Args, target: &Path, output
         options,
         limits: JobLimits::default(),
     };
-    let deletion = if args.delete { Some(Deletion::plan(&mut *session.reader, &request, output).await?) } else { None };
-    let (mut outcome, seconds, progress) = run_job(session, args, request, output).await?;
+
+    let deletion = if args.delete { Some(Deletion::plan(reader, &request, output).await?) } else { None };
+    let (mut outcome, seconds, progress) = run_job(session.env(), reader, args, request, output).await?;
     let deletion = match deletion {
         Some(deletion) if args.dry_run => Some(deletion.preview(&mut outcome, output)),
         Some(deletion) => Some(deletion.execute(&mut outcome, output).await?),
         None => None,
     };
+
     let failure = failure(&outcome);
     let has_failed = failure.is_some();
     let report = Report {
         snapshot: id.to_string(),
-        complete,
-        larger_snapshots: larger.iter().map(|found| found.earlier.id.to_string()).collect(),
+        complete: snapshot.commit.complete && !outcome.has_withheld,
+        larger_snapshots: session.cautions.larger_snapshots().iter().map(ToString::to_string).collect(),
         stats: summary::json(&outcome, seconds),
         deletion: deletion.as_ref(),
         failure,
@@ -244,15 +240,20 @@ async fn restore(session: &mut ReaderSession, args: &Args, target: &Path, output
         let verdict = match (has_failed, args.dry_run) {
             (true, _) => "Nothing could be restored from",
             (false, true) => "Would restore",
+            (false, false) if outcome.has_withheld => "Restored only your own files of",
             (false, false) => "Restored",
         };
         let stats = summary::text(&outcome, seconds);
         let deleted = deletion.as_ref().map(|deletion| format!("\n{}", deletion.text())).unwrap_or_default();
         format!("{verdict} snapshot {} to {}\n{stats}{deleted}", id.short(), safe_path(target))
     });
+
+    if outcome.has_withheld {
+        session.cautions.show(&Caution::Withheld);
+    }
     progress.warnings().iter().for_each(|warning| output.note(&format!("Warning: {}", safe(warning))));
     summary::left(&outcome, output);
-    note_absent_files(&outcome, &newest_of_other_series(all, &snapshot), output);
+    note_absent_files(&outcome, &other_series, output);
     let exit = finish(&outcome.problems, "could not be restored completely", output);
     if outcome.no_room > 0 {
         let option = resume_options(args.overwrite.is_some());
@@ -278,7 +279,7 @@ async fn restore(session: &mut ReaderSession, args: &Args, target: &Path, output
 
 /// Warns if the running system's configuration is replaced without the user having selected it.
 async fn warn_of_running_system(
-    session: &mut ReaderSession,
+    reader: &mut dyn Reader,
     args: &Args,
     snapshot: &SnapshotRecord,
     target: &Path,
@@ -289,7 +290,7 @@ async fn warn_of_running_system(
     // The restore itself reports a snapshot that cannot be read.
     if is_whole
         && running_system::is_at_risk(target, args.overwrite, &args.exclude)
-        && let Ok(shown) = session.reader.show(snapshot).await
+        && let Ok(shown) = reader.show(snapshot).await
     {
         running_system::warn(|file| repo::sources(&shown).any(|source| file.starts_with(&source)), output);
     }
@@ -297,30 +298,30 @@ async fn warn_of_running_system(
 
 /// Checks the target and runs the restore job. Returns its outcome, its duration in seconds and its final progress.
 async fn run_job(
-    session: &mut ReaderSession,
+    env: &Env,
+    reader: &mut dyn Reader,
     args: &Args,
     mut request: RestoreRequest,
     output: Output,
 ) -> Result<(RestoreOutcome, f64, Arc<Progress>), CliError> {
     let id = request.snapshot.id;
-    let env = session.env().clone();
     // The total size is known in advance only for a whole snapshot.
     let is_whole = args.source.path.is_none() && request.options.selection == Selection::default();
-    let bytes_total = match session.reader.show(&request.snapshot).await {
+    let bytes_total = match reader.show(&request.snapshot).await {
         Ok(shown) => is_whole.then_some(shown.manifest.stats.bytes_source),
         Err(error) if matches!(error.kind, Kind::NotFound | Kind::Corrupt) => return Err(unreadable(error)),
         // The restore itself waits for a storage that is offline.
         Err(_) => None,
     };
-    if args.overwrite.is_none() && target::is_occupied(&env, &request.target).await {
-        target::refuse_collisions(&env, &mut *session.reader, request.clone(), output).await?;
+    if args.overwrite.is_none() && target::is_occupied(env, &request.target).await {
+        target::refuse_collisions(env, reader, request.clone(), output).await?;
         request.options.overwrite = Overwrite::Never;
     }
     let progress = Arc::new(Progress::default());
     let cancel = CancellationToken::new();
     let started = env.clock.monotonic();
     let shown = Shown { verb: if args.dry_run { "comparing" } else { "restoring" }, moved: "fetched", bytes_total };
-    let job = Box::pin(session.reader.restore(request, progress.clone(), cancel.clone()));
+    let job = Box::pin(reader.restore(request, progress.clone(), cancel.clone()));
     let done = follow(output, env.clock.clone(), shown, &progress, &cancel, job).await?;
     // The advice names the id, because `latest` may be another snapshot by then.
     let resume = format!(
@@ -382,15 +383,6 @@ fn failure(outcome: &RestoreOutcome) -> Option<JobFailure> {
         _ => "invalid",
     };
     has_failed.then(|| JobFailure::new(code, "none of the requested files could be restored"))
-}
-
-/// The advice repeats the user's command, which may need options to reach the storage.
-fn shrinkage_warning(chosen: &SnapshotRecord, found: &Shrinkage) -> String {
-    format!(
-        "Warning: {} To get its files, repeat this command with {} in place of `latest`, and an empty destination.",
-        shrinkage::describe(chosen, found),
-        found.earlier.id.short()
-    )
 }
 
 /// Says where to look for files that the user may expect and that this snapshot does not have.

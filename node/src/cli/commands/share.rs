@@ -2,14 +2,18 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use actors_client::{Client, NewShare, OwnShare, Reader as _};
+use actors_client::{
+    Client, NewShare, OwnShare, Reader as _,
+    snapshots::{Scope, select},
+};
 use control::snapshots::SnapshotAddress;
 use node_host::{human, text::safe_path};
 use node_session::{
     error::{CliError, Exit},
+    keys::clones,
     lookup::choose,
     options::args::DataArgs,
-    selection,
+    selection::{self, Reporter},
     settings::units,
     terminal::{
         json_help,
@@ -142,7 +146,12 @@ async fn create(args: CreateArgs, output: Output) -> Result<(), CliError> {
     let path = args.source.path.clone().unwrap_or_else(|| "/".into());
     let made = async {
         let all = session.client.snapshots().await?;
-        let snapshot = selection::resolve(&mut session.client, &all, &[], &args.source, &filter, output).await?;
+        clones::warn(&session.client).await;
+        let scope = Scope::of(&all).with_filter(filter.clone());
+        let snapshot = match select(&mut session.client, &scope, &args.source, None).await {
+            Ok(selection) => Reporter::new(output, String::new()).accept(selection, &args.source.snapshot),
+            Err(error) => return Err(selection::explain(error, &mut session.client, &filter).await),
+        };
         let new = NewShare { snapshot: snapshot.clone(), path: path.clone(), follows: args.follow, expires };
         Ok((snapshot.id, session.client.share(new).await?))
     };

@@ -143,41 +143,39 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     if args.read.is_through_agent() {
         return Err(node_session::local::needs_keys());
     }
-    let mut session = args.read.open_to_verify(output).await?;
-    let done = verify(&mut session, &args, output).await;
+    let session = args.read.open_to_verify(output).await?;
+    let done = Box::pin(verify(&session, &args, output)).await;
     session.close(done).await
 }
 
-async fn verify(session: &mut ReaderSession, args: &Args, output: Output) -> Result<Exit, CliError> {
+async fn verify(session: &ReaderSession, args: &Args, output: Output) -> Result<Exit, CliError> {
     let (snapshots, skipped) = match &args.snapshot {
-        Some(snapshot) => (vec![session.resolve(snapshot.clone(), output).await?], Vec::new()),
-        None => {
-            let all = session.reader.snapshots().await?;
-            partition_current(session.narrow(all).await?)
-        }
+        Some(snapshot) => (vec![session.resolve(&snapshot.clone().into(), None).await?], Vec::new()),
+        None => partition_current(session.records().await?),
     };
-    let is_filtered = !session.filter().is_empty();
+    let is_filtered = !session.catalog.filter().is_empty();
     if is_filtered && snapshots.is_empty() {
         return Err(NoMatch::FilteredOut.into());
     }
+
+    let mut reader = session.catalog.reader().await?;
     let clock = session.env().clock.clone();
     let progress = Arc::new(Progress::default());
     let cancel = CancellationToken::new();
     let started = clock.monotonic();
     let shown = Shown { verb: "verifying", moved: "fetched", bytes_total: None };
-    let job =
-        session.reader.verify(&snapshots, args.data_to_read(), JobLimits::default(), progress.clone(), cancel.clone());
+    let job = reader.verify(&snapshots, args.data_to_read(), JobLimits::default(), progress.clone(), cancel.clone());
     let done = follow(output, clock.clone(), shown, &progress, &cancel, Box::pin(job)).await?;
     let mut found = done.map_err(stopped("verification", "Nothing was changed. You can run it again at any time."))?;
     if args.snapshot.is_none() && !is_filtered {
-        session.lost().for_each(|damage| found.add(damage));
+        session.gaps.lost().for_each(|damage| found.add(damage));
     }
     let seconds = (clock.monotonic() - started).as_secs_f64();
-    output.result(Report::new(&found, seconds, session.missing()), || text(&found, args.read_data, seconds));
+    output.result(Report::new(&found, seconds, session.gaps.missing()), || text(&found, args.read_data, seconds));
     if args.sample.is_some() {
         note_sample(&found, output);
     }
-    note_findings(&found, &skipped, &session.reader.rescue(), output);
+    note_findings(&found, &skipped, &reader.rescue(), output);
     Ok(if found.is_sound() { Exit::Success } else { Exit::Failed })
 }
 

@@ -13,7 +13,7 @@ use node_host::{
 use node_session::{
     error::{CliError, Exit},
     options::paths,
-    reader::ReadArgs,
+    reader::{ReadArgs, ReaderSession},
     terminal::{json_help, output::Output},
 };
 use protocol::{
@@ -66,14 +66,19 @@ struct Report {
 /// Runs `versions`.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let path = paths::in_snapshot(&args.path)?;
-    let session = args.read.open_catalog(output).await?;
-    let found = snapshots::versions(&session.catalog, &path, &CancellationToken::new()).await;
-    let found = session.close(found.map_err(CliError::from)).await?;
+    let session = args.read.open(output).await?;
+    let done = Box::pin(list_versions(&session, &args, &path, output)).await;
+    session.close(done).await
+}
+
+async fn list_versions(session: &ReaderSession, args: &Args, path: &Path, output: Output) -> Result<Exit, CliError> {
+    session.list(Some(path)).await?;
+    let found = snapshots::versions(&session.catalog, path, &CancellationToken::new()).await?;
     report::require_snapshots(&found, &args.read)?;
     let versions = found.paths.first().map_or(&[][..], |it| &it.versions[..]);
     let Some(newest) = versions.first() else {
         report::note_unreadable(&found, output);
-        return Err(not_found(&found, &path));
+        return Err(not_found(&found, path));
     };
     let result = Report {
         path: path.to_string_lossy().into_owned(),
@@ -86,7 +91,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         output.result(result, || table(&found, versions));
         output.status(&format!(
             "To get a version back, give its snapshot:\n{}",
-            report::restore_commands(&found, &path, newest, &args.read)
+            report::restore_commands(&found, path, newest, &args.read)
         ));
     }
     Ok(report::note_unreadable(&found, output))

@@ -64,7 +64,10 @@ fn a_cluster_is_rebuilt_from_a_copy_that_lags_behind_its_ledger_backup() {
 
     // The second round's ledger backup has arrived, and its data has not.
     data().iter().filter(|path| !old.contains(path)).for_each(|path| fs::remove_file(path).unwrap());
-    sites.assert_restores(1, "--from-copy far");
+    let older = sites.fleet.client("a", &["restore", "latest", &sites.fleet.file("older"), "--from-copy", "far"]);
+    assert_eq!(older.code, 3, "{older:?}");
+    super::plant(&sites.fleet.path("source"), 1, 1);
+    sites.fleet.assert_restored("source", "older");
     sites.fleet.client("a", &["snapshot", "list", "--from-copy", "near"]).fails(1, "not_found", &["far"]);
     sites.fleet.orchestrator.kill();
     let config = sites.fleet.path("new.toml");

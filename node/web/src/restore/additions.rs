@@ -43,8 +43,7 @@ struct AdditionRow {
 
 pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Address>) -> Result<Response, PageError> {
     let listing = state.snapshots().await?;
-    let chosen =
-        if address.snapshot.is_empty() { state.catalog.latest() } else { Some(state.snapshot(&address).await?) };
+    let chosen = state.snapshot_or_latest(&address).await?;
     let Some(chosen) = chosen else { return Ok(Redirect::to(&format!("{}/restore", page.base)).into_response()) };
     let id = chosen.record.id;
     let records: Vec<SnapshotRecord> = listing.iter().map(|listed| listed.record.clone()).collect();
@@ -61,7 +60,7 @@ pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Addres
         rows = additions.largest.iter().map(|addition| row(&id, addition)).collect();
     }
     render(&AdditionsPage {
-        frame: state.frame(),
+        frame: state.frame_of(&id, None).await?,
         snapshot: id,
         time: human::time(chosen.record.taken_at()),
         summary,

@@ -8,6 +8,7 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse as _, Response},
 };
+use control::snapshots::Caution;
 use node_host::{human, text::safe_path};
 use protocol::path::{OsStrExt as _, Path};
 use repo::{CancellationToken, Listing, RestoreAction};
@@ -59,6 +60,7 @@ struct Changes {
     created: u64,
     adjusted: u64,
     warnings: Vec<String>,
+    has_withheld: bool,
 }
 
 impl Changes {
@@ -102,7 +104,7 @@ impl Changes {
             let items = human::counted(self.adjusted, "item");
             sentences.push(format!("The times, permissions or owner of {items} will be reset."));
         }
-        if self.replaced == 0 && sentences.is_empty() && self.warnings.is_empty() {
+        if self.replaced == 0 && sentences.is_empty() && self.warnings.is_empty() && !self.has_withheld {
             sentences.push("The original is identical to this version.".to_owned());
         }
         sentences.join(" ")
@@ -111,12 +113,16 @@ impl Changes {
 
 impl ConfirmPage {
     /// Makes the page. For a restore in place, that takes a dry run.
-    async fn new(state: &State, page: Page, item: &Item, plan: &Plan, in_place: bool) -> Self {
+    async fn new(state: &State, page: Page, item: &Item, plan: &Plan, in_place: bool) -> Result<Self, PageError> {
         let tried = if in_place { Box::pin(dry_run(state, plan)).await } else { Ok(Changes::default()) };
         let Item { snapshot, path, entry, .. } = item;
-        Self {
+        let mut frame = state.frame_of(&snapshot.id, Some(path)).await?;
+        if tried.as_ref().is_ok_and(|changes| changes.has_withheld) {
+            frame.notices.extend(display::notices(&[Caution::Withheld], None));
+        }
+        Ok(Self {
             page,
-            frame: state.frame(),
+            frame,
             crumbs: display::crumbs(&snapshot.id, path),
             address: Address::new(&snapshot.id, path),
             in_place,
@@ -128,14 +134,14 @@ impl ConfirmPage {
             error: tried.as_ref().err().cloned(),
             changes: tried.unwrap_or_default(),
             command: plan.command.clone(),
-        }
+        })
     }
 }
 
 pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Address>) -> Result<Response, PageError> {
     let item = state.item(&address).await?;
     let plan = Plan::new(&state, &page, &item, address.in_place).await?;
-    render(&ConfirmPage::new(&state, page, &item, &plan, address.in_place).await)
+    render(&ConfirmPage::new(&state, page, &item, &plan, address.in_place).await?)
 }
 
 /// Repeats the dry run of a restore in place. Returns a new preview unless the restore would overwrite exactly the
@@ -147,7 +153,7 @@ pub(super) async fn preview_if_changed(
     plan: &Plan,
     agreed: &str,
 ) -> Result<Option<Response>, PageError> {
-    let preview = ConfirmPage::new(state, page.clone(), item, plan, true).await;
+    let preview = ConfirmPage::new(state, page.clone(), item, plan, true).await?;
     if let Some(error) = preview.error {
         return Err(error);
     }
@@ -172,7 +178,11 @@ async fn dry_run(state: &State, plan: &Plan) -> Result<Changes, PageError> {
     let changes = std::mem::take(&mut *changes.lock().unwrap_or_else(PoisonError::into_inner));
     let skipped = outcome.skipped_data_dirs.iter();
     let skipped = skipped.map(|path| format!("{}: the data directory in use is never overwritten", safe_path(path)));
-    Ok(Changes { warnings: skipped.chain(jobs::problems(&outcome.problems)).collect(), ..changes })
+    Ok(Changes {
+        warnings: skipped.chain(jobs::problems(&outcome.problems)).collect(),
+        has_withheld: outcome.has_withheld,
+        ..changes
+    })
 }
 
 #[cfg(test)]

@@ -1,7 +1,9 @@
 //! The texts that describe entries, paths and snapshots on several pages.
 
 use actors_client::snapshots::ListedSnapshot;
+use control::snapshots::Caution;
 use node_host::{human, text::safe_path};
+use node_session::selection::{Level, Wording};
 use protocol::{
     format::tree::{Entry, What},
     ids::SnapshotId,
@@ -66,10 +68,28 @@ pub(super) fn sources(listed: &ListedSnapshot) -> Vec<&Path> {
     listed.contents.iter().flat_map(|contents| &contents.manifest.paths).map(|path| stored_path(&path.0)).collect()
 }
 
-/// A warning for a snapshot that may not hold the files that its time suggests.
-pub(super) fn caveat(listed: &ListedSnapshot) -> Option<&'static str> {
-    if !listed.record.commit.complete {
-        return Some("This snapshot is partial. It has only the files that an unfinished backup had reached.");
-    }
-    (!listed.is_own).then_some("Another machine with this machine's keys made this snapshot.")
+/// A caution on a page.
+#[derive(Clone)]
+pub(super) struct Notice {
+    /// The classes of the stylesheet.
+    pub(super) class: &'static str,
+    pub(super) wording: Wording,
+    /// The query of the same path in the snapshot that the caution recommends.
+    pub(super) query: String,
+}
+
+pub(super) fn notices(cautions: &[Caution], path: Option<&Path>) -> Vec<Notice> {
+    let notice = |wording: Wording| Notice {
+        class: match wording.level {
+            Level::Standing => "muted",
+            Level::Note => "notice info",
+            Level::Warning => "notice warning",
+        },
+        query: wording
+            .alternative
+            .map(|id| Address::new(&id, path.unwrap_or(Path::new(""))).query())
+            .unwrap_or_default(),
+        wording,
+    };
+    cautions.iter().map(Wording::of).map(notice).collect()
 }

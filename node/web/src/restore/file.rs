@@ -34,7 +34,6 @@ struct FilePage {
     /// The chosen version.
     row: Row,
     backed_up: String,
-    caveat: Option<&'static str>,
     is_regular_file: bool,
     preview: Preview,
     versions: Vec<VersionRow>,
@@ -63,7 +62,6 @@ pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Addres
     } else {
         address
     };
-    let listed = state.snapshot(&address).await?;
     let item = state.item(&address).await?;
     if display::is_folder(&item.entry) {
         return Ok(Redirect::to(&format!("{}/restore?{}", page.base, address.query())).into_response());
@@ -77,13 +75,12 @@ pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Addres
         commands.push(("Download", dump.option("--target", super::download::file_name(&path, None))));
     }
     render(&FilePage {
-        frame: state.frame(),
+        frame: state.frame_of(&id, Some(&path)).await?,
         name: display::name(&path),
         crumbs: display::crumbs(&id, &path),
         address: Address::new(&id, &path),
         row: Row::new(&id, &path, &item.entry),
         backed_up: format!("{} from {}", id.short(), human::time(item.snapshot.taken_at())),
-        caveat: display::caveat(&listed),
         is_regular_file,
         preview,
         versions: versions(&found, &id),

@@ -1,6 +1,6 @@
 //! The page of a folder in one snapshot, which is also the first Restore page.
 
-use actors_client::snapshots::{ListedSnapshot, shrinkage_in};
+use actors_client::snapshots::ListedSnapshot;
 use askama::Template;
 use axum::{
     extract::Query,
@@ -8,7 +8,6 @@ use axum::{
 };
 use node_formats::archive::Format;
 use node_host::{human, text::safe_path};
-use node_session::selection::shrinkage;
 use protocol::{
     codec::blob::Blob,
     format::tree::{Directory, Entry, What},
@@ -44,8 +43,6 @@ struct FolderPage {
     address: Address,
     by_size: bool,
     choices: Vec<Choice>,
-    caveat: Option<&'static str>,
-    larger: Vec<LargerSnapshot>,
     contents: Contents,
     /// The equivalent of each action, after its label.
     commands: Vec<(&'static str, CommandLine)>,
@@ -66,12 +63,6 @@ struct Choice {
     is_selected: bool,
 }
 
-/// An earlier snapshot with data that the shown one lacks.
-struct LargerSnapshot {
-    id: SnapshotId,
-    warning: String,
-}
-
 /// One page of a folder's entries.
 #[derive(Default)]
 struct Contents {
@@ -89,14 +80,9 @@ struct Contents {
 }
 
 pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Address>) -> Result<Response, PageError> {
-    let listed = if address.snapshot.is_empty() {
-        let listing = state.snapshots().await?;
-        let Some(listed) = state.catalog.latest().or_else(|| listing.last().cloned()) else {
-            return render(&NoSnapshotsPage { command: page.client_command("backup"), page, frame: state.frame() });
-        };
-        listed
-    } else {
-        state.snapshot(&address).await?
+    let Some(listed) = state.snapshot_or_latest(&address).await? else {
+        let frame = state.frame_of_all().await?;
+        return render(&NoSnapshotsPage { command: page.client_command("backup"), page, frame });
     };
     let path = if address.path.is_empty() { common_ancestor(&display::sources(&listed)) } else { address.path()? };
     let id = listed.record.id;
@@ -124,15 +110,15 @@ pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Addres
         ("Download zip", archive(Format::Zip)),
         ("Download tar", archive(Format::Tar)),
     ];
+    // The first page of a snapshot stands for all of it, also for sources that it has lost.
+    let focus = (!address.path.is_empty()).then_some(&*path);
     render(&FolderPage {
-        frame: state.frame(),
+        frame: state.frame_of(&id, focus).await?,
         name: display::name(&path),
         crumbs: display::crumbs(&id, &path),
         address: here,
         by_size: address.by_size,
         choices: choices(&state.catalog.snapshots(), &listed),
-        caveat: display::caveat(&listed),
-        larger: larger_snapshots(&state.catalog.snapshots(), &listed),
         contents,
         commands,
         page,
@@ -206,11 +192,6 @@ fn just_before(mut name: Vec<u8>) -> Option<Blob> {
 fn common_ancestor(sources: &[&Path]) -> PathBuf {
     let mut ancestors = sources.iter().take(1).flat_map(|first| first.ancestors());
     ancestors.find(|path| sources.iter().all(|source| source.starts_with(path))).unwrap_or(Path::new("/")).into()
-}
-
-fn larger_snapshots(listing: &[ListedSnapshot], shown: &ListedSnapshot) -> Vec<LargerSnapshot> {
-    let found = shrinkage_in(listing, &shown.record).into_iter();
-    found.map(|it| LargerSnapshot { id: it.earlier.id, warning: shrinkage::describe(&shown.record, &it) }).collect()
 }
 
 /// The snapshot menu, newest first. Snapshots of other sources say which those are.

@@ -19,6 +19,7 @@ use axum::{
         sse::{Event, Sse},
     },
 };
+use control::snapshots::Caution;
 use futures_util::stream;
 use node_host::{
     human,
@@ -29,7 +30,13 @@ use protocol::{format::tree::What, path::PathBuf};
 use repo::{CancellationToken, Kind, Problems, Progress, RepoError, RestoreOutcome, Walk};
 use serde::Serialize;
 
-use super::{Frame, Item, Shared, State, address::Address, confirm, display::Row, plan::Plan};
+use super::{
+    Frame, Item, Shared, State,
+    address::Address,
+    confirm,
+    display::{self, Notice, Row},
+    plan::Plan,
+};
 use crate::{
     command::CommandLine,
     error::PageError,
@@ -55,6 +62,8 @@ pub(super) struct Jobs {
 struct Job {
     number: u64,
     row: Row,
+    /// The cautions of the restored snapshot.
+    notices: Vec<Notice>,
     destination: PathBuf,
     command: CommandLine,
     progress: Arc<Progress>,
@@ -73,6 +82,7 @@ struct Report {
     title: &'static str,
     paragraphs: Vec<String>,
     problems: Vec<String>,
+    cautions: Vec<Caution>,
 }
 
 /// The progress of a restore, which is also the data of an event.
@@ -110,7 +120,7 @@ impl Jobs {
         job.ok_or_else(|| PageError::not_found("there is no record of this restore"))
     }
 
-    fn add(&self, item: &Item, plan: &Plan) -> Result<Arc<Job>, PageError> {
+    fn add(&self, item: &Item, plan: &Plan, notices: Vec<Notice>) -> Result<Arc<Job>, PageError> {
         let mut recent = self.recent();
         if recent.back().is_some_and(|job| !job.ended.is_cancelled()) {
             return Err(PageError::new(StatusCode::CONFLICT, "Another restore is running", "Nothing was started.")
@@ -119,6 +129,7 @@ impl Jobs {
         let job = Arc::new(Job {
             number: recent.back().map_or(1, |job| job.number + 1),
             row: Row::new(&item.snapshot.id, &item.path, &item.entry),
+            notices,
             destination: plan.destination.clone(),
             command: plan.command.clone(),
             progress: Arc::default(),
@@ -169,7 +180,8 @@ pub(super) async fn start(state: Shared, page: Page, Form(address): Form<Address
     {
         return Ok(preview);
     }
-    let job = state.jobs.add(&item, &plan)?;
+    let frame = state.frame_of(&item.snapshot.id, Some(&item.path)).await?;
+    let job = state.jobs.add(&item, &plan, frame.notices)?;
     let location = format!("{}/restore/jobs/{}", page.base, job.number);
     state.jobs.tasks.spawn(measure(item, job.clone()));
     state.jobs.tasks.spawn(run(state.0.clone(), plan.request, job));
@@ -212,7 +224,8 @@ async fn measure(item: Item, job: Arc<Job>) {
 
 pub(super) async fn show(state: Shared, page: Page, Path(number): Path<u64>) -> Result<Response, PageError> {
     let job = state.jobs.get(number)?;
-    let mut frame = state.frame();
+    let mut frame = state.frame(job.notices.clone());
+    frame.notices.extend(job.report.get().iter().flat_map(|report| display::notices(&report.cautions, None)));
     frame.running.take_if(|running| *running == number);
     let destination = safe_path(&job.destination);
     render(&JobPage { page, frame, job: &job, destination, status: job.status(), report: job.report.get() })
@@ -239,6 +252,7 @@ impl Report {
     fn of_outcome(outcome: &RestoreOutcome, seconds: f64) -> Self {
         let is_whole = outcome.problems.count == 0 && outcome.skipped_data_dirs.is_empty();
         let (tone, title) = match (is_whole, outcome.is_empty()) {
+            (true, _) if outcome.has_withheld => ("warning", "Only your own files were restored"),
             (true, _) => ("good", "The restore is complete"),
             (false, false) => ("warning", "Some files could not be restored"),
             (false, true) => ("critical", "No file could be restored completely"),
@@ -254,7 +268,8 @@ impl Report {
                 "{items} changed during the backup or could not be read. If a file is missing, try an older snapshot."
             ));
         }
-        Self { tone, title, paragraphs, problems: problems(&outcome.problems) }
+        let cautions = Vec::from_iter(outcome.has_withheld.then_some(Caution::Withheld));
+        Self { tone, title, paragraphs, problems: problems(&outcome.problems), cautions }
     }
 
     fn of_error(error: RepoError) -> Self {
@@ -262,11 +277,11 @@ impl Report {
             let kept = "The files that were restored until then are kept.";
             let title = "The restore was cancelled";
             let paragraphs = vec![kept.into()];
-            return Self { tone: "warning", title, paragraphs, problems: Vec::new() };
+            return Self { tone: "warning", title, paragraphs, problems: Vec::new(), cautions: Vec::new() };
         }
         let PageError { message, hint, .. } = PageError::from(error);
         let paragraphs = vec![format!("{message} {hint}")];
-        Self { tone: "critical", title: "The restore failed", paragraphs, problems: Vec::new() }
+        Self { tone: "critical", title: "The restore failed", paragraphs, problems: Vec::new(), cautions: Vec::new() }
     }
 }
 

@@ -17,36 +17,38 @@ mod preview;
 mod search;
 mod sizes;
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use actors_client::{
-    LocalLink, Reader,
+    KitReader, LocalLink,
     snapshots::{Catalog, ListedSnapshot, Listing},
 };
 use axum::{
     Router,
     routing::{get, post},
 };
+use control::snapshots::{SnapshotFilter, SnapshotRef};
 use env::Env;
-use node_host::text::safe;
+use node_host::{host_name, text::safe};
 use node_session::{
-    error::CliError,
+    error::{CliError, Exit},
     local,
     options::args::DataArgs,
-    reader::{AgentSession, KitSession},
-    real_env::RealEnv,
+    reader::{ReaderSession, Source},
     restore::target,
+    selection::Reporter,
     session::{ClientSession, reader_env},
+    terminal::output::Output,
 };
-use protocol::{format::tree::Entry, ids::SnapshotId, path::PathBuf, replicated::SnapshotRecord};
+use protocol::{
+    format::tree::Entry,
+    ids::SnapshotId,
+    path::{Path, PathBuf},
+    replicated::SnapshotRecord,
+};
 use repo::{ChunkCache, Kind, Sizes, View};
-use tempfile::TempDir;
 
-use self::{address::Address, jobs::Jobs};
+use self::{address::Address, display::Notice, jobs::Jobs};
 use super::{error::PageError, server::asset};
 
 /// The time after which a page reports that the orchestrators do not answer. A running restore keeps waiting.
@@ -58,17 +60,14 @@ pub(super) struct State {
     machine: String,
     /// Whether the pages show only the files of the user who runs them.
     is_own_files: bool,
-    catalog: Catalog,
+    session: ReaderSession,
+    catalog: Arc<Catalog>,
     chunks: ChunkCache,
     sizes: tokio::sync::Mutex<Sizes>,
     jobs: Jobs,
     /// The directories that no restore may write to.
     data_dirs: Vec<PathBuf>,
     env: Env,
-    /// `None` after [`State::close`].
-    real: Mutex<Option<RealEnv>>,
-    /// The stand-in for the data directory, when reading with a kit or through the agent.
-    _scratch: Option<TempDir>,
 }
 
 type Shared = axum::extract::State<Arc<State>>;
@@ -89,6 +88,8 @@ struct Frame {
     pattern: String,
     /// The number of the restore that is running.
     running: Option<u64>,
+    /// The cautions of the snapshots that the page shows.
+    notices: Vec<Notice>,
 }
 
 /// The routes of the Restore pages.
@@ -118,41 +119,39 @@ impl State {
     /// Opens the client in this data directory. It connects when the first page is requested.
     pub(super) async fn open(data_dir: &std::path::Path) -> Result<Self, CliError> {
         // Only one process can use the cache on disk. The page stays open for hours, so it leaves that to backups.
-        let (real, client) = ClientSession::of(reader_env(data_dir).await?)?.into_parts();
-        client.link().try_for(ORCHESTRATOR_TIMEOUT);
-        let name = client.enrollment().name.clone();
-        Ok(Self::new(real, Box::new(client), &name, &DataArgs { data_dir: Some(data_dir.into()) }))
+        let session = ClientSession::of(reader_env(data_dir).await?)?;
+        session.client.link().try_for(ORCHESTRATOR_TIMEOUT);
+        let name = session.client.enrollment().name.clone();
+        Ok(Self::new(Source::of_client(session), &name, &DataArgs { data_dir: Some(data_dir.into()) }))
     }
 
     /// Shows the snapshots that a recovery kit has opened. `data` names the directory that no restore may write to.
-    pub(super) fn of_kit(session: KitSession, data: &DataArgs) -> Self {
-        let KitSession { real, reader, scratch } = session;
-        reader.link().try_for(ORCHESTRATOR_TIMEOUT);
-        let name = reader.name().to_owned();
-        Self { _scratch: Some(scratch), ..Self::new(real, Box::new(reader), &name, data) }
+    pub(super) fn of_kit(source: Source<KitReader>, data: &DataArgs) -> Self {
+        source.reader.link().try_for(ORCHESTRATOR_TIMEOUT);
+        let name = source.reader.name().to_owned();
+        Self::new(source.erased(), &name, data)
     }
 
     /// Shows the user's own files. It contacts the agent when the first page is requested.
     pub(super) async fn of_agent(agent: &LocalLink) -> Result<Self, CliError> {
-        let AgentSession { real, reader, scratch } = AgentSession::new(agent).await?;
-        let name = real.env().host.name();
-        let state = Self::new(real, Box::new(reader), &name, &DataArgs { data_dir: None });
-        Ok(Self { is_own_files: true, _scratch: Some(scratch), ..state })
+        Ok(Self::new(Source::of_agent(agent).await?, &host_name(), &DataArgs { data_dir: None }))
     }
 
-    fn new(real: RealEnv, reader: Box<dyn Reader>, name: &str, data: &DataArgs) -> Self {
-        let env = real.env().clone();
+    fn new(source: Source, name: &str, data: &DataArgs) -> Self {
+        let is_own_files = source.reader.is_own_files_only();
+        // Each page shows its own cautions, so none reaches the terminal.
+        let reporter = Reporter::new(Output::new(false), String::new());
+        let session = ReaderSession::new(source, SnapshotFilter::default(), reporter);
         Self {
             machine: safe(name).into_owned(),
-            is_own_files: false,
-            catalog: Catalog::new(reader, Vec::new(), Default::default(), env.clock.clone()),
+            is_own_files,
+            catalog: session.catalog.clone(),
             chunks: ChunkCache::default(),
             sizes: Default::default(),
             jobs: Jobs::default(),
             data_dirs: target::data_dirs(data),
-            env,
-            real: Mutex::new(Some(real)),
-            _scratch: None,
+            env: session.env().clone(),
+            session,
         }
     }
 
@@ -163,12 +162,8 @@ impl State {
     /// Stops a running restore, and closes the client.
     pub(super) async fn close(&self) {
         self.jobs.stop().await;
-        if let Err(failure) = self.catalog.close().await {
-            tracing::warn!(%failure, "cannot close the client");
-        }
-        let real = self.real.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if let Some(real) = real {
-            real.close().await;
+        if let Err(error) = self.session.close(Ok(Exit::Success)).await {
+            tracing::warn!(%error, "cannot close the client");
         }
     }
 
@@ -181,6 +176,16 @@ impl State {
         };
         let listing = self.catalog.snapshots();
         if is_current(&listing, &records) { Ok(listing) } else { Ok(self.catalog.refresh().await?) }
+    }
+
+    /// The snapshot that an address names, or else `latest`, or else the newest one that can be browsed.
+    async fn snapshot_or_latest(&self, address: &Address) -> Result<Option<ListedSnapshot>, PageError> {
+        if !address.snapshot.is_empty() {
+            return self.snapshot(address).await.map(Some);
+        }
+        let listing = self.snapshots().await?;
+        let latest = self.catalog.overview(None).await?.latest;
+        Ok(latest.and_then(|id| self.catalog.get(&id)).or_else(|| listing.last().cloned()))
     }
 
     /// The snapshot that an address names.
@@ -206,12 +211,27 @@ impl State {
         Ok(Item { snapshot: record, path, entry, view })
     }
 
-    fn frame(&self) -> Frame {
+    /// The frame of a page about one path, or all, of a snapshot.
+    async fn frame_of(&self, snapshot: &SnapshotId, path: Option<&Path>) -> Result<Frame, PageError> {
+        let address = SnapshotRef::IdPrefix(snapshot.to_string()).into();
+        let selection = self.catalog.select(&address, path).await.map_err(CliError::from)?;
+        Ok(self.frame(display::notices(&selection.cautions, path)))
+    }
+
+    /// The frame of a page about all snapshots.
+    async fn frame_of_all(&self) -> Result<Frame, PageError> {
+        self.snapshots().await?;
+        let overview = self.catalog.overview(None).await?;
+        Ok(self.frame(display::notices(&overview.cautions, None)))
+    }
+
+    fn frame(&self, notices: Vec<Notice>) -> Frame {
         Frame {
             machine: self.machine.clone(),
             is_own_files: self.is_own_files,
             pattern: String::new(),
             running: self.jobs.running(),
+            notices,
         }
     }
 }

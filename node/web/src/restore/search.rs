@@ -111,7 +111,7 @@ pub(super) async fn show(state: Shared, page: Page, Query(query): Query<SearchQu
     let ignores_case = !expanded.starts_with('/') || is_windows(Path::new(&expanded));
     let command = page.client_command("find").arg(&expanded);
     let shown = SearchPage {
-        frame: Frame { pattern: text.to_owned(), ..state.frame() },
+        frame: Frame { pattern: text.to_owned(), ..state.frame_of_all().await? },
         error: None,
         command: if ignores_case { command.flag("-i") } else { command },
         page,
@@ -120,7 +120,7 @@ pub(super) async fn show(state: Shared, page: Page, Query(query): Query<SearchQu
         Ok(pattern) => pattern,
         Err(error) => return render(&SearchPage { error: Some(error.into()), ..shown }),
     };
-    let snapshots = human::counted(state.snapshots().await?.len() as u64, "snapshot");
+    let snapshots = human::counted(state.catalog.snapshots().len() as u64, "snapshot");
     let (top, bottom) = around_gap(&shown)?;
     let (sender, rows) = mpsc::channel(RESULTS_MAX);
     let is_of_this_machine = !shown.page.is_read_by_kit();

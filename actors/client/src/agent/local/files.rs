@@ -102,7 +102,7 @@ impl OwnFiles {
         }
         let client = Client::open(&self.env, Pace::Busy)?;
         client.link().try_for(ORCHESTRATOR_TIMEOUT);
-        let catalog = Arc::new(Catalog::new(Box::new(client), Vec::new(), Default::default(), self.env.clock.clone()));
+        let catalog = Arc::new(Catalog::new(Box::new(client), Default::default(), self.env.clock.clone()));
         *open = Some(OpenCatalog { catalog: catalog.clone(), was_used: true });
         self.tasks.spawn(close_when_idle(self.env.clone(), self.open.clone()));
         Ok(catalog)

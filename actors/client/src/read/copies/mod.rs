@@ -13,7 +13,10 @@ use std::{
 };
 
 use actors_net::{Link, shared::Shared};
-use control::damage::Rescue;
+use control::{
+    damage::Rescue,
+    snapshots::{Obstacle, Unlisted},
+};
 use env::{Env, TicketedStore};
 use protocol::{
     failure::{Code, Failure},
@@ -71,7 +74,9 @@ pub(crate) struct Locations {
     outage: Outage,
     /// The last outage of each copy, which reads and listings share.
     copy_outages: Shared<BTreeMap<(RepositoryId, Slot), Outage>>,
-    /// Set once the user knows that the named copy lacks snapshots.
+    /// The snapshots that the named copy lacked at the last listing.
+    uncopied: Shared<Vec<Unlisted>>,
+    /// Set once the user knows that the named copy lacks older snapshots.
     is_lag_logged: OnceLock<()>,
     /// The last use of a copy, so that the jobs of one command log it once.
     fallback: Outage,
@@ -105,6 +110,7 @@ impl Locations {
             only: None,
             outage: Outage::default(),
             copy_outages: Shared::new(BTreeMap::new()),
+            uncopied: Shared::new(Vec::new()),
             is_lag_logged: OnceLock::new(),
             fallback: Outage::default(),
         }
@@ -151,11 +157,24 @@ impl Locations {
         let Some(copy) = &self.only else { return Ok(()) };
         let name = &copy.storage.name;
         let count = snapshots.len();
+        let mut lacking = snapshots.clone();
         self.retain_in(copy, snapshots).await?;
-        if snapshots.len() < count && self.is_lag_logged.set(()).is_ok() {
+        let copied: BTreeSet<_> = snapshots.iter().map(|snapshot| snapshot.id).collect();
+        lacking.retain(|snapshot| !copied.contains(&snapshot.id));
+
+        // A selection reports the newer ones.
+        let is_older = |absent: &SnapshotRecord| snapshots.last().is_none_or(|newest| absent.at < newest.at);
+        if lacking.iter().any(is_older) && self.is_lag_logged.set(()).is_ok() {
             tracing::warn!("the copy {name:?} has only {} of this machine's {count} snapshots", snapshots.len());
         }
+        let unlisted = lacking.into_iter().map(|snapshot| Unlisted::of(snapshot, Obstacle::NotInCopy(name.clone())));
+        self.uncopied.write(|uncopied| *uncopied = unlisted.collect());
         Ok(())
+    }
+
+    /// The snapshots that [`Self::keep_copied`] has dropped last.
+    pub(super) fn uncopied(&self) -> Vec<Unlisted> {
+        if self.reads_copy() { self.uncopied.read().clone() } else { Vec::new() }
     }
 
     /// Keeps the snapshots whose commits a copy has.

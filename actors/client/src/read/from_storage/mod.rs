@@ -16,7 +16,10 @@ mod selection;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use control::commits::chain::Chain;
+use control::{
+    commits::chain::Chain,
+    snapshots::{Obstacle, Unlisted},
+};
 use env::Env;
 use protocol::{
     failure::Failure,
@@ -142,6 +145,31 @@ impl StorageReader {
 impl Reader for StorageReader {
     async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
         Ok(self.found.chain.snapshots.clone())
+    }
+
+    fn unlisted(&self) -> Vec<Unlisted> {
+        let Found { chain, damaged, newer, .. } = &self.found;
+        let mut unlisted = Vec::new();
+        for (key, _) in damaged {
+            let obstacle = if newer.contains(&key.name) { Obstacle::ReplacedKit } else { Obstacle::Damaged };
+            unlisted.push(Unlisted { obstacle, lease: key.name.lease, record: None });
+        }
+
+        for pair in chain.snapshots.windows(2) {
+            let before = &pair[0].commit;
+            let after = &pair[1].commit;
+            let has_gap = chain.missing.iter().any(|gap| (before.sequence..after.sequence).contains(gap.start()));
+            // A damaged commit leaves a gap too.
+            let is_counted = damaged.iter().any(|(key, _)| (before.lease..after.lease).contains(&key.name.lease));
+            if has_gap && !is_counted {
+                unlisted.push(Unlisted { obstacle: Obstacle::Damaged, lease: after.lease, record: None });
+            }
+        }
+        unlisted
+    }
+
+    fn uncommitted(&self) -> Vec<SnapshotRecord> {
+        self.found.chain.undecided.clone()
     }
 
     async fn forgotten(&mut self) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, Failure> {

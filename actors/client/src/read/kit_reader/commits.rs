@@ -1,9 +1,9 @@
 //! Searches a client's commits for the facts that the ledger's key rings cannot give.
 
+use control::snapshots::{Obstacle, Unlisted};
 use futures_util::future::join_all;
 use protocol::{
     format::{commit::CommitBody, kit::KeyCertificate},
-    ids::LeaseId,
     names::{ObjectKey, ObjectPrefix},
     replicated::SnapshotRecord,
 };
@@ -22,19 +22,9 @@ impl KitReader {
         let newest = self.search(|_, _, certificate| known.contains(&certificate.commit)).await?;
         let last = newest.map(|(commit, _)| commit.lease);
         let snapshots = self.own_snapshots().await?;
-        let later: Vec<LeaseId> =
-            snapshots.iter().map(|snapshot| snapshot.commit.lease).filter(|lease| Some(*lease) > last).collect();
-        self.decrypts_until = later.iter().min().copied();
-        self.undecryptable = later.len();
-        if !later.is_empty() {
-            tracing::warn!(
-                "the newest {} of the {} snapshots of {:?} are left out, because it has got new keys that these do \
-                 not decrypt. To read them, use its current recovery kit, or get its keys from escrow again",
-                later.len(),
-                snapshots.len(),
-                self.name()
-            );
-        }
+        let later = snapshots.into_iter().filter(|snapshot| Some(snapshot.commit.lease) > last);
+        self.undecryptable = later.map(|snapshot| Unlisted::of(snapshot, Obstacle::LaterKeys)).collect();
+        self.decrypts_until = self.undecryptable.iter().map(|snapshot| snapshot.lease).min();
         Ok(())
     }
 

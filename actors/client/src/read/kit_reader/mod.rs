@@ -7,6 +7,7 @@ mod commits;
 
 use actors_net::{Endpoint, Link, Pace, Trust, any_port, identity::Identity, link::Remedy};
 use async_trait::async_trait;
+use control::snapshots::Unlisted;
 use env::Env;
 use protocol::{
     crypto::sign::Signed,
@@ -58,8 +59,8 @@ pub struct KitReader {
     ring: Ring,
     /// The lease of the first snapshot under later keys, if the ring is not the client's current one.
     decrypts_until: Option<LeaseId>,
-    /// The number of snapshots from that lease on.
-    undecryptable: usize,
+    /// The snapshots from that lease on.
+    undecryptable: Vec<Unlisted>,
 }
 
 impl KitReader {
@@ -99,7 +100,7 @@ impl KitReader {
             certificate: opened.certificate,
             ring: opened.ring,
             decrypts_until: None,
-            undecryptable: 0,
+            undecryptable: Vec::new(),
         };
         match Box::pin(reader.prepare()).await {
             Ok(()) => Ok(reader),
@@ -124,11 +125,6 @@ impl KitReader {
     /// The name of the client that is read.
     pub fn name(&self) -> &str {
         &self.enrollment.name
-    }
-
-    /// The number of the client's newest snapshots that are left out, because they were made under later keys.
-    pub fn undecryptable(&self) -> usize {
-        self.undecryptable
     }
 
     /// The connection to the orchestrators.
@@ -203,6 +199,10 @@ impl Reader for KitReader {
         snapshots.retain(|snapshot| self.decrypts_until.is_none_or(|until| snapshot.commit.lease < until));
         self.locations.keep_copied(&mut snapshots).await?;
         Ok(snapshots)
+    }
+
+    fn unlisted(&self) -> Vec<Unlisted> {
+        [self.undecryptable.clone(), self.locations.uncopied()].concat()
     }
 
     async fn reading(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError> {

@@ -8,7 +8,7 @@ use node_host::{human, text::safe_path};
 use node_session::{
     error::{CliError, Exit},
     options::{paths, patterns},
-    reader::ReadArgs,
+    reader::{ReadArgs, ReaderSession},
     render::json_lines::json_line,
     terminal::{
         json_help,
@@ -97,24 +97,34 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
         NamePattern::parse(&resolve_dots(&patterns::with_slashes(&args.pattern, System::CURRENT))?, args.ignore_case)
             .map_err(|error| CliError::usage(error.message))?;
     let under = args.under.as_deref().map_or_else(|| Ok(PathBuf::from("/")), paths::in_snapshot)?;
+    let session = args.read.open(output).await?;
+    let done = Box::pin(find(&session, &args, pattern, &under, output)).await;
+    session.close(done).await
+}
+
+async fn find(
+    session: &ReaderSession,
+    args: &Args,
+    pattern: NamePattern,
+    under: &Path,
+    output: Output,
+) -> Result<Exit, CliError> {
+    session.list(Some(under)).await?;
     let limit = args.limit.map_or(PATHS_MAX, |limit| limit as usize);
-    let session = args.read.open_catalog(output).await?;
-    let cancel = CancellationToken::new();
-    let found = first_matches::find(&session.catalog, pattern, &under, limit, output).await;
+    let found = first_matches::find(&session.catalog, pattern, under, limit, output).await?;
     let is_empty = |found: &SearchResults| found.paths.is_empty() && found.unreadable.is_empty();
     let lacks_directory = under.parent().is_some()
-        && found.as_ref().is_ok_and(is_empty)
-        && snapshots::versions(&session.catalog, &under, &cancel).await.as_ref().is_ok_and(is_empty);
-    let found = session.close(found.map_err(CliError::from)).await?;
+        && is_empty(&found)
+        && snapshots::versions(&session.catalog, under, &CancellationToken::new()).await.as_ref().is_ok_and(is_empty);
     report::require_snapshots(&found, &args.read)?;
 
     print_matches(&found, args.long, output);
     let versions = found.paths.iter().map(|path| path.versions.len()).sum();
     let searched = Searched::new(&found);
     output.object(Report { paths: found.paths.len(), versions, truncated: found.is_truncated, searched });
-    output.status(&summary(&found, versions, &args));
+    output.status(&summary(&found, versions, args));
     if lacks_directory {
-        output.note(&format!("Note: {} is not in any of these snapshots.", safe_path(&under)));
+        output.note(&format!("Note: {} is not in any of these snapshots.", safe_path(under)));
     }
     let exit = report::note_unreadable(&found, output);
     if !found.is_truncated {

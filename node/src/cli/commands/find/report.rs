@@ -4,12 +4,11 @@ use actors_client::snapshots::SearchResults;
 use control::snapshots::NoMatch;
 use node_host::{
     human,
-    text::{listed_path, path_word, safe, safe_path, word},
+    text::{listed_path, path_word, safe, safe_path},
 };
 use node_session::{
     error::{CliError, Exit},
     reader::ReadArgs,
-    selection::shrinkage,
     terminal::output::Output,
 };
 use protocol::{format::tree::What, path::Path};
@@ -123,39 +122,10 @@ pub fn source_labels(found: &SearchResults, version: &Version) -> String {
 pub fn restore_commands(found: &SearchResults, path: &Path, version: &Version, read: &ReadArgs) -> String {
     let id = found.source_of(version).map(|it| it.record.id.short()).unwrap_or_default();
     let address = format!("{id}:{}", path_word(path));
-    let inherited = std::env::var_os("NUTHATCH_DATA_DIR");
-    let data_dir = read.data.data_dir.as_deref().filter(|path| Some(path.as_os_str()) != inherited.as_deref());
-    let data_dir = data_dir.map(|path| format!(" --data-dir {}", path_word(path))).unwrap_or_default();
-    let kit: String = read
-        .kit_options()
-        .iter()
-        .map(|(flag, value)| format!(" {flag} {}", path_word(std::path::Path::new(value))))
-        .collect();
-    let copy = read.copy_name().map(|name| format!(" --from-copy {}", word(name))).unwrap_or_default();
-    let options = data_dir + &kit + &copy;
+    let options = read.options();
     let mut text = format!("  nuthatch restore {address} ./restored{options}");
     if matches!(version.entry.what, What::File { .. }) {
         text += &format!("\n  nuthatch dump {address}{options} | {PAGER}");
     }
-    if read.is_from_storage() {
-        text += "\nAdd --from-storage and its options as in this command.";
-    } else if read.is_share() {
-        text += "\nAdd --share-file as in this command.";
-    }
-    text.extend(hold_warning(found, version));
     text
-}
-
-/// A further line, if a version was first backed up after a held snapshot. It may be the work of ransomware.
-fn hold_warning(found: &SearchResults, version: &Version) -> Option<String> {
-    let source = &found.source_of(version)?.record;
-    let hold = shrinkage::hold_before(found.listing.iter().map(|listed| &listed.record), source)?;
-    let is_unchanged = found.snapshots_of(version).any(|listed| listed.record.id == hold.earlier.id);
-    (!is_unchanged).then(|| {
-        format!(
-            "\nWarning: {} If this version is not the one you want, give {} as the snapshot.",
-            shrinkage::describe(source, &hold),
-            hold.earlier.id.short()
-        )
-    })
 }

@@ -1,7 +1,14 @@
-//! Warns of earlier snapshots that are held or much larger, unless the last state has their files anyway.
+//! Shows the cautions of the last state's snapshots, except for losses that its older layers make up.
 
-use actors_client::{Client, Reader as _, snapshots::Shrinkage};
-use node_session::{error::CliError, selection::shrinkage, terminal::output::Output};
+use actors_client::{
+    Client, Reader as _,
+    snapshots::{Scope, select},
+};
+use control::{
+    retention::thresholds::is_back,
+    snapshots::{Loss, SnapshotRef},
+};
+use node_session::{error::CliError, selection::Reporter, terminal::output::Output};
 use protocol::{
     format::tree::{Entry, What},
     ids::SnapshotId,
@@ -10,39 +17,37 @@ use protocol::{
 
 use super::plan::Layer;
 
-/// The share of an earlier snapshot's bytes that shows that its files are back. A hold ends at the same share.
-const BACK_PERCENT: u64 = 90;
-
-/// Prints the warnings, and returns the snapshots that they name.
+/// Shows the cautions, and returns the earlier snapshots that they name for having more data.
 pub async fn warn(client: &mut Client, layers: &[Layer], output: Output) -> Result<Vec<SnapshotId>, CliError> {
     let all = client.snapshots().await?;
-    let mut named = Vec::new();
+    let scope = Scope::of(&all);
+    let reporter = Reporter::new(output, String::new());
     for layer in layers {
-        for finding in shrinkage::find(client, &all, &layer.record, None, output).await {
-            let is_new = !named.contains(&finding.earlier.id);
-            if is_new && !is_made_up(client, layers, layer, &finding).await {
-                output.note(&shrinkage::warning(&layer.record, &finding));
-                named.push(finding.earlier.id);
+        let address = SnapshotRef::IdPrefix(layer.record.id.to_string()).into();
+        for caution in Box::pin(select(client, &scope, &address, None)).await?.cautions {
+            match caution.loss() {
+                Some(loss) if is_made_up(client, layers, layer, loss).await => {}
+                _ => reporter.show(&caution),
             }
         }
     }
-    Ok(named)
+    Ok(reporter.larger_snapshots())
 }
 
 /// Whether the earlier snapshot is restored too, and the older layers supply what `shrunk` lacks against it.
-async fn is_made_up(client: &mut Client, layers: &[Layer], shrunk: &Layer, finding: &Shrinkage) -> bool {
-    let (Some(before), Some(after)) = (&finding.before, &finding.after) else { return false };
-    if !layers.iter().any(|layer| layer.record.id == finding.earlier.id) {
+async fn is_made_up(client: &mut Client, layers: &[Layer], shrunk: &Layer, loss: &Loss) -> bool {
+    let (Some(before), Some(after)) = (&loss.before, &loss.after) else { return false };
+    if !layers.iter().any(|layer| layer.record.id == loss.earlier.id) {
         return false;
     }
     let mut bytes = after.bytes;
-    let series = [shrunk.record.commit.series, finding.earlier.commit.series];
+    let series = [shrunk.record.commit.series, loss.earlier.commit.series];
     for layer in layers.iter().skip_while(|layer| layer.record.id != shrunk.record.id).skip(1) {
         if series.contains(&layer.record.commit.series) {
             bytes = bytes.saturating_add(bytes_in(client, layer).await);
         }
     }
-    bytes.saturating_mul(100) >= before.bytes.saturating_mul(BACK_PERCENT)
+    is_back(before.bytes, bytes)
 }
 
 /// The length of a layer's files, as far as they can be listed.

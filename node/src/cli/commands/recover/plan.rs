@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use actors_client::{Client, Reader as _};
-use control::snapshots::in_time_order;
+use control::snapshots::latest_candidates;
 use node_host::{
     human,
     text::{safe, safe_path},
@@ -182,15 +182,13 @@ impl Plan {
 async fn complete_snapshots(client: &Client) -> Result<Vec<SnapshotRecord>, CliError> {
     let all = client.snapshots().await?;
     // Those of a client that it was a clone of are under other keys.
-    let own = all.iter().filter(|snapshot| snapshot.commit.complete && snapshot.client == client.enrollment().client);
-    let newest_first: Vec<SnapshotRecord> = in_time_order(own).into_iter().rev().cloned().collect();
-    if newest_first.is_empty() {
+    let Ok(newest_first) = latest_candidates(&all, |snapshot| snapshot.client == client.enrollment().client) else {
         return Err(CliError::not_found("this client has no complete snapshot, so nothing was restored").hint(
             "`nuthatch snapshot list` shows partial snapshots, and with --forgotten those that an admin can \
              undelete.",
         ));
-    }
-    Ok(newest_first)
+    };
+    Ok(newest_first.into_iter().cloned().collect())
 }
 
 /// Whether an error is a passing fault of the current storage. An earlier storage may be gone for good.

@@ -1,13 +1,13 @@
 //! The largest additions of a snapshot, as `snapshot show` prints them.
 
-use actors_client::{Reader, snapshots::predecessor};
+use actors_client::snapshots::predecessor;
 use node_host::{human, text::listed_path};
 use node_session::{
+    reader::ReaderSession,
     render::additions::{EXCLUSION_ADVICE, change},
-    selection::shrinkage,
 };
 use protocol::{ids::SnapshotId, replicated::SnapshotRecord};
-use repo::{Additions, RepoError, Snapshot, View};
+use repo::{Additions, RepoError, Snapshot};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -15,10 +15,8 @@ use serde::Serialize;
 pub struct Growth {
     since: SnapshotId,
     additions: Additions,
-    /// Whether the earlier snapshot is held. The additions may then be encrypted files, which must not be excluded.
-    follows_hold: bool,
-    /// The warning about a held snapshot earlier in the series.
-    pub hold_warning: Option<String>,
+    /// Whether a caution names the earlier snapshot. The additions may then be encrypted files, which must not be excluded.
+    follows_loss: bool,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -40,18 +38,17 @@ struct AdditionInfo {
 impl Growth {
     /// Compares a snapshot with the previous one of the same sources, if there is one.
     pub async fn find(
-        reader: &mut dyn Reader,
+        session: &ReaderSession,
         record: &SnapshotRecord,
         snapshot: &Snapshot,
     ) -> Result<Option<Self>, RepoError> {
-        let records = reader.snapshots().await?;
+        let records = session.catalog.records().await?;
         let Some(previous) = predecessor(&records, record) else { return Ok(None) };
-        let context = reader.reading(record).await?;
-        let view = View::new(context, reader.segments(record).await?);
+        let view = session.catalog.view(record).await?;
         let before = view.snapshot(previous.commit.object).await?;
         let additions = repo::additions(&view, &before, snapshot).await?;
-        let hold_warning = shrinkage::hold_before(records.iter(), record).map(|hold| shrinkage::warning(record, &hold));
-        Ok(Some(Self { since: previous.id, additions, follows_hold: previous.is_held(), hold_warning }))
+        let follows_loss = session.cautions.larger_snapshots().contains(&previous.id);
+        Ok(Some(Self { since: previous.id, additions, follows_loss }))
     }
 
     pub fn json(&self) -> GrowthInfo {
@@ -70,7 +67,7 @@ impl Growth {
         format!("{} since snapshot {}", human::bytes(self.additions.bytes), self.since.short())
     }
 
-    /// The table of the largest additions, if there are any and they have not raised a hold.
+    /// The table of the largest additions, if there are any and they have not replaced lost data.
     pub fn table(&self) -> Option<String> {
         let mut rows = vec![["ADDED", "CHANGE", "PATTERN THAT EXCLUDES IT"].map(String::from).to_vec()];
         for addition in &self.additions.largest {
@@ -78,6 +75,6 @@ impl Growth {
             let pattern = addition.exclusion().unwrap_or_else(unspellable);
             rows.push(vec![human::bytes(addition.bytes), change(addition).into(), pattern]);
         }
-        (rows.len() > 1 && !self.follows_hold).then(|| format!("{}\n{EXCLUSION_ADVICE}", human::columns(&rows, &[0])))
+        (rows.len() > 1 && !self.follows_loss).then(|| format!("{}\n{EXCLUSION_ADVICE}", human::columns(&rows, &[0])))
     }
 }

@@ -5,7 +5,7 @@ use node_host::{human, text::listed_path};
 use node_session::{
     error::{CliError, Exit},
     options::paths,
-    reader::ReadArgs,
+    reader::{ReadArgs, ReaderSession},
     render::json_lines::json_line,
     terminal::{
         json_help,
@@ -81,17 +81,19 @@ struct Report {
 
 /// Runs `snapshot diff`.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
-    let mut session = args.read.open(output).await?;
-    let compared = async {
-        let before = session.resolve(args.before, output).await?;
-        let after = session.resolve(args.after, output).await?;
-        let mut visit = |change: &Change<'_>| {
-            if output.is_json() { json_line(change_info(change)) } else { line(&change_text(change)) }
-        };
-        Ok(session.reader.diff(&before, &after, args.path, &mut visit).await?)
-    }
-    .await;
-    let summary = session.close(compared).await?;
+    let session = args.read.open(output).await?;
+    let done = Box::pin(diff(&session, args, output)).await;
+    session.close(done).await
+}
+
+async fn diff(session: &ReaderSession, args: Args, output: Output) -> Result<Exit, CliError> {
+    let before = session.resolve(&args.before.into(), Some(&args.path)).await?;
+    let after = session.resolve(&args.after.into(), Some(&args.path)).await?;
+    let mut visit = |change: &Change<'_>| {
+        if output.is_json() { json_line(change_info(change)) } else { line(&change_text(change)) }
+    };
+    let summary = session.catalog.reader().await?.diff(&before, &after, args.path, &mut visit).await?;
+
     let DiffSummary { added, removed, modified, metadata, types, bytes_added, bytes_removed } = summary;
     let report = Report { added, removed, modified, metadata, types, bytes_added, bytes_removed };
     output.result(report, || summary_text(&summary));

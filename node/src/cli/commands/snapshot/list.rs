@@ -2,14 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use actors_client::{snapshots, snapshots::ListedSnapshot};
+use actors_client::snapshots::ListedSnapshot;
 use control::{copies::RetainingCopy, snapshots::DataState};
 use node_host::human;
 use node_session::{
     error::{CliError, Exit},
-    keys::clones,
-    reader::ReadArgs,
-    selection::{purged, shrinkage},
+    reader::{ReadArgs, ReaderSession},
+    selection::purged,
     terminal::{json_help, output::Output},
 };
 use protocol::replicated::{Forgotten, Machine, SnapshotRecord};
@@ -21,8 +20,6 @@ use super::describe::{RecordInfo, SnapshotInfo, abbreviate, forgotten_text, labe
 
 /// The width of the tags in the table. `snapshot show` prints all of them.
 const TAGS_CHARS_MAX: usize = 30;
-/// The newest series that are checked for lost data. Each check passes over the whole listing.
-const SERIES_COMPARED_MAX: usize = 32;
 
 /// List this machine's snapshots, oldest first.
 ///
@@ -108,30 +105,17 @@ struct ForgottenItem {
 
 /// Runs `snapshot list`.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
-    if args.forgotten {
-        Box::pin(list_forgotten(&args.read, output)).await
+    let session = args.read.open(output).await?;
+    let done = if args.forgotten {
+        Box::pin(list_forgotten(&session, &args.read, output)).await
     } else {
-        Box::pin(list(&args.read, args.latest, output)).await
-    }
+        Box::pin(list(&session, &args.read, args.latest, output)).await
+    };
+    session.close(done).await
 }
 
-async fn list(args: &ReadArgs, latest: Option<u32>, output: Output) -> Result<Exit, CliError> {
-    let mut session = args.open(output).await?;
-    let missing = session.missing();
-    let uncommitted = session.uncommitted().to_vec();
-    let damaged =
-        session.damaged().map(|(object, error)| DamagedCommit { object: object.into(), reason: error.message.clone() });
-    let damaged = damaged.collect();
-    let listed = async {
-        let clones = clones::warn(&*session.reader).await.others;
-        let records = session.reader.snapshots().await?;
-        let filter = session.filter().clone();
-        Ok((clones, snapshots::list(&mut *session.reader, &records, &uncommitted, &filter).await?))
-    }
-    .await;
-    let rescue = session.reader.rescue();
-    let (clones, mut listed) = session.close(listed).await?;
-    let warnings = shrinkage_warnings(&listed, args);
+async fn list(session: &ReaderSession, args: &ReadArgs, latest: Option<u32>, output: Output) -> Result<Exit, CliError> {
+    let mut listed = session.list(None).await?.to_vec();
     if let Some(latest) = latest {
         keep_newest(&mut listed, latest);
     }
@@ -144,34 +128,18 @@ async fn list(args: &ReadArgs, latest: Option<u32>, output: Output) -> Result<Ex
         lacks: it.data.missing_chunks(),
     };
     let machine = |it: Machine| OtherMachine { host: it.host, since_ms: it.since.0, seen_ms: it.seen.0 };
-    let machines = clones.into_iter().map(machine).collect();
-    let report = Report { snapshots: listed.iter().map(item).collect(), missing, damaged, machines };
-    output.result(report, || text(&listed, args));
-    warnings.iter().for_each(|warning| output.note(warning));
-    Ok(note_damage(&listed, &rescue, output))
-}
-
-/// One warning for each snapshot with data that the newest one of a series lacks.
-fn shrinkage_warnings(listed: &[ListedSnapshot], args: &ReadArgs) -> Vec<String> {
-    let mut series = BTreeSet::new();
-    let newest = listed.iter().rev().filter(|it| it.can_be_latest() && series.insert(it.record.commit.series));
-    let options = if args.is_from_storage() {
-        " Add the options that name the storage and the keys."
-    } else if args.kit_options().is_empty() {
-        ""
-    } else {
-        " Add the options that name the keys."
+    let damaged =
+        |(object, error): (&str, &CliError)| DamagedCommit { object: object.into(), reason: error.message.clone() };
+    let report = Report {
+        snapshots: listed.iter().map(item).collect(),
+        missing: session.gaps.missing(),
+        damaged: session.gaps.damaged().map(damaged).collect(),
+        machines: session.clones().await?.others.iter().cloned().map(machine).collect(),
     };
-    let mut named = BTreeSet::new();
-    let mut warnings = Vec::new();
-    for ListedSnapshot { record, .. } in newest.take(SERIES_COMPARED_MAX) {
-        for found in snapshots::shrinkage_in(listed, record) {
-            if named.insert(found.earlier.id) {
-                warnings.push(shrinkage::warning(record, &found) + options);
-            }
-        }
-    }
-    warnings
+    output.result(report, || text(&listed, args));
+
+    let rescue = session.catalog.reader().await?.rescue();
+    Ok(note_damage(&listed, &rescue, output))
 }
 
 /// Keeps the last `count` snapshots of each series. Interrupted commits are listed last whatever their age, so they
@@ -287,25 +255,20 @@ fn note_damage(listed: &[ListedSnapshot], rescue: &control::damage::Rescue, outp
     exit
 }
 
-async fn list_forgotten(args: &ReadArgs, output: Output) -> Result<Exit, CliError> {
-    let mut session = args.open(output).await?;
+async fn list_forgotten(session: &ReaderSession, args: &ReadArgs, output: Output) -> Result<Exit, CliError> {
     let now = session.env().clock.now();
-    let copies = session.reader.copies().await;
+    let copies = session.catalog.reader().await?.copies().await;
     let retaining = |details: &Forgotten| {
         let retaining = copies.iter().filter_map(|copy| RetainingCopy::of(copy, details.at, now));
         retaining.filter(|copy| details.purged.is_some() && now < copy.until).max_by_key(|copy| copy.until)
     };
-    let forgotten = async {
-        let mut forgotten = session.reader.forgotten().await?;
-        // The ledger remembers a purged snapshot for weeks, but only a copy's delay keeps one readable.
-        forgotten.retain(|(_, details)| details.is_none_or(|it| it.purged.is_none() || retaining(&it).is_some()));
-        let records = forgotten.iter().map(|(record, _)| record.clone()).collect();
-        let matching: BTreeSet<_> = session.narrow(records).await?.iter().map(|record| record.id).collect();
-        forgotten.retain(|(record, _)| matching.contains(&record.id));
-        Ok(forgotten)
-    }
-    .await;
-    let forgotten = session.close(forgotten).await?;
+    let mut forgotten = session.catalog.reader().await?.forgotten().await?;
+    // The ledger remembers a purged snapshot for weeks, but only a copy's delay keeps one readable.
+    forgotten.retain(|(_, details)| details.is_none_or(|it| it.purged.is_none() || retaining(&it).is_some()));
+    let records = forgotten.iter().map(|(record, _)| record.clone()).collect();
+    let matching: BTreeSet<_> = session.narrow(records).await?.iter().map(|record| record.id).collect();
+    forgotten.retain(|(record, _)| matching.contains(&record.id));
+
     let item = |(record, details): &(SnapshotRecord, Option<Forgotten>)| ForgottenItem {
         record: RecordInfo::new(record),
         purged: details.is_none_or(|it| it.purged.is_some()),

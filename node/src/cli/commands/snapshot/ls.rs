@@ -84,9 +84,10 @@ struct Item {
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     selection::require_absolute(&args.address)?;
     let start = selection::either_path(&args.address, args.path)?.unwrap_or_else(|| "/".into());
-    let mut session = args.read.open(output).await?;
+    let session = args.read.open(output).await?;
     let listed = async {
-        let record = session.resolve(args.address, output).await?;
+        let record = session.resolve(&args.address, Some(&start)).await?;
+        let mut reader = session.catalog.reader().await?;
         let mut sizes = Sizes::within(if args.sort == Order::Size { u64::MAX } else { MEASURED_BYTES_MAX });
         let mut largest = Largest::new(SORTED_MAX);
         let mut is_any_unmeasured = false;
@@ -99,7 +100,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
             largest.offer(shown_size(entry, total).unwrap_or(0), row);
             true
         };
-        let listed = session.reader.ls_measured(&record, start, args.recursive, &mut sizes, &mut visit).await;
+        let listed = reader.ls_measured(&record, start, args.recursive, &mut sizes, &mut visit).await;
 
         let dropped = largest.dropped();
         let _ = largest.into_sorted().into_iter().all(Row::print);

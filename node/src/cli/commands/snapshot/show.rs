@@ -4,7 +4,7 @@ use control::snapshots::SnapshotRef;
 use node_host::{human, text::safe_path};
 use node_session::{
     error::{CliError, Exit},
-    reader::ReadArgs,
+    reader::{ReadArgs, ReaderSession},
     render::job_result::FileError,
     terminal::{json_help, output::Output},
 };
@@ -57,18 +57,19 @@ struct Report {
 
 /// Runs `snapshot show`.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
-    let mut session = args.read.open(output).await?;
-    let shown = async {
-        let record = session.resolve(args.snapshot, output).await?;
-        let snapshot = session.reader.show(&record).await?;
-        let growth = Box::pin(Growth::find(&mut *session.reader, &record, &snapshot)).await.unwrap_or_else(|error| {
-            output.note(&format!("Note: cannot compare with the previous snapshot: {}", CliError::from(error).message));
-            None
-        });
-        Ok((record, snapshot, growth))
-    }
-    .await;
-    let (record, snapshot, growth) = session.close(shown).await?;
+    let session = args.read.open(output).await?;
+    let done = Box::pin(show(&session, args, output)).await;
+    session.close(done).await
+}
+
+async fn show(session: &ReaderSession, args: Args, output: Output) -> Result<Exit, CliError> {
+    let record = session.resolve(&args.snapshot.into(), None).await?;
+    let snapshot = session.catalog.reader().await?.show(&record).await?;
+    let growth = Box::pin(Growth::find(session, &record, &snapshot)).await.unwrap_or_else(|error| {
+        output.note(&format!("Note: cannot compare with the previous snapshot: {}", CliError::from(error).message));
+        None
+    });
+
     let Snapshot { manifest, commit, .. } = &snapshot;
     let report = Report {
         info: SnapshotInfo::new(&record, Ok(&snapshot)),
@@ -86,9 +87,6 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         added: growth.as_ref().map(Growth::json),
     };
     output.result(report, || text(&record, &snapshot, growth.as_ref(), args.read.is_through_agent()));
-    if let Some(warning) = growth.and_then(|growth| growth.hold_warning) {
-        output.note(&warning);
-    }
     Ok(Exit::Success)
 }
 

@@ -1,0 +1,62 @@
+//! Detects the cautions of a snapshot that has been selected, whatever the address and the reader were.
+
+use std::collections::BTreeMap;
+
+use control::snapshots::{Caution, Obstacle};
+use protocol::{path::Path, replicated::SnapshotRecord};
+
+use super::{Scope, losses};
+use crate::Reader;
+
+/// The cautions for reading `path`, or everything, from a snapshot.
+pub(super) async fn of_snapshot(
+    reader: &mut dyn Reader,
+    scope: &Scope<'_>,
+    snapshot: &SnapshotRecord,
+    path: Option<&Path>,
+) -> Vec<Caution> {
+    // A storage or a copy still has the commit of a purged snapshot, and lets its id select it.
+    let is_purged = scope.snapshots.iter().chain(&reader.uncommitted()).all(|listed| listed.id != snapshot.id);
+    let is_of_clone = reader.is_shared() && !reader.made(snapshot);
+
+    let mut cautions = Vec::new();
+    cautions.extend(reader.is_own_files_only().then_some(Caution::OwnFilesOnly));
+    cautions.extend((!snapshot.commit.complete).then_some(Caution::Partial(snapshot.id)));
+    cautions.extend(is_purged.then_some(Caution::Purged(snapshot.id)));
+    cautions.extend(is_of_clone.then_some(Caution::OfClone(snapshot.id)));
+    cautions.extend(of_losses(reader, scope, snapshot, path).await);
+    cautions
+}
+
+/// The cautions that name earlier snapshots with more data.
+pub(super) async fn of_losses(
+    reader: &mut dyn Reader,
+    scope: &Scope<'_>,
+    snapshot: &SnapshotRecord,
+    path: Option<&Path>,
+) -> Vec<Caution> {
+    match Box::pin(losses::find(reader, scope, snapshot, path)).await {
+        Ok(losses) => losses.into_iter().map(|loss| Caution::Loss(Box::new(loss))).collect(),
+        Err(error) => vec![Caution::Uncompared { snapshot: snapshot.id, error: error.full_message() }],
+    }
+}
+
+/// One caution for each obstacle that hides newer snapshots than the selected one. Without one, all are newer.
+pub(super) fn of_unlisted(
+    reader: &dyn Reader,
+    scope: &Scope<'_>,
+    selected: Option<&SnapshotRecord>,
+    has_path: bool,
+) -> Vec<Caution> {
+    let is_shared = reader.is_shared();
+    let mut counts: BTreeMap<Obstacle, u64> = BTreeMap::new();
+    for unlisted in reader.unlisted() {
+        let is_of_clone = is_shared && unlisted.record.as_ref().is_some_and(|record| !reader.made(record));
+        let is_newer =
+            selected.is_none_or(|selected| unlisted.may_supersede(selected, scope.snapshots, &scope.filter, has_path));
+        if is_newer && !is_of_clone {
+            *counts.entry(unlisted.obstacle).or_default() += 1;
+        }
+    }
+    counts.into_iter().map(|(obstacle, count)| Caution::NewerUnreadable { count, obstacle }).collect()
+}

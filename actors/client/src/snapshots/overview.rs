@@ -1,0 +1,54 @@
+//! The meaning of `latest`, and the cautions, for a command or page that shows all snapshots.
+
+use std::collections::BTreeSet;
+
+use control::snapshots::{Caution, SnapshotRef, in_time_order};
+use protocol::{ids::SnapshotId, path::Path};
+
+use super::{Scope, cautions, select::choose};
+use crate::Reader;
+
+/// The newest series that are checked for lost data. Each check passes over all snapshots.
+const SERIES_COMPARED_MAX: usize = 32;
+
+/// The facts that accompany a list of snapshots.
+#[derive(Debug, Clone)]
+#[must_use]
+pub struct Overview {
+    /// The snapshot that `latest` selects, unless that fails.
+    pub latest: Option<SnapshotId>,
+    /// The cautions of the newest snapshot of each series.
+    pub cautions: Vec<Caution>,
+    /// Whether newer snapshots than the listed ones exist and cannot be read.
+    pub is_outdated: bool,
+}
+
+/// Reviews the newest snapshots. With a path, only the losses count that can affect it.
+pub(super) async fn overview(reader: &mut dyn Reader, scope: &Scope<'_>, path: Option<&Path>) -> Overview {
+    let mut cautions = Vec::new();
+    cautions.extend(reader.is_own_files_only().then_some(Caution::OwnFilesOnly));
+    let latest = choose(reader, scope, &SnapshotRef::Latest.into(), &mut cautions).await.ok();
+
+    let mut newest = in_time_order(scope.own(reader));
+    newest.reverse();
+    newest
+        .retain(|snapshot| snapshot.commit.complete && (scope.filter.is_empty() || scope.contents(snapshot).is_some()));
+    let mut series = BTreeSet::new();
+    newest.retain(|snapshot| series.insert(snapshot.commit.series));
+    newest.truncate(SERIES_COMPARED_MAX);
+
+    let unreadable = cautions::of_unlisted(reader, scope, newest.first().copied(), false);
+    let is_outdated = !unreadable.is_empty();
+    cautions.extend(unreadable);
+
+    // A former storage may be offline, so only a listing that has already read its manifests covers it.
+    let current = newest.first().map(|snapshot| snapshot.repository);
+    newest.retain(|snapshot| Some(snapshot.repository) == current || scope.contents(snapshot).is_some());
+    let mut named = BTreeSet::new();
+    for snapshot in newest {
+        let mut losses = cautions::of_losses(reader, scope, snapshot, path).await;
+        losses.retain(|caution| caution.loss().is_none_or(|loss| named.insert(loss.earlier.id)));
+        cautions.extend(losses);
+    }
+    Overview { latest: latest.map(|snapshot| snapshot.id), cautions, is_outdated }
+}

@@ -1,0 +1,118 @@
+//! The facts that a user must learn together with a selected snapshot.
+//!
+//! `actors_client::snapshots::cautions` detects them, and `node_session::selection::wording` words them for every
+//! command and page.
+
+use protocol::{format::tree::What, ids::SnapshotId, path::PathBuf, replicated::SnapshotRecord, time::UnixMillis};
+
+use super::{Contents, Obstacle};
+use crate::retention::thresholds::is_lost;
+
+/// A reason why a snapshot may not have the files that the user expects.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Caution {
+    /// An earlier snapshot has data that this one lacks.
+    Loss(Box<Loss>),
+    /// The search for losses has failed.
+    Uncompared {
+        /// The selected snapshot.
+        snapshot: SnapshotId,
+        /// The reason.
+        error: String,
+    },
+    /// Newer snapshots exist, but this reader cannot read them.
+    NewerUnreadable {
+        /// Their number.
+        count: u64,
+        /// The reason.
+        obstacle: Obstacle,
+    },
+    /// The reader shows only the files of a local user.
+    OwnFilesOnly,
+    /// A job has left out entries for that reason.
+    Withheld,
+    /// The snapshot is a checkpoint of a longer backup.
+    Partial(SnapshotId),
+    /// The snapshot was purged, and is read from what is left of it.
+    Purged(SnapshotId),
+    /// A clone of this machine created the snapshot.
+    OfClone(SnapshotId),
+    /// This newer snapshot was skipped, because a clone of this machine created it.
+    SkippedClone(SnapshotId),
+    /// This machine has no record of creating the newest complete snapshot, although no clone is known.
+    UnknownOrigin(SnapshotId),
+    /// The filter had no effect, because the snapshot was named by its id.
+    FilterIgnored(SnapshotId),
+    /// An older snapshot was selected, because the newest does not contain the path.
+    PathOnlyInOlder(OlderForPath),
+    /// An older snapshot was selected, because a newer one holds only a part of the path.
+    PathPartlyInNewer(OlderForPath),
+}
+
+/// A choice of `latest:PATH` that has passed over a newer snapshot.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OlderForPath {
+    /// The path of the address.
+    pub path: PathBuf,
+    /// The snapshot that was passed over.
+    pub newer: SnapshotId,
+    /// The selected snapshot.
+    pub selected: SnapshotId,
+    /// The time of the selected snapshot.
+    pub at: UnixMillis,
+}
+
+/// Data that an earlier snapshot has and a later one lacks.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Loss {
+    /// The evidence.
+    pub kind: LossKind,
+    /// The snapshot that has the data.
+    pub earlier: SnapshotRecord,
+    /// The snapshot that lacks it.
+    pub later: SnapshotId,
+    /// The contents of the earlier snapshot, unless its manifest is unreadable.
+    pub before: Option<Contents>,
+    /// The same for the later one.
+    pub after: Option<Contents>,
+}
+
+/// The evidence for a loss.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LossKind {
+    /// The orchestrators hold the earlier snapshot.
+    Held,
+    /// The earlier snapshot is much larger.
+    Shrank,
+    /// The backup after the earlier snapshot stored most of the data anew.
+    Replaced,
+}
+
+impl Caution {
+    /// The loss that this caution reports, if it is one.
+    pub fn loss(&self) -> Option<&Loss> {
+        if let Self::Loss(loss) = self { Some(loss) } else { None }
+    }
+}
+
+impl Loss {
+    /// Whether the loss can affect one path, given its entries in the earlier and in the later snapshot.
+    pub fn affects(&self, before: Option<&What>, after: Option<&What>) -> bool {
+        match (before, after) {
+            (None, _) => false,
+            // The size of a snapshot says nothing about an edit of one file.
+            (Some(What::File { len: before, .. }), Some(What::File { len: after, .. }))
+                if self.kind == LossKind::Shrank =>
+            {
+                is_lost(*before, *after)
+            }
+            _ => before != after,
+        }
+    }
+
+    /// Whether no source, no file and little data seems to be gone, so that only replaced data explains the loss.
+    pub fn has_kept_its_size(&self) -> bool {
+        let Some((before, after)) = self.before.as_ref().zip(self.after.as_ref()) else { return false };
+        after.sources == before.sources && after.files >= before.files && !is_lost(before.bytes, after.bytes)
+    }
+}

@@ -1,0 +1,69 @@
+//! Snapshots that a reader knows of but cannot list, and the rule for when one of them may be the true `latest`.
+
+use protocol::{ids::LeaseId, replicated::SnapshotRecord};
+
+use super::SnapshotFilter;
+
+/// The reason why a reader cannot read a snapshot.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Obstacle {
+    /// It was made after the reader's recovery kit was replaced.
+    ReplacedKit,
+    /// It was made under later keys than the reader's.
+    LaterKeys,
+    /// Its commit is damaged or missing in the storage.
+    Damaged,
+    /// The copy with this name does not have it.
+    NotInCopy(String),
+}
+
+impl Obstacle {
+    /// Whether `latest` is refused, because the user only has to give other keys. Otherwise the newest readable
+    /// snapshot may be all that is left, so it is selected.
+    pub fn refuses_latest(&self) -> bool {
+        matches!(self, Self::ReplacedKit | Self::LaterKeys)
+    }
+}
+
+/// A snapshot that is absent from a reader's list.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Unlisted {
+    /// The reason.
+    pub obstacle: Obstacle,
+    /// Its lease. For a missing commit, this is the lease of the next snapshot.
+    pub lease: LeaseId,
+    /// Its record, if orchestrators have supplied one.
+    pub record: Option<SnapshotRecord>,
+}
+
+impl Unlisted {
+    /// A snapshot that the orchestrators list.
+    pub fn of(record: SnapshotRecord, obstacle: Obstacle) -> Self {
+        Self { obstacle, lease: record.commit.lease, record: Some(record) }
+    }
+
+    /// Whether it is newer than `selected`, and nothing shows that the filter or the path would have ruled it out.
+    pub fn may_supersede(
+        &self,
+        selected: &SnapshotRecord,
+        listed: &[SnapshotRecord],
+        filter: &SnapshotFilter,
+        has_path: bool,
+    ) -> bool {
+        let Some(record) = &self.record else {
+            let mut earlier = listed.iter().filter(|snapshot| snapshot.commit.lease < self.lease);
+            let is_too_late = filter.until.is_some_and(|until| earlier.any(|snapshot| snapshot.taken_at() > until));
+            return self.lease > selected.commit.lease && !is_too_late;
+        };
+
+        let has_import = record.imported().or(selected.imported()).is_some();
+        let is_newer =
+            if has_import { record.taken_at() > selected.taken_at() } else { self.lease > selected.commit.lease };
+        // The sources are unknown without the manifest, so the listed snapshots of its series stand in for it.
+        let series = record.commit.series;
+        let is_other_series =
+            series != selected.commit.series && listed.iter().any(|snapshot| snapshot.commit.series == series);
+        let has_other_sources = is_other_series && (has_path || !filter.sources.is_empty());
+        record.commit.complete && is_newer && filter.accepts_time(record) && !has_other_sources
+    }
+}

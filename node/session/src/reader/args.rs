@@ -1,0 +1,206 @@
+//! The options that select whose snapshots are read, and the opening of the source that they name.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use actors_client::{Guest, LocalLink, StorageReader};
+use env::Env;
+use node_host::{text::path_word, text_file};
+use node_s3::client::S3Storages;
+use protocol::share::{self, ShareToken};
+use repo::RepoError;
+
+use super::{
+    ChainGaps, KitArgs, ReaderSession, Source,
+    from_storage::{FromStorageArgs, open_with_kit},
+    source::Workspace,
+};
+use crate::{
+    error::CliError,
+    keys::kit,
+    local,
+    options::args::DataArgs,
+    selection::{FilterArgs, Reporter},
+    session::{ClientSession, reader_env},
+    storage::{args::BucketArgs, location::read_source},
+    terminal::{input, output::Output},
+};
+
+/// The options that select whose snapshots are read, and from where.
+#[derive(Debug, clap::Args)]
+pub struct ReadArgs {
+    /// The client's data directory.
+    #[command(flatten)]
+    pub data: DataArgs,
+    /// Read a shared snapshot. FILE holds the output of `nuthatch share create`; `-` reads it from standard input.
+    #[arg(long, value_name = "FILE", help_heading = "Location")]
+    #[arg(conflicts_with_all = ["endpoint", "kit_file", "orchestrators", "token_file"])]
+    share_file: Option<PathBuf>,
+    /// Read only from this copy of the storage. `latest` is then the newest snapshot that the copy has, and the exit
+    /// code is 3 if the copy lacks a newer one.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["endpoint", "share_file"], help_heading = "Location")]
+    from_copy: Option<String>,
+    #[command(flatten)]
+    filter: FilterArgs,
+    #[command(flatten)]
+    kit: KitArgs,
+    #[command(flatten)]
+    storage: FromStorageArgs,
+}
+
+/// The kind of command that a reader is opened for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Read,
+    Serve,
+    Verify,
+}
+
+impl ReadArgs {
+    /// Whether the snapshots are read directly from a storage.
+    pub fn is_from_storage(&self) -> bool {
+        self.storage.endpoint.is_some()
+    }
+
+    /// Whether only the user's own files are read, because no option names keys and the user has none.
+    pub fn is_through_agent(&self) -> bool {
+        self.agent().is_some()
+    }
+
+    fn agent(&self) -> Option<LocalLink> {
+        let needs_keys = self.share_file.is_some() || self.is_from_storage() || self.kit.is_given();
+        if needs_keys { None } else { self.data.agent() }
+    }
+
+    /// The options with which another command reads the same snapshots, quoted and each after a space.
+    pub fn options(&self) -> String {
+        let inherited = std::env::var_os("NUTHATCH_DATA_DIR");
+        let data_dir = self.data.data_dir.clone().filter(|path| Some(path.as_os_str()) != inherited.as_deref());
+        let mut options = Vec::new();
+        options.extend(data_dir.map(|path| ("--data-dir", path.into_os_string())));
+        options.extend(self.kit.options());
+        options.extend(self.share_file.clone().map(|path| ("--share-file", path.into_os_string())));
+        options.extend(self.from_copy.clone().map(|name| ("--from-copy", name.into())));
+        options.extend(self.storage.options());
+
+        let mut text = String::new();
+        for (option, value) in options {
+            text += &format!(" {option}");
+            text.extend((!value.is_empty()).then(|| format!(" {}", path_word(Path::new(&value)))));
+        }
+        text
+    }
+
+    /// Whether an option narrows the snapshots.
+    pub fn is_filtered(&self) -> bool {
+        self.filter.resolve().is_ok_and(|filter| !filter.is_empty())
+    }
+
+    /// Opens the reader that the options select.
+    pub async fn open(&self, output: Output) -> Result<ReaderSession, CliError> {
+        Box::pin(self.open_with(Purpose::Read, output)).await
+    }
+
+    /// Like [`Self::open`], for a command that runs for hours. It leaves the cache directory to backups.
+    pub async fn open_without_disk_cache(&self, output: Output) -> Result<ReaderSession, CliError> {
+        Box::pin(self.open_with(Purpose::Serve, output)).await
+    }
+
+    /// Like [`Self::open`]. Directly from a storage, it also reads the commits of purged snapshots, to check the chain.
+    pub async fn open_to_verify(&self, output: Output) -> Result<ReaderSession, CliError> {
+        Box::pin(self.open_with(Purpose::Verify, output)).await
+    }
+
+    async fn open_with(&self, purpose: Purpose, output: Output) -> Result<ReaderSession, CliError> {
+        let filter = self.filter.resolve()?;
+        let location = self.storage.location()?;
+        let source = if let Some(agent) = self.agent() {
+            Box::pin(self.open_agent(&agent)).await?
+        } else if let Some(share_file) = &self.share_file {
+            Box::pin(open_share(share_file)).await?
+        } else if let Some((address, options)) = location {
+            Box::pin(self.open_storage(address, &options, purpose, output)).await?
+        } else if let Some(mut source) = Box::pin(self.kit.open(&self.data, output)).await? {
+            let chosen = match &self.from_copy {
+                Some(name) => source.reader.read_from_copy(name).await,
+                None => Ok(()),
+            };
+            source.erased().unless_failed(chosen).await?
+        } else {
+            Box::pin(self.open_client(purpose)).await?
+        };
+        Ok(ReaderSession::new(source, filter, Reporter::new(output, self.options())))
+    }
+
+    async fn open_agent(&self, agent: &LocalLink) -> Result<Source, CliError> {
+        if self.from_copy.is_some() {
+            return Err(local::needs_keys());
+        }
+        let source = Source::of_agent(agent).await?;
+        let listed = source.reader.snapshots().await;
+        source.unless_failed(listed.map(drop)).await.map_err(local::explain)
+    }
+
+    async fn open_client(&self, purpose: Purpose) -> Result<Source, CliError> {
+        let path = self.data.path()?;
+        let mut session = if purpose != Purpose::Serve || !path.is_dir() {
+            ClientSession::open(&path).await?
+        } else {
+            ClientSession::of(reader_env(&path).await?)?
+        };
+        let chosen = match &self.from_copy {
+            Some(name) => session.client.read_from_copy(name).await,
+            None => Ok(()),
+        };
+        Ok(Source::of_client(session).unless_failed(chosen).await?)
+    }
+
+    async fn open_storage(
+        &self,
+        address: &str,
+        options: &BucketArgs,
+        purpose: Purpose,
+        output: Output,
+    ) -> Result<Source, CliError> {
+        let (storage, credential) = read_source(address, options).await?;
+        let kits = self.kit.kit_file.as_deref().map(kit::read_openers).transpose()?;
+        let workspace = match kits {
+            Some(_) => Workspace::scratch().await?,
+            None => Workspace::of(reader_env(&self.data.path()?).await?),
+        };
+        let storages = S3Storages::new(workspace.env().clock.clone(), workspace.env().blocking.clone());
+        let env = Env { storages: Arc::new(storages.with_directories()), ..workspace.env().clone() };
+
+        let opening = async {
+            let mut reader = match &kits {
+                Some(kits) => open_with_kit(&env, &storage, &credential, kits, output).await?,
+                None => StorageReader::open(&env, &storage, &credential).await?,
+            };
+            if purpose == Purpose::Verify {
+                reader.read_all_commits().await?;
+            }
+            Ok::<_, RepoError>(reader)
+        };
+        let opened = Box::pin(opening).await;
+
+        let mut source = workspace.with_reader(opened).await?;
+        source.gaps = ChainGaps::of(&source.reader);
+        source.gaps.report(output);
+        Ok(source.erased())
+    }
+}
+
+async fn open_share(file: &Path) -> Result<Source, CliError> {
+    let share = read_share(file)?;
+    let workspace = Workspace::scratch().await?;
+    let opened = Guest::open(workspace.env(), &share).await;
+    Ok(workspace.with_reader(opened).await?.erased())
+}
+
+/// Reads a share from a file that may hold other text too, or from standard input if the path is `-`.
+fn read_share(path: &Path) -> Result<ShareToken, CliError> {
+    let text = if path.as_os_str() == "-" { input::read_stdin("Share: ")? } else { input::read_file(path)? };
+    text_file::word(share::TEXT, &text).parse().map_err(|error| CliError::invalid(format!("{error}")))
+}

@@ -1,0 +1,122 @@
+//! The options that read snapshots directly from a storage, without orchestrators.
+
+use std::{ffi::OsString, path::PathBuf};
+
+use actors_client::{RingOpener, StorageReader};
+use env::Env;
+use protocol::record::{Storage, StorageCredential};
+use repo::{Kind, RepoError};
+
+use crate::{
+    error::CliError,
+    storage::args::{BucketArgs, CredentialArgs},
+    terminal::output::Output,
+};
+
+/// The options for reading directly from a storage.
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Reading without orchestrators")]
+pub(super) struct FromStorageArgs {
+    /// Read directly from this storage: an address as for `storage add`, or a directory.
+    ///
+    /// This needs the client's keys (the file `client` in its data directory, or a copy) or --kit-file, and a
+    /// credential that can get and list objects. A directory, which is that of the built-in storage or a copy of a
+    /// bucket, needs no credential. Nothing is written to the storage.
+    #[arg(long = "from-storage", alias = "endpoint", value_name = "URL|DIR")]
+    #[arg(conflicts_with_all = ["orchestrators", "token_file"])]
+    pub(super) endpoint: Option<String>,
+    /// The bucket, if the address does not include it.
+    #[arg(long, requires = "endpoint")]
+    bucket: Option<String>,
+    /// The prefix of all object names in the bucket.
+    #[arg(long, default_value = "", hide_default_value = true, requires = "endpoint")]
+    prefix: String,
+    /// The region for signing requests. Default: the region that the server reports, or us-east-1.
+    #[arg(long, requires = "endpoint")]
+    region: Option<String>,
+    /// Allow plain HTTP to another machine.
+    #[arg(long, requires = "endpoint")]
+    allow_http: bool,
+    #[command(flatten)]
+    credential: CredentialArgs,
+    /// Put the bucket in the host name instead of the path (virtual-hosted style).
+    #[arg(long, requires = "endpoint")]
+    virtual_host: bool,
+    /// The certificate of the CA that signed the server's certificate, in PEM or DER format.
+    #[arg(long, value_name = "FILE", requires = "endpoint")]
+    ca_file: Option<PathBuf>,
+}
+
+impl FromStorageArgs {
+    /// The address and options of the storage, or `None` if the orchestrators are used.
+    pub(super) fn location(&self) -> Result<Option<(&str, BucketArgs)>, CliError> {
+        let Some(endpoint) = &self.endpoint else {
+            return if self.credential.is_given() {
+                Err(CliError::usage("a credential is only used with --from-storage"))
+            } else {
+                Ok(None)
+            };
+        };
+        let options = BucketArgs {
+            bucket: self.bucket.clone(),
+            allow_http: self.allow_http,
+            prefix: self.prefix.clone(),
+            region: self.region.clone(),
+            credential: self.credential.clone(),
+            virtual_host: self.virtual_host,
+            ca_file: self.ca_file.clone(),
+        };
+        Ok(Some((endpoint, options)))
+    }
+
+    /// The given options with their values. A flag has an empty value.
+    pub(super) fn options(&self) -> Vec<(&'static str, OsString)> {
+        let text = |value: &Option<String>| value.clone().map(OsString::from);
+        let file = |value: &Option<PathBuf>| value.clone().map(OsString::from);
+        let all = [
+            ("--from-storage", text(&self.endpoint)),
+            ("--bucket", text(&self.bucket)),
+            ("--prefix", (!self.prefix.is_empty()).then(|| self.prefix.clone().into())),
+            ("--region", text(&self.region)),
+            ("--allow-http", self.allow_http.then(OsString::new)),
+            ("--virtual-host", self.virtual_host.then(OsString::new)),
+            ("--ca-file", file(&self.ca_file)),
+            ("--access-key-file", file(&self.credential.access_key_file)),
+            ("--secret-key-file", file(&self.credential.secret_key_file)),
+            ("--session-token-file", file(&self.credential.session_token_file)),
+            ("--credentials-file", file(&self.credential.credentials_file)),
+            ("--profile", text(&self.credential.profile)),
+        ];
+        all.into_iter().filter_map(|(option, value)| Some((option, value?))).collect()
+    }
+}
+
+/// Opens the storage with the first kit whose client has snapshots there. A machine that has separated has one kit for
+/// each client that it has been.
+pub(super) async fn open_with_kit(
+    env: &Env,
+    storage: &Storage,
+    credential: &StorageCredential,
+    kits: &[RingOpener],
+    output: Output,
+) -> Result<StorageReader, RepoError> {
+    let mut failed = None;
+    for (kit, remaining) in kits.iter().zip((0..kits.len()).rev()) {
+        match StorageReader::of_rings(env, storage, credential, kit).await {
+            Ok(reader) => {
+                if remaining > 0 {
+                    output.note(&format!(
+                        "Note: these are the snapshots of client {}. The file has another recovery kit, for earlier \
+                         snapshots. If those are missing here, put that kit in a separate file.",
+                        kit.client()
+                    ));
+                }
+                return Ok(reader);
+            }
+            // The newest kit may have no snapshot yet. If no kit has any, the error is about the newest.
+            Err(error) if error.kind == Kind::NotFound => failed = failed.or(Some(error)),
+            Err(error) => return Err(error),
+        }
+    }
+    Err(failed.unwrap_or_else(|| RepoError::invalid("there is no recovery kit")))
+}

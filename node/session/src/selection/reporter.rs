@@ -1,0 +1,137 @@
+//! Shows the cautions of a command on standard error and in its JSON output, and lets them decide its exit code.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use actors_client::snapshots::{Overview, Selection};
+use control::snapshots::{Caution, SnapshotRef};
+use protocol::{ids::SnapshotId, replicated::SnapshotRecord};
+use serde_json::{Value, json};
+
+use super::{Level, Wording, purged};
+use crate::{
+    error::{CliError, Exit},
+    terminal::output::Output,
+};
+
+/// The cautions that one command has shown.
+pub struct Reporter {
+    output: Output,
+    /// The options with which another command reads the same snapshots, each after a space.
+    options: String,
+    /// Whether the command writes files, which would be in the way if it were repeated.
+    pub has_destination: bool,
+    shown: Mutex<Shown>,
+}
+
+#[derive(Default)]
+struct Shown {
+    cautions: Vec<Caution>,
+    postponed: Vec<Caution>,
+    /// Whether the user has not got the files that they asked for.
+    has_fallen_short: bool,
+}
+
+impl Reporter {
+    /// Starts without cautions. `options` are appended to the commands in its advice.
+    pub fn new(output: Output, options: String) -> Self {
+        output.attach("cautions", json!([]));
+        Self { output, options, has_destination: false, shown: Mutex::default() }
+    }
+
+    /// Shows the cautions of the selection for `reference`, and returns its snapshot.
+    pub fn accept(&self, selection: Selection, reference: &SnapshotRef) -> SnapshotRecord {
+        let replaced = match reference {
+            SnapshotRef::Latest => "`latest`".to_owned(),
+            SnapshotRef::BeforeLatest(steps) => format!("`latest~{steps}`"),
+            SnapshotRef::IdPrefix(prefix) => prefix.clone(),
+        };
+        let elsewhere = if self.has_destination { ", and a new destination" } else { "" };
+        let advice =
+            |id: SnapshotId| format!("repeat this command with {} in place of {replaced}{elsewhere}", id.short());
+        selection.cautions.iter().for_each(|caution| self.show_with(caution, advice));
+        self.shown().has_fallen_short |= selection.is_outdated;
+        selection.snapshot
+    }
+
+    /// Shows the cautions of all series, and returns the snapshot that `latest` means.
+    pub(crate) fn accept_latest(&self, overview: &Overview) -> Option<SnapshotId> {
+        overview.cautions.iter().for_each(|caution| self.show(caution));
+        self.shown().has_fallen_short |= overview.is_outdated && overview.latest.is_some();
+        overview.latest
+    }
+
+    /// Keeps cautions until the command concludes.
+    pub(crate) fn postpone(&self, cautions: Vec<Caution>) {
+        self.shown().postponed.extend(cautions);
+    }
+
+    /// Shows a caution of a command that names no snapshot.
+    pub fn show(&self, caution: &Caution) {
+        self.show_with(caution, |id| {
+            format!("run `nuthatch restore {} DIRECTORY{}` with an empty directory", id.short(), self.options)
+        });
+    }
+
+    fn show_with(&self, caution: &Caution, advice: impl Fn(SnapshotId) -> String) {
+        {
+            let mut shown = self.shown();
+            if shown.cautions.iter().any(|earlier| repeats(earlier, caution)) {
+                return;
+            }
+            shown.cautions.push(caution.clone());
+            shown.has_fallen_short |= *caution == Caution::Withheld;
+        }
+        self.output.attach("cautions", self.json());
+
+        let Wording { level, mut text, alternative, .. } = Wording::of(caution);
+        text.extend(alternative.map(|id| format!(" To get its files, {}.", advice(id))));
+        match level {
+            Level::Standing => self.output.status(&text),
+            Level::Note => self.output.note(&format!("Note: {text}")),
+            Level::Warning => self.output.note(&format!("Warning: {text}")),
+        }
+    }
+
+    /// The cautions so far, as the value of the JSON key `cautions`.
+    pub fn json(&self) -> Value {
+        let item = |caution: &Caution| {
+            let Wording { kind, text, alternative, .. } = Wording::of(caution);
+            json!({ "kind": kind, "message": text, "alternative": alternative.map(|id| id.to_string()) })
+        };
+        self.shown().cautions.iter().map(item).collect()
+    }
+
+    /// The earlier snapshots that the cautions have named for having more data.
+    pub fn larger_snapshots(&self) -> Vec<SnapshotId> {
+        self.shown().cautions.iter().filter_map(Caution::loss).map(|loss| loss.earlier.id).collect()
+    }
+
+    /// Shows the postponed cautions, and adjusts the result of the command to all of them.
+    pub fn conclude(&self, done: Result<Exit, CliError>) -> Result<Exit, CliError> {
+        let postponed = std::mem::take(&mut self.shown().postponed);
+        postponed.iter().for_each(|caution| self.show(caution));
+
+        let shown = self.shown();
+        let explain = |error, caution: &Caution| match caution {
+            Caution::Purged(id) => purged::explain_missing_data(error, *id),
+            _ => error,
+        };
+        match done {
+            Ok(Exit::Success) if shown.has_fallen_short => Ok(Exit::FileErrors),
+            Ok(exit) => Ok(exit),
+            Err(error) => Err(shown.cautions.iter().fold(error, explain)),
+        }
+    }
+
+    fn shown(&self) -> MutexGuard<'_, Shown> {
+        self.shown.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Whether a caution says nothing new. Every snapshot after a loss names the same earlier one.
+fn repeats(shown: &Caution, new: &Caution) -> bool {
+    match shown.loss().zip(new.loss()) {
+        Some((shown, new)) => shown.earlier.id == new.earlier.id,
+        None => shown == new,
+    }
+}

@@ -1,0 +1,184 @@
+//! The wording of each caution, which standard error, JSON output and the pages share.
+
+use control::snapshots::{Caution, Contents, Loss, LossKind, Obstacle, OlderForPath};
+use node_host::{
+    human,
+    text::{safe, safe_path},
+};
+use protocol::ids::SnapshotId;
+
+use crate::platform::AS_ADMIN;
+
+/// The prominence of a caution.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Level {
+    /// It holds for everything that this user reads.
+    Standing,
+    /// It explains the choice of the snapshot.
+    Note,
+    /// The result may lack files that the user wants.
+    Warning,
+}
+
+/// A caution as people and scripts receive it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Wording {
+    /// The stable name that scripts match on.
+    pub kind: &'static str,
+    /// The prominence.
+    pub level: Level,
+    /// Whole sentences that are true on a terminal and on a page.
+    pub text: String,
+    /// Another snapshot that may have the wanted files. Each interface says in its own way how to read it.
+    pub alternative: Option<SnapshotId>,
+}
+
+impl Wording {
+    /// Words a caution.
+    pub fn of(caution: &Caution) -> Self {
+        let note = |kind, text| Self { kind, level: Level::Note, text, alternative: None };
+        let warning = |kind, text| Self { level: Level::Warning, ..note(kind, text) };
+        match caution {
+            Caution::Loss(loss) => Self::of_loss(loss),
+            Caution::Uncompared { snapshot, error } => warning(
+                "uncompared",
+                format!(
+                    "Snapshot {} cannot be compared with earlier ones, which may have more files: {}",
+                    snapshot.short(),
+                    safe(error)
+                ),
+            ),
+            Caution::NewerUnreadable { count, obstacle } => warning(
+                "newer_unreadable",
+                format!(
+                    "These are not the newest files: {}. {}.",
+                    obstacle_text(*count, obstacle),
+                    way_around(obstacle)
+                ),
+            ),
+            Caution::OwnFilesOnly => {
+                let text = "You see only your own files in your home folder. An admin can restore the others.";
+                Self { level: Level::Standing, ..note("own_files_only", text.into()) }
+            }
+            Caution::Withheld => warning(
+                "withheld",
+                format!(
+                    "Files and folders that belong to other accounts were left out, with everything inside those \
+                     folders. Ask this computer's admin to restore the same folder {AS_ADMIN}."
+                ),
+            ),
+            Caution::Partial(id) => warning(
+                "partial",
+                format!(
+                    "Snapshot {} is partial. It is a checkpoint of a longer backup, and has only the files that were \
+                     backed up until then.",
+                    id.short()
+                ),
+            ),
+            Caution::Purged(id) => {
+                note("purged", format!("Snapshot {} was purged, so its data may be gone.", id.short()))
+            }
+            Caution::OfClone(id) => {
+                warning("of_clone", format!("Another machine with this machine's keys made snapshot {}.", id.short()))
+            }
+            Caution::SkippedClone(id) => {
+                let text =
+                    format!("Snapshot {} is newer, but was skipped because another machine made it.", id.short());
+                Self { alternative: Some(*id), ..warning("skipped_clone", text) }
+            }
+            Caution::UnknownOrigin(id) => warning(
+                "unknown_origin",
+                format!(
+                    "This machine has no record of making snapshot {}: either its data directory was restored from an \
+                     older copy, or a clone made the snapshot.",
+                    id.short()
+                ),
+            ),
+            Caution::FilterIgnored(id) => note(
+                "filter_ignored",
+                format!("--at, --since, --tag and --source apply only to `latest`, and not to the id {}.", id.short()),
+            ),
+            Caution::PathOnlyInOlder(OlderForPath { path, newer, selected, at }) => note(
+                "path_only_in_older",
+                format!(
+                    "{} is not in the newest snapshot, {}. The newest snapshot that contains it is {} from {}.",
+                    safe_path(path),
+                    newer.short(),
+                    selected.short(),
+                    human::time(*at)
+                ),
+            ),
+            Caution::PathPartlyInNewer(OlderForPath { path, newer, selected, at }) => {
+                let text = format!(
+                    "Snapshot {} from {} is the newest that backed up all of {}. The newer snapshot {} holds only a \
+                     part of it.",
+                    selected.short(),
+                    human::time(*at),
+                    safe_path(path),
+                    newer.short()
+                );
+                Self { alternative: Some(*newer), ..note("path_partly_in_newer", text) }
+            }
+        }
+    }
+
+    fn of_loss(loss: &Loss) -> Self {
+        let (kind, reason) = match loss.kind {
+            LossKind::Held => ("held", "is held, because it has data that later ones lack"),
+            LossKind::Shrank => ("shrank", "is much larger"),
+            LossKind::Replaced => (
+                "replaced",
+                "is the last one before most of the data was stored anew, as after ransomware or a domain rotation",
+            ),
+        };
+
+        // A user's part of a snapshot has no statistics, so it seems to have no files.
+        let has_figures = loss.before.iter().chain(&loss.after).any(|contents| contents.files > 0);
+        let size = |contents: Option<&Contents>| match contents.filter(|_| has_figures) {
+            Some(contents) => {
+                format!(" ({}, {})", human::counted(contents.files, "file"), human::bytes(contents.bytes))
+            }
+            None => String::new(),
+        };
+        let effect = if !has_figures || loss.before.is_none() || loss.after.is_none() {
+            "Files may be missing or replaced in"
+        } else if loss.kind == LossKind::Held && loss.has_kept_its_size() {
+            "Most of the data seems to have been replaced in"
+        } else {
+            "Files may be missing from"
+        };
+
+        let text = format!(
+            "{effect} snapshot {}{}. Snapshot {} from {}{} {reason}.",
+            loss.later.short(),
+            size(loss.after.as_ref()),
+            loss.earlier.id.short(),
+            human::time(loss.earlier.taken_at()),
+            size(loss.before.as_ref()),
+        );
+        Self { kind, level: Level::Warning, text, alternative: Some(loss.earlier.id) }
+    }
+}
+
+/// The clause that says why so many newer snapshots cannot be read.
+pub(super) fn obstacle_text(count: u64, obstacle: &Obstacle) -> String {
+    let newer = human::counted(count, "newer snapshot");
+    match obstacle {
+        Obstacle::ReplacedKit => format!("this recovery kit was replaced, and cannot open {newer}"),
+        Obstacle::LaterKeys => format!("these keys cannot open {newer}"),
+        Obstacle::Damaged => format!("at least {newer} cannot be read from this location"),
+        Obstacle::NotInCopy(name) => format!("the copy {name:?} lacks {newer}"),
+    }
+}
+
+/// The sentence, without its full stop, that says how to read them.
+pub(super) fn way_around(obstacle: &Obstacle) -> &'static str {
+    match obstacle {
+        Obstacle::ReplacedKit => "Use the new kit",
+        Obstacle::LaterKeys => {
+            "Use the machine's current recovery kit, or get its keys from escrow again if it still uses escrow"
+        }
+        Obstacle::Damaged => "If the storage has a copy, or this is one, read the other location",
+        Obstacle::NotInCopy(_) => "If the primary still works, leave out --from-copy",
+    }
+}
