@@ -71,8 +71,8 @@ const WATCH_TIMEOUT: Duration = Duration::from_secs(50);
 
 /// The advice shown when all orchestrators have moved.
 const REMEDY: Remedy = Remedy {
-    text: "run `nuthatch reconnect HOST:PORT` with the new address of any one. If they are lost, use --from-storage \
-           to read backups without them",
+    text: "run `nuthatch reconnect HOST:PORT` with the new address of any one. If they are lost, use `nuthatch restore \
+           --from-storage` to read backups without them",
     read_saved: |disk| Profile::load(disk).ok()?.map(|profile| profile.trust()),
 };
 

@@ -6,7 +6,7 @@ use protocol::{record::Selector, replicated::Enrollment};
 
 use crate::{
     Ledger, RecordSet,
-    advice::{client_word, size_argument, word},
+    advice::{Cure, client_word, size_argument},
     policy::Selection,
     units::{Rounding, rounded_size},
 };
@@ -53,17 +53,21 @@ fn advice(records: &RecordSet, client: &Enrollment, field: &str, used: u64) -> S
     // The new value must go into a policy that no other one overrides.
     let policy = match (origin, records.domain(&client.domain)) {
         _ if field == "quota" => format!("client:{name}"),
-        (Some(Selector::Tag(tag)), _) => word(&format!("tag:{tag}")),
+        (Some(Selector::Tag(tag)), _) => format!("tag:{tag}"),
         (Some(Selector::Client(_)), _) | (_, None) => format!("client:{name}"),
-        (_, Some(domain)) => word(&format!("domain:{}", domain.name)),
+        (_, Some(domain)) => format!("domain:{}", domain.name),
     };
-    let limit = size_argument(used.saturating_mul(2));
+    let setting = format!("{field}={}", size_argument(used.saturating_mul(2)));
     let storage = selection.as_ref().and_then(|selection| selection.storage(records).ok());
-    let storage = storage.map_or_else(|| "STORAGE".into(), |storage| word(&storage.name));
+    let storage = storage.map_or("STORAGE", |storage| &storage.name);
     format!(
-        "An admin can raise the quota, for example with `nuthatch policy set {policy} {field}={limit}`. To store less \
-         instead, list the snapshots with `nuthatch snapshot retention {name}`, forget some with `nuthatch snapshot \
-         forget --client {name} SNAPSHOT --yes`, and measure again with `nuthatch storage usage {storage}`."
+        "An admin can raise the quota, for example with {set_policy}. To store less instead, list the \
+         snapshots with {list_snapshots}, forget some with {forget}, and measure again with \
+         {measure_usage}.",
+        set_policy = Cure::SetPolicy(&policy, &setting),
+        list_snapshots = Cure::ListSnapshots(&name),
+        forget = Cure::Forget(&name),
+        measure_usage = Cure::MeasureUsage(storage)
     )
 }
 

@@ -125,8 +125,7 @@ impl Peer {
 
 /// Rewords an older orchestrator's answer to a call that it does not know, which names only the call's number.
 fn explain_unknown_call(failure: Failure, address: &str) -> Failure {
-    let is_unknown = failure.message.starts_with("call ") && failure.message.contains(" is not known here");
-    if failure.code != Code::Invalid || !is_unknown {
+    if !control::advice::sentences::is_unknown_call(&failure) {
         return failure;
     }
     Failure::invalid(format!(

@@ -4,7 +4,13 @@
 
 use std::{error::Error, fmt, io, path::Path, process::ExitCode};
 
-use control::damage::Rescue;
+use control::{
+    advice::{
+        Cure,
+        sentences::{self, Lockout},
+    },
+    damage::Rescue,
+};
 use env::store::StoreError;
 use protocol::failure::{Code, Failure};
 use repo::{Kind, RepoError};
@@ -156,24 +162,30 @@ fn hint_of(code: &str) -> Option<String> {
                 .into(),
         ),
         "busy" => Some("Add --wait to wait for it, or --take-over to stop it and continue its work.".into()),
-        "corrupt" => Some(format!("{} Run `nuthatch verify --read-data` to list the affected files.", Rescue::AnyCopy)),
+        "corrupt" => Some(format!(
+            "{} Run {verify_data} to list the affected files.",
+            Rescue::AnyCopy,
+            verify_data = Cure::VerifyData
+        )),
         _ => None,
     }
 }
 
 /// Completes the advice to a machine that is locked out. A revoked one is not told whether the revocation is
 /// permanent, and the kit of a replaced one is of no use after a recovery by token.
-fn replaced_hint(code: &str, message: &str) -> Option<String> {
-    if code == "denied" && message.contains("this client was revoked: ask an admin why") {
-        return Some(
-            "If only its keys were revoked, run `nuthatch recover --new-kit` here instead, which keeps its snapshots."
-                .into(),
-        );
-    }
-    (code == "denied" && message.contains("`nuthatch recover --new-kit`")).then(|| {
-        "If the client has a newer recovery kit by now, you need the recovery key or keys from escrow: ask an admin to \
-         run `nuthatch token create --recover NAME`, and then run `nuthatch recover --token-file FILE`."
-            .into()
+fn lockout_hint(code: &str, message: &str) -> Option<String> {
+    let lockout = sentences::lockout(message).filter(|_| code == "denied")?;
+    Some(match lockout {
+        Lockout::Revoked => format!(
+            "If only its keys were revoked, run {} here instead, which keeps its snapshots.",
+            Cure::RecoverWithNewKit
+        ),
+        Lockout::Replaced => format!(
+            "If the client has a newer recovery kit by now, you need the recovery key or keys from escrow: \
+             ask an admin to run {recovery_token}, and then run {recover_by_token}.",
+            recovery_token = Cure::RecoveryToken,
+            recover_by_token = Cure::RecoverByToken
+        ),
     })
 }
 
@@ -182,7 +194,7 @@ impl From<Failure> for CliError {
         let code = code_of(failure.code);
         // Damaged bytes of a call are not damaged bytes of the repository.
         let hint = if code == "corrupt" { None } else { hint_of(code) };
-        let hint = hint.or_else(|| replaced_hint(code, &failure.message));
+        let hint = hint.or_else(|| lockout_hint(code, &failure.message));
         Self { hint, ..Self::new(code, failure.message) }
     }
 }
@@ -194,7 +206,7 @@ impl From<RepoError> for CliError {
             Kind::Busy => "busy",
             _ => code_of(error.code()),
         };
-        let hint = hint_of(code).or_else(|| replaced_hint(code, &error.message));
+        let hint = hint_of(code).or_else(|| lockout_hint(code, &error.message));
         Self { hint, ..Self::new(code, error.message.clone()) }.because(error.source())
     }
 }

@@ -5,6 +5,7 @@ use std::path::{Component, Path, PathBuf};
 use actors_client::Client;
 use actors_net::Pace;
 use actors_operator::Operator;
+use control::advice::Cure;
 use env::Env;
 use node_host::{CacheSettings, client_cache, os};
 use protocol::failure::{Code, Failure};
@@ -191,8 +192,9 @@ impl ClientSession {
         let here = path.display();
         if !path.is_dir() {
             return Err(CliError::invalid(format!("this machine is not enrolled: there is no {here}")).hint(format!(
-                "Get a token from an admin and run `nuthatch enroll`. If the machine is already enrolled, its keys may \
-                 belong to {SYSTEM_OWNER} (run this {AS_ADMIN}) or be in another directory (use --data-dir)."
+                "Get a token from an admin and run {}. If the machine is already enrolled, its keys may \
+                 belong to {SYSTEM_OWNER} (run this {AS_ADMIN}) or be in another directory (use --data-dir).",
+                Cure::Enroll
             )));
         }
         Self::of(client_env(path).await?)

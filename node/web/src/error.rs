@@ -6,7 +6,7 @@ use axum::{
     response::{Html, IntoResponse, Response},
 };
 use env::store::StoreError;
-use node_session::error::CliError;
+use node_session::{advice, error::CliError};
 use protocol::failure::Failure;
 use repo::RepoError;
 
@@ -104,7 +104,7 @@ impl From<CliError> for PageError {
         });
         let message = sentence(&error.to_string());
         let hint = hint.unwrap_or_default();
-        Self { status, title, message: name_command(&message), hint: name_command(&hint) }
+        Self { status, title, message: advice::render(&message), hint: advice::render(&hint) }
     }
 }
 
@@ -124,11 +124,6 @@ impl From<StoreError> for PageError {
     fn from(error: StoreError) -> Self {
         CliError::from(error).into()
     }
-}
-
-/// Messages about an outage recommend an option that `web` does not have, so this names a command that has it.
-fn name_command(text: &str) -> String {
-    text.replace("--from-storage to read backups", "`nuthatch restore --from-storage` to read backups")
 }
 
 /// Turns a message for the terminal into a sentence. A first word that is a name or a path keeps its spelling.

@@ -8,7 +8,7 @@ use protocol::{
 };
 
 use super::ClusterIssues;
-use crate::advice::{check_storage, location_options};
+use crate::advice::{Cure, check_storage};
 
 /// The most names that are reported, and the most ids for each.
 const LISTED_MAX: usize = 5;
@@ -20,10 +20,10 @@ impl ClusterIssues {
         self.add_addresses(storages);
         if storages.is_empty() {
             let text = "The cluster has no storage for backups.";
-            self.warn(IssueKind::NoStorage, text, "Add one with `nuthatch storage add`.");
+            self.raise(IssueKind::NoStorage, text, format!("Add one with {}.", Cure::AddStorage));
         }
         for text in shared_domain_names(domains).into_iter().chain(shared_storage_names(storages)) {
-            self.warn(IssueKind::Configuration, text, "");
+            self.raise(IssueKind::Configuration, text, "");
         }
         for storage in storages.iter().filter(|storage| storage.has(StorageFlag::CopiesUnsigned)) {
             let text = format!(
@@ -31,9 +31,11 @@ impl ClusterIssues {
                  obeys an unsigned x-amz-copy-source.",
                 storage.name
             );
-            let advice =
-                "Apply the policy from `nuthatch storage policy`, then run `nuthatch storage add` again with --adopt.";
-            self.warn(IssueKind::Configuration, text, advice).about(&storage.name);
+            let advice = format!(
+                "Apply the policy from `nuthatch storage policy`, then run {}.",
+                Cure::AdoptStorage(&storage.name, Some(storage))
+            );
+            self.raise(IssueKind::Configuration, text, advice).about(&storage.name);
         }
     }
 
@@ -46,7 +48,7 @@ impl ClusterIssues {
                 _ => None,
             };
             if let Some(storage) = failing {
-                issue.next_step = check_storage(&storage.name, &location_options(storage));
+                issue.next_step = check_storage(&storage.name, Some(storage));
             }
         }
     }

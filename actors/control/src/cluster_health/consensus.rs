@@ -13,7 +13,7 @@ pub(super) fn is_lagging(status: &NodeStatus, newest: u64) -> bool {
 
 pub(super) fn membership(view: &ClusterView<'_>, wording: &Wording, issues: &mut ClusterIssues) {
     for (node, _) in view.statuses().filter(|(node, _)| !view.voters.contains(&node.id())) {
-        issues.warn(
+        issues.raise(
             IssueKind::Membership,
             format!("{} does not vote yet. It will once it has caught up.", node.name),
             "If that takes long, read its log.",
@@ -22,14 +22,14 @@ pub(super) fn membership(view: &ClusterView<'_>, wording: &Wording, issues: &mut
     let is_removed = |voter: &&NodeId| view.keyset.orchestrators.iter().all(|node| node.id() != **voter);
     let removed = view.voters.iter().filter(is_removed).count() as u64;
     if removed > 0 {
-        issues.warn(
+        issues.raise(
             IssueKind::Membership,
             format!("The voters still include {}.", (wording.counted)(removed, "removed orchestrator")),
             "Wait for the change to finish.",
         );
     }
     for (node, status) in view.statuses().filter(|(_, status)| status.keyset < view.keyset_number) {
-        issues.warn(
+        issues.raise(
             IssueKind::Membership,
             format!("{} still has keyset {}; the newest is {}.", node.name, status.keyset, view.keyset_number),
             "Wait for it to catch up.",
@@ -41,7 +41,7 @@ pub(super) fn replication(view: &ClusterView<'_>, wording: &Wording, issues: &mu
     let mut digests: Vec<_> = view.statuses().map(|(_, status)| status.records).collect();
     digests.dedup();
     if digests.len() > 1 {
-        issues.warn(
+        issues.raise(
             IssueKind::Lagging,
             "The orchestrators' records differ. They normally synchronize within seconds.",
             "If this persists, check the network between the orchestrators.",
@@ -49,7 +49,7 @@ pub(super) fn replication(view: &ClusterView<'_>, wording: &Wording, issues: &mu
     }
     let newest = view.highest(|status| status.applied);
     for (node, status) in view.statuses().filter(|(_, status)| is_lagging(status, newest)) {
-        issues.warn(
+        issues.raise(
             IssueKind::Lagging,
             format!("{} is {} behind the others.", node.name, (wording.counted)(newest - status.applied, "change")),
             "Unless it has just started, check whether its disk or its network is slow.",
@@ -64,7 +64,7 @@ pub(super) fn connectivity(view: &ClusterView<'_>, issues: &mut ClusterIssues) {
     for (node, status) in view.statuses() {
         let unheard = status.peers.iter().filter(|peer| !peer.alive && answering.contains(&peer.node));
         for other in unheard.filter_map(|peer| by_id(&peer.node)) {
-            issues.warn(
+            issues.raise(
                 IssueKind::Network,
                 format!("{} cannot reach {}, although both answer this machine.", node.name, other.name),
                 format!("Check the network between them (UDP to {}).", other.address),
@@ -82,7 +82,7 @@ pub(super) fn cluster_version(view: &ClusterView<'_>, answers: &Answers, issues:
     for ((node, _), supported) in view.nodes.iter().zip(&answers.supported_versions) {
         match supported {
             Ok(supported) if !supported.levels.speaks(active) => {
-                issues.warn(
+                issues.raise(
                     IssueKind::Versions,
                     format!(
                         "{} cannot take part: the cluster version is {active}, and its program supports {} to {}.",
@@ -97,7 +97,7 @@ pub(super) fn cluster_version(view: &ClusterView<'_>, answers: &Answers, issues:
         }
     }
     if is_upgrading && !obstacles.is_empty() {
-        issues.warn(
+        issues.raise(
             IssueKind::Versions,
             format!(
                 "The cluster version stays at {active} until all orchestrators support version {next}: {}.",

@@ -5,7 +5,7 @@ use std::fmt;
 use protocol::replicated::{HealthIssue, IssueKind, Severity};
 
 use super::Coverage;
-use crate::health::table::describe;
+use crate::health::table::{describe, new_issue};
 
 /// One health issue of the cluster. It displays as its text, followed by its next step.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -144,34 +144,19 @@ impl ClusterIssues {
         }
     }
 
-    /// Adds a warning.
-    pub fn warn(
+    /// Adds an issue with the usual severity of its kind.
+    pub fn raise(
         &mut self,
         kind: IssueKind,
         text: impl Into<String>,
         next_step: impl Into<String>,
     ) -> &mut ClusterIssue {
-        self.add(kind, Severity::Warning, text.into(), next_step.into())
+        self.add(new_issue(kind, text, next_step))
     }
 
-    pub(super) fn problem(
-        &mut self,
-        kind: IssueKind,
-        text: impl Into<String>,
-        next_step: impl Into<String>,
-    ) -> &mut ClusterIssue {
-        self.add(kind, Severity::Critical, text.into(), next_step.into())
-    }
-
-    pub(super) fn add(
-        &mut self,
-        kind: IssueKind,
-        severity: Severity,
-        text: String,
-        advice: String,
-    ) -> &mut ClusterIssue {
+    pub(super) fn add(&mut self, issue: HealthIssue) -> &mut ClusterIssue {
         let index = self.0.len();
-        self.0.push(ClusterIssue::of("", HealthIssue { kind, severity, text, advice }));
+        self.0.push(ClusterIssue::of("", issue));
         &mut self.0[index]
     }
 }

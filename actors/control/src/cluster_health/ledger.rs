@@ -3,15 +3,18 @@
 use protocol::replicated::IssueKind;
 
 use super::{Answers, ClusterIssues, ClusterView, Wording};
-use crate::{advice, damage::Rescue};
+use crate::{
+    advice::{self, Cure},
+    damage::Rescue,
+};
 
 /// Checks the ledger backup, which is all that remains if every orchestrator is lost.
 pub(super) fn backup(answers: &Answers, wording: &Wording, issues: &mut ClusterIssues) {
     if answers.inspections.iter().flatten().any(|seen| seen.importing) {
-        issues.problem(
+        issues.raise(
             IssueKind::Rebuilding,
             "The ledger is being rebuilt from its backup. Backups are blocked until that has finished.",
-            "If `nuthatch cluster rebuild` was interrupted, run it again.",
+            format!("If {} was interrupted, run it again.", Cure::Rebuild),
         );
         return;
     }
@@ -21,13 +24,13 @@ pub(super) fn backup(answers: &Answers, wording: &Wording, issues: &mut ClusterI
             Some(at) => format!("The last ledger backup was at {}.", (wording.time)(at)),
             None => "The leader knows of no earlier ledger backup.".to_owned(),
         };
-        issues.problem(
+        issues.raise(
             IssueKind::LedgerBackup,
             format!(
                 "The ledger could not be backed up to every storage, or its backup lacks a secret ({error}). {last} \
                  Client backups may be failing too. Losing all orchestrators now would lose the changes since then."
             ),
-            advice::check_storage("NAME", advice::UNKNOWN_LOCATION),
+            advice::check_storage("NAME", None),
         );
     }
 }
@@ -36,24 +39,32 @@ pub(super) fn counters(view: &ClusterView<'_>, wording: &Wording, issues: &mut C
     let counted = wording.counted;
     let overused = view.highest(|status| status.tokens_overused);
     if overused > 0 {
-        issues.warn(
+        issues.raise(
             IssueKind::TokenOverused,
             format!("{} may have been stolen: more machines tried to enroll than allowed.", counted(overused, "token")),
-            "Run `nuthatch token list` to see which, and `nuthatch token revoke` to revoke a token.",
+            format!(
+                "Run {list_tokens} to see which, and {revoke_token} to revoke a token.",
+                list_tokens = Cure::ListTokens,
+                revoke_token = Cure::RevokeToken
+            ),
         );
     }
     let cloned = view.highest(|status| status.clients_shared);
     if cloned > 0 {
         let subject = if cloned == 1 { "A client is".to_owned() } else { format!("{} are", counted(cloned, "client")) };
-        issues.warn(
+        issues.raise(
             IssueKind::Cloned,
             format!("{subject} used by several machines. They are clones of one disk, and their snapshots are mixed."),
-            "Run `nuthatch client list` to see which, then `nuthatch separate` on one of the clones.",
+            format!(
+                "Run {list_clients} to see which, then {separate} on one of the clones.",
+                list_clients = Cure::ListClients,
+                separate = Cure::Separate
+            ),
         );
     }
     let overdue = view.statuses().map(|(_, status)| status.leases_overdue).min().unwrap_or(0);
     if overdue > 0 {
-        issues.warn(
+        issues.raise(
             IssueKind::LeasesOverdue,
             format!("{} expired without being closed.", counted(overdue, "lease")),
             "Check that the cluster has a quorum and that the clocks are right.",
@@ -63,7 +74,7 @@ pub(super) fn counters(view: &ClusterView<'_>, wording: &Wording, issues: &mut C
     if suspect > 0 {
         let copies = view.storages().into_iter().flat_map(|storage| storage.copies);
         let rescue = Rescue::Copies(copies.map(|(name, _)| name).collect());
-        issues.warn(
+        issues.raise(
             IssueKind::ObjectsDamaged,
             format!(
                 "{} {} missing or damaged in the storage. New backups do not rely on such objects.",
@@ -71,9 +82,10 @@ pub(super) fn counters(view: &ClusterView<'_>, wording: &Wording, issues: &mut C
                 if suspect == 1 { "is" } else { "are" }
             ),
             format!(
-                "{rescue} Otherwise each machine's next backup uploads the data that it still has, and `nuthatch \
-                 verify` there lists the files that are lost. This warning ends when every snapshot is whole or \
-                 forgotten, and `nuthatch storage prune` has deleted the damaged objects."
+                "{rescue} Otherwise each machine's next backup uploads the data that it still has, and \
+                 {} there lists the files that are lost. This warning ends when every snapshot is whole \
+                 or forgotten, and `nuthatch storage prune` has deleted the damaged objects.",
+                Cure::Verify
             ),
         );
     }

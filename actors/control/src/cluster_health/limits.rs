@@ -13,7 +13,7 @@ use protocol::{
     time::UnixMillis,
 };
 
-use crate::{Ledger, RecordSet, advice::word, units::duration_text};
+use crate::{Ledger, RecordSet, advice::Cure, health::table::new_issue, units::duration_text};
 
 /// The age from which a snapshot should have been published and attested, in seconds. Both usually take seconds.
 const OVERDUE_SECS: u64 = 3600;
@@ -27,7 +27,7 @@ const DOMAINS_MAX: usize = 8;
 const DIVIDE: &str = "divide the fleet between two clusters, as docs/cluster.md describes";
 
 fn warning(text: String, advice: String) -> HealthIssue {
-    HealthIssue { kind: IssueKind::Limit, severity: Severity::Warning, text, advice }
+    new_issue(IssueKind::Limit, text, advice)
 }
 
 /// Whether three quarters of a limit are used.
@@ -65,8 +65,8 @@ fn ledger_backup((records, ledger): (&RecordSet, &Ledger), volumes: usize) -> Op
     let mut used = records.storages().filter(is_used);
     if let Some(storage) = used.find(|storage| ledger.prune_schedule(&storage.repository).1.is_none()) {
         steps.push(format!(
-            "Run `nuthatch storage prune {} --enable`: a storage that is never pruned keeps a record of every backup.",
-            word(&storage.name)
+            "Run {}: a storage that is never pruned keeps a record of every backup.",
+            Cure::EnablePrunes(&storage.name)
         ));
     }
     // A pruned ledger stays the same size, so a large fleet may stay above the half for good.
@@ -89,10 +89,13 @@ fn policies(records: &RecordSet) -> Option<HealthIssue> {
             index.policies.len(),
             bytes * 100 / limits::RECORD_BYTES_MAX
         );
-        let advice = "Run `nuthatch policy export policies`, move the settings that machines share into the file of a \
-                      tag or domain, and delete the files that are no longer needed. Then run `nuthatch policy apply \
-                      policies --yes`.";
-        warning(text, advice.into())
+        let advice = format!(
+            "Run {export_policies}, move the settings that machines share into the file of a tag or \
+             domain, and delete the files that are no longer needed. Then run {apply_policies}.",
+            export_policies = Cure::ExportPolicies,
+            apply_policies = Cure::ApplyPolicies
+        );
+        warning(text, advice)
     })
 }
 
@@ -108,8 +111,8 @@ fn alerts(count: usize) -> Option<HealthIssue> {
     let limit = limits::ALERTS_MAX;
     is_near(count, limit).then(|| {
         let text = format!("The cluster keeps {count} of at most {limit} alerts. At the limit, new ones are not sent.");
-        let advice = "Fix the issues that `nuthatch client list` shows, and revoke the machines that are gone.";
-        warning(text, advice.into())
+        let advice = format!("Fix the issues that {} shows, and revoke the machines that are gone.", Cure::ListClients);
+        warning(text, advice)
     })
 }
 
@@ -126,9 +129,9 @@ fn key_certificates((records, ledger): (&RecordSet, &Ledger)) -> Option<HealthIs
     );
     // The new enrollment usually has the same name, so the advice gives the id.
     let advice = format!(
-        "Keep its recovery kit for the old snapshots, and enroll it again with a new token and data directory. Once \
-         it has backed up, run `nuthatch client revoke {}`.",
-        worst.client.short()
+        "Keep its recovery kit for the old snapshots, and enroll it again with a new token and data \
+         directory. Once it has backed up, run {}.",
+        Cure::RevokeClient(&worst.client.short())
     );
     Some(warning(text, advice))
 }
@@ -147,9 +150,9 @@ pub(super) fn of_storage((records, ledger): (&RecordSet, &Ledger), storage: &Sto
         if waits && ledger.batches_of_unfinished_prune(repository, id) >= PRUNE_BATCHES_MAX {
             let text = format!("The scheduled prunes of {about} do not keep up: they delete one batch a day.");
             let advice = format!(
-                "Run `nuthatch storage prune {} --now` while no restore is running, to catch up. If this returns, \
-                 back up less often, or enroll machines in another domain.",
-                word(&storage.name)
+                "Run {} while no restore is running, to catch up. If this returns, back up less \
+                 often, or enroll machines in another domain.",
+                Cure::PruneNow(&storage.name)
             );
             issues.push((about.clone(), warning(text, advice)));
         }

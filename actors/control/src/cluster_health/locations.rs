@@ -11,9 +11,8 @@ use protocol::{
 
 use super::space::{self, Reading};
 use crate::{
-    advice::{self, word},
-    copies,
-    health::issues,
+    advice::{self, Cure, sentences},
+    health::{issues, table::new_issue},
     quota::size,
 };
 
@@ -71,11 +70,6 @@ impl LocationCase<'_> {
         }
     }
 
-    /// The command that runs a round to this copy, in backticks.
-    fn run_command(&self, flags: &str) -> String {
-        format!("`nuthatch storage copy run {}{flags}`", word(self.name()))
-    }
-
     /// A primary without its marker is reported as unreachable.
     fn emptied(&self) -> Option<HealthIssue> {
         if !self.findings.is_emptied {
@@ -85,37 +79,36 @@ impl LocationCase<'_> {
         let mut steps = vec!["Check that the right disk is mounted.".to_owned()];
         let is_disk = self.location.settings.is_removable;
         if is_disk || self.findings.reading.disk.is_some() {
-            steps.push(advice::RESTORE_TRASH.into());
+            steps.push(advice::restore_trash());
         } else {
             steps.push(advice::undelete(self.name()));
         }
         if !is_disk {
             steps.push(format!(
-                "If they are gone for good, `nuthatch storage copy add {} --adopt {}` accepts the empty copy.",
-                word(self.name()),
-                advice::location_options(&self.location.storage)
+                "If they are gone for good, {} accepts the empty copy.",
+                Cure::AdoptCopy(&self.location.storage)
             ));
         }
-        steps.push(format!("Then run {}.", self.run_command("")));
-        Some(HealthIssue { kind: IssueKind::CopyFailing, severity: Severity::Warning, text, advice: steps.join(" ") })
+        steps.push(format!("Then run {}.", Cure::RunCopy(self.name())));
+        Some(new_issue(IssueKind::CopyFailing, text, steps.join(" ")))
     }
 
     /// A full primary is reported from the leader's fresher list, which also has the buckets that refuse uploads.
     fn full(&self) -> Option<HealthIssue> {
         // A bucket shows that it is full only by refusing an upload.
         let error = self.state.error.as_ref();
-        let has_refused = error.is_some_and(|error| copies::full::is_message(self.name(), &error.message));
+        let has_refused = error.is_some_and(|error| sentences::is_copy_full(self.name(), &error.message));
         if self.is_primary || !(self.findings.reading.is_full || has_refused) {
             return None;
         }
         let text = format!("{} is full and receives no new backups.", self.subject());
         let advice = format!(
-            "`nuthatch storage copy free {}` shows what it can give up. To keep everything, enlarge it or remove other \
-             files from its disk, and run {}.",
-            word(self.name()),
-            self.run_command("")
+            "{free_copy} shows what it can give up. To keep everything, enlarge it or remove other files \
+             from its disk, and run {}.",
+            Cure::RunCopy(self.name()),
+            free_copy = Cure::FreeCopy(self.name())
         );
-        Some(HealthIssue { kind: IssueKind::StorageFull, severity: Severity::Warning, text, advice })
+        Some(HealthIssue { severity: Severity::Warning, ..new_issue(IssueKind::StorageFull, text, advice) })
     }
 
     /// The issue of a location that is short of space but still accepts uploads.
@@ -135,24 +128,23 @@ impl LocationCase<'_> {
                 format!("{subject} is running out of space: {free} of {capacity} are free.{forecast}"),
             )
         };
-        Some(HealthIssue { kind, severity, text, advice: self.space_advice(&space) })
+        Some(new_issue(kind, text, self.space_advice(&space)))
     }
 
     fn space_advice(&self, space: &StorageSpace) -> String {
         if !self.is_primary {
             return format!(
                 "Enlarge its disk, remove other files from it, or keep fewer snapshots. {} then measures it again.",
-                self.run_command("")
+                Cure::RunCopy(self.name())
             );
         }
-        let storage = word(self.storage);
         let enlarge = if space.is_stated {
-            let capacity = advice::size_argument(space::ample_capacity(space, self.stored));
-            format!("Raise it, for example with `nuthatch storage usage {storage} --capacity {capacity}`")
+            let capacity = space::ample_capacity(space, self.stored);
+            format!("Raise it, for example with {}", Cure::SetCapacity(self.storage, capacity))
         } else {
             "Enlarge the disk".to_owned()
         };
-        format!("{enlarge}, keep fewer snapshots, or run `nuthatch storage free {storage}` to see what can go today.")
+        format!("{enlarge}, keep fewer snapshots, or run {} to see what can go today.", Cure::FreeStorage(self.storage))
     }
 
     fn expiry(&self) -> Option<HealthIssue> {
@@ -164,9 +156,9 @@ impl LocationCase<'_> {
         let advice = format!(
             "Remove that expiration from the bucket: even the newest snapshots reuse old objects. Then run {} to send \
              the expired objects again.",
-            self.run_command("")
+            Cure::RunCopy(self.name())
         );
-        Some(HealthIssue { kind: IssueKind::Lifecycle, severity: Severity::Warning, text, advice })
+        Some(HealthIssue { severity: Severity::Warning, ..new_issue(IssueKind::Lifecycle, text, advice) })
     }
 
     /// A primary is tested by each prune run, which then stops. For a copy this is only a note, because some providers
@@ -175,8 +167,8 @@ impl LocationCase<'_> {
         let protection = self.state.protection.as_ref().filter(|_| !self.is_primary)?;
         let DeleteProtection::Immediate(why) = protection else { return None };
         let text = format!("{} deletes without delay, so ransomware on the server could destroy it.", self.subject());
-        let advice = format!("{why} After a change, {} tests it again.", self.run_command(" --prune"));
-        Some(HealthIssue { kind: IssueKind::Configuration, severity: Severity::Info, text, advice })
+        let advice = format!("{why} After a change, {} tests it again.", Cure::SweepCopy(self.name()));
+        Some(HealthIssue { severity: Severity::Info, ..new_issue(IssueKind::Configuration, text, advice) })
     }
 }
 
@@ -189,6 +181,7 @@ mod tests {
     };
 
     use super::*;
+    use crate::copies;
 
     /// The issues of a location that holds 900 bytes.
     fn issues(is_primary: bool, findings: &Findings, state: &LocationState) -> Vec<(String, HealthIssue)> {

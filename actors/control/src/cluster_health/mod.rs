@@ -121,8 +121,6 @@ pub struct Wording {
     pub bytes: fn(u64) -> String,
     /// Formats a number with a noun, which is given in the singular.
     pub counted: fn(u64, &str) -> String,
-    /// Quotes a name as one word of a shell command.
-    pub shell_word: fn(&str) -> String,
 }
 
 impl Wording {
@@ -132,7 +130,6 @@ impl Wording {
         span: |ms| format!("{} s", ms / 1000),
         bytes: |bytes| format!("{bytes} B"),
         counted: |number, noun| format!("{number} {noun}{}", if number == 1 { "" } else { "s" }),
-        shell_word: |name| name.to_owned(),
     };
 
     /// UTC and rounded sizes, for alerts.
@@ -142,7 +139,7 @@ impl Wording {
 /// Runs every health check. `now` is the caller's clock.
 pub fn check(view: &ClusterView<'_>, answers: &Answers, now: UnixMillis, wording: &Wording) -> ClusterIssues {
     let mut issues = ClusterIssues::default();
-    orchestrators::offline(view, answers, wording, &mut issues);
+    orchestrators::offline(view, answers, &mut issues);
     quorum::check(view, &mut issues);
     consensus::membership(view, wording, &mut issues);
     consensus::replication(view, wording, &mut issues);

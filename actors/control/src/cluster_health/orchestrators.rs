@@ -2,11 +2,12 @@
 
 use protocol::{
     record::Orchestrator,
-    replicated::IssueKind,
+    replicated::{HealthIssue, IssueKind},
     wire::{DiskSpaceReport, Readiness},
 };
 
 use super::{Answers, ClusterIssues, ClusterView, Wording};
+use crate::advice::{Cure, sentences};
 
 /// The number of issues that are taken from one orchestrator.
 const REPORTED_MAX: usize = 32;
@@ -14,36 +15,35 @@ const REPORTED_MAX: usize = 32;
 const FREE_BYTES_MIN: u64 = 512 << 20;
 
 /// Explains why each orchestrator that returned no status did not.
-pub(super) fn offline(view: &ClusterView<'_>, answers: &Answers, wording: &Wording, issues: &mut ClusterIssues) {
+pub(super) fn offline(view: &ClusterView<'_>, answers: &Answers, issues: &mut ClusterIssues) {
     for ((node, status), seen) in view.nodes.iter().zip(&answers.inspections) {
         let Err(failure) = status else { continue };
         let name = &node.name;
         let error = &failure.message;
-        let flag = format!("--replace {}", (wording.shell_word)(name));
-        let replace = format!("`nuthatch orchestrator add NAME=HOST:PORT#CODE {flag}`");
+        let replace = Cure::ReplaceOrchestrator(name);
         let issue = match seen {
-            Ok(seen) if seen.readiness == Readiness::Unfit => issues.warn(
+            Ok(seen) if seen.readiness == Readiness::Unfit => issues.raise(
                 IssueKind::OrchestratorDown,
-                format!("{name} runs and does not take part: {}.", seen.why.replace("--replace NAME", &flag)),
+                format!("{name} runs and does not take part: {}.", sentences::with_orchestrator_name(&seen.why, name)),
                 "",
             ),
-            Ok(seen) if seen.readiness == Readiness::Waiting && !view.keyset.orchestrators.is_empty() => issues.warn(
+            Ok(seen) if seen.readiness == Readiness::Waiting && !view.keyset.orchestrators.is_empty() => issues.raise(
                 IssueKind::OrchestratorDown,
                 format!("{name} runs, but is still starting or has an empty disk."),
                 format!("If its data was lost, run {replace} with the code that it printed at startup."),
             ),
-            Ok(seen) if seen.readiness == Readiness::Removed => issues.warn(
+            Ok(seen) if seen.readiness == Readiness::Removed => issues.raise(
                 IssueKind::OrchestratorDown,
                 format!("{name} reports that it was removed, but the keyset still lists it."),
                 format!("Replace it with {replace}."),
             ),
             // A running orchestrator must not be replaced. Its peers notice within seconds if it has stopped.
-            _ if is_seen_alive(view, node) => issues.warn(
+            _ if is_seen_alive(view, node) => issues.raise(
                 IssueKind::Network,
                 format!("{name} does not answer this machine ({error}), but the other orchestrators reach it."),
                 "Unless it has just stopped, check the network and the routers between this machine and it.",
             ),
-            _ => issues.warn(
+            _ => issues.raise(
                 IssueKind::OrchestratorDown,
                 format!("{name} does not answer ({error})."),
                 format!("Start it, or read its log. If its disk is lost, replace it with {replace}."),
@@ -67,11 +67,11 @@ pub(super) fn reported(view: &ClusterView<'_>, issues: &mut ClusterIssues) {
         for issue in own.take(REPORTED_MAX) {
             // Whichever orchestrator leads reports the limits of the cluster, and a new leader must keep their alert.
             if issue.kind == IssueKind::Limit {
-                issues.add(issue.kind, issue.severity, issue.text, issue.advice);
+                issues.add(issue);
                 continue;
             }
             let text = format!("{}: {}", node.name, issue.text);
-            issues.add(issue.kind, issue.severity, text, issue.advice).about(&node.name);
+            issues.add(HealthIssue { text, ..issue }).about(&node.name);
         }
     }
 }
@@ -85,7 +85,7 @@ pub(super) fn disks(view: &ClusterView<'_>, answers: &Answers, wording: &Wording
         let free = (wording.bytes)(disk.free);
         let total = (wording.bytes)(disk.total);
         issues
-            .warn(
+            .raise(
                 IssueKind::OrchestratorDisk,
                 format!(
                     "{} has {free} left of {total} on the disk of its data directory ({}).",
@@ -105,7 +105,7 @@ pub(super) fn versions(view: &ClusterView<'_>, answers: &Answers, issues: &mut C
         let nodes = view.nodes.iter().zip(&answers.inspections);
         let outdated = nodes.filter(|(_, seen)| seen.as_ref().is_ok_and(|seen| seen.agent == oldest));
         let names: Vec<&str> = outdated.map(|((node, _), _)| node.name.as_str()).collect();
-        issues.warn(
+        issues.raise(
             IssueKind::Versions,
             format!("The orchestrators run different versions, {oldest} and {newest}."),
             format!("Upgrade {}, one orchestrator at a time.", names.join(", ")),

@@ -3,6 +3,7 @@
 use protocol::{replicated::IssueKind, wire::NodeStatus};
 
 use super::{ClusterIssues, ClusterView, consensus::is_lagging};
+use crate::advice::Cure;
 
 /// The number of orchestrators that form a quorum of `voters`.
 pub fn size(voters: usize) -> usize {
@@ -26,7 +27,7 @@ pub(super) fn check(view: &ClusterView<'_>, issues: &mut ClusterIssues) {
     let online = view.voters.intersection(&view.answering()).count();
     let needed = size(view.voters.len());
     if online < needed {
-        issues.problem(
+        issues.raise(
             IssueKind::NoQuorum,
             format!(
                 "The cluster has no quorum: it has {online} of {} voting orchestrators online and needs {} more. \
@@ -34,8 +35,12 @@ pub(super) fn check(view: &ClusterView<'_>, issues: &mut ClusterIssues) {
                 view.voters.len(),
                 needed - online
             ),
-            "Start the missing orchestrators. If they have moved, run `nuthatch cluster reconnect HOST:PORT`. If \
-             their disks are lost for good, stop the remaining ones and run `nuthatch cluster rebuild`.",
+            format!(
+                "Start the missing orchestrators. If they have moved, run {reconnect}. If their disks are lost \
+                 for good, stop the remaining ones and run {rebuild}.",
+                reconnect = Cure::Reconnect,
+                rebuild = Cure::Rebuild
+            ),
         );
         return;
     }
@@ -43,7 +48,7 @@ pub(super) fn check(view: &ClusterView<'_>, issues: &mut ClusterIssues) {
         view.statuses().any(|(node, _)| status.leader == Some(node.voter) && view.voters.contains(&node.id()))
     };
     if view.statuses().filter(|(_, status)| follows_a_voter(status)).count() < needed {
-        issues.problem(
+        issues.raise(
             IssueKind::NoLeader,
             "The orchestrators have not elected a leader. An election takes a few seconds after a failure.",
             "If this persists, check the network between the orchestrators (UDP).",

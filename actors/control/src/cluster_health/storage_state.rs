@@ -17,9 +17,9 @@ use super::{
 };
 use crate::{
     Ledger, RecordSet,
-    advice::{UNKNOWN_LOCATION, word},
+    advice::Cure,
     copies,
-    health::issues,
+    health::{issues, table::new_issue},
     units::duration_text,
 };
 
@@ -110,25 +110,25 @@ fn stopped_prunes((records, ledger): (&RecordSet, &Ledger), storage: &StorageCop
 fn copy_issues(storage: &StorageCopies, now: UnixMillis) -> Vec<(String, HealthIssue)> {
     let name = &storage.name;
     let mut found = Vec::new();
-    let mut add = |about: String, kind, severity, text: String, advice: &str| {
-        found.push((about, HealthIssue { kind, severity, text, advice: advice.into() }));
-    };
     let about = |location: &LocationStatus| format!("{name}/{}", location.name);
     if storage.copies.is_empty() {
         let text = format!("The storage {name} has no second copy. If it is lost, all backups in it are lost.");
-        let command = format!("nuthatch storage copy add NAME --storage {}", word(name));
-        let advice = format!("Add a disk with `{command} --dir DIR`, or a bucket with `{command} {UNKNOWN_LOCATION}`.");
-        add(name.clone(), IssueKind::NoCopy, Severity::Info, text, &advice);
+        let advice = format!(
+            "Add a disk with {add_disk}, or a bucket with {add_bucket}.",
+            add_disk = Cure::AddDisk(name),
+            add_bucket = Cure::AddBucket(name)
+        );
+        found.push((name.clone(), new_issue(IssueKind::NoCopy, text, advice)));
     }
     for copy in &storage.copies {
-        let run = format!("nuthatch storage copy run {}", word(&copy.name));
+        let run = Cure::RunCopy(&copy.name);
         if copies::is_late(copy, now) {
             let advice = if copy.settings.is_removable {
-                format!("Plug its disk in, and run `{run}`.")
+                format!("Plug its disk in, and run {run}.")
             } else {
-                format!("`nuthatch storage copy list` shows its state, and `{run}` tries again.")
+                format!("{} shows its state, and {run} tries again.", Cure::ListCopies)
             };
-            add(about(copy), IssueKind::CopyLate, Severity::Warning, late_text(name, copy), &advice);
+            found.push((about(copy), new_issue(IssueKind::CopyLate, late_text(name, copy), advice)));
         }
         // A disk is expected to be offline.
         if let Some(error) = copy.state.error.as_ref().filter(|_| !copy.settings.is_removable) {
@@ -137,15 +137,15 @@ fn copy_issues(storage: &StorageCopies, now: UnixMillis) -> Vec<(String, HealthI
             let message = error.message.trim_end_matches('.');
             let text =
                 format!("The copy {} of the storage {name} has been failing since {since}: {message}.", copy.name);
-            let advice = &format!("Once the cause is fixed, `{run}` tries again.");
+            let advice = format!("Once the cause is fixed, {run} tries again.");
             let severity = if is_lasting { Severity::Warning } else { Severity::Info };
-            add(about(copy), IssueKind::CopyFailing, severity, text, advice);
+            found.push((about(copy), HealthIssue { severity, ..new_issue(IssueKind::CopyFailing, text, advice) }));
         }
         if let Some(problem) = copy.state.sweep.as_ref().and_then(|sweep| sweep.problem.as_ref()) {
             let problem = problem.trim_end_matches('.');
             let text = format!("The copy {} of the storage {name} has failed its check: {problem}.", copy.name);
-            let advice = &format!("Once the cause is fixed, `{run} --prune` checks it again.");
-            add(about(copy), IssueKind::CopyDamaged, Severity::Warning, text, advice);
+            let advice = format!("Once the cause is fixed, {} checks it again.", Cure::SweepCopy(&copy.name));
+            found.push((about(copy), new_issue(IssueKind::CopyDamaged, text, advice)));
         }
     }
     for location in std::iter::once(&storage.primary).chain(&storage.copies) {
@@ -157,7 +157,7 @@ fn copy_issues(storage: &StorageCopies, now: UnixMillis) -> Vec<(String, HealthI
             format!("{count} missing or damaged {objects} repaired in {}, most recently at {at}.", location.name);
         let advice =
             "Check that disk or bucket, because it may be failing. This warning ends after a week without repairs.";
-        add(about(location), IssueKind::Repaired, Severity::Warning, text, advice);
+        found.push((about(location), new_issue(IssueKind::Repaired, text, advice)));
     }
     found
 }

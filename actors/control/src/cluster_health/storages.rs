@@ -17,11 +17,11 @@ pub(super) fn state(view: &ClusterView<'_>, answers: &Answers, issues: &mut Clus
     };
     for name in &full {
         let text = format!("The storage {name} is full and accepts no backups.");
-        issues.problem(IssueKind::StorageFull, text, advice::free_space(name)).about(name);
+        issues.raise(IssueKind::StorageFull, text, advice::free_space(name)).about(name);
     }
     for (about, issue) in storages.into_iter().flat_map(|storage| storage.issues) {
         if !(matches!(issue.kind, IssueKind::StorageLow | IssueKind::StorageFull) && full.contains(&about)) {
-            issues.add(issue.kind, issue.severity, issue.text, issue.advice).about(&about);
+            issues.add(issue).about(&about);
         }
     }
 }
@@ -38,17 +38,17 @@ pub(super) fn reachability(view: &ClusterView<'_>, answers: &Answers, issues: &m
     for (storage, (error, names)) in unreachable {
         if names.len() == asked {
             issues
-                .problem(
+                .raise(
                     IssueKind::StorageUnreachable,
                     format!(
                         "No orchestrator reaches the storage {storage} ({error}). Backups to it cannot be committed."
                     ),
-                    advice::check_storage(storage, advice::UNKNOWN_LOCATION),
+                    advice::check_storage(storage, None),
                 )
                 .about(storage);
         } else {
             let names = names.join(", ");
-            let issue = issues.warn(
+            let issue = issues.raise(
                 IssueKind::Network,
                 format!("The storage {storage} is unreachable from {names} ({error}). Other orchestrators reach it."),
                 format!("Check the network of {names}."),

@@ -8,6 +8,7 @@ use protocol::{
 };
 
 use super::{ClusterIssues, ClusterView, Wording};
+use crate::advice::Cure;
 
 /// The clock skew that causes a warning, in milliseconds. Storages refuse tickets at 15 minutes.
 const SKEW_MS_MAX: u64 = 60_000;
@@ -49,7 +50,7 @@ pub(super) fn check(view: &ClusterView<'_>, now: UnixMillis, wording: &Wording, 
     for (node, status) in view.statuses().filter(|(_, status)| skew(status.clock) > SKEW_MS_MAX) {
         let redirects = skew(status.clock) > limits::CLOCKS_APART_MS_MAX;
         let effect = if redirects { " It redirects backups and restores to the other orchestrators." } else { "" };
-        issues.warn(
+        issues.raise(
             IssueKind::Clocks,
             format!("{}'s clock is {} the others.{effect}", node.name, offset(status.clock, reference)),
             "Set its clock with NTP.",
@@ -57,7 +58,7 @@ pub(super) fn check(view: &ClusterView<'_>, now: UnixMillis, wording: &Wording, 
     }
     if skew(now) > SKEW_MS_MAX {
         let whose = if view.statuses().count() == 1 { "orchestrator's" } else { "orchestrators'" };
-        issues.warn(
+        issues.raise(
             IssueKind::Clocks,
             format!(
                 "This machine's clock is {} the {whose}. Storages refuse requests whose time is 15 minutes off.",
@@ -67,7 +68,7 @@ pub(super) fn check(view: &ClusterView<'_>, now: UnixMillis, wording: &Wording, 
         );
     }
     if let Some((status, ahead)) = ahead(view) {
-        issues.warn(
+        issues.raise(
             IssueKind::Clocks,
             format!(
                 "The cluster's time is {}, which is {} the clocks, because most of them were once wrong. New tokens \
@@ -76,7 +77,7 @@ pub(super) fn check(view: &ClusterView<'_>, now: UnixMillis, wording: &Wording, 
                 offset(status.decided, status.clock),
                 misdated(&ahead, wording)
             ),
-            "Once all clocks are right, run `nuthatch cluster set-time`.",
+            format!("Once all clocks are right, run {}.", Cure::SetTime),
         );
     }
 }

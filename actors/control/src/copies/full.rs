@@ -2,16 +2,11 @@
 
 use protocol::{record::LocationSettings, time::UnixMillis};
 
-use crate::advice;
+use crate::advice::Cure;
 
 /// The error of a run in which this copy has refused an object for lack of space.
 pub fn message(name: &str) -> String {
-    format!("{name} is full. `nuthatch storage copy free {}` shows how to make space in it", advice::word(name))
-}
-
-/// Whether this is that error. The ledger keeps only its text, which may come from an older leader.
-pub fn is_message(name: &str, error: &str) -> bool {
-    error.starts_with(&format!("{name} is full. "))
+    format!("{name} is full. {} shows how to make space in it", Cure::FreeCopy(name))
 }
 
 /// The time for which a copy keeps pruned objects at present.
@@ -22,13 +17,6 @@ pub fn delay_secs(settings: &LocationSettings, now: UnixMillis) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_the_copy_that_is_named_counts_as_full() {
-        assert!(is_message("usb", &message("usb")));
-        assert!(!is_message("usb", &message("usb2")));
-        assert!(!is_message("usb", "main: the storage is full. Enlarge the disk"));
-    }
 
     #[test]
     fn the_advice_quotes_the_name() {

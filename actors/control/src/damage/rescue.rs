@@ -7,7 +7,7 @@ use std::fmt;
 
 use protocol::record::Storage;
 
-use crate::advice;
+use crate::advice::Cure;
 
 const DELETED: &str = "Deleted objects may still be in the built-in storage's trash (`nuthatch node restore-trash \
     --config FILE --since 14d`) or among a bucket's old versions (`nuthatch storage undelete --since 14d \
@@ -48,16 +48,18 @@ impl fmt::Display for Rescue {
         match self {
             Self::AnyCopy => write!(
                 f,
-                "A copy of the storage may still have the data: `nuthatch storage copy list` names the copies, and \
-                 `nuthatch storage copy run NAME` repairs the storage from one. {ONE_ROUND}"
+                "A copy of the storage may still have the data: {list_copies} names the copies, and {run_copy} \
+                 repairs the storage from one. {ONE_ROUND}",
+                list_copies = Cure::ListCopies,
+                run_copy = Cure::RunCopy("NAME")
             )?,
             Self::Copies(names) => {
                 for name in names {
-                    let word = advice::word(name);
                     write!(
                         f,
-                        "The copy {name:?} may still have the data, unless it has had a round since the loss was found: \
-                         connect it, and run `nuthatch storage copy run {word}` once. "
+                        "The copy {name:?} may still have the data, unless it has had a round since the loss was \
+                         found: connect it, and run {} once. ",
+                        Cure::RunCopy(name)
                     )?;
                 }
                 if !names.is_empty() {
@@ -65,17 +67,18 @@ impl fmt::Display for Rescue {
                 }
             }
             Self::Primary(copy) => {
-                let word = advice::word(copy);
                 write!(
                     f,
-                    "The primary may still have the data: leave out --from-copy to read it there. `nuthatch storage \
-                     copy run {word} --read` repairs the copy {copy:?}. "
+                    "The primary may still have the data: leave out --from-copy to read it there. {} \
+                     repairs the copy {copy:?}. ",
+                    Cure::ReadCopy(copy)
                 )?;
             }
             Self::OtherLocation => write!(
                 f,
-                "Another location of the storage may still have the data: give its address or disk to --from-storage. \
-                 If the cluster is running, `nuthatch storage copy run NAME --read` repairs this location. "
+                "Another location of the storage may still have the data: give its address or disk to \
+                 --from-storage. If the cluster is running, {} repairs this location. ",
+                Cure::ReadCopy("NAME")
             )?,
         }
         f.write_str(DELETED)

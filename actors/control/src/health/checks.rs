@@ -2,11 +2,8 @@
 
 use protocol::replicated::{HealthIssue, IssueKind, Severity};
 
-use super::{Case, words};
-use crate::{Ledger, units::duration_text};
-
-const REPAIR_COPY: &str = "The orchestrators repair the copy in its next round, which `nuthatch storage copy list` \
-    shows. Then run `nuthatch order verify client:CLIENT` to check it again.";
+use super::{Case, table::new_issue};
+use crate::{Ledger, advice::Cure, units::duration_text};
 
 impl Case<'_> {
     /// A failed check, or else the lack of a passed one.
@@ -16,13 +13,22 @@ impl Case<'_> {
 
     fn check_failed(&self) -> Option<HealthIssue> {
         let report = self.report?;
-        let (text, advice) = if let Some((why, advice)) = report.check.and_then(|run| run.failed).map(words) {
+        let (text, advice) = if let Some(cause) = report.check.and_then(|run| run.failed) {
+            let (why, advice) = self.explain(cause);
             (format!("The last check failed: {why}."), advice)
         } else {
             let copy = report.damaged_copy()?;
-            (format!("The last check of the copy {copy:?} found damaged or missing data."), REPAIR_COPY)
+            (
+                format!("The last check of the copy {copy:?} found damaged or missing data."),
+                format!(
+                    "The orchestrators repair the copy in its next round, which {list_copies} shows. Then run \
+                     {check} to check it again.",
+                    list_copies = Cure::ListCopies,
+                    check = Cure::Check(&self.word())
+                ),
+            )
         };
-        Some(self.health_issue(IssueKind::CheckFailed, Severity::Warning, &text, advice))
+        Some(new_issue(IssueKind::CheckFailed, text, advice))
     }
 
     fn unchecked(&self, ledger: &Ledger) -> Option<HealthIssue> {
@@ -44,16 +50,19 @@ impl Case<'_> {
             None => format!("No check has passed within {limit} of the first backup."),
         };
         if self.report.is_some_and(|report| report.next_run.is_some()) {
-            let advice = "Run `nuthatch order verify client:CLIENT`. Scheduled checks wait while the machine is \
-                          paused or outside the policy's windows, and as `on_battery` and `on_metered` say.";
-            return Some(self.health_issue(IssueKind::Unchecked, Severity::Warning, &text, advice));
+            let advice = format!(
+                "Run {}. Scheduled checks wait while the machine is paused or outside the policy's \
+                 windows, and as `on_battery` and `on_metered` say.",
+                Cure::Check(&self.word())
+            );
+            return Some(new_issue(IssueKind::Unchecked, text, advice));
         }
         // The owner may have chosen to do without the agent.
         let advice = format!(
-            "Only the agent runs checks. {} To do without them, run `nuthatch policy set client:CLIENT \
-             verify=manual`.",
-            self.start_advice()
+            "Only the agent runs checks. {} To do without them, run {set_for_client}.",
+            self.start_advice(),
+            set_for_client = Cure::SetForClient(&self.word(), "verify=manual")
         );
-        Some(self.health_issue(IssueKind::Unchecked, Severity::Info, &text, &advice))
+        Some(HealthIssue { severity: Severity::Info, ..new_issue(IssueKind::Unchecked, text, advice) })
     }
 }

@@ -8,8 +8,8 @@ use protocol::{
     replicated::{HealthIssue, IssueKind, Ownership, Severity},
 };
 
-use super::Case;
-use crate::{Ledger, RecordSet, quota};
+use super::{Case, table::new_issue};
+use crate::{Ledger, RecordSet, advice::Cure, quota};
 
 /// The time after which a missing recovery kit needs attention.
 const KIT_SECS: u64 = 24 * 3600;
@@ -28,8 +28,12 @@ impl Case<'_> {
         }
         let severity = if self.joined.plus_secs(KIT_SECS) < self.now { Severity::Warning } else { Severity::Info };
         let text = "The client has no recovery kit. If the machine is lost, nobody can decrypt its backups.";
-        let advice = "On the machine, run `nuthatch key export`, then `nuthatch key check`.";
-        Some(self.health_issue(IssueKind::NoKit, severity, text, advice))
+        let advice = format!(
+            "On the machine, run {export_kit}, then {check_kit}.",
+            export_kit = Cure::ExportKit,
+            check_kit = Cure::CheckKit
+        );
+        Some(HealthIssue { severity, ..new_issue(IssueKind::NoKit, text, advice) })
     }
 
     fn earlier_escrow_key(&self, ownership: Ownership) -> HealthIssue {
@@ -37,14 +41,15 @@ impl Case<'_> {
                     cannot decrypt its backups.";
         // A company's machines follow by themselves, so a new key must not raise an alert for each of them.
         let (severity, advice) = match ownership {
-            Ownership::Company => {
-                (Severity::Info, "Keep the earlier key. The machine changes to the current one with its next backup.")
-            }
+            Ownership::Company => (
+                Severity::Info,
+                "Keep the earlier key. The machine changes to the current one with its next backup.".into(),
+            ),
             Ownership::Personal => {
-                (Severity::Warning, "Keep the earlier key. On the machine, run `nuthatch escrow consent --yes`.")
+                (Severity::Warning, format!("Keep the earlier key. On the machine, run {}.", Cure::Consent))
             }
         };
-        self.health_issue(IssueKind::NoKit, severity, text, advice)
+        HealthIssue { severity, ..new_issue(IssueKind::NoKit, text, advice) }
     }
 
     pub(super) fn cloned(&self, ledger: &Ledger) -> Option<HealthIssue> {
@@ -52,17 +57,21 @@ impl Case<'_> {
             return None;
         }
         let text = "Several machines are using this client's keys, so their snapshots are mixed.";
-        let advice = "Run `nuthatch separate` on one of them.";
-        Some(self.health_issue(IssueKind::Cloned, Severity::Warning, text, advice))
+        let advice = format!("Run {} on one of them.", Cure::Separate);
+        Some(new_issue(IssueKind::Cloned, text, advice))
     }
 
     pub(super) fn read_by_kit(&self, ledger: &Ledger) -> Option<HealthIssue> {
         let at = ledger.read_by_kit(&self.enrollment.client, self.now)?;
         let text = format!("Somebody began to read this machine's backups with its recovery kit at {}.", at.utc());
-        let advice = "If that was the owner, nothing needs doing, and this warning ends after a day. Otherwise replace \
-                      the kit: run `nuthatch key rotate --new-kit` on the machine, or `nuthatch recover --new-kit` on \
-                      its replacement.";
-        Some(self.health_issue(IssueKind::ReadByKit, Severity::Warning, &text, advice))
+        let advice = format!(
+            "If that was the owner, nothing needs doing, and this warning ends after a day. Otherwise \
+             replace the kit: run {replace_kit} on the machine, or {recover_with_new_kit} on its \
+             replacement.",
+            replace_kit = Cure::ReplaceKit,
+            recover_with_new_kit = Cure::RecoverWithNewKit
+        );
+        Some(new_issue(IssueKind::ReadByKit, text, advice))
     }
 
     pub(super) fn over_quota(&self, records: &RecordSet, ledger: &Ledger) -> Option<HealthIssue> {
@@ -71,7 +80,7 @@ impl Case<'_> {
         let reached = values.quota.filter(|limit| self.totals.bytes >= *limit);
         let exceeded = quota::exceeded((records, ledger), self.enrollment, reached, values.domain_quota)?;
         let text = format!("{} New backups are refused.", exceeded.text);
-        Some(HealthIssue { kind: IssueKind::Quota, severity: Severity::Critical, text, advice: exceeded.advice })
+        Some(new_issue(IssueKind::Quota, text, exceeded.advice))
     }
 
     pub(super) fn forgotten_by_owner(&self, ledger: &Ledger) -> Option<HealthIssue> {
@@ -83,8 +92,12 @@ impl Case<'_> {
         let text = format!(
             "The machine's owner has forgotten {recent} of its snapshots. They can be undeleted for seven days."
         );
-        let advice = "`nuthatch snapshot retention CLIENT` lists them; `nuthatch snapshot undelete` brings one back.";
-        Some(self.health_issue(IssueKind::Forgotten, Severity::Warning, &text, advice))
+        let advice = format!(
+            "{list_snapshots} lists them; {undelete} brings one back.",
+            list_snapshots = Cure::ListSnapshots(&self.word()),
+            undelete = Cure::Undelete(&self.word())
+        );
+        Some(new_issue(IssueKind::Forgotten, text, advice))
     }
 }
 

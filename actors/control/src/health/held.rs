@@ -5,8 +5,8 @@ use protocol::{
     replicated::{HealthIssue, IssueKind, Severity},
 };
 
-use super::{Case, summaries::Held};
-use crate::{Ledger, retention::Reason};
+use super::{Case, summaries::Held, table::new_issue};
+use crate::{Ledger, advice::Cure, retention::Reason};
 
 impl Case<'_> {
     /// Names each hold with its date. Replaced data comes first and is critical, because ransomware may be at work.
@@ -38,9 +38,11 @@ impl Case<'_> {
             "Check the machine's disks and exclusions."
         };
         let advice = format!(
-            "{check} To get the files back, run `nuthatch restore {id} restored` on it. If the change is intended, run \
-             `nuthatch snapshot retention CLIENT --release-holds`."
+            "{check} To get the files back, run {restore} on it. If the change is intended, run \
+             {release_holds}.",
+            restore = Cure::Restore(&id),
+            release_holds = Cure::ReleaseHolds(&self.word())
         );
-        Some(self.health_issue(IssueKind::Held, severity, &text, &advice))
+        Some(HealthIssue { severity, ..new_issue(IssueKind::Held, text, advice) })
     }
 }

@@ -7,34 +7,35 @@ use protocol::{
     time::UnixMillis,
 };
 
+use super::table::new_issue;
 use crate::{
-    advice::{undelete, word},
+    advice::{Cure, undelete},
     damage::Rescue,
     units::duration_text,
 };
 
-fn health_issue(kind: IssueKind, severity: Severity, text: String, advice: String) -> HealthIssue {
-    HealthIssue { kind, severity, text, advice }
-}
-
 /// A cluster issue whose advice refers to `cluster status`.
 pub fn of_cluster(kind: IssueKind, severity: Severity, text: &str) -> HealthIssue {
-    health_issue(kind, severity, text.into(), "For details and next steps, run `nuthatch cluster status`.".into())
+    let advice = format!("For details and next steps, run {}.", Cure::ClusterStatus);
+    HealthIssue { severity, ..new_issue(kind, text, advice) }
 }
 
 /// The leader finds no time on which most clocks agree.
 pub fn clocks_disagree() -> HealthIssue {
     let text = "The orchestrators' clocks disagree, so late backups cannot be detected.";
-    health_issue(IssueKind::Clocks, Severity::Critical, text.into(), "Set their clocks with NTP.".into())
+    HealthIssue { severity: Severity::Critical, ..new_issue(IssueKind::Clocks, text, "Set their clocks with NTP.") }
 }
 
 /// The storage or the clocks contradict the ledger's record of a client's newest snapshot.
 pub fn unfounded() -> HealthIssue {
     let text = "The client's newest snapshot in the ledger has no matching signed commit in the storage, or is dated \
                 in the future.";
-    let advice = "Run `nuthatch verify` on the machine. If the storage has lost nothing, an orchestrator is reporting \
-                  false data and may be compromised.";
-    health_issue(IssueKind::Unfounded, Severity::Critical, text.into(), advice.into())
+    let advice = format!(
+        "Run {} on the machine. If the storage has lost nothing, an orchestrator is reporting \
+         false data and may be compromised.",
+        Cure::Verify
+    );
+    new_issue(IssueKind::Unfounded, text, advice)
 }
 
 /// No new commit was seen for so long, though the ledger may say otherwise.
@@ -43,10 +44,15 @@ pub fn unseen(overdue: Duration) -> HealthIssue {
         "An orchestrator has found no new snapshot of this client in the storage for {}.",
         duration_text(overdue)
     );
-    let advice = "Run `nuthatch schedule status` on the machine. If `nuthatch client list` shows the client as good \
-                  and `nuthatch cluster status` shows the storage as healthy, an orchestrator is reporting false data \
-                  and may be compromised.";
-    health_issue(IssueKind::Late, Severity::Critical, text, advice.into())
+    let advice = format!(
+        "Run {schedule_status} on the machine. If {list_clients} shows the client as good and \
+         {cluster_status} shows the storage as healthy, an orchestrator is reporting false data and may \
+         be compromised.",
+        schedule_status = Cure::ScheduleStatus,
+        list_clients = Cure::ListClients,
+        cluster_status = Cure::ClusterStatus
+    );
+    new_issue(IssueKind::Late, text, advice)
 }
 
 /// A leader sent a ledger with `count` contradictions. `by` is its name, if it is still in the roster.
@@ -58,7 +64,7 @@ pub fn forged(by: Option<&str>, at: UnixMillis, first: &str, count: u64) -> Heal
         format!("At {at}, {by} sent this orchestrator a ledger that contradicts committed entries: {first}{more}.");
     let advice = "The sender or an earlier leader is compromised. Do not trust the list of clients, and follow \
                   \"Forged ledger\" in THREATS.md.";
-    health_issue(IssueKind::Unfounded, Severity::Critical, text, advice.into())
+    new_issue(IssueKind::Unfounded, text, advice)
 }
 
 /// A second process with the keys of this orchestrator runs at this address.
@@ -68,17 +74,16 @@ pub fn cloned_orchestrator(name: &str, at: &SocketAddr) -> HealthIssue {
     );
     let advice = "Stop the one that you do not want, and delete its data directory. Restart the other if it does not \
                   rejoin the cluster. To add an orchestrator, start it with an empty data directory.";
-    health_issue(IssueKind::Cloned, Severity::Warning, text, advice.into())
+    new_issue(IssueKind::Cloned, text, advice)
 }
 
 /// Alert delivery to a target fails. The error is omitted: it may reveal the address, which only admins may see.
 pub fn unreached(target: &str) -> HealthIssue {
     let text = format!("Alerts cannot be delivered to {target:?}. Delivery is being retried.");
-    health_issue(
+    new_issue(
         IssueKind::Unreached,
-        Severity::Warning,
         text,
-        "To see the cause, run `nuthatch alert test NAME` or read this orchestrator's log.".into(),
+        format!("To see the cause, run {} or read this orchestrator's log.", Cure::TestAlert(target)),
     )
 }
 
@@ -86,30 +91,25 @@ pub fn unreached(target: &str) -> HealthIssue {
 pub fn unreported(target: &str) -> HealthIssue {
     let text = format!("The weekly report cannot be delivered to {target:?}. Delivery is being retried.");
     let advice = "To see the cause, read this orchestrator's log.";
-    health_issue(IssueKind::Unreached, Severity::Warning, text, advice.into())
+    new_issue(IssueKind::Unreached, text, advice)
 }
 
 /// A prune run in this storage has stopped early.
 pub fn prune_stopped(storage: &str, problem: &str) -> HealthIssue {
     let text = format!("Pruning of {storage:?} has stopped: {problem}");
-    let advice =
-        format!("No space is freed until that is fixed. `nuthatch storage prune {}` tries again.", word(storage));
-    health_issue(IssueKind::Prune, Severity::Warning, text, advice)
+    let advice = format!("No space is freed until that is fixed. {} tries again.", Cure::Prune(storage));
+    new_issue(IssueKind::Prune, text, advice)
 }
 
 /// An orchestrator's own integrity check has found that data was deleted, or expired, that should have stayed.
 pub fn integrity_check_failed(problem: &str) -> HealthIssue {
     let advice = format!(
-        "Run `nuthatch storage prune --disable` now. {} They stay for 14 days: see \"Undoing a prune\" in \
-         docs/retention.md.",
-        Rescue::AnyCopy
+        "Run {disable_prunes} for each storage now. {} They stay for 14 days: see \"Undoing a prune\" \
+         in docs/retention.md.",
+        Rescue::AnyCopy,
+        disable_prunes = Cure::DisablePrunes("NAME")
     );
-    health_issue(
-        IssueKind::Integrity,
-        Severity::Critical,
-        format!("An orchestrator's audit has found that {problem}."),
-        advice,
-    )
+    new_issue(IssueKind::Integrity, format!("An orchestrator's audit has found that {problem}."), advice)
 }
 
 /// A lifecycle rule deletes live objects in this storage. `rule` is a sentence that describes it.
@@ -119,14 +119,17 @@ pub fn expiring(storage: &str, rule: &str) -> HealthIssue {
         "Remove that expiration from the bucket: even the newest snapshots reuse old objects. {}",
         undelete(storage)
     );
-    health_issue(IssueKind::Lifecycle, Severity::Critical, text, advice)
+    new_issue(IssueKind::Lifecycle, text, advice)
 }
 
 /// A storage refuses to read this object, because it is in an archive class.
 pub fn archived(example: &str) -> HealthIssue {
     let text =
         format!("A storage has moved objects to an archive class, such as {example}. They cannot be restored now.");
-    let advice = "Remove the bucket's transition rule and thaw the objects. If they are archived on purpose, run \
-                  `nuthatch storage add` with --adopt --allow-archive.";
-    health_issue(IssueKind::Archived, Severity::Critical, text, advice.into())
+    let advice = format!(
+        "Remove the bucket's transition rule and thaw the objects. If they are archived on purpose, \
+         run {}.",
+        Cure::AllowArchive
+    );
+    new_issue(IssueKind::Archived, text, advice)
 }

@@ -28,6 +28,7 @@ use protocol::{
     wire::{Health, RunningBackup},
 };
 
+use self::table::new_issue;
 pub use self::{
     causes::words,
     observed::{Observed, StorageState, is_of_storage},
@@ -35,7 +36,7 @@ pub use self::{
 };
 use crate::{
     Ledger, RecordSet,
-    advice::client_word,
+    advice::{Cure, client_word},
     damage::Rescue,
     ledger::Protection,
     policy::{self, FsSnapshot, Layers, Selection, Values},
@@ -45,10 +46,6 @@ use crate::{
 
 /// An agent repeats an unchanged report at this interval, as a heartbeat and in case orchestrators have lost it.
 pub const REPORT_INTERVAL: Duration = Duration::from_secs(6 * 3600);
-
-/// The advice for a client whose keys are revoked.
-const RECOVER: &str = "Run `nuthatch recover` on the machine that replaces it. If there will be none, run `nuthatch \
-    client revoke CLIENT`.";
 
 /// A client's effective policy.
 #[derive(Debug)]
@@ -269,27 +266,39 @@ pub fn is_manual(health: &Health) -> bool {
 }
 
 impl Case<'_> {
-    fn health_issue(&self, kind: IssueKind, severity: Severity, text: &str, advice: &str) -> HealthIssue {
-        let name = client_word(self.name, &self.enrollment.client);
-        HealthIssue { kind, severity, text: text.into(), advice: advice.replace("CLIENT", &name) }
+    /// The client as an argument of a command.
+    fn word(&self) -> String {
+        client_word(self.name, &self.enrollment.client)
     }
 
-    fn start_advice(&self) -> &'static str {
-        if self.is_locked_out {
-            return RECOVER;
-        }
+    /// The description of a cause, and the advice for this client.
+    fn explain(&self, cause: Cause) -> (&'static str, String) {
+        let (why, advise) = words(cause);
+        (why, advise(&self.word()))
+    }
+
+    /// The advice that gets scheduled backups going.
+    fn start_advice(&self) -> String {
         match self.report.and_then(ClientReport::system) {
-            Some(System::Linux) | None => {
-                "Start the agent on the machine with `systemctl enable --now nuthatch-client`."
-            }
-            Some(_) => "Start the agent on the machine with `nuthatch node service install`.",
+            _ if self.is_locked_out => format!(
+                "Run {recover} on the machine that replaces it. If there will be none, run {revoke_client}.",
+                recover = Cure::Recover,
+                revoke_client = Cure::RevokeClient(&self.word())
+            ),
+            Some(System::Linux) | None => format!(
+                "Start the agent on the machine with `systemctl enable --now nuthatch-client`. Without \
+                 systemd, {} there shows the command.",
+                Cure::ScheduleStatus
+            ),
+            Some(_) => "Start the agent on the machine with `nuthatch node service install`.".into(),
         }
     }
 
     fn unusable_policy(&self, failure: &Failure) -> HealthIssue {
         let text = format!("The client cannot back up: {failure}.");
-        let advice = "If this persists, find a working revision with `nuthatch policy history` and roll back to it.";
-        self.health_issue(IssueKind::Policy, Severity::Critical, &text, advice)
+        let advice =
+            format!("If this persists, find a working revision with {} and roll back to it.", Cure::PolicyHistory);
+        HealthIssue { severity: Severity::Critical, ..new_issue(IssueKind::Policy, text, advice) }
     }
 
     fn late(&self) -> Option<HealthIssue> {
@@ -313,26 +322,37 @@ impl Case<'_> {
         let silent =
             self.reported_at.filter(|at| is_scheduled && at.plus_secs(2 * REPORT_INTERVAL.as_secs()) < self.now);
         let (reason, advice) = match (silent, self.report.and_then(|report| report.waits), failed) {
-            _ if self.is_locked_out => (" Its keys are revoked.".into(), RECOVER),
-            _ if self.is_at_work => match self.waits_for().map(words) {
+            _ if self.is_locked_out => (" Its keys are revoked.".to_owned(), self.start_advice()),
+            _ if self.is_at_work => match self.waits_for().map(|cause| self.explain(cause)) {
                 Some((why, advice)) => (format!(" The running backup is waiting because {why}."), advice),
-                None => (" A backup is running now.".into(), "Wait for it to finish."),
+                None => (" A backup is running now.".into(), "Wait for it to finish.".into()),
             },
             (Some(at), ..) => (
                 format!(" The client last reported at {}.", at.utc()),
-                "Check whether the machine is off or offline. If it is gone for good, run `nuthatch client revoke \
-                 CLIENT`.",
+                format!(
+                    "Check whether the machine is off or offline. If it is gone for good, run {}.",
+                    Cure::RevokeClient(&self.word())
+                ),
             ),
-            (_, Some(cause), _) => (format!(" The next backup is waiting because {}.", words(cause).0), words(cause).1),
-            (.., Some(cause)) => (format!(" The last attempt failed: {}.", words(cause).0), words(cause).1),
+            (_, Some(cause), _) => {
+                let (why, advice) = self.explain(cause);
+                (format!(" The next backup is waiting because {why}."), advice)
+            }
+            (.., Some(cause)) => {
+                let (why, advice) = self.explain(cause);
+                (format!(" The last attempt failed: {why}."), advice)
+            }
             _ if !is_scheduled => (" No backup is scheduled on the machine.".into(), self.start_advice()),
             _ => (
                 String::new(),
-                "Check whether the machine is off or offline, or its agent has stopped. Once the agent is connected, \
-                 `nuthatch order diagnose CLIENT` shows why it does not back up.",
+                format!(
+                    "Check whether the machine is off or offline, or its agent has stopped. Once the agent is \
+                     connected, {} shows why it does not back up.",
+                    Cure::Diagnose(&self.word())
+                ),
             ),
         };
-        Some(self.health_issue(IssueKind::Late, Severity::Critical, &(text + &reason), advice))
+        Some(new_issue(IssueKind::Late, text + &reason, advice))
     }
 
     /// Detects overdue scheduled backups, which manual snapshots of any path would hide from the lateness check.
@@ -343,34 +363,32 @@ impl Case<'_> {
             "No backup has followed the policy since {}. Later snapshots were made by hand, and may cover other paths.",
             at.utc()
         );
-        let advice = "Check that the agent is running on the machine. If the machine should back up only by hand, run \
-                      `nuthatch policy set client:CLIENT schedule=manual`.";
-        Some(self.health_issue(IssueKind::Unscheduled, Severity::Warning, &text, advice))
+        let advice = format!(
+            "Check that the agent is running on the machine. If the machine should back up only by hand, \
+             run {}.",
+            Cure::SetForClient(&self.word(), "schedule=manual")
+        );
+        Some(new_issue(IssueKind::Unscheduled, text, advice))
     }
 
     /// A machine without a snapshot is shown as new instead.
     fn manual(&self) -> Option<HealthIssue> {
         self.protection.newest?;
         let advice = if self.terms.values.schedule.is_manual() {
-            "If that is not intended, run `nuthatch policy set client:CLIENT schedule=daily`."
+            format!("If that is not intended, run {}.", Cure::SetForClient(&self.word(), "schedule=daily"))
         } else if self.report.is_none_or(|report| report.next_run.is_none()) {
             self.start_advice()
         } else {
             return None;
         };
         let text = "Nothing is scheduled on the machine. It is backed up only when somebody starts a backup.";
-        Some(self.health_issue(IssueKind::Manual, Severity::Info, text, advice))
+        Some(new_issue(IssueKind::Manual, text, advice))
     }
 
     fn silenced(&self, silence: &Silence) -> HealthIssue {
         let reason = if silence.reason.is_empty() { String::new() } else { format!(" ({})", silence.reason) };
         let text = format!("Alerts are silenced until {}{reason}.", silence.until.utc());
-        self.health_issue(
-            IssueKind::Silenced,
-            Severity::Info,
-            &text,
-            "To end the silence, run `nuthatch alert unsilence CLIENT`.",
-        )
+        new_issue(IssueKind::Silenced, text, format!("To end the silence, run {}.", Cure::Unsilence(&self.word())))
     }
 
     fn damaged(&self, records: &RecordSet) -> Option<HealthIssue> {
@@ -384,11 +402,13 @@ impl Case<'_> {
         // The judge of alerts does not observe the copies, so their names come from the records.
         let copies = records.storages().flat_map(|storage| storage.copies());
         let rescue = Rescue::Copies(copies.map(|copy| copy.storage.name).collect());
-        let advice = "Otherwise run `nuthatch order back-up client:CLIENT` to upload again the data that the machine \
-                      still has. Restore what you need from the snapshots that stay damaged, and give them up with \
-                      `nuthatch snapshot forget --client CLIENT --now ID`.";
-        let issue = self.health_issue(IssueKind::Damaged, severity, &text, advice);
-        Some(HealthIssue { advice: format!("{rescue} {}", issue.advice), ..issue })
+        let advice = format!(
+            "{rescue} Otherwise run {back_up} to upload again the data that the machine still has. Restore \
+             what you need from the snapshots that stay damaged, and give them up with {forget_now}.",
+            back_up = Cure::BackUp(&self.word()),
+            forget_now = Cure::ForgetNow(&self.word())
+        );
+        Some(HealthIssue { severity, ..new_issue(IssueKind::Damaged, text, advice) })
     }
 
     fn outdated(&self) -> Option<HealthIssue> {
@@ -399,18 +419,14 @@ impl Case<'_> {
             |agent| format!("The client runs {agent}"),
         );
         let is_older = |than: &&semver::Version| policy::is_older(agent, than);
-        let (kind, severity, text) =
+        let (kind, text) =
             match (values.least_version.as_ref().filter(is_older), values.wanted_version.as_ref().filter(is_older)) {
-                (Some(least), _) => (
-                    IssueKind::Outdated,
-                    Severity::Critical,
-                    format!("{has}; the policy requires {least} or later for backups."),
-                ),
-                (_, Some(wanted)) => {
-                    (IssueKind::Behind, Severity::Info, format!("{has}; the policy recommends {wanted} or later."))
+                (Some(least), _) => {
+                    (IssueKind::Outdated, format!("{has}; the policy requires {least} or later for backups."))
                 }
+                (_, Some(wanted)) => (IssueKind::Behind, format!("{has}; the policy recommends {wanted} or later.")),
                 _ => return None,
             };
-        Some(self.health_issue(kind, severity, &text, "Upgrade nuthatch on the machine."))
+        Some(new_issue(kind, text, "Upgrade nuthatch on the machine."))
     }
 }

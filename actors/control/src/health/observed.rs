@@ -9,8 +9,11 @@ use protocol::{
     wire::{RunningBackup, StorageCopies},
 };
 
-use super::{Case, table::describe};
-use crate::advice::free_space;
+use super::{
+    Case,
+    table::{describe, new_issue},
+};
+use crate::advice::{Cure, free_space};
 
 /// An orchestrator's recent observations.
 #[derive(Debug, Default)]
@@ -45,7 +48,7 @@ impl Case<'_> {
         let (kind, why, advice) = match state {
             Some(StorageState::Full) => (IssueKind::StorageFull, "is full", free_space(&storage.name)),
             Some(StorageState::Unreachable) => {
-                (IssueKind::StorageUnreachable, "is unreachable", "For the cause, run `nuthatch status`.".into())
+                (IssueKind::StorageUnreachable, "is unreachable", format!("For the cause, run {}.", Cure::Status))
             }
             // A bucket shows that it is full only to those who upload. One client's word counts for that client alone.
             None if self.waits_for() == Some(Cause::STORAGE_FULL) => {
@@ -54,7 +57,7 @@ impl Case<'_> {
             Some(StorageState::HasSpace) | None => return None,
         };
         let text = format!("The machine is not protected, because its storage {} {why}.", storage.name);
-        Some(HealthIssue { kind, severity: Severity::Critical, text, advice })
+        Some(HealthIssue { severity: Severity::Critical, ..new_issue(kind, text, advice) })
     }
 
     /// The reason why the running backup waits.

@@ -1,18 +1,16 @@
 //! The health issues that follow from a client's report about its runs.
 
 use protocol::{
-    replicated::{Cause, HealthIssue, IssueKind, Severity},
+    replicated::{Cause, ClientReport, HealthIssue, IssueKind, Severity},
     system::System,
 };
 
-use super::{Case, words};
-use crate::policy::{self, FileErrors, FsSnapshot};
+use super::{Case, table::new_issue};
+use crate::{
+    advice::Cure,
+    policy::{self, FileErrors, FsSnapshot},
+};
 
-/// A report has only the number of torn files, so the advice must fit every reason.
-const TORN_REASONS: &str = "`nuthatch snapshot show latest` on the machine lists the files, each with the reason. If the \
-    backup leaves out a database's journal, back up both.";
-const ENABLE_SNAPSHOTS: &str = "Otherwise run `nuthatch policy set client:CLIENT fs_snapshot=auto`, or dump databases \
-    with a hook and exclude their files.";
 const MOVE_OR_DUMP: &str = "Otherwise move the files to Btrfs, LVM or ZFS, or dump them with a hook and exclude them. The \
     same command says why no file system snapshot was used.";
 const CHECK_SHADOW_COPIES: &str = "Otherwise check with `nuthatch self-test` that shadow copies work there. They are \
@@ -20,8 +18,6 @@ const CHECK_SHADOW_COPIES: &str = "Otherwise check with `nuthatch self-test` tha
 const DUMP: &str = "Otherwise dump databases with a hook and exclude their files.";
 const TORN_IN_NAMED: &str = " A backup of named paths has such files. If it is not the latest, give its id instead. This \
     issue ends when the same paths or the policy's sources are backed up without such files.";
-const OFFLINE: &str = "Make the files available offline on the machine, or exclude their folders. `nuthatch \
-    backup --dry-run` on the machine lists them.";
 
 fn cloud_only_text(items: u64) -> Option<String> {
     match items {
@@ -44,30 +40,26 @@ impl Case<'_> {
     pub(super) fn reported(&self) -> Vec<HealthIssue> {
         let Some(report) = self.report else { return Vec::new() };
         let mut issues = Vec::new();
-        let mut add =
-            |kind, severity, text: String, advice: &str| issues.push(self.health_issue(kind, severity, &text, advice));
         let torn = report.torn_files();
         let ignores_errors = self.terms.values.file_errors == FileErrors::Ignore;
         if let Some(text) = torn_text(torn.by_policy.saturating_add(torn.named)) {
             let severity = if ignores_errors { Severity::Info } else { Severity::Warning };
-            let remedy = match report.system() {
-                Some(System::Windows) => CHECK_SHADOW_COPIES,
-                Some(System::MacOs) => DUMP,
-                _ if self.terms.values.fs_snapshot == FsSnapshot::Off => ENABLE_SNAPSHOTS,
-                _ => MOVE_OR_DUMP,
-            };
-            let named = if torn.named > 0 { TORN_IN_NAMED } else { "" };
-            add(IssueKind::Inconsistent, severity, text, &format!("{TORN_REASONS} {remedy}{named}"));
+            issues.push(HealthIssue { severity, ..new_issue(IssueKind::Inconsistent, text, self.torn_advice(report)) });
         }
         if let Some(text) = cloud_only_text(report.cloud_only()) {
             // Most Windows machines have some cloud-only files, so a warning for each would hide the real problems.
             let is_majority = report.backup.is_some_and(|run| run.failed.is_none() && report.cloud_only() > run.files);
             let severity = if is_majority && !ignores_errors { Severity::Warning } else { Severity::Info };
-            add(IssueKind::CloudOnly, severity, text, OFFLINE);
+            let advice = format!(
+                "Make the files available offline on the machine, or exclude their folders. {} on the \
+                 machine lists them.",
+                Cure::DryRun
+            );
+            issues.push(HealthIssue { severity, ..new_issue(IssueKind::CloudOnly, text, advice) });
         }
         if let Some(run) = report.backup.filter(|_| !self.has_recovered) {
             let unread = run.problems.saturating_sub(torn.by_policy);
-            match run.failed.map(words) {
+            match run.failed.map(|cause| self.explain(cause)) {
                 Some((why, advice)) => {
                     // Snapshots of the rest keep it from being late.
                     let limit = self.failing.zip(self.terms.overdue).map(|(since, it)| since.plus_secs(it.as_secs()));
@@ -78,61 +70,79 @@ impl Case<'_> {
                         Some(Cause::UNREACHABLE) if self.terms.overdue.is_some() => Severity::Info,
                         _ => Severity::Warning,
                     };
-                    add(IssueKind::Failing, severity, format!("The last backup failed: {why}."), advice)
+                    let text = format!("The last backup failed: {why}.");
+                    issues.push(HealthIssue { severity, ..new_issue(IssueKind::Failing, text, advice) })
                 }
                 None if run.files == 0 => {
-                    let advice = "Check that the disk is mounted. `nuthatch policy test CLIENT PATH` shows why a file \
-                                  is excluded.";
-                    add(IssueKind::Empty, Severity::Warning, "The last backup contains no files.".into(), advice);
+                    let advice = format!(
+                        "Check that the disk is mounted. {} shows why a file is excluded.",
+                        Cure::TestPolicy(&self.word())
+                    );
+                    issues.push(new_issue(IssueKind::Empty, "The last backup contains no files.", advice));
                 }
                 None if unread > 0 && !ignores_errors => {
                     let text = match unread {
-                        1 => "The last backup lacks a file, a directory or a disk that it could not read.".into(),
+                        1 => "The last backup lacks a file, a directory or a disk that it could not read.".to_owned(),
                         _ => format!(
                             "The last backup lacks {unread} files, directories or disks that it could not read."
                         ),
                     };
-                    let advice =
-                        "Check that all disks are mounted. For the paths, run `nuthatch order diagnose CLIENT`.";
-                    add(IssueKind::FileErrors, Severity::Warning, text, advice);
+                    let advice = format!(
+                        "Check that all disks are mounted. For the paths, run {}.",
+                        Cure::Diagnose(&self.word())
+                    );
+                    issues.push(new_issue(IssueKind::FileErrors, text, advice));
                 }
                 None => {}
             }
             if run.missed > 0 {
-                add(
+                issues.push(new_issue(
                     IssueKind::Missed,
-                    Severity::Info,
                     format!("The client missed {} of its scheduled backups; the last backup caught up.", run.missed),
                     "",
-                );
+                ));
             }
         }
         // The version is the policy's, not what a client has made up.
         let wanted = self.terms.values.upgrade_of(&self.enrollment.client).map(ToString::to_string);
         if let Some(failed) = report.failed_upgrade().filter(|failed| Some(&failed.version) == wanted.as_ref()) {
             let severity = if failed.cause == Cause::NOT_ALLOWED { Severity::Info } else { Severity::Warning };
-            let (why, advice) = words(failed.cause);
-            add(
-                IssueKind::UpgradeFailed,
-                severity,
-                format!("The upgrade to {} failed: {why}.", failed.version),
-                advice,
-            );
+            let (why, advice) = self.explain(failed.cause);
+            let text = format!("The upgrade to {} failed: {why}.", failed.version);
+            issues.push(HealthIssue { severity, ..new_issue(IssueKind::UpgradeFailed, text, advice) });
         }
         let harmless = self.terms.central.iter().filter(|since| policy::is_older(Some(&report.agent), since));
         if report.not_understood as usize > harmless.count() {
-            let text =
-                "The client's version of nuthatch does not understand some policy settings, and ignores them.".into();
-            add(IssueKind::Policy, Severity::Warning, text, "Upgrade nuthatch on the machine.");
+            let text = "The client's version of nuthatch does not understand some policy settings, and ignores them.";
+            issues.push(new_issue(IssueKind::Policy, text, "Upgrade nuthatch on the machine."));
         }
         if let Some(until) = report.paused.filter(|until| *until > self.now) {
-            add(
+            issues.push(new_issue(
                 IssueKind::Paused,
-                Severity::Info,
                 format!("The client is paused until {}.", until.utc()),
-                "To resume, run `nuthatch order resume client:CLIENT`.",
-            );
+                format!("To resume, run {}.", Cure::Resume(&self.word())),
+            ));
         }
         issues
+    }
+
+    /// A report has only the number of torn files, so the advice must fit every reason.
+    fn torn_advice(&self, report: &ClientReport) -> String {
+        let reasons = format!(
+            "{} on the machine lists the files, each with the reason. If the backup leaves out \
+             a database's journal, back up both.",
+            Cure::ShowLatest
+        );
+        let remedy = match report.system() {
+            Some(System::Windows) => CHECK_SHADOW_COPIES.into(),
+            Some(System::MacOs) => DUMP.into(),
+            _ if self.terms.values.fs_snapshot == FsSnapshot::Off => format!(
+                "Otherwise run {}, or dump databases with a hook and exclude their files.",
+                Cure::SetForClient(&self.word(), "fs_snapshot=auto")
+            ),
+            _ => MOVE_OR_DUMP.into(),
+        };
+        let named = if report.torn_files().named > 0 { TORN_IN_NAMED } else { "" };
+        format!("{reasons} {remedy}{named}")
     }
 }

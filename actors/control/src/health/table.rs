@@ -3,7 +3,7 @@
 //! Invariant: the match has no wildcard, so a new kind does not compile until it has a row.
 
 use protocol::replicated::{
-    IssueKind,
+    HealthIssue, IssueKind,
     Severity::{self, Critical, Info, Warning},
 };
 
@@ -128,6 +128,12 @@ pub fn describe(kind: IssueKind) -> IssueDescription {
         // A later release has raised it.
         IssueKind::Other(_) => row(Warning, "There is an issue of the kind {kind} with {}"),
     }
+}
+
+/// An issue with the usual severity of its kind.
+pub fn new_issue(kind: IssueKind, text: impl Into<String>, advice: impl Into<String>) -> HealthIssue {
+    let severity = describe(kind.clone()).severity;
+    HealthIssue { kind, severity, text: text.into(), advice: advice.into() }
 }
 
 /// The title of an issue of the machine, storage or orchestrator `about`. The caller escapes it for its medium.

@@ -1,5 +1,6 @@
 //! Messages that tell a waiting user which orchestrators are reachable.
 
+use control::advice::sentences;
 use control::network::addresses;
 use env::Net;
 use protocol::failure::Failure;
@@ -58,10 +59,8 @@ impl Reachability {
         let each = self.probes.iter().map(|(address, reached)| match reached {
             Ok(()) => format!("{address} is reachable"),
             // Most of them name the address already.
-            Err(failure) if addresses::each(address).any(|one| failure.message.contains(one)) => {
-                failure.message.replace("cannot reach ", "")
-            }
-            Err(failure) => format!("{address}: {failure}"),
+            Err(failure) => sentences::address_and_reason(failure, addresses::each(address))
+                .unwrap_or_else(|| format!("{address}: {failure}")),
         });
         let summary = self.summary();
         let each = each.collect::<Vec<String>>().join("; ");
@@ -86,7 +85,7 @@ async fn has_route(net: &dyn Net, address: &str) -> bool {
 }
 
 /// Advice for a cluster without a quorum.
-const READING: &str = "Use --from-storage to read backups without the orchestrators";
+const READING: &str = "Use `nuthatch restore --from-storage` to read backups without the orchestrators";
 
 #[cfg(test)]
 mod tests {

@@ -102,11 +102,7 @@ async fn reach(context: &Context, storage: &Storage) -> Result<(), String> {
 /// Explains a primary without its marker, and names the ways back with the least destructive first.
 fn marker_missing(storage: &Storage) -> String {
     let last_resort = if storage.copies().is_empty() {
-        format!(
-            "If its data is permanently lost, run `nuthatch storage add {} --start-over {}`",
-            advice::word(&storage.name),
-            advice::location_options(storage)
-        )
+        format!("If its data is permanently lost, run {}", advice::Cure::StartOver(storage))
     } else {
         advice::refill(storage)
     };
@@ -114,7 +110,7 @@ fn marker_missing(storage: &Storage) -> String {
         "its marker is missing: check that its disk is mounted and that the bucket is right. {}{} {} {last_resort}",
         control::damage::Rescue::without_primary(storage),
         advice::undelete(&storage.name),
-        advice::RESTORE_TRASH
+        advice::restore_trash()
     )
 }
 

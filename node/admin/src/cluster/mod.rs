@@ -10,7 +10,7 @@ pub mod status;
 
 use actors_operator::Roster;
 use control::cluster_health::{ClusterView, Wording};
-use node_host::{human, text};
+use node_host::human;
 use node_session::{
     error::{CliError, Exit},
     terminal::output::Output,
@@ -49,11 +49,5 @@ fn view(roster: &Roster) -> ClusterView<'_> {
 
 /// The formats for messages.
 fn wording() -> Wording {
-    Wording {
-        time: human::time,
-        span: human::span,
-        bytes: human::bytes,
-        counted: human::counted,
-        shell_word: |name| text::word(name).into_owned(),
-    }
+    Wording { time: human::time, span: human::span, bytes: human::bytes, counted: human::counted }
 }

@@ -76,7 +76,8 @@ impl Report {
 /// The next step, if the client has failed.
 pub(super) fn advice(status: &OrderStatus) -> Option<String> {
     let (client, _, answer) = status.clients.first()?;
-    Some(words(answer.as_ref()?.run.failed?).1.replace("CLIENT", &client.short()))
+    let (_, advise) = words(answer.as_ref()?.run.failed?);
+    Some(advise(&client.short()))
 }
 
 pub(super) async fn run(args: &Args, output: Output) -> Result<Exit, CliError> {

@@ -31,8 +31,8 @@ use crate::{
 
 /// The advice shown when no orchestrator answers.
 const REMEDY: Remedy = Remedy {
-    text: "give the new address of any one with --orchestrator. If they are lost, use --from-storage to read backups \
-           without them",
+    text: "give the new address of any one with --orchestrator. If they are lost, use `nuthatch restore \
+           --from-storage` to read backups without them",
     read_saved: |_| None,
 };
 

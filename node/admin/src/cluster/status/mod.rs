@@ -130,7 +130,7 @@ async fn gather(session: &OperatorSession) -> Result<Status, CliError> {
                 clients = Some(all);
             }
             Err(failure) => {
-                cluster_issues.warn(
+                cluster_issues.raise(
                     IssueKind::Network,
                     format!("The health of the clients is unknown ({failure})."),
                     "Run this command again.",

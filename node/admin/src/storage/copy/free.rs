@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use control::copies::full;
+use control::advice::sentences::is_copy_full;
 use node_host::{human, text::word};
 use node_session::{
     error::CliError,
@@ -185,7 +185,7 @@ impl Freeing<'_> {
             let before = self.state().await?.sweep;
             let ran = follow(self.session, self.copy, CopyRequest { prune: true, read: false }, self.output).await;
             let after = self.state().await?;
-            let is_full = after.answer.is_some_and(|error| full::is_message(&self.copy.storage.name, &error));
+            let is_full = after.answer.is_some_and(|error| is_copy_full(&self.copy.storage.name, &error));
             let complete = if is_full { ran.ok() } else { Some(ran?) };
 
             let deleted = after.sweep.filter(|sweep| Some(sweep) != before.as_ref()).map_or(0, |sweep| sweep.bytes);

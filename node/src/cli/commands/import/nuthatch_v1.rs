@@ -90,7 +90,7 @@ fn about_old_storage(mut error: CliError) -> CliError {
         return error;
     }
     for text in error.causes.iter_mut().chain([&mut error.message]) {
-        *text = text.split(". ").filter(|it| !it.contains("`nuthatch storage add`")).collect::<Vec<_>>().join(". ");
+        *text = control::advice::sentences::without_advice_to_adopt(text);
     }
     error.hint("Check --from-storage and its credential, which must be able to get and list the old objects.")
 }

@@ -1,15 +1,13 @@
-//! Builds the commands that the advice of health issues names, with the arguments that they need.
+//! Advice: the commands that cure a problem, and the sentences around them that several messages share.
 //!
-//! A command is printed as it can be run. Only a value that the cluster cannot know, such as the path of a credential,
-//! stays a placeholder in capitals.
+//! Advice travels and is stored as text that suits any reader. `node_session::advice` adapts it to the one at hand.
 
-use protocol::{
-    ids::ClientId,
-    record::{Storage, StorageFlag},
-};
+mod cure;
+pub mod sentences;
 
-/// The region that needs no option.
-const DEFAULT_REGION: &str = "us-east-1";
+use protocol::{ids::ClientId, record::Storage};
+
+pub use self::cure::Cure;
 
 /// Quotes a name as one word of a POSIX shell. Orchestrators write advice without knowing the reader's system.
 pub fn word(name: &str) -> String {
@@ -34,67 +32,47 @@ pub fn size_argument(bytes: u64) -> String {
     format!("{}{unit}", bytes.div_ceil(each).max(1))
 }
 
-/// The options with which `storage add` and `storage copy add` name a known location again.
-pub fn location_options(location: &Storage) -> String {
-    let mut options = format!("--endpoint {}", word(&location.url()));
-    if location.region != DEFAULT_REGION {
-        options += &format!(" --region {}", word(&location.region));
-    }
-    if location.virtual_host {
-        options += " --virtual-host";
-    }
-    if location.has(StorageFlag::PlainHttp) {
-        options += " --allow-http";
-    }
-    options + " --credentials-file FILE"
-}
-
 /// The sentence, without its full stop, that says how to fill an empty primary from its copies.
 pub fn refill(storage: &Storage) -> String {
-    // A built-in storage makes a new CA on a new disk.
-    let ca_file = if storage.ca_certificates.is_empty() { "" } else { " --ca-file CA_FILE" };
     format!(
-        "If its data is permanently lost and an empty disk or bucket has taken its place, `nuthatch storage add {} \
-         --refill {}{ca_file}` lets its copies fill it again",
-        word(&storage.name),
-        location_options(storage)
+        "If its data is permanently lost and an empty disk or bucket has taken its place, {} \
+         lets its copies fill it again",
+        Cure::Refill(storage)
     )
 }
 
 /// The sentence that says how to bring back the objects that were deleted from a bucket.
 pub fn undelete(location: &str) -> String {
     format!(
-        "On a versioned bucket, `nuthatch storage undelete {} --since 14d --credentials-file FILE --yes` brings deleted \
-         objects back, with the credential of the bucket's owner.",
-        word(location)
+        "On a versioned bucket, {} brings deleted objects back, with the credential of \
+         the bucket's owner.",
+        Cure::UndeleteObjects(location)
     )
 }
 
 /// The same for the built-in storage.
-pub const RESTORE_TRASH: &str = "For a built-in storage, `nuthatch node restore-trash --config FILE --since 14d --yes` on \
-    its machine brings deleted objects back.";
+pub fn restore_trash() -> String {
+    format!("For a built-in storage, {} on its machine brings deleted objects back.", Cure::RestoreTrash)
+}
 
 /// The advice for a primary that refuses uploads for lack of space.
 pub fn free_space(storage: &str) -> String {
     format!(
-        "Enlarge the disk or raise the quota, or run `nuthatch storage free {}` on the server to see what can go today. \
-         A disk that has free bytes may lack inodes, which `df -i` shows. Do not delete objects by hand, because \
-         snapshots share them.",
-        word(storage)
+        "Enlarge the disk or raise the quota, or run {} on the server to see what can go \
+         today. A disk that has free bytes may lack inodes, which `df -i` shows. Do not delete objects \
+         by hand, because snapshots share them.",
+        Cure::FreeStorage(storage)
     )
 }
 
-/// The advice for a primary that fails. `options` are its `location_options`.
-pub fn check_storage(storage: &str, options: &str) -> String {
+/// The advice for a primary that fails. Its record may not be at hand.
+pub fn check_storage(storage: &str, record: Option<&Storage>) -> String {
     format!(
-        "Check the storage: it must be running, and its disk must be mounted and working. If its credential has changed, \
-         run `nuthatch storage add {} --adopt {options}`.",
-        word(storage)
+        "Check the storage: it must be running, and its disk must be mounted and working. If its \
+         credential has changed, run {}.",
+        Cure::AdoptStorage(storage, record)
     )
 }
-
-/// The `location_options` of a storage whose record is not at hand.
-pub const UNKNOWN_LOCATION: &str = "--endpoint URL --credentials-file FILE";
 
 #[cfg(test)]
 mod tests {
@@ -112,7 +90,7 @@ mod tests {
             repository: protocol::ids::RepositoryId([1; 16]),
             name: "main".into(),
             endpoint: "https://nas.lan:9300".into(),
-            region: DEFAULT_REGION.into(),
+            region: "us-east-1".into(),
             bucket: "nuthatch".into(),
             prefix: "repository".into(),
             virtual_host: false,
