@@ -16,6 +16,8 @@ use protocol::failure::{Code, Failure};
 use repo::{Kind, RepoError};
 use serde_json::{Value, json};
 
+use crate::advice;
+
 /// The program's exit status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
@@ -107,6 +109,15 @@ impl CliError {
             source = error.source();
         }
         self
+    }
+
+    /// The same error, with its commands adapted to the reader.
+    pub(crate) fn rendered(&self) -> Self {
+        let mut error = self.clone();
+        for text in error.causes.iter_mut().chain(&mut error.hint).chain([&mut error.message]) {
+            *text = advice::render(text);
+        }
+        error
     }
 
     /// The exit status for this error.

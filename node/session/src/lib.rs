@@ -1,5 +1,6 @@
 //! The parts that commands and web pages share: sessions, settings, the terminal and the error type.
 
+pub mod advice;
 #[cfg(target_os = "linux")]
 pub mod child;
 pub mod create;

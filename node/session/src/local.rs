@@ -11,9 +11,10 @@ use protocol::{
 use serde::de::DeserializeOwned;
 
 use crate::{
+    advice,
     error::CliError,
     options::args::DataArgs,
-    platform::{AS_ADMIN, START_AGENT, SYSTEM_OWNER},
+    platform::{AS_ADMIN, SYSTEM_OWNER},
 };
 
 /// The agent answers from local state, so a longer wait means that it hangs.
@@ -42,7 +43,7 @@ pub async fn status(agent: &LocalLink) -> Result<Status, Failure> {
 /// Converts the failure of a call to the agent, with advice for its user.
 pub fn explain(failure: Failure) -> CliError {
     let hint = match failure.code {
-        Code::Unavailable => format!("To start the agent, run `{START_AGENT}` {AS_ADMIN}."),
+        Code::Unavailable => format!("To start the agent, run {}.", advice::start_machine_agent()),
         Code::Denied => format!("Ask your admin, or run the command {AS_ADMIN}."),
         _ => return CliError { hint: None, ..failure.into() },
     };

@@ -6,7 +6,3 @@ pub const AS_ADMIN: &str =
 
 /// The owner of the machine's data directory.
 pub const SYSTEM_OWNER: &str = if cfg!(windows) { "the system" } else { "root" };
-
-/// The command that starts the agent, now and at every boot.
-pub const START_AGENT: &str =
-    if cfg!(target_os = "linux") { "systemctl enable --now nuthatch-client" } else { "nuthatch node service install" };

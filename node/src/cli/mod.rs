@@ -8,6 +8,7 @@ use std::{ffi::OsString, process::ExitCode};
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser};
 use node_session::{
+    advice,
     error::{CliError, Exit},
     options::windows_shells,
     terminal::{
@@ -85,9 +86,10 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, ExitCode> 
     if cfg!(windows) {
         review_windows_args(&mut args)?;
     }
+    let mut program = json_help::without_keys(Cli::command);
+    let matches = program.try_get_matches_from_mut(&args).inspect(|matches| advice::remember(program, matches));
     // To clap, a request for help is an error. Only then is the complete help needed.
-    let matches = (json_help::without_keys(Cli::command).try_get_matches_from(&args))
-        .or_else(|_| commands::help::grouped().try_get_matches_from(&args));
+    let matches = matches.or_else(|_| commands::help::grouped().try_get_matches_from(&args));
     matches.and_then(|matches| Cli::from_arg_matches(&matches)).map_err(|error| {
         let wrong = error.use_stderr();
         let output = Output::new(args.iter().any(|arg| arg == "--json"));

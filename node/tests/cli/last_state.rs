@@ -151,7 +151,7 @@ fn exclusion_of_a_newer_series_is_named_with_the_snapshot_that_has_the_files() {
     let mut notes = done["notes"].as_array().unwrap().iter().filter_map(Value::as_str);
     let advice = notes.find_map(|note| note.split_once("To get them: nuthatch ")).unwrap().1;
     let command = advice.replace("DIRECTORY", &desk.fleet.file("older"));
-    desk.fleet.client("new", &command.split(' ').collect::<Vec<_>>()).well();
+    crate::fleet::run(crate::fleet::nuthatch().args(command.split(' ')).arg("--json")).well();
     desk.fleet.assert_restored("source", "older");
 }
 

@@ -50,7 +50,7 @@ fn a_lost_kit_is_replaced_and_the_client_keeps_its_name_policy_and_history() {
 
     // Follow the printed advice, which names the client.
     let advice = fleet.client("a", &["key", "export"]).json()["hint"].as_str().unwrap().to_owned();
-    assert!(advice.contains("`nuthatch key rotate --new-kit --token-file token`"), "{advice}");
+    assert!(advice.contains("`nuthatch key rotate --new-kit --token-file token --data-dir "), "{advice}");
     let named = advice.split_once("token create --recover ").unwrap().1.split(' ').next().unwrap();
     let created = token(&fleet, named, "token", &[]);
     assert!(created["client"] == before["client"] && created["notes"].to_string().contains("last seen"), "{created}");

@@ -61,7 +61,7 @@ async fn deleted_snapshot_restores_after_undelete() {
 
     let done = run(nuthatch().args(undelete).args(as_owner).args(["--yes", "--home", &fleet.file("home")]));
     assert!(done.stdout.starts_with(&format!("Restored {objects} objects")), "{done:?}");
-    assert!(done.code == 0 && done.stdout.ends_with("nuthatch storage prune main --disable --reindex\n"), "{done:?}");
+    assert!(done.code == 0 && done.stdout.contains("nuthatch storage prune main --disable --reindex"), "{done:?}");
     fleet.client("c", &["restore", "latest", &fleet.file("target")]).well();
     fleet.assert_restored("source", "target");
 

@@ -237,7 +237,8 @@ pub(super) struct Prose {
 
 impl Prose {
     pub(super) fn new(text: &str) -> Self {
-        let text = node_host::text::printable(text.trim());
+        let text = node_session::advice::render_for_fleet(text.trim());
+        let text = node_host::text::printable(&text);
         let pieces: Vec<&str> = text.split('`').collect();
         let part = |pair: &[&str]| (pair[0].to_owned(), pair.get(1).copied().unwrap_or_default().to_owned());
         Self { parts: pieces.chunks(2).map(part).collect() }

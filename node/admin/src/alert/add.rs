@@ -157,7 +157,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         Ok(session.operator.submit(vec![Payload::Target(target.clone())]).await?)
     })
     .await?;
-    output.result(TargetReport::new(&target), || {
+    output.result_with_advice(TargetReport::new(&target), || {
         let name = text::safe(&target.name);
         let argument = text::word(&target.name);
         format!("Saved the alert target {name}: {to}.\nTo test it, run: nuthatch alert test {argument}")

@@ -49,7 +49,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     .await?;
     alerts.sort_by_key(|alert| (Reverse(alert.condition.issue.severity), alert.since));
     let reports = alerts.iter().map(|alert| AlertReport { alert: AlertJson::new(alert), told: alert.notified.clone() });
-    output.result(Report { alerts: reports.collect() }, || {
+    output.result_with_advice(Report { alerts: reports.collect() }, || {
         if alerts.is_empty() && has_target {
             return "There are no alerts.".into();
         }

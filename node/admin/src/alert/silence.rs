@@ -96,7 +96,7 @@ pub async fn begin(args: Args, output: Output) -> Result<(), CliError> {
     .await?;
     let report =
         Report { client: client.client.to_string(), name: client.name.clone(), silenced_until_ms: Some(until.0) };
-    output.result(report, || {
+    output.result_with_advice(report, || {
         format!(
             "Alerts about {:?} are silenced until {}.\nThese kinds are still sent: {}.\nTo end the silence earlier, run: \
              nuthatch alert unsilence {}",
@@ -119,7 +119,7 @@ pub async fn end(args: EndArgs, output: Output) -> Result<(), CliError> {
     .await?;
     let name = &client.enrollment.name;
     let report = Report { client: client.enrollment.client.to_string(), name: name.clone(), silenced_until_ms: None };
-    output.result(report, || match client.health().and_then(|health| health.silence()) {
+    output.result_with_advice(report, || match client.health().and_then(|health| health.silence()) {
         Some(_) => format!("Alerts about {name:?} are sent again."),
         None => format!("Alerts about {name:?} were not silenced."),
     });

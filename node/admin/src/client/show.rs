@@ -96,7 +96,7 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
         route: client.health().and_then(|health| health.report).map(|(_, report)| report.route().into()),
         snapshot_list: snapshots.iter().map(snapshot).collect(),
     };
-    output.result(report, || {
+    output.result_with_advice(report, || {
         format!("{}\n{}", details(&client, domain.as_deref(), now), snapshot_table(&snapshots, &damaged))
     });
     Ok(())

@@ -101,7 +101,7 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
         home: &path,
         orchestrators: keyset.orchestrators.iter().map(Node::of).collect(),
     };
-    output.result(report, || {
+    output.result_with_advice(report, || {
         format!(
             "Created the cluster {:?} with {}.\n\
              Its keys are in {}. Keep a copy of root.json and of its passphrase.\n\

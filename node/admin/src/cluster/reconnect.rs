@@ -49,7 +49,7 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
             .await?;
     let node =
         |it: &Orchestrator| Node { name: it.name.clone(), address: it.address.clone(), node: it.id().to_string() };
-    output.result(Report { orchestrators: found.iter().map(node).collect() }, || {
+    output.result_with_advice(Report { orchestrators: found.iter().map(node).collect() }, || {
         let lines: Vec<String> =
             found.iter().map(|node| format!("{} is at {}.", text::safe(&node.name), node.address)).collect();
         format!(

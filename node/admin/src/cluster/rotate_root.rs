@@ -77,7 +77,7 @@ async fn rotate(session: &OperatorSession, args: &Args, output: Output) -> Resul
     let next = session.home.next_root_key(trust.root, &passphrase, &*session.env().rng)?;
     let keyset = session.operator.rotate_root(&root, &next).await.map_err(again)?;
     session.home.advance_root_key()?;
-    output.result(Report { acted: true, plan, root: next.public().to_string(), keyset }, || {
+    output.result_with_advice(Report { acted: true, plan, root: next.public().to_string(), keyset }, || {
         format!(
             "The root key is now {} (keyset {keyset}).\n\
              It is in {}. Make a copy of the new root.json now, and keep its passphrase.",

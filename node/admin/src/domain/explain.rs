@@ -75,7 +75,7 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
         behind: names(&clients, |client| !client.revoked && !has_newest(client)),
         exposed: names(&clients, |client| client.revoked && has_newest(client)),
     };
-    output.result(&report, || [access(&report, &domain), advice(&report)].concat().join("\n\n"));
+    output.result_with_advice(&report, || [access(&report, &domain), advice(&report)].concat().join("\n\n"));
     Ok(())
 }
 

@@ -106,7 +106,7 @@ async fn create(args: CreateArgs, output: Output) -> Result<(), CliError> {
         Ok((session.create_domain(&args.name, &storage, trust, cipher).await?, storage))
     })
     .await?;
-    output.result(
+    output.result_with_advice(
         Created { name: &domain.name, domain: domain.id.to_string(), storage, trust: trust_name(trust) },
         || {
             format!(
@@ -166,7 +166,7 @@ async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
         codec: codec_name(domain.codec),
         generation: domain.generation,
     });
-    output.result(Listing { domains: listed.collect() }, || {
+    output.result_with_advice(Listing { domains: listed.collect() }, || {
         if domains.is_empty() {
             return "There are no domains yet. Create one with `nuthatch domain create NAME`.".into();
         }
@@ -221,7 +221,9 @@ async fn remove(args: RemoveArgs, output: Output) -> Result<(), CliError> {
         let would = [format!("remove the domain {name:?}, and revoke its unused tokens")];
         if choose::decided(output, args.yes, &would, &report) {
             session.operator.remove_domain(domain).await?;
-            output.result(report, || format!("Removed the domain {name:?}. `nuthatch storage prune` frees its data."));
+            output.result_with_advice(report, || {
+                format!("Removed the domain {name:?}. `nuthatch storage prune` frees its data.")
+            });
         }
         Ok(())
     })

@@ -64,7 +64,7 @@ async fn consent(client: &mut Client, args: &Args, output: Output) -> Result<(),
     }
     client.consent(Consent { ownership, escrow }).await?;
     client.deposit().await?;
-    output.result(report, || match escrow {
+    output.result_with_advice(report, || match escrow {
         Some(_) => "This machine's keys are in escrow.".into(),
         None => "This machine no longer puts its keys in escrow.\n\
                  The keys already in escrow also decrypt later backups, until you replace them: nuthatch key rotate"

@@ -346,7 +346,7 @@ async fn print_results(session: &OperatorSession, order: &Order, status: &OrderS
     let id = order.id.short();
     let report = ResultReport { ok: status.failed == 0, order: OrderReport::new(session, order, status) };
     let activities = if output.is_json() { Default::default() } else { progress::activities(session, status).await };
-    output.result(&report, || {
+    output.result_with_advice(&report, || {
         let OrderReport { task, done, failed, waiting, clients, restore, .. } = &report.order;
         let rows = status.clients.iter().map(|(client, name, answer)| {
             let outcome = answer.as_ref().map(|answer| answer_text(order.task, answer));

@@ -134,7 +134,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         warnings: dangers(&findings).collect(),
         checks: findings.iter().map(ProbeResultJson::new).collect(),
     };
-    output.result(report, || {
+    output.result_with_advice(report, || {
         if args.start_over {
             return format!(
                 "The storage {:?} has started over and is empty.\nEvery client uploads everything again in its next \

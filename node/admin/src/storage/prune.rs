@@ -257,7 +257,7 @@ async fn schedule(
         follow(session, storage.repository, output, |domain| domain.is_reindexing).await?;
     }
     let has_retention = operator.pruning().await?.has_retention;
-    output.result(ScheduleReport { storage: name.clone(), scheduled: args.enable }, || {
+    output.result_with_advice(ScheduleReport { storage: name.clone(), scheduled: args.enable }, || {
         match (args.enable, args.reindex) {
             (true, _) => {
                 format!("{name:?} is pruned every week from now on. `nuthatch cluster status` shows the last run.")
@@ -299,7 +299,7 @@ fn report(
         records_dropped: records.map(|records| records.dropped),
         records: records.map(|records| records.records),
     };
-    output.result(report, || {
+    output.result_with_advice(report, || {
         lines.extend(after.domains.is_empty().then(|| format!("Nothing is stored in {:?} yet.", after.name)));
         lines.extend(
             waiting.map(|_| "The leader continues automatically. It waits so that running restores can finish.".into()),

@@ -127,7 +127,7 @@ async fn undelete_in(
     }
 
     let stats = s3.undelete(storage, credential, since, false).await.map_err(failed)?;
-    output.result(report(stats), || format!("Restored {}.\n{next}", restored(stats)));
+    output.result_with_advice(report(stats), || format!("Restored {}.\n{next}", restored(stats)));
     Ok(if stats.expired == 0 { Exit::Success } else { Exit::FileErrors })
 }
 

@@ -17,7 +17,10 @@ use node_host::{os, text::printable};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::error::{CliError, Exit};
+use crate::{
+    advice,
+    error::{CliError, Exit},
+};
 
 /// The most notes that one JSON object lists. Further notes go to stderr.
 const NOTES_MAX: usize = 1000;
@@ -96,6 +99,11 @@ impl Output {
         }
     }
 
+    /// A result whose text advises a command. Other results are not rendered, because they may list users' text.
+    pub fn result_with_advice(&self, object: impl Serialize, text: impl FnOnce() -> String) {
+        self.result(object, || advice::render(&text()));
+    }
+
     /// One object, if scripts read. It is printed before the next output, or when the command ends.
     pub fn object(&self, object: impl Serialize) {
         if !self.json {
@@ -115,6 +123,7 @@ impl Output {
 
     /// A remark on the result: a line on stderr, or with `--json` an item of `notes`.
     pub fn note(&self, text: &str) {
+        let text = &advice::render(text);
         let mut stdout = Stdout::lock();
         if self.json && stdout.notes.len() < NOTES_MAX {
             stdout.notes.push(text.trim().into());
@@ -139,6 +148,7 @@ impl Output {
 
     /// Prints a command's error.
     pub fn error(&self, error: &CliError) {
+        let error = error.rendered();
         if self.json {
             Stdout::lock().hold(error.json());
         } else {

@@ -10,10 +10,11 @@ use control::escrow::Consent;
 use env::Env;
 use node_host::{host_name, human, os, text::word, text_file};
 use node_session::{
+    advice,
     error::{CliError, Exit},
     keys::{custody, custody::Owner, kit},
     options::{args::DataArgs, value_parsers::label},
-    platform::{AS_ADMIN, START_AGENT},
+    platform::AS_ADMIN,
     session::{ClientSession, again, client_env},
     terminal::{input, json_help, output::Output},
 };
@@ -272,13 +273,10 @@ async fn finish(
             format!("The agent backs up according to the policy until you press Ctrl-C. To restart it: {agent}")
         }
         _ => {
-            let start = match (cfg!(target_os = "linux"), is_service_data) {
-                (true, _) => format!("{START_AGENT}\nWithout systemd: {agent}"),
-                (false, true) => START_AGENT.into(),
-                (false, false) => {
-                    format!("{agent}\nFor a service that does this, enroll {AS_ADMIN}, without --data-dir.")
-                }
-            };
+            let mut start = advice::start_agent(path);
+            if !is_service_data {
+                start += &format!("\nFor a service that does this, enroll {AS_ADMIN}, without --data-dir.");
+            }
             format!("Next, start scheduled backups: {start}\nTo back up once: nuthatch snapshot create PATH")
         }
     };
@@ -309,7 +307,7 @@ async fn finish(
         has_kit,
         started,
     };
-    output.result(report, || {
+    output.result_with_advice(report, || {
         format!(
             "{headline} as {:?} (client {}).\n\
              Enrollment time: {}\n\
@@ -333,8 +331,9 @@ async fn start_service(env: &Env, data: &Path) -> Result<bool, CliError> {
         // Many Linux machines have no systemd, or lack the unit.
         Err(_) if cfg!(target_os = "linux") => Ok(false),
         Err(error) => Err(error.hint(format!(
-            "The machine is enrolled, but makes no backups until `{START_AGENT}` succeeds. Then save its recovery kit \
-             with `nuthatch key export`."
+            "The machine is enrolled, but makes no backups until `{}` succeeds. Then save its recovery kit \
+             with `nuthatch key export`.",
+            advice::start_agent(&os::system_data_dir())
         ))),
     }
 }

@@ -15,9 +15,9 @@ use clap::Subcommand;
 use env::Env;
 use node_host::{human, text};
 use node_session::{
+    advice,
     error::{CliError, Exit},
     options::args::DataArgs,
-    platform::START_AGENT,
     render::{
         activity::{self, RunningJson},
         cause::CauseText,
@@ -152,7 +152,7 @@ pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
             Some(agent) => local_user::status(&agent, output).await,
             None => {
                 let session = data.open().await?;
-                status(session.env(), output);
+                status(session.env(), &data.path()?, output);
                 session.close(Ok(Exit::Success)).await
             }
         },
@@ -168,7 +168,7 @@ pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
 /// Runs `nuthatch status` on a machine that has no operator's directory.
 pub async fn machine_status(data: &DataArgs, output: Output) -> Result<Exit, CliError> {
     let session = data.open().await?;
-    status(session.env(), output);
+    status(session.env(), &data.path()?, output);
     output.note(
         "This is the schedule of this machine, and `nuthatch snapshots` lists its backups. For the health of the whole \
          cluster, run `nuthatch status` on the server.",
@@ -186,7 +186,7 @@ async fn pause(data: &DataArgs, lasts: Option<Duration>, output: Output) -> Resu
             session.close(saved).await?
         }
     };
-    output.result(PauseReport { paused_ms: until.map(|until| until.0) }, || match until.map(human::time) {
+    output.result_with_advice(PauseReport { paused_ms: until.map(|until| until.0) }, || match until.map(human::time) {
         Some(until) => {
             format!("Scheduled runs are paused until {until}. To resume earlier, run: nuthatch schedule resume")
         }
@@ -203,7 +203,7 @@ async fn save_pause(env: &Env, lasts: Option<Duration>) -> Result<Option<UnixMil
     Ok(until)
 }
 
-fn status(env: &Env, output: Output) {
+fn status(env: &Env, data_dir: &std::path::Path, output: Output) {
     let log = RunLog::load(env);
     let now = env.clock.now();
     let has_agent = is_scheduled(env);
@@ -239,9 +239,9 @@ fn status(env: &Env, output: Output) {
             details: failure.map(|(_, details)| details.to_owned()),
         }),
     };
-    output.result(&report, || {
+    output.result_with_advice(&report, || {
         let next = match (outlook.next_run, outlook.waits) {
-            _ if !has_agent => format!("none: the agent is not running ({START_AGENT})"),
+            _ if !has_agent => format!("none: the agent is not running ({})", advice::start_agent(data_dir)),
             (Some(at), _) if at <= now && running.is_some() => "scheduled when this one has ended".into(),
             (Some(at), Some(cause)) => activity::waiting(cause, Some(at), now),
             (Some(at), None) if at <= now => "due now".into(),

@@ -11,6 +11,7 @@ use std::{path::Path, time::Duration};
 
 use actors_client::is_scheduled;
 use env::Env;
+pub use node_session::advice::AGENT_CONFIG as CONFIG;
 use node_session::error::CliError;
 
 #[cfg(not(target_os = "linux"))]
@@ -18,8 +19,6 @@ pub use self::system::remove;
 
 /// The name of the agent's service on every system.
 pub const NAME: &str = "nuthatch-client";
-/// The agent's configuration in the data directory. Only the systemd unit has its configuration elsewhere.
-pub const CONFIG: &str = "client.toml";
 /// The agent's log in the data directory, on Windows and macOS.
 pub const LOG: &str = "agent.log";
 /// The number of seconds that the service may take to start. A virus scanner can delay a new program for long.

@@ -22,7 +22,7 @@ use axum::{
     routing::{get, post},
 };
 use node_host::{host_name, os};
-use node_session::{error::CliError, platform::START_AGENT};
+use node_session::{advice, error::CliError};
 use repo::CancellationToken;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -126,7 +126,7 @@ struct EnrolledPage {
     error: Option<PageError>,
     machine: Enrolled,
     /// The command that starts the agent, where this page cannot.
-    start_command: Option<&'static str>,
+    start_command: Option<String>,
 }
 
 #[derive(Template)]
@@ -165,7 +165,8 @@ async fn show(
     let html = match steps::enrolled(&shared.data_dir).await? {
         Some(machine) => {
             let can_start = !cfg!(target_os = "linux") && shared.data_dir == os::system_data_dir();
-            render(&EnrolledPage { page, error, machine, start_command: (!can_start).then_some(START_AGENT) })?
+            let start_command = (!can_start).then(|| advice::start_agent(&shared.data_dir));
+            render(&EnrolledPage { page, error, machine, start_command })?
         }
         None => {
             let answers = answers.unwrap_or_else(|| Answers { name: host_name(), custody: String::new() });

@@ -18,7 +18,6 @@ use node_host::{SystemClock, human, text::safe};
 use node_session::{
     error::CliError,
     local::{self, ask},
-    platform::{AS_ADMIN, START_AGENT},
     render::local_status::{self, Verdict},
 };
 use protocol::{
@@ -126,7 +125,8 @@ impl Home {
     fn without_status(page: Page, failure: &Failure) -> Self {
         if failure.code == Code::Unavailable {
             let advice = format!(
-                "Restart the computer. If that does not help, ask your admin to run `{START_AGENT}` {AS_ADMIN}."
+                "Restart the computer. If that does not help, ask your admin to run {}.",
+                node_session::advice::start_machine_agent()
             );
             let title = "The backup service is not running";
             return Self { page, tone: "critical", title, subtitle: Prose::new(&advice), details: None };

@@ -76,7 +76,7 @@ struct Status {
 /// Runs `cluster status`. It fails if some or all backups cannot be made now.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let status = OperatorSession::with(&args.home, gather).await?;
-    output.result(json::Report::of(&status), || text::render(&status, args.verbose));
+    output.result_with_advice(json::Report::of(&status), || text::render(&status, args.verbose));
     // The text already lists the issues.
     if output.is_json() {
         status.cluster_issues.problems().for_each(|problem| output.note(&format!("Problem: {}", line(problem))));

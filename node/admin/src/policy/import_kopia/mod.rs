@@ -78,7 +78,7 @@ pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
     }
     let files = files.iter().map(|(path, _)| path.to_string_lossy().into_owned()).collect();
     let report = Report { policies: export.0.len(), files, findings };
-    output.result(&report, || summary(&report, args));
+    output.result_with_advice(&report, || summary(&report, args));
     Ok(())
 }
 

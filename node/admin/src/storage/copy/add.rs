@@ -171,7 +171,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         warnings: dangers(&findings).collect(),
         checks: findings.iter().map(ProbeResultJson::new).collect(),
     };
-    output.result(report, || summary);
+    output.result_with_advice(report, || summary);
     new.settings.warn(output);
     output.note(sheet::OUTDATED);
     Ok(())

@@ -113,7 +113,7 @@ async fn promote(session: &OperatorSession, args: &Args, output: Output) -> Resu
         report.not_copied.clear();
     }
     session.operator.promote_copy(storage.repository, copy.slot).await?;
-    output.result(&report, || {
+    output.result_with_advice(&report, || {
         let next = if runs_round {
             format!("nuthatch storage copy run {0} && nuthatch storage copy remove {0} --yes", word(old))
         } else {

@@ -167,7 +167,7 @@ async fn free(session: &OperatorSession, args: &Args, output: Output) -> Result<
         unfinished: unfinished::find(session, storage.repository, &parts).await?,
         largest,
     };
-    output.result(&report, || text(&report, state.as_ref()));
+    output.result_with_advice(&report, || text(&report, state.as_ref()));
     if let Some(trash) = trash.filter(|_| in_trash.foreign > 0) {
         output.note(&foreign_trash_note(&trash, &in_trash));
     }

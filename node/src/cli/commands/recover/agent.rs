@@ -4,10 +4,9 @@ use std::path::Path;
 
 use actors_client::is_scheduled;
 use env::Env;
-use node_host::{os, text::word};
-use node_session::platform::START_AGENT;
+use node_session::advice;
 
-use crate::service::manager::{self, CONFIG};
+use crate::service::manager;
 
 /// Writes the agent's configuration if there is none, and returns a note on how backups resume.
 pub fn prepare(env: &Env, data: &Path) -> String {
@@ -17,13 +16,6 @@ pub fn prepare(env: &Env, data: &Path) -> String {
     if let Err(error) = manager::write_config(env, data) {
         return format!("Warning: scheduled backups are not set up: {error}. Fix that, and run this command again.");
     }
-    let agent = format!("nuthatch node run --config {}", word(&data.join(CONFIG).to_string_lossy()));
-    let start = if data != os::system_data_dir() {
-        agent
-    } else if cfg!(target_os = "linux") {
-        format!("{START_AGENT}\nWithout systemd: {agent}")
-    } else {
-        START_AGENT.into()
-    };
+    let start = advice::start_agent(data);
     format!("Once the files are back in place, start scheduled backups: {start}")
 }

@@ -201,7 +201,7 @@ fn report(
         web: page,
         recovery_key: unshown.map(|key| key.words.words()),
     };
-    output.result(report, || {
+    output.result_with_advice(report, || {
         let away = tcp::advice(&config);
         let kinds = if away.is_some() { "UDP and TCP" } else { "UDP" };
         let ports = match state.directory {

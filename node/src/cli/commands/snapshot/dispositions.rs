@@ -64,7 +64,7 @@ pub async fn run(args: Args, action: DispositionAction, output: Output) -> Resul
     })
     .await?;
     let snapshots: Vec<String> = ids.iter().map(ToString::to_string).collect();
-    output.result(Report { client: client.client.to_string(), snapshots }, || {
+    output.result_with_advice(Report { client: client.client.to_string(), snapshots }, || {
         let what = format!("{} of {:?}", human::counted(ids.len() as u64, "snapshot"), client.name);
         match action {
             DispositionAction::Undelete => {

@@ -207,7 +207,7 @@ fn show(args: &Args, choices: &[Choice], output: Output) {
         client_name: client.name.clone(),
     };
     let snapshots = all().map(item).collect();
-    output.result(Report { acted: args.yes, now: args.now, warnings: warnings.clone(), snapshots }, || {
+    output.result_with_advice(Report { acted: args.yes, now: args.now, warnings: warnings.clone(), snapshots }, || {
         let warnings: String = warnings.iter().map(|warning| format!("Warning: {warning}\n")).collect();
         if count == 0 {
             let is_final = choices.iter().all(|it| comparisons::warning(&it.review).is_none());

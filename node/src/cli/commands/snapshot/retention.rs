@@ -111,7 +111,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         expiring,
         snapshots: all.iter().map(item).collect(),
     };
-    output.result(report, || {
+    output.result_with_advice(report, || {
         let rules = match (&review.rules[..], is_trial) {
             ([], _) => format!("No retention is set for {:?}, so nothing expires.", client.name),
             (rules, false) => format!("Retention of {:?}: {}", client.name, rules.join(" ")),

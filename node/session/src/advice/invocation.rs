@@ -1,0 +1,174 @@
+//! The options of the running command that an advised command needs too.
+//!
+//! Invariant: a command gets only options that its definition accepts, and keeps those that it has.
+
+use clap::{Arg, ArgMatches, Command, parser::ValueSource};
+use node_host::text::{self, path_word};
+
+use super::command;
+
+/// The options with which a reading command chooses its source.
+const SOURCES: [&str; 6] = ["kit-file", "token-file", "share-file", "orchestrator", "from-copy", "from-storage"];
+/// The options that complete `--from-storage`. They name the files of secrets, never the secrets.
+const BUCKET: [&str; 11] = [
+    "bucket",
+    "prefix",
+    "region",
+    "allow-http",
+    "virtual-host",
+    "ca-file",
+    "access-key-file",
+    "secret-key-file",
+    "session-token-file",
+    "credentials-file",
+    "profile",
+];
+
+/// The subject of a piece of advice.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    ThisMachine,
+    Fleet,
+}
+
+/// The command line of this process.
+pub(super) struct Invocation {
+    program: Command,
+    /// The names of its subcommands.
+    path: Vec<String>,
+    reads_snapshots: bool,
+    /// The long name of each given option, and the option as it is typed.
+    options: Vec<(String, String)>,
+    has_sudo: bool,
+}
+
+/// An advised command with its definition.
+struct Advised<'a> {
+    definition: &'a Command,
+    path: Vec<&'a str>,
+    words: &'a [&'a str],
+}
+
+impl Invocation {
+    pub(super) fn new(program: Command, mut matches: &ArgMatches, has_sudo: bool) -> Self {
+        let mut definition = &program;
+        let mut path = Vec::new();
+        while let Some((name, below)) = matches.subcommand()
+            && let Some(subcommand) = definition.find_subcommand(name)
+        {
+            path.push(name.to_owned());
+            definition = subcommand;
+            matches = below;
+        }
+
+        // The next command inherits the environment, unless sudo clears it.
+        let is_given = |arg: &&Arg| match matches.value_source(arg.get_id().as_str()) {
+            Some(ValueSource::CommandLine) => true,
+            Some(ValueSource::EnvVariable) => has_sudo,
+            _ => false,
+        };
+        let given = definition.get_arguments().filter(is_given);
+        let options = given.filter_map(|arg| typed(arg, matches)).collect();
+        let reads_snapshots = reads_snapshots(definition);
+        Self { program, path, reads_snapshots, options, has_sudo }
+    }
+
+    pub(super) fn render(&self, scope: Scope, mut text: &str) -> String {
+        let mut rendered = String::new();
+        while let Some(found) = command::find(text) {
+            rendered += &text[..found.range.start];
+            rendered += self.complete(scope, &found.words).as_deref().unwrap_or(&text[found.range.clone()]);
+            text = &text[found.range.end..];
+        }
+        rendered + text
+    }
+
+    /// The whole command line for this reader. None if the command stays as it is.
+    fn complete(&self, scope: Scope, words: &[&str]) -> Option<String> {
+        let advised = Advised::of(&self.program, words)?;
+        let is_for_another_machine = scope == Scope::Fleet && option(advised.definition, "home").is_none();
+        if is_for_another_machine || advised.has("help") {
+            return None;
+        }
+
+        let requote =
+            |word: &&str| command::unquote(word).map_or_else(|| (*word).to_owned(), |it| text::word(&it).into_owned());
+        let needed = self.options.iter().filter(|(name, _)| self.passes_on(name, &advised, scope));
+        let (head, tail) = words.split_at(words.len() - usize::from(advised.lacks_last_value()));
+
+        let mut line = vec![if self.has_sudo { "sudo nuthatch" } else { "nuthatch" }.to_owned()];
+        line.extend(head.iter().map(requote));
+        line.extend(needed.map(|(_, typed)| typed.clone()));
+        line.extend(tail.iter().map(requote));
+        Some(line.join(" "))
+    }
+
+    /// Whether an option of this run is missing in the advised command, and means the same there.
+    fn passes_on(&self, name: &str, advised: &Advised<'_>, scope: Scope) -> bool {
+        if option(advised.definition, name).is_none() || advised.has(name) {
+            return false;
+        }
+        let are_both_in =
+            |group: &str| self.path.first().is_some_and(|it| it == group) && advised.path.first() == Some(&group);
+        match name {
+            "home" => true,
+            _ if scope == Scope::Fleet => false,
+            // These commands are for an admin, and for the recipient of a share.
+            "data-dir" => !advised.has("client") && !advised.has("share-file"),
+            // Elsewhere, it may be the configuration of another storage.
+            "config" => are_both_in("node") || self.path == advised.path,
+            "dir" => are_both_in("web"),
+            _ if SOURCES.contains(&name) || BUCKET.contains(&name) => {
+                let has_own_source = SOURCES.iter().any(|source| advised.has(source));
+                self.reads_snapshots && reads_snapshots(advised.definition) && !has_own_source
+            }
+            _ => false,
+        }
+    }
+}
+
+impl<'a> Advised<'a> {
+    /// None if the words name no command, as in "nuthatch is too old".
+    fn of(program: &'a Command, words: &'a [&'a str]) -> Option<Self> {
+        let mut definition = program;
+        let mut path = Vec::new();
+        while let Some(subcommand) = words.get(path.len()).and_then(|word| definition.find_subcommand(word)) {
+            path.push(subcommand.get_name());
+            definition = subcommand;
+        }
+        (!path.is_empty()).then_some(Self { definition, path, words })
+    }
+
+    fn has(&self, name: &str) -> bool {
+        self.words.iter().any(|word| word.strip_prefix("--").and_then(|it| it.split('=').next()) == Some(name))
+    }
+
+    /// Whether it ends with an option whose value the reader appends.
+    fn lacks_last_value(&self) -> bool {
+        let last = self.words.last().and_then(|word| option(self.definition, word.strip_prefix("--")?));
+        last.is_some_and(|arg| arg.get_action().takes_values())
+    }
+}
+
+fn option<'a>(command: &'a Command, name: &str) -> Option<&'a Arg> {
+    command.get_arguments().find(|arg| arg.get_long() == Some(name))
+}
+
+/// `--from-storage` would not show this, because an import has it too.
+fn reads_snapshots(command: &Command) -> bool {
+    option(command, "from-copy").is_some()
+}
+
+/// The long name of an option, and the option with each of its values.
+fn typed(arg: &Arg, matches: &ArgMatches) -> Option<(String, String)> {
+    let name = arg.get_long()?;
+    if !arg.get_action().takes_values() {
+        return Some((name.to_owned(), format!("--{name}")));
+    }
+    let with_value = |value: &std::ffi::OsStr| {
+        let looks_like_option = value.len() > 1 && value.as_encoded_bytes().starts_with(b"-");
+        format!("--{name}{}{}", if looks_like_option { '=' } else { ' ' }, path_word(value))
+    };
+    let each: Vec<String> = matches.get_raw(arg.get_id().as_str())?.map(with_value).collect();
+    Some((name.to_owned(), each.join(" ")))
+}

@@ -1,0 +1,72 @@
+//! Adapts advice to its reader, so that a printed command works when it is pasted after the one that printed it.
+//!
+//! Advice also comes from orchestrators and from the ledger, so this works on the text: it finds the commands, and
+//! adds this run's options, `sudo` and the quoting of this system. Rendering a text again changes nothing.
+
+mod command;
+mod invocation;
+#[cfg(all(test, unix))]
+mod tests;
+
+use std::{path::Path, sync::OnceLock};
+
+use node_host::{os, text::path_word};
+
+use self::invocation::{Invocation, Scope};
+
+/// The agent's configuration in the data directory. Only the systemd unit has its configuration elsewhere.
+pub const AGENT_CONFIG: &str = "client.toml";
+/// The directories in which a package or an admin installs a unit.
+const UNIT_DIRECTORIES: [&str; 4] =
+    ["/etc/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
+
+static INVOCATION: OnceLock<Invocation> = OnceLock::new();
+
+/// Records the command line of this process. Until then, advice is rendered as it is written.
+pub fn remember(program: clap::Command, matches: &clap::ArgMatches) {
+    INVOCATION.get_or_init(|| Invocation::new(program, matches, has_sudo()));
+}
+
+/// Renders advice about this command or this machine.
+pub fn render(text: &str) -> String {
+    render_in(Scope::ThisMachine, text)
+}
+
+/// Renders advice about the fleet. Its commands for clients are for other machines, and stay as they are.
+pub fn render_for_fleet(text: &str) -> String {
+    render_in(Scope::Fleet, text)
+}
+
+fn render_in(scope: Scope, text: &str) -> String {
+    INVOCATION.get().map_or_else(|| text.to_owned(), |invocation| invocation.render(scope, text))
+}
+
+/// The command that starts the agent of a data directory. A service exists only for that of the machine.
+pub fn start_agent(data_dir: &Path) -> String {
+    let sudo = if has_sudo() { "sudo " } else { "" };
+    let is_of_machine = data_dir == os::system_data_dir();
+    if is_of_machine && !cfg!(target_os = "linux") {
+        format!("{sudo}nuthatch node service install")
+    } else if is_of_machine && has_agent_unit() {
+        format!("{sudo}systemctl enable --now nuthatch-client")
+    } else {
+        format!("{sudo}nuthatch node run --config {}", path_word(&data_dir.join(AGENT_CONFIG)))
+    }
+}
+
+/// The same for the machine's agent, as a phrase that completes "run" for an ordinary user.
+pub fn start_machine_agent() -> String {
+    format!("`{}` {}", start_agent(&os::system_data_dir()), crate::platform::AS_ADMIN)
+}
+
+fn has_agent_unit() -> bool {
+    let has_unit = |directory: &&str| Path::new(directory).join("nuthatch-client.service").exists();
+    Path::new("/run/systemd/system").is_dir() && UNIT_DIRECTORIES.iter().any(has_unit)
+}
+
+/// Whether the reader typed `sudo nuthatch`. A shell that sudo has started needs no sudo again.
+fn has_sudo() -> bool {
+    let command = std::env::var("SUDO_COMMAND").unwrap_or_default();
+    let program = command.split(' ').next().unwrap_or_default();
+    program.ends_with("/nuthatch") && os::is_elevated()
+}
