@@ -99,11 +99,13 @@ pub(super) fn disks(view: &ClusterView<'_>, answers: &Answers, wording: &Wording
 
 pub(super) fn versions(view: &ClusterView<'_>, answers: &Answers, issues: &mut ClusterIssues) {
     let mut versions: Vec<&str> = answers.inspections.iter().flatten().map(|seen| seen.agent.as_str()).collect();
-    versions.sort_unstable();
+    // As text, 0.10.0 would sort before 0.9.0.
+    let number = |agent: &str| semver::Version::parse(agent.strip_prefix("nuthatch/")?).ok();
+    versions.sort_unstable_by_key(|agent| (number(agent), *agent));
     versions.dedup();
     if let [oldest, .., newest] = versions[..] {
         let nodes = view.nodes.iter().zip(&answers.inspections);
-        let outdated = nodes.filter(|(_, seen)| seen.as_ref().is_ok_and(|seen| seen.agent == oldest));
+        let outdated = nodes.filter(|(_, seen)| seen.as_ref().is_ok_and(|seen| seen.agent != newest));
         let names: Vec<&str> = outdated.map(|((node, _), _)| node.name.as_str()).collect();
         issues.raise(
             IssueKind::Versions,
