@@ -1,4 +1,6 @@
 //! A small cluster for tests: keys from numbers, records signed by them.
+//!
+//! `node/tests/cli/cures` includes this file too, so it uses only the public interface of this crate.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +18,7 @@ use protocol::{
     time::UnixMillis,
 };
 
-use crate::{Ledger, ledger::PartKey};
+use super::{Ledger, ledger::PartKey, policy::Policies};
 
 pub const ROOT: u8 = 1;
 pub const ADMINS: [u8; 2] = [10, 11];
@@ -276,7 +278,7 @@ pub fn commit_of(lease: &Lease, complete: bool) -> CommitFacts {
 }
 
 /// The records of these policies in their order, and last that of their index.
-pub fn policy_records(number: u64, policies: &crate::policy::Policies) -> Vec<Record> {
+pub fn policy_records(number: u64, policies: &Policies) -> Vec<Record> {
     use protocol::record::{Policy, PolicyIndex};
     let mut index = PolicyIndex { number, ..PolicyIndex::default() };
     let mut records = Vec::new();

@@ -18,7 +18,7 @@ use super::{
 };
 
 /// The HTTP receiver refuses every message with this word.
-const REFUSED: &str = "unwelcome";
+pub const REFUSED: &str = "unwelcome";
 
 /// A local server that records incoming messages until the tests end.
 #[derive(Clone)]
@@ -189,7 +189,7 @@ fn unusable_options_of_a_target_are_refused() {
 
 /// The detection of the forgery is tested in the simulator, with a planted fault.
 #[test]
-fn forged_ledger_alert_lasts_until_it_is_cleared() {
+pub fn forged_ledger_alert_lasts_until_it_is_cleared() {
     let mut cluster = Cluster::of_three();
     let web = Receiver::new(Receiver::http);
     cluster.fleet.operator(&["alert", "add", "hook", "--webhook", &format!("http://{}/", web.address)]).well();

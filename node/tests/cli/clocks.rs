@@ -26,7 +26,7 @@ fn is_today(date: &Value) {
 
 #[test]
 #[ignore = "needs libfaketime"]
-fn a_clock_that_was_wrong_for_a_moment_is_undone() {
+pub fn a_clock_that_was_wrong_for_a_moment_is_undone() {
     let mut fleet = Fleet::ready();
     fleet.enroll("early", &fleet.token(&[])).well();
     let lasting = fleet.token(&["--expires", "3000d"]);

@@ -47,7 +47,7 @@ fn orchestrators_change_address_in_turn_without_intervention() {
 }
 
 #[test]
-fn all_move_at_once_and_one_new_address_is_enough() {
+pub fn all_move_at_once_and_one_new_address_is_enough() {
     let mut cluster = Cluster::of_three();
     cluster.fleet.enroll("c", &cluster.fleet.token(&[])).well();
     back_up(&cluster, "first\n").well();

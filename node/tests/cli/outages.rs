@@ -288,7 +288,7 @@ fn loss_of_a_recent_pack_also_reveals_lost_old_packs() {
 }
 
 #[test]
-fn a_storage_that_is_lost_for_good_starts_over_with_all_clients() {
+pub fn a_storage_that_is_lost_for_good_starts_over_with_all_clients() {
     let outage = Outage::new();
     let before = outage.back_up("a")["snapshot"].as_str().unwrap().to_owned();
     let alive = outage.fleet.add_storage("main", &["--start-over", "--yes"]);

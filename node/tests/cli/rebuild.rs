@@ -64,7 +64,7 @@ fn restore(cluster: &Cluster, snapshot: &Value, target: &str) -> String {
 }
 
 #[test]
-fn cluster_is_rebuilt_after_losing_all_orchestrators() {
+pub fn cluster_is_rebuilt_after_losing_all_orchestrators() {
     let (mut cluster, first) = at_work();
     let unused = cluster.fleet.token(&["--name", "unused"]);
     cluster.wait_status(|status| status["backup"]["clients"] == 1);

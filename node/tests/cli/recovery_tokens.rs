@@ -176,7 +176,7 @@ async fn an_interrupted_replacement_resumes_with_the_same_kit_although_its_token
 }
 
 #[test]
-fn escrow_and_a_token_replace_a_machine_without_a_storage_credential() {
+pub fn escrow_and_a_token_replace_a_machine_without_a_storage_credential() {
     let fleet = Fleet::ready();
     let key = escrow(&fleet, &["create", "--parts", "2", "--needed", "2", "--output", "parts"]);
     fleet.rooted(&["escrow", "set", "laptops", key["key"].as_str().unwrap(), "--yes"]).well();

@@ -12,7 +12,7 @@ use super::{
 
 #[tokio::test]
 #[ignore = "needs Ceph RGW"]
-async fn deleted_snapshot_restores_after_undelete() {
+pub async fn deleted_snapshot_restores_after_undelete() {
     let fleet = Fleet::waiting();
     let [endpoint, owner_key, owner_secret, minter] =
         ["S3_ENDPOINT", "S3_ACCESS_KEY", "S3_SECRET_KEY", "S3_MINTER_ID"].map(|name| var(name).expect(name));

@@ -2,12 +2,13 @@
 
 use std::{io::Write as _, process::Stdio};
 
+use control::advice::Cure;
 use serde_json::Value;
 
 use crate::{
     agent::eventually,
     fleet::{Fleet, nuthatch, run},
-    manual::advice::commands::commands,
+    manual::advice::commands::{commands, is_placeholder},
 };
 
 /// A health issue that the program has reported.
@@ -57,7 +58,7 @@ impl<'a> Issue<'a> {
         let answer = self.fleet.operator(&self.listing).json();
         let has_no_verdict = |issue: &Value| issue["kind"] == "no_quorum" || issue["kind"] == "no_leader";
         match answer[self.key].as_array() {
-            Some(issues) if !issues.iter().any(has_no_verdict) => Ok(issues.clone()),
+            Some(issues) if self.kind == "no_quorum" || !issues.iter().any(has_no_verdict) => Ok(issues.clone()),
             _ => Err(answer),
         }
     }
@@ -70,6 +71,11 @@ pub struct Advice<'a> {
 }
 
 impl<'a> Advice<'a> {
+    /// Advice that no command has printed, because its issue cannot be provoked here.
+    pub fn given(fleet: &'a Fleet, text: impl ToString) -> Self {
+        Self { fleet, text: text.to_string() }
+    }
+
     /// The output of an operator's command, which must end with this exit code.
     #[track_caller]
     pub fn printed(fleet: &'a Fleet, args: &[&str], exit: i32) -> Self {
@@ -92,9 +98,10 @@ impl<'a> Advice<'a> {
     }
 
     fn find(&self, subcommand: &str) -> Option<Step<'a>> {
-        let wanted: Vec<String> = subcommand.split(' ').map(str::to_owned).collect();
+        let wanted: Vec<String> = subcommand.split_whitespace().map(str::to_owned).collect();
         let args = commands(&self.text, |_| false).into_iter().find(|args| args.starts_with(&wanted))?;
-        Some(Step { fleet: self.fleet, args, machine: None, input: String::new() })
+        let placeholders = args.iter().filter(|arg| is_placeholder(arg)).cloned().collect();
+        Some(Step { fleet: self.fleet, args, placeholders, machine: None, input: String::new(), exit: 0 })
     }
 }
 
@@ -103,11 +110,19 @@ impl<'a> Advice<'a> {
 pub struct Step<'a> {
     fleet: &'a Fleet,
     args: Vec<String>,
+    /// The arguments that the test must replace.
+    placeholders: Vec<String>,
     machine: Option<&'a str>,
     input: String,
+    exit: i32,
 }
 
 impl<'a> Step<'a> {
+    /// The only command of a cure.
+    pub fn of(fleet: &'a Fleet, cure: Cure<'_>) -> Self {
+        Advice::given(fleet, cure).command("")
+    }
+
     /// Runs it on a client, which has no operator's directory.
     pub fn on(self, machine: &'a str) -> Self {
         Self { machine: Some(machine), ..self }
@@ -116,6 +131,11 @@ impl<'a> Step<'a> {
     /// Gives it this on standard input.
     pub fn typing(self, input: &str) -> Self {
         Self { input: input.to_owned(), ..self }
+    }
+
+    /// Expects this exit code, from a command that is advised to show a cause.
+    pub fn exiting(self, exit: i32) -> Self {
+        Self { exit, ..self }
     }
 
     /// Replaces a placeholder, such as `PATH`.
@@ -144,6 +164,9 @@ impl<'a> Step<'a> {
 
     #[track_caller]
     fn run_once(&self) -> Advice<'a> {
+        let unfilled = self.args.iter().find(|arg| self.placeholders.contains(arg));
+        assert_eq!(unfilled, None, "`nuthatch {}` has a placeholder", self.args.join(" "));
+
         // The environment selects the machine, so that the command line stays as it was advised.
         let home = if self.machine.is_some() { "absent" } else { "home" };
         let mut command = nuthatch();
@@ -156,7 +179,7 @@ impl<'a> Step<'a> {
         let output = child.wait_with_output().unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         eprintln!("$ nuthatch {}\n{text}", self.args.join(" "));
-        assert!(output.status.success(), "`nuthatch {}` failed: {text}", self.args.join(" "));
+        assert_eq!(output.status.code(), Some(self.exit), "`nuthatch {}`: {text}", self.args.join(" "));
         Advice { fleet: self.fleet, text }
     }
 }

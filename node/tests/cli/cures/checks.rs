@@ -13,7 +13,7 @@ use crate::{
 };
 
 #[test]
-fn scheduled_checks_state_what_they_read_and_find_a_flipped_bit() {
+pub fn scheduled_checks_state_what_they_read_and_find_a_flipped_bit() {
     let mut fleet = cluster();
     serve_metrics(&mut fleet);
     enroll(&fleet, "laptop", &["schedule=manual", "verify=every 1s", "verify_read=50%"]);

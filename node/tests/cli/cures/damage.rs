@@ -15,7 +15,7 @@ use crate::{
 };
 
 #[test]
-fn damage_is_repaired_from_the_advised_copy_and_in_the_copy() {
+pub fn damage_is_repaired_from_the_advised_copy_and_in_the_copy() {
     let fleet = cluster();
     enroll(&fleet, "laptop", &["schedule=manual"]);
     back_up(&fleet, 1);
@@ -54,7 +54,7 @@ fn damage_is_repaired_from_the_advised_copy_and_in_the_copy() {
 }
 
 #[test]
-fn damage_that_a_prune_finds_is_reported_until_the_snapshot_is_given_up() {
+pub fn damage_that_a_prune_finds_is_reported_until_the_snapshot_is_given_up() {
     let fleet = cluster();
     enroll(&fleet, "laptop", &["schedule=manual"]);
     let lost = back_up(&fleet, 1);
@@ -76,14 +76,14 @@ fn damage_that_a_prune_finds_is_reported_until_the_snapshot_is_given_up() {
 }
 
 /// Backs up files that depend on `seed`, and returns the snapshot's id.
-fn back_up(fleet: &Fleet, seed: u64) -> String {
+pub fn back_up(fleet: &Fleet, seed: u64) -> String {
     plant(&fleet.path("laptop-files"), 1, seed);
     let made = fleet.client("laptop", &["backup"]).well();
     published(fleet);
     made["snapshot"].as_str().unwrap().to_owned()
 }
 
-fn largest(files: Vec<PathBuf>) -> PathBuf {
+pub fn largest(files: Vec<PathBuf>) -> PathBuf {
     files.into_iter().max_by_key(|path| fs::metadata(path).map_or(0, |found| found.len())).unwrap()
 }
 

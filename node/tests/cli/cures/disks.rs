@@ -95,7 +95,7 @@ fn advice_cures_the_wrong_disk_no_disk_and_a_lost_disk() {
 
 #[test]
 #[ignore = "needs root"]
-fn advice_cures_a_formatted_a_full_and_a_small_disk() {
+pub fn advice_cures_a_formatted_a_full_and_a_small_disk() {
     let fleet = cluster_with_laptop();
     let videos = fleet.path("laptop-files/videos");
     plant(&fleet.path("laptop-files/lasting"), 2, 1);

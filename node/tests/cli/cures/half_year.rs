@@ -37,11 +37,13 @@ struct Home {
     weeks: BTreeMap<String, usize>,
     /// The snapshots that a disk has listed after a round.
     held: BTreeSet<String>,
+    /// The advised commands that failed or could not be completed.
+    failures: Vec<String>,
 }
 
 #[test]
 #[ignore = "takes minutes"]
-fn two_rotating_disks_lose_nothing_and_the_cluster_ends_healthy() {
+pub fn two_rotating_disks_lose_nothing_and_the_cluster_ends_healthy() {
     let mut home = Home::set_up();
     for week in 1..=WEEKS {
         eprintln!("week {week}");
@@ -62,6 +64,7 @@ fn two_rotating_disks_lose_nothing_and_the_cluster_ends_healthy() {
         home.follow_status();
     }
 
+    assert!(home.failures.is_empty(), "{}", home.failures.join("\n"));
     let listed = home.listed("");
     let purged = &(&home.held - &listed) - &home.listed("--forgotten");
     assert!(!purged.is_empty(), "no prune has purged a snapshot");
@@ -77,7 +80,8 @@ fn two_rotating_disks_lose_nothing_and_the_cluster_ends_healthy() {
 impl Home {
     fn set_up() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let mut home = Self { server: None, dir, week: 0, weeks: BTreeMap::new(), held: BTreeSet::new() };
+        let mut home =
+            Self { server: None, dir, week: 0, weeks: BTreeMap::new(), held: BTreeSet::new(), failures: Vec::new() };
         home.set_clock(0);
         put(&home.path("passphrase"), "correct horse battery staple\n");
         write_files(&home.path("source"), 0);
@@ -189,6 +193,11 @@ impl Home {
         }
         let text = done.stdout + &done.stderr;
         eprintln!("$ nuthatch {}\n{text}", args.join(" "));
+        // `verify` is advised to list the losses, which its exit code reports too.
+        let has_listed_losses = args[0] == "verify" && text.contains("damaged or missing object");
+        if done.code != 0 && !has_listed_losses {
+            self.failures.push(format!("week {}: `{}` failed: {text}", self.week, args.join(" ")));
+        }
         if let Some(disk) = disk {
             fs::rename(self.path("usb"), self.path(disk)).unwrap();
             self.held.extend(self.listed(&format!("--kit-file kit --from-storage {disk}")));
@@ -228,7 +237,13 @@ impl Home {
             for id in lost.keys() {
                 self.follow(&with("ID", id));
             }
-        } else if !line.starts_with("order") && !args.iter().any(|arg| is_placeholder(arg)) {
+        } else if line.starts_with("node restore-trash") {
+            self.follow(&with("FILE", "home/server.toml"));
+        } else if line.starts_with("storage undelete") {
+            // The advice gives this step for buckets only.
+        } else if args.iter().any(|arg| is_placeholder(arg)) {
+            self.failures.push(format!("week {}: `{line}` has an unknown placeholder", self.week));
+        } else {
             self.follow(args);
         }
     }

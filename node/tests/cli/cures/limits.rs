@@ -6,7 +6,7 @@ use super::{advice::Issue, cluster};
 use crate::fleet::put;
 
 #[test]
-fn advice_cures_too_many_policies() {
+pub fn advice_cures_too_many_policies() {
     let fleet = cluster();
     // Long names fill the index with fewer policies.
     let file = |directory: &str, number: usize| fleet.path(&format!("{directory}/tag/t{number:059}.toml"));

@@ -32,7 +32,7 @@ fn back_up(fleet: &Fleet, seed: u64) {
 }
 
 /// Starts a second built-in storage, which accepts the primary's credential.
-fn start_far(fleet: &Fleet) -> Node {
+pub fn start_far(fleet: &Fleet) -> Node {
     let config = fleet.path("far.toml");
     let primary = fs::read_to_string(fleet.path("storage.toml")).unwrap();
     let address = fleet.storage.said[0].trim_start_matches("http://");
@@ -65,7 +65,7 @@ fn is_complete(fleet: &Fleet) -> bool {
 }
 
 #[test]
-fn advice_cures_a_copy_whose_bucket_expires_or_deletes_at_once() {
+pub fn advice_cures_a_copy_whose_bucket_expires_or_deletes_at_once() {
     let fleet = with_snapshot();
     let far = start_far(&fleet);
     let proxy = Proxy::start(&far.said[0], &[Quirk::Expiration, Quirk::NoTrash]);
@@ -89,7 +89,7 @@ fn advice_cures_a_copy_whose_bucket_expires_or_deletes_at_once() {
 }
 
 #[tokio::test]
-async fn advice_cures_an_emptied_and_a_stopped_copy() {
+pub async fn advice_cures_an_emptied_and_a_stopped_copy() {
     let fleet = with_snapshot();
     let mut far = start_far(&fleet);
     add_far(&fleet, &far.said[0]);
@@ -125,7 +125,7 @@ async fn advice_cures_an_emptied_and_a_stopped_copy() {
 }
 
 #[test]
-fn advice_cures_a_missing_and_a_late_copy() {
+pub fn advice_cures_a_missing_and_a_late_copy() {
     let fleet = with_snapshot();
     fs::create_dir(fleet.path("usb")).unwrap();
     add_usb(&fleet);

@@ -6,10 +6,11 @@ use super::{advice::Issue, cluster, enroll};
 use crate::{
     fleet::{Fleet, put},
     shared::{objects, plant},
+    trees::restored_path,
 };
 
 #[test]
-fn late_machine_recovers_once_its_agent_is_started_or_resumed() {
+pub fn late_machine_recovers_once_its_agent_is_started_or_resumed() {
     let fleet = cluster();
     // Each backup ends the lateness for a moment only. They repeat, so a slow machine gets to see that too.
     enroll(&fleet, "laptop", &["schedule=every 1s", "overdue=3s"]);
@@ -26,7 +27,7 @@ fn late_machine_recovers_once_its_agent_is_started_or_resumed() {
 }
 
 #[test]
-fn advice_cures_failing_incomplete_and_empty_backups() {
+pub fn advice_cures_failing_incomplete_and_empty_backups() {
     let fleet = cluster();
     failing_for_a_missing_source(&fleet);
     file_errors_for_an_unmounted_disk(&fleet);
@@ -80,7 +81,7 @@ fn empty_for_an_exclusion(fleet: &Fleet) {
 }
 
 #[test]
-fn advice_cures_a_missing_kit_a_hold_and_a_reached_quota() {
+pub fn advice_cures_a_missing_kit_a_hold_and_a_reached_quota() {
     let fleet = cluster();
     no_kit(&fleet);
     held_after_an_intended_deletion(&fleet);
@@ -88,7 +89,7 @@ fn advice_cures_a_missing_kit_a_hold_and_a_reached_quota() {
 }
 
 #[test]
-fn advice_cures_a_kit_that_somebody_else_has_used() {
+pub fn advice_cures_a_kit_that_somebody_else_has_used() {
     let fleet = cluster();
     enroll(&fleet, "exposed", &[]);
     let kit = crate::kits::keep(&fleet, "exposed", "kit");
@@ -121,7 +122,10 @@ fn held_after_an_intended_deletion(fleet: &Fleet) {
     fleet.client("tidy", &["backup"]).well();
     let held = Issue::of_machine(fleet, "tidy", "held");
 
-    let preview = held.advice("have shrunk").command("snapshot retention").run();
+    let advice = held.advice("have shrunk");
+    advice.command("restore").on("tidy").filling("restored", &fleet.file("back")).run();
+    assert!(restored_path(&fleet.path("tidy-files/videos"), &fleet.path("back")).is_dir());
+    let preview = advice.command("snapshot retention").run();
     preview.says("changed nothing").command("snapshot retention").run();
     held.assert_clears();
 }
@@ -163,7 +167,7 @@ fn quota_that_is_too_low(fleet: &Fleet) {
 }
 
 #[test]
-fn damaged_snapshot_is_repaired_by_the_advised_backup() {
+pub fn damaged_snapshot_is_repaired_by_the_advised_backup() {
     let fleet = cluster();
     enroll(&fleet, "laptop", &["schedule=manual"]);
     enroll(&fleet, "other", &[]);

@@ -4,14 +4,20 @@
 
 mod advice;
 mod checks;
+mod coverage;
 mod damage;
 mod disks;
+mod fleet;
 mod half_year;
+mod judged;
 mod limits;
 mod locations;
 mod machines;
+mod orchestrators;
+mod pasted;
 mod space;
 mod storages;
+mod upkeep;
 
 use super::fleet::{Fleet, put};
 

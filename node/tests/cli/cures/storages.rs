@@ -10,7 +10,7 @@ use crate::{
 };
 
 #[test]
-fn advice_cures_a_full_and_an_unreachable_storage() {
+pub fn advice_cures_a_full_and_an_unreachable_storage() {
     let mut fleet = cluster();
     enroll(&fleet, "laptop", &[]);
     plant(&fleet.path("laptop-files"), 1, 1);

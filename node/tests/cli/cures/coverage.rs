@@ -1,0 +1,178 @@
+//! Names the test of each health issue and of each cure.
+//!
+//! Invariant: neither match has a wildcard, so a new issue or cure does not compile until it has a test.
+
+use control::advice::Cure;
+use protocol::replicated::IssueKind;
+
+use self::Test::{Followed, Judged, StepsOnly, Typed};
+use super::{
+    checks, damage, disks, fleet, half_year, judged, limits, locations, machines, orchestrators, pasted, storages,
+    upkeep,
+};
+
+/// A test function, by how much it shows.
+#[allow(dead_code, reason = "the compiler checks that the function exists, and the test harness runs it")]
+enum Test {
+    /// Real processes have the problem, and the printed advice ends it.
+    Followed(fn()),
+    /// The same, but the test has its own copy of the steps.
+    Typed(fn()),
+    /// The advised commands succeed on a real cluster, which does not have the problem.
+    StepsOnly(fn()),
+    /// No process runs. `control` reports the issue until its facts show the effect of the advice.
+    Judged(fn()),
+}
+
+fn test_of_issue(kind: &IssueKind) -> Test {
+    match kind {
+        IssueKind::Late => Followed(machines::late_machine_recovers_once_its_agent_is_started_or_resumed),
+        IssueKind::Damaged => Followed(machines::damaged_snapshot_is_repaired_by_the_advised_backup),
+        IssueKind::Failing | IssueKind::FileErrors | IssueKind::Empty => {
+            Followed(machines::advice_cures_failing_incomplete_and_empty_backups)
+        }
+        IssueKind::NoKit | IssueKind::Held | IssueKind::Quota => {
+            Followed(machines::advice_cures_a_missing_kit_a_hold_and_a_reached_quota)
+        }
+        IssueKind::ReadByKit => Followed(machines::advice_cures_a_kit_that_somebody_else_has_used),
+        IssueKind::CheckFailed => Followed(checks::scheduled_checks_state_what_they_read_and_find_a_flipped_bit),
+        IssueKind::Silenced | IssueKind::Manual | IssueKind::Paused => {
+            Followed(fleet::advice_cures_the_states_of_a_schedule)
+        }
+        IssueKind::TokenOverused | IssueKind::Forgotten | IssueKind::Cloned | IssueKind::Unreached => {
+            Followed(fleet::advice_cures_the_misuse_of_tokens_keys_and_targets)
+        }
+        IssueKind::StorageFull | IssueKind::StorageLow | IssueKind::StorageUnreachable => {
+            Followed(storages::advice_cures_a_full_and_an_unreachable_storage)
+        }
+        IssueKind::ObjectsDamaged => Followed(damage::damage_is_repaired_from_the_advised_copy_and_in_the_copy),
+        IssueKind::NoStorage | IssueKind::Prune | IssueKind::CopyDamaged | IssueKind::Archived => {
+            Followed(upkeep::advice_cures_a_missing_storage_a_stopped_prune_a_failed_sweep_and_archived_packs)
+        }
+        IssueKind::Lifecycle | IssueKind::Configuration => {
+            Followed(locations::advice_cures_a_copy_whose_bucket_expires_or_deletes_at_once)
+        }
+        IssueKind::CopyFailing => Followed(locations::advice_cures_an_emptied_and_a_stopped_copy),
+        IssueKind::NoCopy | IssueKind::CopyLate => Followed(locations::advice_cures_a_missing_and_a_late_copy),
+        IssueKind::Limit => Followed(limits::advice_cures_too_many_policies),
+        IssueKind::NoQuorum | IssueKind::OrchestratorDown => {
+            Followed(orchestrators::advice_cures_a_lost_quorum_and_a_lost_orchestrator)
+        }
+        IssueKind::Outdated | IssueKind::Behind | IssueKind::UpgradeFailed | IssueKind::Policy => {
+            Judged(judged::ledger_state::an_upgrade_cures_the_issues_of_an_old_program)
+        }
+        IssueKind::Inconsistent | IssueKind::CloudOnly | IssueKind::Missed => {
+            Judged(judged::ledger_state::a_flawless_backup_ends_the_issues_of_the_last_one)
+        }
+        IssueKind::Unchecked | IssueKind::Unscheduled => {
+            Judged(judged::ledger_state::advice_cures_overdue_checks_and_schedules)
+        }
+        IssueKind::Repaired => Judged(judged::ledger_state::the_warning_about_a_repair_ends_after_a_week),
+        IssueKind::NoLeader
+        | IssueKind::Rebuilding
+        | IssueKind::OrchestratorDisk
+        | IssueKind::Network
+        | IssueKind::Membership
+        | IssueKind::Lagging
+        | IssueKind::Clocks
+        | IssueKind::LeasesOverdue
+        | IssueKind::LedgerBackup
+        | IssueKind::Versions => Judged(judged::cluster::the_advised_steps_end_the_issues_of_orchestrators),
+        IssueKind::Integrity => {
+            StepsOnly(upkeep::advice_cures_a_missing_storage_a_stopped_prune_a_failed_sweep_and_archived_packs)
+        }
+        IssueKind::Unfounded => Typed(crate::alerts::forged_ledger_alert_lasts_until_it_is_cleared),
+        IssueKind::Other(name) => panic!("this release does not detect {name}"),
+    }
+}
+
+#[allow(dead_code, reason = "the compiler checks that the match is exhaustive")]
+fn test_of_cure(cure: Cure<'_>) -> Test {
+    match cure {
+        Cure::BackUp(..) => Followed(machines::damaged_snapshot_is_repaired_by_the_advised_backup),
+        Cure::Diagnose(..) | Cure::ExplainPolicy(..) | Cure::TestPolicy(..) => {
+            Followed(machines::advice_cures_failing_incomplete_and_empty_backups)
+        }
+        Cure::SetPolicy(..)
+        | Cure::ListSnapshots(..)
+        | Cure::ReleaseHolds(..)
+        | Cure::Forget(..)
+        | Cure::Restore(..)
+        | Cure::ExportKit
+        | Cure::CheckKit
+        | Cure::MeasureUsage(..) => Followed(machines::advice_cures_a_missing_kit_a_hold_and_a_reached_quota),
+        Cure::ReplaceKit => Followed(machines::advice_cures_a_kit_that_somebody_else_has_used),
+        Cure::Check(..) => Followed(checks::scheduled_checks_state_what_they_read_and_find_a_flipped_bit),
+        Cure::Unsilence(..) | Cure::SetForClient(..) | Cure::Pause(..) | Cure::Resume(..) => {
+            Followed(fleet::advice_cures_the_states_of_a_schedule)
+        }
+        Cure::ListTokens | Cure::RevokeToken | Cure::Undelete(..) | Cure::Separate | Cure::TestAlert(..) => {
+            Followed(fleet::advice_cures_the_misuse_of_tokens_keys_and_targets)
+        }
+        Cure::AdoptStorage(..) | Cure::FreeStorage(..) | Cure::SetCapacity(..) => {
+            Followed(storages::advice_cures_a_full_and_an_unreachable_storage)
+        }
+        Cure::RunCopy(..) => Followed(damage::damage_is_repaired_from_the_advised_copy_and_in_the_copy),
+        Cure::ForgetNow(..) => Followed(damage::damage_that_a_prune_finds_is_reported_until_the_snapshot_is_given_up),
+        Cure::AddStorage | Cure::Prune(..) | Cure::PruneNow(..) => {
+            Followed(upkeep::advice_cures_a_missing_storage_a_stopped_prune_a_failed_sweep_and_archived_packs)
+        }
+        Cure::SweepCopy(..) => Followed(locations::advice_cures_a_copy_whose_bucket_expires_or_deletes_at_once),
+        Cure::RestoreTrash | Cure::AdoptCopy(..) => Followed(locations::advice_cures_an_emptied_and_a_stopped_copy),
+        Cure::AddDisk(..) => Followed(locations::advice_cures_a_missing_and_a_late_copy),
+        Cure::FreeCopy(..) => Followed(disks::advice_cures_a_formatted_a_full_and_a_small_disk),
+        Cure::Refill(..) => Followed(half_year::two_rotating_disks_lose_nothing_and_the_cluster_ends_healthy),
+        Cure::ExportPolicies | Cure::ApplyPolicies => Followed(limits::advice_cures_too_many_policies),
+        Cure::ReplaceOrchestrator(..) => Followed(orchestrators::advice_cures_a_lost_quorum_and_a_lost_orchestrator),
+        Cure::Enroll => Followed(pasted::advice_works_when_it_is_pasted_after_a_command_with_other_directories),
+        Cure::AllowArchive
+        | Cure::EnablePrunes(..)
+        | Cure::DisablePrunes(..)
+        | Cure::AddBucket(..)
+        | Cure::ReadCopy(..) => {
+            StepsOnly(upkeep::advice_cures_a_missing_storage_a_stopped_prune_a_failed_sweep_and_archived_packs)
+        }
+        Cure::Status
+        | Cure::ClusterStatus
+        | Cure::ListClients
+        | Cure::ShowClient(..)
+        | Cure::PolicyHistory
+        | Cure::ListCopies
+        | Cure::ShowLatest
+        | Cure::DryRun
+        | Cure::Verify
+        | Cure::VerifyData
+        | Cure::ScheduleStatus
+        | Cure::Recover
+        | Cure::RecoverWithNewKit
+        | Cure::RevokeClient(..) => {
+            StepsOnly(fleet::the_commands_that_show_a_cause_or_replace_a_machine_run_as_advised)
+        }
+        Cure::RecoveryToken | Cure::RecoverByToken => {
+            Typed(crate::recovery_tokens::escrow_and_a_token_replace_a_machine_without_a_storage_credential)
+        }
+        Cure::Consent => Typed(crate::escrow::personal_machine_uses_an_escrow_key_only_with_consent),
+        Cure::StartOver(..) => Typed(crate::outages::a_storage_that_is_lost_for_good_starts_over_with_all_clients),
+        Cure::UndeleteObjects(..) => Typed(crate::undelete::deleted_snapshot_restores_after_undelete),
+        Cure::Reconnect => Typed(crate::moves::all_move_at_once_and_one_new_address_is_enough),
+        Cure::Rebuild => Typed(crate::rebuild::cluster_is_rebuilt_after_losing_all_orchestrators),
+        Cure::SetTime => Typed(crate::clocks::a_clock_that_was_wrong_for_a_moment_is_undone),
+    }
+}
+
+#[test]
+fn the_manual_names_the_issues_whose_printed_advice_no_process_follows() {
+    let page = include_str!("../../../../docs/testing.md");
+    for kind in IssueKind::ALL {
+        let expected = match test_of_issue(&kind) {
+            Followed(_) => None,
+            Typed(_) => Some("Typed"),
+            StepsOnly(_) => Some("StepsOnly"),
+            Judged(_) => Some("Judged"),
+        };
+        let lists_kind = |level: &&str| {
+            page.lines().any(|row| row.starts_with(&format!("| `{level}` |")) && row.contains(&format!("`{kind}`")))
+        };
+        assert_eq!(["Typed", "StepsOnly", "Judged"].into_iter().find(lists_kind), expected, "{kind}");
+    }
+}

@@ -1,0 +1,99 @@
+//! The cures for the issues of a storage from its creation to its prunes and sweeps.
+
+use std::fs;
+
+use control::{advice::Cure, health::issues};
+
+use super::{
+    advice::{Advice, Issue, Step},
+    damage::{back_up, largest},
+    enroll,
+    locations::start_far,
+};
+use crate::{
+    agent::eventually, fleet::Fleet, providers::proxy::Proxy, retention::admin, shared::objects, trees::files_below,
+};
+
+#[test]
+pub fn advice_cures_a_missing_storage_a_stopped_prune_a_failed_sweep_and_archived_packs() {
+    let fleet = Fleet::waiting();
+    fleet.init(&fleet.orchestrator.said[1]).well();
+    let proxy = Proxy::start(&fleet.storage.said[0], &[]);
+    let mut far = start_far(&fleet);
+
+    let no_storage = Issue::of_cluster(&fleet, "no_storage");
+    add_location(&fleet, no_storage.advice("has no storage").command("storage add"), "main", &proxy.endpoint);
+    no_storage.assert_clears();
+
+    admin(&fleet, "domain create laptops").well();
+    let fleet = fleet.with_source(&[]);
+    enroll(&fleet, "laptop", &[]);
+    back_up(&fleet, 1);
+    stopped_prune(&fleet);
+
+    add_location(&fleet, Step::of(&fleet, Cure::AddBucket("main")), "far", &far.said[0]);
+    failed_sweep(&fleet);
+    far.kill();
+    archived_packs(&fleet, &proxy);
+}
+
+fn add_location(fleet: &Fleet, step: Step<'_>, name: &str, endpoint: &str) {
+    let url = format!("{endpoint}/bucket/fleet");
+    step.filling("NAME", name).filling("URL", &url).filling("FILE", &fleet.file("key")).run();
+}
+
+fn stopped_prune(fleet: &Fleet) {
+    let packs = objects(fleet, "/pack/");
+    let contents: Vec<Vec<u8>> = packs.iter().map(|pack| fs::read(pack).unwrap()).collect();
+    packs.iter().for_each(|pack| fs::remove_file(pack).unwrap());
+    Step::of(fleet, Cure::EnablePrunes("main")).run();
+    assert_eq!(admin(fleet, "storage prune").code, 1);
+    let stopped = Issue::of_cluster(fleet, "prune");
+
+    let advice = stopped.advice("has stopped");
+    advice.says("until that is fixed");
+    packs.iter().zip(contents).for_each(|(pack, bytes)| fs::write(pack, bytes).unwrap());
+    advice.command("storage prune main").run();
+    advice.command("storage prune main --now").run();
+    stopped.assert_clears();
+
+    let audit = Advice::given(fleet, issues::integrity_check_failed("a pack is gone").advice);
+    audit.command("storage prune").filling("NAME", "main").run();
+    assert_eq!(admin(fleet, "status").json()["pruning"]["storages"][0]["scheduled"], false);
+}
+
+fn failed_sweep(fleet: &Fleet) {
+    // The packs that were put back stay suspect until the leader has seen them.
+    eventually(|| admin(fleet, "storage copy run main --read"), |done| done.code == 0);
+    eventually(|| admin(fleet, "storage copy run far"), |done| done.code == 0);
+    Step::of(fleet, Cure::ReadCopy("far")).run();
+
+    let pack = largest(objects(fleet, "/pack/"));
+    fs::rename(&pack, fleet.path("aside")).unwrap();
+    fs::write(largest(files_below(&fleet.path("far/objects/buckets"))), "cut short").unwrap();
+    assert_eq!(admin(fleet, "storage copy run far --prune").code, 1);
+    let damaged = Issue::of_cluster(fleet, "copy_damaged");
+
+    let advice = damaged.advice("has failed its check");
+    advice.says("Once the cause is fixed");
+    fs::rename(fleet.path("aside"), pack).unwrap();
+    advice.command("storage copy run").run();
+    damaged.assert_clears();
+}
+
+fn archived_packs(fleet: &Fleet, proxy: &Proxy) {
+    back_up(fleet, 2);
+    proxy.archive();
+    assert_ne!(fleet.client("laptop", &["restore", "latest", &fleet.file("target")]).code, 0);
+    let archived = Issue::of_cluster(fleet, "archived");
+
+    let advice = archived.advice("archive class");
+    advice.says("thaw the objects");
+    proxy.thaw();
+    // This stands in for the leader's hourly attempt to read them. It fails, because they stay suspect until then.
+    admin(fleet, "storage copy run main --read");
+    archived.assert_clears();
+
+    admin(fleet, "storage copy remove far --yes").well();
+    add_location(fleet, advice.says("on purpose").command("storage add"), "main", &proxy.endpoint);
+}
